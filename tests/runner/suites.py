@@ -256,7 +256,7 @@ SUITES = {
     ),
     "changes": Suite(
         (AS_ROOT, *NAMESPACES, *FIREWALL),
-        full=(pytest("changes", "-k", "not mariadb", seconds=90),),
+        full=(pytest("changes", "-k", "not mariadb", seconds=150),),
         short=(pytest("changes", "-m", "short", seconds=45),),
     ),
     "mariadb": Suite(

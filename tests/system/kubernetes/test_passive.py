@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.harness import Json, Kubernetes, Node, wait_until, wait_until_equal
+from tests.system.harness.kubernetes import HOST
 
 from . import test_takeover as takeover
 from .control_plane import KubernetesNode
@@ -60,6 +61,7 @@ class TestPassive:
         node.start()
         wait_for_finding(node, "takeover-unfinished", "ready for the switch")
 
+        assert not [one for one in node.findings() if one["topic"] in ("zones", "proxies")]
         assert versions(kubernetes) == before
         assert "ikada-cp" not in str(api.get(f"{CORE}/events"))
         assert not global_cp.get("/zones")["items"]
@@ -81,6 +83,14 @@ class TestPassive:
 
         api.delete(path)
         wait_until(lambda: "new" not in node.names(TIMEOUTS))
+
+    def test_a_rejected_policy_prevents_the_switch(self, kubernetes, api, node):
+        spec = {"rules": [{"default": {"idleTimeout": "-1s"}}]}
+        kubernetes.apply(custom("MeshTimeout", "wrong", spec, namespace="shop"))
+        wait_for_finding(node, "takeover-blocked", "it has rejected")
+
+        api.delete(f"{KUMA}/namespaces/shop/meshtimeouts/wrong")
+        wait_for_finding(node, "takeover-unfinished", "ready for the switch")
 
     def test_it_stays_passive_while_kuma_restarts(self, api, global_cp):
         takeover.stop_kuma(api)
@@ -113,6 +123,18 @@ class TestPassive:
         address = (node.webhook_port, takeover.KUMAS_HOST, kumas_ca, "/validate-kuma-io-v1alpha1")
         answer = json.loads(takeover.post(*address, {"request": request}))
         assert answer["response"]["allowed"] == is_allowed
+
+    @pytest.mark.parametrize(
+        "kind", ["Dataplane", "Mesh", "Service", "Zone", "ZoneIngress", "ZoneEgress"]
+    )
+    def test_a_user_may_delete_kumas_insights(self, node, kind):
+        request = {
+            "uid": "1",
+            "operation": "DELETE",
+            "oldObject": custom(f"{kind}Insight", "old", {}),
+        }
+        address = (node.webhook_port, HOST, node.ca, "/validate-kuma-io-v1alpha1")
+        assert json.loads(takeover.post(*address, {"request": request}))["response"]["allowed"]
 
     def test_it_syncs_and_writes_when_kuma_has_stopped(self, api, global_cp):
         takeover.stop_kuma(api)

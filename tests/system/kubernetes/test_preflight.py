@@ -61,6 +61,7 @@ def report(kubernetes: Kubernetes) -> str:
     kubernetes.apply(
         *program("control-plane", {"vault": "on"}, {}, {"ports": [{"port": 5678}]}),
         *program("ingress", {"kuma.io/ingress": "enabled"}, {"TOKEN": "unprintable"}, balancer),
+        manifest("networking.k8s.io/v1", "NetworkPolicy", "only-kuma", SYSTEM, spec={}),
     )
     return preflight(kubernetes, with_report=True)
 
@@ -106,3 +107,7 @@ def test_pods_keep_their_pull_secrets_and_placement(installed, name):
     assert pod["imagePullSecrets"] == [{"name": "company"}]
     assert pod["affinity"]["nodeAffinity"] == NODE_AFFINITY
     assert {key: pod[key] for key in PLACEMENT} == PLACEMENT
+
+
+def test_it_names_the_network_policies(report):
+    assert "only-kuma" in report

@@ -130,13 +130,17 @@ def is_ca(secret: str) -> bool:
 
 
 def compare(kuma: KumaInstallation, manual: MoveManual, faults: list[str]) -> None:
-    """Kuma applies the route `inner` of a Service to the gateway `edge`, and Ikada does not."""
+    """Kuma applies the route `inner` of a Service to the gateway `edge`, and Ikada does not.
+
+    With a MeshIdentity, Kuma also leaves the ports of a Pod without a Service open.
+    """
     report = manual.run("takeover compare", check=False)
 
     assert " 0 not compared" in report
     named = sorted(pod for pod in proxies(kuma.api) if pod in report)
-    if [pod.split("-")[0] for pod in named] != ["edge"]:
-        faults.append(f"The comparison should name only edge, and names {named}")
+    expected = pods_of(kuma.api, "client", "bank") + pods_of(kuma.api, "edge")
+    if named != [one["metadata"]["name"] for one in expected]:
+        faults.append(f"The comparison should name only edge and bank's client, and names {named}")
 
 
 def switch(kuma: KumaInstallation, manual: MoveManual, faults: list[str]) -> None:
@@ -212,7 +216,7 @@ class TestTakeover:
 
         assert injected_urls(kuma.api) == [KUMAS_URL]
 
-    def test_the_comparison_names_only_the_gateway_whose_route_changes(self, kuma, manual, faults):
+    def test_the_comparison_names_only_the_proxies_whose_calls_change(self, kuma, manual, faults):
         compare(kuma, manual, faults)
 
     def test_the_switch_keeps_the_pods_and_the_cas(self, kuma, manual, faults):

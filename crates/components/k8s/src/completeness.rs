@@ -18,12 +18,14 @@ use ikada_model::Kind;
 use ikada_world::World;
 use ikada_zone_state::zones::{Peer, may_sync};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The controllers have caught up when no resource has changed for this long.
 const QUIET: Duration = Duration::from_secs(2);
 /// A busy cluster is never quiet.
 const MAX_SETTLING: Duration = Duration::from_secs(15);
+/// After this time a restored store goes on with the global's resources as its backup has them.
+const RESTORED_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(250);
 
 impl Runtime {
@@ -65,11 +67,14 @@ pub async fn sweep_sources(leader: &Leader) {
     leader.until(|guard| !guard.awaits_pod_sweep).await;
 }
 
-fn awaits_first_sync(leader: &Leader) -> bool {
+fn awaits_first_sync(leader: &Leader, began: Instant) -> bool {
     let world = leader.runtime.store.world();
     leader.zone.admission.mode.is_federated()
         && may_sync(&world)
-        && Peer::read(&world, None).is_none_or(|global| global.heard_by.is_empty())
+        && Peer::read(&world, None).is_none_or(|global| {
+            let is_restored = global.heard_by != leader.runtime.raft_cluster;
+            global.heard_by.is_empty() || (is_restored && began.elapsed() < RESTORED_SYNC_TIMEOUT)
+        })
 }
 
 /// Records that the store is complete, once it is. It never returns.
@@ -79,7 +84,8 @@ pub async fn run(leader: &Leader) {
     leader.until(Guard::is_open).await;
 
     if !leader.runtime.is_store_complete(&store.world()) {
-        while awaits_first_sync(leader) {
+        let began = Instant::now();
+        while awaits_first_sync(leader, began) {
             sleep(POLL).await;
         }
         sweep_sources(leader).await;

@@ -88,10 +88,12 @@ impl Leader {
             }
         };
         let refused = self.refused.lock().iter().map(refused).collect();
+        let is_passive = matches!(*self.takeover.borrow(), takeover::State::Passive(_));
         let sidecars = self.sidecars.lock().clone();
         let pods = self
             .runtime
             .injector()
+            .filter(|_| !is_passive)
             .map(|injector| sidecars.problems(&injector))
             .unwrap_or_default();
         let takeover = takeover::facts(self);
@@ -99,7 +101,7 @@ impl Leader {
         let guard = self.guard.borrow();
         let mut incomplete = guard.incomplete();
         // A passive installation does not add the kinds that Kuma lacks.
-        if matches!(*self.takeover.borrow(), takeover::State::Passive(_)) {
+        if is_passive {
             incomplete.retain(|why| !why.ends_with(guard::NO_DEFINITION));
         }
         incomplete.extend(gateways.failed_watches.values().cloned());

@@ -6,6 +6,7 @@ use ikada_api_types::{
     check::{
         CheckReport, Finding,
         Severity::{Critical, Warning},
+        Topic,
     },
     kubernetes::{
         KubernetesFacts, PlainTextService, PodProblem, Refused, SourceFacts, TakeoverFacts,
@@ -18,6 +19,8 @@ use std::collections::BTreeMap;
 /// The most findings of one cause that a node sends.
 const MOST: usize = 10 * CheckReport::LISTED;
 const MAX_REASON_CHARS: usize = 500;
+/// How the leader's finding begins while Kuma serves the zone.
+const PASSIVE: &str = "Ikada is passive";
 
 /// A member's part of the check.
 #[derive(Serialize, Deserialize)]
@@ -56,6 +59,29 @@ pub fn unknown_kubernetes() -> Finding {
         message,
         "Restore the quorum, and run the check again.",
     )
+}
+
+/// A passive installation has no proxies and no global, so it can say nothing about them.
+pub fn without_kumas_topics(mut report: CheckReport, findings: &[Finding]) -> CheckReport {
+    let is_passive = findings
+        .iter()
+        .any(|it| it.topic == Topic::Kubernetes && it.message.starts_with(PASSIVE));
+    if !is_passive {
+        return report;
+    }
+
+    report
+        .checks
+        .retain(|check| !matches!(check.topic, Topic::Zones | Topic::Proxies));
+    let statuses = report.checks.iter().map(|check| check.status);
+
+    CheckReport {
+        status: statuses.max().unwrap_or(Warning),
+        zone_paths: Vec::new(),
+        incidents: Vec::new(),
+        notes: vec!["Zones and proxies were not checked, because Kuma serves them.".to_owned()],
+        ..report
+    }
 }
 
 fn of_source(source: &SourceFacts) -> Vec<Finding> {
@@ -145,11 +171,11 @@ fn of_takeover(takeover: &TakeoverFacts) -> Finding {
     };
     match stage {
         TakeoverStage::Passive(None) => unfinished(
-            "Ikada is passive, has read the cluster and is ready for the switch",
+            &format!("{PASSIVE}, has read the cluster and is ready for the switch"),
             "Run `ikadactl takeover compare` and `ikadactl takeover switch`, or uninstall Ikada.",
         ),
         TakeoverStage::Passive(Some(why)) => blocked(
-            &format!("Ikada is passive, and not ready for the switch, because {why}"),
+            &format!("{PASSIVE}, and not ready for the switch, because {why}"),
             "Wait if the node has just started. Otherwise correct that, or uninstall Ikada.",
         ),
         TakeoverStage::KumaRuns => blocked(

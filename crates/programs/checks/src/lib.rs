@@ -31,7 +31,7 @@ pub use cluster::{ClusterFacts, MemberReport, of_cluster};
 pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use denials::notes_on_denials;
 pub use derived::of_controllers;
-pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes};
+pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes, without_kumas_topics};
 pub use mesh_defaults::notes_on_defaults;
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
 pub use proxies::are_many_absent;

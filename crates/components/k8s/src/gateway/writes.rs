@@ -3,7 +3,7 @@
 use super::{collection, field_managers::adopt_kumas_fields};
 use crate::{api::ApiError, leader::Leader, object::Reference, takeover};
 use futures::{StreamExt, stream};
-use ikada_k8s_gateway::{Id, Objects, Plan, Type};
+use ikada_k8s_gateway::{Id, Objects, Plan, REPLACE_PROXIES, Type};
 use ikada_k8s_resources::Metadata;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ pub(super) struct Writer {
 fn stays_kumas(leader: &Leader, objects: &Objects, id: &Id) -> bool {
     let deployment = objects.get(id).filter(|_| id.of == Type::Deployment);
     deployment.is_some_and(|deployment| {
-        deployment.metadata.annotation(takeover::REPLACE_GATEWAY) != Some("true")
+        deployment.metadata.annotation(REPLACE_PROXIES) != Some("true")
             && takeover::has_kumas_pods(leader, &id.namespace, &id.name)
     })
 }

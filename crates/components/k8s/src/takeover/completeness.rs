@@ -4,6 +4,7 @@
 use super::Obstacle;
 use crate::{
     completeness::{settle, sweep_sources},
+    guard::NO_DEFINITION,
     leader::Leader,
     object::collection,
 };
@@ -104,6 +105,27 @@ pub(super) fn check_lists(leader: &Leader) -> Result<(), Obstacle> {
     (guard.is_open() && guard.has_policies)
         .then_some(())
         .ok_or(Obstacle::NotListed)
+}
+
+/// Kuma still serves, so nothing is lost by waiting until Ikada has each of its policies.
+pub(super) fn check_nothing_is_missed(leader: &Leader) -> Result<(), Obstacle> {
+    let mut incomplete = leader.guard.borrow().incomplete().into_iter();
+    if let Some(why) = incomplete.find(|why| !why.ends_with(NO_DEFINITION)) {
+        return Err(Obstacle::NotCurrent(why));
+    }
+
+    let world = leader.runtime.store.world();
+    let refused = leader.refused.lock();
+    let mut in_effect = refused.iter().filter(|(key, _)| {
+        let is_derived = key.kind.descriptor().is_proxy()
+            || matches!(key.kind, Kind::MeshService | Kind::Workload);
+        !is_derived && (key.mesh.is_empty() || world.mesh(&key.mesh).is_some())
+    });
+
+    match in_effect.next() {
+        Some((key, why)) => Err(Obstacle::Rejected(format!("{key}: {}", why.message))),
+        None => Ok(()),
+    }
 }
 
 pub(super) async fn check(

@@ -18,8 +18,6 @@ use services::ServicePair;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// An annotation of a gateway's Deployment that lets the leader replace Kuma's Pods.
-pub const REPLACE_GATEWAY: &str = "ikada.io/replace-proxies";
 /// How long a passive leader waits before it lists Kuma's state again.
 const PASSIVE_REFRESH: Duration = Duration::from_secs(10);
 const WAITING_POLL: Duration = Duration::from_secs(1);
@@ -70,6 +68,10 @@ enum Obstacle {
     NoSelector(String),
     #[error("there is no Service {0}")]
     NoService(String),
+    #[error("a list of the cluster is not current: {0}")]
+    NotCurrent(String),
+    #[error("it has rejected {0}")]
+    Rejected(String),
     #[error("Kuma's copies of the global's resources were not stored: {0}")]
     Copies(String),
     #[error("the cluster has not been listed")]
@@ -101,6 +103,9 @@ impl Progress<'_> {
             self.copies.refresh(leader).await?;
         }
         completeness::check(leader, self.takeover, self.began).await?;
+        if services.is_passive {
+            completeness::check_nothing_is_missed(leader)?;
+        }
 
         if inheritance::adopt(leader).await? {
             crate::completeness::settle(leader).await;

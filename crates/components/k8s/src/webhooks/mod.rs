@@ -72,7 +72,12 @@ impl Webhook {
 fn about_mirror(request: &Request<'_>) -> Option<Response> {
     let is_mirror = |object: &Object| object.metadata.label(MIRROR).is_some();
     if request.new_json.is_null() {
-        return is_mirror(&request.old).then(Response::allow);
+        // Only Kuma has written insights, and `takeover finish` deletes them.
+        let is_insight = request
+            .old
+            .resource_kind()
+            .is_some_and(|kind| kind.descriptor().insight);
+        return (is_insight || is_mirror(&request.old)).then(Response::allow);
     }
     if !is_mirror(&request.new) {
         return None;

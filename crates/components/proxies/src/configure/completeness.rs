@@ -7,13 +7,17 @@ use crate::{Proxies, Proxy};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::sync::{OnceLock, atomic::Ordering};
+use tokio::time::{Duration, Instant};
+
+/// A proxy that is held gets no certificate either, so it is served after this time in any case.
+const MAX_HOLD: Duration = Duration::from_secs(600);
 
 type CompletenessCheck = Box<dyn Fn(&World) -> bool + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct CompletenessGuard {
-    /// Without it, the store is always complete.
-    check: OnceLock<CompletenessCheck>,
+    /// Without it, the store is always complete. It applies until the given time.
+    check: OnceLock<(CompletenessCheck, Instant)>,
     /// The last result, with the index of its world.
     cached: Mutex<Option<(u64, bool)>>,
 }
@@ -22,12 +26,21 @@ impl Proxies {
     /// Updates configured proxies only from worlds that pass the check. It must be called once,
     /// before [`Proxies::run_reconcile`].
     pub fn require_complete_store(&self, check: impl Fn(&World) -> bool + Send + Sync + 'static) {
-        self.configure.completeness.check.set(Box::new(check)).ok();
+        let until = Instant::now() + MAX_HOLD;
+        self.configure
+            .completeness
+            .check
+            .set((Box::new(check), until))
+            .ok();
     }
 
     pub(crate) fn is_store_complete(&self, world: &World) -> bool {
         let guard = &self.configure.completeness;
-        let Some(check) = guard.check.get() else {
+        let Some((check, _)) = guard
+            .check
+            .get()
+            .filter(|(_, until)| Instant::now() < *until)
+        else {
             return true;
         };
 

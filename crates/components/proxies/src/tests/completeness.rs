@@ -54,3 +54,16 @@ async fn only_a_complete_store_tells_a_proxy_that_its_dataplane_is_gone() {
     assert_eq!(early.err().unwrap().code(), tonic::Code::Unavailable);
     assert_eq!(late.err().unwrap().code(), tonic::Code::Unauthenticated);
 }
+
+#[tokio::test]
+async fn proxies_are_not_held_until_their_certificates_expire() {
+    let b = Bench::new(Duration::from_secs(3600)).await;
+    make_incomplete(&b);
+    let world = ikada_world::World::empty();
+    assert!(!b.proxies.is_store_complete(&world));
+
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(601)).await;
+
+    assert!(b.proxies.is_store_complete(&world));
+}

@@ -491,12 +491,13 @@ impl ikada_api::Checker for Reporter {
         calls.correct(&mut findings);
         notes.extend(calls.notes.iter().cloned());
 
-        CheckReport {
+        let report = CheckReport {
             zone_paths: calls.paths.clone(),
             incidents: calls.worst_incidents(),
             notes,
             ..ikada_checks::report(&findings, is_stale, self.kubernetes.get().is_some(), now())
-        }
+        };
+        ikada_checks::without_kumas_topics(report, &findings)
     }
 
     async fn survey(&self) -> Option<Arc<Survey>> {

@@ -44,6 +44,8 @@ spec:
         - {name: KUMA_STORE_TYPE, value: kubernetes}
         - {name: KUMA_MULTIZONE_ZONE_NAME, value: east}
         - {name: KUMA_DEFAULTS_SKIP_MESH_CREATION, value: "true"}
+        # `ikadactl takeover` reads the API through a forwarded port, without a token.
+        - {name: KUMA_API_SERVER_AUTHN_LOCALHOST_IS_ADMIN, value: "true"}
         - {name: KUMA_GENERAL_TLS_CERT_FILE, value: /tls/tls.crt}
         - {name: KUMA_GENERAL_TLS_KEY_FILE, value: /tls/tls.key}
         - {name: KUMA_RUNTIME_KUBERNETES_INJECTOR_CA_CERT_FILE, value: /tls/ca.crt}

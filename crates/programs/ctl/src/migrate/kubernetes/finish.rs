@@ -2,13 +2,14 @@
 //! and keeps the other objects of its release.
 
 use super::{
-    cluster::{Cluster, Pod},
+    cluster::{Cluster, Pod, Service},
     kuma::Kuma,
     leftovers,
     release::Release,
 };
 use crate::{base::output, migrate::section};
 use anyhow::{Result, bail, ensure};
+use ikada_api_types::kubernetes::TakeoverFacts;
 use ikada_k8s_resources::{CONTROL_PLANE_URL, PROXY_CONTAINERS};
 use ikada_model::url::RequestUri;
 
@@ -31,6 +32,17 @@ pub async fn run(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
         kuma.deployment.spec.replicas == 0 && app.is_some_and(|app| app == "ikada-control-plane"),
         "Ikada has not taken over from Kuma: see `ikadactl check`"
     );
+    let is_passive = |service: &Service| {
+        service
+            .metadata
+            .annotations
+            .contains_key(TakeoverFacts::PASSIVE)
+    };
+    ensure!(
+        !kuma.services.iter().any(is_passive),
+        "Ikada has no webhooks yet: upgrade its release with --set takeover.passive=false"
+    );
+
     let pods: Vec<String> = cluster
         .list_all::<Pod>("pods")?
         .iter()

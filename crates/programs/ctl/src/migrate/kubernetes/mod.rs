@@ -156,6 +156,12 @@ async fn preflight(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
     resources::examine(kuma, &objects, &mut findings).await;
     values::add_gateways(&mut values, &objects, &mut findings);
     let release = Release::of(cluster, kuma)?;
+    for policy in cluster.list::<cluster::Data>(&["networkpolicies"])? {
+        findings.differs(
+            "These NetworkPolicies must give app=ikada-control-plane the access that Kuma has",
+            policy.metadata.name,
+        );
+    }
     output::write(output::yaml(&values)?.as_bytes())?;
 
     let mut report = format!(

@@ -66,12 +66,17 @@ struct SliceEndpoint {
     target_ref: Metadata,
 }
 
-/// Runs a step until Ctrl-C or SIGTERM. The handlers are installed before the step starts.
+/// Runs a step until Ctrl-C, SIGTERM or SIGHUP. The handlers are installed before it starts.
 async fn interruptible<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
     #[cfg(unix)]
-    let mut signal = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
-    #[cfg(unix)]
-    let terminated = signal.recv();
+    let terminated = {
+        use tokio::signal::unix::{SignalKind, signal};
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut hangup = signal(SignalKind::hangup())?;
+        async move {
+            tokio::select! { _ = terminate.recv() => {}, _ = hangup.recv() => {} }
+        }
+    };
     #[cfg(not(unix))]
     let terminated = std::future::pending::<()>();
     tokio::select! {
@@ -137,6 +142,18 @@ impl ZoneSwitch<'_> {
                 )),
             }
         }
+        if let Some(at_kuma) = at_kuma.as_ref().filter(|_| !has_begun) {
+            let at_ikada = proxies::list(&self.api).await?;
+            for (id, is_online) in at_kuma {
+                let is_missing = *is_online && pods.runs(id) && !at_ikada.contains_key(id);
+                ensure!(
+                    !is_missing,
+                    "Ikada lacks the proxy {}: see `ikadactl check`",
+                    id.name
+                );
+            }
+        }
+
         let all = match at_kuma {
             Some(all) => all,
             None => {
@@ -369,7 +386,8 @@ impl ZoneSwitch<'_> {
              The switch is unfinished, and Kuma's Service leads to Ikada. Run the command again \
              to continue. To look for the cause:\n  \
              kubectl -n {namespace} exec {STATEFUL_SET}-0 -- ikadactl check\n\
-             To go back, unless a new Pod dials Ikada's name (see \"Go back\" in the manual):\n  \
+             To go back, unless a new Pod dials Ikada's name (see \"Go back\" in the manual), \
+             run these. A passive release takes its volumes along.\n  \
              helm uninstall {} -n {namespace} --wait\n  \
              kubectl -n {namespace} set selector service/{} {}\n  \
              kubectl -n {namespace} scale deployment/{} --replicas={replicas}",
@@ -398,7 +416,7 @@ impl ZoneSwitch<'_> {
 
     fn print_next_commands(&self) -> Result<()> {
         output::line(&format!(
-            "\nNow add Ikada's CRDs, webhooks and zone proxies, with the same chart:\n  \
+            "\nIkada now needs its CRDs, webhooks and zone proxies, from the same chart:\n  \
              ikadactl install crds | kubectl apply --server-side --force-conflicts -f -\n  \
              helm upgrade {} deploy/helm/ikada -n {} --reuse-values \
              --set takeover.passive=false --wait",

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_SHOWN_BYTES: usize = 200;
 /// The lists in which the order of the items has an effect.
-const ORDERED: [&str; 3] = ["filters", "httpFilters", "routes"];
+const ORDERED: [&str; 4] = ["filters", "httpFilters", "routes", "transportSocketMatches"];
 /// The fields that a path leaves out, because they only wrap others.
 const WRAPPERS: [&str; 7] = [
     "combinedValidationContext",
