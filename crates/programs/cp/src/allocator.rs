@@ -59,11 +59,25 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Returns the number of a new arena, which is never destroyed.
 #[expect(unsafe_code, reason = "the allocator's controls are untyped")]
-fn create_arena() -> Option<usize> {
+pub fn create_arena() -> Option<usize> {
     // SAFETY: the type of this control is `unsigned`.
     let arena: u32 = unsafe { tikv_jemalloc_ctl::raw::read(b"arenas.create\0") }.ok()?;
     usize::try_from(arena).ok()
+}
+
+/// Takes the later allocations of this thread from an arena.
+#[expect(unsafe_code, reason = "the allocator's controls are untyped")]
+pub fn use_arena(arena: usize) {
+    let Ok(arena) = u32::try_from(arena) else {
+        return;
+    };
+    // SAFETY: the type of this control is `unsigned`.
+    let result = unsafe { tikv_jemalloc_ctl::raw::write(b"thread.arena\0", arena) };
+    if let Err(error) = result {
+        tracing::debug!(%error, arena, "a thread keeps the allocator's default arena");
+    }
 }
 
 /// Has jemalloc return free pages from threads of its own. Otherwise an arena does so only while it

@@ -188,9 +188,10 @@ fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {
     ikada_profiler::allow_core_dumps(false);
     #[cfg(feature = "jemalloc")]
     crate::allocator::return_free_pages_in_background();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    #[cfg(feature = "jemalloc")]
+    builder.on_thread_start(crate::arenas::assign_to_threads());
+    let runtime = builder.enable_all().build()?;
     let result = runtime.block_on(node::run(args));
     // Files that are still being written are waited for, but not for ever.
     runtime.shutdown_timeout(LAST_WRITES);

@@ -8,6 +8,8 @@
 
 #[cfg(feature = "jemalloc")]
 mod allocator;
+#[cfg(feature = "jemalloc")]
+mod arenas;
 mod bundle;
 mod check_in;
 mod cluster;

@@ -20,7 +20,8 @@ use tikv_jemalloc_ctl::{profiling, raw};
 
 /// Options that the allocator starts with; `_RJEM_MALLOC_CONF` in the environment wins over them.
 /// Without the background thread an idle process would never give back what a storm of connections
-/// needed.
+/// needed. The node's runtimes create their own arenas, so one is enough for the other threads. By
+/// default each thread would keep 20 free buffers of each large size, which is 2.4 MiB.
 #[repr(transparent)]
 pub struct Conf(*const c_char);
 
@@ -39,8 +40,11 @@ unsafe impl Sync for Conf {}
 // SAFETY: the name is the allocator's own for this purpose, and the type is what it declares,
 // `const char *`.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-pub static CONF: Conf =
-    Conf(c"prof:true,prof_active:false,lg_prof_sample:19,background_thread:true".as_ptr());
+pub static CONF: Conf = Conf(
+    c"prof:true,prof_active:false,lg_prof_sample:19,background_thread:true,\
+      narenas:1,tcache_nslots_large:4"
+        .as_ptr(),
+);
 
 /// Largest dump that is read, in bytes.
 const MAX_DUMP: u64 = 256 << 20;

@@ -15,7 +15,10 @@ pub(super) struct ProxyRuntime {
 
 impl ProxyRuntime {
     pub(super) fn start() -> Result<ProxyRuntime> {
-        let runtime = Builder::new_multi_thread()
+        let mut builder = Builder::new_multi_thread();
+        #[cfg(feature = "jemalloc")]
+        builder.on_thread_start(crate::arenas::assign_to_threads());
+        let runtime = builder
             .worker_threads(Handle::current().metrics().num_workers())
             .thread_name("ikada-proxies")
             .enable_all()
