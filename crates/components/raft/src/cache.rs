@@ -218,7 +218,8 @@ impl CacheWriter {
         let pending = self.pending.clone();
         let mut last = false;
         let mut collect = COLLECT;
-        let mut since_opened = 0;
+        // sled keeps every page that the start has read, so the first write closes it.
+        let mut since_opened = if self.store.is_some() { BULK_BYTES } else { 0 };
         while !last {
             tokio::select! {
                 () = pending.changed.notified() => {}
@@ -235,7 +236,7 @@ impl CacheWriter {
                 let disk_watch = self.disk_watch.clone();
                 let _pending = disk_watch.begin(DiskWork::StateCache);
                 let written = self.flush().map(|bytes| since_opened + bytes);
-                if last || written.as_ref().is_ok_and(|bytes| *bytes > BULK_BYTES) {
+                if last || written.as_ref().is_ok_and(|bytes| *bytes >= BULK_BYTES) {
                     // Closing waits for the disk.
                     self.store = None;
                 }
