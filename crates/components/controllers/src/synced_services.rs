@@ -30,9 +30,8 @@ pub fn plan(
     notes: &mut Vec<String>,
 ) -> Option<Op> {
     let mut status = json!({"tls": {}, "dataplaneProxies": {}});
-    match service
-        .status
-        .value()
+    let stored = service.status.parsed();
+    match stored
         .pointer("/vips/0/ip")
         .and_then(Value::as_str)
         .map(str::to_owned)
@@ -54,7 +53,7 @@ pub fn plan(
             status[field] = list;
         }
     }
-    (service.status.parsed() != status).then(|| {
+    (stored != status).then(|| {
         let unchanged = Put::new(
             service.key.clone(),
             service.labels.clone(),

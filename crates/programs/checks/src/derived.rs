@@ -10,6 +10,7 @@ use ikada_api_types::{
 use ikada_model::{Key, Kind, Mode, Resource, Timestamp};
 use ikada_policy::derived::{self, Problem};
 use ikada_world::World;
+use serde::Deserialize;
 
 /// Seconds after its creation by which a service must have a virtual IP.
 const VIP_DELAY: i64 = 10;
@@ -36,15 +37,28 @@ fn of_problem(mesh: &str, problem: Problem) -> Finding {
     )
 }
 
+/// The virtual IPs in the status of any kind of service.
+#[derive(Deserialize)]
+struct VipStatus {
+    vips: Option<Vec<VirtualIp>>,
+    vip: Option<VirtualIp>,
+}
+
+#[derive(Deserialize)]
+struct VirtualIp {
+    ip: Option<String>,
+}
+
 fn has_vip(world: &World, service: &Resource) -> bool {
     let mut statuses = [Some(&service.status), world.status_overlay(&service.key)]
         .into_iter()
         .flatten()
-        .map(|status| status.value());
+        .filter_map(|status| serde_json::from_str::<VipStatus>(status.text()).ok());
     statuses.any(|status| {
-        [&status["vips"][0]["ip"], &status["vip"]["ip"]]
-            .into_iter()
-            .any(|ip| ip.as_str().is_some_and(|ip| !ip.is_empty()))
+        let first = status.vips.into_iter().flatten().take(1);
+        first
+            .chain(status.vip)
+            .any(|vip| vip.ip.is_some_and(|ip| !ip.is_empty()))
     })
 }
 

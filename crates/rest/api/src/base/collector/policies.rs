@@ -174,7 +174,7 @@ fn explain_fault(
 fn selecting(world: &World, proxy: &Resource, kinds: &[Kind]) -> Vec<ResourceId> {
     let is_in_zone = |policy: &Resource| policy.zone().is_empty() || policy.zone() == proxy.zone();
     let has_inbound_rules = |policy: &Resource| {
-        let spec = policy.spec.value();
+        let spec = policy.spec.parsed();
         spec["rules"].is_array() || spec["from"].is_array()
     };
     let all = kinds
@@ -182,8 +182,8 @@ fn selecting(world: &World, proxy: &Resource, kinds: &[Kind]) -> Vec<ResourceId>
         .flat_map(|kind| world.list_in(*kind, proxy.mesh()));
     let mut found: Vec<_> = all
         .filter(|policy| !is_shadow(policy) && (proxy.zone().is_empty() || is_in_zone(policy)))
-        .filter(|policy| has_inbound_rules(policy) || !has_application(proxy))
         .filter(|policy| !selection(world, proxy, policy).is_empty())
+        .filter(|policy| has_inbound_rules(policy) || !has_application(proxy))
         .collect();
     found.sort_by_key(|policy| std::cmp::Reverse(policy.modification_time));
     let newest = found.into_iter().take(MAX_POLICIES);

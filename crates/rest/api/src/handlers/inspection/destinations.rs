@@ -56,8 +56,8 @@ fn destinations<'a>(world: &'a World, mesh: &'a str) -> impl Iterator<Item = &'a
 }
 
 /// `appProtocol` of a port, or the protocol of a MeshExternalService.
-fn protocol(destination: &Resource, port: u32) -> &str {
-    let spec = destination.spec.value();
+fn protocol(destination: &Resource, port: u32) -> String {
+    let spec = destination.spec.parsed();
     let found = match destination.kind() {
         Kind::MeshExternalService => spec.pointer("/match/protocol"),
         _ => {
@@ -74,6 +74,7 @@ fn protocol(destination: &Resource, port: u32) -> &str {
         .and_then(Value::as_str)
         .filter(|p| !p.is_empty())
         .map_or(TCP, canonical)
+        .to_owned()
 }
 
 /// What `networking.outbound[].backendRef` of a dataplane leads to. Names are those of the proxy's
@@ -205,7 +206,7 @@ pub fn layout(call: &Call, world: &World) -> Result<Json<Layout>, ApiError> {
             let shown = LayoutPort {
                 kri: kri.clone(),
                 port,
-                protocol: protocol(d, port).to_owned(),
+                protocol: protocol(d, port),
                 proxy_resource_name: kri.clone(),
             };
             outbounds.insert(kri, shown);
