@@ -239,22 +239,16 @@ fn frame(address: u64) -> Frame {
     frame
 }
 
-/// Whether a function only passes a request for memory on. jemalloc's are the only ones in C that
-/// are below Rust's, and some of them have no prefix.
+/// Whether a function only passes a request for memory on, as those of the standard library do.
+/// jemalloc's are the only ones in C that are below Rust's, and some of them have no prefix.
 fn is_allocator(symbol: &Symbol) -> bool {
-    const PREFIXES: [&str; 6] = [
-        "__rust",
-        "alloc::alloc::",
-        "<alloc::alloc::",
-        "alloc::raw_vec::",
-        "<alloc::raw_vec::",
-        "hashbrown::raw::",
-    ];
-    let name = &symbol.name;
+    const PREFIXES: [&str; 5] = ["__rust", "alloc::", "core::", "std::", "hashbrown::"];
+    let name = symbol.name.trim_start_matches('<');
     let is_in_c = !name.contains("::") && !name.starts_with("0x");
 
     is_in_c
         || name.contains("GlobalAlloc")
+        || name.contains(" as alloc::")
         || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
@@ -353,6 +347,8 @@ mod tests {
         let mut stack = vec![
             frame(&["_rjem_je_prof_backtrace"]),
             frame(&["do_rallocx"]),
+            frame(&["alloc::boxed::Box<T,A>::new_uninit_in"]),
+            frame(&["<alloc::vec::Vec<T,A> as core::clone::Clone>::clone"]),
             frame(&["alloc::raw_vec::finish_grow", "ikada_world::World::store"]),
             frame(&["start_thread"]),
         ];

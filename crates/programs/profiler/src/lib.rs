@@ -120,9 +120,13 @@ async fn attachment<E>(
 where
     E: Into<Rejection> + Send + 'static,
 {
-    let bytes = tokio::task::spawn_blocking(encode)
-        .await?
-        .map_err(E::into)?;
+    let encoding = tokio::task::spawn_blocking(move || {
+        let encoded = encode();
+        // The symbol tables take up to 40 MiB.
+        backtrace::clear_symbol_cache();
+        encoded
+    });
+    let bytes = encoding.await?.map_err(E::into)?;
     let mut response = reply(StatusCode::OK, "application/octet-stream", bytes);
     if let Ok(value) = HeaderValue::from_str(&format!("attachment; filename=\"{name}.pb.gz\"")) {
         response
