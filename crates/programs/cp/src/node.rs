@@ -9,6 +9,8 @@ mod identity;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod mads;
+#[cfg(not(feature = "kubernetes"))]
+mod no_kubernetes;
 mod outside;
 mod proxy_runtime;
 mod tasks;
@@ -37,11 +39,15 @@ use crate::{
 use anyhow::{Context, Result, anyhow};
 use ikada_cluster::ClusterNode;
 use ikada_config::{Config, ProxyAuth};
+#[cfg(feature = "kubernetes")]
+use ikada_k8s::Runtime as KubernetesRuntime;
 use ikada_model::Mode;
 use ikada_profiler::Tasks;
 use ikada_proxies::{Proxies, ProxiesOptions};
 use ikada_raft::RaftStore;
 use ikada_request_budget::Load;
+#[cfg(not(feature = "kubernetes"))]
+use no_kubernetes::KubernetesRuntime;
 use outside::{Certificates, Listeners, Outside, StopSignals};
 use std::{
     net::SocketAddr,
@@ -270,7 +276,7 @@ struct Node {
     load: Load,
     cloud_failures: Arc<ikada_cloud::Failures>,
     /// It is set when the node has connected to Kubernetes.
-    kubernetes: Arc<std::sync::OnceLock<std::sync::Weak<ikada_k8s::Runtime>>>,
+    kubernetes: Arc<std::sync::OnceLock<std::sync::Weak<KubernetesRuntime>>>,
     audit: Option<Arc<ikada_access::audit::Audit>>,
     telemetry: Arc<Telemetry>,
 }
