@@ -1,7 +1,6 @@
 """CPU and heap profiles have whole stacks, with the names of Ikada's functions."""
 
 import itertools
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -32,10 +31,10 @@ def profile_under_load(node: Node, path: str) -> Profile:
     """Writes large Secrets meanwhile. They take CPU time, and their memory stays in use."""
     with ThreadPoolExecutor(1) as pool:
         pending = pool.submit(request, f"{node.diagnostics}/debug/pprof/{path}")
-        end = time.monotonic() + 1
-        for number in itertools.islice(SECRET_NUMBERS, 100):
+        # A CPU profile loads symbols before it begins, which can take longer than it runs.
+        for number in itertools.cycle(itertools.islice(SECRET_NUMBERS, 100)):
             node.apply_batch(secret(f"load-{number}", "x" * 200_000, mesh=None))
-            if pending.done() or time.monotonic() > end:
+            if pending.done():
                 break
     response = pending.result()
     assert response.ok, response.text
