@@ -132,6 +132,7 @@ pub async fn run(base: &Path, args: &Args, dir: &Path) -> Result<Vec<Row>> {
     let large = Size {
         sidecars: args.sizes.iter().copied().max().unwrap_or(10_000),
         services: 1000,
+        is_transparent: false,
     };
     let mut rows = Vec::new();
     for (wanted, size) in [(Group::Peer, peer::SIZE), (Group::Full, large)] {

@@ -76,6 +76,8 @@ impl Figure {
 pub struct Size {
     pub sidecars: usize,
     pub services: usize,
+    /// Each sidecar gets all services, instead of listing 20.
+    pub is_transparent: bool,
 }
 
 /// p50 and p99 of a step in milliseconds. It is an error if a proxy missed a change.
@@ -100,7 +102,12 @@ pub async fn measure(
     args: &Args,
     dir: &Path,
 ) -> Result<Figures> {
-    let scenario = mesh(size.services, size.sidecars)?;
+    let mut scenario = mesh(size.services, size.sidecars)?;
+    if size.is_transparent {
+        scenario.reach.transparent = true;
+        scenario.reach.services = None;
+    }
+
     let mut bed = Bed::start(program, dir, &scenario).await?;
     let connected = bed.connect().await?;
     bed.settle().await;

@@ -14,6 +14,7 @@ use std::{fs, path::Path, process::Command, time::Duration};
 pub const SIZE: Size = Size {
     sidecars: 60,
     services: 60,
+    is_transparent: false,
 };
 const OUTPUT: &str = "callgrind.out";
 

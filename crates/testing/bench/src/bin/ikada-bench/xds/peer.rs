@@ -19,6 +19,7 @@ pub const TARGET: &str = "propagation ≥ 100 × faster, CPU ≥ 50 × less, mem
 pub const SIZE: Size = Size {
     sidecars: 300,
     services: 60,
+    is_transparent: false,
 };
 
 /// What stock Kuma 2.14.3 took in that run, on two cores and with its memory store.
@@ -47,8 +48,13 @@ fn rows(size: Size, ours: &Figures, peer: &Figures, source: &str) -> Vec<Row> {
         let peer = *peer.get(&figure)?;
         Some(Row {
             what: format!(
-                "{} sidecars, {} services: {}",
+                "{} {}sidecars, {} services: {}",
                 size.sidecars,
+                if size.is_transparent {
+                    "transparent "
+                } else {
+                    ""
+                },
                 size.services,
                 figure.name()
             ),
@@ -63,7 +69,20 @@ fn rows(size: Size, ours: &Figures, peer: &Figures, source: &str) -> Vec<Row> {
 }
 
 pub async fn run(args: &Args, dir: &Path) -> Result<Vec<Row>> {
-    let size = SIZE;
+    let mut rows = compare(SIZE, args, &dir.join("listed")).await?;
+
+    // Only listed sidecars have recorded figures.
+    if args.kuma_cp.is_some() {
+        let size = Size {
+            is_transparent: true,
+            ..SIZE
+        };
+        rows.extend(compare(size, args, &dir.join("transparent")).await?);
+    }
+    Ok(rows)
+}
+
+async fn compare(size: Size, args: &Args, dir: &Path) -> Result<Vec<Row>> {
     let (peer, source) = match &args.kuma_cp {
         Some(path) => {
             let kuma = Program::at(path)?;
