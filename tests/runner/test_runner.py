@@ -74,6 +74,22 @@ class Prerequisites(unittest.TestCase):
         self.assertIn("KUMA_DIR", make(*strict, programs=()).stderr)
         self.assertNotIn("KUMA_DIR", make(*strict, "SHORT=1", programs=()).stderr)
 
+    def test_the_first_check_of_ci_does_not_need_kuma(self) -> None:
+        script = (ROOT / ".ci/run").read_text().splitlines()
+        check = next(line for line in script if "tests.runner.targets" in line)
+
+        done = subprocess.run(
+            ["/bin/sh", "-c", f"{check.replace('python3', sys.executable)} --dry-run"],
+            cwd=ROOT,
+            env={"PATH": "/nonexistent", "IKADA_NO_SKIPS": "1"},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
+        self.assertIn("Chromium is missing", done.stderr)
+        self.assertNotIn("KUMA_DIR", done.stderr)
+
     def test_make_test_installs_no_package(self) -> None:
         with (
             mock.patch.object(targets, "install") as install,
