@@ -3,3 +3,4 @@
 mod daily_work;
 mod gitops;
 mod operations;
+mod upgrade;

@@ -6,3 +6,4 @@ pub mod intake;
 mod lifecycle;
 mod memory;
 mod products;
+mod settings_trial;

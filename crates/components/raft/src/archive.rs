@@ -277,6 +277,12 @@ pub fn inspect(archive: &mut dyn Read) -> Result<Contents, ArchiveError> {
     Ok(read(archive)?.0)
 }
 
+/// Checks an archive as [`inspect`] does, and also returns its resources.
+pub fn read_world(archive: &mut dyn Read) -> Result<(Contents, World), ArchiveError> {
+    let (contents, _, world, _) = read(archive)?;
+    Ok((contents, world))
+}
+
 /// Makes a data directory out of an archive: `options.data_dir`, which must not exist or be empty,
 /// encrypted with the first of `options.encryption` if there are keys, with address and name of
 /// `options.start`, which must be [`Start::Create`]. See the module for what it holds. Blocking.

@@ -50,8 +50,8 @@ mod timings;
 mod types;
 
 pub use archive::{
-    Archive, ArchiveError, Contents, Recovered, Remains, Restored, Saved, inspect, recover,
-    remains, restore,
+    Archive, ArchiveError, Contents, Recovered, Remains, Restored, Saved, inspect, read_world,
+    recover, remains, restore,
 };
 pub use archive::{Lineage, Predecessor, decrypt_backup, encrypt_backup};
 pub use capabilities::Joining;

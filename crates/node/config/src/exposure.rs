@@ -1,6 +1,6 @@
 //! Which ports of a control plane trust callers who have no credential.
 
-use crate::{Config, ProxyAuth};
+use crate::{Config, ProxyAuth, load::Values};
 use ikada_access::users::{AnonymousAccess, User};
 use std::net::SocketAddr;
 
@@ -40,21 +40,7 @@ impl Config {
     /// Every port on which other machines can change the mesh or get its keys without a credential.
     pub fn open_ports(&self) -> Vec<OpenPort> {
         let mut open = Vec::from_iter(self.open_api());
-        if let Some(kds) = self
-            .multizone
-            .server
-            .as_ref()
-            .filter(|kds| !kds.requires_token && is_reachable(&kds.address))
-        {
-            let exposure = format!(
-                "on port {} zones need no token, so anybody gets the keys of all meshes",
-                kds.address.port()
-            );
-            open.push(OpenPort {
-                exposure,
-                fix: "set multizone.global.kds.auth.type to \"zoneToken\"",
-            });
-        }
+        open.extend(self.open_kds());
         if let Some(dp) = self.dp.as_ref().filter(|dp| is_reachable(&dp.address)) {
             let port = dp.address.port();
             if dp.dp_auth == ProxyAuth::None {
@@ -74,6 +60,28 @@ impl Config {
             }
         }
         open
+    }
+
+    /// A port that is open although no setting asks for that.
+    pub(crate) fn port_open_by_default(&self, values: &Values) -> Option<OpenPort> {
+        [
+            ("apiServer.authn.anonymousAccess", self.open_api()),
+            ("multizone.global.kds.auth.type", self.open_kds()),
+        ]
+        .into_iter()
+        .filter(|(key, _)| values.origin(key).is_empty())
+        .find_map(|(_, port)| port)
+    }
+
+    fn open_kds(&self) -> Option<OpenPort> {
+        let kds = self.multizone.server.as_ref()?;
+        (!kds.requires_token && is_reachable(&kds.address)).then(|| OpenPort {
+            exposure: format!(
+                "on port {} zones need no token, so anybody gets the keys of all meshes",
+                kds.address.port()
+            ),
+            fix: "set multizone.global.kds.auth.type to \"zoneToken\"",
+        })
     }
 
     /// The stored bindings are not known here, so only the default binding counts.

@@ -498,6 +498,17 @@ impl Config {
             disable_origin_label_validation: v.flag("multizone.zone.disableOriginLabelValidation"),
             settings: v.tree(),
         };
+        if let Some(file) = file
+            && v.has_only_comments
+            && let Some(port) = config.port_open_by_default(&v)
+        {
+            bail!(
+                "the configuration file {} is empty, and {}: {}, or write {{}} into the file",
+                file.display(),
+                port.exposure,
+                port.fix
+            );
+        }
         Ok((config, v.warnings))
     }
 

@@ -27,6 +27,8 @@ pub struct Values {
     set: BTreeMap<&'static str, (Value, String)>,
     /// The settings that were named without a value, and where.
     empty: BTreeMap<&'static str, String>,
+    /// The file has text, but no setting.
+    pub has_only_comments: bool,
     /// Warnings for people, one line each.
     pub warnings: Vec<String>,
     /// The keys in the file that Kuma has for Kubernetes and Ikada lacks, each with its line.
@@ -255,13 +257,16 @@ impl Values {
                 .with_context(|| format!("cannot read configuration file {}", path.display()))?;
             let (doc, lines) =
                 document(&text).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
-            if doc.as_object().is_some_and(Map::is_empty) {
+            // A blank file may have been truncated, and have lost any restriction.
+            values.has_only_comments = doc.is_null() && text.contains('#');
+            if values.has_only_comments || doc.as_object().is_some_and(Map::is_empty) {
                 values.warnings.push(format!(
                     "the configuration file {} is empty; {DEFAULTS_APPLY}",
                     path.display()
                 ));
             }
             match doc {
+                Value::Null if values.has_only_comments => {}
                 Value::Null => bail!(
                     "the configuration file {} is empty, and the defaults open the API to \
                      everybody. If you want them, write {{}} into the file",

@@ -3,6 +3,8 @@
 //! Each member turns what only it can see into a [`NodeReport`]. The node that was asked compares
 //! those reports in [`of_cluster`], reads the rest from its own copy of the replicated state in
 //! [`of_state`], and groups the findings with [`report`].
+//!
+//! [`upgrade`] finds what an upgrade affects in an older installation.
 
 mod calls;
 mod certificates;
@@ -23,6 +25,7 @@ mod signing_keys;
 mod synced_names;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 mod validity;
 mod zones;
 

@@ -119,6 +119,10 @@ pub struct RunArgs {
     /// (no zone tag, probed inbounds stay ready).
     #[arg(long)]
     pub(crate) api_only: bool,
+    /// Only try the settings, and exit with 0 or 1. This opens neither the store nor the node's
+    /// ports, so a node can run meanwhile.
+    #[arg(long)]
+    check: bool,
 }
 
 impl RunArgs {
@@ -154,6 +158,7 @@ pub fn main() -> ExitCode {
 fn execute(cli: Cli) -> anyhow::Result<()> {
     ikada_pki::install_provider()?;
     let output = match cli.command {
+        Command::Run(args) if args.check => check(&args, &cli.log)?.into(),
         Command::Run(args) => return run(&args, &cli.log),
         Command::Init(args) => return set_up(ikada_installer::init(&args)),
         Command::Join(args) => return set_up(ikada_installer::join(&args)),
@@ -180,6 +185,17 @@ fn set_up(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<(
         .enable_all()
         .build()?
         .block_on(command)
+}
+
+/// Runs `run --check`, and returns its output. The log file is left to the node that runs.
+fn check(args: &RunArgs, log: &LogArgs) -> anyhow::Result<&'static str> {
+    ikada_profiler::allow_core_dumps(false);
+    logging::filter(log.log_level.name(), log.log_filter.as_deref())?;
+
+    for warning in node::try_settings(args)? {
+        writeln!(std::io::stderr(), "Warning: {warning}")?;
+    }
+    Ok("The settings are valid.\n")
 }
 
 fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {

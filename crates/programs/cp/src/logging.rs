@@ -22,7 +22,7 @@ pub fn init(args: &LogArgs) -> anyhow::Result<()> {
 
 /// `level` applies to Ikada's crates; libraries are one step quieter. The directives in `more`
 /// override both.
-fn filter(level: &str, more: Option<&str>) -> anyhow::Result<EnvFilter> {
+pub fn filter(level: &str, more: Option<&str>) -> anyhow::Result<EnvFilter> {
     let libraries = match level {
         "debug" => "info",
         "trace" => "debug",

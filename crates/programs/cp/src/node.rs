@@ -13,6 +13,7 @@ mod mads;
 mod no_kubernetes;
 mod outside;
 mod proxy_runtime;
+mod settings_trial;
 mod tasks;
 /// The address at which Pods call the API server. The kubelet gives it to every Pod in these
 /// variables.
@@ -27,6 +28,8 @@ fn api_server_of_pods() -> Option<std::net::SocketAddr> {
 #[cfg(test)]
 mod tests;
 mod zones;
+
+pub use settings_trial::try_settings;
 
 use crate::{
     RunArgs, bundle,
@@ -93,12 +96,33 @@ pub fn is_removed(error: &anyhow::Error) -> bool {
         )
 }
 
+fn process_variables() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
+        .collect()
+}
+
+/// Returns the settings of a run, and the warnings about them.
+fn load_config(args: &RunArgs, env: Vec<(String, String)>) -> Result<(Config, Vec<String>)> {
+    let (mut config, mut warnings) = Config::load(args.config_file.as_deref(), env, &args.flags())?;
+    if config.kubernetes.is_some() && !cfg!(feature = "kubernetes") {
+        return Err(anyhow!(
+            "environment: this ikada-cp was built without the cargo feature `kubernetes`; use the \
+             packages, or the default features"
+        ));
+    }
+    if args.api_only {
+        config.multizone.server = None;
+    }
+
+    warnings.extend(config.open_ports_warning());
+    Ok((config, warnings))
+}
+
 /// Runs a control plane until SIGTERM, SIGINT or a fatal fault of the store.
 pub async fn run(args: &RunArgs) -> Result<()> {
-    let env = std::env::vars_os()
-        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
     // Signals come first, because a stop during a slow start must be orderly too.
-    run_with(args, env.collect(), StopSignals::new()?).await
+    run_with(args, process_variables(), StopSignals::new()?).await
 }
 
 /// Runs a control plane with the variables `env` until `stop` is cancelled. It reads no variables
@@ -116,20 +140,8 @@ async fn run_with(
     env: Vec<(String, String)>,
     mut stop_signals: StopSignals,
 ) -> Result<()> {
-    let (mut config, warnings) = Config::load(args.config_file.as_deref(), env, &args.flags())?;
+    let (config, warnings) = load_config(args, env)?;
     for warning in warnings {
-        tracing::warn!("{warning}");
-    }
-    if config.kubernetes.is_some() && !cfg!(feature = "kubernetes") {
-        return Err(anyhow!(
-            "environment: this ikada-cp was built without the cargo feature `kubernetes`; use the \
-             packages, or the default features"
-        ));
-    }
-    if args.api_only {
-        config.multizone.server = None;
-    }
-    if let Some(warning) = config.open_ports_warning() {
         tracing::warn!("{warning}");
     }
     if config.core_dumps {

@@ -1,5 +1,7 @@
 //! `check`.
 
+mod upgrade;
+
 use crate::base::{
     args::{Format, Output, Root},
     client::Client,
@@ -11,9 +13,11 @@ use ikada_api_types::{
     check::{CheckReport, Finding, Severity, Topic},
     zone_paths::{PathState, ZonePath},
 };
+use ikada_checks::upgrade::{UpgradeImpact, VERSIONS_ID, all_notes};
 use ikada_model::{Timestamp, escape::escape};
 use reqwest::StatusCode;
-use std::{fmt::Write, process::ExitCode};
+use serde::Serialize;
+use std::{fmt::Write, path::PathBuf, process::ExitCode};
 
 /// Seconds by which this machine's clock may differ from the node's.
 const MAX_CLOCK_OFFSET: i64 = 60;
@@ -27,19 +31,40 @@ const MAX_PATHS: usize = 50;
     after_help = "Any node checks the whole cluster, also without a quorum. Each finding comes \
                   with its fix.
 The exit code is that of a Nagios plugin: 0 ok, 1 warning, 2 critical, 3 the checks could not run.
+With --upgrade it is 0 if nothing was found, 1 for steps, and 3 if something could not be read.
 
 Examples:
   ikadactl check
   ikadactl check --ignore backups,policies
+  ikadactl check --upgrade
+  ikadactl check --upgrade --backup backup.ikada --ignore role-limits
   ikadactl check -o json | jq '.checks[].findings[]'"
 )]
 pub struct Check {
     /// Leave out these checks: quorum, disks, clocks, versions, settings, certificates, tokens,
-    /// ports, backups, zones, proxies, policies, kubernetes
-    #[arg(long, value_name = "CHECK[,CHECK]", value_delimiter = ',', value_parser = topic)]
-    ignore: Vec<Topic>,
+    /// ports, backups, zones, proxies, policies, kubernetes; with --upgrade, the names of notes
+    #[arg(long, value_name = "CHECK[,CHECK]", value_delimiter = ',', value_parser = ignored_check)]
+    ignore: Vec<IgnoredCheck>,
+    /// List what an upgrade to this release affects in an older cluster, in place of the checks
+    #[arg(long)]
+    upgrade: bool,
+    /// With --upgrade, read this backup and not the cluster
+    #[arg(long, value_name = "FILE", requires = "upgrade")]
+    backup: Option<PathBuf>,
+    /// Key file, if the backup is encrypted
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    encryption_key_file: Option<PathBuf>,
+    /// With --upgrade, print what could not be read, but do not fail because of it
+    #[arg(long, requires = "upgrade")]
+    if_readable: bool,
     #[command(flatten)]
     output: Output,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum IgnoredCheck {
+    Topic(Topic),
+    UpgradeNote(&'static str),
 }
 
 /// The checks that `--ignore` accepts.
@@ -48,12 +73,25 @@ fn optional_topics() -> impl Iterator<Item = Topic> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("use {}", optional_topics().map(|topic| topic.to_string()).collect::<Vec<_>>().join(", "))]
+#[error(
+    "use {}, or the name of an upgrade note",
+    optional_topics().map(|topic| topic.to_string()).collect::<Vec<_>>().join(", ")
+)]
 struct UnknownTopic;
 
-fn topic(name: &str) -> Result<Topic, UnknownTopic> {
+fn note_ids() -> impl Iterator<Item = &'static str> {
+    all_notes().map(|note| note.id).chain([VERSIONS_ID])
+}
+
+fn ignored_check(name: &str) -> Result<IgnoredCheck, UnknownTopic> {
     optional_topics()
         .find(|topic| topic.to_string() == name)
+        .map(IgnoredCheck::Topic)
+        .or_else(|| {
+            note_ids()
+                .find(|id| *id == name)
+                .map(IgnoredCheck::UpgradeNote)
+        })
         .ok_or(UnknownTopic)
 }
 
@@ -244,9 +282,15 @@ pub fn text(report: &CheckReport) -> String {
 /// # Errors
 /// The report cannot be printed.
 pub async fn run(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
+    if args.upgrade {
+        return check_upgrade(root, args).await;
+    }
+
+    let ignored =
+        optional_topics().filter(|topic| args.ignore.contains(&IgnoredCheck::Topic(*topic)));
     let (report, code) = match report(root).await {
         Ok(mut report) => {
-            report.ignore(&args.ignore);
+            report.ignore(&Vec::from_iter(ignored));
             let code = match report.status {
                 Severity::Ok => 0,
                 Severity::Warning => 1,
@@ -256,12 +300,34 @@ pub async fn run(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
         }
         Err(report) => (report, 3),
     };
-    match args.output.output {
-        Format::Table => output::write(text(&report).as_bytes())?,
-        Format::Json => output::line(&output::pretty_json(&serde_json::to_string(&report)?))?,
-        Format::Yaml => output::write(output::yaml(&serde_json::to_value(&report)?)?.as_bytes())?,
-    }
+
+    print(args.output.output, &report, text)?;
     Ok(ExitCode::from(code))
+}
+
+async fn check_upgrade(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
+    let mut report = match &args.backup {
+        Some(file) => upgrade::check_backup(file, args.encryption_key_file.as_deref()),
+        None => upgrade::check_cluster(root).await,
+    };
+    let ignored = note_ids().filter(|id| args.ignore.contains(&IgnoredCheck::UpgradeNote(id)));
+    report.ignore(&Vec::from_iter(ignored));
+    print(args.output.output, &report, upgrade::text)?;
+
+    if args.if_readable {
+        report
+            .findings
+            .retain(|finding| finding.item.impact != UpgradeImpact::Unknown);
+    }
+    Ok(ExitCode::from(upgrade::exit_code(&report)))
+}
+
+fn print<R: Serialize>(format: Format, report: &R, text: fn(&R) -> String) -> anyhow::Result<()> {
+    match format {
+        Format::Table => output::write(text(report).as_bytes()),
+        Format::Json => output::line(&output::pretty_json(&serde_json::to_string(report)?)),
+        Format::Yaml => output::write(output::yaml(&serde_json::to_value(report)?)?.as_bytes()),
+    }
 }
 
 #[cfg(test)]

@@ -7,8 +7,10 @@ use crate::{
 use anyhow::{Result, ensure};
 use clap::Args;
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
+use ikada_checks::upgrade::{UpgradeImpact, UpgradeReport};
 use ikada_cli::Pairs;
-use ikada_model::{Key, decode};
+use ikada_model::{Key, Kind, Resource, decode, labels};
+use ikada_world::World;
 use std::collections::BTreeSet;
 
 /// `validate`.
@@ -33,7 +35,7 @@ pub struct Validate {
     /// Mesh for resources that do not specify one
     #[arg(short, long, default_value = "default")]
     mesh: String,
-    /// Also fail on warnings, such as unknown or deprecated fields
+    /// Also fail on warnings, such as unknown or deprecated fields, and on what an upgrade breaks
     #[arg(long)]
     strict: bool,
 }
@@ -65,6 +67,44 @@ fn problems(key: &Key, resource: &PreparedResource) -> Result<(Vec<String>, Vec<
     )
 }
 
+/// Whether `--strict` fails on a warning. A role's limit that one of its actions ignores may be
+/// intended, and passed in 0.4.0.
+fn fails_strict(kind: Kind, warning: &str) -> bool {
+    kind != Kind::AccessRole || !warning.contains(": it does not limit ")
+}
+
+/// Prints what the upgrade notes say about the resources, and returns the names of the broken ones.
+fn check_upgrade_notes(resources: &[PreparedResource]) -> Result<Vec<String>> {
+    let mut world = World::empty();
+    for resource in resources {
+        let mut decoded = decode::decode(resource.kind, &resource.body)?;
+        if resource.is_object && !resource.kind.descriptor().is_proxy() {
+            decoded
+                .labels
+                .insert(labels::ENV.to_owned(), "kubernetes".to_owned());
+        }
+        let key = Key::new(resource.kind, &resource.mesh, &resource.name);
+        world = world.with_resource(Resource::new(key, decoded.spec).with_labels(decoded.labels));
+    }
+
+    let mut broken = Vec::new();
+    for finding in UpgradeReport::of_files(&world).findings {
+        let item = finding.item;
+        let mut line = format!("{}: {} ({})", item.subject, item.message, finding.id);
+        if item.impact != UpgradeImpact::Unknown {
+            line = format!("{line}. {}", finding.fix);
+        }
+
+        if item.impact == UpgradeImpact::Broken {
+            output::warn(&line);
+            broken.push(item.subject);
+        } else {
+            output::note(format_args!("Note: {}\n", output::shown(&line)));
+        }
+    }
+    Ok(broken)
+}
+
 /// `ikadactl validate`.
 ///
 /// # Errors
@@ -73,7 +113,7 @@ pub async fn run(args: &Validate) -> Result<()> {
     let resources = gather(None, &args.file, &args.vars, &args.mesh).await?;
     let mut seen = BTreeSet::new();
     let mut failed = 0;
-    let mut warned = 0;
+    let mut warned = BTreeSet::new();
     for resource in &resources {
         let key = Key::new(resource.kind, &resource.mesh, &resource.name);
         let (mut errors, warnings) = problems(&key, resource)?;
@@ -89,8 +129,19 @@ pub async fn run(args: &Validate) -> Result<()> {
             .iter()
             .for_each(|warning| output::warn(&format!("{key}: {warning}")));
         failed += usize::from(!errors.is_empty());
-        warned += usize::from(!warnings.is_empty());
+        if warnings
+            .iter()
+            .any(|warning| fails_strict(key.kind, warning))
+        {
+            warned.insert(key.to_string());
+        }
     }
+
+    if args.strict {
+        warned.extend(check_upgrade_notes(&resources)?);
+    }
+
+    let warned = warned.len();
     ensure!(
         failed == 0,
         "{failed} of {} resources are invalid",

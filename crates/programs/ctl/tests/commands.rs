@@ -5,6 +5,7 @@ mod conversion;
 mod kubernetes;
 mod plain_text;
 mod support;
+mod upgrade;
 
 use ikada_api::ApiOptions;
 use ikada_model::{Kind, Resource, rest};

@@ -44,7 +44,7 @@ const MORE_TIME: Duration = Duration::from_secs(60);
 
 /// How the node is started. Errors: a token file that cannot be read, only where the node has to
 /// join.
-fn options(c: &Config, hostname: &str) -> Result<ikada_cluster::Options> {
+pub fn options(c: &Config, hostname: &str) -> Result<ikada_cluster::Options> {
     let r = &c.raft;
     let mut raft = ikada_raft::Options::new(&c.data_dir);
     raft.profile = r.raft_profile();

@@ -230,6 +230,18 @@ fn read_backup(file: &Path, keys: Option<&Keys>) -> anyhow::Result<Vec<u8>> {
     ikada_raft::decrypt_backup(keys, file, bytes).with_context(failed)
 }
 
+/// Reads the resources of a backup file.
+///
+/// # Errors
+/// The file is damaged, is no backup, or its key is missing.
+pub fn open_backup(
+    file: &Path,
+    key_file: Option<&Path>,
+) -> anyhow::Result<(ikada_raft::Contents, ikada_world::World)> {
+    let bytes = read_backup(file, keys(key_file)?.as_ref())?;
+    Ok(ikada_raft::read_world(&mut bytes.as_slice())?)
+}
+
 /// `snapshot verify`.
 ///
 /// # Errors

@@ -20,6 +20,7 @@ mod owner {
 mod reports;
 pub mod show;
 
+pub use archive::open_backup;
 pub use args::Cluster;
 
 use crate::base::{

@@ -1,0 +1,112 @@
+//! Finds what an upgrade affects in an older installation.
+//!
+//! Each upgrade note of the manual is an [`UpgradeNote`], with a detector or with the reason why it
+//! has none. A cluster, a backup and a folder of files all become a [`World`], so they share the
+//! detectors. A detector reports what it cannot read as [`UpgradeImpact::Unknown`].
+
+mod access;
+mod identities;
+mod kubernetes;
+mod kuma;
+mod machine;
+mod notes_0_4;
+mod notes_0_5;
+mod opa;
+mod rego_text;
+mod report;
+mod traffic;
+
+pub use machine::MachineFacts;
+pub use report::{UncheckedNote, UpgradeFinding, UpgradeReport, VERSIONS_ID};
+
+use ikada_model::Kind;
+use ikada_world::World;
+use serde::Serialize;
+
+/// The upgrade notes of one release.
+pub struct ReleaseNotes {
+    pub version: [u32; 3],
+    /// The page of the manual that has them.
+    pub page: &'static str,
+    pub notes: &'static [UpgradeNote],
+}
+
+/// The releases whose notes can be checked, oldest first.
+pub const RELEASES: &[ReleaseNotes] = &[
+    ReleaseNotes {
+        version: [0, 4, 0],
+        page: "docs/operate/upgrade-0.4.md",
+        notes: notes_0_4::NOTES,
+    },
+    ReleaseNotes {
+        version: [0, 5, 0],
+        page: "docs/operate/upgrade-0.5.md",
+        notes: notes_0_5::NOTES,
+    },
+];
+
+pub struct UpgradeNote {
+    /// Its name in the manual and in `--ignore`. It never changes.
+    pub id: &'static str,
+    pub fix: &'static str,
+    pub detector: NoteDetector,
+}
+
+/// How the things that a note affects are found.
+pub enum NoteDetector {
+    /// `ikadactl` finds them among the resources.
+    Resources(fn(&World) -> Vec<AffectedItem>),
+    /// `ikada-cp run --check` warns of them.
+    Machine(fn(&MachineFacts) -> Vec<AffectedItem>),
+    /// The settings do not load, so `ikada-cp run --check` fails.
+    Settings,
+    /// Only the operator can find them.
+    Missing {
+        reason: &'static str,
+        /// Returns false if the resources show that the note cannot apply.
+        may_apply: fn(&World) -> bool,
+    },
+}
+
+/// How certain a detector is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum UpgradeImpact {
+    /// The item does not work as it is written. Only this fails `validate --strict`.
+    Broken,
+    /// The item may behave differently. That is intended if it was written for the new release.
+    Changed,
+    /// The item could not be read.
+    Unknown,
+}
+
+/// A resource, a setting or a token that a note affects.
+#[derive(Debug, Serialize)]
+pub struct AffectedItem {
+    pub impact: UpgradeImpact,
+    pub subject: String,
+    pub message: String,
+}
+
+impl UpgradeImpact {
+    fn on(self, subject: impl ToString, message: impl ToString) -> AffectedItem {
+        AffectedItem {
+            impact: self,
+            subject: subject.to_string(),
+            message: message.to_string(),
+        }
+    }
+}
+
+/// The notes of all releases.
+pub fn all_notes() -> impl Iterator<Item = &'static UpgradeNote> {
+    RELEASES.iter().flat_map(|release| release.notes)
+}
+
+fn always(_: &World) -> bool {
+    true
+}
+
+fn has_zones(world: &World) -> bool {
+    world.list(Kind::Zone).next().is_some()
+}

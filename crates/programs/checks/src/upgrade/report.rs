@@ -1,0 +1,190 @@
+//! Runs the detectors of the notes that apply.
+
+use super::{
+    AffectedItem, MachineFacts, NoteDetector, RELEASES, UpgradeImpact, UpgradeNote, all_notes,
+};
+use ikada_world::World;
+use serde::Serialize;
+
+/// The id of the findings about a version whose notes are not known.
+pub const VERSIONS_ID: &str = "member-versions";
+
+/// An upgrade from an older version needs notes that have no detectors.
+const OLDEST_CHECKED: ProgramVersion = ProgramVersion::released([0, 3, 0]);
+
+/// A preview such as `0.3.0-dev` sorts before its release.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ProgramVersion {
+    number: [u32; 3],
+    is_released: bool,
+}
+
+impl ProgramVersion {
+    const fn released(number: [u32; 3]) -> Self {
+        ProgramVersion {
+            number,
+            is_released: true,
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let without_build = text.split('+').next()?;
+        let parts = without_build.split('-').next()?.split('.');
+        let number: Vec<u32> = parts.map(|part| part.parse().ok()).collect::<Option<_>>()?;
+        Some(ProgramVersion {
+            number: number.try_into().ok()?,
+            is_released: !without_build.contains('-'),
+        })
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct UpgradeFinding {
+    pub id: &'static str,
+    #[serde(flatten)]
+    pub item: AffectedItem,
+    pub fix: &'static str,
+}
+
+/// A note that may apply, and that the resources cannot decide.
+#[derive(Debug, Serialize)]
+pub struct UncheckedNote {
+    pub id: &'static str,
+    pub reason: &'static str,
+    pub fix: &'static str,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct UpgradeReport {
+    /// The oldest version in the installation.
+    pub version: Option<String>,
+    /// The pages of the manual whose notes apply.
+    pub pages: Vec<&'static str>,
+    pub findings: Vec<UpgradeFinding>,
+    pub unchecked: Vec<UncheckedNote>,
+    /// How many findings the operator has accepted.
+    pub ignored: usize,
+}
+
+impl UpgradeReport {
+    /// Checks the notes that are newer than the oldest member. `members` has each one's name and
+    /// version.
+    pub fn of_cluster(world: &World, members: &[(String, Option<String>)]) -> Self {
+        let mut report = Self::default();
+        let oldest = report.record_versions(members);
+
+        for release in RELEASES {
+            if oldest < Some(ProgramVersion::released(release.version)) {
+                report.pages.push(release.page);
+                release
+                    .notes
+                    .iter()
+                    .for_each(|note| report.check(note, world));
+            }
+        }
+        report
+    }
+
+    /// Checks all notes, because a file does not say for which release it was written.
+    pub fn of_files(world: &World) -> Self {
+        let mut report = Self::default();
+        all_notes().for_each(|note| report.check(note, world));
+        report
+    }
+
+    /// Checks the notes about a node's files and environment.
+    pub fn of_machine(facts: &MachineFacts) -> Self {
+        let mut report = Self::default();
+        for note in all_notes() {
+            if let NoteDetector::Machine(detect) = note.detector {
+                report.add(note.id, note.fix, detect(facts));
+            }
+        }
+        report
+    }
+
+    /// The report about an installation that could not be read at all.
+    pub fn unreadable(subject: &str, error: &str, fix: &'static str) -> Self {
+        let mut report = Self::default();
+        report.add(
+            "unreadable",
+            fix,
+            [UpgradeImpact::Unknown.on(subject, error)],
+        );
+        report
+    }
+
+    /// Drops what the report says about these notes.
+    pub fn ignore(&mut self, ids: &[&str]) {
+        let before = self.findings.len();
+        self.findings.retain(|finding| !ids.contains(&finding.id));
+        self.ignored += before - self.findings.len();
+        self.unchecked.retain(|note| !ids.contains(&note.id));
+    }
+
+    pub fn count(&self, impact: UpgradeImpact) -> usize {
+        self.findings
+            .iter()
+            .filter(|finding| finding.item.impact == impact)
+            .count()
+    }
+
+    /// Reports the members whose notes are not known, and returns the oldest version.
+    fn record_versions(&mut self, members: &[(String, Option<String>)]) -> Option<ProgramVersion> {
+        let mut oldest = None;
+        for (name, text) in members {
+            let Some(version) = text.as_deref().and_then(ProgramVersion::parse) else {
+                let item = UpgradeImpact::Unknown.on(name, "its version is not known");
+                self.add(
+                    VERSIONS_ID,
+                    "Start or remove the member before you upgrade.",
+                    [item],
+                );
+                continue;
+            };
+
+            if version < OLDEST_CHECKED {
+                let item = UpgradeImpact::Unknown.on(name, "its release is too old for this check");
+                self.add(
+                    VERSIONS_ID,
+                    "First follow docs/operate/upgrade-0.3.md.",
+                    [item],
+                );
+            }
+            if oldest.is_none_or(|oldest| version < oldest) {
+                oldest = Some(version);
+                self.version.clone_from(text);
+            }
+        }
+        oldest
+    }
+
+    fn check(&mut self, note: &UpgradeNote, world: &World) {
+        let reason = match note.detector {
+            NoteDetector::Resources(detect) => return self.add(note.id, note.fix, detect(world)),
+            NoteDetector::Machine(_) | NoteDetector::Settings => {
+                "only `ikada-cp run --check` on each node can tell"
+            }
+            NoteDetector::Missing { reason, may_apply } if may_apply(world) => reason,
+            NoteDetector::Missing { .. } => return,
+        };
+        self.unchecked.push(UncheckedNote {
+            id: note.id,
+            reason,
+            fix: note.fix,
+        });
+    }
+
+    fn add(
+        &mut self,
+        id: &'static str,
+        fix: &'static str,
+        items: impl IntoIterator<Item = AffectedItem>,
+    ) {
+        self.findings.extend(
+            items
+                .into_iter()
+                .map(|item| UpgradeFinding { id, item, fix }),
+        );
+    }
+}

@@ -1,0 +1,209 @@
+//! The detectors of upgrade notes, their pages in the manual, and `validate --strict`.
+
+use super::{
+    ikadactl,
+    support::{read, yaml},
+    text,
+};
+use ikada_checks::upgrade::{NoteDetector, RELEASES, UpgradeImpact, UpgradeReport};
+use ikada_model::{Resource, rest};
+use ikada_world::World;
+use serde_json::json;
+use std::{fs, path::Path, process::Output};
+
+#[cfg(feature = "opa")]
+mod detectors {
+    use super::*;
+    use ikada_checks::upgrade::all_notes;
+    use ikada_rego_evaluator as _;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn each_detector_reports_the_affected_resources_and_no_others() {
+        let resources = examples();
+        let mut expected = BTreeSet::new();
+        for resource in &resources {
+            let ids = resource
+                .label("note")
+                .unwrap_or_default()
+                .split_whitespace();
+            expected.extend(ids.map(|id| (id, resource.key.to_string())));
+        }
+
+        let report = report(&[Some("0.3.0")]);
+
+        let found = BTreeSet::from_iter(
+            report
+                .findings
+                .iter()
+                .map(|it| (it.id, it.item.subject.replace("the token of ", ""))),
+        );
+        assert_eq!(Vec::from_iter(&found ^ &expected), []);
+        assert_eq!(report.count(UpgradeImpact::Unknown), 0);
+        for note in all_notes().filter(|note| matches!(note.detector, NoteDetector::Resources(_))) {
+            assert!(found.iter().any(|(id, _)| *id == note.id), "{}", note.id);
+        }
+    }
+
+    #[tokio::test]
+    async fn strict_validation_rejects_only_rego_that_cannot_be_intended() {
+        for (rules, is_valid, is_reported) in [
+            ("deny if not ok(input.token)", false, true),
+            ("deny if {\n not input.h[\"x-é\"] in {1}\n}", false, true),
+            (
+                "deny if input.attributes.request.time > \"2020\"",
+                false,
+                true,
+            ),
+            (
+                "deny if time.parse_rfc3339_ns(input.attributes.request.time)",
+                false,
+                true,
+            ),
+            ("allow if not ok(input.token)", true, true),
+            (
+                "deny if not input.token\ndeny if not ok(input.token)",
+                true,
+                true,
+            ),
+            ("deny if input.attributes.request.http.size > 5", true, true),
+            ("deny if { input.token; not ok(input.token) }", true, false),
+            (
+                "import future.keywords.not\ndeny if not ok(input.token)",
+                true,
+                false,
+            ),
+            (
+                "deny if not input.token == \"not ok(input.a)\" # not ok(input.b)",
+                true,
+                false,
+            ),
+            (
+                "deny if not ok(input.attributes.request.http.path)",
+                true,
+                false,
+            ),
+            (
+                "deny if input.attributes.request.time.seconds > 5",
+                true,
+                false,
+            ),
+        ] {
+            let module = format!("package p\n{rules}\nallow := true\nok(x) if x == 1");
+            let conf = json!({"appendPolicies": [{"rego": {"inlineString": module}}]});
+            let policy = json!({"type": "MeshOPA", "name": "p", "spec": {"default": conf}});
+
+            let output = validate_strictly(&policy).await;
+
+            let printed = text(&output.stderr);
+            assert_eq!(output.status.success(), is_valid, "{rules}: {printed}");
+            assert_eq!(
+                printed.contains("(rego-"),
+                is_reported,
+                "{rules}: {printed}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_secret_outside_the_files_is_reported_as_not_checked() {
+        let conf = json!({"appendPolicies": [{"rego": {"secret": "elsewhere"}}]});
+        let policy = json!({"type": "MeshOPA", "name": "p", "spec": {"default": conf}});
+
+        let output = validate_strictly(&policy).await;
+
+        assert!(output.status.success());
+        assert!(text(&output.stderr).contains("was not checked"));
+    }
+}
+
+fn examples() -> Vec<Resource> {
+    let list = yaml(include_str!("resources.yaml")).remove(0);
+    list.as_array()
+        .unwrap()
+        .iter()
+        .map(|item| rest::from_value_verbatim(item).unwrap())
+        .collect()
+}
+
+fn report(versions: &[Option<&str>]) -> UpgradeReport {
+    let world = examples()
+        .into_iter()
+        .fold(World::empty(), World::with_resource);
+    let members = versions
+        .iter()
+        .map(|version| ("cp".to_owned(), version.map(str::to_owned)));
+    UpgradeReport::of_cluster(&world, &Vec::from_iter(members))
+}
+
+async fn validate_strictly(resource: &serde_json::Value) -> Output {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("r.json"), format!("{resource:#}")).unwrap();
+    ikadactl(
+        dir.path(),
+        &["validate", "--strict", "-f", "r.json"].map(str::to_owned),
+    )
+    .await
+}
+
+#[test]
+fn the_manual_and_the_code_list_the_same_notes() {
+    for release in RELEASES {
+        let page = read(
+            &Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("../../..")
+                .join(release.page),
+        );
+        let items = Vec::from_iter(page.split("\n- ").skip(1));
+
+        assert_eq!(items.len(), release.notes.len(), "{}", release.page);
+        for (item, note) in items.iter().zip(release.notes) {
+            let detector = match note.detector {
+                NoteDetector::Resources(_) => "The check ".to_owned(),
+                NoteDetector::Machine(_) | NoteDetector::Settings => "`ikada-cp run".to_owned(),
+                NoteDetector::Missing { reason, .. } => format!("No detector, because {reason}."),
+            };
+            let line = format!("\n  - `{}`: {detector}", note.id);
+            assert!(item.contains(&line), "{item}\nlacks{line}");
+        }
+    }
+}
+
+#[test]
+fn only_notes_newer_than_the_oldest_member_apply() {
+    let applies = |versions: &[Option<&str>], id: &str| {
+        report(versions)
+            .findings
+            .iter()
+            .any(|finding| finding.id == id)
+    };
+
+    assert!(applies(&[Some("0.4.0"), Some("0.3.0")], "identity-labels"));
+    assert!(!applies(&[Some("0.4.0")], "identity-labels"));
+    assert!(applies(&[Some("0.5.0-dev")], "role-limits"));
+    assert!(!applies(&[Some("0.10.0")], "role-limits"));
+}
+
+#[test]
+fn a_version_whose_notes_are_not_known_is_reported() {
+    for version in [None, Some("main"), Some("0.1.0"), Some("0.3.0-dev")] {
+        let report = report(&[Some("0.4.0"), version]);
+
+        assert_eq!(
+            report.findings[0].item.impact,
+            UpgradeImpact::Unknown,
+            "{version:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_role_that_passed_strict_validation_in_0_4_still_passes() {
+    let rule = json!({"names": ["web"], "access": ["VIEW_STATS", "GENERATE_USER_TOKEN"]});
+    let role = json!({"type": "AccessRole", "name": "team", "rules": [rule]});
+
+    let output = validate_strictly(&role).await;
+
+    assert!(output.status.success(), "{output:?}");
+    assert!(text(&output.stderr).contains("(role-limits)"));
+}

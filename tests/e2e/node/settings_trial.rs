@@ -1,0 +1,92 @@
+//! `ikada-cp run --check`.
+
+use ikada_harness::{Node, NodeConfig, Program, program};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Output},
+    time::SystemTime,
+};
+
+fn try_settings(dir: &Path, file: &str, env: &[(&str, &str)]) -> Output {
+    fs::write(dir.join("cp.yaml"), file).unwrap();
+    Command::new(program("ikada-cp").unwrap())
+        .args(["run", "--check", "--config-file", "cp.yaml"])
+        .current_dir(dir)
+        .env_clear()
+        .envs(env.iter().copied())
+        .output()
+        .unwrap()
+}
+
+#[tokio::test]
+async fn a_trial_passes_while_a_node_has_its_ports_and_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
+
+    let output = NodeConfig::bare(Program::built().unwrap(), dir.path())
+        .ports(cp.ports)
+        .flag("--data-dir", cp.data())
+        .args(&["--check"])
+        .command()
+        .output()
+        .unwrap();
+
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn a_trial_fails_where_a_start_would_and_writes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let closed = ("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
+    let opened = (closed.0, "write");
+
+    for (file, env, code) in [
+        ("{}", &[][..], 0),
+        ("apiServr: {}", &[], 1),
+        (
+            "general: {tlsCertFile: cp.yaml, tlsKeyFile: cp.yaml}",
+            &[],
+            1,
+        ),
+        ("# See cp.env.", &[closed], 0),
+        ("# See cp.env.", &[opened], 0),
+        ("# See cp.env.", &[], 1),
+        ("# See cp.env.", &[closed, ("IKADA_MODE", "global")], 1),
+        ("", &[closed], 1),
+    ] {
+        let output = try_settings(dir.path(), file, env);
+
+        assert_eq!(
+            output.status.code(),
+            Some(code),
+            "{file} {env:?}: {output:?}"
+        );
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+}
+
+#[test]
+fn a_trial_warns_of_the_files_and_variables_of_upgrade_notes() {
+    let dir = tempfile::tempdir().unwrap();
+    let pair = ikada_pki::self_signed_server(&["cp".to_owned()], &[], SystemTime::now()).unwrap();
+    fs::write(
+        dir.path().join("both.pem"),
+        format!("{}{}", pair.cert_pem, pair.key_pem),
+    )
+    .unwrap();
+    let file = "general: {tlsCertFile: both.pem, tlsKeyFile: both.pem}";
+    let env = [
+        ("https_proxy", "http://user:hunter2@127.0.0.1:1"),
+        ("AWS_CONFIG_FILE", "cp.yaml"),
+    ];
+
+    let output = try_settings(dir.path(), file, &env);
+
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{warnings}");
+    for id in ["key-in-certificate", "proxy-variables", "aws-config"] {
+        assert!(warnings.contains(id), "{warnings}");
+    }
+    assert!(!warnings.contains("hunter2"));
+}
