@@ -93,6 +93,10 @@ pub struct Join {
     /// Run this Envoy binary [default: the one of an earlier join, or envoy in PATH]
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH", value_name = "FILE")]
     pub binary_path: Option<PathBuf>,
+    /// Run this many Envoy worker threads; 0 means one per available CPU [default: the number of an
+    /// earlier join, or 2 for a sidecar and 0 for other proxies]
+    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", value_name = "COUNT")]
+    pub concurrency: Option<u32>,
     /// Accept an Envoy that is older than the tested versions
     #[arg(long)]
     pub allow_old_envoy: bool,

@@ -36,8 +36,12 @@ const UNIT: (&str, &str) = (
 const USERS: &str = include_str!("../../../../../deploy/sysusers.d/ikada-dp.conf");
 const DIRECTORY: &str = "/etc/ikada/dp";
 const FIRST_READINESS_PORT: u16 = 9902;
+/// Each worker has its own connection pools, so one for each CPU would waste memory and connections
+/// on a large machine.
+const DEFAULT_SIDECAR_WORKERS: u32 = 2;
 
 const BINARY: &str = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH";
+const CONCURRENCY: &str = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY";
 const READINESS_PORT: &str = "KUMA_READINESS_PORT";
 const LOAD_SERVICES: &str = "IKADA_DP_LOAD_SERVICES";
 const RATE_LIMIT_SERVICE: &str = "IKADA_DP_RATE_LIMIT_SERVICE";
@@ -277,6 +281,7 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         None => cloud::invitation(args, given_ca.as_deref()).await?,
     };
     let role = &invitation.role;
+    let is_sidecar = matches!(role, ikada_enroll::ProxyRole::Sidecar { .. });
     let machine = &Machine::open(&args.machine)?;
     let instance = Instance {
         machine,
@@ -294,7 +299,6 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         .iter()
         .find(|(_, other)| other.get(REDIRECT).is_some())
     {
-        let is_sidecar = matches!(role, ikada_enroll::ProxyRole::Sidecar { .. });
         ensure!(
             !is_sidecar,
             "this machine's traffic is redirected to the sidecar of {other}, so it cannot have a \
@@ -387,10 +391,17 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
             None => environment.remove(name),
         }
     }
-    // A proxy that has joined before keeps its mode.
+
+    // A proxy that has joined before keeps its workers and its mode.
+    if let Some(workers) = args.concurrency {
+        environment.set(CONCURRENCY, &workers.to_string())?;
+    } else if is_sidecar && previous.is_none() && environment.get(CONCURRENCY).is_none() {
+        environment.set(CONCURRENCY, &DEFAULT_SIDECAR_WORKERS.to_string())?;
+    }
     if previous.is_none() && environment.get(LOAD_SERVICES).is_none() {
         environment.set(LOAD_SERVICES, "on-first-use")?;
     }
+
     if args.transparent_proxy {
         environment.set(REDIRECT, &real(transparent::CONFIG))?;
     }
