@@ -385,7 +385,8 @@ impl<'a> Analysis<'a> {
             }
             ZoneProxyRole::Ingress => {
                 "Open that address to the calling zone in each firewall and load balancer on the \
-                 way, and check that the ingress runs and advertises the right address."
+                 way, and check that the ingress runs and advertises the right address. Behind \
+                 NAT, give `ikada-dp join` the public one with --advertised-address."
             }
         };
         self.fault(position).incident.fix = fix.to_owned();
