@@ -20,8 +20,12 @@ from .prerequisites import ROOT, TARGET
 
 SITE = TARGET / "site"
 CONTENTS = "docs/SUMMARY.md"
-# mdBook gives these two names a meaning of their own.
-RENAMED = {"README.md": "index.md", CONTENTS: "contents.md"}
+# mdBook gives the names README.md and SUMMARY.md a meaning of their own.
+RENAMED = {
+    "README.md": "index.md",
+    "cluster-configs/on-prem-and-cloud/README.md": "cluster-configs/on-prem-and-cloud/index.md",
+    CONTENTS: "contents.md",
+}
 PICTURES = (".png", ".svg")
 # The path of a relative link, without its anchor.
 LINK = re.compile(r"(?<=\]\()[\w./@-]+(?=[#)])")

@@ -25,6 +25,23 @@ from .waiting import TIMEOUT, Failure, wait_until
 T = TypeVar("T")
 DOMAIN = "example.org"
 GATEWAY = "192.0.2.1"
+# The two addresses of the router in front of the machines that are behind NAT.
+NAT_PUBLIC_ADDRESS = "192.0.2.2"
+NAT_GATEWAY = "10.0.0.1"
+NAT_RULES = f"""
+table ip router {{
+  chain forwarded_ports {{ type nat hook prerouting priority dstnat; }}
+  chain outgoing {{
+    type nat hook postrouting priority srcnat
+    ip saddr 10.0.0.0/24 oifname "switch" snat to {NAT_PUBLIC_ADDRESS}
+  }}
+  chain incoming {{
+    type filter hook forward priority filter
+    ct status dnat accept
+    iifname "switch" oifname "private" ct state new drop
+  }}
+}}
+"""
 # Each poll starts processes on a machine, so the usual first pauses would be too short.
 POLL_INTERVAL = 0.5
 EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -83,11 +100,15 @@ def remove_cgroups(top: Path) -> None:
 
 
 class SystemdMachine:
-    def __init__(self, network: "Network", name: str, number: int) -> None:
+    def __init__(
+        self, network: "Network", name: str, number: int, behind_nat: bool = False
+    ) -> None:
         self.network = network
         self.name = name
         self.number = number
-        self.address = f"192.0.2.{number}"
+        self.address = f"10.0.0.{number}" if behind_nat else f"192.0.2.{number}"
+        self.bridge = "private" if behind_nat else "switch"
+        self.gateway = NAT_GATEWAY if behind_nat else GATEWAY
         self.home = network.home / name
         self.cgroup = network.cgroup / name
         variables = [
@@ -145,10 +166,11 @@ class SystemdMachine:
         name = self.name
         ip(
             f"netns add {name}",
-            f"link add port{self.number} up master switch type veth peer name eth0 netns {name}",
+            f"link add port{self.number} up master {self.bridge} "
+            f"type veth peer name eth0 netns {name}",
             f"-n {name} link set eth0 address 02:00:00:00:00:{self.number:02x} up",
             f"-n {name} address add {self.address}/24 dev eth0",
-            f"-n {name} route add default via {GATEWAY}",
+            f"-n {name} route add default via {self.gateway}",
         )
         self.cgroup.mkdir(parents=True)
         self.container.launch()
@@ -284,8 +306,11 @@ class Network:
 
     def publish(self, name: str, machines: Iterable[SystemdMachine]) -> None:
         """Adds a name under example.org to the DNS."""
+        self.publish_addresses(name, [machine.address for machine in machines])
+
+    def publish_addresses(self, name: str, addresses: list[str]) -> None:
         with (self.home / "hosts").open("a") as hosts:
-            hosts.writelines(f"{machine.address} {name}.{DOMAIN}\n" for machine in machines)
+            hosts.writelines(f"{address} {name}.{DOMAIN}\n" for address in addresses)
         os.kill(self.dns.pid, signal.SIGHUP)
 
     def withdraw(self, name: str) -> None:
@@ -295,9 +320,25 @@ class Network:
         hosts.write_text("".join(line for line in lines if f" {name}.{DOMAIN}" not in line))
         os.kill(self.dns.pid, signal.SIGHUP)
 
-    def add(self, *names: str) -> list[SystemdMachine]:
+    def add_nat(self, name: str) -> None:
+        """Adds a private network, whose router has this name and drops incoming connections."""
+        ip(
+            "link add private address 02:00:00:00:00:02 up type bridge",
+            f"address add {NAT_GATEWAY}/24 dev private",
+            f"address add {NAT_PUBLIC_ADDRESS}/24 dev switch",
+        )
+        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        run("nft", NAT_RULES)
+        self.publish_addresses(name, [NAT_PUBLIC_ADDRESS])
+
+    def forward_port(self, port: int, machine: SystemdMachine) -> None:
+        """Forwards a port of the router's public address to a machine behind NAT."""
+        rule = f"ip daddr {NAT_PUBLIC_ADDRESS} tcp dport {port} dnat to {machine.address}"
+        run("nft", f"add rule ip router forwarded_ports {rule}")
+
+    def add(self, *names: str, behind_nat: bool = False) -> list[SystemdMachine]:
         added = [
-            SystemdMachine(self, name, number)
+            SystemdMachine(self, name, number, behind_nat)
             for number, name in enumerate(names, 11 + len(self.machines))
         ]
         self.machines |= {machine.name: machine for machine in added}

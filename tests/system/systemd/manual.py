@@ -44,6 +44,12 @@ def steps(page: Path, heading: str) -> list[Step]:
     return found
 
 
+def count_commands(page: Path, *headings: str) -> int:
+    """A command counts once for each machine that runs it."""
+    found = [step for heading in headings for step in steps(page, heading)]
+    return sum(len(step.machines) * len(step.commands) for step in found)
+
+
 def marked_sections() -> set[str]:
     """Returns PAGE#HEADING for each section with a block that says that these tests run it."""
     pages = (ROOT / "docs").rglob("*.md")

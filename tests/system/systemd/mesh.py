@@ -19,6 +19,7 @@ from .load import start_application
 from .site import Site
 
 WEB = "web.svc.mesh.local:8080"
+CLOUD_WEB = "web.svc.cloud.mesh.local:8080"
 EAST_WEB = "web.svc.east.mesh.local:8080"
 
 

@@ -8,7 +8,7 @@ from tests.system.harness import (
 )
 
 from . import manual
-from .site import INSTALL, UPGRADE
+from .site import INSTALL, REHEARSE, TWO_ZONES, UPGRADE
 
 # The suites for cloud identities and Kubernetes run the files in these folders.
 TESTED_ELSEWHERE = {ROOT / "deploy" / folder for folder in ("ecs", "helm", "kubernetes")}
@@ -46,6 +46,9 @@ SCENARIOS = {
     "test_install.py": Scenario(
         ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")
     ),
+    "test_main_path.py": Scenario(
+        tuple(f"{TWO_ZONES}#{heading}" for heading in ("Create *", "Add *", "Turn *", "Test *"))
+    ),
     "test_new_machines.py": Scenario(),
     "test_profiles.py": Scenario(),
     "test_removal.py": Scenario(),
@@ -53,7 +56,7 @@ SCENARIOS = {
     "test_upgrade.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
     "test_upgrade_from_0_2.py": Scenario((f"{UPGRADE}#*",), release_0_2=True),
     "test_upgrade_zones.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
-    "test_zones.py": Scenario((f"{INSTALL}#Add *",)),
+    "test_zones.py": Scenario((f"{REHEARSE}#*", f"{TWO_ZONES}#Use *")),
 }
 
 

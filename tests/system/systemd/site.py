@@ -21,6 +21,9 @@ from .load import Client, Writer
 
 BACKUP = "docs/operate/backup.md"
 INSTALL = "docs/start/install.md"
+REHEARSE = "docs/operate/rehearse.md"
+TUNING = "docs/operate/tuning.md"
+TWO_ZONES = "docs/start/two-zones.md"
 UPGRADE = "docs/operate/upgrade.md"
 PRINTS_TOKEN = re.compile(r"ikada-cp init|ikadactl enroll")
 

@@ -21,12 +21,13 @@ from .mesh import (
     Mesh,
     wait_until_healthy,
 )
-from .site import INSTALL, Site
+from .site import INSTALL, TWO_ZONES, Site
 
 pytestmark = [pytest.mark.short, pytest.mark.sandbox]
 
 
 MOST_COMMANDS = 10
+MOST_COMMANDS_FOR_TWO_ZONES = 15
 WORST_EXPOSURE = 2.5
 
 
@@ -44,12 +45,14 @@ def entries(file: Path) -> list[list[str]]:
 
 
 def test_the_first_request_takes_few_commands() -> None:
-    steps = [
-        step
-        for heading in ("Start the mesh", "Verify")
-        for step in manual.steps(ROOT / INSTALL, heading)
-    ]
-    assert sum(len(step.machines) * len(step.commands) for step in steps) <= MOST_COMMANDS
+    assert manual.count_commands(ROOT / INSTALL, "Start the mesh", "Verify") <= MOST_COMMANDS
+
+
+def test_two_zones_take_few_commands() -> None:
+    headings = list(manual.sections(ROOT / TWO_ZONES))
+    setup = headings[headings.index("Prerequisites") + 1 : headings.index("Turn on failover")]
+
+    assert manual.count_commands(ROOT / TWO_ZONES, *setup) <= MOST_COMMANDS_FOR_TWO_ZONES
 
 
 @for_each_file("systemd/*.service")
