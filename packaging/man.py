@@ -29,7 +29,7 @@ def helps(release: Release, command: list[str]) -> Iterator[tuple[list[str], lis
     )
     yield command, paragraphs
     for paragraph in paragraphs:
-        if paragraph.startswith("Commands:"):
+        if re.match(r"(Commands|[\w ]+ commands):\n", paragraph):
             for name in re.findall(r"^  (\S+)", paragraph, re.MULTILINE):
                 if name != "help":
                     yield from helps(release, [*command, name])

@@ -138,6 +138,12 @@ fn the_settings_page_is_up_to_date() {
     check("docs/reference/settings.md", "Settings", &body);
 }
 
+/// Whether a paragraph of a help has a heading such as "Commands:" or "Everyday commands:".
+pub fn is_list_of_commands(paragraph: &str) -> bool {
+    let heading = paragraph.lines().next().unwrap_or_default();
+    heading == "Commands:" || heading.ends_with(" commands:")
+}
+
 /// Returns a command and all its subcommands, each with its `--help`.
 fn helps(command: &str) -> Vec<(String, String)> {
     let (name, arguments) = command.split_once(' ').unwrap_or((command, ""));
@@ -159,10 +165,9 @@ fn helps(command: &str) -> Vec<(String, String)> {
         .flat_map(|line| [line.trim_end(), "\n"])
         .collect();
     let listed = help
-        .lines()
-        .skip_while(|line| *line != "Commands:")
-        .skip(1)
-        .take_while(|line| !line.is_empty());
+        .split("\n\n")
+        .filter(|paragraph| is_list_of_commands(paragraph))
+        .flat_map(|paragraph| paragraph.lines().skip(1));
     let names = listed
         .filter(|line| !line.starts_with("   "))
         .filter_map(|line| line.split_whitespace().next())

@@ -1,7 +1,11 @@
 //! Checks that what the manual refers to exists, and that what refers to the manual is not left
 //! behind when a page moves.
 
-use super::{Page, files, generated::all_helps, workspace};
+use super::{
+    Page, files,
+    generated::{all_helps, is_list_of_commands},
+    workspace,
+};
 use ikada_config::SETTINGS;
 use regex::Regex;
 use std::{
@@ -234,7 +238,8 @@ fn commands_and_flags_named_in_the_manual_exist() {
                 .iter()
                 .rfind(|(command, _)| format!("{} ", &found[1]).starts_with(&format!("{command} ")))
                 .unwrap();
-            let lacks_subcommand = help.contains("\nCommands:\n") && command.len() < found[1].len();
+            let lacks_subcommand =
+                help.split("\n\n").any(is_list_of_commands) && command.len() < found[1].len();
             let mut flags = line.split([' ', '=']).filter(|word| word.starts_with("--"));
             if lacks_subcommand
                 || flags.any(|flag| !help.split([' ', '[', '\n']).any(|word| word == flag))

@@ -222,6 +222,9 @@ async fn holds_that_commit_26aac69_has_stored_last_until_they_are_confirmed() ->
         sync["held"]["cause"] == "restored"
     })
     .await?;
+    let preview = ikadactl(&east.cp, &["zone", "confirm", "--dry-run", "--yes"]).await?;
+    assert!(preview.contains("Would confirm: the held"), "{preview}");
+    syncs(&east.cp, "east", |sync| sync["held"]["frozen"] == true).await?;
     has_action(&east.cp, "Deny").await?;
     assert_eq!(global.cp.api.get("/dataplanes").await?.json()?["total"], 1);
     ikadactl(&east.cp, &["zone", "confirm", "--yes"]).await?;

@@ -86,7 +86,11 @@ class TestLeastPrivilege:
 
     def test_the_permissions_can_be_written_to_files(self, mesh: Mesh) -> None:
         folder = mesh.cp.home / "permissions"
-        output = mesh.ctl(f"{ENFORCE.removesuffix(' --wait')} --output-dir {folder}")
+        command = f"{ENFORCE.removesuffix(' --wait')} --output-dir {folder}"
+        assert f"Would write {folder}/" in mesh.ctl(f"{command} --dry-run")
+        assert not folder.exists()
+
+        output = mesh.ctl(command)
         assert "Delete MeshTrafficPermission default/all" in output
         assert (folder / "meshtrafficpermission_default_observed-api.yaml").exists()
         assert "2 resources would change" in mesh.ctl(f"apply -f {folder} --atomic --dry-run")

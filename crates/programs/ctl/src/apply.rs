@@ -8,6 +8,7 @@ use crate::base::{
     args::Root,
     batch::{self, WriteFlags},
     client::{Client, item},
+    consent::ConsentFlags,
     drains::Forecast,
     effect::{split_warnings, warn_if_idle, warn_of_parts},
     fields::meta,
@@ -48,6 +49,10 @@ Examples:
   ikadactl apply -f dataplane.yaml -v name=web-1,address=10.0.0.7
   cat mesh.yaml | ikadactl apply -f -"
 )]
+#[command(mut_arg("dry_run", |flag| flag.help(
+    "Print the resources instead of sending them. With --atomic, the control plane checks them \
+     and says what would change"
+)))]
 pub struct Apply {
     /// File, directory, http(s) URL, or - for standard input (repeatable)
     #[arg(short, long, value_name = "FILE|DIR|URL|-", required = true)]
@@ -55,10 +60,8 @@ pub struct Apply {
     /// Template variables (repeatable)
     #[arg(short = 'v', long = "var", value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub vars: Vec<Pairs>,
-    /// Print the resources instead of sending them. With --atomic, the control plane checks them
-    /// and says what would change
-    #[arg(long)]
-    pub dry_run: bool,
+    #[command(flatten)]
+    pub consent: ConsentFlags,
     /// Validate all resources together, and write all of them or none. --prune, --wait, --watch and
     /// --message imply it
     #[arg(long)]
@@ -409,7 +412,7 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
         || args.watch.is_some()
         || args.write.message.is_some();
     let ready = gather(
-        Some(root).filter(|_| is_atomic || !args.dry_run),
+        Some(root).filter(|_| is_atomic || !args.consent.dry_run),
         &args.file,
         &args.vars,
         &args.mesh,
@@ -422,7 +425,7 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
             prune,
         )?;
         let request = BatchRequest {
-            dry_run: args.dry_run,
+            dry_run: args.consent.dry_run,
             message: args.write.message.clone().unwrap_or_default(),
             ..request
         };
@@ -431,9 +434,15 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
         forecast.warn_of_drains();
         let outcome = match args.watch {
             Some(duration) => watch::run(&client, request, duration, args).await,
-            None => batch::write(&client, "/_batch", &request, args.dry_run, &args.write)
-                .await
-                .map(|()| ExitCode::SUCCESS),
+            None => batch::write(
+                &client,
+                "/_batch",
+                &request,
+                args.consent.dry_run,
+                &args.write,
+            )
+            .await
+            .map(|()| ExitCode::SUCCESS),
         };
         return outcome.inspect(|_| forecast.warn_if_incomplete());
     }
@@ -443,7 +452,7 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
 }
 
 async fn one_by_one(root: &Root, args: &Apply, ready: Vec<PreparedResource>) -> anyhow::Result<()> {
-    if args.dry_run {
+    if args.consent.dry_run {
         // Otherwise the control plane says so.
         ready
             .iter()

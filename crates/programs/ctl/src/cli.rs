@@ -1,5 +1,9 @@
 //! The list of commands. Each command defines its own arguments.
 
+mod help;
+#[cfg(test)]
+mod tree_tests;
+
 use crate::base::{args::Root, exit};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
@@ -15,7 +19,7 @@ pub struct Cli {
 
 /// The arguments of this process. If they are wrong, it exits with clap's text.
 pub fn parse() -> Cli {
-    let mut command = ikada_cli::environment(Cli::command(), false);
+    let mut command = ikada_cli::environment(help::group_commands(Cli::command()), false);
     let matches = command.try_get_matches_from_mut(std::env::args_os());
     matches
         .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|e| e.format(&mut command)))
@@ -37,7 +41,9 @@ pub fn parse() -> Cli {
         })
 }
 
-const ROOT_EXAMPLES: &str = "Examples:
+const ROOT_EXAMPLES: &str = "Every command that changes something takes --dry-run and --yes.
+
+Examples:
   ikadactl get meshes
   ikadactl apply -f policies/ --address \
                              http://cp.example.org:5681
@@ -68,7 +74,7 @@ pub enum Command {
     Delete(crate::delete::Delete),
     /// Show what applying files, or a rollback, would do to resources, proxies and permissions
     Diff(crate::diff::Diff),
-    /// Rewrite legacy policies, or move a mesh from mtls and tags to identities and labels
+    /// Update a mesh in place: rewrite its legacy policies, or its mtls and tags
     Convert(crate::convert::Convert),
     /// Explain whether a client can call a service, and which policies and endpoints apply
     Why(crate::why::Why),
@@ -98,9 +104,9 @@ pub enum Command {
     Tune(crate::tune::Tune),
     /// Write an archive for a bug report, without secrets
     SupportBundle(crate::support_bundle::SupportBundle),
-    /// Copy a running Kuma into this control plane, with its keys
+    /// Move from a Universal Kuma (VMs): copy its resources and keys here
     Migrate(crate::migrate::Migrate),
-    /// Replace a Kuma on Kubernetes under its running Pods
+    /// Move from a Kuma zone on Kubernetes: replace it under its running Pods
     Takeover(crate::migrate::kubernetes::Takeover),
     /// Administer a cluster of control planes
     Cluster(crate::cluster::Cluster),

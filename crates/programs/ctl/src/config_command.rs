@@ -4,6 +4,7 @@ use crate::base::{
     args::Root,
     client::Client,
     config::{self, ApiServer, Configuration, Header},
+    consent::{ConsentFlags, report_dry_run},
     output, table,
 };
 use anyhow::{anyhow, bail};
@@ -59,18 +60,24 @@ pub enum ControlPlanes {
         /// Authentication settings, as in kumactl: token=<JWT>
         #[arg(long, value_name = "KEY=VALUE", value_parser = ikada_cli::pairs)]
         auth_conf: Vec<Pairs>,
+        #[command(flatten)]
+        consent: ConsentFlags,
     },
     /// Switch to another control plane
     Switch {
         /// Name
         #[arg(long)]
         name: String,
+        #[command(flatten)]
+        consent: ConsentFlags,
     },
     /// Remove a control plane from the configuration
     Remove {
         /// Name
         #[arg(long)]
         name: String,
+        #[command(flatten)]
+        consent: ConsentFlags,
     },
 }
 
@@ -96,6 +103,7 @@ pub async fn run(root: &Root, args: &Config) -> anyhow::Result<()> {
             headers,
             auth_type,
             auth_conf,
+            consent,
         } => {
             if config.control_plane(name).is_some() && !overwrite {
                 bail!(
@@ -125,23 +133,39 @@ pub async fn run(root: &Root, args: &Config) -> anyhow::Result<()> {
             if !skip_check {
                 check(&Client::to(api.clone(), root.api_timeout)?).await?;
             }
+            if consent.dry_run {
+                return report_dry_run(&format!(
+                    "Would save {} as {name:?} in {}, and switch to it.",
+                    api.url,
+                    path.display()
+                ));
+            }
+
             config.put(name, api);
             config::save(&path, &config)?;
             output::line(&format!("added Control Plane {name:?}"))?;
         }
-        ControlPlanes::Switch { name } => {
+        ControlPlanes::Switch { name, consent } => {
             let context = config
                 .contexts
                 .iter()
                 .find(|c| c.control_plane == *name)
                 .map(|c| c.name.clone());
             config.current_context = context.ok_or_else(|| unknown(name))?;
+            if consent.dry_run {
+                return report_dry_run(&format!("Would switch to {name:?} in {}.", path.display()));
+            }
+
             config::save(&path, &config)?;
         }
-        ControlPlanes::Remove { name } => {
+        ControlPlanes::Remove { name, consent } => {
             if config.control_plane(name).is_none() {
                 return Err(unknown(name));
             }
+            if consent.dry_run {
+                return report_dry_run(&format!("Would remove {name:?} from {}.", path.display()));
+            }
+
             config.control_planes.retain(|cp| cp.name != *name);
             config.contexts.retain(|c| c.control_plane != *name);
             if !config

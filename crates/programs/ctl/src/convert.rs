@@ -12,6 +12,7 @@ use crate::{
         args::Root,
         batch::{self, WriteFlags},
         client::Client,
+        consent::ConsentFlags,
         fields::meta,
         inventory, output,
         preview::{hide_keys_of, impact_text, preview},
@@ -34,11 +35,11 @@ use std::{collections::BTreeSet, path::PathBuf};
 /// `convert`.
 #[derive(Debug, Args)]
 #[command(
-    group(ArgGroup::new("writes").args(["apply", "steps"])),
+    group(ArgGroup::new("writes").args(["apply", "yes", "steps"]).multiple(true)),
     after_help = "The new policies go to standard output. The report goes to standard error: what \
                   stays and why, and what each proxy
 would do differently. A kind stays if its successors would change traffic. Nothing is written \
-                  without --apply.
+                  without --apply or --yes.
 The new policies are in Kubernetes' form if the old ones are.
 With --steps, it prints ordered steps that move the whole mesh from mtls and tags to a \
                   MeshIdentity, labels and MeshServices.
@@ -50,13 +51,20 @@ Examples:
   ikadactl convert --mesh shop --steps shop-steps
   ikadactl convert --steps shop-steps --step 1"
 )]
+#[command(mut_arg("dry_run", |flag| flag.help(
+    "Show what would happen, and change nothing. Without --apply, --yes or --steps it compares no \
+     traffic, and also works with a Kuma control plane"
+)))]
+#[command(mut_arg("yes", |flag| flag.help(
+    "Without --steps, the same as --apply"
+)))]
 pub struct Convert {
     /// The mesh whose policies are converted
     #[arg(short, long, default_value = "default")]
     mesh: String,
     /// Convert the policies in this file, directory, http(s) URL, or - for standard input, without
     /// a control plane (repeatable)
-    #[arg(short, long, value_name = "FILE|DIR|URL|-", conflicts_with_all = ["apply", "full"])]
+    #[arg(short, long, value_name = "FILE|DIR|URL|-", conflicts_with_all = ["apply", "yes", "full"])]
     file: Vec<String>,
     /// Show every change of every proxy, not only the first ones
     #[arg(long)]
@@ -74,21 +82,26 @@ pub struct Convert {
     /// Also write the report to this file, as JSON
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Only print the new policies and what stays, without comparing traffic. This also works with
-    /// a Kuma control plane
-    #[arg(long, conflicts_with_all = ["apply", "full"])]
-    dry_run: bool,
+    #[command(flatten)]
+    consent: ConsentFlags,
     /// Plan the way to a MeshIdentity, labels and MeshServices, and keep its steps in this folder
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "dry_run"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "apply"])]
     steps: Option<PathBuf>,
     /// Apply this step of the folder's plan, and wait until the next one is safe
-    #[arg(long, value_name = "NUMBER", requires = "steps", conflicts_with_all = ["apply", "file", "dry_run"])]
+    #[arg(long, value_name = "NUMBER", requires = "steps", conflicts_with_all = ["apply", "file"])]
     step: Option<usize>,
     /// Undo this step of the folder's plan, and wait until the one before can be undone
-    #[arg(long, value_name = "NUMBER", requires = "steps", conflicts_with_all = ["step", "apply", "file", "dry_run"])]
+    #[arg(long, value_name = "NUMBER", requires = "steps", conflicts_with_all = ["step", "apply", "file"])]
     undo: Option<usize>,
     #[command(flatten)]
     write: WriteFlags,
+}
+
+impl Convert {
+    /// Whether the conversion goes to the control plane, which only checks it in a dry run.
+    fn applies(&self) -> bool {
+        self.apply || (self.consent.yes && self.steps.is_none())
+    }
 }
 
 async fn read(client: &Client, kind: Kind, mesh: &str) -> Result<Vec<Resource>> {
@@ -254,7 +267,7 @@ async fn of_files(args: &Convert) -> Result<Conversion> {
     })
 }
 
-/// Converts the stored policies. Unless `--dry-run` is set, it compares the traffic.
+/// Converts the stored policies. Unless `--dry-run` is given alone, it compares the traffic.
 async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
     let mesh = read_mesh(client, &args.mesh).await?;
     let mesh = mesh.view::<Mesh>().context("the Mesh cannot be read")?;
@@ -271,7 +284,7 @@ async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
     } else {
         None
     };
-    if args.dry_run {
+    if args.consent.dry_run && !args.applies() {
         return Ok(Conversion {
             plan: Plan::of(mesh, &all),
             impact: None,
@@ -299,13 +312,13 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
             None => planning::run(&client, args, &Folder(path)).await,
         };
     }
-    ensure!(args.apply || !args.write.wait, "--wait needs --apply");
+    ensure!(args.applies() || !args.write.wait, "--wait needs --apply");
     let conversion = if args.file.is_empty() {
         of_store(&Client::new(root)?, args).await?
     } else {
         of_files(args).await?
     };
-    if !args.apply {
+    if !args.applies() {
         let documents: Vec<String> = conversion
             .plan
             .created
@@ -333,7 +346,7 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         return Ok(());
     }
     report(&impact_text(&impact, args.full)?);
-    if !args.apply {
+    if !args.applies() {
         let how = if kubernetes.is_some() {
             "Apply the new policies with kubectl, then delete the old ones"
         } else {
@@ -353,9 +366,10 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         "/_batch",
         &BatchRequest {
             message,
+            dry_run: args.consent.dry_run,
             ..plan.batch()
         },
-        false,
+        args.consent.dry_run,
         &args.write,
     )
     .await

@@ -6,6 +6,7 @@ use crate::{
         args::{Root, types},
         batch::{self, WriteFlags},
         client::{Client, item},
+        consent::ConsentFlags,
         effect::split_warnings,
         names::{absence, locate, require_mesh, subject},
         output,
@@ -49,9 +50,8 @@ pub struct Delete {
     /// Mesh of the resources
     #[arg(short, long, default_value = "default")]
     pub mesh: String,
-    /// Let the control plane check the deletion, and delete nothing
-    #[arg(long)]
-    pub dry_run: bool,
+    #[command(flatten)]
+    pub consent: ConsentFlags,
     /// Succeed if a resource does not exist. Its mesh must exist, unless the files have it too
     #[arg(long)]
     pub ignore_not_found: bool,
@@ -104,11 +104,18 @@ impl Delete {
         }
         let request = BatchRequest {
             delete,
-            dry_run: self.dry_run,
+            dry_run: self.consent.dry_run,
             message: self.write.message.clone().unwrap_or_default(),
             ..Default::default()
         };
-        batch::write(client, "/_batch", &request, self.dry_run, &self.write).await
+        batch::write(
+            client,
+            "/_batch",
+            &request,
+            self.consent.dry_run,
+            &self.write,
+        )
+        .await
     }
 }
 
@@ -136,7 +143,7 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     let client = Client::new(root)?;
     let key = Key::new(kind, &args.mesh, name);
     let path = locate(&client, kind, &args.mesh, name).await?;
-    if args.dry_run || args.write.wait || args.write.message.is_some() {
+    if args.consent.dry_run || args.write.wait || args.write.message.is_some() {
         return args.together(&client, vec![(key, path)]).await;
     }
     let answer = client.call(Method::DELETE, &path, None).await?;

@@ -3,15 +3,18 @@
 
 use crate::base::{
     args::Root,
+    batch,
     client::{Client, kind},
     config::{self, Header},
+    consent::ConsentFlags,
     effect::{split_warnings, warn_if_idle},
     fields::without_read_only_fields,
     names::locate_existing,
-    output,
+    output, typed,
 };
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
+use ikada_api_types::batch::{BatchRequest, Precondition};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use std::{
@@ -44,6 +47,8 @@ pub struct Edit {
     /// Mesh of the resource
     #[arg(short, long, default_value = "default")]
     mesh: String,
+    #[command(flatten)]
+    consent: ConsentFlags,
 }
 
 /// Runs the editor through the shell, because the variable may hold arguments, as in `code --wait`.
@@ -100,6 +105,17 @@ fn parse(text: &str, original: &Value) -> Result<Option<Value>> {
     Ok(Some(edited))
 }
 
+/// The batch with which the control plane checks an edit without storing it.
+fn dry_run_batch(edited: Value, etag: Option<String>) -> Result<BatchRequest> {
+    let id = typed::decode(&edited)?;
+    Ok(BatchRequest {
+        resources: vec![edited],
+        preconditions: vec![Precondition { id, etag }],
+        dry_run: true,
+        ..Default::default()
+    })
+}
+
 /// `ikadactl edit`.
 ///
 /// # Errors
@@ -118,8 +134,9 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
     let etag = response
         .headers()
         .get("etag")
-        .and_then(|etag| etag.to_str().ok());
-    api.headers.extend(etag.map(|etag| Header {
+        .and_then(|etag| etag.to_str().ok())
+        .map(str::to_owned);
+    api.headers.extend(etag.as_deref().map(|etag| Header {
         key: "if-match".to_owned(),
         value: etag.to_owned(),
     }));
@@ -143,11 +160,15 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
     let file = directory.path().join("resource.yaml");
     let mut text = output::resource_yaml(&original)?;
     let mut rejection = None::<anyhow::Error>;
+    let instruction = if args.consent.dry_run {
+        "Save and quit to check the change, which is not stored (--dry-run)."
+    } else {
+        "Save and quit to apply. An empty or unchanged file cancels."
+    };
     let failure = loop {
-        let notes = rejection.as_ref().map_or_else(
-            || "Save and quit to apply. An empty or unchanged file cancels.".to_owned(),
-            |e| format!("{e:#}"),
-        );
+        let notes = rejection
+            .as_ref()
+            .map_or_else(|| instruction.to_owned(), |e| format!("{e:#}"));
         let saved = match in_editor(&file, &notes, &text) {
             Ok(saved) => saved,
             Err(e) => break e,
@@ -164,7 +185,14 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
                 continue;
             }
         };
-        let answer = match conditional.call(Method::PUT, &path, Some(&edited)).await {
+        let sent = if args.consent.dry_run {
+            client
+                .post("/_batch", &dry_run_batch(edited, etag.clone())?)
+                .await
+        } else {
+            conditional.call(Method::PUT, &path, Some(&edited)).await
+        };
+        let answer = match sent {
             Ok(answer) if answer.status == StatusCode::PRECONDITION_FAILED => {
                 break anyhow!("somebody else has changed {kind} {:?} meanwhile", args.name);
             }
@@ -173,6 +201,7 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
         };
         let is_invalid = answer.status == StatusCode::BAD_REQUEST;
         match answer.ok() {
+            Ok(answer) if args.consent.dry_run => return batch::print(&answer.decode()?, true),
             Ok(answer) => {
                 let (lasting, deferred) = split_warnings(&answer);
                 answer

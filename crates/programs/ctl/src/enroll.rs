@@ -1,11 +1,17 @@
 //! `enroll`: prints the token with which a machine joins in one command.
 
-use crate::base::{args::Root, client::Client, output};
+use crate::base::{
+    args::Root,
+    client::Client,
+    consent::{ConsentFlags, report_dry_run},
+    output,
+    server_config::ServerConfig,
+};
 use anyhow::Context;
 use clap::{ArgGroup, Args};
 use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest};
 use ikada_cli::Pairs;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true).args(["service", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"]))]
@@ -78,6 +84,8 @@ pub struct Enroll {
     /// Delete all of those keys but the newest, which ends the tokens that they signed
     #[arg(long)]
     delete_old_keys: bool,
+    #[command(flatten)]
+    consent: ConsentFlags,
 }
 
 async fn change_keys(root: &Root, method: Method) -> anyhow::Result<()> {
@@ -103,7 +111,53 @@ async fn change_keys(root: &Root, method: Method) -> anyhow::Result<()> {
     }))
 }
 
+/// What the command would do, as the end of a sentence that begins with "Would".
+fn describe_effect(args: &Enroll) -> String {
+    if let Some(service) = &args.service {
+        let proxies = if args.gateway { "gateways" } else { "sidecars" };
+        let mesh = args.mesh.as_deref().unwrap_or("default");
+        format!("print a token for {proxies} of the service {service:?} in the mesh {mesh:?}")
+    } else if let Some(zone) = &args.zone {
+        format!("print a token for the zone {zone:?}")
+    } else if args.node {
+        format!(
+            "store and print a join token for nodes (uses: {})",
+            args.uses.unwrap_or(1)
+        )
+    } else if args.rotate_key {
+        "create a new key for the tokens of ingresses and egresses".to_owned()
+    } else if args.delete_old_keys {
+        "delete the old keys of ingresses and egresses, which ends their tokens".to_owned()
+    } else {
+        let proxies = if args.ingress {
+            "ingresses"
+        } else {
+            "egresses"
+        };
+        format!("print a token for {proxies}, and create its signing key if there is none")
+    }
+}
+
+async fn dry_run(client: &Client, args: &Enroll) -> anyhow::Result<()> {
+    let answer = client.get("/config").await?;
+
+    // A user may be allowed to enroll, but not to read the settings.
+    if answer.status != StatusCode::FORBIDDEN {
+        let config: ServerConfig = answer.ok()?.decode_leniently()?;
+        anyhow::ensure!(
+            args.node || config.is_global() == args.zone.is_some(),
+            "zones are enrolled on a global, and proxies on a node of their zone"
+        );
+    }
+
+    report_dry_run(&format!("Would {}.", describe_effect(args)))
+}
+
 pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
+    if args.consent.dry_run {
+        return dry_run(&Client::new(root)?, args).await;
+    }
+
     let (enrollee, command) = match args {
         Enroll {
             rotate_key: true, ..

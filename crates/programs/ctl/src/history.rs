@@ -4,6 +4,7 @@ use crate::base::{
     args::{Format, Root},
     batch::{self, WriteFlags},
     client::{self, Client, encode},
+    consent::ConsentFlags,
     names, output, table,
 };
 use clap::Args;
@@ -84,9 +85,8 @@ pub struct Rollback {
     /// Return to the state at this revision. Without it, the resource's latest change is undone
     #[arg(long)]
     pub revision: Option<u64>,
-    /// Show what would change, and write nothing
-    #[arg(long)]
-    pub dry_run: bool,
+    #[command(flatten)]
+    pub consent: ConsentFlags,
     #[command(flatten)]
     pub write: WriteFlags,
 }
@@ -218,14 +218,14 @@ pub async fn rollback(root: &Root, args: &Rollback) -> anyhow::Result<()> {
         mesh: args.all.then(|| args.mesh.clone()),
         keep_mesh: args.keep_mesh,
         revision: args.revision,
-        dry_run: args.dry_run,
+        dry_run: args.consent.dry_run,
         message: args.write.message.clone().unwrap_or_default(),
     };
     batch::write(
         &Client::new(root)?,
         "/_rollback",
         &request,
-        args.dry_run,
+        args.consent.dry_run,
         &args.write,
     )
     .await

@@ -5,11 +5,13 @@ use crate::base::{
     batch,
     claims::TokenClaims,
     client::{Client, encode, item},
+    consent::{ConsentFlags, report_dry_run},
     names::require_mesh,
     output,
     pages::all_items,
     table, typed,
 };
+use crate::cluster::describe_revocation;
 use anyhow::{Context, Result, bail, ensure};
 use base64::{
     Engine,
@@ -84,6 +86,8 @@ Examples:
         /// Mesh of a dataplane token, unless the file names it
         #[arg(short, long)]
         mesh: Option<String>,
+        #[command(flatten)]
+        consent: ConsentFlags,
     },
 }
 
@@ -235,7 +239,7 @@ fn identify(text: &str) -> Result<(Option<KeyScope>, String)> {
 }
 
 /// Adds an id to a list, without losing one that somebody else adds meanwhile.
-async fn revoke(client: &Client, key: &Key, id: &str) -> Result<()> {
+async fn revoke(client: &Client, key: &Key, id: &str, dry_run: bool) -> Result<()> {
     for _ in 0..ATTEMPTS {
         let resource = ResourceId::from(key);
         let (secret, text, etag) =
@@ -258,6 +262,7 @@ async fn revoke(client: &Client, key: &Key, id: &str) -> Result<()> {
         let request = BatchRequest {
             resources: vec![secret],
             preconditions: vec![Precondition { id: resource, etag }],
+            dry_run,
             ..Default::default()
         };
         let answer = client.post("/_batch", &request).await?;
@@ -268,6 +273,9 @@ async fn revoke(client: &Client, key: &Key, id: &str) -> Result<()> {
                 .iter()
                 .flat_map(|item| &item.warnings)
                 .for_each(|warning| output::warn(warning));
+            if dry_run {
+                return report_dry_run(&format!("Would add the id {id} to {key}."));
+            }
             return output::line(&format!("added the id {id} to {key}"));
         }
     }
@@ -280,13 +288,14 @@ async fn revoke(client: &Client, key: &Key, id: &str) -> Result<()> {
 /// The token cannot be read, or the control plane refuses.
 pub async fn run(root: &Root, args: &Token) -> Result<()> {
     let client = Client::new(root)?;
-    let (id, kind, file, mesh) = match &args.what {
+    let (id, kind, file, mesh, consent) = match &args.what {
         What::Revoke {
             id,
             kind,
             file,
             mesh,
-        } => (id, kind, file, mesh),
+            consent,
+        } => (id, kind, file, mesh, consent),
         What::List(output) => {
             let cells = |row: &Row| {
                 [&row.kind, &row.mesh, &row.id, &row.state]
@@ -347,6 +356,9 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
         require_mesh(&client, own).await?;
     }
     let Some(scope) = scope else {
+        if consent.dry_run {
+            return report_dry_run(&describe_revocation(&client, &id).await?);
+        }
         client
             .call(
                 Method::DELETE,
@@ -358,7 +370,7 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
         return output::line(&format!("revoked join token {id}"));
     };
     if file.is_some() {
-        return revoke(&client, &list_key(&scope), &id).await;
+        return revoke(&client, &list_key(&scope), &id, consent.dry_run).await;
     }
     ensure!(
         matches!(
@@ -368,7 +380,7 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
         "{id:?} is not the id of a token, which is a UUID. For a token with another kind of id, \
          use --file"
     );
-    revoke(&client, &list_key(&scope), &id).await?;
+    revoke(&client, &list_key(&scope), &id, consent.dry_run).await?;
     output::warn(
         "such tokens are not stored, so it is unknown whether one has this id and kind. Compare \
          them with the audit log, or use --file",

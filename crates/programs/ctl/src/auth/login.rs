@@ -8,6 +8,7 @@ use crate::base::{
     args::Root,
     client::{Client, encode},
     config::{self, ApiServer, Configuration},
+    consent::{ConsentFlags, report_dry_run},
     output,
 };
 use anyhow::{Context, anyhow, bail};
@@ -45,6 +46,8 @@ pub struct Login {
     /// Name under which a new control plane is saved [default: its host and port]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    #[command(flatten)]
+    consent: ConsentFlags,
 }
 
 /// `logout`.
@@ -54,6 +57,8 @@ pub struct Logout {
     /// End all sessions of this user instead (administrators only)
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
+    #[command(flatten)]
+    consent: ConsentFlags,
 }
 
 fn with_token(api: &ApiServer, token: Option<String>) -> ApiServer {
@@ -128,8 +133,8 @@ async fn code_from_browser(listener: TcpListener) -> anyhow::Result<String> {
     }
 }
 
-/// Leads the user through the provider's login, and returns the session token.
-async fn by_oidc(client: &Client, args: &Login) -> anyhow::Result<String> {
+/// The address at which a login with the OIDC provider begins.
+async fn login_url(client: &Client) -> anyhow::Result<String> {
     let methods: LoginMethods = request(client, Method::GET, "/auth", None).await?;
     let Some(url) = methods
         .login_url
@@ -140,6 +145,12 @@ async fn by_oidc(client: &Client, args: &Login) -> anyhow::Result<String> {
              login --token-file FILE`"
         );
     };
+    Ok(url)
+}
+
+/// Leads the user through the provider's login, and returns the session token.
+async fn by_oidc(client: &Client, args: &Login) -> anyhow::Result<String> {
+    let url = login_url(client).await?;
     let verifier = random_secret();
     let url = output::shown(&format!("{url}?challenge={}", challenge(&verifier)));
     if let Some(browser) = browser().filter(|_| !args.no_browser) {
@@ -196,21 +207,34 @@ pub async fn login(root: &Root, args: &Login) -> anyhow::Result<()> {
         api = entry.coordinates.api_server.clone();
         config::override_with(&mut api, root)?;
     }
-    if root.token.is_none() && root.token_file.is_none() {
-        api = with_token(
-            &api,
-            Some(by_oidc(&Client::to(with_token(&api, None), root.api_timeout)?, args).await?),
-        );
-    }
-    let client = Client::to(api.clone(), root.api_timeout)?;
-    let user: Principal = request(&client, Method::GET, "/who-am-i", None)
-        .await
-        .context("the code or the token was not accepted")?;
     let name = args
         .name
         .clone()
         .or(known)
         .unwrap_or_else(|| api.url.split('/').nth(2).unwrap_or(&api.url).to_owned());
+
+    if root.token.is_none() && root.token_file.is_none() {
+        let anonymous = Client::to(with_token(&api, None), root.api_timeout)?;
+        if args.consent.dry_run {
+            let url = login_url(&anonymous).await?;
+            return report_dry_run(&format!(
+                "Would log in at {url}, and save the login to {name:?}."
+            ));
+        }
+        api = with_token(&api, Some(by_oidc(&anonymous, args).await?));
+    }
+
+    let client = Client::to(api.clone(), root.api_timeout)?;
+    let user: Principal = request(&client, Method::GET, "/who-am-i", None)
+        .await
+        .context("the code or the token was not accepted")?;
+    if args.consent.dry_run {
+        return report_dry_run(&format!(
+            "Would save the login to {name:?} as {}",
+            describe(&user)
+        ));
+    }
+
     saved.put(&name, api);
     config::save(&path, &saved)?;
     if (root.token.is_some() || root.token_file.is_some()) && env::var_os("IKADA_API_URL").is_some()
@@ -228,6 +252,9 @@ pub async fn login(root: &Root, args: &Login) -> anyhow::Result<()> {
 /// The session cannot be ended. Its token is then kept, so that the command can be repeated.
 pub async fn logout(root: &Root, args: &Logout) -> anyhow::Result<()> {
     if let Some(user) = &args.user {
+        if args.consent.dry_run {
+            return report_dry_run(&format!("Would end all sessions of {user:?}."));
+        }
         let result: EndedSessions = request(
             &Client::new(root)?,
             Method::DELETE,
@@ -254,6 +281,15 @@ pub async fn logout(root: &Root, args: &Logout) -> anyhow::Result<()> {
         .auth_conf
         .values()
         .any(|token| session::key_of(token).is_some());
+    if args.consent.dry_run {
+        let action = if is_session {
+            "end the session and remove"
+        } else {
+            "remove"
+        };
+        return report_dry_run(&format!("Would {action} the saved token of {}.", api.url));
+    }
+
     if is_session {
         request::<EndedSessions>(
             &Client::to(api.clone(), root.api_timeout)?,

@@ -6,6 +6,7 @@ pub mod batch;
 pub mod claims;
 pub mod client;
 pub mod config;
+pub mod consent;
 pub mod drains;
 pub mod effect;
 pub mod exit;

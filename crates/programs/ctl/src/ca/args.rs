@@ -1,6 +1,6 @@
 //! Arguments of `ca`.
 
-use crate::base::args::Output;
+use crate::base::{args::Output, consent::ConsentFlags};
 use clap::{Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
 
@@ -41,19 +41,41 @@ pub enum Command {
         new: NewCa,
         #[command(flatten)]
         wait: Wait,
+        #[command(flatten)]
+        consent: ConsentFlags,
     },
     /// Add a new CA to the trust bundle of all proxies
     #[command(after_help = "Examples:\n  ikadactl ca start --name ca-2027")]
-    Start(NewCa),
+    Start {
+        #[command(flatten)]
+        new: NewCa,
+        #[command(flatten)]
+        consent: ConsentFlags,
+    },
     /// Issue certificates from the new CA, once all proxies trust it
     #[command(after_help = "Examples:\n  ikadactl ca switch --timeout 10m")]
-    Switch(Wait),
+    Switch {
+        #[command(flatten)]
+        wait: Wait,
+        #[command(flatten)]
+        consent: ConsentFlags,
+    },
     /// Delete the old CA, once no proxy uses a certificate that it issued
     #[command(after_help = "Examples:\n  ikadactl ca finish --skip-offline")]
-    Finish(Wait),
+    Finish {
+        #[command(flatten)]
+        wait: Wait,
+        #[command(flatten)]
+        consent: ConsentFlags,
+    },
     /// Go back to the old CA, and delete the new one
     #[command(after_help = "Examples:\n  ikadactl ca abort")]
-    Abort(Wait),
+    Abort {
+        #[command(flatten)]
+        wait: Wait,
+        #[command(flatten)]
+        consent: ConsentFlags,
+    },
 }
 
 /// The CA that a mesh is to have.

@@ -2,12 +2,14 @@
 //! it is taken.
 
 mod args;
+mod dry_run;
 
 pub use args::Ca;
 
 use crate::base::{
     args::{Format, Root},
     client::{Client, encode},
+    consent::report_dry_run,
     output::{self, shown},
     table,
 };
@@ -43,17 +45,22 @@ pub async fn run(root: &Root, args: &Ca) -> anyhow::Result<()> {
         mesh: args.mesh.clone(),
         path: format!("/meshes/{}/_ca", encode(&args.mesh)),
     };
+
+    if let Some(effect) = dry_run::describe(&ca, &args.command).await? {
+        return report_dry_run(&effect);
+    }
+
     match &args.command {
         Command::Status(form) => ca.show(form.output).await,
-        Command::Start(new) => ca.start(new).await,
-        Command::Switch(wait) => ca.switch(RotationStep::Switch, wait).await,
-        Command::Finish(wait) => ca.end(RotationStep::Finish, wait).await,
-        Command::Rotate { new, wait } => {
+        Command::Start { new, .. } => ca.start(new).await,
+        Command::Switch { wait, .. } => ca.switch(RotationStep::Switch, wait).await,
+        Command::Finish { wait, .. } => ca.end(RotationStep::Finish, wait).await,
+        Command::Rotate { new, wait, .. } => {
             ca.start(new).await?;
             ca.switch(RotationStep::Switch, wait).await?;
             ca.end(RotationStep::Finish, wait).await
         }
-        Command::Abort(wait) => {
+        Command::Abort { wait, .. } => {
             ca.switch(RotationStep::SwitchBack, wait).await?;
             ca.end(RotationStep::Abort, wait).await
         }
@@ -100,6 +107,31 @@ fn read_backend(file: &Path) -> anyhow::Result<(Option<String>, ExternalBackend)
     ))
 }
 
+/// Reads the files of a new CA into the first request of a rotation.
+fn start_request(new: &NewCa) -> anyhow::Result<RotationRequest> {
+    let provided = match (&new.cert_file, &new.key_file) {
+        (Some(cert), Some(key)) => Some(ProvidedCa {
+            cert: read(cert)?,
+            key: read(key)?,
+        }),
+        _ => None,
+    };
+    let (name, external) = new
+        .backend
+        .as_deref()
+        .map(read_backend)
+        .transpose()?
+        .unzip();
+
+    Ok(RotationRequest {
+        step: RotationStep::Start,
+        skip: None,
+        name: new.name.clone().or(name.flatten()),
+        provided,
+        external,
+    })
+}
+
 impl MeshCa {
     async fn show(&self, format: Format) -> anyhow::Result<()> {
         let answer = self.client.get(&self.path).await?.ok()?;
@@ -111,26 +143,7 @@ impl MeshCa {
     }
 
     async fn start(&self, new: &NewCa) -> anyhow::Result<()> {
-        let provided = match (&new.cert_file, &new.key_file) {
-            (Some(cert), Some(key)) => Some(ProvidedCa {
-                cert: read(cert)?,
-                key: read(key)?,
-            }),
-            _ => None,
-        };
-        let (name, external) = new
-            .backend
-            .as_deref()
-            .map(read_backend)
-            .transpose()?
-            .unzip();
-        let request = RotationRequest {
-            step: RotationStep::Start,
-            skip: None,
-            name: new.name.clone().or(name.flatten()),
-            provided,
-            external,
-        };
+        let request = start_request(new)?;
         let rotation = self
             .client
             .post(&self.path, &request)

@@ -1,6 +1,6 @@
 //! Arguments of `cluster …`.
 
-use crate::base::args::Output;
+use crate::base::{args::Output, consent::ConsentFlags};
 use clap::{Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
 
@@ -87,6 +87,8 @@ Examples:
         #[arg(value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
+        consent: ConsentFlags,
+        #[command(flatten)]
         output: Output,
     },
     /// Save or restore a backup
@@ -120,15 +122,17 @@ Examples:
   ikadactl cluster recover --data-dir /var/lib/ikada-cp                 # shows what the node has
   ikadactl cluster recover --data-dir /var/lib/ikada-cp --yes"
     )]
+    #[command(mut_arg("yes", |flag| flag.help(
+        "Perform the recovery; without this flag the command only shows the node's last log entry"
+    )))]
     Recover {
         /// Data directory of the control plane, which must be stopped
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
         #[command(flatten)]
         node: Node,
-        /// Perform the recovery; without this flag the command only shows the node's last log entry
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: ConsentFlags,
         #[command(flatten)]
         output: Output,
     },
@@ -144,6 +148,9 @@ Examples:
   ikadactl cluster tune --reset      # returns to the values in each node's configuration
   ikadactl cluster tune -o yaml"
     )]
+    #[command(mut_arg("yes", |flag| flag.help(
+        "Without --reset, the same as --apply"
+    )))]
     Tune {
         /// Apply the proposal to all nodes, overriding their profile
         #[arg(long, conflicts_with = "reset")]
@@ -151,6 +158,8 @@ Examples:
         /// Reset the applied settings without measuring
         #[arg(long)]
         reset: bool,
+        #[command(flatten)]
+        consent: ConsentFlags,
         #[command(flatten)]
         output: Output,
     },
@@ -167,7 +176,12 @@ including those that join later or are restored. All nodes must run this version
 Example:
   ikadactl cluster adopt-ca > ca.pem"
     )]
-    AdoptCa(Output),
+    AdoptCa {
+        #[command(flatten)]
+        consent: ConsentFlags,
+        #[command(flatten)]
+        output: Output,
+    },
 }
 
 /// A member and whether to insist.
@@ -179,6 +193,8 @@ pub struct MemberChange {
     /// Proceed even if the number of voters becomes even
     #[arg(long)]
     pub force: bool,
+    #[command(flatten)]
+    pub consent: ConsentFlags,
     #[command(flatten)]
     pub output: Output,
 }
@@ -202,6 +218,8 @@ pub enum JoinToken {
         #[arg(long)]
         learner: bool,
         #[command(flatten)]
+        consent: ConsentFlags,
+        #[command(flatten)]
         output: Output,
     },
     /// List tokens, without their secrets
@@ -212,6 +230,8 @@ pub enum JoinToken {
     Revoke {
         /// Id of the token, as `list` shows it
         id: String,
+        #[command(flatten)]
+        consent: ConsentFlags,
         #[command(flatten)]
         output: Output,
     },
@@ -302,6 +322,8 @@ Examples:
         data_dir: PathBuf,
         #[command(flatten)]
         node: Node,
+        #[command(flatten)]
+        consent: ConsentFlags,
         #[command(flatten)]
         output: Output,
     },

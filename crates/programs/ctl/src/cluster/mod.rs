@@ -3,6 +3,7 @@
 
 mod archive;
 mod args;
+mod dry_run;
 #[cfg(unix)]
 mod owner;
 #[cfg(not(unix))]
@@ -22,10 +23,12 @@ pub mod show;
 
 pub use archive::open_backup;
 pub use args::Cluster;
+pub use dry_run::describe_revocation;
 
 use crate::base::{
     args::{Format, Root},
     client::{Answer, Client, encode},
+    consent::{NOTHING_CHANGED, report_dry_run_as},
     typed::{self, decode},
 };
 use anyhow::{anyhow, bail};
@@ -48,6 +51,11 @@ const NOT_HEALTHY: u8 = 3;
 /// # Errors
 /// The call fails, is refused, or the directory cannot be used.
 pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
+    if let Some((output, effect)) = dry_run::describe(root, &args.what).await? {
+        report_dry_run_as(output.output, &effect)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
     match &args.what {
         What::Status { check, output } => {
             let status = get(&Client::new(root)?, "/cluster").await?;
@@ -81,7 +89,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                 |_| format!("node {id} has a vote\n"),
             )?;
         }
-        What::TransferLeader { to, output } => {
+        What::TransferLeader { to, output, .. } => {
             let client = Client::new(root)?;
             let to = match to {
                 Some(node) => Some(node_id(&client, node).await?),
@@ -130,6 +138,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                     data_dir,
                     node,
                     output,
+                    ..
                 },
         } => {
             let restored = owner::keep(data_dir, archive::restore(file, data_dir, node)).await?;
@@ -138,10 +147,10 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         What::Recover {
             data_dir,
             node,
-            yes,
+            consent,
             output,
         } => {
-            if *yes {
+            if consent.yes && !consent.dry_run {
                 let recovered = owner::keep(data_dir, archive::recover(data_dir, node)).await?;
                 print(output.output, &recovered, show::recovered)?;
             } else {
@@ -150,6 +159,9 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                 })
                 .await?;
                 print(output.output, &preview, show::recovery_preview)?;
+                if consent.dry_run {
+                    note_dry_run("Would make a new cluster of this node alone.");
+                }
             }
         }
         What::Tune {
@@ -166,17 +178,23 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                 "reset: after its next restart every node uses the settings of its configuration\n";
             print(output.output, &json!({"reset": true}), |_| done.to_owned())?;
         }
-        What::Tune { apply, output, .. } => {
+        What::Tune {
+            apply,
+            consent,
+            output,
+            ..
+        } => {
+            let apply = (*apply || consent.yes) && !consent.dry_run;
             let client = Client::new(root)?;
-            let report = ok_or_force_hint(
-                client
-                    .post("/cluster/tune", &TuneRequest { apply: *apply })
-                    .await?,
-            )?
-            .json()?;
+            let report =
+                ok_or_force_hint(client.post("/cluster/tune", &TuneRequest { apply }).await?)?
+                    .json()?;
             typed::print(output.output, &report, show::tune)?;
+            if consent.dry_run {
+                note_dry_run("With --apply, each node would use the proposal after its restart.");
+            }
         }
-        What::AdoptCa(output) => {
+        What::AdoptCa { output, .. } => {
             let answer = ok_or_force_hint(
                 Client::new(root)?
                     .post("/cluster/adopt-ca", &Empty {})
@@ -189,6 +207,11 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Ends a dry run whose standard output is the command's own report.
+fn note_dry_run(effect: &str) {
+    crate::base::output::note(format_args!("{effect}\n{NOTHING_CHANGED}\n"));
 }
 
 /// Prints a result that this program has made itself.
@@ -269,6 +292,7 @@ async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
             uses,
             learner,
             output,
+            ..
         } => {
             let body = JoinTokenRequest {
                 valid_for: format!("{}s", valid_for.as_secs()),
@@ -290,7 +314,7 @@ async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
             &get(client, "/cluster/join-tokens").await?,
             |all: &Items<TokenInfo>| show::tokens(&all.items),
         ),
-        JoinToken::Revoke { id, output } => {
+        JoinToken::Revoke { id, output, .. } => {
             ok_or_force_hint(
                 client
                     .call(

@@ -7,7 +7,7 @@ use super::{
     rights::Roles,
     stepping::{place_of, unfit_zones},
 };
-use crate::base::{client::Client, output, server_config::ServerConfig};
+use crate::base::{client::Client, consent::report_dry_run, output, server_config::ServerConfig};
 use anyhow::{Context, Result, ensure};
 use ikada_convert::{
     Kept,
@@ -173,7 +173,7 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>) -> Result
         mesh: args.mesh.clone(),
         steps: planned.steps,
     };
-    if !plan.steps.is_empty() {
+    if !plan.steps.is_empty() && !args.consent.dry_run {
         folder.create(&plan)?;
     }
     for (number, step) in (1..).zip(&plan.steps) {
@@ -182,6 +182,12 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>) -> Result
     let heading = "These go on working in Ikada, but keep a form that Kuma 3.0 removes:";
     print_section(heading, &grouped(&planned.kept, args.full))?;
     print_section("Check these:", &Vec::from_iter(planned.notes))?;
+    if args.consent.dry_run && !plan.steps.is_empty() {
+        return report_dry_run(&format!(
+            "Would save these steps in {}.",
+            folder.0.display()
+        ));
+    }
     output::line(if plan.steps.is_empty() {
         "The mesh needs no step."
     } else {

@@ -8,6 +8,7 @@ use super::{
 use crate::base::{
     batch,
     client::{Client, encode, item},
+    consent::report_dry_run,
     output,
     pages::all_items,
     server_config::ServerConfig,
@@ -21,7 +22,10 @@ use ikada_model::{Kind, decode::decode};
 use ikada_net::backoff::Backoff;
 use reqwest::Method;
 use serde_json::Value;
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 /// Controllers derive addresses and host names shortly after a write, and no rollout covers them.
 const DERIVING: Duration = Duration::from_secs(2);
@@ -307,6 +311,27 @@ impl Runner<'_> {
         self.wait_for_proxies().await
     }
 
+    /// Shows what the move would change, and records no progress.
+    async fn dry_run(&self, files: &Path) -> Result<()> {
+        if self.step.writer != Writer::Api {
+            return report_dry_run(&format!(
+                "Would wait until the files in {} are in effect.",
+                files.display()
+            ));
+        }
+
+        let request = BatchRequest {
+            dry_run: true,
+            ..self.batch().await?
+        };
+        if request.preconditions.is_empty() {
+            return report_dry_run("Would only wait for the proxies: the changes are stored.");
+        }
+
+        self.warn_of_changed_calls(&request).await;
+        batch::write(self.client, "/_batch", &request, true, &self.args.write).await
+    }
+
     async fn wait_for_effect(&self) -> Result<()> {
         tokio::time::sleep(DERIVING).await;
         if let Some(pending) = self.pending().await?.first() {
@@ -354,6 +379,11 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>, next: Mov
             .await
             .context("nothing was written")?;
     }
+
+    if args.consent.dry_run {
+        return runner.dry_run(&folder.files(next)).await;
+    }
+
     if step.writer != Writer::Api {
         folder.record(Progress::Begun(number))?;
         let what = format!(

@@ -12,6 +12,7 @@ use crate::base::{
     args::{Format, Output, Root},
     client::Client,
     config::ApiServer,
+    consent::ConsentFlags,
     output, table,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -38,6 +39,9 @@ Examples:
   ikadactl migrate --from https://kuma.example.org:5682 --from-token-file kuma-admin.token --dry-run
   ikadactl migrate --from https://kuma.example.org:5682 --from-token-file kuma-admin.token --prune"
 )]
+#[command(mut_arg("dry_run", |flag| flag.help(
+    "Write nothing; list what would be copied and what would behave differently"
+)))]
 pub struct Migrate {
     /// Address of the source's API
     #[arg(long, value_name = "URL")]
@@ -51,9 +55,8 @@ pub struct Migrate {
     /// Do not check the source's certificate
     #[arg(long)]
     from_skip_verify: bool,
-    /// Write nothing; list what would be copied and what would behave differently
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    consent: ConsentFlags,
     /// Delete the resources that only the target has
     #[arg(long)]
     prune: bool,
@@ -298,7 +301,7 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
         Format::Json => output::line(&output::pretty_json(&serde_json::to_string(&report)?))?,
         Format::Yaml => output::write(output::yaml(&serde_json::to_value(&report)?)?.as_bytes())?,
     }
-    if args.dry_run {
+    if args.consent.dry_run {
         report
             .obstacles
             .iter()

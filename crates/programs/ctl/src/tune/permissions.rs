@@ -6,6 +6,7 @@ use crate::base::{
     args::Format,
     batch::{self, WriteFlags},
     client::{Client, encode},
+    consent::{ConsentFlags, report_dry_run},
     exit, names,
     output::{self, warn},
     typed,
@@ -63,11 +64,10 @@ pub struct Permissions {
     #[arg(long, value_name = "NAME")]
     keep: Vec<String>,
     /// Write the step's permissions to this folder, one file each, instead of to the control plane
-    #[arg(long, value_name = "DIR", requires = "step", conflicts_with_all = ["dry_run", "wait", "message"])]
+    #[arg(long, value_name = "DIR", requires = "step", conflicts_with_all = ["wait", "message"])]
     output_dir: Option<PathBuf>,
-    /// Show what the step would change, and write nothing
-    #[arg(long, requires = "step")]
-    dry_run: bool,
+    #[command(flatten)]
+    consent: ConsentFlags,
     #[command(flatten)]
     write: WriteFlags,
 }
@@ -179,6 +179,23 @@ fn file_of(folder: &Path, id: &ResourceId) -> Result<PathBuf> {
     Ok(folder.join(file))
 }
 
+/// Names the files that [`save`] would write and remove.
+fn preview_save(folder: &Path, request: &BatchRequest) -> Result<()> {
+    let mut effects = Vec::new();
+    for resource in &request.resources {
+        let file = file_of(folder, &typed::decode::<ResourceId>(resource)?)?;
+        effects.push(format!("Would write {}.", file.display()));
+    }
+    for id in &request.delete {
+        let file = file_of(folder, id)?;
+        if file.exists() {
+            effects.push(format!("Would remove {}.", file.display()));
+        }
+    }
+
+    report_dry_run(&effects.join("\n"))
+}
+
 /// Writes one file for each permission. Only the files of deleted permissions that this command
 /// would have written are removed.
 fn save(folder: &Path, request: &BatchRequest) -> Result<()> {
@@ -287,11 +304,19 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
         );
     };
     match &args.output_dir {
+        Some(folder) if args.consent.dry_run => preview_save(folder, &request)?,
         Some(folder) => save(folder, &request)?,
         None => {
-            request.dry_run = args.dry_run;
+            request.dry_run = args.consent.dry_run;
             request.message = args.write.message.clone().unwrap_or(request.message);
-            batch::write(client, "/_batch", &request, args.dry_run, &args.write).await?;
+            batch::write(
+                client,
+                "/_batch",
+                &request,
+                args.consent.dry_run,
+                &args.write,
+            )
+            .await?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -1,6 +1,6 @@
 //! Arguments of `zone`.
 
-use crate::base::args::Output;
+use crate::base::{args::Output, consent::ConsentFlags};
 use clap::{Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
 
@@ -34,7 +34,7 @@ pub enum What {
         after_help = "Example:\n  ikadactl zone leave --context west\n  ikadactl delete zone west \
                       --context global"
     )]
-    Leave(Consent),
+    Leave(ConsentFlags),
     /// Show how the meshes, keys and policies of this zone differ from those of its global
     #[command(after_help = "Example:\n  ikadactl zone diff --context west --global prod")]
     Diff(GlobalApi),
@@ -52,16 +52,8 @@ pub enum What {
         /// The zone; needed on a global
         zone: Option<String>,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConsentFlags,
     },
-}
-
-/// The flag of commands that ask first.
-#[derive(Debug, Clone, Copy, Args)]
-pub struct Consent {
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub yes: bool,
 }
 
 /// How a command reaches the global.
@@ -103,11 +95,8 @@ pub struct RestoreGlobal {
     /// How long to wait for the freeze to end
     #[arg(long, value_parser = ikada_cli::duration, default_value = "15s", value_name = "DURATION")]
     pub wait: Duration,
-    /// Show the differences, and change nothing
-    #[arg(long)]
-    pub dry_run: bool,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConsentFlags,
 }
 
 /// `zone join`.
@@ -123,6 +112,9 @@ Examples:
   ikadactl zone join --context west --global prod --move-policies
   ikadactl zone join --global https://global.example.org:5682 --global-ca-cert-file global-ca.pem --global-token-file admin.token"
 )]
+#[command(mut_arg("dry_run", |flag| flag.help(
+    "Test the connection, show what would happen, and change nothing"
+)))]
 pub struct Join {
     #[command(flatten)]
     pub api: GlobalApi,
@@ -143,9 +135,6 @@ pub struct Join {
     /// outrank the global's in this zone
     #[arg(long)]
     pub move_policies: bool,
-    /// Test the connection, say what would happen, and change nothing
-    #[arg(long)]
-    pub dry_run: bool,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConsentFlags,
 }

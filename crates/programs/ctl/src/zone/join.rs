@@ -13,6 +13,7 @@ use crate::{
         claims::TokenClaims,
         client::{Client, collection, item},
         config::{self, ApiServer},
+        consent::NOTHING_CHANGED,
         lenient, output,
         pages::all_items,
         server_config::ServerConfig,
@@ -422,8 +423,8 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         );
     }
     print(&plan, &policies, args)?;
-    if args.dry_run {
-        return output::line("Nothing was changed (--dry-run).");
+    if args.consent.dry_run {
+        return output::line(NOTHING_CHANGED);
     }
     if !plan.risks.is_empty() {
         args.consent.ask("Join nevertheless?")?;

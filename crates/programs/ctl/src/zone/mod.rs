@@ -1,7 +1,6 @@
 //! `zone`: the life of a zone among others.
 
 mod args;
-mod consent;
 mod diff;
 mod global_support;
 mod join;
@@ -17,12 +16,13 @@ use crate::{
     base::{
         args::{Format, Root},
         client::Client,
+        consent::{ConsentFlags, report_dry_run},
         output, typed,
     },
     inspect::{check, links},
 };
 use anyhow::Result;
-use args::{Consent, What};
+use args::What;
 use ikada_api_types::{common::Empty, zone::ZoneState};
 use join::Status;
 use std::process::ExitCode;
@@ -84,12 +84,19 @@ fn print_status(status: &Status, format: Format) -> Result<()> {
     })
 }
 
-async fn leave(client: &Client, consent: Consent) -> Result<()> {
+async fn leave(client: &Client, consent: ConsentFlags) -> Result<()> {
     let status = join::status(client).await?;
     let name = &status.link.name;
     if status.link.state == ZoneState::Standalone {
         return print_status(&status, Format::Table);
     }
+    if consent.dry_run {
+        return report_dry_run(&format!(
+            "Zone {name:?} would stop syncing with the global and the other zones. It would keep \
+             its meshes, keys and policies."
+        ));
+    }
+
     consent.ask(&format!(
         "Zone {name:?} will stop syncing with the global and the other zones. Leave?"
     ))?;

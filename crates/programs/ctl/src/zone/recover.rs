@@ -2,13 +2,14 @@
 //! them has lost data.
 
 use super::{
-    args::{Consent, GlobalApi, RestoreGlobal},
+    args::{GlobalApi, RestoreGlobal},
     diff, join,
 };
 use crate::{
     base::{
         args::Root,
         client::{Client, item},
+        consent::{ConsentFlags, NOTHING_CHANGED, report_dry_run},
         output,
         typed::decode,
     },
@@ -124,8 +125,8 @@ pub async fn restore_global(root: &Root, zone: &Client, args: &RestoreGlobal) ->
         return output::line(EQUAL);
     }
     output::write(diff::render(&all).as_bytes())?;
-    if args.dry_run {
-        return output::line("Nothing was changed (--dry-run).");
+    if args.consent.dry_run {
+        return output::line(NOTHING_CHANGED);
     }
     let status = join::status(zone).await?;
     ensure!(
@@ -180,7 +181,7 @@ pub async fn restore_global(root: &Root, zone: &Client, args: &RestoreGlobal) ->
 }
 
 /// `ikadactl zone confirm`.
-pub async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Result<()> {
+pub async fn confirm(client: &Client, zone: Option<&str>, consent: ConsentFlags) -> Result<()> {
     let path = zone.map_or_else(
         || "/zone".to_owned(),
         |zone| format!("{}/_overview", item(Kind::Zone, "", zone)),
@@ -200,6 +201,7 @@ pub async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> R
     let name = overview.name;
     let sync = overview.insight.sync.unwrap_or_default();
     let is_withheld = sync.withheld.is_some();
+    let mut questions = Vec::new();
     let mut effects = Vec::new();
     // The control plane compares the hold with its own, so it goes back exactly as it came.
     let seen = shown["zoneInsight"]["sync"]["held"].clone();
@@ -209,25 +211,39 @@ pub async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> R
         release: is_withheld,
     };
     if is_withheld {
-        consent.ask(
+        questions.push(
             "Accept the state of this control plane? Every connected Kuma control plane deletes \
-             the resources that are missing here.",
-        )?;
+             the resources that are missing here."
+                .to_owned(),
+        );
         effects.push("connected Kuma control planes receive the state of this one");
     }
     if let Some(held) = sync.held.as_ref().filter(|held| held.claimant.is_some()) {
-        consent.ask(&format!(
+        questions.push(format!(
             "Move the name {name:?} to the cluster that asks for it? Its resources replace the {} \
              of the former one.",
             held.count
-        ))?;
+        ));
         effects.push("the name belongs to the new cluster, and the former one is refused");
     } else if !is_withheld || sync.held.is_some() {
-        consent.ask(
+        questions.push(
             "Accept the state of the other side? Resources that it lacks are deleted here, and a \
-             global's meshes, keys and policies replace the zone's.",
-        )?;
+             global's meshes, keys and policies replace the zone's."
+                .to_owned(),
+        );
         effects.push("the held deletions and changes are applied");
+    }
+
+    if consent.dry_run {
+        return report_dry_run(&if is_withheld || sync.held.is_some() {
+            format!("Would confirm: {}.", effects.join("; "))
+        } else {
+            "Nothing waits for a confirmation.".to_owned()
+        });
+    }
+
+    for question in &questions {
+        consent.ask(question)?;
     }
     client.post("/zone/confirm", &request).await?.ok()?;
     output::line(&format!("Confirmed: {}.", effects.join("; ")))

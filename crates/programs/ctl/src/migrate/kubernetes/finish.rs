@@ -7,7 +7,10 @@ use super::{
     leftovers,
     release::Release,
 };
-use crate::{base::output, migrate::section};
+use crate::{
+    base::{consent::NOTHING_CHANGED, output},
+    migrate::section,
+};
 use anyhow::{Result, bail, ensure};
 use ikada_api_types::kubernetes::TakeoverFacts;
 use ikada_k8s_resources::{CONTROL_PLANE_URL, PROXY_CONTAINERS};
@@ -25,7 +28,7 @@ fn dials(pod: &Pod, service: &str) -> bool {
             .any(|variable| RequestUri::parse(&variable.value).is_some_and(is_of_service))
 }
 
-pub async fn run(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
+pub async fn run(cluster: &Cluster, kuma: &Kuma, is_dry_run: bool) -> Result<()> {
     let service = kuma.service_name();
     let app = kuma.service().and_then(|it| it.spec.selector.get("app"));
     ensure!(
@@ -56,7 +59,15 @@ pub async fn run(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
     }
 
     let release = Release::of(cluster, kuma)?;
-    let deleted = leftovers::delete(cluster).await?;
+    let deleted = leftovers::delete(cluster, is_dry_run).await?;
+    if is_dry_run {
+        let kept = release.map(|it| it.in_use(kuma)).unwrap_or_default();
+        return output::line(&format!(
+            "No Pod dials Kuma's Service.\n{}{}\n{NOTHING_CHANGED}",
+            section("Would delete what only Kuma used", &deleted, usize::MAX),
+            section("These would leave the release, and stay", &kept, usize::MAX)
+        ));
+    }
     output::write(section("Deleted what only Kuma used", &deleted, usize::MAX).as_bytes())?;
 
     let Some(release) = release else {

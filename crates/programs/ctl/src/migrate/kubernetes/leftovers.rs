@@ -73,12 +73,18 @@ impl ManagedObject {
 }
 
 /// Returns their number.
-async fn delete_insights(cluster: &Cluster) -> Result<usize> {
+async fn delete_insights(cluster: &Cluster, is_dry_run: bool) -> Result<usize> {
     let suffix = format!("insights.{GROUP}");
     let mut count = 0;
     for definition in cluster.list_all::<Data>("customresourcedefinitions")? {
         let kind = definition.metadata.name;
-        if kind.ends_with(&suffix) {
+        if !kind.ends_with(&suffix) {
+            continue;
+        }
+
+        if is_dry_run {
+            count += cluster.list_all::<Data>(&kind)?.len();
+        } else {
             let arguments = [
                 "delete",
                 &kind,
@@ -96,8 +102,8 @@ async fn delete_insights(cluster: &Cluster) -> Result<usize> {
     Ok(count)
 }
 
-/// Returns what it has deleted.
-pub async fn delete(cluster: &Cluster) -> Result<Vec<String>> {
+/// Returns what it has deleted, or in a dry run what it would delete.
+pub async fn delete(cluster: &Cluster, is_dry_run: bool) -> Result<Vec<String>> {
     const WITH_MANAGERS: &str = "--show-managed-fields";
     let of_meshes = format!("--field-selector=type={SECRET_TYPE}");
     let mut objects: Vec<ManagedObject> = cluster.list(&["configmaps,leases", WITH_MANAGERS])?;
@@ -107,13 +113,15 @@ pub async fn delete(cluster: &Cluster) -> Result<Vec<String>> {
     let mut deleted = Vec::new();
     for ManagedObject { kind, metadata } in objects.iter().filter(|it| it.is_left_over(&resources))
     {
-        cluster
-            .run(&["delete", kind, &metadata.name, "--ignore-not-found"])
-            .await?;
+        if !is_dry_run {
+            cluster
+                .run(&["delete", kind, &metadata.name, "--ignore-not-found"])
+                .await?;
+        }
         deleted.push(format!("{kind} {}", metadata.name));
     }
 
-    let insights = delete_insights(cluster).await?;
+    let insights = delete_insights(cluster, is_dry_run).await?;
     if insights > 0 {
         deleted.push(format!("Insights: {insights}"));
     }

@@ -19,6 +19,7 @@ mod values;
 use super::{differences::Difference, section};
 use crate::base::{
     args::{Output, Root},
+    consent::ConsentFlags,
     output,
 };
 use anyhow::{Result, ensure};
@@ -96,9 +97,8 @@ Examples:
     Switch {
         #[command(flatten)]
         options: WaitOptions,
-        /// Check that Ikada is ready and print the steps, but change nothing
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        consent: ConsentFlags,
     },
     /// Pass the requests of `compare` and `switch` to the API; they run this in a member
     #[command(
@@ -114,7 +114,7 @@ It also deletes Kuma's insights, its internal ConfigMaps and its unused copies o
 
 Examples:
   ikadactl takeover finish && helm uninstall kuma -n kuma-system --no-hooks")]
-    Finish,
+    Finish(ConsentFlags),
 }
 
 #[derive(Debug, Args)]
@@ -203,10 +203,10 @@ pub async fn run(root: &Root, args: &Takeover) -> Result<()> {
         Step::Compare { options, output } => {
             compare::run(root, &cluster, &kuma()?, options, output.output).await
         }
-        Step::Switch { options, dry_run } => {
-            switch::run(root, &cluster, &kuma()?, options, *dry_run).await
+        Step::Switch { options, consent } => {
+            switch::run(root, &cluster, &kuma()?, options, consent.dry_run).await
         }
         Step::Relay => tunnel::relay(root).await,
-        Step::Finish => finish::run(&cluster, &kuma()?).await,
+        Step::Finish(consent) => finish::run(&cluster, &kuma()?, consent.dry_run).await,
     }
 }
