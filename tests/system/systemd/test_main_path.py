@@ -15,7 +15,7 @@ pytestmark = pytest.mark.sandbox
 INGRESS_PORT = 10001
 ON_PREM_WEB = "web.svc.on-prem.mesh.local:8080"
 NEAREST_WEB = "web.mzsvc.mesh.local:8080"
-WITHOUT_BACKUPS = 'backup: {directory: ""}'
+BACKUPS = "backup: {directory: /var/backups/ikada}"
 FAILOVER = "Test a failover in each direction"
 
 
@@ -42,7 +42,6 @@ class TestMainPath:
         network.publish("on-prem", [edge])
         site.install([global_cp, *nodes, cloud], [edge, web, cloud_edge, cloud_web])
         in_parallel(start_application, [web, cloud_web])
-        nodes[2].write("/etc/ikada/cp.yaml", WITHOUT_BACKUPS)
 
         site.follow(TWO_ZONES, "Create the global")
         site.follow(TWO_ZONES, "Create the zone on premises")
@@ -69,14 +68,15 @@ class TestMainPath:
         assert "--concurrency 2" in envoy_command(site.network["web-1"])
         assert "--concurrency" not in envoy_command(site.network["edge-1"])
 
-    def test_nodes_write_backups_unless_the_operator_has_declined(self, site: Site) -> None:
-        for name in ("global-1", "cp-1", "cp-2"):
-            site.network[name].wait_for("ls /var/backups/ikada/*.ikada")
+    def test_a_script_can_append_the_settings_for_backups(self, site: Site) -> None:
+        node = site.network["global-1"]
 
-        assert "/var/backups" not in site.network["cp-3"].run("cat /etc/ikada/cp.yaml")
+        node.run(f"echo '{BACKUPS}' >> /etc/ikada/cp.yaml", "systemctl restart ikada-cp")
+
+        node.wait_for("ls /var/backups/ikada/*.ikada")
 
     def test_check_finds_no_problem(self, site: Site) -> None:
-        site.network["global-1"].wait_for("ikadactl check")
+        site.network["global-1"].wait_for("ikadactl check --ignore backups")
 
     def test_the_zone_gets_proposals_for_tuning(self, site: Site) -> None:
         assert "Envoy concurrency" in site.follow(TUNING, "Find what to tune")

@@ -72,5 +72,4 @@ class TestRemoval:
     ) -> None:
         site.command(host, "apt purge -y ikada-dp")
         left = host.run("find /etc /var/lib /var/log /var/backups -path '*ikada*' -not -type d")
-        assert "/var/backups/ikada/kept" in left.split()
-        assert all(path.startswith("/var/backups/ikada/") for path in left.split())
+        assert left.split() == ["/var/backups/ikada/kept"]

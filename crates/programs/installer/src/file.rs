@@ -75,15 +75,6 @@ impl ConfigFile {
         }
     }
 
-    /// Turns on scheduled backups, unless the operator has named a directory. An empty name counts,
-    /// because it turns them off.
-    pub fn schedule_backups(&mut self, directory: &str) -> Result<()> {
-        if self.values.pointer("/backup/directory").is_some() {
-            return Ok(());
-        }
-        self.set("backup.directory", json!(directory))
-    }
-
     /// Adds the settings of a cluster. The mode and the zone of a node that has data are never
     /// changed.
     pub fn apply(&mut self, settings: &ClusterSettings, has_data: bool) -> Result<()> {

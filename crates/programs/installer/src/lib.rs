@@ -37,8 +37,6 @@ const USERS: &str = include_str!("../../../../deploy/sysusers.d/ikada-cp.conf");
 const DIRECTORIES: &str = include_str!("../../../../deploy/tmpfiles.d/ikada-cp.conf");
 const ENVIRONMENT: &str = "/etc/ikada/cp.env";
 const DATA: &str = "/var/lib/ikada-cp";
-/// Is one of [`DIRECTORIES`], which only a machine with systemd gets.
-const BACKUPS: &str = "/var/backups/ikada";
 /// Holds the fingerprint of the zone token that was last stored in the cluster.
 const ZONE_TOKEN_STORED: &str = "/etc/ikada/zone-token.sha256";
 /// Exists from the start of the first `init` until its end. A later one must not bring back a
@@ -139,11 +137,7 @@ impl Node {
             let is_global = self.file.get("mode").is_some_and(|mode| mode == "global");
             self.file
                 .secure(is_global, &self.machine.path(API_SOCKET).to_string_lossy())?;
-            if self.machine.has_systemd() {
-                self.file.schedule_backups(BACKUPS)?;
-            }
         }
-
         let is_set =
             self.environment.get(ADVERTISE).is_some() || self.file.get("raft.advertise").is_some();
         if let Some(address) = advertise {
