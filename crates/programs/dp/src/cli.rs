@@ -226,7 +226,11 @@ pub struct Run {
     )]
     pub binary_path: PathBuf,
     /// Run this many Envoy worker threads; 0 means one per available CPU
-    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", default_value_t = 0)]
+    #[arg(
+        long,
+        env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY",
+        default_value_t = crate::join::default_concurrency()
+    )]
     pub concurrency: u32,
     /// Keep the bootstrap configuration and sockets in this directory [default: a temporary
     /// directory]

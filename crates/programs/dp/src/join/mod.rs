@@ -42,6 +42,9 @@ const DEFAULT_SIDECAR_WORKERS: u32 = 2;
 
 const BINARY: &str = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH";
 const CONCURRENCY: &str = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY";
+/// Holds the default of [`CONCURRENCY`]. A value for that variable in the environment file would
+/// override the operator's `Environment=` in a drop-in of the unit.
+const DEFAULT_CONCURRENCY: &str = "IKADA_DP_DEFAULT_CONCURRENCY";
 const READINESS_PORT: &str = "KUMA_READINESS_PORT";
 const LOAD_SERVICES: &str = "IKADA_DP_LOAD_SERVICES";
 const RATE_LIMIT_SERVICE: &str = "IKADA_DP_RATE_LIMIT_SERVICE";
@@ -264,6 +267,14 @@ fn proxy_name(args: &Join, instance: &str) -> anyhow::Result<String> {
     })
 }
 
+/// The default of `run --concurrency`, which `join` has chosen. Without a join it is 0.
+pub fn default_concurrency() -> u32 {
+    std::env::var(DEFAULT_CONCURRENCY)
+        .ok()
+        .and_then(|workers| workers.parse().ok())
+        .unwrap_or(0)
+}
+
 pub async fn join(args: &Join) -> anyhow::Result<()> {
     let given_ca = args
         .ca_cert_file
@@ -396,7 +407,7 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     if let Some(workers) = args.concurrency {
         environment.set(CONCURRENCY, &workers.to_string())?;
     } else if is_sidecar && previous.is_none() && environment.get(CONCURRENCY).is_none() {
-        environment.set(CONCURRENCY, &DEFAULT_SIDECAR_WORKERS.to_string())?;
+        environment.set(DEFAULT_CONCURRENCY, &DEFAULT_SIDECAR_WORKERS.to_string())?;
     }
     if previous.is_none() && environment.get(LOAD_SERVICES).is_none() {
         environment.set(LOAD_SERVICES, "on-first-use")?;
