@@ -67,6 +67,20 @@ fn a_trial_fails_where_a_start_would_and_writes_nothing() {
 }
 
 #[test]
+fn a_file_of_comments_gets_a_warning_unless_a_variable_decides_on_roles() {
+    let dir = tempfile::tempdir().unwrap();
+    let closed = ("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
+    let warns = |env: &[(&str, &str)]| {
+        let output = try_settings(dir.path(), "# See cp.env.", env);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("does not turn on RBAC")
+    };
+
+    assert!(warns(&[closed]));
+    assert!(!warns(&[closed, ("IKADA_ACCESS_TYPE", "static")]));
+}
+
+#[test]
 fn a_trial_warns_of_the_files_and_variables_of_upgrade_notes() {
     let dir = tempfile::tempdir().unwrap();
     let pair = ikada_pki::self_signed_server(&["cp".to_owned()], &[], SystemTime::now()).unwrap();

@@ -509,7 +509,17 @@ impl Config {
                 port.fix
             );
         }
-        Ok((config, v.warnings))
+
+        let may_have_lost_roles = v.has_only_comments && v.origin("access.type").is_empty();
+        let mut warnings = v.warnings;
+        if may_have_lost_roles {
+            warnings.push(
+                "the configuration file has only comments, so this node does not turn on RBAC. If \
+                 the file has lost its settings, restore it. Otherwise write {} into it"
+                    .to_owned(),
+            );
+        }
+        Ok((config, warnings))
     }
 
     /// The whole effective configuration in Kuma's structure, for `GET /config`. What was left to
