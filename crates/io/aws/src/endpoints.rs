@@ -92,10 +92,11 @@ impl Environment {
         }
         if service == "sts" {
             let mode = self.setting("AWS_STS_REGIONAL_ENDPOINTS", "sts_regional_endpoints")?;
+            // `legacy` gets the regional address too. It gives the same identity as the global one.
             ensure!(
-                mode.is_none_or(|mode| mode == "regional"),
-                "only `regional` is supported for AWS_STS_REGIONAL_ENDPOINTS and \
-                 sts_regional_endpoints"
+                matches!(mode, None | Some("regional" | "legacy")),
+                "AWS_STS_REGIONAL_ENDPOINTS and sts_regional_endpoints must be `regional` or \
+                 `legacy`"
             );
         }
         let partition = Partition::of(region);

@@ -161,6 +161,16 @@ fn every_partition_and_variant_has_the_address_of_botocore() {
     }
 }
 
+/// Botocore would call the global address.
+#[test]
+fn the_legacy_setting_of_sts_gets_the_regional_address() {
+    let env = Environment::from_iter([("AWS_STS_REGIONAL_ENDPOINTS", "legacy")]);
+
+    let url = env.endpoint("sts", "eu-west-1").unwrap();
+
+    assert_eq!(url.as_str(), "https://sts.eu-west-1.amazonaws.com/");
+}
+
 #[tokio::test]
 async fn a_throttled_call_is_repeated_and_a_failed_one_is_not() {
     let answers = vec![(200, ""), (500, "InternalFailure"), (400, "Throttling")];
