@@ -84,6 +84,15 @@ controlPlane:
   topologySpreadConstraints: []
   priorityClassName: ""
 
+# Before `helm upgrade` changes the image, a Job of the new release checks the installation.
+upgradeCheck:
+  # To skip the check only once, pass --no-hooks.
+  enabled: true
+  # The names of the upgrade notes that you have reviewed, as the check prints them.
+  ignore: []
+  # A Secret with an administrator's token in `value`. A zone creates this one. A global has none.
+  tokenSecret: admin-user-token
+
 # Replaces the Kuma in this namespace, whose proxies keep running. `ikadactl takeover preflight` prints these values.
 takeover:
   # When Kuma has stopped, the control plane points Kuma's Service at itself. Meanwhile `cni.enabled` uses Kuma's plugin.

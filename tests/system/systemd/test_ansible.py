@@ -9,8 +9,10 @@ import pytest
 
 from tests.system.harness import (
     ROOT,
+    Failure,
     run,
 )
+from tests.system.harness.releases import LAST_RELEASE
 from tests.system.harness.systemd import (
     SystemdMachine,
     in_parallel,
@@ -90,7 +92,8 @@ def play(site: Site, inventory: str, packages: str = "packages") -> int:
         file
         for path in used
         if "tasks" in path.parts
-        for file in path.parents[1].glob("defaults/main.yml")
+        for pattern in ("defaults/main.yml", "files/*")
+        for file in path.parents[1].glob(pattern)
     }
     for file in [*used, ANSIBLE / "site.yml", ANSIBLE / "inventories" / inventory]:
         site.cover(file)
@@ -133,6 +136,16 @@ class TestPlaybook:
     def test_it_installs_the_last_release(self, site: Site, mesh: Mesh) -> None:
         play(site, "cluster.yml", "released")
         wait_until_healthy(mesh.nodes)
+
+    def test_a_bad_setting_of_one_node_stops_the_upgrade(self, site: Site, mesh: Mesh) -> None:
+        mesh.nodes[2].run("echo KUMA_DP_SERVER_PORT=none >> /etc/ikada/cp.env")
+
+        with pytest.raises(Failure, match="DP_SERVER_PORT"):
+            play(site, "cluster.yml")
+
+        for machine in (*mesh.nodes, mesh.web):
+            assert LAST_RELEASE in machine.run("dpkg-query --show 'ikada*'")
+        mesh.nodes[2].run("sed -i /DP_SERVER_PORT=none/d /etc/ikada/cp.env")
 
     def test_it_upgrades_the_nodes_and_a_slow_sidecar(self, site: Site, mesh: Mesh) -> None:
         change = {"cluster": {"operation": "Add", "value": json.dumps(SLOW_CLUSTER)}}

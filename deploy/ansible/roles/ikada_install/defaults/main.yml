@@ -3,6 +3,10 @@
 ikada_install_packages: "{{ playbook_dir }}/../../target/packages"
 # The Envoy program on the machine that runs Ansible. If it is empty, the proxies' machines must already have `envoy`.
 ikada_install_envoy: ""
+# Whether the new release checks each running node before anything is installed.
+ikada_install_check: true
+# The names of the upgrade notes that you have reviewed, separated by commas.
+ikada_install_check_ignore: ""
 # What to install.
 ikada_install_node: false
 ikada_install_proxy: false

@@ -12,6 +12,8 @@
       {{ ikada_install_names | map('regex_replace', '$', '_*.deb' if ikada_install_apt.stat.exists else '-*.rpm') }}
     ikada_install_found: >-
       {{ query('fileglob', *([ikada_install_packages] | product(ikada_install_patterns) | map('path_join'))) }}
+    ikada_install_copies: >-
+      {{ ikada_install_found | map('basename') | map('regex_replace', '^', '/var/cache/ikada/') }}
   block:
     - name: Check that there is one file for each package
       ansible.builtin.assert:
@@ -26,13 +28,29 @@
         mode: "0644"
       loop: "{{ ikada_install_found }}"
 
+    # With any_errors_fatal, one node that fails keeps the packages from all machines.
+    - name: Check the running node with the new release
+      ansible.builtin.script:
+        cmd: check-upgrade.sh {{ ikada_install_copies | map('quote') | join(' ') }}
+        executable: /bin/bash
+      environment:
+        IGNORED_NOTES: "{{ ikada_install_check_ignore }}"
+      when: ikada_install_node and ikada_install_check | bool
+      register: ikada_install_checked
+      changed_when: false
+
+    - name: Show the result of the check
+      ansible.builtin.debug:
+        var: ikada_install_checked.stdout_lines
+      when: ikada_install_checked.stdout | default('') != ""
+
     # Ansible's apt module takes one file at a time, and ikada-cp needs the ikadactl of its own version.
     # dnf installs an older file without being asked to.
     - name: Install the packages
       ansible.builtin.command:
         argv: >-
           {{ (['apt-get', '--allow-downgrades'] if ikada_install_apt.stat.exists else ['dnf']) + ['install', '-y']
-             + ikada_install_found | map('basename') | map('regex_replace', '^', '/var/cache/ikada/') }}
+             + ikada_install_copies }}
       environment:
         LC_ALL: C
         DEBIAN_FRONTEND: noninteractive
