@@ -268,6 +268,11 @@ SUITES = {
         full=(pytest("conversion", "-rP", seconds=780, alone=True),),
         short=(pytest("conversion", "-m", "short", seconds=15),),
     ),
+    # It has no short form, because it compiles the last release.
+    "upgrade": Suite(
+        (*NAMESPACES, program("git"), program("openssl")),
+        full=(pytest("upgrade", seconds=900, alone=True),),
+    ),
     "opa": Suite(
         (AS_ROOT, *NAMESPACES),
         full=(pytest("opa", seconds=30),),
@@ -309,10 +314,12 @@ SUITES = {
             pytest("kubernetes/test_findings.py", seconds=60),
             pytest("kubernetes/test_gateway_replicas.py", seconds=30),
             pytest("kubernetes/test_preflight.py", seconds=30),
+            pytest("kubernetes/test_finish_dry_run.py", seconds=30),
             pytest("kubernetes/test_takeover.py", seconds=60),
             pytest("kubernetes/test_passive.py", seconds=120),
             pytest("kubernetes/test_switch.py", seconds=120),
             pytest("kubernetes/test_complete_store.py", seconds=60),
+            pytest("kubernetes/test_upgrade_check.py", seconds=40),
         ),
     ),
     "kubelet": Suite(

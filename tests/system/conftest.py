@@ -27,7 +27,23 @@ from tests.system.harness.cluster import RAFT_TIMING
 from tests.system.harness.hub import create_hub
 from tests.system.harness.plugin import HAS_FAILED
 from tests.system.harness.process import kill_all
+from tests.system.harness.releases import last_release_programs
 from tests.system.harness.sandbox import new_folder
+
+OLD_PROGRAMS = pytest.StashKey[Path]()
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Builds the last release before the sandboxes start, in which nothing can be downloaded."""
+    is_needed = any("old_programs" in getattr(item, "fixturenames", ()) for item in session.items)
+    if is_needed and not session.config.option.collectonly:
+        session.config.stash[OLD_PROGRAMS] = last_release_programs()
+
+
+@pytest.fixture(scope="module")
+def old_programs(pytestconfig: pytest.Config) -> Path:
+    """The folder with the programs of the last release."""
+    return pytestconfig.stash[OLD_PROGRAMS]
 
 
 @pytest.fixture(scope="module")

@@ -6,8 +6,8 @@ from pathlib import Path
 from .packages import PACKAGE_NAMES
 from .programs import ROOT, TARGET, run
 
-# The commit of 0.3.0.
-LAST_RELEASE = "b56b73a0"
+# The commit of 0.4.0.
+LAST_RELEASE = "4f750495"
 
 
 def build_release(commit: str) -> Path:

@@ -1,13 +1,11 @@
 """The fixtures that the modules of this suite share."""
 
 import os
-from pathlib import Path
 
 import pytest
 
 from tests.system.harness import Kubelet, Kubernetes
 from tests.system.harness.kubernetes import API_PORT, HOST, ApiClient
-from tests.system.harness.releases import last_release_programs
 
 from . import gateway_api_suite
 from .control_plane import KubernetesNode, install_crds_and_roles, install_webhooks
@@ -20,7 +18,6 @@ GO_BUILDS = {
     "test_gateway_conformance.py": gateway_api_suite.build_suite,
     "test_canary.py": gateway_api_suite.build_flagger,
 }
-OLD_PROGRAMS = pytest.StashKey[Path]()
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -28,14 +25,6 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     if not session.config.option.collectonly:
         for module in GO_BUILDS.keys() & {item.path.name for item in session.items}:
             GO_BUILDS[module]()
-        if any("old_programs" in getattr(item, "fixturenames", ()) for item in session.items):
-            session.config.stash[OLD_PROGRAMS] = last_release_programs()
-
-
-@pytest.fixture(scope="module")
-def old_programs(pytestconfig: pytest.Config) -> Path:
-    """The folder with the programs of the last release."""
-    return pytestconfig.stash[OLD_PROGRAMS]
 
 
 @pytest.fixture(scope="module")

@@ -111,10 +111,10 @@ class ReleasedMesh:
         command = ("ikadactl", "apply", "-f", "-")
         self.global_cp.kubectl("exec", "-i", f"{NAME}-0", "--", *command, stdin=text)
 
-    def turn_off_retries(self, *exceptions: Json) -> None:
+    def turn_off_retries(self) -> None:
         """Replaces the default MeshRetry. Without one, sidecars would retry failed connections."""
         never = {"http": {"numRetries": 0}, "tcp": {"maxConnectAttempt": 1}}
-        to = [{"targetRef": {"kind": "Mesh"}, "default": never}, *exceptions]
+        to = [{"targetRef": {"kind": "Mesh"}, "default": never}]
         self.apply(resource("MeshRetry", DEFAULT_RETRY, {"to": to}))
 
     def network(self, caller: str) -> Path:
@@ -167,7 +167,7 @@ class ReleasedMesh:
         return f"grpcs://{HOST}:{port['nodePort']}"
 
     def _apply_mesh(self) -> None:
-        retry = wait_until(lambda: self.global_cp.ctl("get", "meshretry", DEFAULT_RETRY, "-ojson"))
+        wait_until(lambda: self.global_cp.ctl("get", "meshretry", DEFAULT_RETRY, "-ojson"))
         bank = {
             "match": {"type": "HostnameGenerator", "port": 8080, "protocol": "http"},
             "endpoints": [{"address": self.bank.address, "port": 8080}],
@@ -179,9 +179,7 @@ class ReleasedMesh:
             ),
             resource("MeshExternalService", "bank", bank),
         )
-        # As the upgrade notes say, members of 0.3.0 send calls to an egress that does not listen.
-        (default,) = json.loads(retry)["spec"]["to"]
-        self.turn_off_retries(default | {"targetRef": named("MeshExternalService", "bank")})
+        self.turn_off_retries()
 
     def _install_west(self, kds_address: str) -> None:
         (self.west.home / "token").write_text(self._zone_token("west"))

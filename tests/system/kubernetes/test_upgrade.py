@@ -1,8 +1,7 @@
 """Upgrades a mesh of the last release under traffic, by the commands of the manual.
 
-`released_mesh.py` describes the mesh. No caller retries, and sidecars retry only the calls through
-the egress, until the last step. One failed request fails its step, and so does one that passes
-although no permission allows it.
+`released_mesh.py` describes the mesh. Neither callers nor sidecars retry. One failed request fails
+its step, and so does one that passes although no permission allows it.
 """
 
 import json
@@ -217,6 +216,11 @@ class TestUpgrade:
         check_policies(mesh)
         load.check()
 
+    def test_the_upgrade_check_has_passed(self, mesh):
+        (hook,) = json.loads(mesh.east.helm("status", "ikada", "-ojson"))["hooks"]
+        assert "--upgrade" in hook["manifest"]
+        assert hook["last_run"]["phase"] == "Succeeded"
+
     def test_the_backup_exists_and_the_crds_are_new(self, kubernetes, kubelet):
         assert list(kubelet.volumes.glob("*/before-upgrade.ikada"))
         crds = run(PROGRAMS / "ikadactl", "install", "crds")
@@ -259,8 +263,6 @@ class TestUpgrade:
         load.check()
 
     def test_the_new_zone_proxies_are_replaced_without_any_retry(self, mesh, load):
-        mesh.turn_off_retries()
-        check_policies(mesh)
         mesh.east.kubectl("rollout", "restart", "deployment")
         for name in ("ikada-ingress", "ikada-egress"):
             mesh.east.kubectl("rollout", "status", f"deployment/{name}")

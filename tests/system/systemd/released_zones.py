@@ -7,7 +7,7 @@ from tests.system.harness.systemd import SystemdMachine, in_parallel
 
 from .load import Client, start_application
 from .mesh import EAST_WEB, WEB, apply_policy, start_mesh
-from .site import INSTALL, Site
+from .site import Site
 
 APP = "app.svc.mesh.local:8080"
 # Only the services of other zones have the zone in their names. West is named `default`.
@@ -19,7 +19,7 @@ TRANSPARENT_PROXY_UNITS = ("ikada-dp-firewall", "ikada-dp-dns")
 
 
 class ReleasedZones:
-    """The zones of the Install page. West, which has three nodes, also gets both zone proxies."""
+    """The zones of the release's Install page. West has three nodes, and both zone proxies."""
 
     def __init__(self, site: Site) -> None:
         self.site = site
@@ -39,11 +39,7 @@ class ReleasedZones:
         }
         site.install(nodes, proxies, packages="released")
         in_parallel(start_application, [self.east_web, self.west.app])
-        # Up to 0.4.0, the global's unused mesh does not give way to that of the first zone.
-        site.command(self.global_cp, "ikada-cp init --global --tls-name global-1.example.org")
-        site.command(self.global_cp, "ikadactl delete mesh default")
-        # The page of 0.3.0 leaves the first zone with its own signing key, which `check` reports.
-        site.follow(INSTALL, "Add a global and a second zone")
+        site.follow(site.install_page("released"), "Add a global and a second zone")
         self.start_west_zone_proxies()
         self.start_external_service()
         self.deny_calls_from_web_to_app()
