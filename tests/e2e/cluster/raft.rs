@@ -204,7 +204,7 @@ async fn any_node_takes_writes_and_the_leader_may_be_killed(c: &mut Cluster) {
         assert!(metrics.contains(wanted), "{wanted}: {metrics}");
     }
 
-    // The cluster counts as degraded once all of its proxies have been gone for 20 s.
+    // The status says "unknown" while all proxies are offline.
     drop(open);
     for name in ["dp-0", "dp-1"] {
         let path = format!("/meshes/default/dataplanes/{name}");

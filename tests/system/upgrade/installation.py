@@ -43,7 +43,7 @@ QUICK_START = "start-quick-start"
 WITHOUT_MESH = ("Zone", "AccessRole", "AccessRoleBinding", "AccessAudit")
 LEGACY_POLICIES = ("TrafficPermission", "TrafficRoute", "Retry")
 ONLY_ON_GLOBAL = ("Mesh", "Secret", "MeshMultiZoneService", "MeshIdentity", *LEGACY_POLICIES)
-# The cluster's status counts a proxy as absent after this time, for four minutes.
+# The cluster's status counts a proxy as absent after this time.
 ABSENCE_SECONDS = 20
 WEB_PORT = 18080
 SETTINGS = {

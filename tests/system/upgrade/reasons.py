@@ -55,10 +55,8 @@ REASONS = {
     "A service without a connected proxy may only have lost the control plane": (
         rf'{FINDING}/service-down [^/]+/message: "it is down: .+" -> "it is down, unless .+"',
     ),
-    "The status fails for four minutes after a quarter of the proxies have left": (
-        rf"{STATUS} east/exit: 0 -> 3",
-        rf"{STATUS} east/output/health/healthy: true -> false",
-        rf'{STATUS} east/output/health/summary: "healthy: .+" -> "degraded: .+"',
+    "The status warns, and still succeeds, after a quarter of the proxies have left": (
+        rf'{STATUS} east/output/health/summary: "healthy: .+" -> "unknown: .+"',
         rf'{STATUS} east/output/warnings/0: absent -> "\d+ of \d+ proxies have stopped .+"',
     ),
     "The report of check has new fields for the diagnosis and for advice": (

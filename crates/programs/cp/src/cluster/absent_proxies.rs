@@ -1,7 +1,7 @@
 //! What the cluster's status says when many proxies have lost their connections.
 //!
 //! The nodes cannot tell a dead load balancer from machines that were switched off. The status
-//! therefore fails only for some minutes, and then says that it does not know.
+//! therefore says that it does not know. It succeeds, because the nodes can safely be restarted.
 
 use ikada_api_types::cluster_status::Health;
 use ikada_checks::are_many_absent;
@@ -13,14 +13,11 @@ use ikada_world::World;
 
 /// By this time a proxy has moved to another node, or has been deregistered after its stop.
 const GRACE_SECONDS: i64 = 20;
-/// It is shorter than the five minutes for which the Ansible role waits between two nodes.
-const RECENT_SECONDS: i64 = 240;
 
 /// A large part of the zone's proxies is not connected.
 pub(super) struct AbsentProxies {
     absent: usize,
     connected: usize,
-    is_recent: bool,
 }
 
 fn disconnect_time(world: &World, proxy: &Key) -> Option<Timestamp> {
@@ -52,15 +49,11 @@ impl AbsentProxies {
 
     /// `ages` has the seconds since each absent proxy left, where that is known.
     fn from_ages(connected: usize, absent: usize, ages: &[i64]) -> Option<Self> {
-        let lasting = || ages.iter().filter(|age| **age >= GRACE_SECONDS);
-        let recent = lasting().filter(|age| **age < RECENT_SECONDS).count();
+        let lasting = ages.iter().filter(|age| **age >= GRACE_SECONDS).count();
         let are_all_absent = connected == 0 && absent > 0;
 
-        (are_all_absent || are_many_absent(lasting().count(), connected)).then(|| Self {
-            absent,
-            connected,
-            is_recent: are_many_absent(recent, connected),
-        })
+        let is_reported = are_all_absent || are_many_absent(lasting, connected);
+        is_reported.then_some(Self { absent, connected })
     }
 
     pub(super) fn warning(&self) -> String {
@@ -71,16 +64,10 @@ impl AbsentProxies {
         )
     }
 
-    /// Replaces the verdict of a cluster whose members are healthy.
+    /// Changes only the summary of a healthy cluster, because scripts rely on the field `healthy`.
     pub(super) fn amend(&self, health: &mut Health) {
         if health.healthy {
-            let verdict = if self.is_recent {
-                "degraded"
-            } else {
-                "unknown"
-            };
-            health.summary = health.summary.replacen("healthy", verdict, 1);
-            health.healthy = !self.is_recent;
+            health.summary = health.summary.replacen("healthy", "unknown", 1);
         }
     }
 }
@@ -90,17 +77,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_recent_loss_of_many_proxies_fails_the_status() {
-        for (connected, ages, verdict, passes) in [
-            (0, vec![], "healthy", true),
-            (3, vec![5, 5], "healthy", true),
-            (1, vec![60], "healthy", true),
-            (100, vec![60, 60], "healthy", true),
-            (3, vec![60, 60], "degraded", false),
-            (0, vec![60, 60], "degraded", false),
-            (0, vec![5, 5], "unknown", true),
-            (3, vec![240, 240], "unknown", true),
-            (3, vec![60, 9000, 9000], "unknown", true),
+    fn the_loss_of_many_proxies_is_reported_but_does_not_fail_the_status() {
+        for (connected, ages, verdict) in [
+            (0, vec![], "healthy"),
+            (3, vec![5, 5], "healthy"),
+            (1, vec![60], "healthy"),
+            (100, vec![60, 60], "healthy"),
+            (3, vec![60, 60], "unknown"),
+            (0, vec![60, 60], "unknown"),
+            (0, vec![5, 5], "unknown"),
+            (3, vec![60, 9000, 9000], "unknown"),
         ] {
             let mut health = Health {
                 healthy: true,
@@ -113,7 +99,7 @@ mod tests {
             }
 
             assert!(health.summary.starts_with(verdict), "{connected} {ages:?}");
-            assert_eq!(health.healthy, passes, "{connected} {ages:?}");
+            assert!(health.healthy, "{connected} {ages:?}");
         }
     }
 }
