@@ -39,7 +39,7 @@ use ikada_policy::{
 };
 use ikada_world::{Change, ChangeSet, Command, Op, ProposeError, Put, Replicator, World};
 use legacy_vips::LegacyVips;
-use mesh_services::Plan;
+use mesh_services::{Plan, custom_selectors::CustomSelectors};
 use stages::{Problems, Stage};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -288,7 +288,9 @@ impl Dirty {
                 ),
                 _ => match (&change.before, &change.after) {
                     // Counts that the controller itself wrote.
-                    (_, Some(after)) if after.spec.is_empty() => {}
+                    (_, Some(after))
+                        if after.spec.is_empty()
+                            && world.get(key).is_none_or(|stored| !stored.spec.is_empty()) => {}
                     (Some(before), Some(after))
                         if mesh_services::scope::keeps_host_names(
                             world,
@@ -367,6 +369,7 @@ struct Memory {
     vips: Allocator,
     legacy: Option<LegacyVips>,
     derived: Derived,
+    custom_selectors: CustomSelectors,
     identities: identities::Memory,
     problems: HashMap<Arc<str>, Problems>,
     /// The budget of a stage in an empty mesh.
@@ -405,6 +408,7 @@ impl Memory {
             vips,
             legacy,
             derived: Derived::new(external, multi_zone),
+            custom_selectors: CustomSelectors::default(),
             identities: identities::Memory::default(),
             problems: HashMap::new(),
             budget: Limits::MESH,
@@ -418,6 +422,7 @@ impl Memory {
         }
         self.legacy.iter_mut().for_each(LegacyVips::start_over);
         self.derived.start_over();
+        self.custom_selectors = CustomSelectors::default();
     }
 
     fn allocators(&mut self) -> impl Iterator<Item = (Kind, &mut Allocator)> {
@@ -525,6 +530,7 @@ impl Memory {
             now: now(),
             grace: options.grace,
             by_workload: options.by_workload,
+            custom_selectors: self.custom_selectors.update(world, mesh, part, options),
         };
         let began = Instant::now();
         let mut plan = mesh_services::plan(world, mesh, part, &cx, &mut self.vips);

@@ -3,6 +3,7 @@
 //! A function of the world: what has to be written so that the MeshServices of one mesh are as they
 //! should be.
 
+pub(crate) mod custom_selectors;
 mod grouping;
 pub(crate) mod scope;
 #[cfg(test)]
@@ -59,6 +60,8 @@ pub struct Context<'a> {
     pub grace: Duration,
     /// A service is the label `kuma.io/workload` of Dataplanes, not a tag of their inbounds.
     pub by_workload: bool,
+    /// The MeshServices that a partial plan must read besides the touched ones.
+    pub custom_selectors: &'a [Arc<str>],
 }
 
 /// What has to be written, and when to look again even if nothing changes (end of a grace period).
@@ -413,6 +416,25 @@ fn indexed<'w>(
     )
 }
 
+/// The MeshServices that a change of the services in `part` may affect, ordered by name.
+fn services_to_read<'w>(
+    world: &'w World,
+    mesh: &str,
+    part: Option<&BTreeSet<String>>,
+    cx: &Context<'_>,
+) -> Vec<&'w Arc<Resource>> {
+    let Some(part) = part else {
+        return world.list_in(Kind::MeshService, mesh).collect();
+    };
+
+    let mut names: BTreeSet<&str> = part.iter().map(String::as_str).collect();
+    names.extend(cx.custom_selectors.iter().map(|name| &**name));
+    names
+        .into_iter()
+        .filter_map(|name| world.find(Kind::MeshService, mesh, name))
+        .collect()
+}
+
 /// What has to be written for the MeshServices of one mesh. Of a part only that is looked at, if
 /// nothing else depends on it.
 pub fn plan(
@@ -466,8 +488,8 @@ pub fn plan(
             .any(|d| is_local(d, cx.zone))
     };
     let is_inherited = |r: &Resource| !synced_services::is_synced(r) && has_instances(r.name());
-    let services = world
-        .list_in(Kind::MeshService, mesh)
+    let services = services_to_read(world, mesh, part, cx)
+        .into_iter()
         .filter(|r| is_local(r, cx.zone) || is_inherited(r));
     let services: Vec<_> = services
         .filter_map(|r| Some((r, r.view::<MeshService>()?)))

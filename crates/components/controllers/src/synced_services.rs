@@ -92,6 +92,7 @@ mod tests {
                 now: Timestamp::from_millis(2_000_000),
                 grace: Duration::ZERO,
                 by_workload: false,
+                custom_selectors: &[],
             },
             &mut vips,
         )

@@ -18,6 +18,7 @@ fn cx(now: u64) -> Context<'static> {
         now: Timestamp::from_millis(now),
         grace: Duration::from_secs(3600),
         by_workload: false,
+        custom_selectors: &[],
     }
 }
 
@@ -511,4 +512,33 @@ fn in_a_v3_mesh_instances_drop_their_tags_without_leaving_their_service() {
     // A late instance that has only the tag displaces nobody.
     let world = settled(&world, vec![dataplane("late", 80, "http")]);
     assert_eq!(members(&world), ["a"]);
+}
+
+#[test]
+fn a_partial_plan_reads_another_service_only_while_it_has_a_custom_selector() {
+    let selecting = |name: &str, tag: &str| {
+        let selector = json!({"dataplaneTags": {"kuma.io/service": tag}});
+        put(Kind::MeshService, "m", name, json!({"selector": selector}))
+    };
+    let mesh = put(Kind::Mesh, "", "m", json!({}));
+    let mut world = apply(
+        &World::empty(),
+        vec![mesh, selecting("web", "web"), selecting("db", "db")],
+    );
+    let mut index = custom_selectors::CustomSelectors::default();
+    let options = crate::ServiceOptions::default();
+    let touched = Touched::Services(["alias".to_owned()].into());
+    let part = BTreeSet::from(["web".to_owned()]);
+
+    for (tag, expected) in [("alias", "web"), ("web", "alias web"), ("alias", "web")] {
+        world = apply(&world, vec![selecting("alias", tag)]);
+        let context = Context {
+            custom_selectors: index.update(&world, "m", &touched, &options),
+            ..cx(1)
+        };
+
+        let read = services_to_read(&world, "m", Some(&part), &context);
+        let names: Vec<&str> = read.iter().map(|service| service.name()).collect();
+        assert_eq!(names.join(" "), expected);
+    }
 }
