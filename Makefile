@@ -303,6 +303,11 @@ bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and t
 	$(PREPARE)
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.envoy $(ARGS)
 
+.PHONY: bench-sidecar-start
+bench-sidecar-start: ## Measure the node's CPU time for a real sidecar's start among 1,000 services. Needs root. Options in ARGS, e.g. ARGS="--baseline DIR".
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.sidecar_start $(ARGS)
+
 .PHONY: bench-gateway
 bench-gateway: ## Measure one edit among a gateway's 3,000 routes: the node's CPU, and the time until real Envoys serve it. Options in ARGS, e.g. ARGS="--replicas 1".
 	$(PREPARE)

@@ -100,6 +100,7 @@ def table() -> dict[str, Target]:
         "bench-rate-limit": (*NAMESPACES, h2load),
         "bench-opa": (*NAMESPACES, h2load),
         "bench-envoy": (*FIREWALL, program("openssl")),
+        "bench-sidecar-start": FIREWALL,
     }
     return {
         **dict.fromkeys(("build", "programs", "docs", "proto", "sim"), Target(RUST)),
