@@ -9,6 +9,7 @@
 //! Nodes and sidecars of different releases read these messages, so fields may only be added, and
 //! [`Table::page_of`] must not change.
 
+mod log;
 mod page;
 mod replica;
 #[cfg(test)]

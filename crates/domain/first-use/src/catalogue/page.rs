@@ -1,5 +1,6 @@
 //! A page of rows, and the updates that bring it to a sidecar.
 
+use super::log::{ChangeLog, LogEntry};
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -11,6 +12,8 @@ const COMPRESSION_LEVEL: i32 = 6;
 /// Changes are appended to a page, until they add more than one part in this many to its size.
 /// Only then is it compressed again, which takes far longer.
 const APPENDED_SHARE: usize = 6;
+/// It is also compressed again after this many changes, which may all be of one row.
+const MAX_APPENDED: usize = 32;
 
 /// One entry of a table.
 #[derive(Clone, PartialEq, Message)]
@@ -136,10 +139,14 @@ pub struct Page {
     whole: Bytes,
     /// The length of `whole` without the appended changes.
     compact_length: usize,
-    /// The encoded updates that have led to this version. They are never larger than `whole`.
-    log: Bytes,
-    /// Each earlier version that the log covers, with the length of its update.
-    earlier: Vec<(u64, usize)>,
+    /// The appended changes. They are compressed together, because a row alone takes several times
+    /// as many bytes as among its like.
+    appended: Option<Arc<LogEntry>>,
+    /// Has an entry for each change.
+    single_changes: ChangeLog,
+    /// Has an entry for each run of appended changes, which is smaller for a sidecar far behind.
+    merged_changes: ChangeLog,
+    size: usize,
 }
 
 impl Page {
@@ -151,8 +158,10 @@ impl Page {
             hashes: BTreeMap::new(),
             compact_length: 0,
             whole: Bytes::new(),
-            log: Bytes::new(),
-            earlier: Vec::new(),
+            appended: None,
+            single_changes: ChangeLog::default(),
+            merged_changes: ChangeLog::default(),
+            size: 0,
         }
     }
 
@@ -171,7 +180,7 @@ impl Page {
 
     /// The bytes that it holds.
     pub fn size(&self) -> usize {
-        self.whole.len() + self.log.len() + 16 * self.earlier.len() + 64 * self.hashes.len()
+        self.size
     }
 
     /// The encoded [`Update`] for a sidecar that lacks the page.
@@ -179,45 +188,56 @@ impl Page {
         &self.whole
     }
 
-    /// The encoded [`Update`] for a sidecar that has this version, unless that is too old.
+    /// The encoded [`Update`] for a sidecar that has this version, unless that is too old. It may
+    /// repeat rows that the sidecar has.
     pub fn since(&self, version: u64) -> Option<Bytes> {
-        let mut start = self.log.len();
-        for (earlier, length) in self.earlier.iter().rev() {
-            start -= length;
-            if *earlier == version {
-                return Some(self.log.slice(start..));
-            }
-        }
-        None
+        let (log, position) = self.shortest_log(version)?;
+        Some(log.encode_from(position, version))
+    }
+
+    /// An upper bound for the length of [`Page::since`].
+    pub fn length_since(&self, version: u64) -> Option<usize> {
+        let (log, position) = self.shortest_log(version)?;
+        Some(log.length_from(position))
+    }
+
+    fn shortest_log(&self, version: u64) -> Option<(&ChangeLog, usize)> {
+        [&self.single_changes, &self.merged_changes]
+            .into_iter()
+            .filter_map(|log| Some((log, log.position(version)?)))
+            .min_by_key(|(log, position)| log.length_from(*position))
     }
 
     /// Writes and removes rows, and returns the services of those that have made a difference.
     /// After an error the page must not be used.
     pub fn change(&mut self, mut rows: Vec<Row>) -> Result<Vec<String>, PageError> {
-        let was_empty = self.is_empty();
+        let is_new = self.whole.is_empty();
         rows.retain(|row| self.note(row));
         let services: Vec<String> = rows.iter().map(|row| row.service.clone()).collect();
         if rows.is_empty() {
             return Ok(services);
         }
-        let change = Change {
-            from: self.version,
+
+        let single = Arc::new(LogEntry {
+            versions: vec![self.version],
             rows: compress(rows)?,
+        });
+        let merged = match self.appended.take() {
+            Some(earlier) => {
+                self.merged_changes.drop_newest();
+                Arc::new(merge(&earlier, &single)?)
+            }
+            None => single.clone(),
         };
-        let update = Update {
-            whole: None,
-            changes: vec![change],
-        };
-        let update = update.encode_to_vec();
-        self.whole = [&self.whole[..], &update].concat().into();
-        if self.whole.len() > self.compact_length + self.compact_length / APPENDED_SHARE {
-            let content = Update::decode(self.whole.clone())?.content()?;
-            self.whole = Update::of(content)?.encode_to_vec().into();
-            self.compact_length = self.whole.len();
+        self.append(&merged)?;
+
+        if !is_new {
+            self.single_changes.push(single, self.whole.len());
+            self.merged_changes.push(merged, self.whole.len());
         }
-        if !was_empty {
-            self.add_to_log(&update);
-        }
+        let logs = self.single_changes.size() + self.merged_changes.size();
+        self.size = self.whole.len() + logs + 64 * self.hashes.len();
+
         let hashes = self.hashes.iter().flat_map(|(key, value)| [key, value]);
         self.version = hash(hashes.map(|hash| hash.to_le_bytes())) as u64 | 1;
         Ok(services)
@@ -234,14 +254,46 @@ impl Page {
         before != value
     }
 
-    /// The oldest updates are dropped when the whole page is smaller.
-    fn add_to_log(&mut self, update: &[u8]) {
-        self.earlier.push((self.version, update.len()));
-        let mut log = [&self.log[..], update].concat();
-        while log.len() > self.whole.len() {
-            let (_, length) = self.earlier.remove(0);
-            log.drain(..length);
+    /// Replaces the appended changes, and compresses the page again if they have become too many.
+    fn append(&mut self, entry: &Arc<LogEntry>) -> Result<(), PageError> {
+        let update = update_of(&[entry]).encode_to_vec();
+        self.whole = [&self.whole[..self.compact_length], &update]
+            .concat()
+            .into();
+
+        let is_small = update.len() <= self.compact_length / APPENDED_SHARE;
+        if is_small && entry.versions.len() < MAX_APPENDED {
+            self.appended = Some(entry.clone());
+            return Ok(());
         }
-        self.log = log.into();
+
+        let content = Update::decode(self.whole.clone())?.content()?;
+        self.whole = Update::of(content)?.encode_to_vec().into();
+        self.compact_length = self.whole.len();
+        Ok(())
     }
+}
+
+fn update_of(entries: &[&LogEntry]) -> Update {
+    let changes = entries.iter().map(|entry| Change {
+        from: entry.versions[0],
+        rows: entry.rows.clone(),
+    });
+    Update {
+        whole: None,
+        changes: changes.collect(),
+    }
+}
+
+/// One entry with the effect of two consecutive ones. It keeps the removals.
+fn merge(earlier: &LogEntry, later: &LogEntry) -> Result<LogEntry, PageError> {
+    let mut latest = BTreeMap::new();
+    for row in update_of(&[earlier, later]).rows()? {
+        latest.insert((row.service.clone(), row.id.clone()), row);
+    }
+
+    Ok(LogEntry {
+        versions: [&earlier.versions[..], &later.versions].concat(),
+        rows: compress(latest.into_values().collect())?,
+    })
 }

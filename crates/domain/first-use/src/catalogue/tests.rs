@@ -1,6 +1,7 @@
 use super::*;
 use bytes::Bytes;
 use proptest::{collection::vec, option, prelude::*, test_runner::RngSeed};
+use sha2::{Digest, Sha256};
 
 fn row(service: u8, value: Option<Vec<u8>>) -> Row {
     Row {
@@ -35,6 +36,37 @@ fn a_change_is_small_and_applies_only_to_its_version() {
     assert_eq!(Vec::from_iter(changed), ["service-7"]);
     let repeated = replica.apply("page", page.version(), &change);
     assert!(matches!(repeated, Err(PageError::OtherVersion)));
+}
+
+/// A row like those of services, which differ in few of their bytes.
+fn service_row(service: u8, instance: u8) -> Row {
+    let common = (0..=255_u8).map(|byte| byte.wrapping_mul(167));
+    let own = Sha256::digest([service, instance]);
+    row(service, Some(common.chain(own).collect()))
+}
+
+fn page_of_services() -> Page {
+    let mut page = Page::empty("page");
+    page.change((0..200).map(|n| service_row(n, 0)).collect())
+        .unwrap();
+    page
+}
+
+#[test]
+fn a_sidecar_far_behind_gets_the_changes_compressed_together() {
+    let mut page = page_of_services();
+    let first = page.version();
+
+    let mut one_by_one = 0;
+    for service in 0..60 {
+        let before = page.version();
+        page.change(vec![service_row(service, 1)]).unwrap();
+        let change = page.since(before).unwrap();
+        one_by_one += change.len();
+        assert_eq!(Update::decode(change).unwrap().rows().unwrap().len(), 1);
+    }
+
+    assert!(page.since(first).unwrap().len() * 4 < one_by_one);
 }
 
 #[test]
@@ -78,13 +110,42 @@ proptest! {
                 None => expected.remove(&key),
             };
             page.change(vec![row]).unwrap();
-            prop_assert!(page.size() <= 3 * page.whole().len() + 64 * expected.len());
+            prop_assert!(page.size() <= 4 * page.whole().len() + 64 * expected.len());
             if is_sent && held != page.version() {
                 let body = page.since(held).unwrap_or_else(|| page.whole().clone());
                 held = page.version();
                 replica.apply("page", held, &body).unwrap();
                 prop_assert_eq!(&replica.content("page").unwrap(), &expected);
             }
+        }
+    }
+
+    #[test]
+    fn every_earlier_version_of_a_large_page_catches_up(
+        steps in vec((0..30_u8, option::of(0..3_u8)), 1..80),
+    ) {
+        let mut page = page_of_services();
+        let mut expected = Update::decode(page.whole().clone()).unwrap().content().unwrap();
+        let mut earlier = Vec::new();
+        for (service, instance) in steps {
+            earlier.push(page.clone());
+            let row = instance.map_or(row(service, None), |n| service_row(service, n));
+            let key = (row.service.clone(), row.id.clone());
+            match row.value.clone() {
+                Some(value) => expected.insert(key, value),
+                None => expected.remove(&key),
+            };
+            page.change(vec![row]).unwrap();
+        }
+
+        for old in earlier.iter().filter(|old| old.version() != page.version()) {
+            let mut replica = Replica::default();
+            replica.apply("page", old.version(), old.whole()).unwrap();
+            let body = page.since(old.version()).unwrap();
+            replica.apply("page", page.version(), &body).unwrap();
+
+            prop_assert!(Some(body.len()) <= page.length_since(old.version()));
+            prop_assert_eq!(&replica.content("page").unwrap(), &expected);
         }
     }
 
