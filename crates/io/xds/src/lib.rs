@@ -10,6 +10,7 @@
 //! listeners; the service is a tower service.
 #![forbid(unsafe_code)]
 
+mod body;
 mod counts;
 mod extensions;
 #[cfg(test)]
@@ -26,6 +27,7 @@ mod stream;
 pub mod type_url;
 mod wire;
 
+pub use body::BodyStorage;
 pub use counts::CallCounts;
 pub use extensions::Extensions;
 pub use grpc::ResponseBody;

@@ -1,5 +1,6 @@
 //! One encoded resource, and the table in which equal ones of many proxies are one.
 
+use crate::body::{BodyStorage, StoredBody};
 use crate::{snapshot::Typed, type_url};
 use bytes::Bytes;
 use prost::{
@@ -35,8 +36,7 @@ pub struct Encoded {
     print: u64,
     endpoints: Option<Arc<str>>,
     presence: Presence,
-    /// The encoded message, as it was generated: whoever else keeps it keeps the same bytes.
-    body: Bytes,
+    body: StoredBody,
     /// What is around the body in field 2 of a `DeltaDiscoveryResponse`: tag, length,
     /// `Resource { version, Any { type_url, body }, name }`.
     frame: Box<[u8]>,
@@ -149,6 +149,10 @@ impl Encoded {
     /// A resource under a version of the wire. Reads from a cluster's body which assignment it
     /// needs; a body that does not decode needs none.
     fn new(resource: &Resource, version: u64, text: &str) -> Self {
+        Encoded::stored_as(resource, version, text, BodyStorage::Plain)
+    }
+
+    fn stored_as(resource: &Resource, version: u64, text: &str, storage: BodyStorage) -> Self {
         let Resource {
             name,
             type_url,
@@ -182,7 +186,7 @@ impl Encoded {
             print: print(type_url, name, version),
             endpoints,
             presence: Presence::Here,
-            body: body.clone(),
+            body: StoredBody::new(body, storage),
             frame: frame.into(),
             split: place(split),
             any: place(any_at),
@@ -228,7 +232,7 @@ impl Encoded {
             && self.presence == Presence::Here
             && same(self.name.as_bytes(), r.name.as_bytes())
             && same(self.type_url.as_bytes(), r.type_url.as_bytes())
-            && same(&self.body, &r.body)
+            && self.body.is(&r.body)
     }
     /// The version as the client sees it.
     pub fn version_text(&self) -> &str {
@@ -251,20 +255,31 @@ impl Encoded {
         self.endpoints.as_ref()
     }
     /// The encoded message (`Any.value`).
-    pub fn body(&self) -> &[u8] {
-        &self.body
+    pub fn body(&self) -> Bytes {
+        self.body.message()
     }
-    /// Field 2 of a `DeltaDiscoveryResponse`, in its parts.
+    pub(crate) fn body_length(&self) -> usize {
+        self.body.len()
+    }
+    /// The form whose fields can be sent.
+    pub(crate) fn uncompressed(self: Arc<Self>) -> Arc<Self> {
+        if self.body.is_compressed() {
+            self.with_body(self.body())
+        } else {
+            self
+        }
+    }
+    /// Field 2 of a `DeltaDiscoveryResponse`, in its parts. Call [`Encoded::uncompressed`] first.
     pub(crate) fn delta_field(&self) -> [&[u8]; 3] {
         [
             self.around(0, self.split),
-            &self.body,
+            self.body.stored(),
             self.around(self.split, u32::MAX),
         ]
     }
-    /// Field 2 of a `DiscoveryResponse`, in its parts.
+    /// Field 2 of a `DiscoveryResponse`, in its parts. Call [`Encoded::uncompressed`] first.
     pub(crate) fn full_field(&self) -> [&[u8]; 3] {
-        [self.around(self.any, self.split), &self.body, &[]]
+        [self.around(self.any, self.split), self.body.stored(), &[]]
     }
     fn around(&self, from: u32, to: u32) -> &[u8] {
         self.frame
@@ -370,6 +385,15 @@ impl<T> Shard<T> {
 impl Interner {
     /// The resource under a version of the wire: the one that is there, else a new one.
     pub(crate) fn encoded(&self, resource: &Resource, version: u64) -> Arc<Encoded> {
+        self.stored_as(resource, version, BodyStorage::Plain)
+    }
+    /// The same, with a choice of how a new one keeps its body.
+    pub(crate) fn stored_as(
+        &self,
+        resource: &Resource,
+        version: u64,
+        storage: BodyStorage,
+    ) -> Arc<Encoded> {
         // Not all of the name: versions come from the content, which mostly has it.
         let len = resource.name.len();
         let end = resource
@@ -388,7 +412,12 @@ impl Interner {
         if let Some(found) = lock().and_then(|s| s.get(key, |found| found.is(resource, version))) {
             return found;
         }
-        let new = Arc::new(Encoded::new(resource, version, &version_text(version)));
+        let new = Arc::new(Encoded::stored_as(
+            resource,
+            version,
+            &version_text(version),
+            storage,
+        ));
         if let Some(mut shard) = lock() {
             // Another thread may have been here meanwhile.
             if let Some(found) = shard.get(key, |found| found.is(resource, version)) {
@@ -468,7 +497,7 @@ mod tests {
         assert!(Arc::ptr_eq(&a, &table.encoded(&resource("a", 1, b"x"), 1)));
         assert!(!Arc::ptr_eq(&a, &table.encoded(&resource("a", 1, b"x"), 2)));
         // The same version with another content is somebody's collision, not the same resource.
-        assert_eq!(table.encoded(&resource("a", 1, b"y"), 1).body(), b"y");
+        assert_eq!(table.encoded(&resource("a", 1, b"y"), 1).body(), "y");
         let a = table.encoded(&resource("a", 1, b"x"), 1);
         assert_eq!(table.len(), 1);
         drop(a);

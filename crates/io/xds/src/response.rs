@@ -48,7 +48,13 @@ fn field_len(variant: Variant, e: &Encoded) -> usize {
 
 impl Response {
     /// `None` when the message has more than 4 GiB, which gRPC cannot say.
-    pub fn new(variant: Variant, out: Outgoing, identifier: &str) -> Option<Self> {
+    pub fn new(variant: Variant, mut out: Outgoing, identifier: &str) -> Option<Self> {
+        out.resources = out
+            .resources
+            .into_iter()
+            .map(Encoded::uncompressed)
+            .collect();
+
         let mut tail = Vec::new();
         put_field(&mut tail, 4, out.type_url.as_bytes());
         put_field(&mut tail, 5, out.nonce.to_string().as_bytes());
@@ -163,6 +169,35 @@ mod tests {
         let len = u32::try_from(all.len() - GRPC_PREFIX).unwrap();
         assert_eq!(all[..GRPC_PREFIX], [&[0][..], &len.to_be_bytes()].concat());
         all.split_off(GRPC_PREFIX)
+    }
+
+    #[test]
+    fn a_compressed_body_is_sent_as_it_was_generated() {
+        let listener = || Resource {
+            name: "inbound".into(),
+            type_url: type_url::LISTENER,
+            version: 1,
+            body: b"spiffe://mesh/web".repeat(500).into(),
+        };
+        let table = Interner::default();
+        let compressed = table.stored_as(&listener(), 1, crate::BodyStorage::Compressed);
+        let plain = Interner::default().encoded(&listener(), 1);
+        let sent = |variant, resource: &Arc<Encoded>| {
+            let out = Outgoing {
+                type_url: type_url::LISTENER.into(),
+                nonce: 1,
+                version: 1,
+                resources: vec![resource.clone()],
+                removed: Vec::new(),
+            };
+            bytes(Response::new(variant, out, "node").unwrap())
+        };
+
+        assert!(field_len(Variant::Delta, &compressed) * 10 < field_len(Variant::Delta, &plain));
+        assert!(Arc::ptr_eq(&compressed, &table.encoded(&listener(), 1)));
+        for variant in [Variant::Delta, Variant::StateOfTheWorld] {
+            assert_eq!(sent(variant, &compressed), sent(variant, &plain));
+        }
     }
 
     proptest! {

@@ -1,6 +1,7 @@
 //! What a proxy should have: immutable, shared, cheap to compare.
 
 use crate::{
+    BodyStorage,
     resource::{Encoded, Interner, Resource, mix},
     type_url::{CATALOGUE, CLUSTER, ENDPOINTS, ORDER, rank},
 };
@@ -188,8 +189,8 @@ impl Snapshot {
                 entries.push(same.clone());
                 continue;
             }
-            let changes = known.and_then(|known| page.since(known.version()));
-            bytes += changes.as_ref().unwrap_or(page.whole()).len();
+            let changes = known.and_then(|known| page.length_since(known.version()));
+            bytes += changes.unwrap_or(page.whole().len());
             let entry = Resource {
                 name: page.name().clone(),
                 type_url: CATALOGUE,
@@ -236,6 +237,7 @@ impl Snapshot {
 pub struct SnapshotBuilder<'a> {
     interner: &'a Interner,
     previous: Option<&'a Snapshot>,
+    storage: BodyStorage,
     /// With the ranks of their types.
     resources: Vec<(usize, Item)>,
 }
@@ -279,6 +281,7 @@ impl<'a> SnapshotBuilder<'a> {
         SnapshotBuilder {
             interner,
             previous: None,
+            storage: BodyStorage::Plain,
             resources: Vec::new(),
         }
     }
@@ -286,6 +289,11 @@ impl<'a> SnapshotBuilder<'a> {
     pub fn after(mut self, previous: Option<&'a Snapshot>) -> Self {
         self.previous = previous;
         self.resources.reserve(previous.map_or(0, Snapshot::len));
+        self
+    }
+    /// Sets how the bodies of new resources are kept.
+    pub fn storing(mut self, storage: BodyStorage) -> Self {
+        self.storage = storage;
         self
     }
     /// Adds a resource; a second one of the same type and name replaces the first.
@@ -378,7 +386,7 @@ impl<'a> SnapshotBuilder<'a> {
                     let version =
                         wire_version(r.version, own.iter().map(|(_, cluster)| cluster.version()));
                     as_before(&mut known, r, version)
-                        .unwrap_or_else(|| self.interner.encoded(r, version))
+                        .unwrap_or_else(|| self.interner.stored_as(r, version, self.storage))
                 }
             }
         };
@@ -487,7 +495,7 @@ mod tests {
         let a = build(&table, None, [l("b", "1"), l("a", "1"), l("b", "2")]);
         let b = build(&table, None, [l("b", "2"), l("a", "1")]);
         assert_eq!(a.digest(), b.digest());
-        assert_eq!(a.typed(LISTENER).unwrap().get("b").unwrap().body(), b"2");
+        assert_eq!(a.typed(LISTENER).unwrap().get("b").unwrap().body(), "2");
         let c = build(&table, None, [l("b", "1"), l("a", "1")]);
         assert!(
             c.digest() != a.digest()

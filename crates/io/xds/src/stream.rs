@@ -432,7 +432,7 @@ impl<S: Session> Stream<'_, S> {
                 nonce: &nonce,
                 resources: out.resources.len(),
                 removed: out.removed.len(),
-                bytes: out.resources.iter().map(|e| e.body().len()).sum(),
+                bytes: out.resources.iter().map(|e| e.body_length()).sum(),
                 snapshot: self.machine.digest().unwrap_or(0),
             };
             let Some(response) =

@@ -3,7 +3,7 @@
 use crate::{Proxies, Proxy, configure::GenerationError};
 use ikada_envoy::Generated;
 use ikada_world::World;
-use ikada_xds::{Resource, Snapshot, SnapshotBuilder};
+use ikada_xds::{BodyStorage, Resource, Snapshot, SnapshotBuilder};
 
 /// Converts a generated resource to the type of the xDS server.
 pub(crate) fn wire(
@@ -32,9 +32,12 @@ impl Proxies {
         proxy: &Proxy,
         dataplane: &ikada_model::Resource,
         resources: Vec<Generated>,
+        storage: BodyStorage,
     ) -> Result<Snapshot, GenerationError> {
         let previous = proxy.snapshot.borrow().clone();
-        let mut builder = SnapshotBuilder::new(&self.configure.interner).after(previous.as_deref());
+        let mut builder = SnapshotBuilder::new(&self.configure.interner)
+            .after(previous.as_deref())
+            .storing(storage);
         for resource in resources.into_iter().map(wire) {
             if let Some(own) =
                 self.certificates

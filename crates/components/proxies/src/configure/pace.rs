@@ -63,12 +63,17 @@ impl Pace {
         self.has_arrivals(now, STORM_WINDOW, CALM)
     }
 
+    /// Whether proxies keep connecting, even if the node is too busy to take them as in a storm.
+    pub(super) fn is_influx(&self, now: Instant) -> bool {
+        self.has_arrivals(now, INFLUX_WINDOW, INFLUX_CALM)
+    }
+
     /// The pause after a push that can wait, in a mesh of which the node has this many proxies.
     ///
     /// Each new proxy is a new instance. When thousands arrive, every push has most of the
     /// catalogue. Without a pause, those would leave no time for the proxies that still wait.
     pub(super) fn deferrable_pause(&self, proxies: usize, now: Instant) -> Duration {
-        if !self.has_arrivals(now, INFLUX_WINDOW, INFLUX_CALM) {
+        if !self.is_influx(now) {
             return Duration::ZERO;
         }
 

@@ -19,7 +19,7 @@ use crate::{
 use ikada_envoy::{Generation, Memo, ProxyContext, Settings, version_warnings};
 use ikada_policy::writer::Omission;
 use ikada_world::World;
-use ikada_xds::Snapshot;
+use ikada_xds::{BodyStorage, Snapshot};
 use ikada_xds_planner::Outcome;
 use parking_lot::Mutex;
 use std::{
@@ -40,6 +40,9 @@ const MERGE: Duration = Duration::from_millis(100);
 const STORM_MERGE: Duration = Duration::from_secs(2);
 /// The most proxies that are generated before the planner looks at changes again.
 const ROUND: usize = 64;
+/// A thread takes up to this many consecutive proxies of a round. Those are mostly instances of one
+/// service, whose common resources two threads would otherwise both generate.
+const MAX_NEIGHBOURS: usize = 16;
 /// Up to this many proxies are generated on the planner's task, if each took at most
 /// [`INLINE_TIME`] before.
 const INLINE: usize = 2;
@@ -48,9 +51,9 @@ const INLINE: usize = 2;
 const INLINE_TIME: Duration = Duration::from_micros(500);
 /// After this long the other meshes continue without one whose round is still running.
 const SLOW_ROUND: Duration = Duration::from_millis(50);
-/// The same during a storm, in which most rounds are slow. Once the planner has continued, the new
-/// proxies of a round have to be generated a second time.
-const SLOW_STORM_ROUND: Duration = Duration::from_millis(250);
+/// The same during an influx, in which most rounds are slow. Once the planner has continued, the
+/// new proxies of a round have to be generated a second time.
+const SLOW_INFLUX_ROUND: Duration = Duration::from_millis(250);
 /// The longest sleep between two checks of the certificates.
 const LONGEST_SLEEP: Duration = ikada_pki::RENEWAL_CHECK_INTERVAL;
 
@@ -236,9 +239,9 @@ impl Proxies {
         for (mesh, proxies) in meshes {
             self.begin_round(inputs, mesh, proxies, plan, running);
         }
-        let is_storm = self.configure.pace.is_storm(start);
-        let slow_round = tokio::time::sleep(if is_storm {
-            SLOW_STORM_ROUND
+        let is_influx = self.configure.pace.is_influx(start);
+        let slow_round = tokio::time::sleep(if is_influx {
+            SLOW_INFLUX_ROUND
         } else {
             SLOW_ROUND
         });
@@ -271,6 +274,7 @@ impl Proxies {
             tokio::task::spawn_blocking(follow).await.ok();
         }
         let workers = proxies.len().min(*CORES);
+        let neighbours = (proxies.len() / (2 * *CORES)).clamp(1, MAX_NEIGHBOURS);
         let work = Arc::new((proxies, AtomicUsize::new(0)));
         let tasks: Vec<_> = (0..workers)
             .map(|_| {
@@ -279,10 +283,14 @@ impl Proxies {
                 let work = work.clone();
                 tokio::task::spawn_blocking(move || {
                     let mut outcomes = Vec::new();
-                    while let Some((proxy, what)) =
-                        work.0.get(work.1.fetch_add(1, Ordering::Relaxed))
+                    while let Some(chunk) = work
+                        .0
+                        .chunks(neighbours)
+                        .nth(work.1.fetch_add(1, Ordering::Relaxed))
                     {
-                        outcomes.push((proxy.id.clone(), me.regenerate(&inputs, proxy, *what)));
+                        for (proxy, what) in chunk {
+                            outcomes.push((proxy.id.clone(), me.regenerate(&inputs, proxy, *what)));
+                        }
                     }
                     outcomes
                 })
@@ -548,7 +556,12 @@ impl Proxies {
         outcome.reach = reach;
         warnings.extend(version_warnings(&context, &inputs.shared));
         self.set_warnings(proxy, warnings);
-        let mut snapshot = self.assemble(world, proxy, dataplane, resources?)?;
+
+        let storage = match generated.catalogue {
+            Some(_) => BodyStorage::Compressed,
+            None => BodyStorage::Plain,
+        };
+        let mut snapshot = self.assemble(world, proxy, dataplane, resources?, storage)?;
         self.set_omissions(proxy, omissions);
         if let Some(catalogue) = &generated.catalogue {
             snapshot = self.add_pages(proxy, &context, catalogue, snapshot);

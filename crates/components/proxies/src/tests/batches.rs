@@ -31,7 +31,7 @@ pub(super) fn cluster(service: &str) -> String {
 pub(super) fn has(session: &ProxySession, service: &str, address: &str) -> bool {
     let snapshot = session.snapshots().borrow().clone().unwrap();
     String::from_utf8_lossy(
-        snapshot
+        &snapshot
             .typed(type_url::ENDPOINTS)
             .unwrap()
             .get(&cluster(service))

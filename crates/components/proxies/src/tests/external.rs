@@ -137,7 +137,7 @@ fn secret(session: &session::ProxySession, name: &str) -> Option<Arc<Encoded>> {
 
 fn pems(session: &session::ProxySession, name: &str) -> String {
     secret(session, name)
-        .map(|secret| ikada_model::pem::certificates(&String::from_utf8_lossy(secret.body())))
+        .map(|secret| ikada_model::pem::certificates(&String::from_utf8_lossy(&secret.body())))
         .unwrap_or_default()
 }
 

@@ -125,7 +125,7 @@ async fn a_proxy_that_moves_keeps_its_certificates() {
         .await;
     let (identity, admin) = own(&first).await;
     assert!(!identity.is_held() && !identity.body().is_empty() && !admin.is_held());
-    assert!(String::from_utf8_lossy(admin.body()).contains("BEGIN CERTIFICATE"));
+    assert!(String::from_utf8_lossy(&admin.body()).contains("BEGIN CERTIFICATE"));
     let mark = identity.version_text().to_owned();
 
     let moved = comes(&b, &two, &mark).await;

@@ -65,7 +65,12 @@ impl DynamicConfig {
     }
 
     /// Adds the listener.
-    pub(crate) fn generate(&mut self, proxy: &ProxyView<'_>, set: &mut ResourceSet) {
+    pub(crate) fn generate(
+        &mut self,
+        proxy: &ProxyView<'_>,
+        set: &mut ResourceSet,
+        is_cached: bool,
+    ) {
         self.bodies.extend(
             self.relays
                 .document(&proxy.context.metadata.otel_env)
@@ -76,11 +81,13 @@ impl DynamicConfig {
                 bodies: std::mem::take(&mut self.bodies),
                 socket: socket_path(&proxy.context.metadata.workdir, SOCKET),
             };
-            set.add_ready_listener(proxy.derived(
-                key,
-                |_| true,
-                |mesh_view, key| budget::temporary(|| listener(mesh_view, key)),
-            ));
+            let anew =
+                |view: &MeshView<'_>, key: &ListenerKey| budget::temporary(|| listener(view, key));
+            set.add_ready_listener(if is_cached {
+                proxy.derived(key, |_| true, anew)
+            } else {
+                anew(proxy, &key)
+            });
         }
     }
 }

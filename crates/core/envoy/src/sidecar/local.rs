@@ -127,12 +127,18 @@ pub(crate) fn add(
     set: &mut ResourceSet,
     transparent: bool,
     matched: &Matched,
+    is_cached: bool,
 ) -> Result<(), GenerateError> {
-    let own = proxy.remembered_for_proxy(key(proxy, transparent, matched), |proxy| {
+    let anew = |proxy: &ProxyView<'_>| {
         budget::temporary(|| make(proxy, transparent, matched))
             .map(Arc::new)
             .map_err(Refusal::Other)
-    });
+    };
+    let own = if is_cached {
+        proxy.remembered_for_proxy(key(proxy, transparent, matched), anew)
+    } else {
+        anew(proxy)
+    };
     let own = own.map_err(|r| proxy.refused(r))?;
     own.clusters
         .iter()

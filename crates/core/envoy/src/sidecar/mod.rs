@@ -43,6 +43,12 @@ pub(crate) enum ServiceChoice<'a> {
 }
 
 impl<'a> ServiceChoice<'a> {
+    /// Whether the proxy's own listeners are cached. With a catalogue, changes of other services
+    /// do not generate the proxy again, so the entries would rarely be used.
+    fn caches_own(self) -> bool {
+        !matches!(self, ServiceChoice::Reserved(_))
+    }
+
     fn only(self) -> Option<&'a BTreeSet<String>> {
         match self {
             ServiceChoice::All => None,
@@ -96,7 +102,13 @@ pub(crate) fn generate(
     policies::edit_own(proxy, &mut set, &matched);
     limits::raise_own(proxy, &mut set);
     limit_wait_of_handoffs(proxy, &mut set, &reachable);
-    local::add(proxy, &mut set, transparent, &matched)?;
+    local::add(
+        proxy,
+        &mut set,
+        transparent,
+        &matched,
+        services.caches_own(),
+    )?;
     let said = OutboundPolicies::of(proxy, &matched).with_legacy(proxy, &matched);
     *assigned = Some(
         outbounds
@@ -122,7 +134,7 @@ pub(crate) fn generate(
         },
         &matched,
     );
-    dynamic.generate(proxy, &mut set);
+    dynamic.generate(proxy, &mut set, services.caches_own());
     tls::add_secrets(&mut set, proxy.membership, context.secrets, || {
         identity::trusted(proxy, context.secrets.mesh_ca.as_ref())
     })?;
@@ -167,7 +179,7 @@ pub(crate) fn only_inbounds(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, Gen
     );
 
     let mut set = ResourceSet::default();
-    local::add(proxy, &mut set, true, &matched)?;
+    local::add(proxy, &mut set, true, &matched, true)?;
     set.finish()
 }
 

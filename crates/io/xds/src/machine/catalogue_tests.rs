@@ -106,7 +106,7 @@ impl Sidecar {
         self.machine.fill_pages(&mut out).unwrap();
         for page in out.resources.iter().filter(|e| &**e.name() == PAGE) {
             self.replica
-                .apply(PAGE, page.version(), page.body())
+                .apply(PAGE, page.version(), &page.body())
                 .unwrap();
         }
         Some(out)

@@ -105,8 +105,10 @@ impl DrainingClusters {
         let changed = all(old, LISTENER).filter(|before| {
             find(new, LISTENER, before.name()).is_some_and(|now| now.version() != before.version())
         });
-        let used: BTreeSet<&[u8]> = changed
-            .flat_map(|listener| wanted.find_in(listener.body()))
+        let bodies: Vec<_> = changed.map(|listener| listener.body()).collect();
+        let used: BTreeSet<&[u8]> = bodies
+            .iter()
+            .flat_map(|body| wanted.find_in(body))
             .collect();
         for name in gone {
             if used.contains(name.as_bytes()) {

@@ -237,7 +237,7 @@ impl Sim {
         let bad: Vec<String> = out
             .resources
             .iter()
-            .filter(|e| is_bad(e.body()))
+            .filter(|e| is_bad(&e.body()))
             .map(|e| e.name().to_string())
             .collect();
         let has = self.has.entry(url.clone()).or_default();
@@ -252,7 +252,7 @@ impl Sim {
         has.extend(
             out.resources
                 .iter()
-                .filter(|e| !is_bad(e.body()))
+                .filter(|e| !is_bad(&e.body()))
                 .map(|e| (e.name().to_string(), e.body().to_vec())),
         );
         let after = has.clone();

@@ -73,7 +73,7 @@ impl Machine {
         let ready: Vec<_> = diff
             .upserts
             .iter()
-            .filter(|e| !cold.is_named_in(e.body()))
+            .filter(|e| !cold.is_named_in(&e.body()))
             .cloned()
             .collect();
         if ready.len() == diff.upserts.len() {
