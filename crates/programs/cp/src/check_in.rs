@@ -34,7 +34,9 @@ pub fn probe(identity: &Identity, store: &dyn Replicator, method: &Method) -> Re
         is_fit: store.fitness().is_fit() && (is_poll || store.contact().is_recent()),
         revision: store.world().revision(),
     };
-    if let Ok(value) = state.header().parse() {
+    if let Ok(mut value) = state.header().parse::<http::HeaderValue>() {
+        // HPACK would keep dozens of past revisions for each connection.
+        value.set_sensitive(true);
         response.headers_mut().insert(check_in::STATE_HEADER, value);
     }
     response

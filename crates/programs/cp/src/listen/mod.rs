@@ -278,7 +278,11 @@ async fn connection(
             let permit = (!several).then(|| permit.clone());
             let open = requests.as_ref().map(Requests::open);
             async move {
-                Ok::<_, Infallible>(reply.await.map(|body| Answer {
+                let mut reply = reply.await;
+                if several {
+                    add_unindexed_date(reply.headers_mut());
+                }
+                Ok::<_, Infallible>(reply.map(|body| Answer {
                     body,
                     permit,
                     _open: open,
@@ -337,6 +341,16 @@ async fn connection(
         }
     };
     unless_silent(serve, options, &permit).await;
+}
+
+/// Adds the `Date` that hyper would add, but keeps it out of HPACK's table. A sidecar's polls would
+/// fill that with past dates.
+fn add_unindexed_date(headers: &mut http::HeaderMap) {
+    let now = httpdate::fmt_http_date(std::time::SystemTime::now());
+    if let Ok(mut date) = http::HeaderValue::try_from(now) {
+        date.set_sensitive(true);
+        headers.entry(http::header::DATE).or_insert(date);
+    }
 }
 
 /// Shuts an HTTP/2 connection down when it has been idle, and drops it if the client does not go
