@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import math
 import sys
 import threading
 import time
@@ -10,6 +11,7 @@ from http.client import HTTPException
 from pathlib import Path
 
 from tests.system.harness import (
+    Failure,
     Node,
     Process,
     cpu_seconds,
@@ -68,6 +70,32 @@ class MeasuredNode(Node):
 
     def proxies(self) -> int:
         return int(json.loads(read(f"{self.diagnostics}/propagation?last=1"))["proxies"])
+
+    @contextlib.contextmanager
+    def timed_writes(self) -> Iterator[list[float]]:
+        """Writes a resource that no proxy uses once a second, and collects the seconds of each
+        write. One that fails counts as endless.
+        """
+        seconds: list[float] = []
+        done = threading.Event()
+
+        def write() -> None:
+            while not seconds or not done.wait(1):
+                secret = {"type": "GlobalSecret", "name": "timed", "data": f"{len(seconds):08}"}
+                start = time.monotonic()
+                try:
+                    self.fetch("/globalsecrets/timed", "PUT", secret)
+                    seconds.append(time.monotonic() - start)
+                except (Failure, OSError, HTTPException):
+                    seconds.append(math.inf)
+
+        writer = threading.Thread(target=write, daemon=True)
+        writer.start()
+        try:
+            yield seconds
+        finally:
+            done.set()
+        writer.join()
 
     def save_profile(self, path: str, file: Path) -> bool:
         try:

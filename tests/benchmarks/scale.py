@@ -3,7 +3,8 @@ size.
 
 The rows "each proxy" divide the cost for all nodes by the number of proxies. `--only costs`
 measures just those, and `--nodes 1 --sizes 1000` does so for one node. `--only mesh-wide`
-waits for no batch, and so cannot subtract the background.
+waits for no batch, and so cannot subtract the background. `--only capacity` measures what the size
+of a node follows from: the steady CPU and memory, and the loss of the leader.
 
 A step that fails is reported, and the run goes on. A size that would not fit into the memory or the
 time is reduced, and the run ends at once if it reaches either limit. The exit code is 1 if a step
@@ -239,10 +240,13 @@ class Run:
     def grow(self) -> str:
         self.costs.begin_growth(self.proxies)
         instances = math.ceil(self.proxies / self.options.services)
-        report = self.generator.step("grow", instances=instances, timeout=self.timeout)
+        with self.nodes[-1].timed_writes() as writes:
+            report = self.generator.step("grow", instances=instances, timeout=self.timeout)
         return (
             f"{self.costs.added:,} new proxies, {report['responses']:,} responses, "
-            f"{report['bytes'] / 1e6:,.0f} MB, {report['catalogues']:,} proxies have a catalogue"
+            f"{report['bytes'] / 1e6:,.0f} MB, {report['catalogues']:,} proxies have a catalogue; "
+            f"a write meanwhile: p50 {1000 * statistics.median(writes):,.0f} ms, "
+            f"at most {1000 * max(writes):,.0f} ms"
         )
 
     def change(self, step: str, **fields: object) -> str:
@@ -384,9 +388,9 @@ class Run:
         change = self.change
         churn = {"rate": 20, "for": "5s"}
         costs = self.costs
-        yield "costs policies", "each proxy: connect", costs.connect
-        yield "costs policies", "each proxy: background", costs.background
-        yield "costs policies mesh-wide", "each proxy: memory", costs.memory
+        yield "costs policies capacity", "each proxy: connect", costs.connect
+        yield "costs policies capacity", "each proxy: background", costs.background
+        yield "costs policies mesh-wide capacity", "each proxy: memory", costs.memory
         if self.is_installed:
             instances = partial(costs.change, "unusedInstances", 50)
             yield "costs", "each proxy: unused instance", instances
@@ -423,8 +427,8 @@ class Run:
             yield "first-use", "first use: leave", lambda: self.first_use(False)
         if len(self.nodes) == 1:
             return
-        yield "kill", "kill the leader", self.kill_leader
-        yield "kill", "restart it", self.restart
+        yield "kill capacity", "kill the leader", self.kill_leader
+        yield "kill capacity", "restart it", self.restart
         yield "kill", "endpoint afterwards", lambda: change("endpoints", times=2, pause="0s")
 
     def through_sizes(self) -> None:
@@ -491,6 +495,7 @@ def arguments() -> argparse.Namespace:
         "mesh-wide",
         "first-use",
         "kill",
+        "capacity",
     ]
     parser.add_argument(
         "--programs",
