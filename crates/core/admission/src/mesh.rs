@@ -8,7 +8,9 @@ use ikada_ca::{
 };
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Resource, Timestamp, Violation,
-    mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret},
+    mesh::{
+        CaBackend, MeshDefaults, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret,
+    },
 };
 use ikada_pki::token::{KeyScope, generate_signing_key};
 use ikada_world::{Op, Put, World, secrets};
@@ -263,6 +265,14 @@ pub fn default_policies(mesh: &str, labels: &Labels, routing: bool) -> Vec<(Kind
     } else {
         json!({"numRetries": 5, "perTryTimeout": "16s", "backOff": back_off})
     };
+
+    // Kuma's 5 s cut slow responses and quiet WebSockets. Five minutes is Envoy's default.
+    let gateway_http = if MeshDefaults::of(labels) >= MeshDefaults::V0_5 {
+        json!({"streamIdleTimeout": "5m0s"})
+    } else {
+        json!({"streamIdleTimeout": "5s"})
+    };
+
     let mut all = vec![
         (
             Kind::MeshTimeout,
@@ -300,7 +310,7 @@ pub fn default_policies(mesh: &str, labels: &Labels, routing: bool) -> Vec<(Kind
                         "http": {"streamIdleTimeout": "5s", "requestHeadersTimeout": "500ms"},
                     })
                 ),
-                "to": item(json!({"idleTimeout": "1h0m0s", "http": {"streamIdleTimeout": "5s"}})),
+                "to": item(json!({"idleTimeout": "1h0m0s", "http": gateway_http})),
             }),
         ),
         (

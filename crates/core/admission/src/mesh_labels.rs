@@ -138,6 +138,28 @@ mod tests {
     }
 
     #[test]
+    fn only_a_mesh_with_the_new_defaults_lets_a_gateways_request_be_idle_for_minutes() {
+        let mut installed_by_0_4 = installed_mesh_labels();
+        installed_by_0_4.remove(DEFAULTS);
+
+        for (labels, expected) in [
+            (Labels::new(), "5s"),
+            (installed_by_0_4, "5s"),
+            (installed_mesh_labels(), "5m0s"),
+        ] {
+            let (_, _, spec) = default_policies("m", &labels, false)
+                .into_iter()
+                .find(|(_, name, _)| name == "mesh-gateways-timeout-all-m")
+                .unwrap();
+            let routes = &spec["to"][0]["default"]["http"];
+            let listener = &spec["from"][0]["default"]["http"];
+
+            assert_eq!(routes["streamIdleTimeout"], expected);
+            assert_eq!(listener["streamIdleTimeout"], "5s");
+        }
+    }
+
+    #[test]
     fn a_label_that_is_wrong_late_or_lost_gets_a_warning() {
         let installed = installed_mesh_labels();
         let none = Labels::new();
