@@ -1,6 +1,6 @@
 //! `convert --steps` names each change in who may write a resource or call a service.
 
-use super::{App, Server, bundle, ikadactl, serve, text, yaml};
+use crate::support::{ApiServer, App, bundle, ikadactl, serve, text, yaml};
 use axum::routing::get;
 use ikada_api::ApiOptions;
 use ikada_api_types::batch::{ResourceId, Rollout};
@@ -27,7 +27,7 @@ spec: {targetRef: {kind: MeshSubset, tags: {app: web}}, rules: [{default: {idleT
 const PLAN: [&str; 3] = ["convert", "--steps", "steps"];
 
 struct Zone {
-    server: Server,
+    server: ApiServer,
     dir: TempDir,
 }
 

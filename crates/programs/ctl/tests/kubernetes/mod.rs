@@ -1,6 +1,6 @@
 //! Files in Kubernetes' form, for a zone outside Kubernetes and for one on it.
 
-use super::{App, Server, ikadactl, mesh, serve, text, yaml};
+use crate::support::{ApiServer, App, ikadactl, mesh, serve, text, yaml};
 use ikada_api::ApiOptions;
 use ikada_k8s_resources::{Zone, read};
 use serde_json::json;
@@ -24,7 +24,7 @@ items:
 ";
 
 /// Whether the command succeeds with this file, and all that it prints.
-async fn run(dir: &Path, server: &Server, command: &str, file: &str) -> (bool, String) {
+async fn run(dir: &Path, server: &ApiServer, command: &str, file: &str) -> (bool, String) {
     fs::write(dir.join("f.yaml"), file).unwrap();
     let args: Vec<String> = command
         .split(' ')

@@ -1,6 +1,6 @@
 //! `why` explains a Service that is outside the mesh because its Pods have no sidecar.
 
-use super::{App, ikadactl, mesh, serve, support::bundle, text};
+use crate::support::{App, bundle, ikadactl, mesh, serve, text};
 use axum::routing::get;
 use ikada_api::ApiOptions;
 use ikada_api_types::{

@@ -1,5 +1,9 @@
 //! The API over a store that lives in memory, and the corpus.
 
+mod process;
+
+pub use process::{ikadactl, table, text};
+
 use async_trait::async_trait;
 use axum::Router;
 use ikada_admission::{DefaultsOptions, ensure_defaults};
@@ -7,8 +11,8 @@ use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, handle};
 use ikada_fake_store::FakeStore;
 use ikada_model::{Resource, rest};
 use ikada_world::{Command, Replicator, World};
-use serde_json::Value;
-use std::{fs, path::Path, sync::Arc};
+use serde_json::{Value, json};
+use std::{fs, net::SocketAddr, path::Path, sync::Arc};
 
 /// Knows no configuration.
 struct NoInspector;
@@ -58,6 +62,36 @@ impl App {
         }
         app
     }
+}
+
+/// An API on a port of its own.
+pub struct ApiServer {
+    pub app: Arc<App>,
+    pub url: String,
+}
+
+pub async fn serve(app: App) -> ApiServer {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let router = app.router.clone();
+    tokio::spawn(async move {
+        axum::serve(
+            listener,
+            router.into_make_service_with_connect_info::<SocketAddr>(),
+        )
+        .await
+    });
+    ApiServer {
+        app: Arc::new(app),
+        url,
+    }
+}
+
+pub fn mesh(name: &str) -> Resource {
+    rest::from_value_verbatim(
+        &json!({"type": "Mesh", "name": name, "skipCreatingInitialPolicies": ["*"]}),
+    )
+    .unwrap()
 }
 
 pub fn read(path: &Path) -> String {

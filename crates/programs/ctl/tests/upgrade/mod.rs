@@ -1,10 +1,6 @@
 //! The detectors of upgrade notes, their pages in the manual, and `validate --strict`.
 
-use super::{
-    ikadactl,
-    support::{read, yaml},
-    text,
-};
+use crate::support::{ikadactl, read, text, yaml};
 use ikada_checks::upgrade::{NoteDetector, RELEASES, UpgradeImpact, UpgradeReport};
 use ikada_model::{Resource, rest};
 use ikada_world::World;
