@@ -33,6 +33,7 @@ async fn a_trial_passes_while_a_node_has_its_ports_and_store() {
         .unwrap();
 
     assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("Not tried: the store"));
 }
 
 #[test]
@@ -43,6 +44,7 @@ fn a_trial_fails_where_a_start_would_and_writes_nothing() {
 
     for (file, env, code) in [
         ("{}", &[][..], 0),
+        ("raft: {dataDir: cp.yaml}", &[], 1),
         ("apiServr: {}", &[], 1),
         (
             "general: {tlsCertFile: cp.yaml, tlsKeyFile: cp.yaml}",

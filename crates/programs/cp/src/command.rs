@@ -195,7 +195,8 @@ fn check(args: &RunArgs, log: &LogArgs) -> anyhow::Result<&'static str> {
     for warning in node::try_settings(args)? {
         writeln!(std::io::stderr(), "Warning: {warning}")?;
     }
-    Ok("The settings are valid.\n")
+    Ok("The settings are valid.\n\
+        Not tried: the store, the ports, the log and audit files, and other machines.\n")
 }
 
 fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {

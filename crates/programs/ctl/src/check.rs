@@ -13,7 +13,7 @@ use ikada_api_types::{
     check::{CheckReport, Finding, Severity, Topic},
     zone_paths::{PathState, ZonePath},
 };
-use ikada_checks::upgrade::{UpgradeImpact, VERSIONS_ID, all_notes};
+use ikada_checks::upgrade::{SKIPPED_RELEASE_ID, UpgradeImpact, VERSIONS_ID, all_notes};
 use ikada_model::{Timestamp, escape::escape};
 use reqwest::StatusCode;
 use serde::Serialize;
@@ -80,7 +80,9 @@ fn optional_topics() -> impl Iterator<Item = Topic> {
 struct UnknownTopic;
 
 fn note_ids() -> impl Iterator<Item = &'static str> {
-    all_notes().map(|note| note.id).chain([VERSIONS_ID])
+    all_notes()
+        .map(|note| note.id)
+        .chain([VERSIONS_ID, SKIPPED_RELEASE_ID])
 }
 
 fn ignored_check(name: &str) -> Result<IgnoredCheck, UnknownTopic> {

@@ -34,6 +34,14 @@ fn new_limit(rule: &Rule, action: Access) -> Option<&'static str> {
     }
 }
 
+/// Whether `other` allows the action without a limit in each mesh of `rule`.
+fn keeps_unlimited(other: &Rule, rule: &Rule, action: Access) -> bool {
+    other.access.contains(&action)
+        && new_limit(other, action).is_none()
+        && other.when.is_empty()
+        && (matches!(other.mesh.as_str(), "" | "*") || other.mesh == rule.mesh)
+}
+
 pub(super) fn newly_limited_actions(world: &World) -> Vec<AffectedItem> {
     let mut found = Vec::new();
     for resource in world.list(Kind::AccessRole) {
@@ -44,7 +52,12 @@ pub(super) fn newly_limited_actions(world: &World) -> Vec<AffectedItem> {
 
         for (at, rule) in role.rules.iter().enumerate() {
             for &action in &rule.access {
-                if let Some(field) = new_limit(rule, action) {
+                if let Some(field) = new_limit(rule, action)
+                    && !role
+                        .rules
+                        .iter()
+                        .any(|other| keeps_unlimited(other, rule, action))
+                {
                     let message = format!("rules[{at}].{field} now limits {}", action.as_str());
                     found.push(Changed.on(&resource.key, message));
                 }

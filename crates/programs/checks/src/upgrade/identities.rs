@@ -15,6 +15,10 @@ use ikada_model::{
 };
 use ikada_world::World;
 
+pub(super) fn is_used(world: &World) -> bool {
+    world.list(Kind::MeshIdentity).next().is_some()
+}
+
 pub(super) fn unproved_labels(world: &World) -> Vec<AffectedItem> {
     let mut found = Vec::new();
     for identity in world.list(Kind::MeshIdentity) {

@@ -17,7 +17,7 @@ mod report;
 mod traffic;
 
 pub use machine::MachineFacts;
-pub use report::{UncheckedNote, UpgradeFinding, UpgradeReport, VERSIONS_ID};
+pub use report::{SKIPPED_RELEASE_ID, UncheckedNote, UpgradeFinding, UpgradeReport, VERSIONS_ID};
 
 use ikada_model::Kind;
 use ikada_world::World;
@@ -56,6 +56,13 @@ pub struct UpgradeNote {
 pub enum NoteDetector {
     /// `ikadactl` finds them among the resources.
     Resources(fn(&World) -> Vec<AffectedItem>),
+    /// `ikadactl` finds some of them, and says which part of the note it has not checked.
+    Partial {
+        detect: fn(&World) -> Vec<AffectedItem>,
+        unchecked: &'static str,
+        /// Returns false if the resources show that the unchecked part cannot apply.
+        may_apply: fn(&World) -> bool,
+    },
     /// `ikada-cp run --check` warns of them.
     Machine(fn(&MachineFacts) -> Vec<AffectedItem>),
     /// The settings do not load, so `ikada-cp run --check` fails.

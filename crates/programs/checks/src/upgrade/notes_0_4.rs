@@ -1,7 +1,7 @@
 //! The upgrade notes of 0.4.0, in the order of docs/operate/upgrade-0.4.md.
 
 use super::{
-    NoteDetector::{Machine, Missing, Resources, Settings},
+    NoteDetector::{Machine, Missing, Partial, Resources, Settings},
     UpgradeNote, always, has_zones, identities, kubernetes, kuma, machine, opa, traffic,
 };
 
@@ -30,8 +30,8 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     },
     UpgradeNote {
         id: "empty-settings",
-        fix: "Write {} into an empty configuration file, and give each empty access setting a \
-              value.",
+        fix: "Write {} into a configuration file that is empty or has only comments, and give each \
+              empty access setting a value.",
         detector: Settings,
     },
     UpgradeNote {
@@ -58,13 +58,21 @@ pub(super) const NOTES: &[UpgradeNote] = &[
         id: "identity-labels",
         fix: "For Pods, make .Namespace a segment of the path. For VMs, list the labels in tokens \
               (--label) and roles.",
-        detector: Resources(identities::unproved_labels),
+        detector: Partial {
+            detect: identities::unproved_labels,
+            unchecked: "the store has neither tokens nor the proxies that have left",
+            may_apply: identities::is_used,
+        },
     },
     UpgradeNote {
         id: "producer-limits",
         fix: "Move the resource to the system namespace, or keep to the limits in \
               docs/security/producers.md.",
-        detector: Resources(kubernetes::producer_limits),
+        detector: Partial {
+            detect: kubernetes::producer_limits,
+            unchecked: "the routes of Gateway API are stored only in Kubernetes",
+            may_apply: kubernetes::is_used,
+        },
     },
     UpgradeNote {
         id: "permissions-by-tags",
@@ -75,7 +83,11 @@ pub(super) const NOTES: &[UpgradeNote] = &[
         id: "reserved-labels",
         fix: "Deny the calls of other zones with a MeshTrafficPermission, if they must not reach \
               it.",
-        detector: Resources(kubernetes::disabled_sync),
+        detector: Partial {
+            detect: kubernetes::disabled_sync,
+            unchecked: "the tags of Pods and gateways, and the writes of roles, are not checked",
+            may_apply: always,
+        },
     },
     UpgradeNote {
         id: "privileged-resources",
@@ -209,12 +221,20 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     UpgradeNote {
         id: "rego-builtins",
         fix: "Compare the call with docs/reference/rego-builtins.md.",
-        detector: Resources(opa::changed_builtins),
+        detector: Partial {
+            detect: opa::changed_builtins,
+            unchecked: "arithmetic is not checked",
+            may_apply: opa::is_used,
+        },
     },
     UpgradeNote {
         id: "rego-input",
         fix: "Read the time from its fields `seconds` and `nanos`, and the size as a number.",
-        detector: Resources(opa::changed_input),
+        detector: Partial {
+            detect: opa::changed_input,
+            unchecked: "the store does not record which requests your clients send",
+            may_apply: opa::is_used,
+        },
     },
     UpgradeNote {
         id: "rego-processes",

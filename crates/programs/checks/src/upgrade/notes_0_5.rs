@@ -1,27 +1,33 @@
 //! The upgrade notes of 0.5.0, in the order of docs/operate/upgrade-0.5.md.
 
 use super::{
-    NoteDetector::{Missing, Resources},
-    UpgradeNote, access, always, has_zones, kubernetes, traffic,
+    NoteDetector::{Missing, Partial, Resources},
+    UpgradeNote, access, always, has_zones, kubernetes, opa, traffic,
 };
 use ikada_world::World;
 
 pub(super) const NOTES: &[UpgradeNote] = &[
     UpgradeNote {
         id: "role-limits",
-        fix: "If the action should stay unlimited, move it into a rule of its own.",
+        fix: "If the action should stay unlimited, move it into a rule of its own. Otherwise \
+              ignore this note.",
         detector: Resources(access::newly_limited_actions),
     },
     UpgradeNote {
         id: "unverified-principal",
-        fix: "Upgrade the gateway's ikada-dp too, and give it Envoy 1.39 or later.",
+        fix: "Ignore this note to upgrade the nodes. Then upgrade the gateway's ikada-dp, and give \
+              it Envoy 1.39 or later.",
         detector: Resources(traffic::unverified_principals),
     },
     UpgradeNote {
         id: "method-case",
-        fix: "List the methods in `allow`, or adopt the new defaults after the upgrade \
-              (docs/mesh/defaults.md).",
-        detector: Resources(traffic::denied_methods),
+        fix: "List the methods in `allow`. Or ignore this note, and adopt the new defaults after \
+              the upgrade (docs/mesh/defaults.md).",
+        detector: Partial {
+            detect: traffic::denied_methods,
+            unchecked: "an OPA policy rejects methods in lower case, and clients may send them",
+            may_apply: opa::is_used,
+        },
     },
     UpgradeNote {
         id: "load-balancer",

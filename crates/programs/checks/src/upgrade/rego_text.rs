@@ -4,12 +4,12 @@
 //! no value through a variable. A remark quotes nothing, because a module may come from a Secret.
 
 use super::UpgradeImpact::{self, Broken, Changed};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// With one of these imports, `not` holds for an undefined operand, as it did in 0.3.0.
 const LENIENT_IMPORTS: [&str; 3] = ["future.keywords", "future.keywords.not", "rego.v2"];
 
-/// Keywords, and the parts of `input` that every request has.
+/// Keywords, and the parts of `input` that every request has. Their parents are defined too.
 const ALWAYS_DEFINED: &[&str] = &[
     "_",
     "as",
@@ -18,15 +18,26 @@ const ALWAYS_DEFINED: &[&str] = &[
     "null",
     "true",
     "with",
-    "input",
+    "input.parsed_body",
     "input.parsed_path",
-    "input.attributes.request.http",
+    "input.parsed_query",
+    "input.truncated_body",
+    "input.attributes.destination.address.socketAddress.address",
+    "input.attributes.destination.address.socketAddress.portValue",
+    "input.attributes.source.address.socketAddress.address",
+    "input.attributes.source.address.socketAddress.portValue",
+    "input.attributes.request.time.seconds",
+    "input.attributes.request.http.id",
+    "input.attributes.request.http.protocol",
     "input.attributes.request.http.headers",
     "input.attributes.request.http.host",
     "input.attributes.request.http.method",
     "input.attributes.request.http.path",
     "input.attributes.request.http.scheme",
 ];
+
+/// It is absent if it is zero, so a limit on it may rightly pass a request that lacks it.
+const REQUEST_SIZE: &str = "input.attributes.request.http.size";
 
 /// The beginnings of the names of the built-in functions that answer differently.
 const CHANGED_BUILTINS: [&str; 6] = [
@@ -69,6 +80,14 @@ impl RegoToken {
             .starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
     }
 
+    /// Whether it is `in`, or a character of another operator.
+    fn is_operator(&self) -> bool {
+        matches!(
+            &*self.text,
+            "in" | "=" | "<" | ">" | "!" | "+" | "-" | "*" | "/" | "%"
+        )
+    }
+
     fn remark(&self, is_certain: bool, text: &'static str) -> ModuleRemark {
         ModuleRemark {
             line: self.line,
@@ -76,6 +95,13 @@ impl RegoToken {
             text,
         }
     }
+}
+
+/// Whether `reference` is `parent`, or a field at any depth below it.
+fn is_within(reference: &str, parent: &str) -> bool {
+    reference
+        .strip_prefix(parent)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 fn is_string(text: &str) -> bool {
@@ -113,6 +139,8 @@ fn reference_length(text: &str) -> usize {
 struct NegatedOperand<'m> {
     token: &'m RegoToken,
     rule: &'m str,
+    /// A comprehension over an undefined value is empty, and so it is defined.
+    may_be_in_comprehension: bool,
 }
 
 pub(super) struct ModuleTokens(Vec<RegoToken>);
@@ -150,7 +178,7 @@ impl ModuleTokens {
     }
 
     /// A remark is certain if a `deny` is lost for a missing part of the request, and nothing else
-    /// in the module reads that part.
+    /// in the module reads that part, a field of it or a parent.
     pub fn negations(&self) -> Vec<ModuleRemark> {
         if self
             .0
@@ -171,7 +199,14 @@ impl ModuleTokens {
 
         let mut remarks = Vec::from_iter(operands.iter().map(|operand| {
             let name = operand.token.text.as_str();
-            if operand.rule == "deny" && name.starts_with("input.") && other_uses[name] == 0 {
+            let is_certain = operand.rule == "deny"
+                && name.starts_with("input.")
+                && name != REQUEST_SIZE
+                && !operand.may_be_in_comprehension
+                && !other_uses.iter().any(|(other, count)| {
+                    *count > 0 && (is_within(other, name) || is_within(name, other))
+                });
+            if is_certain {
                 operand
                     .token
                     .remark(true, "does not deny a request that lacks the negated value")
@@ -188,22 +223,32 @@ impl ModuleTokens {
     fn negated_operands(&self) -> Vec<NegatedOperand<'_>> {
         let mut operands = Vec::new();
         let mut rule = "";
-        let mut required = BTreeSet::new();
+        let mut required: Vec<&RegoToken> = Vec::new();
         let mut at = 0;
         while let Some(token) = self.0.get(at) {
             if token.text == "not" {
                 let statement = self.statement_after(at);
-                let unguarded =
-                    evaluated_first(statement).filter(|it| !required.contains(&it.text));
-                operands.extend(unguarded.map(|token| NegatedOperand { token, rule }));
+                let may_be_in_comprehension = statement.iter().any(|it| it.text == "|");
+                for token in sides_of_equality(statement).flat_map(evaluated_first) {
+                    if !required.iter().any(|it| is_within(&it.text, &token.text)) {
+                        operands.push(NegatedOperand {
+                            token,
+                            rule,
+                            may_be_in_comprehension,
+                        });
+                    }
+                }
                 at += statement.len();
             } else if token.text == "else" {
                 required.clear();
             } else if token.depth == 0 && token.is_reference() && self.text(at, -1) == "\n" {
                 rule = &token.text;
                 required.clear();
-            } else {
-                required.insert(&token.text);
+            } else if matches!(&*token.text, "]" | "}") {
+                // A comprehension or an earlier body requires nothing of what follows it.
+                required.retain(|it| it.depth <= token.depth);
+            } else if token.is_reference() {
+                required.push(token);
             }
             at += 1;
         }
@@ -213,8 +258,9 @@ impl ModuleTokens {
     fn statement_after(&self, at: usize) -> &[RegoToken] {
         let depth = self.0[at].depth;
         let rest = &self.0[at + 1..];
-        let end = rest.iter().position(|token| {
-            token.depth < depth || (token.depth == depth && matches!(&*token.text, "\n" | ";"))
+        let end = rest.iter().zip(&self.0[at..]).position(|(token, before)| {
+            let is_separator = matches!(&*token.text, "\n" | ";") && !before.is_operator();
+            token.depth < depth || (token.depth == depth && is_separator)
         });
         &rest[..end.unwrap_or(rest.len())]
     }
@@ -247,10 +293,8 @@ impl ModuleTokens {
                 continue;
             };
 
-            let is_changed_field = matches!(
-                &*token.text,
-                "input.attributes.request.time" | "input.attributes.request.http.size"
-            );
+            let is_changed_field =
+                matches!(&*token.text, "input.attributes.request.time" | REQUEST_SIZE);
             // Any name but `input` may be an alias of the request.
             if is_changed_field || !token.text.starts_with("input.") {
                 remarks.push(token.remark(is_changed_field && self.is_used_as_string(at), text));
@@ -276,17 +320,23 @@ impl ModuleTokens {
     }
 }
 
+/// Splits a statement at `==`, which `not` does not evaluate as a call.
+fn sides_of_equality(statement: &[RegoToken]) -> impl Iterator<Item = &[RegoToken]> {
+    let depth = statement.first().map_or(0, |first| first.depth);
+    let equality = statement
+        .windows(2)
+        .position(|pair| pair.iter().all(|it| it.depth == depth && it.text == "="));
+    let (left, right) = statement.split_at(equality.unwrap_or(statement.len()));
+    [left, right].into_iter()
+}
+
 /// The references of a negated statement that are arguments or keys. Every operator but `==` is a
 /// call.
 fn evaluated_first(statement: &[RegoToken]) -> impl Iterator<Item = &RegoToken> {
     let depth = statement.first().map_or(0, |first| first.depth);
-    let has_operator = statement.iter().any(|token| {
-        token.depth == depth
-            && matches!(
-                &*token.text,
-                "in" | "<" | ">" | "!" | "+" | "-" | "*" | "/" | "%"
-            )
-    });
+    let has_operator = statement
+        .iter()
+        .any(|token| token.depth == depth && token.is_operator() && token.text != "=");
 
     statement
         .iter()
@@ -294,5 +344,5 @@ fn evaluated_first(statement: &[RegoToken]) -> impl Iterator<Item = &RegoToken> 
         .filter(move |(at, _)| statement.get(at + 1).is_none_or(|next| next.text != "("))
         .map(|(_, token)| token)
         .filter(move |token| token.is_reference() && (has_operator || token.depth > depth))
-        .filter(|token| !ALWAYS_DEFINED.contains(&token.text.as_str()))
+        .filter(|token| !ALWAYS_DEFINED.iter().any(|it| is_within(it, &token.text)))
 }

@@ -9,6 +9,9 @@ use serde::Serialize;
 /// The id of the findings about a version whose notes are not known.
 pub const VERSIONS_ID: &str = "member-versions";
 
+/// The id of the finding about an installation that is more than one release behind.
+pub const SKIPPED_RELEASE_ID: &str = "skipped-release";
+
 /// An upgrade from an older version needs notes that have no detectors.
 const OLDEST_CHECKED: ProgramVersion = ProgramVersion::released([0, 3, 0]);
 
@@ -25,6 +28,11 @@ impl ProgramVersion {
             number,
             is_released: true,
         }
+    }
+
+    /// Whether it is of a later minor release than this program. A patch has no notes.
+    fn is_of_later_release(self) -> bool {
+        Self::parse(env!("CARGO_PKG_VERSION")).is_some_and(|own| self.number[..2] > own.number[..2])
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -82,6 +90,23 @@ impl UpgradeReport {
                     .for_each(|note| report.check(note, world));
             }
         }
+
+        if oldest.is_some() && report.pages.len() > 1 {
+            let item = UpgradeImpact::Changed.on("the cluster", "it is several releases behind");
+            let fix = "Upgrade to each release in turn.";
+            report.add(SKIPPED_RELEASE_ID, fix, [item]);
+        }
+        report
+    }
+
+    /// Checks the notes that are newer than the node that wrote a backup.
+    pub fn of_backup(world: &World, file: String, version: String) -> Self {
+        let mut report = Self::of_cluster(world, &[(file, Some(version))]);
+        report.unchecked.push(UncheckedNote {
+            id: VERSIONS_ID,
+            reason: "a backup has only the version of the node that wrote it",
+            fix: "If another member may be older, check the running cluster.",
+        });
         report
     }
 
@@ -151,6 +176,12 @@ impl UpgradeReport {
                     [item],
                 );
             }
+            if version.is_of_later_release() {
+                let item = UpgradeImpact::Unknown.on(name, "it is newer than this ikadactl");
+                let fix = "Run the ikadactl of the release to which you upgrade.";
+                self.add(VERSIONS_ID, fix, [item]);
+            }
+
             if oldest.is_none_or(|oldest| version < oldest) {
                 oldest = Some(version);
                 self.version.clone_from(text);
@@ -162,6 +193,20 @@ impl UpgradeReport {
     fn check(&mut self, note: &UpgradeNote, world: &World) {
         let reason = match note.detector {
             NoteDetector::Resources(detect) => return self.add(note.id, note.fix, detect(world)),
+            NoteDetector::Partial {
+                detect,
+                unchecked,
+                may_apply,
+            } => {
+                if may_apply(world) {
+                    self.unchecked.push(UncheckedNote {
+                        id: note.id,
+                        reason: unchecked,
+                        fix: "Read that part of the note in the manual.",
+                    });
+                }
+                return self.add(note.id, note.fix, detect(world));
+            }
             NoteDetector::Machine(_) | NoteDetector::Settings => {
                 "only `ikada-cp run --check` on each node can tell"
             }

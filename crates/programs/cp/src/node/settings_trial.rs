@@ -5,7 +5,7 @@
 
 use super::{hostname, load_config, outside::Certificates, process_variables};
 use crate::{RunArgs, bundle, cluster};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use ikada_checks::upgrade::{MachineFacts, UpgradeReport};
 use ikada_config::{Config, TlsFiles, TlsRules};
 use std::path::{Path, PathBuf};
@@ -14,6 +14,12 @@ use std::path::{Path, PathBuf};
 pub fn try_settings(args: &RunArgs) -> Result<Vec<String>> {
     let variables = process_variables();
     let (config, mut warnings) = load_config(args, variables.clone())?;
+
+    ensure!(
+        !config.data_dir.is_file(),
+        "the data directory {} is a file",
+        config.data_dir.display()
+    );
 
     let certificates = Certificates::new(&config);
     for (files, rules) in tls_servers(&config) {

@@ -56,9 +56,7 @@ async fn read_cluster(root: &Root) -> Result<UpgradeReport> {
 pub fn check_backup(file: &Path, key_file: Option<&Path>) -> UpgradeReport {
     let name = file.display().to_string();
     match cluster::open_backup(file, key_file) {
-        Ok((contents, world)) => {
-            UpgradeReport::of_cluster(&world, &[(name, Some(contents.program))])
-        }
+        Ok((contents, world)) => UpgradeReport::of_backup(&world, name, contents.program),
         Err(error) => {
             let fix = "Name an intact backup, and pass --encryption-key-file if it is encrypted.";
             UpgradeReport::unreadable(&name, &format!("{error:#}"), fix)
@@ -77,12 +75,18 @@ pub fn exit_code(report: &UpgradeReport) -> u8 {
 fn summary(report: &UpgradeReport) -> String {
     let version = escape(report.version.as_deref().unwrap_or("an unknown version"));
     let mut line = match exit_code(report) {
+        0 if report.ignored > 0 => format!("OK: no finding is left for the upgrade from {version}"),
         0 if report.pages.is_empty() => format!("OK: no upgrade note is newer than {version}"),
         0 => format!("OK: no stored resource needs a step for the upgrade from {version}"),
         exit::UNKNOWN => "UNKNOWN: the upgrade check could not read everything".to_owned(),
         _ => format!("WARNING: the upgrade from {version} needs steps"),
     };
 
+    let unread = report.count(UpgradeImpact::Unknown);
+    let steps = report.findings.len() - unread;
+    if unread > 0 && steps > 0 {
+        write!(line, "; findings that need a step: {steps}").ok();
+    }
     if report.ignored > 0 {
         write!(line, "; ignored findings: {}", report.ignored).ok();
     }
@@ -125,9 +129,9 @@ pub fn text(report: &UpgradeReport) -> String {
 
     if !report.pages.is_empty() {
         writeln!(out, "\nThe notes are in {}.", report.pages.join(" and ")).ok();
-    }
-    if report.pages.len() > 1 {
-        out.push_str("Upgrade to each of these releases in turn.\n");
+        out.push_str("The global and each zone need a check of their own.\n");
+    } else if report.findings.is_empty() {
+        out.push_str("\nOnly the ikadactl of a later release can check the upgrade to it.\n");
     }
     out
 }

@@ -1,7 +1,9 @@
 //! The detectors of upgrade notes, their pages in the manual, and `validate --strict`.
 
 use crate::support::{ikadactl, read, text, yaml};
-use ikada_checks::upgrade::{NoteDetector, RELEASES, UpgradeImpact, UpgradeReport};
+use ikada_checks::upgrade::{
+    NoteDetector, RELEASES, SKIPPED_RELEASE_ID, UpgradeImpact, UpgradeReport,
+};
 use ikada_model::{Resource, rest};
 use ikada_world::World;
 use serde_json::json;
@@ -26,7 +28,8 @@ mod detectors {
             expected.extend(ids.map(|id| (id, resource.key.to_string())));
         }
 
-        let report = report(&[Some("0.3.0")]);
+        let mut report = report(&[Some("0.3.0")]);
+        report.ignore(&[SKIPPED_RELEASE_ID]);
 
         let found = BTreeSet::from_iter(
             report
@@ -36,8 +39,13 @@ mod detectors {
         );
         assert_eq!(Vec::from_iter(&found ^ &expected), []);
         assert_eq!(report.count(UpgradeImpact::Unknown), 0);
-        for note in all_notes().filter(|note| matches!(note.detector, NoteDetector::Resources(_))) {
-            assert!(found.iter().any(|(id, _)| *id == note.id), "{}", note.id);
+        for note in all_notes() {
+            if matches!(
+                note.detector,
+                NoteDetector::Resources(_) | NoteDetector::Partial { .. }
+            ) {
+                assert!(found.iter().any(|(id, _)| *id == note.id), "{}", note.id);
+            }
         }
     }
 
@@ -83,6 +91,44 @@ mod detectors {
                 "deny if input.attributes.request.time.seconds > 5",
                 true,
                 false,
+            ),
+            (
+                "deny if { input.user.name; not ok(input.user) }",
+                true,
+                false,
+            ),
+            (
+                "deny if { input.username; not ok(input.user) }",
+                false,
+                true,
+            ),
+            ("deny if not count([x | x := input.a[_]]) > 0", true, true),
+            (
+                "deny if not ok(object.get(input.parsed_query, \"a\", 1))",
+                true,
+                false,
+            ),
+            (
+                "deny if not ok(input.attributes.source.address)",
+                true,
+                false,
+            ),
+            ("deny if not input.a == -1", true, false),
+            ("deny if not input.a ==\n lower(input.b)", false, true),
+            (
+                "deny if not input.attributes.request.http.size < 5",
+                true,
+                true,
+            ),
+            (
+                "deny if { count([y | y := input.a]) < 5; not ok(input.a) }",
+                true,
+                true,
+            ),
+            (
+                "deny if object.get(input.h, \"a\", 0) == 0\ndeny if not ok(input.h.a)",
+                true,
+                true,
             ),
         ] {
             let module = format!("package p\n{rules}\nallow := true\nok(x) if x == 1");
@@ -155,7 +201,9 @@ fn the_manual_and_the_code_list_the_same_notes() {
         assert_eq!(items.len(), release.notes.len(), "{}", release.page);
         for (item, note) in items.iter().zip(release.notes) {
             let detector = match note.detector {
-                NoteDetector::Resources(_) => "The check ".to_owned(),
+                NoteDetector::Resources(_) | NoteDetector::Partial { .. } => {
+                    "The check ".to_owned()
+                }
                 NoteDetector::Machine(_) | NoteDetector::Settings => "`ikada-cp run".to_owned(),
                 NoteDetector::Missing { reason, .. } => format!("No detector, because {reason}."),
             };
@@ -182,7 +230,13 @@ fn only_notes_newer_than_the_oldest_member_apply() {
 
 #[test]
 fn a_version_whose_notes_are_not_known_is_reported() {
-    for version in [None, Some("main"), Some("0.1.0"), Some("0.3.0-dev")] {
+    for version in [
+        None,
+        Some("main"),
+        Some("0.1.0"),
+        Some("0.3.0-dev"),
+        Some("99.0.0"),
+    ] {
         let report = report(&[Some("0.4.0"), version]);
 
         assert_eq!(
@@ -202,4 +256,37 @@ async fn a_role_that_passed_strict_validation_in_0_4_still_passes() {
 
     assert!(output.status.success(), "{output:?}");
     assert!(text(&output.stderr).contains("(role-limits)"));
+}
+
+#[test]
+fn this_release_has_a_list_of_notes() {
+    let [major, minor, _] = RELEASES.last().unwrap().version;
+
+    assert!(env!("CARGO_PKG_VERSION").starts_with(&format!("{major}.{minor}.")));
+}
+
+#[test]
+fn skipping_a_release_is_a_finding_even_with_an_empty_store() {
+    let members = [("cp".to_owned(), Some("0.3.0".to_owned()))];
+
+    let report = UpgradeReport::of_cluster(&World::empty(), &members);
+
+    assert_eq!(report.count(UpgradeImpact::Changed), 1);
+    assert_eq!(report.findings[0].id, SKIPPED_RELEASE_ID);
+}
+
+#[test]
+fn a_note_with_a_partial_detector_is_also_listed_as_not_checked() {
+    let report = report(&[Some("0.3.0")]);
+
+    for id in [
+        "identity-labels",
+        "producer-limits",
+        "reserved-labels",
+        "rego-builtins",
+        "rego-input",
+        "method-case",
+    ] {
+        assert!(report.unchecked.iter().any(|note| note.id == id), "{id}");
+    }
 }

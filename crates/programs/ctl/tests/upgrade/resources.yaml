@@ -120,3 +120,10 @@
 - type: AccessRole
   name: writer
   rules: [{names: [web], access: [UPDATE]}, {access: [VIEW_STATS]}]
+- type: AccessRole
+  name: still-unlimited
+  rules: [{names: [web], access: [UPDATE, VIEW_STATS]}, {access: [VIEW_STATS]}]
+- type: AccessRole
+  name: unlimited-in-one-mesh
+  labels: {note: role-limits}
+  rules: [{names: [web], access: [VIEW_STATS]}, {mesh: m, access: [VIEW_STATS]}]
