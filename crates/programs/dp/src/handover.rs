@@ -13,6 +13,7 @@
 use crate::{
     cli::{Reload, ReloadStep},
     delta_relay::{Saved, ServiceLoader},
+    denials::Closer,
     plan::Plan,
     workdir::write_secret,
 };
@@ -46,6 +47,9 @@ const STATE_FILE: &str = "handover.json";
 /// The check creates this file if the new program will read a saved catalogue, and take over the
 /// held connections. 0.3.0 does neither.
 pub const READS_CATALOGUE: &str = "checked-catalogue";
+/// The check creates this file if the new program will read Envoy's reports of open streams. It can
+/// go when no reload to 0.4.0 is supported.
+pub const READS_REPORTS: &str = "checked-reports";
 const OUTCOME_FILE: &str = "reload.outcome";
 /// It has the time at which `ikada-dp reload` gives up.
 const DEADLINE_FILE: &str = "reload.deadline";
@@ -261,6 +265,9 @@ impl Handover {
         self.write_state(envoy, serving)?;
         let reads_catalogue = self.dir.join(READS_CATALOGUE);
         let _ = std::fs::remove_file(&reads_catalogue);
+        let reads_reports = self.dir.join(READS_REPORTS);
+        let _ = std::fs::remove_file(&reads_reports);
+
         let mut check = tokio::process::Command::new(&self.program);
         check
             .args(Handover::arguments("check"))
@@ -311,7 +318,12 @@ impl Handover {
                 .pass_on(self.state.epoch)
                 .context("cannot pass the configuration on to the new program")?;
         }
+        if !reads_reports.exists() {
+            // The descriptors are named by their canonical paths.
+            Closer::release_reports(&self.dir.canonicalize()?);
+        }
         self.write_state(envoy, serving)?;
+
         let arguments = [self.program.clone().into_os_string()]
             .into_iter()
             .chain(Handover::arguments("resume"));

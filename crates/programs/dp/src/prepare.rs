@@ -113,6 +113,7 @@ pub async fn check_reload(
     if delta_relay::has_first_use(&plan.bootstrap()?.yaml) {
         dir.write_secret(handover::READS_CATALOGUE, &[])?;
     }
+    dir.write_secret(handover::READS_REPORTS, &[])?;
     dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?)
         .map(drop)
 }
