@@ -331,7 +331,7 @@ SUITES = {
             pytest("kubernetes/test_uninstall.py", seconds=240, alone=True),
             pytest("kubernetes/test_cni.py", seconds=180, alone=True),
             pytest("kubernetes/test_multizone.py", seconds=90, alone=True),
-            pytest("kubernetes/test_upgrade.py", "-rP", seconds=450, alone=True),
+            pytest("kubernetes/test_upgrade.py", "-rP", seconds=900, alone=True),
         ),
     ),
     # It has no short form, so CI does not need Kuma.

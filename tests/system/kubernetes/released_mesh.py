@@ -14,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.system.harness import (
-    PROGRAMS,
     ROOT,
     Json,
     Kubernetes,
@@ -101,8 +100,8 @@ class ReleasedMesh:
         self._install_east(kds_address)
         self._deploy_workloads()
 
-    def upgrade_node_of_west(self) -> None:
-        self._set_programs_of_west(PROGRAMS)
+    def restart_node_of_west(self, programs: Path) -> None:
+        self._set_programs_of_west(programs)
         self.west.restart()
 
     def apply(self, *resources: Json) -> None:

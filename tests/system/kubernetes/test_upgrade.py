@@ -1,4 +1,4 @@
-"""Upgrades a mesh of the last release under traffic, by the commands of the manual.
+"""Upgrades a mesh of the last release and goes back, under traffic and by the manual's commands.
 
 `released_mesh.py` describes the mesh. Neither callers nor sidecars retry. One failed request fails
 its step, and so does one that passes although no permission allows it.
@@ -93,13 +93,13 @@ class Load:
         assert not failures
 
 
-def follow_manual(words: str, namespace: str = SYSTEM, app: str = "web") -> None:
+def follow_manual(words: str, namespace: str = SYSTEM, app: str = "web") -> str:
     """Runs the only block of the page that has these words, for another namespace or workload."""
     page = (ROOT / "docs/kubernetes/operate.md").read_text()
     (block,) = (one for one in re.findall(r"```sh\n(.*?)```", page, re.DOTALL) if words in one)
     block = block.replace(SYSTEM, namespace).replace("deployment/web", f"deployment/{app}")
     env = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}"}
-    run("bash", "-e", "-o", "pipefail", "-c", block, env=env, cwd=ROOT)
+    return run("bash", "-e", "-o", "pipefail", "-c", block, env=env, cwd=ROOT, with_stderr=True)
 
 
 def wait_until_old_pods_are_gone(mesh: ReleasedMesh) -> None:
@@ -118,10 +118,12 @@ def restart(mesh: ReleasedMesh, load: Load, app: str) -> None:
     wait_until_old_pods_are_gone(mesh)
 
 
-def check_versions(mesh: ReleasedMesh, old_programs: Path, first_old: str | None) -> None:
-    count = ORDER.index(first_old) if first_old else len(ORDER)
-    expected = {name: {version()} for name in ORDER[:count]}
-    expected |= {name: {version(old_programs)} for name in ORDER[count:]}
+def parts(first: str, last: str = ORDER[-1]) -> tuple[str, ...]:
+    return ORDER[ORDER.index(first) : ORDER.index(last) + 1]
+
+
+def check_versions(mesh: ReleasedMesh, old_programs: Path, old: tuple[str, ...]) -> None:
+    expected = {name: {version(old_programs if name in old else PROGRAMS)} for name in ORDER}
     wait_until_equal(mesh.versions, expected, "each part reports its release", interval=5)
 
 
@@ -158,6 +160,27 @@ def check_policies(mesh: ReleasedMesh) -> None:
     wait_until_equal(statuses, [403, 403], "the global's permission is gone")
 
 
+def replace_members_of_east(mesh: ReleasedMesh, command: str) -> str:
+    """Returns the command's output. Policies change while the members are of two releases."""
+
+    def has_both_releases() -> bool:
+        return len({pod["spec"]["containers"][0]["image"] for pod in mesh.east.pods()}) == 2
+
+    members = mesh.east.member_ids()
+    with ThreadPoolExecutor() as pool:
+        replacing = pool.submit(follow_manual, command)
+        wait_until(lambda: has_both_releases() or replacing.done(), "a member is replaced")
+        assert not replacing.done(), replacing.exception()
+        while has_both_releases() and not replacing.done():
+            check_policies(mesh)
+        output = replacing.result()
+
+    wait_until_old_pods_are_gone(mesh)
+    mesh.east.wait_for_three_voters()
+    assert mesh.east.member_ids() == members
+    return output
+
+
 def outdated_workloads() -> set[str]:
     command = f"kubectl -n {SYSTEM} exec {NAME}-0 -- ikadactl check -ojson"
     report = json.loads(attempt(*command.split()).stdout)
@@ -190,29 +213,22 @@ def load(mesh: ReleasedMesh) -> Iterator[Load]:
         started.stop(*ORDER)
 
 
+@pytest.fixture(scope="module")
+def upgrade_output(mesh: ReleasedMesh) -> str:
+    """Upgrades `east` for the first step that asks for it."""
+    return replace_members_of_east(mesh, "helm upgrade")
+
+
 @pytest.mark.scenario
 class TestUpgrade:
     def test_every_part_runs_the_last_release(self, mesh, load, old_programs):
-        check_versions(mesh, old_programs, first_old="east")
+        check_versions(mesh, old_programs, old=ORDER)
         check_policies(mesh)
         load.check()
 
+    @pytest.mark.usefixtures("upgrade_output")
     def test_helm_replaces_the_members_and_the_zone_proxies(self, mesh, load, old_programs):
-        def has_both_releases():
-            return len({pod["spec"]["containers"][0]["image"] for pod in mesh.east.pods()}) == 2
-
-        members = mesh.east.member_ids()
-        with ThreadPoolExecutor() as pool:
-            upgrading = pool.submit(follow_manual, "helm upgrade")
-            wait_until(lambda: has_both_releases() or upgrading.done(), "a member is replaced")
-            assert not upgrading.done(), upgrading.exception()
-            while has_both_releases() and not upgrading.done():
-                check_policies(mesh)
-            upgrading.result()
-        wait_until_old_pods_are_gone(mesh)
-        mesh.east.wait_for_three_voters()
-        assert mesh.east.member_ids() == members
-        check_versions(mesh, old_programs, first_old="client")
+        check_versions(mesh, old_programs, old=parts("client"))
         check_policies(mesh)
         load.check()
 
@@ -232,13 +248,13 @@ class TestUpgrade:
 
     def test_a_new_sidecar_calls_old_ones(self, mesh, load, old_programs):
         restart(mesh, load, "client")
-        check_versions(mesh, old_programs, first_old="web")
+        check_versions(mesh, old_programs, old=parts("web"))
         check_policies(mesh)
         load.check()
 
     def test_old_sidecars_call_a_new_one(self, mesh, load, old_programs):
         restart(mesh, load, "web")
-        check_versions(mesh, old_programs, first_old="guest")
+        check_versions(mesh, old_programs, old=parts("guest"))
         check_policies(mesh)
         load.check()
 
@@ -250,15 +266,15 @@ class TestUpgrade:
 
     def test_a_new_global_serves_a_zone_of_each_release(self, mesh, load, old_programs):
         follow_manual("helm upgrade", namespace="global")
-        check_versions(mesh, old_programs, first_old="west")
+        check_versions(mesh, old_programs, old=parts("west"))
         check_policies(mesh)
         load.check()
 
     def test_the_zone_on_vms_follows(self, mesh, load, old_programs):
-        mesh.upgrade_node_of_west()
-        mesh.edge.upgrade()
-        mesh.cart.upgrade()
-        check_versions(mesh, old_programs, first_old=None)
+        mesh.restart_node_of_west(PROGRAMS)
+        mesh.edge.reload(PROGRAMS)
+        mesh.cart.reload(PROGRAMS)
+        check_versions(mesh, old_programs, old=())
         check_policies(mesh)
         load.check()
 
@@ -268,3 +284,34 @@ class TestUpgrade:
             mesh.east.kubectl("rollout", "status", f"deployment/{name}")
         wait_until_old_pods_are_gone(mesh)
         load.check()
+
+    def test_helm_rolls_back_the_members_and_the_zone_proxies(self, mesh, load, old_programs):
+        replace_members_of_east(mesh, "helm rollback")
+        check_versions(mesh, old_programs, old=parts("east", "egress"))
+        check_policies(mesh)
+        load.check()
+
+    def test_the_workloads_get_their_old_sidecars_back(self, mesh, load, old_programs):
+        for app in WORKLOADS:
+            restart(mesh, load, app)
+        check_versions(mesh, old_programs, old=parts("east", "stranger"))
+        check_policies(mesh)
+        load.check()
+
+    def test_helm_rolls_back_the_global(self, mesh, load, old_programs):
+        follow_manual("helm rollback", namespace="global")
+        check_versions(mesh, old_programs, old=parts("east", "global"))
+        check_policies(mesh)
+        load.check()
+
+    def test_the_zone_on_vms_goes_back(self, mesh, load, old_programs):
+        mesh.cart.reload(old_programs)
+        mesh.edge.reload(old_programs)
+        mesh.restart_node_of_west(old_programs)
+        check_versions(mesh, old_programs, old=ORDER)
+        check_policies(mesh)
+        load.check()
+
+    def test_the_upgrade_check_had_read_the_old_cluster(self, upgrade_output, old_programs):
+        """Its Job also succeeds if it cannot read the cluster."""
+        assert f"needs a step for the upgrade from {version(old_programs)}" in upgrade_output

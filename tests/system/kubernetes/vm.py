@@ -71,10 +71,10 @@ class Vm:
         flags = [f"--root={self.home}", f"--name={self.name}", f"--binary-path={self.home}/envoy"]
         run(*self.enter, *AS_PROXY, self.home / "ikada-dp", "join", token, *flags, env=env)
 
-    def upgrade(self) -> None:
-        """Installs the `ikada-dp` under test, and reloads the proxy as its systemd unit would."""
+    def reload(self, programs: Path) -> None:
+        """Installs another `ikada-dp`, and reloads the proxy as its systemd unit would."""
         program = self.home / "ikada-dp"
-        run(*self.enter, "mount", "--bind", PROGRAMS / "ikada-dp", program)
+        run(*self.enter, "mount", "--bind", programs / "ikada-dp", program)
         (pid_file,) = self.home.glob("run/*/ikada-dp.pid")
         run(*self.enter, *AS_PROXY, program, "reload", f"--work-dir={pid_file.parent}")
 

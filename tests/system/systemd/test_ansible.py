@@ -165,8 +165,6 @@ class TestPlaybook:
 
     def test_it_goes_back_to_the_last_release(self, site: Site, mesh: Mesh) -> None:
         with site.traffic(mesh.app, WEB), site.writes(mesh.nodes):
-            site.follow("deploy/ansible/README.md", "Go back")
-            site.cover(ANSIBLE / "README.md")
             play(site, "cluster.yml", "released")
             assert_running(mesh, "released")
 

@@ -1,4 +1,4 @@
-"""Upgrades a global and two zones from the last release, under writes and traffic.
+"""Upgrades a global and two zones from the last release and goes back, under writes and traffic.
 
 The same clients call from the first step to the last, and never retry. One zone is upgraded before
 the global and one after it, because the manual allows either order.
@@ -20,6 +20,7 @@ from .site import UPGRADE, Site
 pytestmark = pytest.mark.sandbox
 
 TAKE_BACKUP, INSTALL_PACKAGES, RESTART = manual.steps(ROOT / UPGRADE, "Upgrade a cluster")
+(RELOAD_PROXY,) = manual.steps(ROOT / UPGRADE, "Upgrade a proxy")
 
 
 @dataclass(frozen=True)
@@ -88,6 +89,57 @@ def upgrade_proxies(site: Site, zones: ReleasedZones, *machines: SystemdMachine)
         assert_mesh_works(zones, f"after-{machine.name}")
 
 
+def go_back(site: Site, zones: ReleasedZones, machine: SystemdMachine, *steps: manual.Step) -> None:
+    """Repeats the steps of the upgrade with the old packages, as the manual says."""
+    site.download([machine], "released")
+    for step in steps:
+        for command in step.commands:
+            site.command(machine, command.replace("apt install", "apt install --allow-downgrades"))
+    assert_running(zones, machine, "released")
+
+
+def downgrade_cluster(site: Site, zones: ReleasedZones, nodes: list[SystemdMachine]) -> None:
+    for node in sorted(nodes, key=leads):
+        with site.writes([zones.global_cp]), site.writes(zones.west.nodes, in_zone=True):
+            go_back(site, zones, node, INSTALL_PACKAGES, RESTART)
+        assert_mesh_works(zones, f"back-{node.name}")
+
+
+def downgrade_proxies(site: Site, zones: ReleasedZones, *machines: SystemdMachine) -> None:
+    for machine in machines:
+        go_back(site, zones, machine, RELOAD_PROXY)
+        assert_mesh_works(zones, f"back-{machine.name}")
+
+
+def end_old_envoys(zones: ReleasedZones) -> None:
+    """An old Envoy may stay for an hour. Another reload makes it exit now."""
+    proxies = [machine for machine in zones.units if machine not in zones.nodes]
+    in_parallel(lambda machine: machine.run("systemctl reload 'ikada-dp@*'"), proxies)
+    for machine in proxies:
+        # The installation has replaced the file of each program.
+        machine.wait_for("test -z \"$(find /proc/[0-9]*/exe -lname '*/bin/* (deleted)')\"")
+
+
+def holds_reports_open(zones: ReleasedZones, sidecar: SystemdMachine) -> bool:
+    """Whether `ikada-dp` has a FIFO open to which an Envoy reports its streams."""
+    process = f"/proc/$(systemctl show --property MainPID --value {zones.units[sidecar][0]})"
+    return ".reports" in sidecar.run(f"readlink {process}/fd/* || true")
+
+
+def assert_still_stored(stored: list[Stored]) -> None:
+    for before in stored:
+        assert before.resources <= exported(before.node)
+        newest = before.history[0]["revision"]
+        assert history(before.node, f"--before {newest + 1}") == before.history
+
+
+def assert_no_write_was_lost(site: Site, zones: ReleasedZones) -> None:
+    for writer in site.writers:
+        is_global = writer.nodes == [zones.global_cp]
+        for node in zones.nodes if is_global else [*writer.nodes, zones.global_cp]:
+            writer.wait_until_synced(node)
+
+
 @pytest.mark.scenario
 class TestUpgradeOfZones:
     """These steps run in order."""
@@ -96,6 +148,12 @@ class TestUpgradeOfZones:
         assert not runs_program_of(zones.global_cp, "ikada-cp", "packages")
         assert not runs_program_of(zones.west.app, "ikada-dp@app", "packages")
         assert_mesh_works(zones, "before")
+
+    def test_the_new_ikadactl_finds_no_step(self, zones: ReleasedZones) -> None:
+        for node in (zones.global_cp, zones.east_node, zones.west.nodes[0]):
+            node.run("dpkg-deb --extract ikadactl_*.deb /opt/new")
+            report = node.run("/opt/new/usr/bin/ikadactl check --upgrade")
+            assert report.startswith("OK: no stored resource needs a step")
 
     def test_a_zone_upgrades_before_the_global(self, site: Site, zones: ReleasedZones) -> None:
         upgrade_cluster(site, zones, [zones.east_node])
@@ -116,25 +174,14 @@ class TestUpgradeOfZones:
         upgrade_proxies(site, zones, zones.west_ingress, zones.west_egress)
 
     def test_the_old_envoys_exit(self, zones: ReleasedZones) -> None:
-        """An old Envoy may stay for an hour. Another reload makes it exit now."""
-        proxies = [machine for machine in zones.units if machine not in zones.nodes]
-        in_parallel(lambda machine: machine.run("systemctl reload 'ikada-dp@*'"), proxies)
-        for machine in proxies:
-            # The upgrade has replaced the file of each program.
-            machine.wait_for("test -z \"$(find /proc/[0-9]*/exe -lname '*/bin/* (deleted)')\"")
+        end_old_envoys(zones)
         assert_mesh_works(zones, "upgraded")
 
     def test_every_node_has_its_resources_and_its_history(self, stored: list[Stored]) -> None:
-        for before in stored:
-            assert before.resources <= exported(before.node)
-            newest = before.history[0]["revision"]
-            assert history(before.node, f"--before {newest + 1}") == before.history
+        assert_still_stored(stored)
 
     def test_no_write_was_lost(self, site: Site, zones: ReleasedZones) -> None:
-        for writer in site.writers:
-            is_global = writer.nodes == [zones.global_cp]
-            for node in zones.nodes if is_global else [*writer.nodes, zones.global_cp]:
-                writer.wait_until_synced(node)
+        assert_no_write_was_lost(site, zones)
 
     def test_check_finds_nothing(self, site: Site, zones: ReleasedZones) -> None:
         # The policies of the writers select no proxy, which is a finding.
@@ -143,9 +190,41 @@ class TestUpgradeOfZones:
                 f"ikadactl delete meshcircuitbreaker {name}" for name in writer.acknowledged
             ]
             writer.nodes[0].run(*deletions)
+            writer.acknowledged.clear()
         # So is a route that the MeshMultiZoneServices of this older mesh do not inherit.
         zones.global_cp.run("ikadactl delete meshhttproute stage")
         for node in zones.nodes:
             # No release schedules backups by default.
             node.wait_for("ikadactl check --ignore backups")
+        zones.check_requests()
+
+    def test_the_sidecars_go_back(self, site: Site, zones: ReleasedZones) -> None:
+        assert holds_reports_open(zones, zones.west.web)
+
+        downgrade_proxies(site, zones, *zones.sidecars())
+
+        # 0.4.0 would never read them, which would block the old Envoy.
+        assert not holds_reports_open(zones, zones.west.web)
+
+    def test_the_zone_proxies_go_back(self, site: Site, zones: ReleasedZones) -> None:
+        downgrade_proxies(site, zones, zones.east_ingress, zones.west_ingress, zones.west_egress)
+
+    def test_a_zone_goes_back_node_by_node(self, site: Site, zones: ReleasedZones) -> None:
+        downgrade_cluster(site, zones, zones.west.nodes)
+
+    def test_the_global_goes_back(self, site: Site, zones: ReleasedZones) -> None:
+        downgrade_cluster(site, zones, [zones.global_cp])
+
+    def test_the_other_zone_goes_back(self, site: Site, zones: ReleasedZones) -> None:
+        downgrade_cluster(site, zones, [zones.east_node])
+
+    def test_the_envoys_of_this_release_exit(self, zones: ReleasedZones) -> None:
+        end_old_envoys(zones)
+        assert_mesh_works(zones, "back")
+
+    def test_the_way_back_has_lost_no_data(
+        self, site: Site, zones: ReleasedZones, stored: list[Stored]
+    ) -> None:
+        assert_still_stored(stored)
+        assert_no_write_was_lost(site, zones)
         zones.check_requests()
