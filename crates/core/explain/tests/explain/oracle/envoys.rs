@@ -230,6 +230,22 @@ impl Envoy {
         self.loaded = delivery.clone();
     }
 
+    /// An open connection keeps its certificates. With `ikada-dp`, it also treats the path of one
+    /// more request in the old way.
+    fn is_missed_by_open_connections(&self, new: &Generated) -> bool {
+        let replaced = self.loaded.resources.iter().find(|old| {
+            old.type_url == new.type_url && old.name == new.name && old.version != new.version
+        });
+
+        replaced.is_some_and(|old| match new.type_url {
+            type_urls::SECRET => true,
+            type_urls::LISTENER if self.status_port.is_some() => {
+                sidecar::path_settings(old) != sidecar::path_settings(new)
+            }
+            _ => false,
+        })
+    }
+
     /// Whether the worker has all listeners and clusters, and none that they replace. An ACK says
     /// only that the main thread has them.
     fn is_quiet(&self) -> bool {
@@ -501,14 +517,10 @@ impl Envoys {
     }
 
     pub(crate) fn deliver(&mut self, all: &[ProxyDelivery]) -> Result<(), String> {
-        // A connection keeps the certificates with which it was opened, so an Envoy whose secrets
-        // change closes all first.
-        let replaces = |old: &Generated, new: &Generated| {
-            old.type_url == type_urls::SECRET && old.name == new.name && old.version != new.version
-        };
+        // `why` predicts the requests of new connections, so those that would differ close first.
         self.empty_where(|at, envoy| {
-            let mut loaded = envoy.loaded.resources.iter();
-            loaded.any(|old| all[at].resources.iter().any(|new| replaces(old, new)))
+            let mut resources = all[at].resources.iter();
+            resources.any(|new| envoy.is_missed_by_open_connections(new))
         })?;
 
         self.update(|at, _| Some(&all[at]))
