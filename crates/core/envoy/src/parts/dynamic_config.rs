@@ -81,12 +81,12 @@ impl DynamicConfig {
                 bodies: std::mem::take(&mut self.bodies),
                 socket: socket_path(&proxy.context.metadata.workdir, SOCKET),
             };
-            let anew =
+            let generate =
                 |view: &MeshView<'_>, key: &ListenerKey| budget::temporary(|| listener(view, key));
             set.add_ready_listener(if is_cached {
-                proxy.derived(key, |_| true, anew)
+                proxy.derived(key, |_| true, generate)
             } else {
-                anew(proxy, &key)
+                generate(proxy, &key)
             });
         }
     }

@@ -129,15 +129,15 @@ pub(crate) fn add(
     matched: &Matched,
     is_cached: bool,
 ) -> Result<(), GenerateError> {
-    let anew = |proxy: &ProxyView<'_>| {
+    let generate = |proxy: &ProxyView<'_>| {
         budget::temporary(|| make(proxy, transparent, matched))
             .map(Arc::new)
             .map_err(Refusal::Other)
     };
     let own = if is_cached {
-        proxy.remembered_for_proxy(key(proxy, transparent, matched), anew)
+        proxy.remembered_for_proxy(key(proxy, transparent, matched), generate)
     } else {
-        anew(proxy)
+        generate(proxy)
     };
     let own = own.map_err(|r| proxy.refused(r))?;
     own.clusters
