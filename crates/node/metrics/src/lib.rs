@@ -73,6 +73,16 @@ labels! {
     CacheResult { operation: &'static str, result: &'static str }
 }
 
+/// The commit from which the program was built. Only the packages know it.
+pub struct BuildInfo {
+    /// Its tag.
+    pub git_tag: Option<&'static str>,
+    /// Its hash.
+    pub git_commit: Option<&'static str>,
+    /// Its date.
+    pub date: Option<&'static str>,
+}
+
 /// Histograms by their labels.
 pub type Timed<L> = Family<L, Histogram, fn() -> Histogram>;
 
@@ -426,17 +436,16 @@ impl Metrics {
     pub fn streams(&self, n: usize) {
         self.streams.set(number(n));
     }
-    /// Sets `cp_info`. The cluster id changes when a zone joins a global. Only the packages are
-    /// built with their commit.
-    pub fn identified(&self, instance: &str, cluster_id: &str) {
+    /// Sets `cp_info`. The cluster id changes when a zone joins a global.
+    pub fn identified(&self, build: &BuildInfo, instance: &str, cluster_id: &str) {
         let info = Info {
             product: "Ikada",
             version: env!("CARGO_PKG_VERSION"),
             instance_id: instance.to_owned(),
             cluster_id: cluster_id.to_owned(),
-            git_tag: option_env!("IKADA_GIT_TAG").unwrap_or("unknown"),
-            git_commit: option_env!("IKADA_GIT_COMMIT").unwrap_or("unknown"),
-            build_date: option_env!("IKADA_BUILD_DATE").unwrap_or("unknown"),
+            git_tag: build.git_tag.unwrap_or("unknown"),
+            git_commit: build.git_commit.unwrap_or("unknown"),
+            build_date: build.date.unwrap_or("unknown"),
         };
         if self.info.get(&info).is_none() {
             self.info.clear();

@@ -8,7 +8,7 @@ use http::{HeaderMap, Request, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Full};
 use ikada_config::{Config, DebugEndpoints};
 use ikada_kds::KdsMetrics;
-use ikada_metrics::{Component, Metrics};
+use ikada_metrics::{BuildInfo, Component, Metrics};
 use ikada_model::{Kind, forwarding};
 use ikada_profiler::Profiler;
 use ikada_proxies::Proxies;
@@ -28,6 +28,13 @@ use tokio::sync::watch;
 
 /// Longest wait of `/propagation`.
 const MAX_WAIT: Duration = Duration::from_secs(60);
+
+/// The last crate of the build reads these, so that a new commit recompiles no other.
+const BUILD: BuildInfo = BuildInfo {
+    git_tag: option_env!("IKADA_GIT_TAG"),
+    git_commit: option_env!("IKADA_GIT_COMMIT"),
+    date: option_env!("IKADA_BUILD_DATE"),
+};
 
 /// What the port shows.
 pub struct Diagnostics {
@@ -210,7 +217,7 @@ impl Diagnostics {
                 .find(Kind::Config, "", ikada_zone_state::CLUSTER_ID)
                 .and_then(|id| id.spec.value()["config"].as_str());
             self.metrics
-                .identified(instance_id, cluster_id.unwrap_or_default());
+                .identified(&BUILD, instance_id, cluster_id.unwrap_or_default());
             self.metrics.store.observe(&world);
             if config.telemetry.counts_resources {
                 let began = Instant::now();
