@@ -2,11 +2,13 @@
 
 use super::traffic::port;
 use ikada_harness::{
-    Global, answers,
+    Global, WAIT_LIMIT, answers,
     apps::{self, App},
     envoy,
     resources::{dataplane, mesh, outbound, permission},
+    wait_until,
 };
+use tokio::net::TcpStream;
 
 #[tokio::test]
 async fn a_retry_reaches_another_instance_and_a_post_runs_once() {
@@ -41,6 +43,14 @@ async fn a_retry_reaches_another_instance_and_a_post_runs_once() {
         east.sidecar(&envoy, &client),
     )
     .unwrap();
+
+    // The ingress would eject an instance that is called before its Envoy listens.
+    for address in ["127.0.0.2", "127.0.0.3"] {
+        let listens = || async { TcpStream::connect((address, web)).await.is_ok() };
+        wait_until("the sidecar listens", WAIT_LIMIT, listens)
+            .await
+            .unwrap();
+    }
     answers(out, 1, |a| a.app == "steady").await.unwrap();
 
     let http = reqwest::Client::new();
