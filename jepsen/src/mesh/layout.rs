@@ -181,6 +181,13 @@ const INGRESSES: [(&str, usize); 3] = [
     ("ingress-east-2", PRIMARY_ZONE),
 ];
 
+/// Whether a run without `--failover` denies this client's calls in some rounds.
+pub fn is_ever_denied(client: &str, service: &str) -> bool {
+    FLOWS.iter().any(|&(from, to, access)| {
+        (from, to) == (client, service) && access != AccessSchedule::Always
+    })
+}
+
 /// Their hosts follow those of the nodes.
 pub fn services(topology: &Topology) -> Vec<ServiceInstance> {
     if topology.tests_failover {

@@ -3,7 +3,10 @@
 //! The types have only fields that every release has, because a run may mix versions.
 
 use super::STORE_MESHES;
-use crate::facts::{HealthCommand, HealthLevel};
+use crate::{
+    facts::{HealthCommand, HealthLevel},
+    mesh::layout,
+};
 use serde::Deserialize;
 use std::{collections::BTreeSet, process::Output};
 
@@ -44,11 +47,33 @@ impl CheckFinding {
             .any(|mesh| place.contains(&format!("mesh {mesh:?}")))
     }
 
+    /// Clients make denied calls on purpose, and which of them are denied changes during a run.
+    fn warns_of_denied_calls(&self) -> bool {
+        let is_denial = match &*self.id {
+            "calls-rejected" => true,
+            // A zone cannot see that a server in another zone denies a call.
+            "calls-failing" => {
+                let mut paths = self.message.split(" From ").skip(1).peekable();
+                self.message.contains("Only the global can read")
+                    && paths.peek().is_some()
+                    && paths.all(names_denied_flow)
+            }
+            _ => false,
+        };
+        is_denial && self.severity == HealthLevel::Warning
+    }
+
     /// Returns true if a mesh that has just started may still lose this finding.
     pub fn may_pass(&self) -> bool {
         self.severity != HealthLevel::Warning
             || ["quorum", "zones", "proxies"].contains(&&*self.topic)
     }
+}
+
+/// Reads a text such as `db to west/shop, 7 of 7 calls failed`.
+fn names_denied_flow(text: &str) -> bool {
+    let words: Vec<&str> = text.split([' ', '/', ',']).collect();
+    matches!(words[..], [client, "to", _, service, ..] if layout::is_ever_denied(client, service))
 }
 
 #[derive(Deserialize)]
@@ -131,8 +156,7 @@ pub fn new_findings(
 
 fn parse_check(output: &Output, standing: &BTreeSet<String>) -> serde_json::Result<ToolAnswer> {
     let mut findings = new_findings(output, standing)?;
-    // Clients make denied calls on purpose, and which of them are denied changes during a run.
-    findings.retain(|found| found.id != "calls-rejected" || found.severity != HealthLevel::Warning);
+    findings.retain(|found| !found.warns_of_denied_calls());
 
     let level = match output.status.code() {
         Some(0) => HealthLevel::Ok,
@@ -241,6 +265,29 @@ mod tests {
             level_of("calls-failing", "warning", 1),
             HealthLevel::Warning
         );
+    }
+
+    #[test]
+    fn a_zones_warning_about_calls_that_another_zone_denies_is_no_finding() {
+        let level_of = |clients: &[&str]| {
+            let mut message = "Only the global can read the instances in other zones.".to_owned();
+            for client in clients {
+                message.extend([
+                    " From ",
+                    client,
+                    " to west/shop, 7 of 7 calls in 5 s failed.",
+                ]);
+            }
+            let mut report = report("mesh", "warning");
+            let finding = &mut report["checks"][0]["findings"][0];
+            finding["id"] = json!("calls-failing");
+            finding["message"] = json!(message);
+            level(HealthCommand::Check, 1, &report)
+        };
+
+        assert_eq!(level_of(&["db", "web"]), HealthLevel::Ok);
+        assert_eq!(level_of(&["db", "api"]), HealthLevel::Warning);
+        assert_eq!(level_of(&[]), HealthLevel::Warning);
     }
 
     #[test]
