@@ -103,10 +103,11 @@ def test_token_of_the_only_ingress_has_expired(zones, west, fault):
 def test_clients_without_a_token_are_counted_and_raise_no_finding(west):
     url = f"https://127.0.0.1:{west.dp_port}/ikada/check-in"
     tls = ssl.create_default_context(cafile=west.ca)
+    earlier = len(events(west, "--kind=client-rejected"))
     for _ in range(20):
         assert request(url, "POST", {}, tls=tls).status == 401
     wait_until_equal(
-        lambda: [event["count"] for event in events(west, "--kind=client-rejected")],
+        lambda: [event["count"] for event in events(west, "--kind=client-rejected")[earlier:]],
         [20],
         "the repeats are counted",
     )

@@ -226,12 +226,12 @@ def test_patch_cannot_be_applied(mesh, fault):
 
 @row("IkadaSlowPropagation", fix="check the network and the CPU of the slowest Envoys")
 def test_envoy_gets_no_cpu(mesh, fault):
-    """The time of a change is known once it is acknowledged. The range of the alert must hold no
-    faster change.
+    """The time of a change is known once it is acknowledged. A fast change follows when Envoy is
+    back, so the pause must be over twice the alert's limit for the mean.
     """
     mesh.web.signal_envoy(signal.SIGSTOP)
     mesh.node.apply(for_web("MeshTimeout", {"rules": [{"default": {"idleTimeout": "1h1s"}}]}))
-    time.sleep(18)
+    time.sleep(35)
     mesh.web.signal_envoy(signal.SIGCONT)
     fault.wait_until_reported()
     mesh.node.apply(for_web("MeshTimeout", {"rules": [{"default": {"idleTimeout": "1h2s"}}]}))
