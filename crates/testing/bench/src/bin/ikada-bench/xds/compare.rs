@@ -3,7 +3,7 @@
 
 use super::{
     Args, Group,
-    figures::{self, Size},
+    figures::{self, SidecarMode, Size},
     instructions, peer, writers,
 };
 use anyhow::Result;
@@ -132,7 +132,7 @@ pub async fn run(base: &Path, args: &Args, dir: &Path) -> Result<Vec<Row>> {
     let large = Size {
         sidecars: args.sizes.iter().copied().max().unwrap_or(10_000),
         services: 1000,
-        is_transparent: false,
+        mode: SidecarMode::Listed,
     };
     let mut rows = Vec::new();
     for (wanted, size) in [(Group::Peer, peer::SIZE), (Group::Full, large)] {

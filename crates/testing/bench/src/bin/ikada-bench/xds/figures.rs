@@ -9,7 +9,7 @@ use ikada_bench::rows::{MIB, cpu, failure, memory};
 use ikada_harness::Program;
 use ikada_loadgen::{
     report::Report,
-    scenario::{Span, Step},
+    scenario::{Installed, Span, Step},
 };
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -76,8 +76,28 @@ impl Figure {
 pub struct Size {
     pub sidecars: usize,
     pub services: usize,
-    /// Each sidecar gets all services, instead of listing 20.
-    pub is_transparent: bool,
+    pub mode: SidecarMode,
+}
+
+/// How the sidecars of a mesh get their services.
+#[derive(Clone, Copy, Debug)]
+pub enum SidecarMode {
+    /// Each lists 20.
+    Listed,
+    /// Each gets all of them, as a transparent `kuma-dp` does.
+    Transparent,
+    /// Each loads 20 on first use, as a transparent `ikada-dp` does.
+    Installed,
+}
+
+impl SidecarMode {
+    pub fn name(self) -> &'static str {
+        match self {
+            SidecarMode::Listed => "sidecars",
+            SidecarMode::Transparent => "transparent sidecars",
+            SidecarMode::Installed => "sidecars as installed",
+        }
+    }
 }
 
 /// p50 and p99 of a step in milliseconds. It is an error if a proxy missed a change.
@@ -103,9 +123,20 @@ pub async fn measure(
     dir: &Path,
 ) -> Result<Figures> {
     let mut scenario = mesh(size.services, size.sidecars)?;
-    if size.is_transparent {
-        scenario.reach.transparent = true;
-        scenario.reach.services = None;
+    match size.mode {
+        SidecarMode::Listed => {}
+        SidecarMode::Transparent => {
+            scenario.reach.transparent = true;
+            scenario.reach.services = None;
+        }
+        // This is as close to the other meshes as the scenario allows.
+        SidecarMode::Installed => {
+            scenario.installed = Some(Installed {
+                stored: 1,
+                churn: 0.0,
+                ..Installed::default()
+            });
+        }
     }
 
     let mut bed = Bed::start(program, dir, &scenario).await?;

@@ -3,7 +3,7 @@
 
 use super::{
     bed::{Bed, mesh, times},
-    figures::{Size, latency},
+    figures::{SidecarMode, Size, latency},
 };
 use anyhow::{Context, Result, ensure};
 use ikada_harness::Program;
@@ -14,7 +14,7 @@ use std::{fs, path::Path, process::Command, time::Duration};
 pub const SIZE: Size = Size {
     sidecars: 60,
     services: 60,
-    is_transparent: false,
+    mode: SidecarMode::Listed,
 };
 const OUTPUT: &str = "callgrind.out";
 

@@ -4,7 +4,7 @@ use super::{
     Args,
     figures::{
         Figure::{self, *},
-        Figures, Size, measure,
+        Figures, SidecarMode, Size, measure,
     },
 };
 use anyhow::Result;
@@ -19,7 +19,7 @@ pub const TARGET: &str = "propagation ≥ 100 × faster, CPU ≥ 50 × less, mem
 pub const SIZE: Size = Size {
     sidecars: 300,
     services: 60,
-    is_transparent: false,
+    mode: SidecarMode::Listed,
 };
 
 /// What stock Kuma 2.14.3 took in that run, on two cores and with its memory store.
@@ -48,13 +48,9 @@ fn rows(size: Size, ours: &Figures, peer: &Figures, source: &str) -> Vec<Row> {
         let peer = *peer.get(&figure)?;
         Some(Row {
             what: format!(
-                "{} {}sidecars, {} services: {}",
+                "{} {}, {} services: {}",
                 size.sidecars,
-                if size.is_transparent {
-                    "transparent "
-                } else {
-                    ""
-                },
+                size.mode.name(),
                 size.services,
                 figure.name()
             ),
@@ -69,36 +65,35 @@ fn rows(size: Size, ours: &Figures, peer: &Figures, source: &str) -> Vec<Row> {
 }
 
 pub async fn run(args: &Args, dir: &Path) -> Result<Vec<Row>> {
-    let mut rows = compare(SIZE, args, &dir.join("listed")).await?;
+    use SidecarMode::{Installed, Listed, Transparent};
 
-    // Only listed sidecars have recorded figures.
-    if args.kuma_cp.is_some() {
-        let size = Size {
-            is_transparent: true,
-            ..SIZE
-        };
-        rows.extend(compare(size, args, &dir.join("transparent")).await?);
-    }
-    Ok(rows)
-}
-
-async fn compare(size: Size, args: &Args, dir: &Path) -> Result<Vec<Row>> {
-    let (peer, source) = match &args.kuma_cp {
-        Some(path) => {
-            let kuma = Program::at(path)?;
-            // The label is what the program says about itself, so that no other program can pass
-            // for Kuma.
-            let source = format!("{}, in this run", kuma.version()?);
-            (
-                measure(&kuma, size, false, args, &dir.join("peer")).await?,
-                source,
-            )
-        }
-        None => (
-            Figures::from(RECORDED),
-            "Kuma 2.14.3 with its memory store, recorded".to_owned(),
-        ),
+    let ikada = Program::built()?;
+    let Some(path) = &args.kuma_cp else {
+        let ours = measure(&ikada, SIZE, false, args, &dir.join("ours")).await?;
+        let source = "Kuma 2.14.3 with its memory store, recorded";
+        return Ok(rows(SIZE, &ours, &Figures::from(RECORDED), source));
     };
-    let ours = measure(&Program::built()?, size, false, args, &dir.join("ours")).await?;
-    Ok(rows(size, &ours, &peer, &source))
+
+    let kuma = Program::at(path)?;
+    // The label is what the program says about itself, so that no other program can pass for Kuma.
+    let source = format!("{}, in this run", kuma.version()?);
+    let figures = async |program: &Program, name: &str, mode: SidecarMode| {
+        let dir = dir.join(format!("{name}-{mode:?}"));
+        measure(program, Size { mode, ..SIZE }, false, args, &dir).await
+    };
+
+    // Kuma has no loading on first use, so it installs transparent sidecars.
+    let comparisons: [(_, &[_]); 2] = [
+        (Transparent, &[Installed, Transparent]),
+        (Listed, &[Listed]),
+    ];
+    let mut table = Vec::new();
+    for (peer_mode, our_modes) in comparisons {
+        let peer = figures(&kuma, "peer", peer_mode).await?;
+        for &mode in our_modes {
+            let ours = figures(&ikada, "ours", mode).await?;
+            table.extend(rows(Size { mode, ..SIZE }, &ours, &peer, &source));
+        }
+    }
+    Ok(table)
 }
