@@ -137,7 +137,13 @@ class TestPlaybook:
         play(site, "cluster.yml", "released")
         wait_until_healthy(mesh.nodes)
 
-    def test_a_bad_setting_of_one_node_stops_the_upgrade(self, site: Site, mesh: Mesh) -> None:
+    @pytest.mark.parametrize("is_degraded", [False, True])
+    def test_a_bad_setting_of_one_node_stops_the_upgrade(
+        self, site: Site, mesh: Mesh, is_degraded: bool
+    ) -> None:
+        if is_degraded:
+            mesh.nodes[1].run("systemctl stop ikada-cp")
+            mesh.nodes[2].wait_for("! ikadactl cluster status --check")
         mesh.nodes[2].run("echo KUMA_DP_SERVER_PORT=none >> /etc/ikada/cp.env")
 
         with pytest.raises(Failure, match="DP_SERVER_PORT"):
@@ -146,6 +152,8 @@ class TestPlaybook:
         for machine in (*mesh.nodes, mesh.web):
             assert LAST_RELEASE in machine.run("dpkg-query --show 'ikada*'")
         mesh.nodes[2].run("sed -i /DP_SERVER_PORT=none/d /etc/ikada/cp.env")
+        mesh.nodes[1].run("systemctl start ikada-cp")
+        wait_until_healthy(mesh.nodes)
 
     def test_it_upgrades_the_nodes_and_a_slow_sidecar(self, site: Site, mesh: Mesh) -> None:
         change = {"cluster": {"operation": "Add", "value": json.dumps(SLOW_CLUSTER)}}

@@ -67,13 +67,16 @@ fi
     skip "the packages are of an earlier release"
 # Releases up to 0.4.0 have no check.
 [[ $("$programs/ikadactl" check --help) == *--upgrade* ]] || skip "the packages have no check"
-# The new release may be what repairs it.
-ikadactl cluster status --check > /dev/null 2>&1 || skip "the cluster is not healthy"
 
 result=0
 check_settings || result=1
-"$programs/ikadactl" check --upgrade --if-readable ${IGNORED_NOTES:+"--ignore=$IGNORED_NOTES"} \
-    2>&1 || result=1
+if ikadactl cluster status --check > /dev/null 2>&1; then
+    "$programs/ikadactl" check --upgrade --if-readable \
+        ${IGNORED_NOTES:+"--ignore=$IGNORED_NOTES"} 2>&1 || result=1
+else
+    # The new release may be what repairs it.
+    echo "The resources were not checked, because the cluster is not healthy."
+fi
 if [ "$result" != 0 ]; then
     echo "Nothing was installed. Take these steps, or set ikada_install_check=false."
 fi
