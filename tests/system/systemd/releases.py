@@ -46,13 +46,12 @@ def package_last_release(current: Path, out: Path) -> None:
 
 
 def copy_release_0_2(out: Path) -> None:
-    """Puts the programs and the units of that release into `out`. It had no packages."""
+    """Puts a node's programs and unit of that release into `out`. It had no packages."""
     programs = build_release(RELEASE_0_2)
     out.mkdir()
-    for name in PACKAGE_NAMES:
+    for name in ("ikada-cp", "ikadactl"):
         shutil.copy(programs / name, out)
-    for unit in ("ikada-cp.service", "ikada-dp@.service"):
-        (out / unit).write_text(unit_of(RELEASE_0_2, unit))
+    (out / "ikada-cp.service").write_text(unit_of(RELEASE_0_2, "ikada-cp.service"))
 
 
 def runs_program_of(machine: SystemdMachine, unit: str, packages: str) -> bool:

@@ -54,7 +54,7 @@ SCENARIOS = {
     "test_removal.py": Scenario(),
     "test_tarball_and_rpm.py": Scenario(("docs/operate/packages.md#*",), all_formats=True),
     "test_upgrade.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
-    "test_upgrade_from_0_2.py": Scenario((f"{UPGRADE}#*",), release_0_2=True),
+    "test_upgrade_from_0_2.py": Scenario((f"{UPGRADE}#Move to the packages",), release_0_2=True),
     "test_upgrade_zones.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
     "test_zones.py": Scenario((f"{REHEARSE}#*", f"{TWO_ZONES}#Use *")),
 }
