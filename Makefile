@@ -24,10 +24,10 @@ ifneq ($(and $(filter soak bench bench-%,$(MAKECMDGOALS)),$(FIPS)$(filter-out $(
 $(error The benchmarks and `make soak` run the ordinary programs of this machine's architecture. Leave out FIPS and ARCH)
 endif
 
-ifneq ($(and $(filter soak,$(MAKECMDGOALS)),$(FULL),$(BUDGET)$(filter-out 1,$(FULL))),)
+ifneq ($(and $(filter soak ci-queue,$(MAKECMDGOALS)),$(FULL),$(BUDGET)$(filter-out 1,$(FULL))),)
 $(error FULL must be 1 or empty, and a full run takes no BUDGET)
 endif
-ifneq ($(and $(filter soak,$(MAKECMDGOALS)),$(BUDGET),$(shell [[ '$(BUDGET)' =~ ^[0-9]+([.][0-9]+)?[smh]$$ && '$(BUDGET)' =~ [1-9] ]] || echo invalid)),)
+ifneq ($(and $(filter soak ci-queue,$(MAKECMDGOALS)),$(BUDGET),$(shell [[ '$(BUDGET)' =~ ^[0-9]+([.][0-9]+)?[smh]$$ && '$(BUDGET)' =~ [1-9] ]] || echo invalid)),)
 $(error BUDGET must be a time such as 90s, 30m or 2h)
 endif
 
@@ -37,7 +37,7 @@ ifneq ($(strip $(GOALS)),)
 ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 11))' 2>/dev/null),True)
 $(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, or name it, as in PYTHON=python3.11)
 endif
-ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' FULL='$(FULL)' MESH='$(MESH)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)' KUMA_DIR='$(KUMA_DIR)'
+ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' FULL='$(FULL)' MESH='$(MESH)' NO_CONFORMANCE='$(NO_CONFORMANCE)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)' KUMA_DIR='$(KUMA_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)
 ifneq ($(shell $(ASKED) $(PYTHON) -B -m tests.runner.targets $(DRY_RUN) $(GOALS) >&2 && echo met),met)
 $(error Nothing was built)
@@ -197,6 +197,10 @@ test-system: test-tools ## Run the suites that need root or heavy components. SU
 .PHONY: conformance
 conformance: test-tools $(if $(ARGS),build) ## Compare with Kuma's test data in ../shared, which is not published. ARGS="--suite 'api-*' -v" runs part of the corpus.
 	@$(if $(ARGS),IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(VENV)/bin/python -m tests.conformance.corpus $(ARGS),$(TIER))
+
+.PHONY: ci-queue
+ci-queue: test-tools ## Run the jobs of `conformance` and `test-system SHORT=1` in a random order, and start none after BUDGET=55m. FULL=1 runs all. NO_CONFORMANCE=1 needs no data of Kuma.
+	@$(RUNNER) $@ $(if $(ONLY),--only '$(ONLY)') $(if $(BUDGET),--budget '$(BUDGET)') $(if $(FULL),--full) $(if $(STARTED),--started '$(STARTED)') $(if $(NO_CONFORMANCE),--no-conformance)
 
 .PHONY: soak
 soak: test-tools $(NEEDED_PACKAGES) ## Build the packages, and run the seeded and slow tests for BUDGET=2h. FULL=1 has no budget, and adds the system suites. An interrupted run continues.

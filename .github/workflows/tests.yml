@@ -1,4 +1,4 @@
-# `make conformance` is missing here, because its data is not published.
+# The conformance jobs are missing here, because their data is not published.
 name: Tests
 
 on:
@@ -46,4 +46,4 @@ jobs:
       - uses: ./.github/actions/tools
       - uses: mamba-org/setup-micromamba@v2
       # These suites need root, which uses the runner's own toolchains.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make test-system SHORT=1
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make ci-queue FULL=1 NO_CONFORMANCE=1

@@ -8,6 +8,8 @@ check        The linters, and the quick tests of the changed crates and their de
 test         Every test that needs only the clone: neither root nor a system package.
 test-system  The suites that need heavy components or root. The variable SUITES selects some.
 conformance  Everything that reads Kuma's test data and recordings.
+ci-queue     The jobs of `conformance` and of `test-system --short` in a random order, within a time
+             budget. With --full, all of them.
 soak         The seeded and the slow tests, within a time budget. With --full, each at its full
              size, and also the system suites and reproducible packages.
 bench        The benchmarks.
@@ -23,10 +25,23 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from . import jobs, packaged, prerequisites, rust, soak, soak_plan, suites, targets, tools
+from . import (
+    conformance,
+    jobs,
+    late_fetch,
+    packaged,
+    prerequisites,
+    rust,
+    soak,
+    soak_plan,
+    suites,
+    targets,
+    tools,
+)
 from .jobs import Job
 from .prerequisites import ROOT, Need
 from .report import Report
@@ -35,6 +50,9 @@ from .suites import GUI, SUITES
 TOOLS = Path(sys.executable).parent
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
+SOAK_BUDGET = "2h"
+# With jobs.OVERTIME_SECONDS, CI ends well within its limit of 90 minutes.
+CI_BUDGET = "55m"
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(
     r"(?i:(http|https|all)_proxy)|(?!KUMA_DIR$)(KUMA|IKADA_API|IKADACTL|OTEL)_.*"
@@ -122,9 +140,12 @@ class Run:
     # The tests install these packages and start their programs, instead of those of the debug
     # build.
     packages: Path | None
-    # The options of `soak`.
+    # The options of `soak` and `ci-queue`.
     budget_seconds: float
     is_full: bool
+    # The options of `ci-queue`. Its budget counts from this Unix time.
+    started: float
+    has_conformance: bool
 
     def skip(self, todo: list[Job], reason: str) -> None:
         for job in todo:
@@ -172,7 +193,9 @@ class Run:
             os.environ["IKADA_PACKAGES_DIR"] = str(self.packages)
         return {"target": target, "programs": programs}
 
-    def queue(self, todo: list[Job], phase: str = "tests") -> None:
+    def queue(
+        self, todo: list[Job], phase: str = "tests", budget: jobs.Budget | None = None
+    ) -> None:
         first = str(seed())
         folders = self.prepare_environment()
         os.environ.update(IKADA_SEED=first, PROPTEST_RNG_SEED=first)
@@ -183,7 +206,8 @@ class Run:
                 f"Running {len(chosen)} jobs on {self.cores:g} cores with IKADA_SEED={first}.",
                 flush=True,
             )
-            jobs.run(chosen, self.cores, Path(logs), self.report.add)
+            left_out = jobs.run(chosen, self.cores, Path(logs), self.report.add, budget)
+        self.report.left_out += [job.name for job in left_out]
 
     def clippy(self, packages: list[str]) -> None:
         with self.report.phase("clippy"):
@@ -289,7 +313,7 @@ class Run:
         chaos = self.given(prerequisites.NAMESPACES, [suites.chaos(30, zones=False)])
         self.queue([*self.everyday(self.build([])), *chaos, GUI_UNIT_TESTS, own, rows, examples])
 
-    def system_jobs(self, tests: list[rust.Test]) -> list[Job]:
+    def system_jobs(self, tests: list[rust.Test], fetches_late: bool = False) -> list[Job]:
         todo = []
         named = suites.named()
         for name, suite in SUITES.items():
@@ -301,6 +325,9 @@ class Run:
             ]
             if named and name not in named:
                 self.skip(own, "SUITES leaves them out.")
+            elif fetches_late and (downloads := late_fetch.pending(suite.needs)):
+                others = tuple(need for need in suite.needs if need not in downloads)
+                todo += [late_fetch.wrap(job, name) for job in self.given(others, own)]
             elif own:
                 todo += self.given(suite.needs, own)
         tools.link_monitoring_programs()
@@ -309,51 +336,27 @@ class Run:
     def test_system(self) -> None:
         self.queue(self.system_jobs(self.build([])))
 
-    def conformance(self) -> None:
-        tests = [test.job() for test in self.build([]) if test.reason == rust.NEEDS_SHARED]
-        corpus = [sys.executable, "-m", "tests.conformance.corpus"]
-        tests.append(
-            Job("corpus", corpus, ROOT, estimate=(120, 130), timeout=1800, show_output=True)
-        )
-        tests.append(
-            Job(
-                "corpus api-crud, three nodes",
-                [*corpus, "--nodes=3", "--suite=api-crud"],
-                ROOT,
-                estimate=(60, 30),
-                show_output=True,
-            )
-        )
-        evaluate = "'{target}/debug/conformance-eval' {case}"
-        cases = [
-            sys.executable,
-            str(prerequisites.shared("kubernetes-cases") / "run.py"),
-            "--eval-cmd",
-            evaluate,
+    def conformance_jobs(self, tests: list[rust.Test]) -> list[Job]:
+        return [
+            *(test.job() for test in tests if test.reason == rust.NEEDS_SHARED),
+            *conformance.JOBS,
+            *self.given(prerequisites.FIREWALL, [conformance.MADS_WITH_PROXIES]),
         ]
-        tests.append(Job("Kubernetes cases", cases, ROOT, estimate=(15, 15), show_output=True))
-        tests.append(
-            Job(
-                "recorded differences",
-                [sys.executable, "-m", "tests.conformance.differences"],
-                ROOT,
-                estimate=(10, 5),
-            )
-        )
-        tests.append(
-            Job(
-                "recorded legacy policies and gateways",
-                [sys.executable, "-m", "tests.conformance.recordings"],
-                ROOT,
-                estimate=(70, 70),
-            )
-        )
-        mads = [sys.executable, "-m", "tests.conformance.mads"]
-        tests.append(Job("recorded MADS", mads, ROOT, estimate=(45, 4)))
-        scraped = Job(
-            "recorded MADS targets, real proxies", [*mads, "--proxies"], ROOT, estimate=(20, 15)
-        )
-        self.queue(tests + self.given(prerequisites.FIREWALL, [scraped]))
+
+    def test_conformance(self) -> None:
+        self.queue(self.conformance_jobs(self.build([])))
+
+    def ci_queue(self) -> None:
+        seconds_left = self.started + self.budget_seconds - time.time()
+        budget = jobs.Budget(seed(), math.inf if self.is_full else time.monotonic() + seconds_left)
+
+        tests = self.build([])
+        todo = self.system_jobs(tests, fetches_late=True)
+        if self.has_conformance:
+            todo += self.conformance_jobs(tests)
+        else:
+            self.skip(self.conformance_jobs(tests), "NO_CONFORMANCE leaves them out.")
+        self.queue(todo, budget=budget)
 
     def full_plan(self, tests: list[rust.Test]) -> list[soak.SoakTest]:
         reproducible = soak_plan.make("reproducible", f"PACKAGES={self.packages or ''}")
@@ -441,7 +444,8 @@ TIERS = {
     "check": Run.check,
     "test": Run.test,
     "test-system": Run.test_system,
-    "conformance": Run.conformance,
+    "conformance": Run.test_conformance,
+    "ci-queue": Run.ci_queue,
     "soak": Run.run_soak,
     "bench": Run.bench,
 }
@@ -485,12 +489,24 @@ def main() -> int:
     size.add_argument(
         "--budget",
         type=soak.duration,
-        default="2h",
         metavar="90s|30m|2h",
-        help="how long `soak` starts tests after its build [%(default)s]",
+        help=f"how long `soak` [{SOAK_BUDGET}] or `ci-queue` [{CI_BUDGET}] starts tests",
     )
-    size.add_argument("--full", action="store_true", help="run all of `soak`, without a budget")
+    size.add_argument("--full", action="store_true", help="run all tests, without a budget")
+    parser.add_argument(
+        "--started",
+        type=float,
+        default=time.time(),
+        metavar="UNIX_TIME",
+        help="when the budget of `ci-queue` began [now]",
+    )
+    parser.add_argument(
+        "--no-conformance", action="store_true", help="run only the system suites in `ci-queue`"
+    )
     options = parser.parse_args()
+    is_ci_queue = options.tier == "ci-queue"
+    if is_ci_queue and options.record:
+        parser.error("--record belongs to `conformance` and `test-system --short`")
     if options.cores <= 0:
         parser.error("--cores must be positive")
     if options.packages:
@@ -507,11 +523,13 @@ def main() -> int:
                 options.only,
                 options.cores,
                 options.base,
-                options.short,
+                options.short or is_ci_queue,
                 no_skips,
                 packages,
-                options.budget,
+                options.budget or soak.duration(CI_BUDGET if is_ci_queue else SOAK_BUDGET),
                 options.full,
+                options.started,
+                not options.no_conformance,
             )
         )
         is_whole_tier = not (options.only or suites.named())
@@ -519,7 +537,7 @@ def main() -> int:
         report.errors.append(f"{shlex.join(map(str, error.cmd))}: exit code {error.returncode}")
     except KeyboardInterrupt:
         report.errors.append("the run was interrupted")
-    if options.only and not report.jobs and not report.errors:
+    if options.only and not (report.jobs or report.left_out or report.errors):
         report.errors.append(f"no test has {options.only!r} in its name")
     print("\n".join(report.summary()))
     if options.record:

@@ -2,10 +2,15 @@
 when they mostly wait.
 
 Jobs that only compute run beside the queue at a low priority. They take the CPU time that the
-others leave while they wait."""
+others leave while they wait.
+
+A queue with a budget may not reach its end. It therefore has a random order in which no job
+overtakes another, so that light jobs cannot starve the heavy ones and those that run alone."""
 
 import contextlib
+import hashlib
 import json
+import math
 import os
 import re
 import signal
@@ -22,6 +27,8 @@ RECORDED_FROM = 1.0
 LEAST_LOAD = 0.3
 # A background job may have to wait until the whole queue has run.
 BACKGROUND_TIMEOUT = 3600
+# How long jobs may still run after the end of a budget. The longest job of CI takes four minutes.
+OVERTIME_SECONDS = 20 * 60
 
 
 @dataclass
@@ -40,7 +47,7 @@ class Job:
     show_output: bool = False
     # It only computes and has no deadlines, so it may get CPU time last.
     background: bool = False
-    # It fails if it gets too little CPU time, so it runs first and has the cores to itself.
+    # It fails if it gets too little CPU time, so it has the cores to itself.
     alone: bool = False
     wall: float = 0
     cpu: float = 0
@@ -61,6 +68,20 @@ class Job:
         machine was.
         """
         return self.cpu if self.background else self.wall
+
+
+@dataclass(frozen=True)
+class Budget:
+    """The order of a queue, and the time after which it starts no job."""
+
+    seed: int
+    # A time of `time.monotonic`.
+    deadline: float = math.inf
+    # A job that still runs this long after the deadline is killed, and fails.
+    overtime_seconds: float = OVERTIME_SECONDS
+
+    def position(self, job: Job) -> bytes:
+        return hashlib.sha256(f"{self.seed} {job.name}".encode()).digest()
 
 
 def read_durations() -> dict[str, tuple[float, float]]:
@@ -127,7 +148,7 @@ class Running:
         self.kill()
         kill_session(self.process.pid)
 
-    def poll(self) -> bool:
+    def poll(self, kill_at: float = math.inf) -> bool:
         """Returns True once the process has exited, and then fills in the result of the job."""
         job = self.job
         job.wall = time.monotonic() - self.started
@@ -135,6 +156,9 @@ class Running:
         if not pid:
             if job.wall > (BACKGROUND_TIMEOUT if job.background else job.timeout):
                 job.failure = f"it was killed after {job.wall:.0f} s"
+                self.abort()
+            elif time.monotonic() > kill_at:
+                job.failure = f"it was killed after {job.wall:.0f} s, long after the budget's end"
                 self.abort()
             return False
         self.kill()
@@ -169,9 +193,38 @@ def start(job: Job, log: Path, load: float) -> Running:
     return Running(job, process, log, load, time.monotonic())
 
 
-def run(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None]) -> None:
+def next_job(
+    waiting: list[Job], running: list[Running], loads: dict[str, float], cores: float, in_turn: bool
+) -> Job | None:
+    """Returns the first job that can start now. With `in_turn`, a job that has to wait holds up the
+    later ones of its lane, which is either the foreground or the background.
+    """
+    used = {
+        lane: sum(one.load for one in running if one.job.background == lane)
+        for lane in (False, True)
+    }
+    held_up = set()
+    for job in waiting:
+        lane = job.background
+        # A job may overshoot by half of its load. Otherwise one waiting test would keep a whole
+        # core idle.
+        fits = not used[lane] if job.alone else loads[job.name] / 2 <= cores - used[lane]
+        if fits and lane not in held_up:
+            return job
+        if in_turn:
+            held_up.add(lane)
+    return None
+
+
+def run(
+    jobs: list[Job],
+    cores: float,
+    logs: Path,
+    on_exit: Callable[[Job], None],
+    budget: Budget | None = None,
+) -> list[Job]:
     """Runs each job once. A job starts when its expected load, CPU time over wall time, fits into
-    the cores that the running jobs leave.
+    the cores that the running jobs leave. Returns the jobs that the budget has left out.
     """
     recorded = read_durations()
     expected = {job.name: recorded.get(job.name, job.estimate) for job in jobs}
@@ -179,23 +232,25 @@ def run(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None
         name: min(max(cpu / wall, LEAST_LOAD), cores) for name, (wall, cpu) in expected.items()
     }
     loads |= {job.name: cores for job in jobs if job.alone}
-    waiting = sorted(jobs, key=lambda job: (not job.alone, -expected[job.name][0]))
+    if budget:
+        waiting = sorted(jobs, key=budget.position)
+        deadline = budget.deadline
+        kill_at = deadline + budget.overtime_seconds
+    else:
+        waiting = sorted(jobs, key=lambda job: (not job.alone, -expected[job.name][0]))
+        deadline = kill_at = math.inf
+
     running: list[Running] = []
     try:
-        while waiting or running:
-            free = {
-                lane: cores - sum(one.load for one in running if one.job.background == lane)
-                for lane in (False, True)
-            }
-            # A job may overshoot by half of its load. Otherwise one waiting test would keep a whole
-            # core idle.
-            if job := next(
-                (job for job in waiting if loads[job.name] / 2 <= free[job.background]), None
-            ):
+        while True:
+            job = next_job(waiting, running, loads, cores, in_turn=bool(budget))
+            if job and time.monotonic() < deadline:
                 waiting.remove(job)
                 running.append(start(job, logs / f"{len(waiting)}.log", loads[job.name]))
                 continue
-            while not (exited := [one for one in running if one.poll()]):
+            if not running:
+                return waiting
+            while not (exited := [one for one in running if one.poll(kill_at)]):
                 # Most tests take milliseconds, so poll quickly only while one has just started.
                 time.sleep(0.002 if time.monotonic() - running[-1].started < 0.1 else 0.02)
             for one in exited:

@@ -5,14 +5,11 @@ import contextlib
 import re
 import resource
 import time
-import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from .jobs import Job
 
-BUDGETS = Path(__file__).with_name("budgets.toml")
 SLOWEST = 10
 # Of a failed job, only the end of the output is printed.
 LAST_LINES = 150
@@ -55,6 +52,8 @@ class Report:
     jobs: list[Job] = field(default_factory=list)
     # The names of what did not run, by reason.
     skipped: dict[str, list[str]] = field(default_factory=lambda: collections.defaultdict(list))
+    # The names of the jobs that had not started when the budget ended.
+    left_out: list[str] = field(default_factory=list)
     # The names of the browser tests that Playwright ran again after they had failed.
     retried: list[str] = field(default_factory=list)
     # What failed outside of the queue.
@@ -82,20 +81,13 @@ class Report:
         return [f"{job.name}: {job.failure}" for job in self.jobs if job.failure] + self.errors
 
     def times(self) -> Iterator[str]:
-        budgets: dict[str, int] = tomllib.loads(BUDGETS.read_text()).get(self.tier, {})
-        yield f"{self.tier:24} {'wall s':>8} {'CPU s':>8} {'CPU budget':>11}"
+        yield f"{self.tier:24} {'wall s':>8} {'CPU s':>8}"
         for name, wall, cpu in self.phases:
-            yield f"{name:24} {wall:8.0f} {cpu:8.0f} {budgets.get(name, '-'):>11}"
+            yield f"{name:24} {wall:8.0f} {cpu:8.0f}"
         yield (
             f"{'total':24} {sum(phase[1] for phase in self.phases):8.0f} "
             f"{sum(phase[2] for phase in self.phases):8.0f}"
         )
-        for name, _, cpu in self.phases:
-            if cpu > budgets.get(name, cpu):
-                yield (
-                    f"WARNING: the phase {name!r} took {cpu:.0f} CPU seconds, over its budget of "
-                    f"{budgets[name]} in tests/runner/budgets.toml."
-                )
 
     def summary(self) -> Iterator[str]:
         if self.jobs:
@@ -107,7 +99,7 @@ class Report:
         yield ""
         yield from self.times()
         yield ""
-        if not (self.jobs or self.skipped or self.errors):
+        if not (self.jobs or self.skipped or self.left_out or self.errors):
             return
         for reason, names in self.skipped.items():
             yield f"Skipped {len(names)}. {reason}"
@@ -120,7 +112,10 @@ class Report:
                     else (f"{count} in {suite}" for suite, count in suites.items())
                 )
             )
-        if not self.skipped:
+        if self.left_out:
+            yield f"Skipped {len(self.left_out)}. The budget ended first. FULL=1 runs all jobs."
+            yield from (f"  NOT RUN {name}" for name in sorted(self.left_out))
+        elif not self.skipped:
             yield "Nothing was skipped."
         yield from (f"RETRIED {name}" for name in self.retried)
         # A log that is cut to its end must still say why a test failed.
@@ -129,5 +124,5 @@ class Report:
                 yield f"CAUSE {job.name}: {' '.join(lines[:CAUSE_LINES])[:CAUSE_CHARACTERS]}"
         yield from (f"FAILED {failure}" for failure in self.failures())
         passed = sum(not job.failure for job in self.jobs)
-        skipped = sum(map(len, self.skipped.values()))
+        skipped = sum(map(len, self.skipped.values())) + len(self.left_out)
         yield f"{passed} passed, {len(self.failures())} failed, {skipped} skipped"

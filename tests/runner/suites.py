@@ -17,6 +17,7 @@ from .prerequisites import (
     FAKETIME,
     FIPS_TOOLS,
     FIREWALL,
+    GO,
     NAMESPACES,
     PACKAGERS,
     READELF,
@@ -30,7 +31,7 @@ GUI = ROOT / "crates/rest/gui"
 # What the harness's Kubernetes needs without a kubelet, and with one.
 API_SERVER = (AS_ROOT, *NAMESPACES, program("openssl"), tools.KUBERNETES)
 KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.CONTAINERS)
-GATEWAY_API = (*KUBELET, program("go", "golang-go"))
+GATEWAY_API = (*KUBELET, GO)
 STOCK_KUMA = Need(lambda: not stock_kuma.folder_problem(), stock_kuma.folder_problem() or "")
 POSTGRES = Need(
     stock_kuma.postgres_programs,

@@ -22,6 +22,7 @@ from .prerequisites import (
     FIPS_TOOLS,
     FIREWALL,
     GIT,
+    GO,
     NAMESPACES,
     NODE,
     PACKAGERS,
@@ -65,6 +66,12 @@ def packages() -> tuple[Need, ...]:
     )
 
 
+def needs_of_suites(short: bool) -> tuple[Need, ...]:
+    return tuple(
+        need for suite in suites.SUITES.values() if suite.has_form(short) for need in suite.needs
+    )
+
+
 def table() -> dict[str, Target]:
     demo = (*RUST, *VENV)
     tests = (*demo, NODE, program("curl"))
@@ -73,11 +80,9 @@ def table() -> dict[str, Target]:
         (SHELLCHECK, tools.CARGO_DENY, tools.ACTIONLINT, tools.MDBOOK),
         installs=True,
     )
-    every_suite = tuple(
-        need
-        for suite in suites.SUITES.values()
-        if suite.has_form(bool(os.environ.get("SHORT")))
-        for need in suite.needs
+    every_suite = needs_of_suites(short=bool(os.environ.get("SHORT")))
+    kuma_data = tuple(
+        map(shared_folder, ("conformance", "kubernetes-cases", "live", "recorded", "reference"))
     )
     named_suites = tuple(need for name in suites.named() for need in suites.SUITES[name].needs)
     seeded_suites = tuple(
@@ -142,22 +147,18 @@ def table() -> dict[str, Target]:
         "test-system": Target(
             (*tests, *named_suites), () if suites.named() else every_suite, installs=True
         ),
-        "conformance": Target(
-            (
-                *tests,
-                *map(
-                    shared_folder,
-                    ("conformance", "kubernetes-cases", "live", "recorded", "reference"),
-                ),
-            ),
-            FIREWALL,
+        "conformance": Target((*tests, *kuma_data), FIREWALL, installs=True),
+        "ci-queue": Target(
+            (*tests, *named_suites, *(() if os.environ.get("NO_CONFORMANCE") else kuma_data)),
+            FIREWALL if suites.named() else needs_of_suites(short=True),
             installs=True,
         ),
         "soak": Target(
             (*tests, *unless_built),
             (*reproducible, *every_suite, shared_folder("recorded"))
             if os.environ.get("FULL")
-            else seeded_suites,
+            # Go's pprof reads the nodes' profiles.
+            else (*seeded_suites, GO),
             installs=True,
         ),
         "bench": Target(

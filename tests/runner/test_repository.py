@@ -42,7 +42,7 @@ def test_the_workflows_only_call_make_targets():
     commands = re.findall(r"\brun: (.*)", text)
     assert commands
     for command in commands:
-        call = re.fullmatch(r"(?:sudo [^;&|]* )?make ([a-z-]+)( [A-Z]+=\w+)*", command)
+        call = re.fullmatch(r"(?:sudo [^;&|]* )?make ([a-z-]+)( [A-Z_]+=\w+)*", command)
         assert call, command
         assert call[1] in targets.table()
 

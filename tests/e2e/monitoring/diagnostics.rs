@@ -60,7 +60,7 @@ fn top(path: &Path) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "soak"]
 async fn profiles_are_read_by_others() {
     let dir = tempfile::tempdir().unwrap();
     let env = [
