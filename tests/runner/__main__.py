@@ -32,7 +32,6 @@ from pathlib import Path
 from . import (
     conformance,
     jobs,
-    late_fetch,
     packaged,
     prerequisites,
     rust,
@@ -313,7 +312,7 @@ class Run:
         chaos = self.given(prerequisites.NAMESPACES, [suites.chaos(30, zones=False)])
         self.queue([*self.everyday(self.build([])), *chaos, GUI_UNIT_TESTS, own, rows, examples])
 
-    def system_jobs(self, tests: list[rust.Test], fetches_late: bool = False) -> list[Job]:
+    def system_jobs(self, tests: list[rust.Test]) -> list[Job]:
         todo = []
         named = suites.named()
         for name, suite in SUITES.items():
@@ -325,9 +324,6 @@ class Run:
             ]
             if named and name not in named:
                 self.skip(own, "SUITES leaves them out.")
-            elif fetches_late and (downloads := late_fetch.pending(suite.needs)):
-                others = tuple(need for need in suite.needs if need not in downloads)
-                todo += [late_fetch.wrap(job, name) for job in self.given(others, own)]
             elif own:
                 todo += self.given(suite.needs, own)
         tools.link_monitoring_programs()
@@ -351,7 +347,7 @@ class Run:
         budget = jobs.Budget(seed(), math.inf if self.is_full else time.monotonic() + seconds_left)
 
         tests = self.build([])
-        todo = self.system_jobs(tests, fetches_late=True)
+        todo = self.system_jobs(tests)
         if self.has_conformance:
             todo += self.conformance_jobs(tests)
         else:

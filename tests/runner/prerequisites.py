@@ -44,12 +44,6 @@ def obstacle(needs: Iterable[Need]) -> str | None:
     return None
 
 
-def proxy_settings() -> dict[str, str]:
-    """Returns the variables that send requests to an HTTP proxy. Only downloads may have them."""
-    names = ("http_proxy", "https_proxy", "all_proxy")
-    return {name: value for name, value in os.environ.items() if name.lower() in names}
-
-
 def output(*command: str) -> str | None:
     """Returns what a command prints, or None if it fails."""
     try:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from . import rust, suites
 from .jobs import Job
-from .prerequisites import ROOT, Need, proxy_settings, shared_folder
+from .prerequisites import ROOT, Need, shared_folder
 from .soak import MAX_BATCH_SECONDS, SoakTest
 
 BATCH_TIMEOUT_SECONDS = 4 * MAX_BATCH_SECONDS
@@ -83,8 +83,9 @@ RECORDED_REQUESTS = Job(
 
 def make(target: str, *options: str) -> Job:
     """The target may download tools, so its job keeps the caller's proxy settings."""
+    proxies = {name: value for name, value in os.environ.items() if name.lower().endswith("_proxy")}
     command = ["make", "--no-print-directory", target, *options]
-    return Job(f"make {target}", command, ROOT, proxy_settings(), timeout=FULL_TIMEOUT_SECONDS)
+    return Job(f"make {target}", command, ROOT, proxies, timeout=FULL_TIMEOUT_SECONDS)
 
 
 def simulation(*options: str) -> Job:

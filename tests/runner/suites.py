@@ -45,7 +45,7 @@ class Suite:
     needs: tuple[Need, ...]
     # The Rust tests with `#[ignore = "…"]` for this reason belong to both forms of the suite.
     reason: str = ""
-    # The other jobs of the full form, and those of the short form, which CI runs.
+    # The other jobs of the full form, and those of the short form, which are in the queue of CI.
     full: tuple[Job, ...] = ()
     short: tuple[Job, ...] = ()
     # It has no short form, even if it has Rust tests.

@@ -1,4 +1,4 @@
-"""Tests the queue of CI: its order, its deadline, its summary and its downloads."""
+"""Tests the queue of CI: its order, its deadline and its summary."""
 
 import os
 import signal
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from . import __main__ as runner
-from . import conformance, jobs, late_fetch, rust, suites, tools
+from . import conformance, jobs, rust, tools
 from .jobs import Budget, Job
 from .prerequisites import ROOT
 from .report import Report
@@ -152,55 +152,3 @@ def test_a_full_run_has_no_budget(ci_queue):
 
 def test_the_conformance_jobs_can_be_skipped(ci_queue):
     assert ci_queue(0, "--no-conformance") == "1 passed, 0 failed, 2 skipped"
-
-
-@pytest.fixture
-def micromamba(tmp_path, monkeypatch):
-    """Stands in for the download of Kubernetes, and returns the file that logs each download."""
-    log = tmp_path / "downloads"
-    folder = tmp_path / "kubernetes"
-    script = tmp_path / "micromamba"
-    script.write_text(
-        f'#!/bin/sh\necho "$https_proxy" >> {log}\ntest -z "$BROKEN" || exit 1\nsleep 0.2\n'
-        f"mkdir -p {folder}/bin; cd {folder}/bin\n"
-        "touch kube-apiserver etcd kubectl helm kubelet coredns\n"
-    )
-    script.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setenv("IKADA_KUBERNETES_DIR", str(folder))
-    monkeypatch.setenv("IKADA_PROMETHEUS_DIR", str(tmp_path / "prometheus"))
-    return log
-
-
-def test_a_job_that_is_left_out_downloads_nothing(ci_queue, micromamba, tmp_path, monkeypatch):
-    need = tools.conda_programs("helm", "helm", tmp_path / "kubernetes")
-    monkeypatch.setattr(
-        runner, "SUITES", {"helm": Suite((need,), short=suites.SUITES["helm"].short)}
-    )
-
-    assert ci_queue(55) == "0 passed, 0 failed, 3 skipped"
-    assert not micromamba.exists()
-
-
-def test_jobs_download_a_tool_once_and_only_the_download_has_the_proxy(
-    micromamba, tmp_path, monkeypatch
-):
-    script = 'test -e kubernetes/bin/helm -a -z "$https_proxy"'
-    with monkeypatch.context() as caller:
-        caller.setenv("https_proxy", "proxy")
-        todo = [late_fetch.wrap(shell(name, script, tmp_path, load=1), "helm") for name in "ab"]
-
-    ended, _ = run(todo, Budget(0), tmp_path)
-
-    assert [job.failure for job in ended] == [None, None]
-    assert micromamba.read_text() == "proxy\n"
-
-
-def test_a_failed_download_fails_the_job(micromamba, tmp_path, monkeypatch):
-    monkeypatch.setenv("BROKEN", "1")
-    job = late_fetch.wrap(shell("chart", "true", tmp_path), "helm")
-
-    run([job], Budget(0), tmp_path)
-
-    assert job.failure == "exit code 1"
-    assert "is missing" in job.output

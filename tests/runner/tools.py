@@ -1,7 +1,7 @@
 """Fetches programs into .venv that only some tests need. It needs no root, and installs no service.
 A program in PATH is used as it is.
 
-A tier fetches what it needs. Run as a program, this file fetches the linters ahead of time.
+A tier fetches what it needs. Run as a program, this file fetches everything ahead of time.
 """
 
 import os
@@ -289,5 +289,14 @@ RUST_FOR_WINDOWS = Need(
 )
 
 if __name__ == "__main__":
-    for need in (CARGO_DENY, ACTIONLINT, MDBOOK):
+    for need in (
+        CARGO_DENY,
+        ACTIONLINT,
+        MDBOOK,
+        PROMETHEUS,
+        KUMA_SD,
+        VAULT,
+        KUBERNETES,
+        CONTAINERS,
+    ):
         obstacle([need])
