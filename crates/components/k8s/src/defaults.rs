@@ -9,11 +9,11 @@ use crate::{
     object::{MESHES, collection},
     watch::{self, Update, Watch},
 };
-use ikada_admission::installed_mesh_labels;
 use ikada_k8s_resources::{
     API_VERSION, DEFAULTS_GENERATED, Metadata, Object, default_policies,
     metadata::{OwnerReference, set_owner},
 };
+use ikada_model::mesh::installed;
 use ikada_world::ProposeError;
 use serde_json::{Value, json};
 
@@ -49,7 +49,7 @@ async fn create_mesh(leader: &Leader) -> Result<(), CreateMeshError> {
         let mesh = json!({
             "apiVersion": API_VERSION,
             "kind": MESHES.kind,
-            "metadata": {"name": DEFAULT, "labels": installed_mesh_labels()},
+            "metadata": {"name": DEFAULT, "labels": installed::labels()},
             "spec": {},
         });
         unless_it_exists(runtime.api.create(MESHES, "", &mesh).await)?;

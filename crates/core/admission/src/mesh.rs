@@ -1,6 +1,6 @@
 //! Meshes.
 
-use crate::{AdmissionError, Context, Settings, create, mesh_labels};
+use crate::{AdmissionError, Context, Settings, create};
 use ikada_ca::{
     generate,
     mesh_ca::{builtin_pair, source_text},
@@ -9,7 +9,7 @@ use ikada_ca::{
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Resource, Timestamp, Violation,
     mesh::{
-        CaBackend, MeshDefaults, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret,
+        CaBackend, MeshBehaviour, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret,
     },
 };
 use ikada_pki::token::{KeyScope, generate_signing_key};
@@ -257,7 +257,8 @@ pub fn default_policies(mesh: &str, labels: &Labels, routing: bool) -> Vec<(Kind
     let proxies = |types: &[&str]| json!({"kind": "Mesh", "proxyTypes": types});
     let item = |default: Value| json!([{"targetRef": any, "default": default}]);
     let back_off = json!({"baseInterval": "25ms", "maxInterval": "250ms"});
-    let is_streaming = mesh_labels::is_streaming(labels);
+    let behaviour = MeshBehaviour::of(labels);
+    let is_streaming = behaviour.starts_without_request_timeouts;
     let request_timeout = if is_streaming { "0s" } else { "15s" };
     // Without a request timeout, a limit on each attempt would repeat every slow request.
     let retries = if is_streaming {
@@ -267,7 +268,7 @@ pub fn default_policies(mesh: &str, labels: &Labels, routing: bool) -> Vec<(Kind
     };
 
     // Kuma's 5 s cut slow responses and quiet WebSockets. Five minutes is Envoy's default.
-    let gateway_http = if MeshDefaults::of(labels) >= MeshDefaults::V0_5 {
+    let gateway_http = if behaviour.starts_with_long_gateway_idle_timeout {
         json!({"streamIdleTimeout": "5m0s"})
     } else {
         json!({"streamIdleTimeout": "5s"})

@@ -1,47 +1,36 @@
 //! The labels of a Mesh that are settings. Without them, a mesh behaves as in Kuma.
 
 use crate::pipeline::Draft;
-use ikada_envoy::{HTTP10_ENABLED, HTTP10_LABEL};
 use ikada_model::{
     Kind, Labels, Violations,
-    labels::{DEFAULTS, FORBIDDEN, PLAIN_TEXT},
-    mesh::MeshDefaults,
+    labels::{DEFAULTS, ENABLED, FORBIDDEN, HTTP10, INITIAL_POLICIES, PLAIN_TEXT, STREAMING},
+    mesh::{DEFAULTS_RELEASE, MeshBehaviour, has_older_defaults, is_release},
 };
 
-/// This label chooses the default policies, so it counts only when the mesh is created.
-const INITIAL_POLICIES: &str = "ikada.io/initial-policies";
-const STREAMING: &str = "streaming";
-
 /// Each label, with the value that turns it on and the one that is the default.
-const SETTINGS: [[&str; 3]; 2] = [
-    [HTTP10_LABEL, HTTP10_ENABLED, "disabled"],
+const SETTINGS: [[&str; 3]; 3] = [
+    [HTTP10, ENABLED, "disabled"],
     [INITIAL_POLICIES, STREAMING, "kuma"],
+    [PLAIN_TEXT, FORBIDDEN, "allowed"],
 ];
-
-/// The labels of the mesh that `ikada-cp init` or an installation on Kubernetes creates.
-pub fn installed_mesh_labels() -> Labels {
-    let mut labels = Labels::from(SETTINGS.map(|[label, on, _]| (label.to_owned(), on.to_owned())));
-    labels.insert(DEFAULTS.to_owned(), MeshDefaults::LATEST.to_string());
-    labels
-}
 
 /// Rejects a misspelled release, because the mesh would silently have the oldest defaults.
 pub(crate) fn check_defaults(draft: &Draft<'_>, out: &mut Violations) {
     if draft.key.kind == Kind::Mesh
         && let Some(value) = draft.labels.get(DEFAULTS)
-        && MeshDefaults::parse(value).is_none()
+        && !is_release(value)
     {
         out.add(
             format!("labels[{DEFAULTS:?}]"),
-            format!("must be a release, such as {}", MeshDefaults::LATEST),
+            format!("must be a release, such as {DEFAULTS_RELEASE}"),
         );
     }
 }
 
 fn change_of_defaults(labels: &Labels, stored: &Labels) -> Option<String> {
-    let release = MeshDefaults::V0_5;
-    let had_them = MeshDefaults::of(stored) >= release;
-    let has_them = MeshDefaults::of(labels) >= release;
+    let release = DEFAULTS_RELEASE;
+    let had_them = !has_older_defaults(stored);
+    let has_them = !has_older_defaults(labels);
     let effect = match (had_them, has_them) {
         (false, true) => format!(
             "the mesh adopts the defaults of {release}. A POST or PATCH that may have been \
@@ -57,20 +46,10 @@ fn change_of_defaults(labels: &Labels, stored: &Labels) -> Option<String> {
     Some(format!("labels[{DEFAULTS:?}]: {effect}"))
 }
 
-/// Whether the default policies let a request last for any time.
-pub(crate) fn is_streaming(labels: &Labels) -> bool {
-    labels
-        .get(INITIAL_POLICIES)
-        .is_some_and(|value| value == STREAMING)
-}
-
 /// `stored` has the labels of the mesh before the write, if it exists.
 pub(crate) fn warnings(labels: &Labels, stored: Option<&Labels>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for [label, on, off] in SETTINGS
-        .into_iter()
-        .chain([[PLAIN_TEXT, FORBIDDEN, "allowed"]])
-    {
+    for [label, on, off] in SETTINGS {
         if labels
             .get(label)
             .is_some_and(|value| value != on && value != off)
@@ -80,25 +59,24 @@ pub(crate) fn warnings(labels: &Labels, stored: Option<&Labels>) -> Vec<String> 
             ));
         }
     }
+
     let Some(stored) = stored else {
         return warnings;
     };
-    if is_streaming(labels) && !is_streaming(stored) {
+    let before = MeshBehaviour::of(stored);
+    let after = MeshBehaviour::of(labels);
+    if after.starts_without_request_timeouts && !before.starts_without_request_timeouts {
         warnings.push(format!(
             "labels[{INITIAL_POLICIES:?}]: has no effect on an existing mesh; set requestTimeout \
              in its MeshTimeout and perTryTimeout in its MeshRetry to 0s"
         ));
     }
-    let was_enabled = stored
-        .get(HTTP10_LABEL)
-        .is_some_and(|value| value == HTTP10_ENABLED);
-    if was_enabled && !labels.contains_key(HTTP10_LABEL) {
+    if before.accepts_http10 && !labels.contains_key(HTTP10) {
         warnings.push(format!(
-            "labels[{HTTP10_LABEL:?}]: this write removes the label, so sidecars reject HTTP/1.0"
+            "labels[{HTTP10:?}]: this write removes the label, so sidecars reject HTTP/1.0"
         ));
     }
-    if stored.get(PLAIN_TEXT).is_some_and(|it| it == FORBIDDEN) && !labels.contains_key(PLAIN_TEXT)
-    {
+    if before.forbids_plain_text && !labels.contains_key(PLAIN_TEXT) {
         warnings.push(format!(
             "labels[{PLAIN_TEXT:?}]: this write removes the label, so Pods without a sidecar are \
              called in plain text"
@@ -112,7 +90,7 @@ pub(crate) fn warnings(labels: &Labels, stored: Option<&Labels>) -> Vec<String> 
 mod tests {
     use super::*;
     use crate::{Context, Origin, WriteRequest, admit, default_policies};
-    use ikada_model::{Json, Key};
+    use ikada_model::{Json, Key, mesh::installed};
 
     #[tokio::test]
     async fn a_malformed_release_is_rejected_and_a_later_one_is_accepted() {
@@ -130,7 +108,7 @@ mod tests {
 
     #[test]
     fn only_a_streaming_mesh_has_no_limit_on_requests_or_attempts() {
-        for (labels, has_limits) in [(Labels::new(), true), (installed_mesh_labels(), false)] {
+        for (labels, has_limits) in [(Labels::new(), true), (installed::labels(), false)] {
             let policies = format!("{:?}", default_policies("m", &labels, false));
             assert_eq!(policies.contains("15s"), has_limits);
             assert_eq!(policies.contains("16s"), has_limits);
@@ -139,13 +117,13 @@ mod tests {
 
     #[test]
     fn only_a_mesh_with_the_new_defaults_lets_a_gateways_request_be_idle_for_minutes() {
-        let mut installed_by_0_4 = installed_mesh_labels();
+        let mut installed_by_0_4 = installed::labels();
         installed_by_0_4.remove(DEFAULTS);
 
         for (labels, expected) in [
             (Labels::new(), "5s"),
             (installed_by_0_4, "5s"),
-            (installed_mesh_labels(), "5m0s"),
+            (installed::labels(), "5m0s"),
         ] {
             let (_, _, spec) = default_policies("m", &labels, false)
                 .into_iter()
@@ -161,9 +139,9 @@ mod tests {
 
     #[test]
     fn a_label_that_is_wrong_late_or_lost_gets_a_warning() {
-        let installed = installed_mesh_labels();
+        let installed = installed::labels();
         let none = Labels::new();
-        let http10 = |value: &str| Labels::from([(HTTP10_LABEL.to_owned(), value.to_owned())]);
+        let http10 = |value: &str| Labels::from([(HTTP10.to_owned(), value.to_owned())]);
         assert!(warnings(&installed, None).is_empty());
         assert!(warnings(&installed, Some(&installed)).is_empty());
         assert!(warnings(&http10("disabled"), Some(&http10("enabled"))).is_empty());

@@ -13,7 +13,7 @@ use crate::{
 };
 use ikada_model::{
     Dataplane, Mesh, Resource,
-    mesh::{MeshDefaults, TlsMode},
+    mesh::{MeshBehaviour, TlsMode},
 };
 use ikada_policy::budget;
 use ikada_world::World;
@@ -262,10 +262,10 @@ impl<'a> MeshView<'a> {
             .map(str::to_owned)
             .collect()
     }
-    /// The release whose defaults the mesh has.
-    pub(crate) fn defaults(&self) -> MeshDefaults {
+    /// What the mesh does differently from Kuma.
+    pub(crate) fn behaviour(&self) -> MeshBehaviour {
         let mesh = self.world.mesh(self.mesh_name);
-        mesh.map(|mesh| MeshDefaults::of(&mesh.labels))
+        mesh.map(|mesh| MeshBehaviour::of(&mesh.labels))
             .unwrap_or_default()
     }
     /// Mode of the enabled mTLS backend.

@@ -3,11 +3,7 @@
 use crate::{Id, Input, Type, backends::Port};
 use ikada_k8s_annotations::INJECTION;
 use ikada_k8s_resources::{Metadata, join, lenient};
-use ikada_model::{
-    Kind, Resource,
-    kinds::mesh_gateway::MAX_ENDPOINTS,
-    labels::{FORBIDDEN, MESH, PLAIN_TEXT},
-};
+use ikada_model::{Kind, Resource, kinds::mesh_gateway::MAX_ENDPOINTS, labels::MESH};
 use k8s_openapi::api::discovery::v1 as discovery;
 use serde::Deserialize;
 use serde_json::Value;
@@ -99,12 +95,8 @@ impl Port<'_> {
         };
         let slices = input.objects.slices(&self.service);
         let mut all = slices.iter().flat_map(|slice| &slice.endpoints);
-        let forbids_plain_text = || {
-            let label = input.world.mesh(mesh).and_then(|it| it.label(PLAIN_TEXT));
-            label == Some(FORBIDDEN)
-        };
         if self.is_called_through_sidecars(input, mesh)
-            && (forbids_plain_text() || all.clone().any(has_sidecar))
+            && (input.world.mesh_behaviour(mesh).forbids_plain_text || all.clone().any(has_sidecar))
         {
             return true;
         }

@@ -2,7 +2,7 @@
 
 use ikada_model::{
     Kind, Mesh, Resource, labels,
-    mesh::{MeshServicesMode, TlsMode},
+    mesh::{MeshBehaviour, MeshServicesMode, TlsMode},
 };
 use ikada_world::World;
 use std::collections::BTreeSet;
@@ -79,7 +79,7 @@ impl MeshSummaries {
             is_strict: has_mtls && is_strict,
             blocks_passthrough: !mesh.passthrough()
                 || policies(Kind::MeshPassthrough).any(is_of_system),
-            forbids_plain_text: resource.label(labels::PLAIN_TEXT) == Some(labels::FORBIDDEN),
+            forbids_plain_text: MeshBehaviour::of(&resource.labels).forbids_plain_text,
         };
         Some(MeshSummaries {
             general,

@@ -4,7 +4,7 @@ use crate::select::{kri_of_ref, labels_match};
 use ikada_model::{
     BackendRef, Kind, Kri, Resource, Tags, TargetRefKind,
     labels::{ORIGIN, TAG_SERVICE},
-    mesh::MeshDefaults,
+    mesh::MeshBehaviour,
 };
 use ikada_world::World;
 use sha2::{Digest, Sha256};
@@ -40,8 +40,10 @@ pub enum ServiceDistance {
 
 impl<'a> CallSite<'a> {
     /// The site of an outbound. It is `None` in a mesh where labels mean the oldest service.
-    pub fn of_outbound(defaults: MeshDefaults, zone: &'a str) -> Option<Self> {
-        (defaults >= MeshDefaults::V0_5).then_some(CallSite { zone, called: None })
+    pub fn of_outbound(behaviour: MeshBehaviour, zone: &'a str) -> Option<Self> {
+        behaviour
+            .prefers_nearest_service
+            .then_some(CallSite { zone, called: None })
     }
 
     /// A service without the port is never preferred, or its arrival would fail the calls.

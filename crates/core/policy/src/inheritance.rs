@@ -16,7 +16,6 @@ use ikada_model::{
     BackendRef, Kind, Kri, MeshService, Resource, TargetRefKind,
     kinds::mesh_multi_zone_service::{MeshMultiZoneService, Port},
     labels::DISPLAY_NAME,
-    mesh::MeshDefaults,
     protocol,
 };
 use ikada_world::{SelectorTerm, World};
@@ -29,11 +28,6 @@ use std::{
 
 /// A service with more members inherits nothing, because a sidecar reads the rows of each.
 pub const MAX_MEMBERS: usize = 100;
-
-/// Whether the MeshMultiZoneServices of a mesh inherit.
-pub fn is_enabled(world: &World, mesh: &str) -> bool {
-    world.mesh_defaults(mesh) >= MeshDefaults::V0_5
-}
 
 /// Whether a service with this many members can inherit.
 pub fn can_inherit(spec: &MeshMultiZoneService, members: usize) -> bool {

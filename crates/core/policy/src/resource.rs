@@ -301,7 +301,7 @@ fn add_inherited(
         .iter()
         .find(|entry| entry.target.kind == TargetRefKind::MeshService)
         .map(|entry| entry.policy.mesh())
-        .filter(|mesh| inheritance::is_enabled(world, mesh))
+        .filter(|mesh| world.mesh_behaviour(mesh).inherits_member_policies)
     else {
         return routes;
     };

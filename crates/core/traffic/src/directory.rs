@@ -677,7 +677,7 @@ impl Directory {
                     .min_by_key(|r| !is_own(r))
                     .or(elsewhere.filter(|_| world.is_v3(mesh)))?
             } else {
-                let site = CallSite::of_outbound(world.mesh_defaults(mesh), zone);
+                let site = CallSite::of_outbound(world.mesh_behaviour(mesh), zone);
                 let port = wanted.port.to_string();
                 of_kind
                     .filter(|r| has_labels(r, &wanted.labels))

@@ -27,6 +27,14 @@ pub const UNTRUSTED: &str = "ikada.io/untrusted";
 pub const SEMANTICS: &str = "ikada.io/semantics";
 /// This label of a Mesh names the release of Ikada whose defaults it has.
 pub const DEFAULTS: &str = "ikada.io/defaults";
+/// With the value [`ENABLED`], this label of a Mesh makes its sidecars accept HTTP/1.0.
+pub const HTTP10: &str = "ikada.io/http10";
+/// The value that turns [`HTTP10`] on.
+pub const ENABLED: &str = "enabled";
+/// This label of a Mesh chooses its default policies, so it counts only when the mesh is created.
+pub const INITIAL_POLICIES: &str = "ikada.io/initial-policies";
+/// The value of [`INITIAL_POLICIES`] for policies that let a request last for any time.
+pub const STREAMING: &str = "streaming";
 /// With the value [`FORBIDDEN`], this label of a Mesh makes the calls fail that would reach a
 /// Service's Pods without a sidecar in plain text.
 pub const PLAIN_TEXT: &str = "ikada.io/plain-text";

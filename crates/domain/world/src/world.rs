@@ -15,7 +15,7 @@ use crate::{
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Resource,
     labels::{DISPLAY_NAME, TAG_SERVICE, WORKLOAD},
-    mesh::{MeshDefaults, asks_for_v3, lacks_display_name},
+    mesh::{MeshBehaviour, asks_for_v3, lacks_display_name},
 };
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use serde_json::Value;
@@ -114,10 +114,10 @@ impl World {
         self.mesh(mesh)
             .is_some_and(|mesh| asks_for_v3(&mesh.labels))
     }
-    /// The release whose defaults this mesh has.
-    pub fn mesh_defaults(&self, mesh: &str) -> MeshDefaults {
+    /// What this mesh does differently from Kuma.
+    pub fn mesh_behaviour(&self, mesh: &str) -> MeshBehaviour {
         self.mesh(mesh)
-            .map(|mesh| MeshDefaults::of(&mesh.labels))
+            .map(|mesh| MeshBehaviour::of(&mesh.labels))
             .unwrap_or_default()
     }
     /// Adds the display name to the labels of a resource, if its mesh computes display names.

@@ -2,7 +2,11 @@
 //! and not a finding.
 
 use ikada_api_types::check::CheckReport;
-use ikada_model::{Kind, Mode, labels::DEFAULTS, mesh::MeshDefaults};
+use ikada_model::{
+    Kind, Mode,
+    labels::DEFAULTS,
+    mesh::{DEFAULTS_RELEASE, has_older_defaults},
+};
 use ikada_world::World;
 
 /// Returns one note for each mesh with older defaults. A zone leaves that to its global.
@@ -12,14 +16,14 @@ pub fn notes_on_defaults(world: &World, mode: Mode) -> Vec<String> {
     }
     world
         .list(Kind::Mesh)
-        .filter(|mesh| MeshDefaults::of(&mesh.labels) < MeshDefaults::LATEST)
+        .filter(|mesh| has_older_defaults(&mesh.labels))
         .take(CheckReport::LISTED)
         .map(|mesh| note(mesh.name()))
         .collect()
 }
 
 fn note(mesh: &str) -> String {
-    let latest = MeshDefaults::LATEST;
+    let latest = DEFAULTS_RELEASE;
     format!(
         "Mesh {mesh:?} lacks the defaults of {latest} for failover, retries and limits. When all \
          nodes, zones and sidecars are upgraded, give it the label `{DEFAULTS}: {latest}`. \
@@ -30,8 +34,7 @@ fn note(mesh: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_admission::installed_mesh_labels;
-    use ikada_model::{Key, Labels, Timestamp};
+    use ikada_model::{Key, Labels, Timestamp, mesh::installed};
     use ikada_world::{Command, EntryMeta, Op, Put};
     use serde_json::json;
 
@@ -49,7 +52,7 @@ mod tests {
     #[test]
     fn an_older_mesh_gets_a_note_where_it_can_be_edited() {
         assert!(notes(Labels::new(), Mode::Global)[0].contains("ikada.io/defaults: 0.5.0"));
-        assert!(notes(installed_mesh_labels(), Mode::Global).is_empty());
+        assert!(notes(installed::labels(), Mode::Global).is_empty());
         assert!(notes(Labels::new(), Mode::Zone { federated: true }).is_empty());
     }
 }

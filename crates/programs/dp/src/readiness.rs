@@ -15,7 +15,10 @@ use ikada_dp_common::{
     net::{accept_all, serve_http},
 };
 use ikada_dp_opa::Authorizer;
-use ikada_model::dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, NEW_DEFAULTS_QUERY};
+use ikada_model::{
+    dataplane::{ANSWERS_PATH, LAST_RESORT_PATH},
+    mesh::WatchBehaviour,
+};
 use ikada_traffic::report::ApplicationState;
 use parking_lot::Mutex;
 use std::{
@@ -52,6 +55,13 @@ pub fn is_draining(answer: &Response<Bytes>) -> bool {
     answer.body().trim_ascii() == b"DRAINING"
 }
 
+/// Envoy's latest request for [`LAST_RESORT_PATH`].
+#[derive(Clone, Copy, Debug)]
+struct LastResortCheck {
+    time: Instant,
+    watch: WatchBehaviour,
+}
+
 /// Shared state of the reporter.
 #[derive(Debug)]
 pub struct Readiness {
@@ -75,10 +85,7 @@ pub struct Readiness {
     /// Envoy drains because the application has stopped. The proxy stays ready, because the
     /// application's next start may wait for that.
     is_application_stopped: AtomicBool,
-    /// When Envoy last asked for [`LAST_RESORT_PATH`].
-    last_resort_check: Mutex<Option<Instant>>,
-    /// Whether that check had [`NEW_DEFAULTS_QUERY`].
-    has_new_defaults: AtomicBool,
+    last_resort_check: Mutex<Option<LastResortCheck>>,
     is_application_failing: AtomicBool,
     application_state: Mutex<Option<ApplicationState>>,
 }
@@ -99,7 +106,6 @@ impl Readiness {
             is_admin_lost: AtomicBool::new(false),
             is_application_stopped: AtomicBool::new(false),
             last_resort_check: Mutex::new(None),
-            has_new_defaults: AtomicBool::new(false),
             is_application_failing: AtomicBool::new(false),
             application_state: Mutex::new(None),
         })
@@ -120,10 +126,11 @@ impl Readiness {
         self.is_application_stopped
             .store(is_stopped, Ordering::Relaxed);
     }
-    /// Whether the proxy stays a last resort when the watch of its application takes it out.
-    pub fn node_keeps_last_resorts(&self) -> bool {
-        let checked = *self.last_resort_check.lock();
-        checked.is_some_and(|at| at.elapsed() < LAST_RESORT_CHECK_EXPIRY)
+    /// How the mesh wants the application's answers to be watched. It is `None` unless the node
+    /// keeps the proxy as a last resort when the watch takes it out.
+    pub fn watch_behaviour(&self) -> Option<WatchBehaviour> {
+        let check = (*self.last_resort_check.lock())?;
+        (check.time.elapsed() < LAST_RESORT_CHECK_EXPIRY).then_some(check.watch)
     }
     pub fn set_application_failing(&self, is_failing: bool) {
         self.is_application_failing
@@ -134,9 +141,6 @@ impl Readiness {
     }
     pub fn application_state(&self) -> Option<ApplicationState> {
         *self.application_state.lock()
-    }
-    pub fn mesh_has_new_defaults(&self) -> bool {
-        self.has_new_defaults.load(Ordering::Relaxed)
     }
     /// Whether the owner has stopped the proxy, or has drained it through Envoy's admin API.
     pub async fn is_drained_by_owner(&self) -> bool {
@@ -155,9 +159,10 @@ impl Readiness {
         answer.as_ref().is_ok_and(is_draining) && !is_drained_by_watch()
     }
     async fn answer_last_resort_check(&self, query: Option<&str>) -> (StatusCode, &'static str) {
-        self.has_new_defaults
-            .store(query == Some(NEW_DEFAULTS_QUERY), Ordering::Relaxed);
-        *self.last_resort_check.lock() = Some(Instant::now());
+        *self.last_resort_check.lock() = Some(LastResortCheck {
+            time: Instant::now(),
+            watch: WatchBehaviour::from_query(query),
+        });
         if self.is_drained_by_owner().await {
             (StatusCode::SERVICE_UNAVAILABLE, "DRAINING")
         } else {
@@ -372,9 +377,11 @@ mod tests {
         tokio::spawn(serve(listener, readiness.clone(), Arc::default()));
         assert_eq!(get(port, "/ready").await, StatusCode::OK);
         assert_eq!(get(port, "/config_dump").await, StatusCode::NOT_FOUND);
-        assert!(!readiness.node_keeps_last_resorts());
+        assert_eq!(readiness.watch_behaviour(), None);
         assert_eq!(get(port, LAST_RESORT_PATH).await, StatusCode::OK);
-        assert!(readiness.node_keeps_last_resorts());
+        assert_eq!(readiness.watch_behaviour(), Some(WatchBehaviour::default()));
+        get(port, "/last-resort?defaults=0.5.0").await;
+        assert!(readiness.watch_behaviour().unwrap().detects_stalled_traffic);
         envoy.terminate();
         assert_eq!(
             readiness.state().await,

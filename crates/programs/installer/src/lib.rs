@@ -16,12 +16,12 @@ pub use snapshot_progress::SnapshotProgress;
 use anyhow::{Context, Result, bail, ensure};
 use file::{ConfigFile, JOIN_ADDRESSES};
 use http::Method;
-use ikada_admission::installed;
 use ikada_config::{Config, Flags};
 use ikada_enroll::{
     API_SOCKET, ClusterSettings, Environment, Invitation, Machine, MachineArgs, ZoneInvitation,
     fingerprint,
 };
+use ikada_model::mesh::installed;
 use local_api::LocalApi;
 use serde_json::{Value, json};
 use std::{
@@ -245,16 +245,12 @@ impl Node {
     }
 
     async fn create_mesh(&self, api: &LocalApi, allows_all: bool) -> Result<()> {
-        let mut mesh = installed::mesh_spec();
-        mesh["type"] = json!("Mesh");
-        mesh["name"] = json!(installed::MESH);
-        mesh["labels"] = json!(ikada_admission::installed_mesh_labels());
         if !api
             .get("/meshes/default")
             .await
             .is_ok_and(|present| present["mtls"]["enabledBackend"].is_string())
         {
-            api.call(Method::PUT, "/meshes/default", Some(&mesh))
+            api.call(Method::PUT, "/meshes/default", Some(&installed::mesh()))
                 .await?;
             self.machine.changed("Created the mesh default, with mTLS");
         }

@@ -19,8 +19,8 @@ use ikada_config::Health;
 use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE};
 use ikada_model::{
     Dataplane, GoDuration,
-    dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, NEW_DEFAULTS_QUERY, State},
-    mesh::MeshDefaults,
+    dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, State},
+    mesh::WatchBehaviour,
 };
 use serde_json::Value;
 use std::{
@@ -48,7 +48,7 @@ pub(super) struct Subject<'a> {
     /// The mesh's names are unified when the proxy understands that
     /// (`meshServices.mode: Exclusive`).
     pub(super) exclusive: bool,
-    pub(super) defaults: MeshDefaults,
+    pub(super) watch: WatchBehaviour,
     /// Whether all nodes of the cluster know last resorts.
     pub(super) keeps_last_resorts: bool,
     /// The IP address of each resolved DNS name.
@@ -229,10 +229,9 @@ fn sidecar(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
         "127.0.0.1"
     };
     let address = address::Address::SocketAddress(socket(ip.to_owned(), meta.readiness_port));
-    let path = if subject.defaults >= MeshDefaults::V0_5 {
-        format!("{LAST_RESORT_PATH}?{NEW_DEFAULTS_QUERY}")
-    } else {
-        LAST_RESORT_PATH.to_owned()
+    let path = match subject.watch.to_query() {
+        Some(query) => format!("{LAST_RESORT_PATH}?{query}"),
+        None => LAST_RESORT_PATH.to_owned(),
     };
 
     let mut checks = vec![own_check(subject, health, SIDECAR, address.clone(), &path)];
@@ -360,7 +359,7 @@ mod tests {
                 dataplane: &dataplane,
                 metadata: &metadata,
                 exclusive,
-                defaults: MeshDefaults::default(),
+                watch: WatchBehaviour::default(),
                 keeps_last_resorts: true,
                 hosts: &hosts,
             },

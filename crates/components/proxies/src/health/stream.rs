@@ -319,7 +319,7 @@ impl Session {
             dataplane,
             metadata: &self.metadata,
             exclusive: mesh.is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive),
-            defaults: world.mesh_defaults(&self.id.mesh),
+            watch: world.mesh_behaviour(&self.id.mesh).watch,
             keeps_last_resorts: self.keeps_last_resorts,
             hosts: &settings.hosts,
         };

@@ -7,8 +7,8 @@ use super::{
     rows::{DestinationRow, PolicyRow, Stub},
 };
 use crate::{
-    Budget, GenerateError, Generated, HTTP10_ENABLED, HTTP10_LABEL, Memo, MissingExtensions,
-    POLICIES, PatchError, Policy, Settings,
+    Budget, GenerateError, Generated, Memo, MissingExtensions, POLICIES, PatchError, Policy,
+    Settings,
     destination::{Destination, resource, traits::Excerpt},
     first_use::{Surroundings, marks},
     memo::inputs::Tracked,
@@ -23,7 +23,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use ikada_first_use::catalogue::{Addresses, EVERY_SERVICE, Manifest, PageError, Replica, Table};
-use ikada_model::{Key, Kind, Labels, Mesh, Resource, Tags, Timestamp, labels::DEFAULTS};
+use ikada_model::{Key, Kind, Mesh, Resource, Tags, Timestamp};
 use ikada_policy::{
     MatchOptions, Matched, PolicySpec, TypedMatch,
     budget::{self, Limit},
@@ -313,10 +313,7 @@ impl Slice {
                 .ok_or(ExpandError::Unreadable("a resource"))
         };
         let mut slice = Slice::default();
-        let mut labels = Labels::from([(DEFAULTS.to_owned(), profile.defaults.clone())]);
-        if profile.accepts_http10 {
-            labels.insert(HTTP10_LABEL.to_owned(), HTTP10_ENABLED.to_owned());
-        }
+        let labels = profile.mesh_labels.to_labels();
         let key = Key::new(Kind::Mesh, "", mesh);
         slice.add(Resource::new(key, profile.mesh.clone().into()).with_labels(labels));
 

@@ -4,10 +4,7 @@ use super::{GENERATOR, patches, rows::only};
 use crate::{
     Generated,
     first_use::Surroundings,
-    parts::{
-        http10,
-        transparent::{Transparent, own_ports},
-    },
+    parts::transparent::{Transparent, own_ports},
     policies::{
         conf,
         outbound_rules::{Client, OutboundPolicies},
@@ -20,6 +17,7 @@ use ikada_first_use::catalogue::{MANIFEST, Manifest, TYPE_URL};
 use ikada_model::{
     Kind,
     kinds::mesh_proxy_patch::{Conf, Modification},
+    mesh::OutboundLabels,
 };
 use ikada_policy::Matched;
 use prost::Message;
@@ -44,11 +42,8 @@ pub(super) struct Profile {
     pub(super) client: Client,
     /// Those that cannot change an outbound are empty, so that errors have the right index.
     pub(super) modifications: Vec<Modification>,
-    #[serde(default)]
-    pub(super) accepts_http10: bool,
-    /// The value of the Mesh's label `ikada.io/defaults`.
-    #[serde(default)]
-    pub(super) defaults: String,
+    #[serde(flatten)]
+    pub(super) mesh_labels: OutboundLabels,
     #[serde(default)]
     pub(super) missing_extensions: Vec<String>,
 }
@@ -79,8 +74,7 @@ pub(crate) fn of(
         membership: proxy.membership.clone(),
         client: said.client.for_any_policy(proxy, matched),
         modifications: patches::for_sidecar(modifications.unwrap_or_default(), resources)?,
-        accepts_http10: http10::is_enabled(proxy),
-        defaults: proxy.defaults().to_string(),
+        mesh_labels: OutboundLabels::of(&proxy.world.mesh(proxy.mesh_name)?.labels),
         missing_extensions: proxy.context.metadata.missing_extensions.names(),
     };
     let text = |(ip, port)| Some(SocketAddr::new(ip, u16::try_from(port).ok()?).to_string());

@@ -16,8 +16,7 @@ use ikada_first_use::catalogue::{Addresses, EVERY_SERVICE, Outbound, Row, Table}
 use ikada_model::{
     BackendRef, Key, Kind, Resource, Tags, TargetRef, TargetRefKind,
     kinds::{
-        mesh::{MeshDefaults, MeshServicesMode},
-        mesh_external_service::MeshExternalService,
+        mesh::MeshServicesMode, mesh_external_service::MeshExternalService,
         mesh_multi_zone_service::MeshMultiZoneService,
     },
     labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE},
@@ -158,7 +157,7 @@ fn has_public_servers(mesh_view: &MeshView<'_>, service: &Resource) -> bool {
 /// The services from which a MeshMultiZoneService inherits.
 fn member_names<'a>(mesh_view: &MeshView<'a>, service: &'a Arc<Resource>) -> BTreeSet<String> {
     if let Some(spec) = service.view::<MeshMultiZoneService>()
-        && mesh_view.defaults() >= MeshDefaults::V0_5
+        && mesh_view.behaviour().inherits_member_policies
     {
         let members = resource::members(mesh_view, service);
         if can_inherit(spec, members.len()) {

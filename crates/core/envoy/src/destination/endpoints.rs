@@ -127,7 +127,7 @@ impl Destination {
 }
 
 fn weighs_zones(mesh_view: &MeshView<'_>, resource: &Resource) -> bool {
-    resource.kind() == Kind::MeshMultiZoneService && zone_shares::counts_instances(mesh_view)
+    resource.kind() == Kind::MeshMultiZoneService && mesh_view.behaviour().counts_ready_instances
 }
 
 /// A port of a MeshMultiZoneService leads to the port with the same number.
@@ -233,7 +233,7 @@ fn add_instances(
 fn count(mesh_view: &MeshView<'_>, availability: InboundAvailability) -> InstanceCounts {
     let is_expected = match availability {
         InboundAvailability::Ready | InboundAvailability::LastResort => true,
-        InboundAvailability::TakenOut => zone_shares::counts_instances(mesh_view),
+        InboundAvailability::TakenOut => mesh_view.behaviour().counts_ready_instances,
         InboundAvailability::Ignored => false,
     };
     InstanceCounts {
@@ -363,7 +363,7 @@ fn local_share(mesh_view: &MeshView<'_>) -> u32 {
         .flat_map(|_| gates::remote_ingresses(mesh_view))
         .map(|(gate, _)| gate)
         .collect();
-    if !ingresses.is_empty() && zone_shares::counts_instances(mesh_view) {
+    if !ingresses.is_empty() && mesh_view.behaviour().counts_ready_instances {
         return INSTANCE_WEIGHT;
     }
     u32::try_from(ingresses.len()).unwrap_or(MAX_WEIGHT)

@@ -26,7 +26,6 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::Percent,
 };
-use ikada_model::mesh::MeshDefaults;
 use std::collections::BTreeSet;
 
 /// Seconds between two probes of an open connection, and the time for the answer.
@@ -75,7 +74,7 @@ impl Destination {
     /// Applies [`Paths::protect`] to its cluster, or pings its instances.
     pub(crate) fn protect(&self, mesh_view: &MeshView<'_>, paths: Paths, item: &mut ClusterItem) {
         // A TCP port hands a ping to its application, and gRPC servers hang up on frequent ones.
-        let may_ping = self.protocol.is_http() && mesh_view.defaults() >= MeshDefaults::V0_5;
+        let may_ping = self.protocol.is_http() && mesh_view.behaviour().pings_instances;
         if paths == Paths::Direct && may_ping {
             ping_instances(item);
         }
@@ -179,7 +178,7 @@ pub(crate) fn watch(item: &mut ClusterItem) {
 
 /// Has the cluster of an ingress leave instances that it cannot reach.
 pub(crate) fn protect_ingress(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
-    if mesh_view.defaults() >= MeshDefaults::V0_5 {
+    if mesh_view.behaviour().ingresses_skip_unreachable_instances {
         item.cluster.connect_timeout = seconds(INGRESS_CONNECT_SECONDS);
         eject_unreachable(item);
     }

@@ -30,7 +30,6 @@ use ikada_model::{
     dataplane::{OutboundBackendRef, Tags},
     kinds::{external_service::ExternalService, mesh_multi_zone_service::MeshMultiZoneService},
     labels::{TAG_PROTOCOL, TAG_SERVICE},
-    mesh::MeshDefaults,
     mesh_service::Port,
 };
 use ikada_policy::{
@@ -338,7 +337,7 @@ impl Destination {
             zone: &mesh_view.world.settings().zone,
             called: called.and_then(Destination::service_resource),
         });
-        if r.target_ref.labels.is_empty() || mesh_view.defaults() >= MeshDefaults::V0_5 {
+        if r.target_ref.labels.is_empty() || mesh_view.behaviour().prefers_nearest_service {
             return Destination::of_backend_ref_at(mesh_view, origin, r, site);
         }
 
@@ -487,7 +486,7 @@ fn find<'a>(
         mesh_view.world.list_in(kind, mesh_view.mesh_name),
         wanted,
         &reference.port.to_string(),
-        CallSite::of_outbound(mesh_view.defaults(), &mesh_view.world.settings().zone),
+        CallSite::of_outbound(mesh_view.behaviour(), &mesh_view.world.settings().zone),
     )
 }
 

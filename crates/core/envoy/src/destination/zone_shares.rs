@@ -17,8 +17,7 @@ use envoy_types::pb::{
     google::protobuf::{UInt32Value, value::Kind},
 };
 use ikada_model::{
-    Tags, kinds::zone_ingress::AvailableService, labels, mesh::MeshDefaults,
-    mesh_service::InstanceCounts,
+    Tags, kinds::zone_ingress::AvailableService, labels, mesh_service::InstanceCounts,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,11 +32,6 @@ const COUNTS_METADATA: &str = "io.ikada.instances";
 
 pub(crate) type CountsByZone = BTreeMap<String, InstanceCounts>;
 
-/// Whether the mesh weighs zones by their instances, and counts every unready instance as missing.
-pub(super) fn counts_instances(mesh_view: &MeshView<'_>) -> bool {
-    mesh_view.defaults() >= MeshDefaults::V0_5
-}
-
 /// The weight of each of several zone proxies that lead to the same instances.
 pub(super) fn gate_weight(instances: u32, gates: usize) -> u32 {
     let gates = u32::try_from(gates).unwrap_or(u32::MAX).max(1);
@@ -51,7 +45,7 @@ pub(crate) fn ingress_weights<'a>(
     offers: &[(Gate<'a>, &AvailableService)],
 ) -> BTreeMap<Gate<'a>, u32> {
     let mut weights = BTreeMap::new();
-    if offers.is_empty() || !counts_instances(mesh_view) {
+    if offers.is_empty() || !mesh_view.behaviour().counts_ready_instances {
         return weights;
     }
 

@@ -32,7 +32,6 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
 use ikada_model::{
     BackendRef, Kind, Resource, Tags,
     labels::{TAG_PROTOCOL, TAG_SERVICE},
-    mesh::MeshDefaults,
     policy::target_ref::UNRESOLVED_BACKEND,
 };
 use ikada_policy::{
@@ -453,7 +452,7 @@ fn in_mesh(
     let mut item = clusters::eds(&destination.cluster);
     speak_from_edge(&mut item, protocol);
     destination.protect(proxy, destination.paths(proxy), &mut item);
-    if proxy.defaults() >= MeshDefaults::V0_5
+    if proxy.behaviour().clients_skip_unreachable_instances
         && item.cluster.outlier_detection.is_none()
         && !destination.is_external(proxy)
     {

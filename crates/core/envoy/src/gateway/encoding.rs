@@ -25,7 +25,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
 use foldhash::HashMap;
-use ikada_model::{Kind, kinds::mesh_http_route::Match, mesh::MeshDefaults};
+use ikada_model::{Kind, kinds::mesh_http_route::Match};
 use ikada_policy::{
     Matched, budget,
     gateway::{Entry, Listener, Port, Rule, ordered},
@@ -377,7 +377,7 @@ impl Encoder<'_> {
                 route_options::override_policies(route, options);
                 if options.gateway_api.is_some() {
                     routes::compact(route);
-                } else if proxy.defaults() >= MeshDefaults::V0_5
+                } else if proxy.behaviour().clients_skip_unreachable_instances
                     && let Some(policy) = resilience::retries_of(route)
                 {
                     resilience::select_other_hosts(policy, true);

@@ -22,7 +22,6 @@ use envoy_types::pb::envoy::{
     extensions::filters::network::http_connection_manager::v3::ResponseMapper,
     r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
 };
-use ikada_model::mesh::MeshDefaults;
 
 /// The header of a reply to a request that the application never got.
 pub(crate) const UNDELIVERED: &str = "x-ikada-undelivered";
@@ -41,7 +40,7 @@ pub(crate) const LOCAL_RATE_LIMIT: &str = "envoy.filters.http.local_ratelimit";
 
 /// Makes an inbound or an egress mark its replies to the requests that it could not forward.
 pub(crate) fn mark_undelivered(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
-    if mesh_view.defaults() < MeshDefaults::V0_5 {
+    if !mesh_view.behaviour().retries_only_undelivered_posts {
         return;
     }
 
@@ -64,7 +63,7 @@ pub(crate) fn mark_undelivered(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
 /// Removes the mark from the replies that a proxy forwards. A client's proxy does so after its
 /// retries, so that no application can pass the mark on.
 pub(crate) fn remove_mark(mesh_view: &MeshView<'_>, routes: &mut RouteConfiguration) {
-    if mesh_view.defaults() >= MeshDefaults::V0_5 {
+    if mesh_view.behaviour().retries_only_undelivered_posts {
         let removed = &mut routes.response_headers_to_remove;
         removed.push(UNDELIVERED.to_owned());
     }

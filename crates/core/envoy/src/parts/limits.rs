@@ -19,7 +19,6 @@ use envoy_types::pb::envoy::{
     },
     r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
 };
-use ikada_model::mesh::MeshDefaults;
 
 /// The connections, requests and waiting requests of one cluster. This is more than the ports from
 /// which a machine can connect to one server.
@@ -57,13 +56,9 @@ impl RequestLimits {
     }
 }
 
-pub(crate) fn are_raised(mesh_view: &MeshView<'_>) -> bool {
-    mesh_view.defaults() >= MeshDefaults::V0_5
-}
-
 /// No default policy has ever named the limits of inbounds, so `ikada-dp` gets this in every mesh.
 pub(crate) fn are_raised_for_inbounds(proxy: &ProxyView<'_>) -> bool {
-    are_raised(proxy) || proxy.context.metadata.has_feature(RESILIENCE_FEATURE)
+    proxy.behaviour().raises_limits || proxy.context.metadata.has_feature(RESILIENCE_FEATURE)
 }
 
 /// Edits inbound clusters and passthrough, after the policies.
@@ -72,8 +67,8 @@ pub(crate) fn raise_own(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     // `ikada-dp` reject it. With other rules, only Envoy's limit ends that loop. After a
     // takeover, Kuma's CNI plugin may still write the rules of Pods.
     let is_pod = proxy.context.dataplane.kubernetes_uid().is_some();
-    let rejects_loops =
-        proxy.context.metadata.has_feature(RESILIENCE_FEATURE) && (!is_pod || are_raised(proxy));
+    let rejects_loops = proxy.context.metadata.has_feature(RESILIENCE_FEATURE)
+        && (!is_pod || proxy.behaviour().raises_limits);
 
     for item in set.clusters.values_mut() {
         let is_raised = match item.part {
@@ -119,18 +114,21 @@ fn fill_thresholds(item: &mut ClusterItem) {
 
 /// Edits a cluster that carries the calls of applications, after the policies.
 pub(crate) fn raise_cluster(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
-    if !are_raised(mesh_view) {
-        return;
+    let behaviour = mesh_view.behaviour();
+    if behaviour.raises_limits {
+        fill_thresholds(item);
     }
-    fill_thresholds(item);
 
     let Some(http) = &mut item.http else {
         return;
     };
-    let common = http.common_http_protocol_options.get_or_insert_default();
-    common.max_headers_count = u32v(MAX_HEADERS);
-    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)) =
-        &mut http.upstream_protocol_options
+    if behaviour.raises_limits {
+        let common = http.common_http_protocol_options.get_or_insert_default();
+        common.max_headers_count = u32v(MAX_HEADERS);
+    }
+    if behaviour.passes_http1_features
+        && let Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)) =
+            &mut http.upstream_protocol_options
         && let Some(ProtocolConfig::HttpProtocolOptions(http1)) = &mut explicit.protocol_config
     {
         http1.enable_trailers = true;
@@ -140,24 +138,33 @@ pub(crate) fn raise_cluster(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
 /// Edits the chains of passthrough or of a zone proxy. Envoy's idle timeouts would cut calls there
 /// that both ends allow. TCP keepalive still ends the connections to dead machines.
 pub(crate) fn raise_forwarding(mesh_view: &MeshView<'_>, chains: &mut [Chain]) {
-    if !are_raised(mesh_view) {
-        return;
-    }
+    let behaviour = mesh_view.behaviour();
     for chain in chains {
-        for tcp in chain.tcp_proxies_mut() {
-            tcp.idle_timeout = tcp.idle_timeout.or(seconds(0));
-        }
         for hcm in chain.hcms_mut() {
             raise_outbound(mesh_view, hcm);
-            let timeout = &mut hcm.manager.stream_idle_timeout;
-            *timeout = timeout.or(seconds(STREAM_IDLE_SECONDS));
+        }
+        if behaviour.extends_idle_timeouts {
+            extend_idle_timeouts(chain);
         }
     }
 }
 
+fn extend_idle_timeouts(chain: &mut Chain) {
+    for tcp in chain.tcp_proxies_mut() {
+        tcp.idle_timeout = tcp.idle_timeout.or(seconds(0));
+    }
+    for hcm in chain.hcms_mut() {
+        let timeout = &mut hcm.manager.stream_idle_timeout;
+        *timeout = timeout.or(seconds(STREAM_IDLE_SECONDS));
+    }
+}
+
 pub(crate) fn raise_inbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
-    if are_raised(mesh_view) {
+    let behaviour = mesh_view.behaviour();
+    if behaviour.passes_http1_features {
         pass_http_features(hcm, IGNORED_UPGRADES);
+    }
+    if behaviour.raises_limits {
         let common = &mut hcm.manager.common_http_protocol_options;
         common.get_or_insert_default().max_headers_count = u32v(MAX_HEADERS);
     }
@@ -165,8 +172,8 @@ pub(crate) fn raise_inbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
 
 /// Unlike Envoy, an application may not open another connection when it runs out of streams.
 pub(crate) fn raise_outbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
-    if are_raised(mesh_view) {
-        raise_inbound(mesh_view, hcm);
+    raise_inbound(mesh_view, hcm);
+    if mesh_view.behaviour().raises_limits {
         let http2 = hcm.manager.http2_protocol_options.get_or_insert_default();
         http2.max_concurrent_streams = u32v(MAX_CONCURRENT);
     }
@@ -174,7 +181,7 @@ pub(crate) fn raise_outbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
 
 /// A gateway keeps its limits on requests, because nobody has authenticated its clients.
 pub(crate) fn raise_gateway(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
-    if are_raised(mesh_view) {
+    if mesh_view.behaviour().passes_http1_features {
         pass_http_features(hcm, IGNORED_UPGRADES_OF_GATEWAYS);
     }
 }

@@ -29,7 +29,7 @@ use envoy_types::pb::envoy::{
     },
     extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
 };
-use ikada_model::{Kind, labels, mesh::MeshDefaults};
+use ikada_model::{Kind, labels};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ impl Resilience {
         let is_asked_for = proxy.context.metadata.has_feature(RESILIENCE_FEATURE);
         Resilience {
             drains_only_inbounds: is_asked_for,
-            skips_instances: proxy.defaults() >= MeshDefaults::V0_5
+            skips_instances: proxy.behaviour().clients_skip_unreachable_instances
                 || (is_asked_for && matches!(Transparent::of(proxy), Ok(Some(_)))),
             asks_for_priorities: proxy.context.metadata.has_feature(RETRY_PRIORITY_FEATURE),
         }
@@ -101,7 +101,7 @@ pub(crate) fn client_probes(proxy: &ProxyView<'_>) -> Option<TcpKeepalive> {
 pub(crate) fn drain_after_failure(proxy: &ProxyView<'_>, hcm: &mut Hcm) {
     let mesh = proxy.world.mesh(proxy.mesh_name);
     let has_zones = mesh.and_then(|mesh| mesh.label(labels::ORIGIN)) == Some("global");
-    if has_zones && proxy.inbound_tls().is_some() && proxy.defaults() >= MeshDefaults::V0_5 {
+    if has_zones && proxy.inbound_tls().is_some() && proxy.behaviour().drains_ingress_connections {
         let entries = &mut hcm.routes.metadata.get_or_insert_default().filter_metadata;
         entries.insert(DRAIN_AFTER_FAILURE.to_owned(), Default::default());
     }
@@ -163,7 +163,7 @@ pub(crate) fn may_change_priority(
     let mut kinds = backends
         .iter()
         .map(|backend| backend.kri.as_ref().map(|kri| kri.kind));
-    if mesh_view.defaults() >= MeshDefaults::V0_5 {
+    if mesh_view.behaviour().retries_in_next_priority {
         // An error of an external service is no reason to call its standby.
         kinds.all(|kind| kind != Some(Kind::MeshExternalService))
     } else {

@@ -22,7 +22,6 @@ use ikada_model::{
     Tags,
     kinds::mesh_circuit_breaker::{self, Conf, ConnectionLimits, Consecutive},
     labels::TAG_SERVICE,
-    mesh::MeshDefaults,
 };
 use ikada_policy::{ToRules, TypedMatch, no_effect::is_default_policy, provenance::Source};
 use serde::Deserialize;
@@ -103,7 +102,7 @@ pub(crate) fn budget_retries(
     chosen: Option<ChosenLimits>,
     fails_over: bool,
 ) {
-    if !fails_over && mesh_view.defaults() < MeshDefaults::V0_5 {
+    if !fails_over && !mesh_view.behaviour().retries_all_waiting_requests {
         return;
     }
 
@@ -137,7 +136,7 @@ fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
         return;
     };
 
-    if outbound.defaults >= MeshDefaults::V0_5
+    if outbound.behaviour.raises_limits
         && let Some(chosen) = outbound.rules.chosen_limits
         && let Some(limits) = &mut conf.connection_limits
     {

@@ -299,7 +299,7 @@ impl BackendPolicies {
                         destination,
                         rules: &self.0,
                         mesh: proxy.mesh_name,
-                        defaults: proxy.defaults(),
+                        behaviour: proxy.behaviour(),
                         client,
                         reporter: None,
                     },

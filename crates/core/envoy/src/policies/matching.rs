@@ -6,7 +6,7 @@ use crate::{
     shares::Suspended,
     view::{MeshView, ProxyView},
 };
-use ikada_model::{Kind, Resource, TargetRefKind, labels, mesh::MeshDefaults};
+use ikada_model::{Kind, Resource, TargetRefKind, labels};
 use ikada_policy::{
     Build, Built, ClientRules, InboundKey, InboundRule, MatchOptions, Matched, Outgoing,
     PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules, TypedMatch, budget, match_with,
@@ -430,7 +430,7 @@ fn note_inheritance(mesh_view: &MeshView<'_>, policies: &[&Arc<Resource>]) {
     let specs = policies.iter().filter_map(|one| one.view::<PolicySpec>());
     let mut items = specs.flat_map(|spec| &spec.to);
     if items.any(|item| item.target_ref.kind == TargetRefKind::MeshService)
-        && mesh_view.defaults() >= MeshDefaults::V0_5
+        && mesh_view.behaviour().inherits_member_policies
         && world
             .list_in(Kind::MeshMultiZoneService, mesh)
             .next()

@@ -48,7 +48,7 @@ use crate::{
 };
 use gateway::{OnGateways, Scope};
 use http_route::service_of;
-use ikada_model::{Kind, Kri, mesh::MeshDefaults};
+use ikada_model::{Kind, Kri, mesh::MeshBehaviour};
 use ikada_policy::{InboundKey, Matched, TypedMatch, budget};
 pub(crate) use rate_limit::request_counter;
 pub(crate) use reporter::Reporter;
@@ -336,7 +336,7 @@ pub(crate) struct Outgoing<'a> {
     destination: &'a Destination,
     rules: &'a Effective,
     mesh: &'a str,
-    defaults: MeshDefaults,
+    behaviour: MeshBehaviour,
     /// Tags of the proxy as headers have them; empty where no policy needs them.
     client: &'a str,
     /// The proxy, where a policy needs it.
@@ -403,7 +403,7 @@ fn outgoing<'a>(
     reporter: Option<&'a Reporter>,
 ) -> impl Iterator<Item = (&'static Policy, Outgoing<'a>)> {
     let mesh = mesh_view.mesh_name;
-    let defaults = mesh_view.defaults();
+    let behaviour = mesh_view.behaviour();
     POLICIES.iter().enumerate().map(move |(kind, policy)| {
         (
             policy,
@@ -412,7 +412,7 @@ fn outgoing<'a>(
                 destination,
                 rules,
                 mesh,
-                defaults,
+                behaviour,
                 client,
                 reporter,
             },

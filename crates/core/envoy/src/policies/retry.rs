@@ -38,7 +38,7 @@ use ikada_model::{
         ResetHeaderFormat,
     },
     labels::TAG_SERVICE,
-    mesh::MeshDefaults,
+    mesh::MeshBehaviour,
 };
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
@@ -94,18 +94,22 @@ fn edit_route(route: &mut Route, outbound: &Outgoing<'_>, conf: &Conf) {
     if retries == Some(0) {
         resilience::stop_retrying(route);
     }
-    set_policy(route, policy_in_mesh(outbound.defaults, protocol, conf));
+    set_policy(route, policy_in_mesh(outbound.behaviour, protocol, conf));
 }
 
 /// An HTTP conf that does not say what to retry gets the conditions of the mesh's defaults.
-fn policy_in_mesh(defaults: MeshDefaults, protocol: Protocol, conf: &Conf) -> Option<RetryPolicy> {
+fn policy_in_mesh(
+    behaviour: MeshBehaviour,
+    protocol: Protocol,
+    conf: &Conf,
+) -> Option<RetryPolicy> {
     let mut retries = policy(protocol, conf)?;
 
     let retry_on = conf.http.as_ref().and_then(|http| http.retry_on.as_ref());
     let has_conditions = retry_on.is_some_and(|conditions| !conditions.is_empty())
         || !retries.retriable_headers.is_empty()
         || !retries.retriable_request_headers.is_empty();
-    if defaults >= MeshDefaults::V0_5 && protocol != Protocol::Grpc && !has_conditions {
+    if behaviour.retries_only_undelivered_posts && protocol != Protocol::Grpc && !has_conditions {
         delivery::set_default_conditions(&mut retries);
     }
     Some(retries)
@@ -299,9 +303,9 @@ fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
 
 /// The routes of a gateway.
 pub(super) fn gateway_routes(routes: &mut Vec<Route>, port: &Listening<'_>) {
-    let defaults = port.proxy.defaults();
+    let behaviour = port.proxy.behaviour();
     port.edit_routes(routes, |r, conf: &Conf| {
-        set_policy(r, policy_in_mesh(defaults, Protocol::Http, conf))
+        set_policy(r, policy_in_mesh(behaviour, Protocol::Http, conf))
     });
 }
 

@@ -25,7 +25,7 @@ use envoy_types::pb::envoy::config::{
     endpoint::v3::ClusterLoadAssignment,
     listener::v3::{FilterChain, FilterChainMatch},
 };
-use ikada_model::{Kind, Tags, mesh::MeshDefaults};
+use ikada_model::{Kind, Tags};
 use ikada_policy::{budget, writer::Writer};
 use prost::Message;
 use std::sync::Arc;
@@ -191,7 +191,7 @@ pub(crate) fn by_sni(sni: String) -> Option<FilterChainMatch> {
 pub(crate) fn pass(zone_proxy: &ProxyView<'_>, sni: String, cluster: &str, subset: &Tags) -> Chain {
     let mut proxy = tcp_proxy(cluster, cluster);
     proxy.metadata_match = subset_match(subset);
-    if zone_proxy.defaults() >= MeshDefaults::V0_5 {
+    if zone_proxy.behaviour().ingresses_skip_unreachable_instances {
         proxy.max_connect_attempts = u32v(resilience::ATTEMPTS);
     }
     Chain {

@@ -7,7 +7,7 @@ use crate::{
     real_envoy::validate,
 };
 use ikada_envoy::{
-    HTTP10_LABEL, ProxyMetadata, RESILIENCE_FEATURE, RETRY_PRIORITY_FEATURE,
+    ProxyMetadata, RESILIENCE_FEATURE, RETRY_PRIORITY_FEATURE,
     type_urls::{CLUSTER, LISTENER},
 };
 use ikada_model::JsonExt;
@@ -212,7 +212,7 @@ fn the_label_of_the_mesh_lets_both_directions_accept_http10() {
         zone.put(&json!({
             "type": "Mesh",
             "name": "default",
-            "labels": {HTTP10_LABEL: value},
+            "labels": {ikada_model::labels::HTTP10: value},
             "meshServices": {"mode": "Exclusive"},
         }));
         let xds = of(&zone, "shop", &[TRANSPARENT]);

@@ -9,7 +9,7 @@ use ikada_model::{
     labels::{DISPLAY_NAME, TAG_SERVICE},
     mesh::MeshServicesMode,
 };
-use ikada_policy::{PolicySpec, inheritance, legacy};
+use ikada_policy::{PolicySpec, legacy};
 use ikada_world::World;
 use ikada_xds_planner::{Outcome, Planner, targeted_names};
 use serde_json::Value;
@@ -337,7 +337,9 @@ impl<'w> Routes<'w> {
             Read::Destination(kind, _) | Read::Labelled(kind, _) => *kind == multi_zone,
             _ => false,
         });
-        if (calls_multi_zone || routes_to_multi_zone) && inheritance::is_enabled(world, mesh) {
+        if (calls_multi_zone || routes_to_multi_zone)
+            && world.mesh_behaviour(mesh).inherits_member_policies
+        {
             reads.insert(Read::EveryMeshService);
         }
         Some(reads)

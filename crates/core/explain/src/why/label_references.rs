@@ -6,7 +6,7 @@
 use super::{journey::PathProxy, outbound::resources_named};
 use crate::site::MeshSite;
 use ikada_api_types::explain::CallBackend;
-use ikada_model::{JsonExt, Kind, Labels, Resource, labels::ZONE, mesh::MeshDefaults};
+use ikada_model::{JsonExt, Kind, Labels, Resource, labels::ZONE};
 use ikada_policy::resolve_port;
 use ikada_traffic::Destinations;
 use serde::Deserialize;
@@ -90,7 +90,7 @@ impl AmbiguousSource {
 
             let services = world.candidates(Kind::MeshService, mesh, &reference.labels);
             let fitting = Vec::from_iter(services.filter(|it| reference.fits(it)));
-            let is_near = world.mesh_defaults(mesh) >= MeshDefaults::V0_5
+            let is_near = world.mesh_behaviour(mesh).prefers_nearest_service
                 && fitting
                     .iter()
                     .any(|it| it.zone() == zone.name() && reference.has_port_of(it));

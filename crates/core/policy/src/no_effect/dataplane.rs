@@ -124,8 +124,8 @@ fn resolve(check: &Check<'_>, r: &OutboundBackendRef) -> Result<(), String> {
             .filter(|service| service.display_name() == r.name);
         own.or_else(|| of_global(check.named(kind, &r.name), &r.name))
     } else {
-        let defaults = check.world.mesh_defaults(check.mesh_name);
-        let site = CallSite::of_outbound(defaults, check.resource.zone());
+        let behaviour = check.world.mesh_behaviour(check.mesh_name);
+        let site = CallSite::of_outbound(behaviour, check.resource.zone());
         nearest_with_labels(
             check.labelled(kind, &r.labels),
             &r.labels,

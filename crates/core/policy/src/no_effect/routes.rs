@@ -252,7 +252,7 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
     if is_direct_backend(check, r) || r.is_real() && !check.pay_for_lookup(kind, target) {
         return Ok(());
     }
-    let site = CallSite::of_outbound(world.mesh_defaults(check.mesh_name), policy.zone());
+    let site = CallSite::of_outbound(world.mesh_behaviour(check.mesh_name), policy.zone());
     let protocols: Vec<&str> = match resolve_backend_ref_at(world, policy, r, site) {
         None => return Err(check.why_not_found(kind, target)),
         Some(Backend::Real(kri)) => {

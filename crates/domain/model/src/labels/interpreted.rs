@@ -67,8 +67,8 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::SEMANTICS, Setter::Writer),
     (labels::DEFAULTS, Setter::Writer),
     (labels::PLAIN_TEXT, Setter::Writer),
-    ("ikada.io/http10", Setter::Writer),
-    ("ikada.io/initial-policies", Setter::Writer),
+    (labels::HTTP10, Setter::Writer),
+    (labels::INITIAL_POLICIES, Setter::Writer),
     ("cross-mesh.ikada.io/", Setter::Writer),
 ];
 

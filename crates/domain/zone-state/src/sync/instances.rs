@@ -5,8 +5,8 @@
 //! members of a MeshMultiZoneService have it.
 
 use ikada_model::{
-    Key, Kind, Resource, kinds::mesh_multi_zone_service::MeshMultiZoneService, labels,
-    mesh::MeshDefaults, mesh_service::InstanceCounts,
+    Key, Kind, Resource, kinds::mesh_multi_zone_service::MeshMultiZoneService, mesh::MeshBehaviour,
+    mesh_service::InstanceCounts,
 };
 use ikada_world::{Change, World};
 use serde::Deserialize;
@@ -24,14 +24,14 @@ fn selects(multi_zone: &Resource, service: &Resource) -> bool {
         .is_some_and(|spec| spec.selector.mesh_service.selects(&service.labels))
 }
 
-/// The value of [`labels::INSTANCES`] for a MeshService of the global's world.
+/// The value of [`ikada_model::labels::INSTANCES`] for a MeshService of the global's world.
 pub(super) fn counts(world: &World, service: &Resource) -> Option<InstanceCounts> {
     let status = world.status_of(service);
     let proxies = DataplaneProxies::deserialize(status.get("dataplaneProxies")?).ok()?;
 
-    // A mesh with older defaults needs only to know that the zone may have a last resort.
+    // Any other mesh needs only to know that the zone may have a last resort.
     let is_used = proxies.total > 0
-        && (proxies.healthy == 0 || world.mesh_defaults(service.mesh()) >= MeshDefaults::V0_5)
+        && (proxies.healthy == 0 || world.mesh_behaviour(service.mesh()).counts_ready_instances)
         && world
             .list_in(Kind::MeshMultiZoneService, service.mesh())
             .any(|multi_zone| selects(multi_zone, service));
@@ -44,7 +44,9 @@ pub(super) fn counts(world: &World, service: &Resource) -> Option<InstanceCounts
 /// The MeshServices that may gain or lose the label by the change of another resource.
 pub fn relabelled_by<'w>(world: &'w World, change: &Change) -> Vec<&'w Key> {
     let versions = [change.before.as_deref(), change.after.as_deref()];
-    let [before, after] = versions.map(|version| version?.label(labels::DEFAULTS));
+    let [before, after] = versions.map(|version| {
+        version.is_some_and(|it| MeshBehaviour::of(&it.labels).counts_ready_instances)
+    });
     match change.key() {
         Some(key) if key.kind == Kind::Mesh && before != after => world
             .list_in(Kind::MeshService, &key.name)

@@ -8,7 +8,6 @@ use super::{
 use ikada_model::{
     Kind, TargetRefKind,
     kinds::{
-        mesh::MeshDefaults,
         mesh_gateway::{FrontendValidationMode, MeshGateway},
         mesh_traffic_permission::RuleConf,
     },
@@ -31,7 +30,10 @@ struct PermissionRule {
 pub(super) fn denied_methods(world: &World) -> Vec<AffectedItem> {
     let mut found = Vec::new();
     for policy in world.list(Kind::MeshTrafficPermission) {
-        if world.mesh_defaults(policy.mesh()) >= MeshDefaults::V0_5 {
+        if world
+            .mesh_behaviour(policy.mesh())
+            .denies_lower_case_methods
+        {
             continue;
         }
         let Ok(spec) = serde_json::from_str::<PermissionRules>(policy.spec.text()) else {

@@ -2,8 +2,11 @@
 //! would replace the zone's, and its permission would open a zone that denies by default.
 
 use super::plan::Item;
-use ikada_admission::{default_policies, installed, installed_mesh_labels};
-use ikada_model::{Kind, mesh::asks_for_v3};
+use ikada_admission::default_policies;
+use ikada_model::{
+    Kind,
+    mesh::{asks_for_v3, installed},
+};
 use std::collections::BTreeSet;
 
 /// If the global's mesh is as `init` has created it and has no proxies, removes it from `global`,
@@ -15,7 +18,7 @@ pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) ->
         return Vec::new();
     };
     // An earlier release has set only some of the labels.
-    let is_installed = installed_mesh_labels()
+    let is_installed = installed::labels()
         .keys()
         .any(|label| mesh.labels.contains_key(label))
         && !asks_for_v3(&mesh.labels)
@@ -76,7 +79,7 @@ mod tests {
     /// The mesh, its CA and its permission.
     fn after_init(ca: &str) -> Vec<Item> {
         let mut mesh = installed::mesh_spec();
-        mesh["labels"] = json!(installed_mesh_labels());
+        mesh["labels"] = json!(installed::labels());
         let permission = json!({"spec": installed::permission_spec()});
         vec![
             item(Kind::Mesh, "default", mesh),
@@ -110,7 +113,7 @@ mod tests {
     fn a_default_policy_stays_only_if_the_zone_has_it_too() {
         let mut zone = after_init("zone");
         let mut global = after_init("global");
-        for (kind, name, spec) in default_policies("default", &installed_mesh_labels(), false) {
+        for (kind, name, spec) in default_policies("default", &installed::labels(), false) {
             let policy = item(kind, &name, json!({"spec": spec}));
             if kind != Kind::MeshRetry {
                 zone.push(policy.clone());

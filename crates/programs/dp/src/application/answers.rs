@@ -7,6 +7,7 @@ use super::{
     verdict::PortVerdict,
 };
 use ikada_dp_common::admin::AdminAddress;
+use ikada_model::mesh::WatchBehaviour;
 use ikada_traffic::report::ApplicationState;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -82,14 +83,14 @@ impl AnswerWatch {
     }
 
     /// Evaluates a reading that has arrived, and starts the next one when it is due.
-    pub fn advance(&mut self, admin: &AdminAddress, has_new_defaults: bool) {
+    pub fn advance(&mut self, admin: &AdminAddress, behaviour: WatchBehaviour) {
         let now = Instant::now();
         if let Some(Ok((reading, duration))) = self.reading.try_join_next() {
             self.next_reading += (duration * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
             match reading {
                 Ok(counters) => {
                     for port in &mut self.ports {
-                        port.verdict.has_new_defaults = has_new_defaults;
+                        port.verdict.behaviour = behaviour;
                         port.update(&self.counters, &counters, now);
                     }
                     self.counters = counters;

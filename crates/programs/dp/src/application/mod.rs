@@ -94,11 +94,11 @@ pub async fn watch(
     loop {
         let is_closed = application.is_stopped().await;
         // A verdict on answers can be wrong, so it must not be able to empty a service.
-        let may_guess = readiness.node_keeps_last_resorts();
-        if may_guess {
-            answers.advance(admin, readiness.mesh_has_new_defaults());
+        let behaviour = readiness.watch_behaviour();
+        if let Some(behaviour) = behaviour {
+            answers.advance(admin, behaviour);
         }
-        if is_closed || !may_guess {
+        if is_closed || behaviour.is_none() {
             answers.forget_failures();
         }
 
@@ -110,7 +110,7 @@ pub async fn watch(
         readiness.set_application_state(if is_closed {
             Some(ApplicationState::Down)
         } else {
-            answers.state().filter(|_| may_guess)
+            behaviour.and(answers.state())
         });
         let is_stopped = is_closed || is_failing;
         // The watch must neither take over its owner's drain nor end it.

@@ -13,6 +13,7 @@ use super::{
     port::PortProtocol,
     probe::{ProbeOutcome, ProbeResult},
 };
+use ikada_model::mesh::WatchBehaviour;
 use std::{
     ops::Range,
     time::{Duration, Instant},
@@ -73,8 +74,7 @@ struct PortFailure {
 }
 
 pub struct PortVerdict {
-    /// Whether the mesh has the defaults of 0.5.0.
-    pub has_new_defaults: bool,
+    pub behaviour: WatchBehaviour,
     protocol: PortProtocol,
     /// Whether it can fail before its first success. A TCP application may never send anything, and
     /// one port of several may be unused.
@@ -96,7 +96,7 @@ pub struct PortVerdict {
 impl PortVerdict {
     pub fn new(protocol: PortProtocol, is_only_port: bool, now: Instant) -> PortVerdict {
         PortVerdict {
-            has_new_defaults: false,
+            behaviour: WatchBehaviour::default(),
             protocol,
             must_answer: is_only_port && protocol != PortProtocol::Tcp,
             last_reading: now,
@@ -244,7 +244,9 @@ impl PortVerdict {
 
         let is_suspect = calls.has_early_timeouts()
             || (calls.counts.errors >= MIN_CALLS && age >= ERROR_TIME)
-            || (self.has_new_defaults && calls.counts.begun >= MIN_CALLS && age >= WAIT_TIME);
+            || (self.behaviour.detects_stalled_traffic
+                && calls.counts.begun >= MIN_CALLS
+                && age >= WAIT_TIME);
 
         is_suspect
             && (self.must_answer || self.last_success.is_some())
@@ -286,7 +288,8 @@ impl PortVerdict {
                 let is_usual = self.is_slow_to_probe && age < self.longest_wait * 2;
                 let has_failures = calls.has_early_timeouts() || calls.counts.errors >= MIN_CALLS;
                 let is_overdue = self.has_stalled(calls) || age >= LONG_POLL_LIMIT;
-                !is_usual && (has_failures || (self.has_new_defaults && is_overdue))
+                !is_usual
+                    && (has_failures || (self.behaviour.detects_stalled_traffic && is_overdue))
             }
         }
     }
@@ -305,7 +308,7 @@ impl PortVerdict {
             _ => calls.counts.errors,
         };
         let start = self.trial.or(self.last_success);
-        self.has_new_defaults
+        self.behaviour.detects_stalled_traffic
             && self.steady_readings >= STEADY_READINGS
             && start.is_some_and(|start| UNCONFIRMED_TIME.contains(&(now - start)))
             && failures >= UNCONFIRMED_FAILURES
@@ -354,7 +357,9 @@ mod tests {
             let now = Instant::now();
             SimulatedPort {
                 verdict: PortVerdict {
-                    has_new_defaults: true,
+                    behaviour: WatchBehaviour {
+                        detects_stalled_traffic: true,
+                    },
                     ..PortVerdict::new(protocol, true, now)
                 },
                 now,
@@ -364,9 +369,9 @@ mod tests {
             }
         }
 
-        fn with_defaults(has_new_defaults: bool) -> SimulatedPort {
+        fn detecting_stalls(detects_stalled_traffic: bool) -> SimulatedPort {
             let mut port = SimulatedPort::new(PortProtocol::Http);
-            port.verdict.has_new_defaults = has_new_defaults;
+            port.verdict.behaviour.detects_stalled_traffic = detects_stalled_traffic;
             port
         }
 
@@ -421,7 +426,7 @@ mod tests {
 
     #[test]
     fn a_port_that_answers_only_without_load_stays_for_a_limited_time() {
-        let mut port = SimulatedPort::with_defaults(false);
+        let mut port = SimulatedPort::detecting_stalls(false);
         port.run(12, WORKING, ANSWERS);
         for _ in 0..2 {
             assert!(port.run(18, ABANDONED, HANGS));
@@ -435,7 +440,7 @@ mod tests {
 
     #[test]
     fn hangs_with_working_times_between_them_are_no_overload() {
-        let mut port = SimulatedPort::with_defaults(false);
+        let mut port = SimulatedPort::detecting_stalls(false);
         for _ in 0..5 {
             port.run(20, WORKING, ANSWERS);
             assert!(port.run(18, ABANDONED, HANGS));
@@ -479,7 +484,7 @@ mod tests {
             ..ABANDONED
         };
         for first in [impatient, WAITING] {
-            let mut port = SimulatedPort::with_defaults(false);
+            let mut port = SimulatedPort::detecting_stalls(false);
             port.run(2, WORKING, ANSWERS);
             port.run(100, IDLE, HANGS);
 
@@ -490,8 +495,8 @@ mod tests {
 
     #[test]
     fn a_single_worker_with_slow_requests_does_not_hang() {
-        for has_new_defaults in [false, true] {
-            let mut port = SimulatedPort::with_defaults(has_new_defaults);
+        for detects_stalled_traffic in [false, true] {
+            let mut port = SimulatedPort::detecting_stalls(detects_stalled_traffic);
             for seconds in [30, 30, 120] {
                 port.run(4, WORKING, HANGS);
                 port.run(seconds, WAITING, HANGS);
@@ -502,8 +507,8 @@ mod tests {
 
     #[test]
     fn abandoned_long_polls_on_every_path_are_no_hang() {
-        for has_new_defaults in [false, true] {
-            let mut port = SimulatedPort::with_defaults(has_new_defaults);
+        for detects_stalled_traffic in [false, true] {
+            let mut port = SimulatedPort::detecting_stalls(detects_stalled_traffic);
             for meanwhile in [IDLE, WAITING] {
                 port.run(2, WORKING, HANGS);
                 port.run(18, meanwhile, HANGS);
@@ -527,7 +532,7 @@ mod tests {
             (ERRORS, ANSWERS, false),
             (ERRORS, broken_root, false),
         ] {
-            let mut port = SimulatedPort::with_defaults(false);
+            let mut port = SimulatedPort::detecting_stalls(false);
             port.run(60, WORKING, ANSWERS);
             port.run(900, calls, result);
 

@@ -25,7 +25,7 @@ use envoy_types::pb::{
     },
 };
 use ikada_model::{
-    Kri, Match, ValueMatch, kinds::mesh_traffic_permission::AmbiguousSlashes, mesh::MeshDefaults,
+    Kri, Match, ValueMatch, kinds::mesh_traffic_permission::AmbiguousSlashes, mesh::MeshBehaviour,
 };
 use ikada_policy::{InboundRule, budget};
 use serde_json::Value;
@@ -62,7 +62,7 @@ pub(super) fn by_matches(
     mesh: &str,
     rules: &[InboundRule],
     is_http: bool,
-    defaults: MeshDefaults,
+    behaviour: MeshBehaviour,
 ) -> Access {
     let trees: Vec<_> = rules.iter().map(|rule| rule.conf.tree()).collect();
     let confs = || trees.iter().map(|tree| Conf(tree));
@@ -77,7 +77,7 @@ pub(super) fn by_matches(
                 Some(FieldMatcher {
                     predicate: Some(or(matches
                         .iter()
-                        .filter_map(|m| of_item(mesh, *m, fields == ["deny"], is_http, defaults))
+                        .filter_map(|m| of_item(mesh, *m, fields == ["deny"], is_http, behaviour))
                         .collect())?),
                     on_match: Some(on_match(&Kri::of(&r.origin.policy).to_string(), action)),
                 })
@@ -172,10 +172,10 @@ fn of_item(
     m: Conf<'_>,
     denies: bool,
     is_http: bool,
-    defaults: MeshDefaults,
+    behaviour: MeshBehaviour,
 ) -> Option<Predicate> {
     let client = all_of(mesh, m)?;
-    match requests::predicates(m.0, denies, defaults) {
+    match requests::predicates(m.0, denies, behaviour) {
         Some(none) if none.is_empty() => Some(client),
         Some(more) if is_http => Some(Predicate {
             match_type: Some(MatchType::AndMatcher(PredicateList {
@@ -292,10 +292,15 @@ mod tests {
             Key::new(Kind::MeshTrafficPermission, "m", "p"),
             spec,
         ));
-        match by_matches("m", &inbound_rules([&policy]), true, MeshDefaults::LATEST)
-            .matcher
-            .unwrap()
-            .matcher_type
+        match by_matches(
+            "m",
+            &inbound_rules([&policy]),
+            true,
+            MeshBehaviour::of(&ikada_model::mesh::installed::labels()),
+        )
+        .matcher
+        .unwrap()
+        .matcher_type
         {
             Some(MatcherType::MatcherList(list)) => list.matchers,
             _ => Vec::new(),

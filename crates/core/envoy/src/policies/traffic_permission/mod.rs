@@ -131,7 +131,7 @@ fn access(
     };
     Access {
         denied,
-        ..matches::by_matches(mesh, rules, is_http, proxy.defaults())
+        ..matches::by_matches(mesh, rules, is_http, proxy.behaviour())
     }
 }
 

@@ -19,7 +19,7 @@ use envoy_types::pb::{
 };
 use ikada_model::{
     kinds::mesh_traffic_permission::{AmbiguousSlashes, PathMatch, PathMatchType, RequestMatch},
-    mesh::MeshDefaults,
+    mesh::MeshBehaviour,
     request_path::{self, Part},
 };
 use serde::Deserialize;
@@ -42,7 +42,7 @@ const AMBIGUOUS_METHOD: &str = ".*[a-z].*";
 pub(super) fn predicates(
     item: &Value,
     denies: bool,
-    defaults: MeshDefaults,
+    behaviour: MeshBehaviour,
 ) -> Option<Vec<Predicate>> {
     if ["path", "method", "methods"]
         .iter()
@@ -67,7 +67,7 @@ pub(super) fn predicates(
 
         let mut patterns: Vec<_> = methods.into_iter().map(MatchPattern::Exact).collect();
         // A wider denial drains the inbound, which an upgrade alone must not do.
-        if denies && !patterns.is_empty() && defaults >= MeshDefaults::V0_5 {
+        if denies && !patterns.is_empty() && behaviour.denies_lower_case_methods {
             patterns.push(regex_pattern(AMBIGUOUS_METHOD.to_owned()));
         }
         let any = patterns.into_iter().map(|one| header(":method", one));

@@ -135,7 +135,7 @@ fn a_producers_health_check_waits_for_the_first_use_and_writes_no_file() {
 fn a_sidecar_follows_the_labels_of_its_mesh_and_the_extensions_of_its_envoy() {
     let mut bed = bed();
     let labels = [
-        (ikada_envoy::HTTP10_LABEL, ikada_envoy::HTTP10_ENABLED),
+        (ikada_model::labels::HTTP10, ikada_model::labels::ENABLED),
         (ikada_model::labels::DEFAULTS, "0.5.0"),
     ];
     let mesh = bed.node.world.mesh(MESH).unwrap().spec.parsed();

@@ -21,9 +21,8 @@ use std::{
 };
 
 /// The readiness port of `ikada-dp` answers this path with 200 unless its owner drains the proxy.
+/// Its query is a [`crate::mesh::WatchBehaviour`].
 pub const LAST_RESORT_PATH: &str = "/last-resort";
-/// This query of [`LAST_RESORT_PATH`] says that the mesh has at least the defaults of 0.5.0.
-pub const NEW_DEFAULTS_QUERY: &str = "defaults=0.5.0";
 /// The readiness port answers this path with 503 while the application listens but fails its calls.
 pub const ANSWERS_PATH: &str = "/last-resort/answers";
 

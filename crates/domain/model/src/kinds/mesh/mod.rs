@@ -1,13 +1,16 @@
 //! Mesh: what is known of it, and the typed view of its canonical spec.
 
+mod behaviour;
 pub(crate) mod ca;
-mod defaults;
 pub mod external_ca;
+pub mod installed;
 pub(crate) mod metrics;
 pub(crate) mod rules;
 mod semantics;
 
-pub use defaults::MeshDefaults;
+pub use behaviour::{
+    DEFAULTS_RELEASE, MeshBehaviour, OutboundLabels, WatchBehaviour, has_older_defaults, is_release,
+};
 pub use metrics::prometheus_conf;
 pub use semantics::{
     SELECTED_BY_LABELS, V2, V3, V3_SETTING, adopt_v3, asks_for_v3, lacks_display_name,

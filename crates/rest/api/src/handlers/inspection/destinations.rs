@@ -92,7 +92,7 @@ fn referred<'w>(
             .find(|d| d.zone().is_empty() || d.zone() == dataplane.zone())
             .or_else(|| of_any_zone(named(), &r.name).filter(|_| world.is_v3(mesh)));
     }
-    let site = CallSite::of_outbound(world.mesh_defaults(mesh), dataplane.zone());
+    let site = CallSite::of_outbound(world.mesh_behaviour(mesh), dataplane.zone());
     let port = r.port.to_string();
     nearest_with_labels(world.list_in(kind, mesh), &r.labels, &port, site)
 }
