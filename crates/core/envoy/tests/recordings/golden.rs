@@ -2,7 +2,8 @@
 //! the repository.
 //!
 //! A policy's file shows only what the policy changes, so that a change to the common part touches
-//! one file. `make golden` rewrites them.
+//! one file. The inputs have a Mesh without labels, as in Kuma. The files `installed-*` show what
+//! differs in the mesh of `ikada-cp init`. `make golden` rewrites all of them.
 
 use crate::{
     common::{Filler, yaml},
@@ -13,8 +14,8 @@ use ikada_envoy::{
     POLICIES, ProxyMetadata,
     bootstrap::{BootstrapParams, BootstrapRequest, Subject, generate, to_yaml},
 };
-use ikada_model::{Kind, ProxyKind, decode};
-use serde_json::{Value, json};
+use ikada_model::{Kind, ProxyKind, decode, mesh::installed};
+use serde_json::{Map, Value, json};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -35,8 +36,19 @@ pub fn add_policies(zone: &mut Filler, kind: &str) {
     }
 }
 
+/// The zone with a Mesh as in Kuma.
 pub fn zone() -> Filler {
     zone_of("mesh.yaml")
+}
+
+/// Gives the Mesh of a zone the labels of `ikada-cp init`.
+pub fn as_installed(mut zone: Filler) -> Filler {
+    let mut mesh = zone.world.mesh("default").unwrap().spec.parsed();
+    mesh["type"] = json!("Mesh");
+    mesh["name"] = json!("default");
+    mesh["labels"] = json!(installed::labels());
+    zone.put(&mesh);
+    zone
 }
 
 fn zone_of(file: &str) -> Filler {
@@ -98,53 +110,85 @@ fn changes(before: &Value, after: &Value) -> Option<Value> {
 
 #[test]
 fn each_type_of_proxy_without_policies() {
+    let installed = as_installed(zone());
     let zone = zone();
     for proxy in ["shop", "transparent", "ingress", "egress", "mesh-ingress"] {
-        assert_golden(&format!("proxy-{proxy}"), &generated(&zone, proxy));
+        let xds = generated(&zone, proxy);
+        let changed = changes(&xds, &generated(&installed, proxy));
+
+        assert_golden(&format!("proxy-{proxy}"), &xds);
+        assert_golden(&format!("installed-proxy-{proxy}"), &changed.into());
     }
+}
+
+#[test]
+fn the_initial_policies_of_the_installed_mesh() {
+    let mut zone = with_gateway(as_installed(zone()));
+    let both = |zone: &Filler| json!({"shop": generated(zone, "shop"), "edge": gateway_xds(zone)});
+    let before = both(&zone);
+
+    let policies = ikada_admission::default_policies("default", &installed::labels(), false);
+    for (kind, name, spec) in policies {
+        let policy = json!({"type": kind.name(), "mesh": "default", "name": name, "spec": spec});
+        zone.put_in_zone(&policy, ZONE);
+    }
+
+    let changed = changes(&before, &both(&zone)).unwrap();
+    assert_golden("installed-initial-policies", &changed);
 }
 
 /// A new row of [`POLICIES`] fails here until it has an input.
 #[test]
 fn each_policy_on_a_sidecar() {
-    for kind in POLICIES.iter().map(|policy| policy.kind) {
-        let proxy = if kind == Kind::MeshPassthrough {
-            "transparent"
-        } else {
-            "shop"
-        };
-        assert_change(zone(), proxy, kind, "policies");
-    }
+    let kinds = POLICIES.iter().map(|policy| policy.kind);
+    assert_policies("mesh.yaml", "policies", kinds, "installed-policies");
 }
 
-fn assert_change(mut zone: Filler, proxy: &str, kind: Kind, folder: &str) {
+/// Compares what each kind changes with its own file. The file `installed_name` has the kinds that
+/// change something else in the installed mesh.
+fn assert_policies(
+    mesh_file: &str,
+    folder: &str,
+    kinds: impl Iterator<Item = Kind>,
+    installed_name: &str,
+) {
+    let mut differing = Map::new();
+    for kind in kinds {
+        let in_kuma_mesh = change_by(zone_of(mesh_file), kind, folder);
+        let in_installed_mesh = change_by(as_installed(zone_of(mesh_file)), kind, folder);
+
+        assert_golden(kind.name(), &in_kuma_mesh);
+        if in_installed_mesh != in_kuma_mesh {
+            differing.insert(kind.name().to_owned(), in_installed_mesh);
+        }
+    }
+    assert_golden(installed_name, &differing.into());
+}
+
+/// Returns what the sample policies of a kind change in the proxy that shows them best.
+fn change_by(mut zone: Filler, kind: Kind, folder: &str) -> Value {
+    let proxy = match kind {
+        Kind::MeshPassthrough => "transparent",
+        // It reaches sidecars through the virtual IPs that a controller stores.
+        Kind::VirtualOutbound => "ingress",
+        _ => "shop",
+    };
+
     let before = generated(&zone, proxy);
-    for policy in yaml(&input(&format!("{folder}/{}.yaml", kind.name()))) {
-        decode::decode(kind, &policy)
-            .unwrap_or_else(|error| panic!("the input of {} is not valid: {error:?}", kind.name()));
-        zone.put_in_zone(&policy, ZONE);
-    }
-    let changed = changes(&before, &generated(&zone, proxy))
-        .unwrap_or_else(|| panic!("{} changes nothing", kind.name()));
-    assert_golden(kind.name(), &changed);
+    add_valid(&mut zone, &format!("{folder}/{}.yaml", kind.name()));
+    changes(&before, &generated(&zone, proxy))
+        .unwrap_or_else(|| panic!("{} changes nothing", kind.name()))
 }
 
-/// A VirtualOutbound reaches sidecars through the virtual IPs that a controller stores, so its file
-/// shows an ingress.
 #[test]
 fn each_legacy_policy() {
-    for kind in ikada_envoy::legacy_kinds().chain([Kind::ExternalService, Kind::VirtualOutbound]) {
-        assert_change(
-            zone_of("legacy/mesh.yaml"),
-            if kind == Kind::VirtualOutbound {
-                "ingress"
-            } else {
-                "shop"
-            },
-            kind,
-            "legacy",
-        );
-    }
+    let kinds = ikada_envoy::legacy_kinds().chain([Kind::ExternalService, Kind::VirtualOutbound]);
+    assert_policies(
+        "legacy/mesh.yaml",
+        "legacy",
+        kinds,
+        "installed-legacy-policies",
+    );
 }
 
 #[test]
@@ -293,29 +337,47 @@ fn a_raw_resource_replaces_the_one_with_its_inner_name() {
     );
 }
 
+fn add_valid(zone: &mut Filler, file: &str) {
+    for resource in yaml(&input(file)) {
+        let kind = resource["type"].as_str().and_then(Kind::by_name).unwrap();
+        decode::decode(kind, &resource)
+            .unwrap_or_else(|error| panic!("{kind} in {file} is not valid: {error:?}"));
+        zone.put_in_zone(&resource, ZONE);
+    }
+}
+
+fn with_gateway(mut zone: Filler) -> Filler {
+    let certificate = gateways::certificate().bundle();
+    zone.put(&gateways::secret("shop-example", &certificate));
+    add_valid(&mut zone, "gateway.yaml");
+    zone
+}
+
+fn gateway_xds(zone: &Filler) -> Value {
+    let mut xds = generated(zone, "edge");
+    xds[ikada_envoy::type_urls::SECRET]["cert.ecdsa:secret:shop-example"]["tlsCertificate"] =
+        "(new for each run)".into();
+    xds
+}
+
 #[test]
 fn a_gateway_and_its_policies() {
-    let mut zone = zone();
-    zone.put(&gateways::secret(
-        "shop-example",
-        &gateways::certificate().bundle(),
-    ));
-    let mut with = |file: &str| {
-        for resource in yaml(&input(file)) {
-            let kind = resource["type"].as_str().and_then(Kind::by_name).unwrap();
-            decode::decode(kind, &resource)
-                .unwrap_or_else(|error| panic!("{kind} in {file} is not valid: {error:?}"));
-            zone.put_in_zone(&resource, ZONE);
-        }
-        let mut xds = generated(&zone, "edge");
-        xds[ikada_envoy::type_urls::SECRET]["cert.ecdsa:secret:shop-example"]["tlsCertificate"] =
-            "(new for each run)".into();
-        xds
-    };
-    let plain = with("gateway.yaml");
-    let edited = with("gateway-policies.yaml");
+    let [(plain, edits), (installed_plain, installed_edits)] =
+        [zone(), as_installed(zone())].map(|zone| {
+            let mut zone = with_gateway(zone);
+            let plain = gateway_xds(&zone);
+            add_valid(&mut zone, "gateway-policies.yaml");
+            let edits = changes(&plain, &gateway_xds(&zone)).unwrap();
+            (plain, edits)
+        });
+
     assert_golden("proxy-gateway", &plain);
-    assert_golden("gateway-policies", &changes(&plain, &edited).unwrap());
+    assert_golden("gateway-policies", &edits);
+    assert_golden(
+        "installed-proxy-gateway",
+        &changes(&plain, &installed_plain).into(),
+    );
+    assert_golden("installed-gateway-policies", &installed_edits);
 }
 
 #[test]

@@ -206,7 +206,15 @@ fn check_sources(world: &World, route: &CallRoute) -> Result<(), Difference> {
         .retry_policy
         .as_ref()
         .and_then(|id| all([Kind::MeshRetry, Kind::Retry]).find(|policy| policy.name() == id.name));
-    let is_right = named.map_or(route.retries <= 1, |policy| {
+    // Without a policy, the installed mesh tries a failed connection five times in all.
+    let skips_instances = world
+        .mesh_behaviour("default")
+        .clients_skip_unreachable_instances;
+    let is_default = route.retries <= 1
+        || (skips_instances
+            && route.retries == 4
+            && route.retry_on.as_deref() == Some("connect-failure"));
+    let is_right = named.map_or(is_default, |policy| {
         has_setting(policy.spec.value(), "numRetries", &json!(route.retries))
     });
     require!(is_right, "why names the wrong retry policy", "{route:?}");

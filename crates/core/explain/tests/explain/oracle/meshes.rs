@@ -4,6 +4,7 @@
 //! has the TCP inbound `db`. The server `outside` is called directly or through an egress.
 
 use super::{machines, policies::Policies};
+use ikada_model::{Labels, mesh::installed};
 use ikada_testkit::free_port;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
@@ -166,9 +167,41 @@ pub enum Style {
     Mixed,
 }
 
+/// The labels of a Mesh. A seed has the same policies and requests with both.
+#[derive(Clone, Copy, Debug)]
+pub enum MeshLabels {
+    /// Those of `ikada-cp init`.
+    Installed,
+    /// None, as in Kuma.
+    Kuma,
+}
+
+impl MeshLabels {
+    /// They alternate from one number to the next, unless `IKADA_ORACLE_MESH` names one.
+    pub fn alternating(number: u64) -> MeshLabels {
+        match std::env::var("IKADA_ORACLE_MESH").as_deref() {
+            Ok("installed") => MeshLabels::Installed,
+            Ok("kuma") => MeshLabels::Kuma,
+            Ok(_) => panic!("IKADA_ORACLE_MESH must be installed or kuma"),
+            Err(_) if number.is_multiple_of(2) => MeshLabels::Kuma,
+            Err(_) => MeshLabels::Installed,
+        }
+    }
+
+    /// The Mesh `default` with these labels, and nothing else.
+    pub fn mesh(self) -> Value {
+        let labels = match self {
+            MeshLabels::Installed => installed::labels(),
+            MeshLabels::Kuma => Labels::new(),
+        };
+        json!({"type": "Mesh", "name": "default", "labels": labels})
+    }
+}
+
 /// What the policies of a mesh must fit.
 #[derive(Clone, Copy)]
 pub struct Shape {
+    pub labels: MeshLabels,
     pub style: Style,
     /// `meshServices.mode`.
     pub services: &'static str,
@@ -180,8 +213,8 @@ pub struct Shape {
 }
 
 pub fn mesh(shape: Shape, mtls: &str) -> Value {
-    let mut mesh =
-        json!({"type": "Mesh", "name": "default", "meshServices": {"mode": shape.services}});
+    let mut mesh = shape.labels.mesh();
+    mesh["meshServices"] = json!({"mode": shape.services});
     mesh["routing"] = json!({"zoneEgress": shape.has_egress && !mtls.is_empty()});
     if !mtls.is_empty() {
         mesh["mtls"] = json!({
@@ -514,6 +547,8 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
     };
     let external = if dice.percent(15) { kind } else { "" };
     let shape = Shape {
+        // The modes alternate with each seed, so four seeds have all combinations.
+        labels: MeshLabels::alternating(seed / 2),
         style,
         services,
         has_identity,

@@ -10,6 +10,8 @@
 //!
 //! `IKADA_ORACLE_SEEDS=7,500..2000 cargo test -p ikada-explain predictions_hold_on --
 //! --nocapture` runs these seeds, and `IKADA_ORACLE_GO_ON=1` lists every one that fails.
+//! Half of the seeds have the labels of the installed mesh, and the others none, as in Kuma.
+//! `IKADA_ORACLE_MESH=installed` or `kuma` gives all seeds the same.
 
 mod control;
 mod envoys;

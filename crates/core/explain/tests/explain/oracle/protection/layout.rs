@@ -3,7 +3,7 @@
 //! `client` calls `web` and `api`, which may share a proxy. The gateway `edge` has two hosts on one
 //! port, and both lead to `web`.
 
-use crate::oracle::meshes::{CLIENT, Dice, GATEWAY, Probe, TRUST_DOMAIN, address_of};
+use crate::oracle::meshes::{CLIENT, Dice, GATEWAY, MeshLabels, Probe, TRUST_DOMAIN, address_of};
 use ikada_model::kinds::{mesh_global_rate_limit, mesh_opa};
 use ikada_testkit::free_port;
 use serde_json::{Value, json};
@@ -79,6 +79,7 @@ pub enum Identified {
 
 #[derive(Debug)]
 pub struct Layout {
+    labels: MeshLabels,
     /// `meshServices.mode`.
     pub services: &'static str,
     pub mtls: Mtls,
@@ -101,7 +102,7 @@ pub fn policy(kind: &str, name: &str, spec: Value) -> Value {
 }
 
 impl Layout {
-    pub fn random(dice: &mut Dice, listeners: Listeners) -> Layout {
+    pub fn random(dice: &mut Dice, labels: MeshLabels, listeners: Listeners) -> Layout {
         let mut places = vec![(WEB, "web")];
         places.extend(dice.one(&[None, None, Some((WEB, "api")), Some((API, "api"))]));
         let mut servers = Vec::new();
@@ -115,6 +116,7 @@ impl Layout {
             });
         }
         Layout {
+            labels,
             services: dice.one(&[
                 "Disabled",
                 "Everywhere",
@@ -169,7 +171,7 @@ impl Layout {
     }
 
     fn mesh(&self) -> Value {
-        let mut mesh = json!({"type": "Mesh", "name": "default"});
+        let mut mesh = self.labels.mesh();
         mesh["meshServices"] = json!({"mode": self.services});
         let mode = match self.mtls {
             Mtls::Off => return mesh,

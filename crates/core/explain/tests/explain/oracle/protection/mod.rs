@@ -16,7 +16,7 @@ use super::{
     REPETITIONS,
     control::Control,
     envoys::Envoys,
-    meshes::{Dice, Ports},
+    meshes::{Dice, MeshLabels, Ports},
     seeds,
     traffic::{Seen, Traffic},
 };
@@ -102,7 +102,7 @@ impl Run {
 
     fn plan(&self, seed: u64) -> Plan {
         let mut dice = Dice::new(seed);
-        let layout = Layout::random(&mut dice, self.listeners);
+        let layout = Layout::random(&mut dice, MeshLabels::alternating(seed), self.listeners);
         Plan::random(dice, layout)
     }
 

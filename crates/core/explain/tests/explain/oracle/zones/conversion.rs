@@ -317,7 +317,7 @@ fn steps_keep_the_traffic_on_real_envoys() {
     if std::env::var_os("IKADA_ORACLE_SEEDS").is_some() {
         run(&seeds(0));
     } else {
-        run(&[2]);
+        run(&[2, 3]);
     }
 }
 

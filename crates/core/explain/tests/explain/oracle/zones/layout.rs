@@ -5,7 +5,7 @@
 //! MeshService `cart` gets producer policies. The server `outside` is called through an egress.
 
 use super::{
-    super::meshes::{self, Dice, EGRESS, Ports, Probe, Shape, Style, inbound},
+    super::meshes::{self, Dice, EGRESS, MeshLabels, Ports, Probe, Shape, Style, inbound},
     planes::{EAST, GLOBAL, WEST},
 };
 use ikada_model::labels::{DISPLAY_NAME, KUBERNETES_UID, NAMESPACE, ORIGIN, TAG_SERVICE, ZONE};
@@ -133,6 +133,7 @@ impl<'a> Layout<'a> {
             _ => "MeshExternalService",
         };
         let shape = Shape {
+            labels: MeshLabels::alternating(seed),
             style,
             services,
             has_identity: services == "Exclusive" && dice.percent(50),

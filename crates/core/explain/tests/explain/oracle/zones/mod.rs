@@ -147,13 +147,13 @@ fn run(seeds: &[u64]) {
     check_variety(&oracle.counts, seeds.len());
 }
 
-/// By default it runs a seed that has found a fault.
+/// By default it runs a seed that has found a fault, and one with the installed mesh.
 #[test]
 fn answers_of_a_global_hold_on_real_envoys() {
     if env::var_os("IKADA_ORACLE_SEEDS").is_some() {
         run(&seeds(0));
     } else {
-        run(&[300]);
+        run(&[300, 301]);
     }
 }
 

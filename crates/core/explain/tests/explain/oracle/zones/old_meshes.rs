@@ -4,7 +4,7 @@
 //! connection, so a few requests would not reach a second one.
 
 use super::{
-    super::meshes::{Dice, Probe, inbound},
+    super::meshes::{Dice, MeshLabels, Probe, inbound},
     layout::{Call, Write, ZonePorts, address_of, dataplane, in_mesh, zone_and_name},
     planes::{EAST, GLOBAL, WEST},
 };
@@ -283,16 +283,11 @@ pub fn of_seed(seed: u64, ports: &ZonePorts) -> OldMesh {
     } else {
         "STRICT"
     };
-    let body = json!({
-        "type": "Mesh",
-        "name": "default",
-        "mtls": {
-            "enabledBackend": "ca",
-            "backends": [{"name": "ca", "type": "builtin", "mode": mode}],
-        },
-        "meshServices": {"mode": dice.one(&["Disabled", "Disabled", "Everywhere"])},
-        "routing": {"localityAwareLoadBalancing": dice.percent(30)},
-    });
+    let backend = json!({"name": "ca", "type": "builtin", "mode": mode});
+    let mut body = MeshLabels::alternating(seed).mesh();
+    body["mtls"] = json!({"enabledBackend": "ca", "backends": [backend]});
+    body["meshServices"] = json!({"mode": dice.one(&["Disabled", "Disabled", "Everywhere"])});
+    body["routing"] = json!({"localityAwareLoadBalancing": dice.percent(30)});
     // As in a new mesh, inbounds have no timeout. The application then sees that of the client.
     let from =
         json!({"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "0s"}}});

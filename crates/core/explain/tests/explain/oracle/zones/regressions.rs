@@ -23,6 +23,7 @@ fn deploy(mode: &str) -> Deployment {
     let mesh = json!({
         "type": "Mesh",
         "name": "default",
+        "labels": ikada_model::mesh::installed::labels(),
         "meshServices": {"mode": mode},
         "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]},
         "routing": {"zoneEgress": true},
