@@ -91,7 +91,7 @@ async fn reopen_finds_everything() {
     })
     .await
     .unwrap();
-    assert!(*store.leadership().borrow());
+    store.leadership().wait_for(|leads| *leads).await.unwrap();
     let opened = start.elapsed();
     assert!(
         opened < Duration::from_secs(2),
