@@ -15,6 +15,9 @@ multizone:
       auth:
         # Zones get the keys of every mesh: none comes in without a token.
         type: zoneToken
+defaults:
+  # A mesh gets its initial policies when it is created, so README.md creates it with its labels.
+  skipMeshCreation: true
 apiServer:
   authn:
     # Callers on other machines need a user token: `ikadactl generate user-token`. "read" lets everybody look.
