@@ -4,7 +4,7 @@ import argparse
 import time
 from pathlib import Path
 
-from tests.system.harness import Json, Node, enter_sandbox, run, wait_until_equal
+from tests.system.harness import Json, Node, enter_sandbox, plain_mesh, run, wait_until_equal
 from tests.system.harness.sandbox import hide_cloud_credentials
 from tests.system.harness.vault import Vault
 
@@ -29,7 +29,7 @@ def connect(folder: Path, name: str, backend: Json, proxies: int) -> float:
         "instances": INSTANCES,
         "proxiesPerConnection": proxies_per_connection(proxies),
         "reach": {"services": min(20, services - 1), "transparent": True},
-        "mesh": {"resources": [{"type": "Mesh", "name": "default", "mtls": mtls}]},
+        "mesh": {"resources": [plain_mesh(mtls=mtls)]},
     }
     generator = LoadGenerator([node], scenario)
     generator.launch()

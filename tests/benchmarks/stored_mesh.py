@@ -13,7 +13,7 @@ from tests.system.harness import (
     dataplane,
     free_port,
     inbound,
-    mtls_mesh,
+    installed_mesh,
     resource,
     wait_until,
 )
@@ -121,7 +121,7 @@ class StoredMesh:
             link.start_global()
         else:
             self.node.start()
-        self.node.apply(mtls_mesh(meshServices={"mode": "Exclusive"}))
+        self.node.apply(installed_mesh())
         # A policy is admitted fastest while there are no proxies to check it against.
         store(self.node, self.policies())
 

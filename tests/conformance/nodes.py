@@ -15,7 +15,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from tests.system.harness import Cluster, Json, Node, ports, wait_until_equal
+from tests.system.harness import KUMA_DEFAULT_MESH, Cluster, Json, Node, ports, wait_until_equal
 from tests.system.harness.cluster import RAFT_TIMING
 
 START_TIMEOUT = 90
@@ -42,7 +42,7 @@ class CorpusNode(Node):
     """A node without controllers, in the mode and with the settings of a case."""
 
     def __init__(self, run: Any, program: str, scratch: str, name: str, case: Json) -> None:
-        super().__init__(Path(tempfile.mkdtemp(dir=scratch)), name)
+        super().__init__(Path(tempfile.mkdtemp(dir=scratch)), name, **KUMA_DEFAULT_MESH)
         self.run = run
         self.command = [os.path.abspath(program), "run", "--api-only"]
         self.dp_server = f"https://127.0.0.1:{self.dp_port}"

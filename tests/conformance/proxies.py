@@ -21,6 +21,7 @@ from collections.abc import Callable
 from typing import Any, TextIO
 
 from tests.system.harness import (
+    KUMA_DEFAULT_MESH,
     Failure,
     Json,
     Node,
@@ -169,7 +170,7 @@ class ProxyRunner:
         self.links = 0
         self.dir.mkdir()
         ip("link set lo up")
-        self.node = Node(self.dir, "cp", **SETTINGS)
+        self.node = Node(self.dir, "cp", **KUMA_DEFAULT_MESH, **SETTINGS)
         self.node.command[0] = os.path.abspath(task["cp"])
         self.node.start()
         self.dp_server = f"https://localhost:{self.node.dp_port}"

@@ -6,7 +6,16 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
-from tests.system.harness import PROGRAMS, Failure, Json, Node, Response, request, wait_until
+from tests.system.harness import (
+    KUMA_DEFAULT_MESH,
+    PROGRAMS,
+    Failure,
+    Json,
+    Node,
+    Response,
+    request,
+    wait_until,
+)
 
 
 def load_module(file: Path) -> Any:
@@ -38,7 +47,7 @@ class ReplayNode(Node):
     """A control plane whose errors are answers to compare. A `with` block starts and kills it."""
 
     def __init__(self, check: Any, folder: Path, program: Path = PROGRAMS / "ikada-cp") -> None:
-        super().__init__(folder)
+        super().__init__(folder, **KUMA_DEFAULT_MESH)
         self.check = check
         self.command[0] = program.absolute()
 

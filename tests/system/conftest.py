@@ -21,7 +21,6 @@ from tests.system.harness import (
     free_port,
     inbound,
     run,
-    wait_until,
 )
 from tests.system.harness.cluster import RAFT_TIMING
 from tests.system.harness.hub import create_hub
@@ -70,7 +69,6 @@ def node(folder: Path) -> Node:
     """A running control plane of one node, with the mesh `default`."""
     started = Node(folder, "cp", XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s")
     started.start()
-    wait_until(lambda: started.get("/meshes/default"), "the default mesh exists")
     return started
 
 

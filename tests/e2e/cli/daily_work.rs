@@ -1,6 +1,6 @@
 //! `get`, `edit`, `export` and `validate`, and kumactl's configuration file.
 
-use ikada_harness::{Node, WAIT_LIMIT, api_url, ctl, ctl_ok, program};
+use ikada_harness::{NO_DEFAULT_MESH, Node, WAIT_LIMIT, api_url, ctl, ctl_ok, program};
 use serde_json::{Value, json};
 use std::{fs, path::Path, process::Stdio};
 use tokio::{
@@ -225,10 +225,7 @@ async fn an_export_validates_and_applies_to_the_same_state() {
     }
     let (is_valid, said) = validate(&exported).await;
     assert!(is_valid, "{said}");
-    let env = [
-        ("KUMA_MULTIZONE_ZONE_NAME", "another"),
-        ("KUMA_DEFAULTS_SKIP_MESH_CREATION", "true"),
-    ];
+    let env = [("KUMA_MULTIZONE_ZONE_NAME", "another"), NO_DEFAULT_MESH];
     let empty = Node::start(other.path(), &env, &[]).await.unwrap();
     ctl_ok(Some(&empty), &["apply", "-f", file.to_str().unwrap()]).await;
     assert_eq!(ctl_ok(Some(&empty), &["export"]).await, exported);

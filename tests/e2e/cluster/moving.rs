@@ -1,7 +1,10 @@
 //! Proxies that move between the nodes of a cluster: nothing that they have is sent again.
 
 use crate::support::streams::{self, Connected, Proxy, Received};
-use ikada_harness::{Cluster, Node, Wait};
+use ikada_harness::{
+    Cluster, Node, Wait,
+    resources::{mesh, mesh_with},
+};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -82,11 +85,7 @@ fn has(received: &Received, name: &str) -> bool {
 #[tokio::test]
 async fn a_proxy_that_moves_to_another_node_is_sent_nothing_that_it_has() {
     let c = Cluster::start(3).await.unwrap();
-    let mtls = json!({
-        "type": "Mesh",
-        "name": "default",
-        "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]},
-    });
+    let mtls = mesh_with("default", json!({"mtls": mesh()["mtls"]}));
     c.nodes[0].api.apply(&mtls).await.unwrap();
     let mut channels = Vec::new();
     for node in &c.nodes {

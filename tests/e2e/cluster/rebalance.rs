@@ -4,7 +4,9 @@ use crate::proxies::mesh::LIMIT;
 use ikada_harness::{
     Cluster, Node, Sidecar,
     apps::{self, App},
-    envoy, free_port, wait_until,
+    envoy, free_port,
+    resources::mesh_with,
+    wait_until,
 };
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -43,7 +45,7 @@ async fn proxies_spread_after_a_rolling_restart_and_no_request_fails() {
     let mut c = Cluster::start(3).await.unwrap();
     let api = c.nodes[0].api.clone();
     let mtls = json!({"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]});
-    api.apply(&json!({"type": "Mesh", "name": "default", "mtls": mtls}))
+    api.apply(&mesh_with("default", json!({"mtls": mtls})))
         .await
         .unwrap();
     let allow = json!({"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]});

@@ -4,8 +4,8 @@
 use crate::support::recordings::Recording;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_harness::{
-    Global, Node, Sidecar, Traffic, WAIT_LIMIT, Zone, answers, api_url, apps::App, ctl, ctl_ok,
-    envoy, free_port, resources, shows, wait_until,
+    Global, KUMA_DEFAULT_MESH, Node, Sidecar, Traffic, WAIT_LIMIT, Zone, answers, api_url,
+    apps::App, ctl, ctl_ok, envoy, free_port, resources, shows, wait_until,
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fs, path::Path, time::SystemTime};
@@ -33,7 +33,8 @@ fn server_certificate(dir: &Path) -> [(&'static str, String); 2] {
 }
 
 async fn start(dir: &Path, name: &str, env: &[(&str, &str)]) -> Node {
-    Node::start(&dir.join(name), env, &[]).await.unwrap()
+    let env = [env, &[KUMA_DEFAULT_MESH]].concat();
+    Node::start(&dir.join(name), &env, &[]).await.unwrap()
 }
 
 async fn migrate(from: &str, to: &Node, flags: &[&str]) -> Value {
@@ -86,7 +87,7 @@ async fn running_proxies_move_without_a_failed_request() {
         .collect();
     let mut old = start(dir.path(), "old", &env).await;
     let mut new = start(dir.path(), "new", &env).await;
-    old.api.apply(&resources::mesh()).await.unwrap();
+    old.api.apply(&resources::kuma_mesh()).await.unwrap();
     old.api
         .apply(&resources::permission("Allow"))
         .await
@@ -212,6 +213,7 @@ async fn a_global_and_then_its_zone_are_replaced() {
     let env: Vec<(&str, &str)> = certificate
         .iter()
         .map(|(name, value)| (*name, value.as_str()))
+        .chain([KUMA_DEFAULT_MESH])
         .collect();
     let mut old = Global::start(&dir.path().join("old"), &env).await.unwrap();
     let mut new = Global::start(&dir.path().join("new"), &env).await.unwrap();
@@ -229,7 +231,7 @@ async fn a_global_and_then_its_zone_are_replaced() {
     let mut west = Zone::start(&dir.path().join("old"), "west", &link)
         .await
         .unwrap();
-    old.cp.api.apply(&resources::mesh()).await.unwrap();
+    old.cp.api.apply(&resources::kuma_mesh()).await.unwrap();
     old.cp
         .api
         .apply(&resources::permission("Allow"))
@@ -291,7 +293,7 @@ async fn a_global_and_then_its_zone_are_replaced() {
         .unwrap();
     shows(&west.cp, permissions, action("Deny")).await.unwrap();
 
-    let next = Zone::start(&dir.path().join("new"), "west", &[])
+    let next = Zone::start(&dir.path().join("new"), "west", &[KUMA_DEFAULT_MESH])
         .await
         .unwrap();
     migrate(&api_url(&west.cp), &next.cp, &["--prune"]).await;

@@ -3,7 +3,8 @@
 
 use crate::support::recordings::{Recording, bootstrap_masked, compare_configs, masked};
 use ikada_harness::{
-    Node, envoy, path_of,
+    KUMA_DEFAULT_MESH, Node, envoy, path_of,
+    resources::kuma_mesh,
     stock::{Features, StockEnvoy, bootstrap},
     wait_until,
 };
@@ -45,14 +46,10 @@ async fn a_stock_control_plane_answered_the_same() {
     let envoy = envoy();
     let live = ikada_testkit::shared("live");
     let dir = tempfile::tempdir().unwrap();
-    let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
-    cp.api
-        .apply(
-            &json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"},
-        "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}}),
-        )
+    let cp = Node::start(dir.path(), &[KUMA_DEFAULT_MESH], &[])
         .await
         .unwrap();
+    cp.api.apply(&kuma_mesh()).await.unwrap();
     let inputs = live.join("inputs");
     cp.api
         .apply(&yaml(&inputs.join("permit-all.yaml"))[0])
@@ -204,20 +201,7 @@ async fn a_stock_control_plane_answered_the_same() {
         for resource in applied.iter().rev() {
             match resource["type"].as_str() {
                 // Replaced what was there: put that back.
-                Some("Mesh") => drop(
-                    cp.api
-                        .apply(&json!({
-                            "type": "Mesh",
-                            "name": "default",
-                            "meshServices": {"mode": "Exclusive"},
-                            "mtls": {
-                                "enabledBackend": "ca-1",
-                                "backends": [{"name": "ca-1", "type": "builtin"}],
-                            },
-                        }))
-                        .await
-                        .unwrap(),
-                ),
+                Some("Mesh") => drop(cp.api.apply(&kuma_mesh()).await.unwrap()),
                 Some("MeshTrafficPermission") => drop(
                     cp.api
                         .apply(&yaml(&inputs.join("permit-all.yaml"))[0])
@@ -262,7 +246,9 @@ fn recorded_config(path: &Path) -> Value {
 async fn the_dp_server_answers_as_stock() {
     let live = ikada_testkit::shared("live");
     let dir = tempfile::tempdir().unwrap();
-    let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
+    let cp = Node::start(dir.path(), &[KUMA_DEFAULT_MESH], &[])
+        .await
+        .unwrap();
     let dataplane = &yaml(&live.join("inputs/cli.yaml"))[0];
     let request = |features: Value| {
         json!({

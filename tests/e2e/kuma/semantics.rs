@@ -16,7 +16,9 @@ use tokio::{
 };
 
 fn mesh(semantics: &str) -> Value {
-    json!({"type": "Mesh", "name": "default", "labels": {SEMANTICS: semantics}})
+    let mut mesh = ikada_harness::resources::mesh_with("default", json!({}));
+    mesh["labels"][SEMANTICS] = semantics.into();
+    mesh
 }
 
 fn resource(kind: &str, name: &str, spec: Value) -> Value {

@@ -390,3 +390,16 @@ fn the_scenarios_cover_exactly_the_pages_that_have_commands() {
         "add the page to a scenario, or put <!-- not run: REASON --> before its blocks"
     );
 }
+
+#[test]
+fn the_quick_start_creates_the_mesh_of_init() {
+    let page = Page::read("docs/start/quick-start.md");
+    let script = String::from_iter(page.blocks.iter().map(|block| block.text.as_str()));
+    let (_, rest) = script.split_once("cat > mesh.yaml <<'EOF'\n").unwrap();
+    let (mesh, _) = rest.split_once("EOF\n").unwrap();
+
+    let mesh = ikada_model::yaml::parse(mesh).unwrap();
+
+    assert_eq!(mesh, ikada_harness::resources::mesh());
+    assert!(script.contains("IKADA_DEFAULTS_SKIP_MESH_CREATION=true"));
+}

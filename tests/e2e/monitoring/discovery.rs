@@ -6,6 +6,7 @@ use super::{
 };
 use ikada_harness::{
     Node, Sidecar, envoy, free_port, init,
+    resources::mesh_with,
     resources::{ADDRESS, dataplane},
 };
 use ikada_model::JsonExt;
@@ -15,11 +16,10 @@ use std::{collections::BTreeMap, fs};
 fn mesh(port: u16) -> Value {
     let backend =
         json!({"name": "p", "type": "prometheus", "conf": {"port": port, "path": "/of-the-mesh"}});
-    json!({
-        "type": "Mesh",
-        "name": "default",
-        "metrics": {"enabledBackend": "p", "backends": [backend]},
-    })
+    mesh_with(
+        "default",
+        json!({"metrics": {"enabledBackend": "p", "backends": [backend]}}),
+    )
 }
 
 /// Waits until each discovery has exactly these targets, given as `URL HEALTH`, and until the two

@@ -5,6 +5,7 @@ use ikada_harness::{
     Node,
     apps::{self, App},
     envoy, free_port,
+    resources::mesh_with,
     stock::{Features, StockEnvoy},
     wait_until,
 };
@@ -177,7 +178,10 @@ async fn a_live_mesh_moves_to_identities_and_back() {
     // The mesh's own CA goes; everybody has an identity.
     let revision = cp
         .api
-        .apply(&json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}}))
+        .apply(&mesh_with(
+            "default",
+            json!({"meshServices": {"mode": "Exclusive"}}),
+        ))
         .await
         .unwrap();
     cp.propagation_ms(revision).await.unwrap();

@@ -1,7 +1,9 @@
 //! Start, stop, and everything that can be wrong with a start.
 
 use crate::support::streams::{self, AdsStream};
-use ikada_harness::{Api, Node, NodeConfig, Ports, Process, Program, program, wait_until};
+use ikada_harness::{
+    Api, KUMA_DEFAULT_MESH, Node, NodeConfig, Ports, Process, Program, program, wait_until,
+};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::{
@@ -286,9 +288,13 @@ async fn bundle_is_stored_verbatim_and_only_into_an_empty_store() {
                 targetPort: 8080, appProtocol: http}]}\nstatus: {vips: [{ip: 241.0.0.7}]}\n";
     fs::write(&bundle, text).unwrap();
     let load = bundle.display().to_string();
-    let mut cp = Node::start(dir.path(), &[], &["--load", &load, "--api-only"])
-        .await
-        .unwrap();
+    let mut cp = Node::start(
+        dir.path(),
+        &[KUMA_DEFAULT_MESH],
+        &["--load", &load, "--api-only"],
+    )
+    .await
+    .unwrap();
     let mesh = cp.api.get("/meshes/m").await.unwrap().json().unwrap();
     assert_eq!(
         (

@@ -1,7 +1,7 @@
 //! Random products of large accepted resources, on a node with little memory. The node stays up,
 //! restarts, and serves the other meshes.
 
-use ikada_harness::{Node, path_of, wait_until};
+use ikada_harness::{Node, path_of, resources::mesh_with, wait_until};
 use serde_json::{Value, json};
 use std::{process::Command, time::Duration};
 
@@ -249,12 +249,10 @@ async fn survives(seed: u64, products: &[usize]) {
         "backends": [{"name": "ca", "type": "builtin", "mode": "PERMISSIVE"}],
     });
     cp.api
-        .apply(&json!({
-            "type": "Mesh",
-            "name": "big",
-            "mtls": mtls,
-            "meshServices": {"mode": "Everywhere"},
-        }))
+        .apply(&mesh_with(
+            "big",
+            json!({"mtls": mtls, "meshServices": {"mode": "Everywhere"}}),
+        ))
         .await
         .unwrap();
     cp.api

@@ -6,6 +6,7 @@ use ikada_harness::{
     Node, Sidecar, answers,
     apps::App,
     ctl, ctl_ok, envoy, free_port,
+    resources::mesh_with,
     resources::{dataplane, mesh, outbound},
 };
 use serde_json::{Value, json};
@@ -165,7 +166,7 @@ async fn an_identity_switches_off_a_denial_by_tags(bed: &Bed) -> Result<()> {
 async fn a_protection_that_lets_a_request_pass_is_reported() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let cp = Node::start(dir.path(), &[], &[]).await?;
-    let plain = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Everywhere"}});
+    let plain = mesh_with("default", json!({"meshServices": {"mode": "Everywhere"}}));
     cp.api.apply(&plain).await?;
     let app = App::start("web").await?;
     let web_port = free_port()?;

@@ -5,6 +5,7 @@ use ikada_harness::{
     Node,
     apps::{App, get},
     envoy, free_port,
+    resources::mesh_with,
     stock::{Features, StockEnvoy},
     wait_until,
 };
@@ -43,10 +44,7 @@ async fn reaches(port: u16, what: &str) {
 }
 
 async fn recovers(cp: &Node, envoy: &Path, dir: &Path, mesh: &str, features: Features) {
-    cp.api
-        .apply(&json!({"type": "Mesh", "name": mesh}))
-        .await
-        .unwrap();
+    cp.api.apply(&mesh_with(mesh, json!({}))).await.unwrap();
     // Without mTLS the servers need no proxies. The database accepts connections and never answers.
     let app = App::start("web").await.unwrap();
     let database = TcpListener::bind("127.0.0.1:0").await.unwrap();

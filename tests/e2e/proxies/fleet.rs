@@ -3,6 +3,7 @@
 
 use ikada_harness::{
     Node, envoy,
+    resources::mesh_with,
     stock::{Features, StockEnvoy},
     wait_until,
 };
@@ -230,7 +231,7 @@ async fn run(scenario: &str) {
     let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
     let mtls = json!({"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]});
     cp.api
-        .apply(&json!({"type": "Mesh", "name": "default", "mtls": mtls}))
+        .apply(&mesh_with("default", json!({"mtls": mtls})))
         .await
         .unwrap();
     let mut envoys = Vec::new();

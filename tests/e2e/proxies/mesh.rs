@@ -23,8 +23,9 @@ use std::{
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 pub fn mesh(name: &str) -> Value {
-    json!({"type": "Mesh", "name": name, "meshServices": {"mode": "Exclusive"},
-        "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}})
+    let mut mesh = ikada_harness::resources::mesh();
+    mesh["name"] = name.into();
+    mesh
 }
 pub fn permission(action: &str) -> Value {
     json!({

@@ -1,8 +1,8 @@
 //! What people are shown of zones works: the demo, and the example with its commands.
 
 use ikada_harness::{
-    Node, WAIT_LIMIT, api_url, free_port, program, resources::permission, shows, wait_until,
-    workspace,
+    KUMA_DEFAULT_MESH, Node, WAIT_LIMIT, api_url, free_port, program, resources::permission, shows,
+    wait_until, workspace,
 };
 use std::{collections::BTreeMap, fs, path::PathBuf};
 use tokio::process::Command;
@@ -88,6 +88,8 @@ impl Machines {
             ("IKADA_RAFT_LISTEN", &*format!("127.0.0.1:{peer}")),
             ("IKADA_RAFT_NAME", name),
             ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &kds.to_string()),
+            // Only the example's files and commands decide about the mesh.
+            KUMA_DEFAULT_MESH,
         ];
         self.running.insert(
             name.to_owned(),
@@ -141,6 +143,11 @@ async fn on_prem_and_cloud_works_as_written() {
     for (name, cp) in &machines.running {
         shows(cp, "/meshes/default", |mesh| {
             mesh["mtls"]["enabledBackend"] == "ca-1"
+        })
+        .await
+        .unwrap();
+        shows(cp, "/meshretries", |all| {
+            all["total"] == 1 && !all.to_string().contains("perTryTimeout")
         })
         .await
         .unwrap();

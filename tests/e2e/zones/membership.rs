@@ -207,8 +207,11 @@ async fn a_zone_with_another_ca_waits_for_consent() {
         Zone::start(dir.path(), "west", &[])
     )
     .unwrap();
-    global.cp.api.apply(&resources::mesh()).await.unwrap();
-    zone.cp.api.apply(&resources::mesh()).await.unwrap();
+    // An unedited mesh of the global would give way to that of its first zone.
+    let mut edited = resources::mesh();
+    edited["networking"] = json!({"webSockets": true});
+    global.cp.api.apply(&edited).await.unwrap();
+    zone.cp.api.apply(&edited).await.unwrap();
     let any = json!([{"match": {"kuma.io/service": "*"}}]);
     zone.cp
         .api

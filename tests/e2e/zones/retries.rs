@@ -14,10 +14,8 @@ use tokio::net::TcpStream;
 async fn a_retry_reaches_another_instance_and_a_post_runs_once() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
-    let mut mesh = mesh();
-    mesh["labels"]["ikada.io/defaults"] = "0.5.0".into();
     let global = Global::start(dir.path(), &[]).await.unwrap();
-    global.cp.api.apply(&mesh).await.unwrap();
+    global.cp.api.apply(&mesh()).await.unwrap();
     global.cp.api.apply(&permission("Allow")).await.unwrap();
     let (east, west) = tokio::try_join!(
         global.zone(dir.path(), "east", &[]),

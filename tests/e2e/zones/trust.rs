@@ -12,6 +12,7 @@ use ikada_harness::{
     Global, answers,
     apps::App,
     envoy, free_port, ikadactl,
+    resources::mesh_with,
     resources::{ADDRESS, dataplane, mesh, outbound, permission},
     shows, wait_until,
 };
@@ -76,7 +77,7 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
         "ports": [{"name": "api", "port": server, "appProtocol": "http"}],
     });
     for written in [
-        json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}}),
+        mesh_with("default", json!({"meshServices": {"mode": "Exclusive"}})),
         identity(),
         external("http", &outside),
         resource("MeshMultiZoneService", "any", anywhere),

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Json, apps, resource, wait_until, wait_until_equal
+from tests.system.harness import Json, apps, plain_mesh, resource, wait_until, wait_until_equal
 from tests.system.harness.http import fetch, fetch_json
 from tests.system.harness.node import Node
 from tests.system.harness.ports import free_port
@@ -22,7 +22,7 @@ from tests.system.harness.traffic import Traffic
 pytestmark = pytest.mark.sandbox
 
 LOOPBACK = "127.0.0.1"
-MESH = {"type": "Mesh", "name": "default", "skipCreatingInitialPolicies": ["*"]}
+MESH = plain_mesh(skipCreatingInitialPolicies=["*"])
 FEATURES = {"sotw": [], "delta": ["feature-delta-grpc"]}
 
 

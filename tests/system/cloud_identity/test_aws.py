@@ -18,6 +18,7 @@ from tests.system.harness import (
     fetch,
     ip,
     paused,
+    plain_mesh,
     resource,
     run,
     wait_until,
@@ -166,7 +167,7 @@ def test_an_address_is_throttled_after_failed_logins(aws):
 @pytest.mark.scenario
 class TestLifeOfProxies:
     def test_the_example_task_calls_an_ec2_machine_of_another_account(self, aws, cp, folder):
-        cp.apply({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}})
+        cp.apply(plain_mesh(meshServices={"mode": "Exclusive"}))
         join(cp, folder / "db-1", "--auth-type=aws", "--port=5432", env=aws.instance_metadata("db"))
         example_task(cp, aws.roles["web"]).launch()
 

@@ -10,7 +10,7 @@ from tests.system.harness import (
     PROGRAMS,
     fetch,
     free_port,
-    mtls_mesh,
+    installed_mesh,
     new_certificate,
     run,
     secret,
@@ -132,7 +132,7 @@ class TestLifeOfProxies:
             "the first tokens have expired",
         )
         cp.restart()
-        cp.apply(mtls_mesh())
+        cp.apply(installed_mesh())
         wait_until(
             lambda: all("mTLS" in cp.insight(name) for name in ("web-1", "client-1")),
             "both have a certificate",

@@ -30,7 +30,6 @@ from tests.system.harness.waiting import TIMEOUT
 pytestmark = pytest.mark.sandbox
 
 # `ikada-cp init` of 0.4.0 gave its mesh these labels.
-LABELS = {"ikada.io/http10": "enabled", "ikada.io/initial-policies": "streaming"}
 PORTS = {"web": 8001, "slow": 8002, "orders": 8003, "broker": 8004, "db": 8005, "cache": 8006}
 # This is longer than Kuma's limits of a request and of an attempt.
 SLOW_SECONDS = 17
@@ -75,7 +74,7 @@ class Mesh:
 @pytest.fixture(scope="module")
 def mesh(folder: Path) -> Mesh:
     create_hub(folder)
-    node = start_mtls_node(folder, "Exclusive", labels=LABELS)
+    node = start_mtls_node(folder, "Exclusive")
     services: list[tuple[str, str, apps.Handler]] = [
         ("web", "http", apps.describe_request),
         ("slow", "http", answer_slowly),

@@ -26,7 +26,7 @@ from tests.system.harness import (
     free_port,
     inbound,
     ip,
-    mtls_mesh,
+    kuma_mesh,
     resource,
 )
 from tests.system.harness.hub import LOAD_ON_FIRST_USE
@@ -114,7 +114,7 @@ class Mesh:
     def __init__(self, folder: Path, has_zones: bool) -> None:
         self.home = Node(folder, "home", **SETTINGS)
         # A retry would hide a failed request.
-        mesh = mtls_mesh(skipCreatingInitialPolicies=["MeshRetry", "MeshCircuitBreaker"])
+        mesh = kuma_mesh(skipCreatingInitialPolicies=["MeshRetry", "MeshCircuitBreaker"])
         zones = Zones(self.home) if has_zones else None
         if zones:
             zones.start_global()

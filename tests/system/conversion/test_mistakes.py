@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Zones, dataplane, inbound, mtls_mesh, wait_until
+from tests.system.harness import Zones, dataplane, inbound, installed_mesh, wait_until
 
 from .mesh import SERVICE, permission
 
@@ -15,7 +15,7 @@ def test_steps_refuse_mistakes(folder: Path, zones: Zones) -> None:
     home = zones.global_cp
     east = zones.zones["east"]
     allowed = permission("web", "web", {SERVICE: "cart"})
-    home.apply(mtls_mesh(meshServices={"mode": "Exclusive"}), allowed)
+    home.apply(installed_mesh(), allowed)
     east.apply(dataplane("web-1", "127.0.0.2", [inbound("web", 8080)]))
     wait_until(lambda: home.get("/meshes/default/dataplanes")["items"], "the global has the proxy")
     steps = ["convert", "--steps", folder / "steps"]

@@ -5,7 +5,7 @@ import json
 import time
 from pathlib import Path
 
-from tests.system.harness import Json, Node, request, wait_until, wait_until_equal
+from tests.system.harness import Json, Node, plain_mesh, request, wait_until, wait_until_equal
 from tests.system.harness.vault import Vault
 
 TOKEN_IN_SECRET = {"token": {"secret": "vault-token"}}
@@ -23,12 +23,8 @@ def new_node(folder: Path, name: str = "cp", /, **settings: object) -> Node:
 
 def mesh_with(backend: Json, name: str = "default", lifetime: str = "1h") -> Json:
     backend = {"name": "ca", "dpCert": {"rotation": {"expiration": lifetime}}} | backend
-    return {
-        "type": "Mesh",
-        "name": name,
-        "skipCreatingInitialPolicies": ["*"],
-        "mtls": {"enabledBackend": "ca", "backends": [backend]},
-    }
+    mtls = {"enabledBackend": "ca", "backends": [backend]}
+    return plain_mesh(name, skipCreatingInitialPolicies=["*"], mtls=mtls)
 
 
 def rejection(node: Node, backend: Json) -> str:

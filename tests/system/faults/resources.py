@@ -1,6 +1,6 @@
 """The resources that the rows of several modules use."""
 
-from tests.system.harness import Json, mesh_gateway, resource
+from tests.system.harness import Json, mesh_gateway, plain_mesh, resource
 
 
 def external_service(name: str, **more: object) -> Json:
@@ -22,4 +22,4 @@ def provided_ca(name: str, **more: object) -> Json:
         "type": "provided",
         "conf": {"cert": {"secret": "ca-cert"}, "key": {"secret": "ca-key"}},
     } | more
-    return {"type": "Mesh", "name": name, "mtls": {"enabledBackend": "ca", "backends": [backend]}}
+    return plain_mesh(name, mtls={"enabledBackend": "ca", "backends": [backend]})

@@ -5,7 +5,7 @@ Those of proxies and zones are in test_proxies.py and test_zones.py.
 
 import pytest
 
-from tests.system.harness import Json, KeyPair, Node, mtls_mesh, resource, secret
+from tests.system.harness import Json, KeyPair, Node, installed_mesh, resource, secret
 from tests.system.harness.vault import Vault
 
 from .clocks import certificate, expiring_token
@@ -125,7 +125,7 @@ def test_gateway_certificate_expires(node, folder, fault):
         {"protocol": "HTTPS", "tls": {"mode": "TERMINATE", "certificates": [{"secret": "edge"}]}}
     )
     node.apply(
-        mtls_mesh("secure"),
+        installed_mesh("secure"),
         secret("edge", certificate(folder, "edge", days_left=20).text(), "secure"),
         edge,
     )
@@ -149,7 +149,7 @@ def tls_service(name: str, **sources: str) -> Json:
 def test_client_certificate_expires(node, folder, fault):
     service = tls_service("bank", clientCert="bank-cert", clientKey="bank-key")
     node.apply(
-        mtls_mesh("secure"),
+        installed_mesh("secure"),
         *certificate(folder, "client", days_left=20).secrets("bank", "secure"),
         service,
     )
@@ -169,7 +169,7 @@ def test_ca_of_an_external_service_expires(node, folder, fault):
         "tags": {"kuma.io/service": "shop"},
     }
     node.apply(
-        mtls_mesh("secure"),
+        installed_mesh("secure"),
         secret("shop-ca", old, "secure"),
         service | {"networking": {"address": "127.0.0.1:9", "tls": tls}},
     )
@@ -185,7 +185,7 @@ def test_ca_of_an_external_service_expires(node, folder, fault):
 @row("client-certificate-unusable", fix="Store the certificate and key")
 def test_client_certificate_is_missing(node, folder, fault):
     node.apply(
-        mtls_mesh("secure"), tls_service("mail", clientCert="mail-cert", clientKey="mail-key")
+        installed_mesh("secure"), tls_service("mail", clientCert="mail-cert", clientKey="mail-key")
     )
     fault.wait_until_reported()
     node.apply(*certificate(folder, "client").secrets("mail", "secure"))

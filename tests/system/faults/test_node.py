@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.system.harness import Failure, Json, free_port, mtls_mesh, resource, secret
+from tests.system.harness import Failure, Json, free_port, installed_mesh, resource, secret
 
 from .clocks import faketime, shifted
 from .disks import allow_slow_disk, delay_syncs, fill_disk, write_entries
@@ -199,7 +199,7 @@ def test_permission_allows_a_label_in_any_namespace(node, fault):
 def test_virtual_ips_run_out(node, fault):
     services = [external_service(f"db-{number}") for number in range(3)]
     node.restart(IPAM_MESH_EXTERNAL_SERVICE_CIDR="242.0.0.0/31")
-    node.apply(mtls_mesh("secure"), *services)
+    node.apply(installed_mesh("secure"), *services)
     fault.wait_until_reported()
     node.restart(IPAM_MESH_EXTERNAL_SERVICE_CIDR="")
     fault.wait_until_cleared()
@@ -240,8 +240,8 @@ def test_host_names_exceed_the_budget(node, fault):
 def test_gateway_claims_a_foreign_name(node, fault):
     listener = {"protocol": "HTTP", "crossMesh": True}
     node.apply(
-        mtls_mesh("secure"),
-        mtls_mesh("other"),
+        installed_mesh("secure", meshServices={"mode": "Disabled"}),
+        installed_mesh("other", meshServices={"mode": "Disabled"}),
         gateway(listener | {"hostname": "login.example.org"}),
     )
     fault.wait_until_reported()

@@ -11,6 +11,7 @@ from tests.system.harness import (
     fetch,
     free_port,
     ip,
+    plain_mesh,
     resource,
     run,
     secret,
@@ -357,4 +358,4 @@ def test_ca_has_the_wrong_key(mesh, folder, monitor, fault):
     fault.wait_until_reported()
     mesh.node.apply(*ca.secrets("ca"))
     fault.wait_until_cleared()
-    mesh.node.apply({"type": "Mesh", "name": "default"})
+    mesh.node.apply(plain_mesh())

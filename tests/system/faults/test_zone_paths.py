@@ -22,7 +22,7 @@ from tests.system.harness import (
     dataplane,
     free_port,
     inbound,
-    mtls_mesh,
+    installed_mesh,
     run,
     wait_until,
     wait_until_equal,
@@ -50,7 +50,7 @@ class TwoZones:
         monitor.start([self.global_cp, self.east])
         self.global_cp.use_memory_disk()
         self.zones.start_global()
-        mesh = mtls_mesh(meshServices={"mode": "Everywhere"}, routing={"zoneEgress": True})
+        mesh = installed_mesh(meshServices={"mode": "Everywhere"}, routing={"zoneEgress": True})
         self.global_cp.apply(mesh, allow_all())
         for node in (self.east, self.west):
             node.use_memory_disk()

@@ -17,6 +17,7 @@ from tests.system.harness import (
     inbound,
     mesh_gateway,
     new_certificate,
+    plain_mesh,
     request,
     resource,
     secret,
@@ -69,7 +70,7 @@ def set_header(name: str, value: str) -> Json:
 
 
 def exclusive_mesh(**fields: object) -> Json:
-    return {"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}} | fields
+    return plain_mesh(meshServices={"mode": "Exclusive"}) | fields
 
 
 def identity() -> Json:

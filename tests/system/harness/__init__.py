@@ -11,7 +11,7 @@ docs/contribute/system-tests.md explains how to write and run a test.
     traffic       `Traffic`: requests in the background
     ports         `free_port`
     process       `Process`: a program with a working directory and a log
-    resources     Builders of Kuma's resources
+    resources     Builders of Kuma's resources, and `installed_mesh`
     certificates  `new_certificate`
     node          `Node`: one ikada-cp, with its REST API and ikadactl
     cluster       `Cluster`: nodes that have joined each other
@@ -41,7 +41,7 @@ from .hub import HUB, HubSidecar
 from .kubelet import Kubelet
 from .kubernetes import Kubernetes
 from .machine import Machine
-from .node import Node
+from .node import KUMA_DEFAULT_MESH, Node
 from .ports import free_port
 from .process import Process, cpu_seconds, memory_bytes, paused
 from .programs import ENVOY, PROGRAMS, ROOT, TARGET, attempt, ip, run
@@ -50,8 +50,10 @@ from .resources import (
     allow_all,
     dataplane,
     inbound,
+    installed_mesh,
+    kuma_mesh,
     mesh_gateway,
-    mtls_mesh,
+    plain_mesh,
     resource,
     secret,
 )
@@ -67,6 +69,7 @@ __all__ = [
     "HUB",
     "IS_CA",
     "IS_NOT_CA",
+    "KUMA_DEFAULT_MESH",
     "PROGRAMS",
     "ROOT",
     "TARGET",
@@ -96,12 +99,14 @@ __all__ = [
     "fetch_json",
     "free_port",
     "inbound",
+    "installed_mesh",
     "ip",
+    "kuma_mesh",
     "memory_bytes",
     "mesh_gateway",
-    "mtls_mesh",
     "new_certificate",
     "paused",
+    "plain_mesh",
     "request",
     "resource",
     "run",

@@ -11,7 +11,7 @@ from pathlib import Path
 from .http import REQUEST_TIMEOUT, Response, fetch, request
 from .node import Node
 from .programs import ENVOY, PROGRAMS, ip, run
-from .resources import Json, mtls_mesh, resource
+from .resources import Json, installed_mesh, resource
 from .sandbox import require_sandbox
 from .sidecar import Sidecar
 from .waiting import TIMEOUT
@@ -40,12 +40,12 @@ def create_hub(folder: Path) -> None:
 
 
 def start_mtls_node(folder: Path, mesh_services: str, **mesh_fields: object) -> Node:
-    """Starts a node whose mesh has strict mTLS, and a permission with `from` for all clients."""
+    """Starts a node with the installed mesh, and a permission with `from` for all clients."""
     node = Node(
         folder, DEFAULTS_SKIP_MESH_CREATION="true", XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s"
     )
     node.start()
-    node.apply_batch(mtls_mesh(meshServices={"mode": mesh_services}) | mesh_fields)
+    node.apply_batch(installed_mesh(meshServices={"mode": mesh_services}) | mesh_fields)
     allow = {"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}
     node.apply_batch(resource("MeshTrafficPermission", "all", {"from": [allow]}))
     return node

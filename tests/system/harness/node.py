@@ -9,15 +9,22 @@ from .http import fetch, fetch_json, request
 from .ports import free_port
 from .process import Process
 from .programs import PROGRAMS, attempt, run
-from .resources import Json
+from .resources import Json, plain_mesh
 from .sandbox import require_sandbox
 from .waiting import TIMEOUT, wait_for_success
+
+SKIP_MESH_CREATION = "DEFAULTS_SKIP_MESH_CREATION"
+# With this setting, a node creates the mesh `default` by itself, without labels as in Kuma.
+KUMA_DEFAULT_MESH = {SKIP_MESH_CREATION: ""}
 
 
 class Node(Process):
     """A control plane on free ports. It founds a new cluster unless `Cluster.join` is called.
 
     `settings` are environment variables without their prefix, such as `MODE="global"`.
+
+    A new cluster that has no global gets the mesh `default` with the labels and initial policies
+    of an installation, unless the test sets DEFAULTS_SKIP_MESH_CREATION.
     """
 
     # The folder with ikada-cp and ikadactl.
@@ -48,11 +55,16 @@ class Node(Process):
             RAFT_LISTEN=f"127.0.0.1:{self.peer_port}",
             RAFT_NAME=name,
             RAFT_NEW_CLUSTER="true",
+            DEFAULTS_SKIP_MESH_CREATION="true",
         )
+        self.installs_mesh = SKIP_MESH_CREATION not in settings
+        self.lacks_mesh = False
         self.set(**settings)
 
     def set(self, **settings: object) -> None:
         """Sets variables for the next start. An empty one counts as not set."""
+        if SKIP_MESH_CREATION in settings:
+            self.installs_mesh = False
         self.env |= {f"IKADA_{name}": str(value) for name, value in settings.items()}
 
     def use_memory_disk(self) -> None:
@@ -64,9 +76,20 @@ class Node(Process):
         run("mount", "-t", "tmpfs", "-o", "size=128m", "tmpfs", self.disk)
         self.set(RAFT_SEGMENT_BYTES=1 << 20, BACKUP_DIRECTORY=self.home / "backups")
 
+    def launch(self) -> None:
+        self.lacks_mesh = self.installs_mesh and self._founds_cluster_without_global()
+        super().launch()
+
+    def _founds_cluster_without_global(self) -> bool:
+        others = ("IKADA_RAFT_JOIN_ADDRESSES", "IKADA_MULTIZONE_ZONE_GLOBAL_ADDRESS")
+        return not any(map(self.env.get, others)) and not any(self.data.glob("*"))
+
     def wait_until_ready(self, timeout: float = TIMEOUT) -> None:
         url = f"{self.diagnostics}/ready"
         self.wait_while_running(lambda: request(url).ok, f"{self.name} is ready", timeout)
+        if self.lacks_mesh:
+            self.fetch("/meshes/default", "PUT", plain_mesh())
+            self.lacks_mesh = False
 
     def start(self) -> None:
         self.launch()

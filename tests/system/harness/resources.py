@@ -1,9 +1,15 @@
 """Builders of Kuma's resources in their REST form."""
 
 import base64
+import json
 from typing import Any
 
+from .programs import ROOT
+
 Json = dict[str, Any]
+
+# The Mesh that `ikada-cp init` creates.
+INSTALLED_MESH = ROOT / "crates/domain/model/assets/installed-mesh.json"
 
 
 def resource(kind: str, name: str, spec: Json, mesh: str = "default") -> Json:
@@ -16,8 +22,19 @@ def secret(name: str, text: str, mesh: str | None = "default") -> Json:
     return scope | {"name": name, "data": base64.b64encode(text.encode()).decode()}
 
 
-def mtls_mesh(name: str = "default", **fields: object) -> Json:
-    """Returns a Mesh with strict mTLS from the builtin CA."""
+def installed_mesh(name: str = "default", **fields: object) -> Json:
+    """Returns the Mesh of `ikada-cp init`, which has strict mTLS and only MeshServices."""
+    mesh: Json = json.loads(INSTALLED_MESH.read_text())
+    return mesh | {"name": name, **fields}
+
+
+def plain_mesh(name: str = "default", **fields: object) -> Json:
+    """Returns a Mesh with the labels of `installed_mesh`, and with only these fields."""
+    return {"type": "Mesh", "name": name, "labels": installed_mesh()["labels"], **fields}
+
+
+def kuma_mesh(name: str = "default", **fields: object) -> Json:
+    """Returns a Mesh with strict mTLS and without labels, as Kuma or an older release has it."""
     mtls = {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}
     return {"type": "Mesh", "name": name, "mtls": mtls, **fields}
 

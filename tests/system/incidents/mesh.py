@@ -22,7 +22,7 @@ from tests.system.harness import (
     dataplane,
     free_port,
     inbound,
-    mtls_mesh,
+    installed_mesh,
     run,
     wait_for_success,
 )
@@ -71,7 +71,9 @@ def outbound(service: str, zone: str) -> Json:
 def mesh(**fields: object) -> Json:
     # Retries would hide a bad instance.
     return (
-        mtls_mesh(meshServices={"mode": "Everywhere"}, skipCreatingInitialPolicies=["MeshRetry"])
+        installed_mesh(
+            meshServices={"mode": "Everywhere"}, skipCreatingInitialPolicies=["MeshRetry"]
+        )
         | fields
     )
 

@@ -74,7 +74,8 @@ class KubernetesNode(Node):
         /,
         **settings: object,
     ) -> None:
-        super().__init__(kubernetes.folder, name)
+        # On Kubernetes, the node itself creates the mesh of an installation.
+        super().__init__(kubernetes.folder, name, DEFAULTS_SKIP_MESH_CREATION="")
         self.webhook_port: int = free_port()
         self.webhooks: str = f"https://{HOST}:{self.webhook_port}"
         self.dp_server: str = f"https://{HOST}:{self.dp_port}"

@@ -5,7 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Kubernetes, wait_for_success, wait_until, wait_until_equal
+from tests.system.harness import (
+    Kubernetes,
+    installed_mesh,
+    wait_for_success,
+    wait_until,
+    wait_until_equal,
+)
 
 from . import example
 from .comparison.differences import Difference
@@ -89,7 +95,7 @@ def uses_mtls(site: Site) -> bool:
 def test_workloads_enter_a_permissive_mesh_without_a_failed_call(kubernetes, installed, mode):
     name = f"gradual-{mode.lower()}"
     spec = mtls_spec(mode="PERMISSIVE") | {"meshServices": {"mode": mode}}
-    kubernetes.apply(custom("Mesh", name, spec))
+    kubernetes.apply(custom("Mesh", name, spec, labels=installed_mesh()["labels"]))
     allow_all(kubernetes, name)
     site = Site(kubernetes, name)
     site.create(OUTSIDE | {"kuma.io/mesh": name})

@@ -243,7 +243,7 @@ class TestSidecar:
         (policy(inline("package p\n\nallow if { http.send({}) }")), "line 3: http.send"),
         (with_agent_config("bundles: {a: {service: b}}"), "bundles is not supported"),
         (
-            policy({"rego": {"secret": "default.ca-builtin-key-ca"}}),
+            policy({"rego": {"secret": "default.ca-builtin-key-ca-1"}}),
             "does not begin with a package",
         ),
     ],

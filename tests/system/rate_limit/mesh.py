@@ -17,7 +17,7 @@ from tests.system.harness import (
     Process,
     allow_all,
     free_port,
-    mtls_mesh,
+    installed_mesh,
     resource,
     run,
     wait_until,
@@ -134,7 +134,7 @@ class Mesh:
         self.node = Node(folder, XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s")
         self.node.use_memory_disk()
         self.node.start()
-        self.node.apply(mtls_mesh(meshServices={"mode": "Exclusive"}))
+        self.node.apply(installed_mesh())
         # A test reaches one chosen instance with a request without mTLS.
         permissive = {
             "targetRef": {"kind": "Dataplane", "labels": {"app": "web"}},

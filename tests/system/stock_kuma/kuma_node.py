@@ -18,7 +18,7 @@ class KumaNode(Node):
 
     def __init__(self, folder: Path, name: str = "kuma", /, **settings: object) -> None:
         require_sandbox()
-        super().__init__(folder, name)
+        super().__init__(folder, name, DEFAULTS_SKIP_MESH_CREATION="false")
         self.command = [KUMA_CP, "run"]
         self.env["HOME"] = str(self.home)
         self.ca = self.data / "kuma-cp.crt"

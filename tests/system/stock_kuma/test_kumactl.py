@@ -2,7 +2,15 @@
 
 import pytest
 
-from tests.system.harness import HUB, Failure, Node, free_port, resource, wait_until_equal
+from tests.system.harness import (
+    HUB,
+    KUMA_DEFAULT_MESH,
+    Failure,
+    Node,
+    free_port,
+    resource,
+    wait_until_equal,
+)
 
 from .kuma_node import KumaNode
 from .kumactl import StockKumactl
@@ -19,6 +27,7 @@ def node(hub, folder):
         folder,
         API_SERVER_HTTPS_ENABLED="true",
         API_SERVER_HTTPS_PORT=HTTPS_PORT,
+        **KUMA_DEFAULT_MESH,
         XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s",
     )
     started.start()

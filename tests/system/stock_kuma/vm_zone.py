@@ -16,8 +16,8 @@ from tests.system.harness import (
     dataplane,
     free_port,
     inbound,
+    kuma_mesh,
     mesh_gateway,
-    mtls_mesh,
     resource,
     wait_until,
 )
@@ -29,7 +29,7 @@ from .vm_calls import DENIED, ExpectedCall
 
 def mesh_without_retries(mesh_services: str) -> Json:
     """A retry would hide a failed call."""
-    return mtls_mesh(
+    return kuma_mesh(
         meshServices={"mode": mesh_services}, skipCreatingInitialPolicies=["MeshRetry"]
     )
 

@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.system.harness import (
+    KUMA_DEFAULT_MESH,
     PROGRAMS,
     Json,
     Node,
@@ -47,6 +48,7 @@ ONLY_ON_GLOBAL = ("Mesh", "Secret", "MeshMultiZoneService", "MeshIdentity", *LEG
 ABSENCE_SECONDS = 20
 WEB_PORT = 18080
 SETTINGS = {
+    **KUMA_DEFAULT_MESH,
     "XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL": "1s",
     "ACCESS_TYPE": "rbac",
     "XDS_DATAPLANE_DEREGISTRATION_DELAY": "1h",

@@ -11,6 +11,10 @@
 //! | Applications and requests | [`apps`] and [`Traffic`] |
 //! | A wait | [`wait_until`], or the [`Wait`] behind it for a loop that keeps state |
 //!
+//! A new cluster gets the mesh `default` with the labels and initial policies of an installation.
+//! [`resources::mesh`] adds the mTLS of `ikada-cp init`. A test of Kuma's behaviour or of an older
+//! mesh asks for [`KUMA_DEFAULT_MESH`] and [`resources::kuma_mesh`].
+//!
 //! This crate uses nothing above the layer `domain`, so it compiles beside the control plane.
 
 mod api;
@@ -32,7 +36,7 @@ pub use api::{Api, ApiAnswer, api_url, init, path_of, shows};
 pub use cluster::{Cluster, RAFT_TIMING};
 pub use ctl::{ctl, ctl_ok, ikadactl};
 pub use ikada_testkit::{envoy, find_envoy, free_port, program, workspace};
-pub use node::{Node, NodeConfig, Ports};
+pub use node::{KUMA_DEFAULT_MESH, NO_DEFAULT_MESH, Node, NodeConfig, Ports};
 pub use process::{Process, Program};
 pub use sidecar::Sidecar;
 pub use traffic::{Traffic, answers};

@@ -1,6 +1,6 @@
 //! One node of a control plane: `ikada-cp run` as a process.
 
-use crate::{Api, Process, Program, WAIT_LIMIT, Wait, free_port};
+use crate::{Api, Process, Program, WAIT_LIMIT, Wait, free_port, resources};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::{
@@ -10,6 +10,12 @@ use std::{
     process::Command,
     time::Duration,
 };
+
+const SKIP_MESH_CREATION: &str = "KUMA_DEFAULTS_SKIP_MESH_CREATION";
+/// With this setting, a node creates the mesh `default` by itself, without labels as in Kuma.
+pub const KUMA_DEFAULT_MESH: (&str, &str) = (SKIP_MESH_CREATION, "");
+/// With this setting, a node starts without a mesh.
+pub const NO_DEFAULT_MESH: (&str, &str) = (SKIP_MESH_CREATION, "true");
 
 /// The ports on which a node listens.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +57,8 @@ pub struct NodeConfig {
     program: Program,
     dir: PathBuf,
     is_dir_current: bool,
+    /// Whether the harness creates the mesh `default`, as `ikada-cp init` does.
+    installs_mesh: bool,
     ports: Ports,
     env: Vec<(String, OsString)>,
     args: Vec<OsString>,
@@ -58,16 +66,19 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     /// Configures the usual node of a test: the built program on free ports, with its data in
-    /// `dir/data`.
+    /// `dir/data`. If it founds a cluster that has no global, it gets the installed mesh.
     pub fn new(dir: &Path) -> Result<NodeConfig> {
-        Ok(NodeConfig::bare(Program::built()?, dir)
+        let mut config = NodeConfig::bare(Program::built()?, dir)
             .ports(Ports::free()?)
             .env("KUMA_API_SERVER_HTTPS_ENABLED", "false")
             .env("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", "0")
             .env("IKADA_RAFT_NEW_CLUSTER", "true")
             // A large write can take an unoptimized node longer than the default.
             .env("IKADA_RAFT_PROPOSAL_DEADLINE", "60s")
-            .env("IKADA_DATA_DIR", dir.join("data")))
+            .env("IKADA_DATA_DIR", dir.join("data"))
+            .envs(&[NO_DEFAULT_MESH]);
+        config.installs_mesh = true;
+        Ok(config)
     }
 
     /// Leaves every setting at the program's default. The log and a join token go into `dir`.
@@ -76,6 +87,7 @@ impl NodeConfig {
             program,
             dir: dir.to_owned(),
             is_dir_current: false,
+            installs_mesh: false,
             ports: Ports::DEFAULT,
             env: Vec::new(),
             args: Vec::new(),
@@ -98,6 +110,7 @@ impl NodeConfig {
     }
 
     pub fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> NodeConfig {
+        self.installs_mesh &= name != SKIP_MESH_CREATION;
         self.env.push((name.to_owned(), value.as_ref().to_owned()));
         self
     }
@@ -158,11 +171,18 @@ impl NodeConfig {
     /// Starts the node without waiting.
     pub fn launch(self) -> Result<Node> {
         Ok(Node {
+            lacks_mesh: self.installs_mesh && self.founds_cluster_without_global(),
             process: self.spawn()?,
             api: Api::new(self.ports.api)?,
             ports: self.ports,
             config: self,
         })
+    }
+
+    fn founds_cluster_without_global(&self) -> bool {
+        let is_set = |setting: &str| self.env.iter().any(|(name, _)| name.ends_with(setting));
+        let joins = is_set("RAFT_JOIN_ADDRESSES") || self.args.iter().any(|it| it == "--join");
+        !joins && !is_set("ZONE_GLOBAL_ADDRESS") && !self.dir.join("data").exists()
     }
 
     fn spawn(&self) -> Result<Process> {
@@ -182,6 +202,8 @@ pub struct Node {
     pub api: Api,
     pub ports: Ports,
     config: NodeConfig,
+    /// Whether the harness has yet to create the mesh `default`.
+    lacks_mesh: bool,
 }
 
 impl Node {
@@ -213,6 +235,14 @@ impl Node {
             wait.retry("")
                 .await
                 .with_context(|| self.process.describe())?;
+        }
+
+        if std::mem::take(&mut self.lacks_mesh) {
+            let mesh = resources::mesh_with("default", json!({}));
+            self.api.apply(&mesh).await.context(
+                "cannot create the installed mesh; if the node rejects such writes, start it with \
+                 KUMA_DEFAULT_MESH or NO_DEFAULT_MESH",
+            )?;
         }
         Ok(())
     }

@@ -2,15 +2,32 @@
 
 use crate::free_port;
 use anyhow::Result;
+use ikada_model::mesh::installed;
 use serde_json::{Value, json};
 
 /// The address of proxies. A proxy at 127.0.0.1 would get no listener for Envoy's admin interface.
 pub const ADDRESS: &str = "127.0.0.2";
 
-/// The mesh `default` with mTLS and MeshServices.
+/// The mesh `default` as `ikada-cp init` creates it, with mTLS and MeshServices.
 pub fn mesh() -> Value {
-    json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"},
-        "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}})
+    installed::mesh()
+}
+
+/// A mesh with the labels of [`mesh`], and with only these fields.
+pub fn mesh_with(name: &str, mut fields: Value) -> Value {
+    fields["type"] = "Mesh".into();
+    fields["name"] = name.into();
+    fields["labels"] = json!(installed::labels());
+    fields
+}
+
+/// [`mesh`] without its labels, as Kuma or an older release has it. It has Kuma's initial policies
+/// only on a node with [`crate::KUMA_DEFAULT_MESH`].
+pub fn kuma_mesh() -> Value {
+    let mut mesh = installed::mesh_spec();
+    mesh["type"] = "Mesh".into();
+    mesh["name"] = installed::MESH.into();
+    mesh
 }
 
 /// A permission that says `Allow` or `Deny` to all traffic of that mesh.

@@ -7,7 +7,7 @@ use ikada_demo::{fact, step};
 use ikada_harness::{
     Node, Sidecar,
     apps::{self, App},
-    free_port, wait_until,
+    free_port, resources, wait_until,
 };
 use serde_json::{Value, json};
 use std::{
@@ -119,9 +119,7 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
         cp.ports.dp,
         dir.display()
     ));
-    let mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"},
-        "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}});
-    cp.api.apply(&mesh).await?;
+    cp.api.apply(&resources::mesh()).await?;
     cp.api.apply(&permission("Allow")).await?;
     fact(
         "mesh \"default\": mTLS with a built-in CA, MeshServices generated from dataplanes; \

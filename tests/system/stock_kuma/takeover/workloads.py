@@ -4,7 +4,7 @@ Each namespace has a `client` and a `web`. The Pod of `web` serves several Servi
 Pods. `client` may not call the Service `admin`.
 """
 
-from tests.system.harness import Json, mtls_mesh, resource
+from tests.system.harness import Json, kuma_mesh, resource
 from tests.system.harness.kubernetes import HOST, manifest
 from tests.system.kubernetes.gateways import CLASS, GATEWAY_API, http_route, service_parent
 from tests.system.kubernetes.images import EXAMPLE_IMAGE
@@ -69,12 +69,12 @@ def global_resources() -> list[Json]:
     }
     of_shop = [f"{app}_shop_svc" for app in ("client", "edge", "gw")]
     return [
-        mtls_mesh("default", meshServices=exclusive, routing={"zoneEgress": True}),
+        kuma_mesh("default", meshServices=exclusive, routing={"zoneEgress": True}),
         permission_by_tag("shop", "web", "remote", *of_shop),
         permission_by_tag("shop", "routed", *of_shop),
         permission_by_tag("shop", "admin", "operator"),
         resource("MeshExternalService", "outside", external),
-        mtls_mesh(
+        kuma_mesh(
             "legacy", meshServices={"mode": "Disabled"}, skipCreatingInitialPolicies=["MeshRetry"]
         ),
         permission_by_tag("legacy", "web", "client_legacy_svc", "gw_legacy_svc", "remote"),
