@@ -210,10 +210,8 @@ fn check_sources(world: &World, route: &CallRoute) -> Result<(), Difference> {
     let skips_instances = world
         .mesh_behaviour("default")
         .clients_skip_unreachable_instances;
-    let is_default = route.retries <= 1
-        || (skips_instances
-            && route.retries == 4
-            && route.retry_on.as_deref() == Some("connect-failure"));
+    let only_connects = matches!(route.retry_on.as_deref(), None | Some("connect-failure"));
+    let is_default = route.retries <= 1 || (skips_instances && only_connects && route.retries == 4);
     let is_right = named.map_or(is_default, |policy| {
         has_setting(policy.spec.value(), "numRetries", &json!(route.retries))
     });
