@@ -236,7 +236,8 @@ def test_a_denial_is_saved_while_envoy_rejects_a_listener(mesh: Mesh) -> None:
     with mesh.outage():
         mesh.servers.restart()
         assert mesh.call("web") == "403"
-        assert mesh.call("cart") == "200", "the last good listener is missing"
+        # Without the last good listener it would be 503, and without the denial 200.
+        assert mesh.call("cart") == "403"
     mesh.cp.delete_batch(broken, denial)
     wait_until_equal(lambda: mesh.call("web"), "200")
 

@@ -77,7 +77,7 @@ test("a proxy shows rates, and the policy that each value comes from", async ({ 
   await expect(row(page, "MeshTimeout", "http.requestTimeout").getByRole("link")).toHaveText(
     "payments",
   );
-  await expect(row(page, "MeshTimeout", "overrides")).toContainText(/\b0s.*mesh-timeout/);
+  await expect(row(page, "MeshTimeout", "overrides")).toContainText(/overrides0s.*mesh-timeout/);
   await expect(row(page, "MeshLoadBalancingStrategy", "loadBalancer.type")).toContainText(
     /RoundRobin.*Default/,
   );
