@@ -29,6 +29,8 @@ struct FailoverCost {
     seconds: Seconds,
     lost_calls: usize,
     missed_bound: bool,
+    /// The share of the calls that still failed after the bound.
+    lasting_loss_percent: Option<usize>,
 }
 
 impl FailoverTable {
@@ -59,7 +61,11 @@ impl FailoverCost {
         }
 
         self.lost_calls = self.lost_calls.max(lost_calls);
-        self.missed_bound |= !CallOutcomes::under_fault(timeline, path, fault).show_success();
+        let outcomes = CallOutcomes::under_fault(timeline, path, fault);
+        self.missed_bound |= !outcomes.show_success();
+        self.lasting_loss_percent = self
+            .lasting_loss_percent
+            .max(outcomes.lasting_loss_percent());
     }
 }
 
@@ -67,6 +73,8 @@ impl fmt::Display for FailoverCost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.missed_bound {
             write!(f, "not in time | {}", self.lost_calls)
+        } else if let Some(percent) = self.lasting_loss_percent {
+            write!(f, "keeps losing {percent}% | {}", self.lost_calls)
         } else {
             write!(f, "{} | {}", self.seconds.ceil(), self.lost_calls)
         }

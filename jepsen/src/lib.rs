@@ -8,6 +8,7 @@ pub mod edn;
 pub mod facts;
 pub mod failover_table;
 pub mod faults;
+pub mod harm;
 pub mod history;
 pub mod http;
 pub mod judge;

@@ -1,12 +1,16 @@
 //! `ikada-chaos`: breaks a real cluster and judges what its clients saw.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use ikada_harness::Program;
 use ikada_jepsen::{
     bed,
     check::{Verdict, linear::Bounds},
     failover_table::FailoverTable,
+    harm::{
+        self, bounds::HarmFindings, fault::HarmStepRequest, scenario::PlanRequest,
+        simulation::SimulationOptions,
+    },
     history,
     judge::{Checker, judge_all},
     nemesis::StepRequest,
@@ -19,6 +23,7 @@ use ikada_jepsen::{
 };
 use std::{
     hash::{BuildHasher, RandomState},
+    ops::Range,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
@@ -26,6 +31,7 @@ use std::{
 
 const EXAMPLES: &str = "Examples:
   ikada-chaos run --mesh --time 600
+  ikada-chaos harm --simulate
   ikada-chaos remote --command 'ssh root@{node}' cp-1 cp-2 cp-3";
 const RUN_EXAMPLES: &str = "Examples:
   ikada-chaos run --time 60                     # only the store; needs no root
@@ -33,11 +39,19 @@ const RUN_EXAMPLES: &str = "Examples:
   ikada-chaos run --mesh --failover
   ikada-chaos run --mesh --failover --incidents 60
   ikada-chaos run --mesh --faults none:10,hung-disk,broken-link+slow-disk:120";
+const HARM_EXAMPLES: &str = "Examples:
+  ikada-chaos harm --simulate --seeds 0..10000  # in process; needs no root
+  ikada-chaos harm --simulate --seeds 7..8      # one seed, second by second
+  ikada-chaos harm --time 1350
+  ikada-chaos harm --zones --time 1350 --seed 7
+  ikada-chaos harm --faults late-start@db-1:30,database-outage:40+restart@back-1:45-48";
 const CHECK_EXAMPLES: &str = "Examples:
   ikada-chaos check history.edn
   ikada-chaos check history.edn --checker denials";
 const TABLE_EXAMPLES: &str = "Examples:
   ikada-chaos table seed-1-0/history.edn seed-2-0/history.edn";
+/// A simulation prints its progress after this many seeds.
+const SEEDS_PER_LINE: u16 = 1000;
 
 /// Injects faults into a real mesh or cluster, and checks what its clients saw.
 #[derive(Parser)]
@@ -57,6 +71,10 @@ enum Command {
     /// history. Never use it on a production cluster.
     #[command(after_help = remote::EXAMPLES)]
     Remote(RemoteArgs),
+    /// Give the same applications the same calls and faults with and without the mesh, and check
+    /// that the mesh does no harm. Without --simulate, it needs root and Envoy.
+    #[command(after_help = HARM_EXAMPLES)]
+    Harm(HarmArgs),
     /// Check a history that was written before.
     #[command(after_help = CHECK_EXAMPLES)]
     Check {
@@ -148,30 +166,95 @@ struct RunArgs {
     skip_when_impossible: bool,
 }
 
-impl RunArgs {
-    fn find_program(&self, name: &str) -> Result<PathBuf> {
-        match &self.bin_dir {
-            Some(dir) => absolute(&dir.join(name)),
-            None => absolute(&ikada_harness::program(name)?),
+#[derive(clap::Args)]
+struct HarmArgs {
+    /// Run the sidecars' decisions in process, against a model of Envoy and the nodes.
+    #[arg(long, conflicts_with_all = ["time", "seed", "bin_dir", "envoy", "out"])]
+    simulate: bool,
+    /// The seeds to simulate, without the last. Each has its own services and faults.
+    #[arg(long, requires = "simulate", value_name = "FROM..TO", value_parser = parse_seeds)]
+    #[arg(default_value = "0..1000")]
+    seeds: Range<u64>,
+    /// Add a second zone with a standby instance. A simulation without --faults has it for half of
+    /// the seeds anyway.
+    #[arg(long)]
+    zones: bool,
+    /// Begin steps for this many seconds [default: 600, or one pass through --faults].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(..=604_800))]
+    time: Option<u64>,
+    /// The services, their traits and the faults follow from it [default: another one each time].
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Run these steps. Join faults with + for one step. A target is a service or an instance, and
+    /// a time is a length or FROM-UNTIL in seconds. An unknown name lists the known ones [default:
+    /// as the seed chooses].
+    #[arg(long, value_name = "NAME[@TARGET][:TIME]", value_delimiter = ',')]
+    faults: Vec<HarmStepRequest>,
+    /// Also draw the capacities and the pairs of faults with which the mesh is known to do harm.
+    #[arg(long)]
+    known_harms: bool,
+    /// Take ikada-cp, ikada-dp and ikadactl from this directory [default: IKADA_BIN_DIR, or that of
+    /// this program].
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
+    /// Run this Envoy [default: IKADA_ENVOY, or envoy in PATH].
+    #[arg(long, value_name = "FILE")]
+    envoy: Option<PathBuf>,
+    /// Where the directory of the run is made.
+    #[arg(long, default_value = "target/chaos")]
+    out: PathBuf,
+}
+
+impl HarmArgs {
+    fn plan_request(&self) -> PlanRequest {
+        PlanRequest {
+            steps: self.faults.clone(),
+            allows_known_harms: self.known_harms,
         }
     }
+}
 
+fn parse_seeds(text: &str) -> Result<Range<u64>> {
+    let (from, to) = text.split_once("..").context("write it like 0..10000")?;
+    let seeds = from.parse()?..to.parse()?;
+    ensure!(!seeds.is_empty(), "the range has no seed");
+    Ok(seeds)
+}
+
+impl RunArgs {
     fn mesh_options(&self) -> Result<MeshOptions> {
-        let envoy = self
-            .envoy
-            .clone()
-            .or_else(|| std::env::var_os("IKADA_ENVOY").map(PathBuf::from))
-            .or_else(|| bed::find("envoy"))
-            .context("there is no envoy in PATH: set --envoy")?;
+        let programs = find_mesh_programs(self.bin_dir.as_deref(), self.envoy.as_deref())?;
         Ok(MeshOptions {
-            ikada_dp: self.find_program("ikada-dp")?,
-            ikadactl: self.find_program("ikadactl")?,
-            envoy: absolute(&envoy)?,
             prometheus: self.incidents.is_none().then(find_prometheus).transpose()?,
             speedup: self.speedup,
             heartbeat_millis: self.heartbeat,
+            ..programs
         })
     }
+}
+
+fn find_program(bin_dir: Option<&Path>, name: &str) -> Result<PathBuf> {
+    match bin_dir {
+        Some(dir) => absolute(&dir.join(name)),
+        None => absolute(&ikada_harness::program(name)?),
+    }
+}
+
+/// Returns the options of a mesh that has its real timeouts, and no Prometheus.
+fn find_mesh_programs(bin_dir: Option<&Path>, envoy: Option<&Path>) -> Result<MeshOptions> {
+    let envoy = envoy
+        .map(Path::to_owned)
+        .or_else(|| std::env::var_os("IKADA_ENVOY").map(PathBuf::from))
+        .or_else(|| bed::find("envoy"))
+        .context("there is no envoy in PATH: set --envoy")?;
+    Ok(MeshOptions {
+        ikada_dp: find_program(bin_dir, "ikada-dp")?,
+        ikadactl: find_program(bin_dir, "ikadactl")?,
+        envoy: absolute(&envoy)?,
+        prometheus: None,
+        speedup: 1,
+        heartbeat_millis: None,
+    })
 }
 
 fn absolute(program: &Path) -> Result<PathBuf> {
@@ -184,6 +267,8 @@ fn main() -> ExitCode {
         Command::Remote(args) => {
             remote::run(&args, args.seed.unwrap_or_else(new_seed)).map(|report| show(&report))
         }
+        Command::Harm(args) if args.simulate => simulate_harm(args),
+        Command::Harm(args) => run_harm(&args),
         Command::Check { history, checker } => check(&history, &checker),
         Command::Table { histories } => print_table(&histories),
     };
@@ -213,7 +298,7 @@ fn start(args: RunArgs) -> Result<ExitCode> {
         .map(|path| absolute(path))
         .collect::<Result<Vec<_>>>()?;
     if programs.is_empty() {
-        programs.push(args.find_program("ikada-cp")?);
+        programs.push(find_program(args.bin_dir.as_deref(), "ikada-cp")?);
     }
 
     std::fs::create_dir_all(&args.out)?;
@@ -254,6 +339,74 @@ fn start(args: RunArgs) -> Result<ExitCode> {
         println!("to repeat the plan, give the same options and --seed {seed}");
     }
     Ok(code)
+}
+
+fn simulate_harm(args: HarmArgs) -> Result<ExitCode> {
+    let options = SimulationOptions {
+        request: args.plan_request(),
+        has_zones: args.zones,
+        defect: None,
+    };
+    let seeds = args.seeds;
+    if seeds.end - seeds.start == 1 {
+        for step in options.plan(seeds.start)? {
+            println!("{}\n{step}\n{}", step.layout, step.describe_traits());
+            println!("{}", options.execute(&step).describe_seconds(&step.layout));
+        }
+    }
+
+    let mut findings = HarmFindings::default();
+    for start in seeds.clone().step_by(SEEDS_PER_LINE.into()) {
+        let part = start..seeds.end.min(start.saturating_add(SEEDS_PER_LINE.into()));
+        let found = options.evaluate(part.clone())?;
+        println!("seeds {part:?}: {} violation(s)", found.violations.len());
+        for (bound, text) in &found.violations {
+            println!("    INVALID {}: {text}", bound.name());
+        }
+        findings.merge(found);
+    }
+
+    let report = Report {
+        rows: findings.rows(),
+        dir: PathBuf::new(),
+        interrupted: false,
+    };
+    print!("\n{}", report.table());
+    Ok(ExitCode::from(u8::from(!report.is_valid())))
+}
+
+fn run_harm(args: &HarmArgs) -> Result<ExitCode> {
+    bed::prepare(true).context("a real mesh is not possible here, but --simulate is")?;
+    bed::enter()?;
+    std::fs::create_dir_all(&args.out)?;
+
+    let bin_dir = args.bin_dir.as_deref();
+    let usual_time = if args.faults.is_empty() { 600 } else { 0 };
+    let options = Options {
+        time: Duration::from_secs(args.time.unwrap_or(usual_time)),
+        seed: args.seed.unwrap_or_else(new_seed),
+        topology: if args.zones {
+            Topology::with_zones(1)
+        } else {
+            Topology::alone(1)
+        },
+        out: std::fs::canonicalize(&args.out)?,
+        programs: vec![find_program(bin_dir, "ikada-cp")?],
+        preload: None,
+        stale_reads: false,
+        faults: Vec::new(),
+        incident_count: None,
+        mesh: Some(find_mesh_programs(bin_dir, args.envoy.as_deref())?),
+    };
+    let report = harm::real::run(&options, &args.plan_request())?;
+
+    println!("\n{}", report.table());
+    println!("steps and logs: {}", report.dir.display());
+    if report.interrupted {
+        println!("stopped before its end");
+        return Ok(ExitCode::from(130));
+    }
+    Ok(ExitCode::from(u8::from(!report.is_valid())))
 }
 
 fn new_seed() -> u64 {

@@ -57,6 +57,13 @@ impl DelayLine {
         ip(&format!(
             "-n {host} route add default dev {device} table {table}"
         ))?;
+        // A sidecar's redirection would take a returning packet for a new inbound connection.
+        let untracked = format!(
+            "table ip {device} {{ chain returning {{ type filter hook prerouting priority raw; \
+             iifname {device} notrack; }}; }}"
+        );
+        super::output(net::command(&host, "nft").arg(untracked))?;
+
         let rules: Vec<String> = selectors
             .iter()
             .map(|selector| format!("iif lo {selector} lookup {table}"))
@@ -90,6 +97,7 @@ impl DelayLine {
         for rule in &self.rules {
             ip(&format!("-n {} rule delete {rule}", self.host))?;
         }
+        net::delete_filter(&self.host, &self.device)?;
         drop(self.end);
         Ok(self.runtime.block_on(self.task)??)
     }

@@ -1,20 +1,28 @@
 //! From thirty seconds after a fault begins, at least 99% of new calls succeed if a healthy
 //! instance is reachable in any zone. A slow or long-polling instance is never ejected.
 //!
+//! Under an application that deadlocks, answers only errors or closes its connections, 60% must
+//! succeed. Its suspicion expires, and real calls then try it again.
+//!
 //! Each fault and each client is counted separately, so that good ones cannot hide a bad one.
 
 use super::{Verdict, violations::ViolationCollector};
 use crate::{
     facts::{CallPath, ClientCall, FailoverPaths},
+    faults::traffic,
     timeline::{FAILOVER_SECONDS, MeshTimeline, TimedEvent, TrafficFaultPeriod},
 };
 
-/// One in this many calls may fail. Fewer calls than that show nothing.
-const CALLS_PER_FAILURE: usize = 100;
+/// Fewer calls than this show nothing.
+const MIN_CALLS: usize = 100;
+/// The share of the calls that may fail.
+const FAILED_PERCENT: usize = 1;
+/// That share if real calls keep trying the broken application.
+const FAILED_PERCENT_WITH_TRIALS: usize = 40;
 
 /// The outcomes of some calls.
-#[derive(Default)]
 pub struct CallOutcomes<'a> {
+    allowed_percent: usize,
     total: usize,
     failed: Vec<&'a TimedEvent<ClientCall>>,
 }
@@ -27,7 +35,7 @@ impl<'a> CallOutcomes<'a> {
         path: &CallPath,
         fault: &TrafficFaultPeriod<'_>,
     ) -> Self {
-        Self::count(timeline, path, |call| {
+        Self::count(timeline, path, fault, |call| {
             (fault.from + FAILOVER_SECONDS..fault.until).contains(&call.began)
                 && (call.error.is_some() || call.at <= fault.until)
         })
@@ -40,7 +48,7 @@ impl<'a> CallOutcomes<'a> {
         fault: &TrafficFaultPeriod<'_>,
     ) -> Self {
         let window = fault.from + FAILOVER_SECONDS..fault.repaired + FAILOVER_SECONDS;
-        Self::count(timeline, path, |call| {
+        Self::count(timeline, path, fault, |call| {
             window.contains(&call.began) && call.at < fault.next_fault
         })
     }
@@ -48,9 +56,18 @@ impl<'a> CallOutcomes<'a> {
     fn count(
         timeline: &'a MeshTimeline,
         path: &CallPath,
+        fault: &TrafficFaultPeriod<'_>,
         is_counted: impl Fn(&TimedEvent<ClientCall>) -> bool,
     ) -> Self {
-        let mut outcomes = CallOutcomes::default();
+        let mut outcomes = CallOutcomes {
+            allowed_percent: if traffic::is_tried_by_calls(fault.name) {
+                FAILED_PERCENT_WITH_TRIALS
+            } else {
+                FAILED_PERCENT
+            },
+            total: 0,
+            failed: Vec::new(),
+        };
         for call in &timeline.calls {
             if is_counted(call) && call.path == *path {
                 outcomes.total += 1;
@@ -64,11 +81,17 @@ impl<'a> CallOutcomes<'a> {
 
     /// Returns true if there were enough calls, and enough of them succeeded.
     pub fn show_success(&self) -> bool {
-        self.total >= CALLS_PER_FAILURE && !self.show_failure()
+        self.total >= MIN_CALLS && !self.show_failure()
+    }
+
+    /// Returns the percentage of failed calls, if it exceeds what any fault may cost.
+    pub fn lasting_loss_percent(&self) -> Option<usize> {
+        let percent = (self.failed.len() * 100).div_ceil(self.total.max(1));
+        (percent > FAILED_PERCENT).then_some(percent)
     }
 
     fn show_failure(&self) -> bool {
-        self.failed.len() * CALLS_PER_FAILURE > self.total
+        self.failed.len() * 100 > self.total * self.allowed_percent
     }
 
     fn report(&self, violations: &mut ViolationCollector<'_>) {

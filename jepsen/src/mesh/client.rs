@@ -233,7 +233,9 @@ impl FlowClient {
     }
 
     async fn connect(&self) -> Result<ClientConnection> {
-        let address = self.resolve().await.context("lookup")?;
+        let address = resolve(&self.network, &self.host_name)
+            .await
+            .context("lookup")?;
         let stream = self
             .network
             .connect(address, self.port)
@@ -311,30 +313,30 @@ impl FlowClient {
             ))?
         })
     }
+}
 
-    /// Asks for the service's A record.
-    async fn resolve(&self) -> Result<Ipv4Addr> {
-        let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-        for label in self.host_name.split('.') {
-            query.push(u8::try_from(label.len())?);
-            query.extend(label.as_bytes());
-        }
-        query.extend([0, 0, 1, 0, 1]);
-
-        let socket = UdpSocket::from_std(self.network.udp_socket()?)?;
-        socket.connect((net::SWITCH_ADDRESS, 53)).await?;
-        socket.send(&query).await?;
-        let mut answer = [0; 512];
-        let size = socket.recv(&mut answer).await?;
-
-        ensure!(
-            answer[6..8] != [0, 0],
-            "response code {} without an address",
-            answer[3] & 15
-        );
-        let last_record = answer[..size].last_chunk::<4>().context("a short answer")?;
-        Ok(Ipv4Addr::from(*last_record))
+/// Asks for the A record of a name.
+pub async fn resolve(network: &NetNs, host_name: &str) -> Result<Ipv4Addr> {
+    let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in host_name.split('.') {
+        query.push(u8::try_from(label.len())?);
+        query.extend(label.as_bytes());
     }
+    query.extend([0, 0, 1, 0, 1]);
+
+    let socket = UdpSocket::from_std(network.udp_socket()?)?;
+    socket.connect((net::SWITCH_ADDRESS, 53)).await?;
+    socket.send(&query).await?;
+    let mut answer = [0; 512];
+    let size = socket.recv(&mut answer).await?;
+
+    ensure!(
+        answer[6..8] != [0, 0],
+        "response code {} without an address",
+        answer[3] & 15
+    );
+    let last_record = answer[..size].last_chunk::<4>().context("a short answer")?;
+    Ok(Ipv4Addr::from(*last_record))
 }
 
 impl ClientConnection {

@@ -2,27 +2,45 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, request::Builder};
+use http::{
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, request::Builder, response,
+};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 
 pub const CONTENT_TYPE: &str = "application/grpc";
 const STATUS: &str = "grpc-status";
 const OK: &str = "0";
+const UNIMPLEMENTED: &str = "12";
+const INTERNAL: &str = "13";
+const UNAVAILABLE: &str = "14";
 /// A message begins with a flag for compression, and its length.
 const PREFIX_BYTES: usize = 5;
 
-pub fn request(builder: Builder, authority: &str, word: &str) -> Result<Request<Full<Bytes>>> {
+pub fn message(content: &[u8]) -> Result<Bytes> {
     let mut message = vec![0];
-    message.extend(u32::try_from(word.len())?.to_be_bytes());
-    message.extend(word.as_bytes());
+    message.extend(u32::try_from(content.len())?.to_be_bytes());
+    message.extend_from_slice(content);
+    Ok(message.into())
+}
 
+/// Adds the error that corresponds to a status of HTTP.
+pub fn with_error(response: response::Builder, status: StatusCode) -> response::Builder {
+    let code = match status {
+        StatusCode::NOT_FOUND => UNIMPLEMENTED,
+        StatusCode::SERVICE_UNAVAILABLE => UNAVAILABLE,
+        _ => INTERNAL,
+    };
+    response.header(STATUS, code)
+}
+
+pub fn request(builder: Builder, authority: &str, word: &str) -> Result<Request<Full<Bytes>>> {
     Ok(builder
         .method(Method::POST)
         .uri(format!("http://{authority}/chaos.Echo/{word}"))
         .header("content-type", CONTENT_TYPE)
         .header("te", "trailers")
-        .body(Full::from(message))?)
+        .body(Full::from(message(word.as_bytes())?))?)
 }
 
 pub fn ok_trailers() -> HeaderMap {

@@ -4,17 +4,18 @@
 mod application;
 mod balancer;
 mod client;
-mod grpc;
+pub(crate) mod grpc;
 pub mod layout;
-mod multi_zone;
+pub(crate) mod multi_zone;
 mod name_server;
-mod permissions;
+pub(crate) mod permissions;
 mod proxy;
 pub mod rollout;
 pub mod timeouts;
 
 pub use application::{ApplicationState, EchoApplication};
-pub use proxy::ProxyProcess;
+pub(crate) use client::resolve;
+pub use proxy::{ProxyInstaller, ProxyProcess};
 
 use crate::{
     bed::{machine, net},
@@ -33,7 +34,6 @@ use layout::{
     REMOTE_CLIENT, ServiceProtocol,
 };
 use permissions::PermissionRounds;
-use proxy::ProxyInstaller;
 use std::{
     path::Path,
     sync::{Arc, atomic::AtomicU64},

@@ -4,7 +4,7 @@
 //! the slow and the long-polling service also exist in the standby zone, where no call of theirs
 //! may arrive. The instance of `orders` serves them there, which saves two sidecars.
 
-use super::layout::{self, CallFlow, FAILOVER_SERVICE, PORT, STANDBY_ZONE};
+use super::layout::{self, CallFlow, FAILOVER_SERVICE, PORT, STANDBY_ZONE, ServiceProtocol};
 use crate::{
     cluster::{Cluster, READY},
     http::Ask,
@@ -23,7 +23,7 @@ pub fn write_services(cluster: &mut Cluster) -> Result<()> {
         .collect();
 
     for name in names {
-        let mut writes = vec![(&topology.main, put_multi_zone_service(name))];
+        let mut writes = vec![(&topology.main, put_service(name, ServiceProtocol::Http))];
         if name != FAILOVER_SERVICE {
             writes.push((&topology.zones[STANDBY_ZONE], put_standby_service(name)));
         }
@@ -49,14 +49,15 @@ pub fn member_flows(flow: &CallFlow) -> Vec<CallFlow> {
     vec![primary, standby]
 }
 
-fn put_multi_zone_service(name: &str) -> Ask {
+/// The write of a MeshMultiZoneService that selects all MeshServices of its name.
+pub fn put_service(name: &str, protocol: ServiceProtocol) -> Ask {
     let service = json!({
         "type": "MeshMultiZoneService",
         "mesh": "default",
         "name": name,
         "spec": {
             "selector": {"meshService": {"matchLabels": {"kuma.io/display-name": name}}},
-            "ports": [{"port": PORT, "appProtocol": "http"}],
+            "ports": [{"port": PORT, "appProtocol": protocol}],
         },
     });
     Ask::send(

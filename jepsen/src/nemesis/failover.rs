@@ -12,6 +12,9 @@ use std::time::Duration;
 pub(super) const USUAL_HOLD: Duration = Duration::from_secs(45);
 /// Within this time, ejected endpoints are tried again and the nodes give up on silent proxies.
 const LONGEST_HOLD_SECONDS: u64 = 110;
+/// Real calls try a suspected application about every 28 s. Their share needs two whole cycles
+/// after the bound, and the timeout of a call.
+const HOLD_WITH_TRIALS: Duration = Duration::from_secs(96);
 const CALM_START: Duration = Duration::from_secs(15);
 
 /// Plans passes over all ways of dying until they fill `time`, or one pass if that is zero.
@@ -31,7 +34,9 @@ pub fn failover_plan(seed: u64, topology: &Topology, time: Duration) -> Vec<Step
         rng.shuffle(&mut kinds);
 
         for kind in kinds {
-            let hold = if pass < 2 {
+            let hold = if traffic::is_tried_by_calls(kind.name()) {
+                HOLD_WITH_TRIALS
+            } else if pass < 2 {
                 USUAL_HOLD
             } else {
                 Duration::from_secs(rng.between(USUAL_HOLD.as_secs(), LONGEST_HOLD_SECONDS))
@@ -62,11 +67,11 @@ mod tests {
     }
 
     #[test]
-    fn one_pass_has_every_way_of_dying_in_about_ten_minutes() {
+    fn one_pass_has_every_way_of_dying_in_under_a_quarter_of_an_hour() {
         let steps = plan(1, 0);
 
         assert_eq!(names(&steps).len(), traffic::GROUPS.len());
-        assert!(length(&steps) < Duration::from_secs(610));
+        assert!(length(&steps) < Duration::from_secs(840));
     }
 
     #[test]
@@ -76,7 +81,7 @@ mod tests {
             let both = [plan(seed, 0), plan(seed + 1, 0)].concat();
 
             assert_eq!(names(&both).len(), forms);
-            assert_eq!(names(&plan(seed, 1200)).len(), forms);
+            assert_eq!(names(&plan(seed, 1700)).len(), forms);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the history checkers.
 
 mod brute;
+mod harm;
 mod mesh;
 mod samples;

@@ -14,7 +14,6 @@ use crate::{
 };
 use anyhow::Result;
 
-const HANGS: &[&str] = &["frozen", "deadlocked"];
 const STATUSES: &[&str] = &["500", "502", "503", "504"];
 const CLOSES: &[&str] = &["at once", "after the request"];
 
@@ -36,18 +35,33 @@ pub static EXITED: [TrafficFault; 2] = [
 pub static HUNG: [TrafficFault; 2] = [
     TrafficFault::new(
         "hung-application",
-        "One application hangs",
+        "One application freezes",
         OneInstance,
-        hang,
-    )
-    .with_variants(HANGS),
+        freeze,
+    ),
     TrafficFault::new(
         "hung-applications",
-        "All applications hang",
+        "All applications freeze",
         AllInstances,
-        hang,
+        freeze,
+    ),
+];
+
+pub static DEADLOCKED: [TrafficFault; 2] = [
+    TrafficFault::new(
+        "deadlocked-application",
+        "One application deadlocks",
+        OneInstance,
+        deadlock,
     )
-    .with_variants(HANGS),
+    .tried_by_calls(),
+    TrafficFault::new(
+        "deadlocked-applications",
+        "All applications deadlock",
+        AllInstances,
+        deadlock,
+    )
+    .tried_by_calls(),
 ];
 
 pub static FAILING: [TrafficFault; 2] = [
@@ -57,14 +71,16 @@ pub static FAILING: [TrafficFault; 2] = [
         OneInstance,
         fail,
     )
-    .with_variants(STATUSES),
+    .with_variants(STATUSES)
+    .tried_by_calls(),
     TrafficFault::new(
         "failing-applications",
         "All applications answer only errors",
         AllInstances,
         fail,
     )
-    .with_variants(STATUSES),
+    .with_variants(STATUSES)
+    .tried_by_calls(),
 ];
 
 pub static CLOSING: [TrafficFault; 2] = [
@@ -74,14 +90,16 @@ pub static CLOSING: [TrafficFault; 2] = [
         OneInstance,
         close,
     )
-    .with_variants(CLOSES),
+    .with_variants(CLOSES)
+    .tried_by_calls(),
     TrafficFault::new(
         "closing-applications",
         "All applications accept and close",
         AllInstances,
         close,
     )
-    .with_variants(CLOSES),
+    .with_variants(CLOSES)
+    .tried_by_calls(),
 ];
 
 pub static DATABASE: [TrafficFault; 1] = [TrafficFault::incident(
@@ -96,9 +114,12 @@ fn exit(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
     set_state(cluster, hit, ApplicationState::Exited)
 }
 
-fn hang(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
-    let states = [ApplicationState::Frozen, ApplicationState::Deadlocked];
-    set_state(cluster, hit, states[hit.fault.variant])
+fn freeze(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
+    set_state(cluster, hit, ApplicationState::Frozen)
+}
+
+fn deadlock(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
+    set_state(cluster, hit, ApplicationState::Deadlocked)
 }
 
 fn fail(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {

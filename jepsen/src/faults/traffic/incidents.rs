@@ -38,6 +38,7 @@ static INCIDENTS: &[(&[TrafficFault], FaultDamage)] = {
     &[
         (&application::EXITED, ExitedApplication),
         (&application::HUNG, Application("application-hangs")),
+        (&application::DEADLOCKED, Application("application-hangs")),
         (&application::FAILING, Application("application-errors")),
         (&application::CLOSING, Application("application-closes")),
         (&application::DATABASE, Application("application-closes")),

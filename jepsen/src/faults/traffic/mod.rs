@@ -29,6 +29,7 @@ use std::sync::atomic::Ordering;
 pub static GROUPS: &[&[TrafficFault]] = &[
     &application::EXITED,
     &application::HUNG,
+    &application::DEADLOCKED,
     &application::FAILING,
     &application::CLOSING,
     &isolation::MACHINES,
@@ -44,6 +45,11 @@ pub static GROUPS: &[&[TrafficFault]] = &[
 /// Lists the faults in the order of the manual's table.
 pub fn all() -> impl Iterator<Item = &'static TrafficFault> {
     GROUPS.iter().copied().flatten()
+}
+
+/// Returns true if real calls keep trying what the fault of this name has broken.
+pub fn is_tried_by_calls(name: &str) -> bool {
+    all().any(|fault| fault.name == name && fault.is_tried_by_calls)
 }
 
 /// What a fault hits in the primary zone.
@@ -72,6 +78,7 @@ pub struct TrafficFault {
     /// The seed chooses one of these, if there are any.
     variants: &'static [&'static str],
     needs: &'static [FaultRequirement],
+    is_tried_by_calls: bool,
     apply: FaultInjection,
 }
 
@@ -90,6 +97,7 @@ impl TrafficFault {
             scope,
             variants: &[],
             needs: &[FaultRequirement::Failover],
+            is_tried_by_calls: false,
             apply,
         }
     }
@@ -108,6 +116,13 @@ impl TrafficFault {
 
     const fn with_variants(mut self, variants: &'static [&'static str]) -> Self {
         self.variants = variants;
+        self
+    }
+
+    /// The application accepts connections. Only real calls show that it is still broken, so they
+    /// try it whenever its suspicion has expired.
+    const fn tried_by_calls(mut self) -> Self {
+        self.is_tried_by_calls = true;
         self
     }
 

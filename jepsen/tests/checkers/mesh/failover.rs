@@ -50,6 +50,22 @@ impl History {
             .with(at + 45, MeshEvent::Faults(ActiveFaults::default()))
     }
 
+    /// Turns each hang into the fault of this name.
+    fn under(mut self, name: &str) -> Self {
+        for (_, event) in &mut self.0 {
+            if let MeshEvent::Faults(faults) = event
+                && let Some(fault) = &mut faults.traffic_fault
+            {
+                *fault = name.to_owned();
+            }
+        }
+        self
+    }
+
+    fn many_failed(self, count: usize, at: u32, service: &str) -> Self {
+        (0..count).fold(self, |history, _| history.failed(at, service))
+    }
+
     fn many_served(mut self, count: usize, began: u32, at: u32, service: &str) -> Self {
         for _ in 0..count {
             let id = u64::from(at) * 10_000 + self.0.len() as u64;
@@ -89,6 +105,31 @@ fn one_call_in_a_hundred_may_fail_after_thirty_seconds() {
     good()
         .failed_twice(130, "remote")
         .violates(Checker::Failover, "app -> remote: 2 of 102 calls failed");
+}
+
+#[test]
+fn forty_percent_may_fail_only_where_real_calls_try_the_application() {
+    let losing = |count, fault| good().under(fault).many_failed(count, 135, "local");
+
+    for fault in [
+        "deadlocked-application",
+        "failing-applications",
+        "closing-application",
+    ] {
+        losing(66, fault).passes(Checker::Failover);
+        losing(67, fault).violates(Checker::Failover, "67 of 167 calls failed");
+    }
+    for fault in ["exited-application", "hung-applications", "hung-sidecar"] {
+        losing(2, fault).violates(Checker::Failover, "2 of 102 calls failed");
+    }
+}
+
+#[test]
+fn the_table_shows_the_share_that_a_fault_keeps_losing() {
+    good()
+        .under("deadlocked-application")
+        .many_failed(25, 135, "local")
+        .has_table_row("| One application deadlocks | keeps losing 20% | 25 | 0 | 0 |");
 }
 
 #[test]
@@ -182,13 +223,13 @@ fn the_table_has_the_worst_figures_of_each_fault() {
         .with_hang(200)
         .failed(212, "local");
 
-    history.has_table_row("| One application hangs | 12 | 2 | 0 | 0 |");
-    history.has_table_row("| All applications hang | not measured |");
+    history.has_table_row("| One application freezes | 12 | 2 | 0 | 0 |");
+    history.has_table_row("| All applications freeze | not measured |");
 }
 
 #[test]
 fn the_table_gives_no_time_for_calls_that_did_not_recover() {
     good()
         .failed_twice(143, "remote")
-        .has_table_row("| One application hangs | 0 | 0 | not in time | 2 |");
+        .has_table_row("| One application freezes | 0 | 0 | not in time | 2 |");
 }
