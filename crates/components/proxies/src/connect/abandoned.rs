@@ -195,7 +195,6 @@ impl Proxies {
             .filter(|(_, absence)| absence.fields.self_registered)
             .map(|(id, _)| id.clone())
             .collect();
-        let are_most_online = absences.online >= registered.len();
         let replicas = if registered.is_empty() || absences.online == 0 {
             None
         } else {
@@ -206,7 +205,7 @@ impl Proxies {
             let share = replicas
                 .as_ref()
                 .map_or(OnlineShare::None, |all| all.share(id));
-            let timeout = self.replacement_timeout(share, are_most_online);
+            let timeout = self.replacement_timeout(share);
             if timeout.is_none() {
                 absence.replaced_for = Duration::ZERO;
             }
@@ -236,14 +235,12 @@ impl Proxies {
 
     /// How long a proxy stays while this share of its replicas is connected. A few may be the
     /// first to return after an outage, and could be overloaded. `None` if none is connected.
-    fn replacement_timeout(&self, share: OnlineShare, are_most_online: bool) -> Option<Duration> {
+    fn replacement_timeout(&self, share: OnlineShare) -> Option<Duration> {
         let shortest = self.return_timeout();
-        let longer = shortest.max(self.options.insights.idle_timeout);
-        match (share, are_most_online) {
-            (OnlineShare::None, _) => None,
-            (OnlineShare::Some, false) => Some(3 * longer),
-            (OnlineShare::AtLeastHalf, true) => Some(shortest),
-            _ => Some(longer),
+        match share {
+            OnlineShare::None => None,
+            OnlineShare::Some => Some(3 * shortest.max(self.options.insights.idle_timeout)),
+            OnlineShare::AtLeastHalf => Some(shortest),
         }
     }
 

@@ -24,14 +24,11 @@ impl RecentDepartures {
         self.0.lock().retain(|_, at| at.elapsed() <= age);
     }
 
-    /// Up to `most` proxies other than `own` that have left within `age`.
-    pub(super) fn others(&self, own: &ProxyId, age: Duration, most: usize) -> Vec<ProxyId> {
+    /// Whether any proxy that has left within `age` meets a condition.
+    pub(super) fn any(&self, age: Duration, condition: impl Fn(&ProxyId) -> bool) -> bool {
         let now = Instant::now();
         let all = self.0.lock();
-        let recent = all
-            .iter()
-            .filter(|(id, at)| *id != own && now - **at <= age);
-        recent.take(most).map(|(id, _)| id.clone()).collect()
+        all.iter().any(|(id, at)| now - *at <= age && condition(id))
     }
 }
 

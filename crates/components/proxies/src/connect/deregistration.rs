@@ -1,15 +1,14 @@
 //! A node deletes the resource that a proxy has registered, after that proxy has left it.
 //!
-//! It does so on evidence, or if the proxy has left alone. Whenever the control plane may be the
-//! cause, it leaves the decision to [the leader](super::abandoned).
+//! It does so if the proxy has stopped, or has left alone while replicas take its calls. Any other
+//! proxy is left to [the leader](super::abandoned).
 
 use super::{
     abandoned::deletion,
-    liveness::{CROWD, Departure},
-    replicas::{OnlineShare, ReplicaShares, is_online},
+    replicas::{OnlineShare, ReplicaShares},
 };
-use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, subscriptions};
-use ikada_model::{Dataplane, ProxyKind};
+use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, authentication::AuthError};
+use ikada_model::Dataplane;
 use ikada_world::{Command, ProposeError, World};
 use std::{
     net::{IpAddr, SocketAddr},
@@ -26,20 +25,15 @@ use tonic::Status;
 const RETRY: Duration = Duration::from_secs(5);
 /// The most time that a proxy gets to return, beyond the deregistration delay.
 const MAX_EXTRA_DELAY: Duration = Duration::from_secs(50);
-/// Within this time, all silent connections of one fault have closed.
-const SETTLING: Duration = Duration::from_secs(12);
-/// This many other departures are a crowd in a mesh of any size.
-const MAX_COMPANIONS: usize = 32;
 
 /// A proxy that has left this node, and whose resource is not deleted yet.
 pub(crate) struct PendingDeregistration {
     id: ProxyId,
     left: Instant,
-    departure: Departure,
     source: Option<IpAddr>,
-    /// It is an `ikada-dp`, which says when it stops.
-    announces_stops: bool,
-    /// It has said that it stops, or cannot return.
+    /// It is a stock `kuma-dp` that has closed its connection, which is all that it does to stop.
+    may_have_stopped: bool,
+    /// It has said that it stops, or its token was revoked.
     is_certain: AtomicBool,
 }
 
@@ -49,9 +43,8 @@ impl PendingDeregistration {
         PendingDeregistration {
             id,
             left: Instant::now(),
-            departure: Departure::Closed,
             source: None,
-            announces_stops: false,
+            may_have_stopped: false,
             is_certain: AtomicBool::new(true),
         }
     }
@@ -59,19 +52,9 @@ impl PendingDeregistration {
 
 enum Decision {
     Delete,
-    Wait(Duration),
-    /// The control plane may be at fault, for this reason.
+    Wait,
+    /// The proxy may still serve calls, for this reason.
     Keep(&'static str),
-}
-
-fn registered_address(world: &World, id: &ProxyId) -> Option<IpAddr> {
-    let spec = world.get(&id.key())?.spec.parsed();
-    spec.pointer("/networking/address")?.as_str()?.parse().ok()
-}
-
-/// Whether no load balancer or NAT gateway was between the proxy and the node.
-pub(crate) fn is_direct(world: &World, id: &ProxyId, source: Option<IpAddr>) -> bool {
-    source.is_none_or(|ip| ip.is_loopback() || registered_address(world, id) == Some(ip))
 }
 
 /// Whether the proxy had reported that it takes no calls, as a stock one does when it drains.
@@ -127,7 +110,7 @@ impl Proxies {
 
     /// How long a departure can matter for the decision about another.
     pub(super) fn departure_memory(&self) -> Duration {
-        2 * (self.return_timeout() + SETTLING)
+        2 * self.return_timeout()
     }
 
     pub(crate) fn had_fault_within(&self, time: Duration) -> bool {
@@ -138,7 +121,7 @@ impl Proxies {
     pub(super) fn on_departure(self: Arc<Self>, proxy: &Proxy) {
         let id = proxy.id.clone();
         let is_stopping = proxy.state.lock().subscription.is_stopping;
-        let is_certain = is_stopping || self.check_grant(&id, &proxy.grant).is_err();
+        let is_certain = is_stopping || self.is_revoked(proxy);
         self.connect.deregistrations.lock().remove(&id);
         if !is_certain {
             if self.was_released(proxy) {
@@ -153,37 +136,30 @@ impl Proxies {
             return;
         }
 
-        let world = self.store.world();
         let peer = proxy.peer.map(|ip| SocketAddr::new(ip, proxy.peer_port));
-        let departure = match self.liveness.departure(peer, self.count()) {
-            Departure::Dead if !is_direct(&world, &id, proxy.peer) => Departure::Lost,
-            departure => departure,
-        };
-        let delay = self.options.insights.deregistration_delay;
-        let delay = match departure {
-            Departure::Closed => delay,
-            Departure::Dead if self.serves_alone(&world) => Duration::ZERO,
-            Departure::Dead | Departure::Lost => delay.max(SETTLING),
-        };
-
+        let announces_stops = proxy.state.lock().subscription.is_of_ikada_dp();
+        // The node has closed the stream of a proxy whose signing key was replaced.
+        let has_closed =
+            !self.liveness.was_silent(peer) && self.check_grant(&id, &proxy.grant).is_ok();
         let pending = PendingDeregistration {
             id,
             left: Instant::now(),
-            departure,
             source: proxy.peer,
-            announces_stops: proxy.state.lock().subscription.is_of_ikada_dp(),
+            may_have_stopped: has_closed && !announces_stops,
             is_certain: AtomicBool::new(is_certain),
         };
+        let delay = self.options.insights.deregistration_delay;
         self.deregister(pending, delay);
     }
 
-    /// Whether no other node has proxies, so that this one sees all that fall silent.
-    fn serves_alone(&self, world: &World) -> bool {
-        ProxyKind::ALL
-            .into_iter()
-            .flat_map(|kind| world.list(kind.insight()))
-            .filter_map(|insight| subscriptions(insight).last())
-            .all(|last| *last.control_plane_instance_id == *self.options.instance_id)
+    /// Whether the proxy has lost its right to connect. A new signing key does not count, because
+    /// it also locks out all healthy proxies, which serve on until they get new tokens.
+    fn is_revoked(&self, proxy: &Proxy) -> bool {
+        let world = self.store.world();
+        let outcome = self
+            .authentication
+            .check_grant(&world, &proxy.id, &proxy.grant);
+        !matches!(outcome, Ok(()) | Err(AuthError::KeyReplaced(_)))
     }
 
     /// Decides about a proxy after `delay`. It replaces any earlier deregistration of that proxy.
@@ -255,7 +231,7 @@ impl Proxies {
 
         match self.decide(&world, pending).await {
             Decision::Delete => {}
-            Decision::Wait(time) => return Ok(Some(time)),
+            Decision::Wait => return Ok(Some(RETRY)),
             // Without insights, the leader cannot find the proxy.
             Decision::Keep(_) if self.options.insights.subscription_limit == 0 => {
                 let timeout = self.options.insights.idle_timeout.max(RETRY);
@@ -298,72 +274,27 @@ impl Proxies {
         }
         if !self.store.contact().is_recent() {
             // The departures from other nodes are unknown.
-            return Decision::Wait(RETRY);
+            return Decision::Wait;
         }
         if is_drained(world, id) {
             return Decision::Delete;
         }
 
-        let companions = self.companions(world, pending, window);
-        let absent = companions
-            .iter()
-            .filter(|id| self.is_absent(world, id))
-            .count();
-        let crowd = (self.count() / CROWD).clamp(1, MAX_COMPANIONS);
-        let was_in_crowd = companions.len() >= crowd;
-        if absent >= crowd || companions.len() >= MAX_COMPANIONS {
-            return Decision::Keep("many proxies have left together");
+        let is_companion = |other: &ProxyId| {
+            other != id && world.get(&other.key()).is_some() && !is_drained(world, other)
+        };
+        if self.connect.departures.any(window, is_companion) {
+            return Decision::Keep("it has not left alone");
+        }
+        if pending.may_have_stopped {
+            return Decision::Delete;
         }
 
         let replicas = ReplicaShares::count(world.clone(), [id.clone()].into()).await;
-        let is_last = replicas.is_none_or(|all| all.share(id) == OnlineShare::None);
-        let needs_evidence = is_last && pending.announces_stops;
-        if (is_last && absent > 0) || (needs_evidence && was_in_crowd) {
-            return Decision::Keep("it has no connected replica, and has not left alone");
+        if replicas.is_some_and(|all| all.share(id) == OnlineShare::AtLeastHalf) {
+            Decision::Delete
+        } else {
+            Decision::Keep("fewer than half of the instances of its service are connected")
         }
-        if needs_evidence && !self.has_working_path(world, pending) {
-            return Decision::Keep("it has no connected replica, and may not reach this node");
-        }
-
-        let is_dead = pending.departure == Departure::Dead && self.serves_alone(world);
-        let remaining = self.return_timeout().saturating_sub(pending.left.elapsed());
-        if (was_in_crowd || needs_evidence) && !is_dead && !remaining.is_zero() {
-            return Decision::Wait(remaining);
-        }
-        Decision::Delete
-    }
-
-    /// The other proxies that have left within `window` for no known reason.
-    fn companions(
-        &self,
-        world: &World,
-        pending: &PendingDeregistration,
-        window: Duration,
-    ) -> Vec<ProxyId> {
-        let mut others = self
-            .connect
-            .departures
-            .others(&pending.id, window, 4 * MAX_COMPANIONS);
-        others.retain(|id| world.get(&id.key()).is_some() && !is_drained(world, id));
-        if pending.departure == Departure::Dead {
-            others.retain(|id| registered_address(world, id) != pending.source);
-        }
-        others
-    }
-
-    fn is_absent(&self, world: &World, id: &ProxyId) -> bool {
-        let has_moved = self.is_elsewhere(world, id)
-            && world
-                .get(&id.insight())
-                .is_some_and(|insight| is_online(insight));
-        !has_moved && self.connected(id).is_none()
-    }
-
-    /// Whether the proxy's own machine has ended the connection, as far as this node can tell. A
-    /// load balancer works if other proxies are still connected through it.
-    fn has_working_path(&self, world: &World, pending: &PendingDeregistration) -> bool {
-        pending.departure != Departure::Lost
-            && (is_direct(world, &pending.id, pending.source)
-                || self.all().iter().any(|proxy| proxy.peer == pending.source))
     }
 }

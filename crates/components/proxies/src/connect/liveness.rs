@@ -22,9 +22,6 @@ const STALL: Duration = Duration::from_secs(8);
 const SAMPLING: u64 = 250;
 /// How long a silence is remembered.
 const MEMORY: Duration = Duration::from_secs(30);
-/// When more than one in this many proxies has left, the network is a likelier cause than the
-/// machines.
-pub(super) const CROWD: usize = 10;
 /// One address with more connections than this stands for several machines.
 const CONNECTIONS_OF_MACHINE: usize = 4;
 
@@ -43,29 +40,12 @@ pub struct Liveness {
 
 #[derive(Default)]
 struct State {
-    /// The connections that were silent lately, by address and port.
-    silent: HashMap<IpAddr, HashMap<u16, Silence>>,
+    /// When connections were last silent, by address and port.
+    silent: HashMap<IpAddr, HashMap<u16, Instant>>,
     pruned: Option<Instant>,
     pulse: Option<Instant>,
     /// When the node was last stalled or unfit.
     fault: Option<Instant>,
-}
-
-#[derive(Clone, Copy)]
-struct Silence {
-    seen: Instant,
-    is_dead: bool,
-}
-
-/// Why a stream has closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Departure {
-    /// One side closed a connection that worked.
-    Closed,
-    /// Its machine is dead.
-    Dead,
-    /// The connection went silent, and the fault may be on either side.
-    Lost,
 }
 
 impl Liveness {
@@ -128,17 +108,12 @@ impl Liveness {
         self.heard[usize::from(is_local)].load(Relaxed) > self.millis(since)
     }
 
-    /// Notes that a connection does not answer, and whether its machine was found dead.
-    pub fn silent(&self, peer: SocketAddr, is_dead: bool) {
+    /// Notes that a connection does not answer.
+    pub fn silent(&self, peer: SocketAddr) {
         let mut state = self.state.lock();
         state.prune();
-        state.silent.entry(peer.ip()).or_default().insert(
-            peer.port(),
-            Silence {
-                seen: Instant::now(),
-                is_dead,
-            },
-        );
+        let ports = state.silent.entry(peer.ip()).or_default();
+        ports.insert(peer.port(), Instant::now());
     }
 
     /// At most one machine was silent lately.
@@ -151,25 +126,14 @@ impl Liveness {
                 .all(|ports| ports.len() <= CONNECTIONS_OF_MACHINE)
     }
 
-    /// Why the stream from this address has closed. `connected` is the number of proxies that the
-    /// node still has.
-    pub(crate) fn departure(&self, peer: Option<SocketAddr>, connected: usize) -> Departure {
+    /// Whether the connection from this address has lately failed to answer.
+    pub(crate) fn was_silent(&self, peer: Option<SocketAddr>) -> bool {
         let mut state = self.state.lock();
         state.prune();
-        let ports = peer.and_then(|peer| state.silent.get(&peer.ip()));
-        // A load balancer or a NAT gateway that fails says nothing about the machines behind it.
-        let is_one_machine = ports.is_some_and(|ports| ports.len() <= CONNECTIONS_OF_MACHINE);
-        match peer.and_then(|peer| ports?.get(&peer.port())) {
-            None => Departure::Closed,
-            Some(silence)
-                if silence.is_dead
-                    && is_one_machine
-                    && state.silent.len() <= (connected / CROWD).max(1) =>
-            {
-                Departure::Dead
-            }
-            Some(_) => Departure::Lost,
-        }
+        peer.is_some_and(|peer| {
+            let ports = state.silent.get(&peer.ip());
+            ports.is_some_and(|ports| ports.contains_key(&peer.port()))
+        })
     }
 
     /// Notes for ever that the node runs, and whether it is fit.
@@ -227,28 +191,9 @@ impl State {
         {
             self.pruned = Some(Instant::now());
             self.silent.retain(|_, ports| {
-                ports.retain(|_, silence| silence.seen.elapsed() < MEMORY);
+                ports.retain(|_, seen| seen.elapsed() < MEMORY);
                 !ports.is_empty()
             });
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_proxies_behind_a_silent_load_balancer_are_not_dead() {
-        let liveness = Liveness::new(Duration::from_secs(15));
-        let peer = |machine, port| SocketAddr::from(([192, 0, 2, machine], port));
-        (0..250)
-            .map(|port| peer(1, port))
-            .chain([peer(2, 0)])
-            .for_each(|peer| liveness.silent(peer, true));
-        assert_eq!(
-            [1, 2].map(|machine| liveness.departure(Some(peer(machine, 0)), 250)),
-            [Departure::Lost, Departure::Dead]
-        );
     }
 }

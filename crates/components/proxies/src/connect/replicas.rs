@@ -3,9 +3,9 @@
 //! If they can, deleting it by mistake fails no call. If they cannot, deleting it takes the last
 //! endpoints from a service that may be healthy.
 
-use crate::{ProxyId, subscriptions};
+use crate::{ProxyId, health::is_last_resort, subscriptions};
 use ikada_model::{
-    Dataplane, Kind, MeshService, ProxyKind, Resource, dataplane::State,
+    Dataplane, Kind, Labels, MeshService, ProxyKind, Resource, dataplane::State,
     kinds::mesh_service::Selector,
 };
 use ikada_world::World;
@@ -17,12 +17,11 @@ use std::{
 /// Routes commonly select a subset of a service by this tag.
 const VERSION_TAG: &str = "version";
 
-/// How many proxies of a group are connected.
+/// How many proxies of a group are connected, and no last resort.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum OnlineShare {
     None,
     Some,
-    AtLeastQuarter,
     AtLeastHalf,
 }
 
@@ -31,7 +30,6 @@ impl OnlineShare {
         match online {
             0 => OnlineShare::None,
             _ if online * 2 >= total => OnlineShare::AtLeastHalf,
-            _ if online * 4 >= total => OnlineShare::AtLeastQuarter,
             _ => OnlineShare::Some,
         }
     }
@@ -74,6 +72,7 @@ impl ReplicaShares {
         for members in groups.filter(|members| !members.is_disjoint(absent)) {
             let online = members
                 .difference(absent)
+                .filter(|id| world.get(&id.key()).is_some_and(|it| !is_last_resort(it)))
                 .filter_map(|id| world.get(&id.insight()))
                 .filter(|insight| is_online(insight));
             let share = OnlineShare::new(online.count(), members.len());
@@ -124,7 +123,7 @@ fn dataplane_groups<'w>(world: &'w World, mesh: &str) -> Groups<'w> {
     for proxy in world.list_in(Kind::Dataplane, mesh) {
         if let Some(dataplane) = proxy.view::<Dataplane>() {
             index.insert(proxy, dataplane);
-            for group in declared_groups(dataplane) {
+            for group in declared_groups(dataplane, &proxy.labels) {
                 add(&mut groups, group, proxy);
             }
         }
@@ -141,7 +140,10 @@ fn dataplane_groups<'w>(world: &'w World, mesh: &str) -> Groups<'w> {
         let candidates = index.candidates(selector).iter().copied();
         for proxy in candidates.chain(named.map(|proxy| &**proxy)) {
             let inbounds = selector.inbounds(proxy).unwrap_or_default();
-            if inbounds.iter().any(|inbound| inbound.is_healthy()) {
+            if inbounds
+                .iter()
+                .any(|inbound| inbound.is_endpoint(&proxy.labels))
+            {
                 add(
                     &mut groups,
                     ReplicaGroup::MeshService(service.name()),
@@ -154,7 +156,7 @@ fn dataplane_groups<'w>(world: &'w World, mesh: &str) -> Groups<'w> {
 }
 
 /// The groups that follow from a Dataplane alone.
-fn declared_groups(dataplane: &Dataplane) -> Vec<ReplicaGroup<'_>> {
+fn declared_groups<'w>(dataplane: &'w Dataplane, labels: &Labels) -> Vec<ReplicaGroup<'w>> {
     let mut groups = Vec::new();
     if dataplane.is_gateway() {
         groups.extend(dataplane.services().into_iter().map(ReplicaGroup::Service));
@@ -166,7 +168,7 @@ fn declared_groups(dataplane: &Dataplane) -> Vec<ReplicaGroup<'_>> {
     }
     for inbound in &dataplane.networking.inbound {
         if let Some(service) = inbound.service()
-            && inbound.is_healthy()
+            && inbound.is_endpoint(labels)
         {
             groups.push(ReplicaGroup::Service(service.to_owned()));
             if let Some(version) = inbound.tags.get(VERSION_TAG) {

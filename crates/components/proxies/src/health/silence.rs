@@ -3,19 +3,26 @@
 //! Clients cannot always notice that themselves. The kernel still accepts their connections, so an
 //! ingress or a TCP client without mTLS sees no failure.
 
-use crate::{
-    Proxies, ProxyId,
-    connect::{deregistration::is_direct, liveness::Departure},
-    subscriptions,
-};
+use crate::{Proxies, ProxyId, subscriptions};
 use ikada_model::{Dataplane, dataplane::State};
-use std::{net::SocketAddr, time::Duration};
+use ikada_world::World;
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 const MISSED_REPORTS: u32 = 3;
 /// Shorter settings must not make a busy Envoy count as hung.
 const MIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// This many other streams show whether reports reach the node.
 const SAMPLED_STREAMS: usize = 64;
+
+/// Whether no load balancer or NAT gateway is between the proxy and the node.
+fn is_direct(world: &World, id: &ProxyId, source: Option<IpAddr>) -> bool {
+    let dataplane = world.get(&id.key()).and_then(|it| it.view::<Dataplane>());
+    let registered = dataplane.and_then(|it| it.networking.address.parse().ok());
+    source.is_none_or(|ip| ip.is_loopback() || registered == Some(ip))
+}
 
 impl Proxies {
     /// How long a proxy may send no report. It is `None` if silence is not to count.
@@ -30,7 +37,7 @@ impl Proxies {
         let Some(timeout) = self.report_timeout() else {
             return false;
         };
-        let is_machine_silent = self.liveness.departure(peer, 0) != Departure::Closed;
+        let is_machine_silent = self.liveness.was_silent(peer);
         if is_machine_silent || self.had_fault_within(timeout) || !self.keeps_last_resorts() {
             return false;
         }

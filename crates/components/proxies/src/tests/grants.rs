@@ -391,6 +391,29 @@ async fn open_streams_end_when_their_grant_is_withdrawn() {
     task.await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_replaced_signing_key_does_not_delete_the_last_instance() {
+    let b = bench().await;
+    let token = token(&b, json!({"Mesh": "default"}));
+    let session = connect(&b, &resource("web"), &token).await.unwrap();
+
+    let key = Key::new(
+        Kind::Secret,
+        "default",
+        "dataplane-token-signing-key-default-1",
+    );
+    b.apply(vec![Op::Delete {
+        key,
+        expect: Expect::Any,
+    }])
+    .await;
+    session.closed(&client_left());
+    b.proxies.flush_insights().await;
+    tokio::time::sleep(2 * b.proxies.options.insights.deregistration_delay).await;
+
+    assert!(b.dataplane("web").is_some());
+}
+
 #[tokio::test]
 async fn open_streams_end_when_the_cluster_gets_stricter() {
     let config = |env: &[(&str, &str)]| {

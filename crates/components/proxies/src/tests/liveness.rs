@@ -2,6 +2,7 @@
 //! instances from a service.
 
 use super::*;
+use ikada_model::labels::{FAILING, NOT_READY};
 use ikada_world::Fitness;
 use std::net::SocketAddr;
 use tokio::time::{advance, sleep};
@@ -106,11 +107,9 @@ impl Cluster {
         }
     }
 
-    fn silence(&self, machines: std::ops::Range<usize>, is_dead: bool) {
+    fn silence(&self, machines: std::ops::Range<usize>) {
         for machine in machines {
-            self.node(machine)
-                .liveness()
-                .silent(address(machine), is_dead);
+            self.node(machine).liveness().silent(address(machine));
         }
     }
 
@@ -132,10 +131,10 @@ impl Cluster {
 #[tokio::test(start_paused = true)]
 async fn proxies_that_leave_together_in_any_way_stay_until_the_last_is_back() {
     for (nodes, version, leaving) in [(1, IKADA, 5), (1, STOCK, 2), (3, IKADA, 2), (3, STOCK, 3)] {
-        for silence in [None, Some(false), Some(true)] {
+        for is_silent in [false, true] {
             let mut cluster = Cluster::new(nodes, version, "a egress b c d").await;
-            if let Some(is_dead) = silence {
-                cluster.silence(0..leaving, is_dead);
+            if is_silent {
+                cluster.silence(0..leaving);
             }
             for machine in 0..leaving {
                 cluster.close(machine..machine + 1).await;
@@ -144,7 +143,7 @@ async fn proxies_that_leave_together_in_any_way_stay_until_the_last_is_back() {
 
             for machine in 0..leaving {
                 let registered = cluster.registered_after(7 * MINUTE).await;
-                assert_eq!(registered, 5, "{nodes} nodes, {version}, {silence:?}");
+                assert_eq!(registered, 5, "{nodes} nodes, {version}, {is_silent}");
                 cluster.connect(machine, address(machine)).await;
             }
             cluster.stop.cancel();
@@ -181,17 +180,54 @@ async fn a_stop_cannot_be_announced_without_a_valid_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proxy_that_leaves_alone_is_deleted() {
-    for (version, services, time) in [
-        (STOCK, "a b", DELAY),
-        (IKADA, "a a", DELAY),
-        (IKADA, "egress egress", DELAY),
-        (IKADA, "a b", MINUTE),
+async fn a_proxy_that_leaves_alone_is_deleted_if_it_has_a_replica_or_has_stopped_as_in_kuma() {
+    for (version, services, is_silent) in [
+        (STOCK, "a b", false),
+        (STOCK, "a a", true),
+        (IKADA, "a a", false),
+        (IKADA, "a a", true),
+        (IKADA, "egress egress", false),
     ] {
         let cluster = Cluster::new(2, version, services).await;
+        cluster.silence(0..is_silent.into());
         cluster.close(0..1).await;
-        assert_eq!(cluster.registered_after(time - MOMENT).await, 2);
+        assert_eq!(cluster.registered_after(DELAY - MOMENT).await, 2);
         assert_eq!(cluster.registered_after(2 * MOMENT).await, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_instance_of_a_service_stays_unless_it_has_stopped() {
+    for (version, is_silent) in [(IKADA, true), (IKADA, false), (STOCK, true)] {
+        for nodes in [1, 3] {
+            let cluster = Cluster::new(nodes, version, "a b b").await;
+            cluster.silence(0..is_silent.into());
+            cluster.close(0..1).await;
+
+            assert_eq!(cluster.registered_after(OUTAGE).await, 3);
+            cluster.stop.cancel();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_last_resort_is_an_instance_but_no_replica() {
+    for services in ["a b", "a a"] {
+        let cluster = Cluster::new(1, IKADA, services).await;
+        for name in ["p0", "p1"] {
+            let stored = cluster.bench.dataplane(name).unwrap();
+            let mut spec = stored.spec.parsed();
+            spec["networking"]["inbound"][0]["state"] = "NotReady".into();
+            let mut put = Put::new(stored.key.clone(), stored.labels.clone(), Json::from(spec));
+            put.labels.insert(NOT_READY.to_owned(), FAILING.to_owned());
+            cluster.bench.apply(vec![Op::Put(put)]).await;
+        }
+
+        cluster.silence(0..1);
+        cluster.close(0..1).await;
+
+        assert_eq!(cluster.registered_after(OUTAGE).await, 2, "{services}");
+        cluster.stop.cancel();
     }
 }
 
@@ -204,17 +240,14 @@ async fn the_only_proxy_behind_a_dead_balancer_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_dead_machine_is_removed_at_once_and_many_once_replicas_take_their_calls() {
-    let cluster = Cluster::new(1, STOCK, "a b b b b b b").await;
+async fn dead_machines_are_removed_once_replicas_have_taken_their_calls_for_a_minute() {
+    let cluster = Cluster::new(1, STOCK, "b b b b b b").await;
     let by_name = json!({"selector": {"dataplaneRef": {"name": "p1"}}, "ports": [{"port": 8080}]});
     cluster
         .put(Key::new(Kind::MeshService, "default", "primary"), by_name)
         .await;
-    cluster.silence(0..1, true);
-    cluster.close(0..1).await;
-    assert_eq!(cluster.registered_after(MOMENT).await, 6);
 
-    cluster.silence(1..4, true);
+    cluster.silence(1..4);
     cluster.close(1..4).await;
     assert_eq!(cluster.registered_after(MINUTE).await, 6);
     assert_eq!(cluster.registered_after(2 * DELAY).await, 4);
@@ -223,7 +256,7 @@ async fn one_dead_machine_is_removed_at_once_and_many_once_replicas_take_their_c
 
 #[tokio::test(start_paused = true)]
 async fn the_fewer_instances_return_the_longer_the_others_stay() {
-    for (returning, minutes) in [(1, 15), (2, 5), (3, 1)] {
+    for (returning, minutes) in [(1, 15), (2, 15), (3, 1)] {
         let mut cluster = Cluster::new(1, IKADA, "a a a a a").await;
         cluster.close(0..5).await;
         assert_eq!(cluster.registered_after(OUTAGE).await, 5);

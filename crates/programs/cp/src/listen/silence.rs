@@ -223,7 +223,7 @@ impl Watch {
         }
         let is_dead = matches!(self.evidence, Evidence::Repeated)
             && silence + RECHECK / 2 >= self.liveness.timeout();
-        self.liveness.silent(self.peer, is_dead);
+        self.liveness.silent(self.peer);
         self.evidence = match self.evidence {
             // Whatever has cut this connection did so before its first probe.
             Evidence::None
@@ -272,7 +272,7 @@ impl AsyncRead for Watched {
             watch.received(Instant::now());
         } else if answers(stream).is_some_and(|answers| answers.unanswered >= MIN_UNANSWERED) {
             // The proxy has given up, because nothing of this node reaches it.
-            watch.liveness.silent(watch.peer, false);
+            watch.liveness.silent(watch.peer);
         }
         read
     }
