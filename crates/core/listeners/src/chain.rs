@@ -5,6 +5,7 @@ mod permissions;
 use crate::{
     DrainReason, Support,
     access::{Budget, Guard},
+    closed_port,
     fields::{Fields, decode_known, pack, pack_as, put},
     filter::{self, Filter, Kind},
     listener::Role,
@@ -201,6 +202,9 @@ impl Chain {
             };
             let counter = filter::encode("ikada.count_connections", &pack(&counter));
             put(&mut chain, FILTERS, counter);
+        }
+        if let Some(cluster) = &self.abilities.followed_cluster {
+            put(&mut chain, FILTERS, closed_port::render_filter(cluster));
         }
         let slots = tcp::Slots {
             routes_name: &names.routes,

@@ -22,6 +22,7 @@
 
 mod access;
 mod chain;
+pub mod closed_port;
 mod fields;
 mod filter;
 mod layout;

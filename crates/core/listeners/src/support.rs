@@ -5,6 +5,8 @@ use prost::Message;
 
 /// From this minor version on, Envoy 1 can wait for the TLS handshake before it connects.
 const WAITS_FOR_HANDSHAKE: u32 = 38;
+/// From this one on, a token bucket may be empty.
+const HAS_EMPTY_BUCKETS: u32 = 39;
 
 /// A [`crate::Layout`] keeps the value that it was first made with. The default gives the form of
 /// 0.4.0, in which every denial drains.
@@ -20,6 +22,9 @@ pub struct Support {
     /// The file to which Envoy reports long streams. It is empty unless `ikada-dp` can close them.
     #[prost(string, tag = "3")]
     pub stream_reports: String,
+    /// A TCP inbound closes connections before the handshake while its port is closed.
+    #[prost(bool, tag = "4")]
+    pub follows_closed_ports: bool,
 }
 
 impl Support {
@@ -42,6 +47,7 @@ impl Support {
             updates_permissions: true,
             decides_before_connecting: minor_version >= DECIDES_BEFORE_CONNECTING,
             stream_reports,
+            follows_closed_ports: minor_version >= HAS_EMPTY_BUCKETS,
         }
     }
 }

@@ -24,6 +24,8 @@ use prost::{Message, Name};
 
 /// The type of a resource of ECDS.
 pub const FILTER_CONFIG: &str = "type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig";
+/// This is `cluster` of `TcpProxy`.
+pub const CLUSTER: u32 = 2;
 /// These are `upstream_connect_mode` and `max_early_data_bytes` of `TcpProxy`.
 pub const CONNECT_SETTINGS: [u32; 2] = [21, 22];
 

@@ -21,6 +21,8 @@ pub struct Abilities {
     /// It is a TCP chain whose permissions travel by ECDS.
     pub has_tcp_slots: bool,
     pub decides_before_connecting: bool,
+    /// The cluster of the application, if the chain closes connections while that has no listener.
+    pub followed_cluster: Option<String>,
     /// The file to which it reports its streams.
     pub stream_reports: Option<String>,
 }
@@ -40,12 +42,17 @@ impl Chain {
             (None, Some(proxy)) => reports::OF_TCP_PROXY.can_report(proxy),
             (None, None) => false,
         };
-        let has_tcp_slots = tcp_proxy.is_some_and(|it| !it.has_any(&tcp::CONNECT_SETTINGS))
-            && self.fields.has_any(&[TRANSPORT_SOCKET]);
+        let tcp_proxy = tcp_proxy.filter(|it| {
+            !it.has_any(&tcp::CONNECT_SETTINGS) && self.fields.has_any(&[TRANSPORT_SOCKET])
+        });
+        let has_tcp_slots = tcp_proxy.is_some();
         Abilities {
             has_successor_slots: self.manager.is_some(),
             has_tcp_slots,
             decides_before_connecting: has_tcp_slots && support.decides_before_connecting,
+            followed_cluster: tcp_proxy
+                .map(|it| it.text(tcp::CLUSTER).to_owned())
+                .filter(|_| support.follows_closed_ports),
             stream_reports: Some(support.stream_reports.clone())
                 .filter(|file| can_report && !file.is_empty()),
         }

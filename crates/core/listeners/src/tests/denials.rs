@@ -51,6 +51,20 @@ fn many_changes_of_permissions_leave_the_listener_as_it_is() {
 }
 
 #[test]
+fn only_a_tcp_inbound_that_connects_after_the_handshake_follows_its_closed_port() {
+    for (listener, minor_version, follows) in [
+        (tcp([1]), 39, true),
+        (tcp([1]), 38, false),
+        (web([1], json!({})), 40, false),
+    ] {
+        let support = Support::of_envoy(minor_version, String::new());
+        let rendered = Proxy::with_support(&listener, &support).layout.listener();
+
+        assert_eq!(has(&rendered, "ikada.closed_port.db"), follows);
+    }
+}
+
+#[test]
 fn a_denial_drains_where_no_connection_can_be_closed() {
     let mut proxy = Proxy::with_support(&tcp([1, 2]), &Support::of_envoy(40, String::new()));
 

@@ -1,6 +1,6 @@
 //! What an Envoy says about its own build in its first request.
 
-use ikada_listeners::{EXTENSIONS, Support};
+use ikada_listeners::{EXTENSIONS, Support, closed_port};
 use prost::Message;
 
 /// Without one of these, a TCP inbound decides at the client's first byte.
@@ -46,6 +46,7 @@ pub struct Build {
     pub lacks_extension: bool,
     can_decide: bool,
     can_report: bool,
+    can_refuse: bool,
 }
 
 impl Build {
@@ -69,6 +70,7 @@ impl Build {
             lacks_extension: missing.is_some(),
             can_decide: DECISION_EXTENSIONS.iter().all(has),
             can_report: has(&REPORT_EXTENSION),
+            can_refuse: has(&closed_port::EXTENSION),
         }
     }
 
@@ -76,6 +78,7 @@ impl Build {
         let stream_reports = if self.can_report { stream_reports } else { "" };
         let mut support = Support::of_envoy(self.minor_version, stream_reports.to_owned());
         support.decides_before_connecting &= self.can_decide;
+        support.follows_closed_ports &= self.can_refuse;
         support
     }
 }
