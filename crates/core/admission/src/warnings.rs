@@ -58,6 +58,8 @@ pub enum WarningKind {
     Certificate,
     /// Another resource has the same display name, so only one is synced.
     DisplayName,
+    /// A TCP health check can make a database block its clients.
+    TcpHealthCheck,
     /// A known field has no effect as it is written.
     UnusedField,
     /// Envoy rejects a value, or takes it for plain text.
@@ -421,6 +423,23 @@ pub(crate) fn signing_key(s: &Subject<'_>) -> Vec<Warning> {
         &s.resource.key,
         s.spec(),
     ))
+}
+
+pub(crate) fn tcp_health_check(s: &Subject<'_>) -> Vec<Warning> {
+    if s.resource.kind() != Kind::MeshHealthCheck {
+        return Vec::new();
+    }
+
+    let items = s.spec()["to"].as_array().into_iter().flatten();
+    let mut checks = items.filter_map(|item| item["default"].get("tcp"));
+    let is_enabled = checks.any(|check| check["disabled"] != true);
+    WarningKind::TcpHealthCheck.of(is_enabled.then(|| {
+        "each TCP check opens a connection to the application, from an address that all its \
+         clients share. MySQL and MariaDB then block every client after max_connect_errors \
+         checks, so give them skip_name_resolve, or leave the check out: clients avoid a stopped \
+         application without it"
+            .to_owned()
+    }))
 }
 
 pub(crate) fn trusted_zone(s: &Subject<'_>) -> Vec<Warning> {
