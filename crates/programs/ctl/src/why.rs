@@ -318,7 +318,16 @@ fn route_rows(route: &CallRoute) -> Vec<(&'static str, String)> {
                 .as_ref()
                 .map(|value| timeout(value) + &set_by(&route.timeout_policy)),
         ),
-        ("Idle limit", route.idle_timeout.as_ref().map(timeout)),
+        (
+            "Idle limit",
+            route
+                .idle_timeout
+                .as_ref()
+                .map(|value| match value.as_str() {
+                    "0s" => "none at the client; the server's sidecar may have one".to_owned(),
+                    _ => timeout(value),
+                }),
+        ),
         (
             "Retries",
             route.response.is_none().then(|| {
