@@ -56,11 +56,18 @@
   ikada: {tcpKeepalive: {keepaliveProbes: 3, keepaliveTime: 5, keepaliveInterval: 5}}
 
 - name: zone-proxy-pings
-  reason: Such a cluster also pings its HTTP/2 connections, because the kernel does not probe while a request is unacknowledged.
+  reason: Such a cluster also pings a silent HTTP/2 connection before a new request, because the kernel does not probe while a request is unacknowledged.
   cases: ["*"]
   paths: [http2ProtocolOptions/connectionKeepalive]
   kuma: null
-  ikada: {interval: 5s, timeout: 5s}
+  ikada: {connectionIdleInterval: 5s, timeout: 5s}
+
+- name: zone-proxy-user-timeout
+  reason: If it carries HTTP/2, it also closes a connection whose data stays unacknowledged for 20 seconds.
+  cases: ["*"]
+  paths: [upstreamBindConfig]
+  kuma: null
+  ikada: {socketOptions: [{level: "6", name: "18", intValue: "20000"}]}
 
 - name: ads-keepalive
   reason: Envoy sends HTTP/2 pings to the control plane, so that it leaves a node that has lost power within 30 seconds.

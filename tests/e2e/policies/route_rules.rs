@@ -187,7 +187,7 @@ async fn a_rule_overrides_the_policies(router: &Router<'_>, web: &App) {
         ("/twice", 500, 3),
         ("/twice", 503, 1),
         ("/never", 503, 1),
-        ("/plain", 503, 6),
+        ("/plain", 503, 2),
     ] {
         web.answer_with(status);
         let before = web.requests();

@@ -138,7 +138,12 @@ fn cluster(
             Some(_) => item.track(),
             None => policies::edit_cluster(mesh_view, &mut item, destination, &effective, &client),
         }
-        resilience::yield_to_health_checks(&mut item);
+        if !is_direct {
+            resilience::yield_to_health_checks(&mut item, traits.paths());
+        }
+        if destination.protocol.is_http() {
+            crate::parts::delivery::mark_attempts(mesh_view, &mut item);
+        }
         let fails_over = said.client.resilience.is_asked_for() && traits.paths() == Paths::Several;
         circuit_breaker::budget_retries(mesh_view, &mut item, effective.chosen_limits, fails_over);
         // Kuma takes the protocol of a MeshMultiZoneService from its local endpoints, and sets no

@@ -184,7 +184,10 @@ pub(crate) fn describe(
     let only = &retry.retriable_request_headers;
     if only.is_empty() || only.iter().any(|it| header(it, request) != Some(false)) {
         let statuses = Vec::from_iter(retry.retriable_status_codes.iter().map(u32::to_string));
-        let on = &retry.retry_on;
+        let mut on = retry.retry_on.clone();
+        if ikada_envoy::retries_first_error(retry) {
+            on.push_str(",first-gateway-error");
+        }
         described.retries = retry.num_retries.map_or(1, |it| it.value.into());
         described.retry_on =
             (!on.is_empty()).then(|| on.replace("retriable-status-codes", &statuses.join(",")));

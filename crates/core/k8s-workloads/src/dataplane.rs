@@ -101,6 +101,10 @@ impl Subject<'_> {
                     let name = &switched.service.meta.name;
                     set(&format!("{}{name}", labels::SWITCHING_PREFIX), "true");
                 }
+                // As in kube-proxy, it gets the calls of a Service that has no ready Pod.
+                if pod.is_terminating && !pod.is_unready && !pod.sidecar_is_unready {
+                    set(labels::NOT_READY, labels::TERMINATING);
+                }
                 self.sidecar(events)?
             }
             ProxyKind::Ingress => self.zone_ingress()?,

@@ -340,6 +340,24 @@ fn the_stored_version_goes_when_it_no_longer_stands_for_the_failing_pod() {
 }
 
 #[test]
+fn a_terminating_pod_is_a_last_resort_while_it_passes_its_readiness_probe() {
+    use ikada_model::dataplane::InboundAvailability::{LastResort, TakenOut};
+
+    for (is_ready, expected) in [("True", LastResort), ("False", TakenOut)] {
+        let mut web = pod("web", json!({"app": "web"}));
+        web["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        web["status"]["conditions"] = json!([{"type": "Ready", "status": is_ready}]);
+        let objects = [web, service("web", json!({"app": "web"}), 8080)];
+
+        let stored = wanted(&objects, Kind::Dataplane, "web").unwrap().resource();
+
+        let dataplane = stored.view::<ikada_model::Dataplane>().unwrap();
+        let inbound = &dataplane.networking.inbound[0];
+        assert_eq!(inbound.availability(&stored.labels), expected);
+    }
+}
+
+#[test]
 fn only_the_system_namespace_has_zone_proxies() {
     let world = world(&[("default", "Exclusive")]);
     for (namespace, is_allowed) in [("kuma-system", true), ("shop", false)] {

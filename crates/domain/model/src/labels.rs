@@ -68,12 +68,15 @@ pub const CLUSTER_IP_PREFIX: &str = "cluster-ip.ikada.io/";
 pub const SWITCHING_PREFIX: &str = "switching.ikada.io/";
 /// A ZoneEgress has this label while its Pod is not ready. The value is `true` or [`TERMINATING`].
 pub const NOT_READY: &str = "ikada.io/not-ready";
-/// This value of [`NOT_READY`] says that the Pod is ending. Its proxy answers while it drains.
+/// This value of [`NOT_READY`] says that the Pod of a ZoneEgress or a Dataplane is ending, and
+/// still answers.
 pub const TERMINATING: &str = "terminating";
-/// A Dataplane has this value of [`NOT_READY`] while Ikada's watch finds its application stopped.
+/// A Dataplane has this value of [`NOT_READY`] while its application has only just stopped.
 pub const BY_WATCH: &str = "watch";
-/// It has this value while the watch finds that its application or proxy hangs, or fails its calls.
+/// It has this value after a longer stop, and while it is [`SUSPECTED`].
 pub const FAILING: &str = "failing";
+/// A Dataplane has this label while its application or proxy seems to hang or to fail its calls.
+pub const SUSPECTED: &str = "ikada.io/suspected";
 /// The global adds this label to a MeshService that it sends to other zones, such as `1-of-2`.
 pub const INSTANCES: &str = "ikada.io/instances";
 /// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.

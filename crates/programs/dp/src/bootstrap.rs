@@ -230,6 +230,7 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         (args.reuse_port, "feature-reuse-port"),
         (true, ikada_envoy::RESILIENCE_FEATURE),
         (true, ikada_envoy::RETRY_PRIORITY_FEATURE),
+        (true, ikada_envoy::SUSPICION_FEATURE),
         (true, ikada_envoy::REPORT_FEATURE),
         (
             args.proxy_type == ProxyKind::Dataplane,

@@ -383,6 +383,7 @@ pub async fn prepare(
     if services.confirmer.is_some() {
         let minor_version = installed.version().await?.minor();
         config = denials::add_sink(config, &dir.socket(denials::SINK_SOCKET), minor_version)?;
+        config = crate::application::add_runtime_layer(&config)?;
         let sink = listen_for_questions(dir, denials::SINK_SOCKET)?;
         services.tasks.spawn(denials::serve_sink(sink));
 

@@ -15,11 +15,8 @@ use ikada_dp_common::{
     net::{accept_all, serve_http},
 };
 use ikada_dp_opa::Authorizer;
-use ikada_model::{
-    dataplane::{ANSWERS_PATH, LAST_RESORT_PATH},
-    mesh::WatchBehaviour,
-};
-use ikada_traffic::report::ApplicationState;
+use ikada_instance_health::InstanceHealth;
+use ikada_model::dataplane::{ANSWERS_PATH, LAST_RESORT_PATH};
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
@@ -55,13 +52,6 @@ pub fn is_draining(answer: &Response<Bytes>) -> bool {
     answer.body().trim_ascii() == b"DRAINING"
 }
 
-/// Envoy's latest request for [`LAST_RESORT_PATH`].
-#[derive(Clone, Copy, Debug)]
-struct LastResortCheck {
-    time: Instant,
-    watch: WatchBehaviour,
-}
-
 /// Shared state of the reporter.
 #[derive(Debug)]
 pub struct Readiness {
@@ -82,12 +72,10 @@ pub struct Readiness {
     /// The serving Envoy may have given the TCP port of its admin API to a successor. It counts as
     /// ready for as long as it runs.
     is_admin_lost: AtomicBool,
-    /// Envoy drains because the application has stopped. The proxy stays ready, because the
-    /// application's next start may wait for that.
-    is_application_stopped: AtomicBool,
-    last_resort_check: Mutex<Option<LastResortCheck>>,
-    is_application_failing: AtomicBool,
-    application_state: Mutex<Option<ApplicationState>>,
+    /// When Envoy last asked for [`LAST_RESORT_PATH`].
+    last_resort_check: Mutex<Option<Instant>>,
+    /// It is `None` if the application is not watched.
+    watched_health: Mutex<Option<InstanceHealth>>,
 }
 
 impl Readiness {
@@ -104,10 +92,8 @@ impl Readiness {
             terminating: AtomicBool::new(false),
             is_inherited: AtomicBool::new(false),
             is_admin_lost: AtomicBool::new(false),
-            is_application_stopped: AtomicBool::new(false),
             last_resort_check: Mutex::new(None),
-            is_application_failing: AtomicBool::new(false),
-            application_state: Mutex::new(None),
+            watched_health: Mutex::new(None),
         })
     }
     /// From now on the answer is 503 `TERMINATING`.
@@ -122,52 +108,45 @@ impl Readiness {
     pub fn set_admin_lost(&self, is_lost: bool) {
         self.is_admin_lost.store(is_lost, Ordering::Relaxed);
     }
-    pub fn set_application_stopped(&self, is_stopped: bool) {
-        self.is_application_stopped
-            .store(is_stopped, Ordering::Relaxed);
+    pub fn set_watched_health(&self, health: InstanceHealth) {
+        *self.watched_health.lock() = Some(health);
     }
-    /// How the mesh wants the application's answers to be watched. It is `None` unless the node
-    /// keeps the proxy as a last resort when the watch takes it out.
-    pub fn watch_behaviour(&self) -> Option<WatchBehaviour> {
-        let check = (*self.last_resort_check.lock())?;
-        (check.time.elapsed() < LAST_RESORT_CHECK_EXPIRY).then_some(check.watch)
+    pub fn watched_health(&self) -> Option<InstanceHealth> {
+        *self.watched_health.lock()
     }
-    pub fn set_application_failing(&self, is_failing: bool) {
-        self.is_application_failing
-            .store(is_failing, Ordering::Relaxed);
+    /// The health for which the watch has made Envoy fail its check, if it has.
+    fn fault_of_application(&self) -> Option<InstanceHealth> {
+        self.watched_health()
+            .filter(|health| *health != InstanceHealth::Ready)
     }
-    pub fn set_application_state(&self, state: Option<ApplicationState>) {
-        *self.application_state.lock() = state;
+    /// Whether the node keeps the proxy as a last resort when Envoy fails its check.
+    pub fn has_last_resorts(&self) -> bool {
+        let check = *self.last_resort_check.lock();
+        check.is_some_and(|time| time.elapsed() < LAST_RESORT_CHECK_EXPIRY)
     }
-    pub fn application_state(&self) -> Option<ApplicationState> {
-        *self.application_state.lock()
-    }
-    /// Whether the owner has stopped the proxy, or has drained it through Envoy's admin API.
-    pub async fn is_drained_by_owner(&self) -> bool {
+    /// The watch's result, unless the owner has stopped the proxy or has drained it through Envoy's
+    /// admin API.
+    pub async fn health(&self) -> InstanceHealth {
         if self.terminating.load(Ordering::Relaxed) {
-            return true;
+            return InstanceHealth::Drained;
         }
-        let is_drained_by_watch = || self.is_application_stopped.load(Ordering::Relaxed);
+        if let Some(health) = self.fault_of_application() {
+            return health;
+        }
         let Some(admin) = &self.admin else {
-            return false;
+            return InstanceHealth::Ready;
         };
-        if is_drained_by_watch() {
-            return false;
-        }
 
         let answer = admin::fetch(admin, http::Request::get("/ready"), ENVOY_TIMEOUT).await;
-        answer.as_ref().is_ok_and(is_draining) && !is_drained_by_watch()
-    }
-    async fn answer_last_resort_check(&self, query: Option<&str>) -> (StatusCode, &'static str) {
-        *self.last_resort_check.lock() = Some(LastResortCheck {
-            time: Instant::now(),
-            watch: WatchBehaviour::from_query(query),
-        });
-        if self.is_drained_by_owner().await {
-            (StatusCode::SERVICE_UNAVAILABLE, "DRAINING")
-        } else {
-            (StatusCode::OK, "OK")
+        match self.fault_of_application() {
+            Some(health) => health,
+            None if answer.as_ref().is_ok_and(is_draining) => InstanceHealth::Drained,
+            None => InstanceHealth::Ready,
         }
+    }
+    async fn answer_last_resort_check(&self) -> (StatusCode, &'static str) {
+        *self.last_resort_check.lock() = Some(Instant::now());
+        check_result(self.health().await.encode().is_last_resort, "DRAINING")
     }
     /// A new proxy is not ready before this has compiled its OPA policy.
     pub fn wait_for(&self, authorizer: Arc<Authorizer>) {
@@ -227,7 +206,8 @@ impl Readiness {
     }
     async fn envoy_status(&self, admin: &AdminAddress) -> anyhow::Result<StatusCode> {
         let answer = admin::fetch(admin, http::Request::get("/ready"), ENVOY_TIMEOUT).await?;
-        if is_draining(&answer) && self.is_application_stopped.load(Ordering::Relaxed) {
+        // The proxy stays ready, because the application's next start may wait for that.
+        if is_draining(&answer) && self.fault_of_application().is_some() {
             return Ok(StatusCode::OK);
         }
         Ok(answer.status())
@@ -262,6 +242,14 @@ impl Readiness {
             }
             _ => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"),
         }
+    }
+}
+
+fn check_result(passes: bool, failure: &'static str) -> (StatusCode, &'static str) {
+    if passes {
+        (StatusCode::OK, "OK")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, failure)
     }
 }
 
@@ -313,11 +301,8 @@ async fn answer(
     }
     let (status, text) = match uri.path() {
         "/ready" => readiness.state().await,
-        ANSWERS_PATH if readiness.is_application_failing.load(Ordering::Relaxed) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "FAILING")
-        }
-        ANSWERS_PATH => (StatusCode::OK, "OK"),
-        LAST_RESORT_PATH => readiness.answer_last_resort_check(uri.query()).await,
+        ANSWERS_PATH => check_result(readiness.health().await.encode().has_answers, "FAILING"),
+        LAST_RESORT_PATH => readiness.answer_last_resort_check().await,
         _ => (StatusCode::NOT_FOUND, "404 page not found\n"),
     };
     let mut response = Response::new(Full::from(text));
@@ -356,9 +341,9 @@ mod tests {
         });
         let readiness = Readiness::new(Some(AdminAddress::Tcp(address.ip(), address.port())), None);
 
-        assert!(readiness.is_drained_by_owner().await);
-        readiness.set_application_stopped(true);
-        assert!(!readiness.is_drained_by_owner().await);
+        assert_eq!(readiness.health().await, InstanceHealth::Drained);
+        readiness.set_watched_health(InstanceHealth::Stopped);
+        assert_eq!(readiness.health().await, InstanceHealth::Stopped);
     }
 
     #[tokio::test]
@@ -377,11 +362,13 @@ mod tests {
         tokio::spawn(serve(listener, readiness.clone(), Arc::default()));
         assert_eq!(get(port, "/ready").await, StatusCode::OK);
         assert_eq!(get(port, "/config_dump").await, StatusCode::NOT_FOUND);
-        assert_eq!(readiness.watch_behaviour(), None);
-        assert_eq!(get(port, LAST_RESORT_PATH).await, StatusCode::OK);
-        assert_eq!(readiness.watch_behaviour(), Some(WatchBehaviour::default()));
-        get(port, "/last-resort?defaults=0.5.0").await;
-        assert!(readiness.watch_behaviour().unwrap().detects_stalled_traffic);
+        assert!(!readiness.has_last_resorts());
+        // A node of 0.5.0 adds this query.
+        assert_eq!(
+            get(port, "/last-resort?defaults=0.5.0").await,
+            StatusCode::OK
+        );
+        assert!(readiness.has_last_resorts());
         envoy.terminate();
         assert_eq!(
             readiness.state().await,

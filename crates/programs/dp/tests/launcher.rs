@@ -318,6 +318,7 @@ fn waits_starts_and_stops() {
             "feature-reuse-port",
             "feature-resilient-connections",
             "feature-retry-priorities",
+            "feature-expiring-suspicions",
             "feature-report-via-ikada-dp",
             "feature-send-via-ikada-dp",
             "feature-otel-via-ikada-dp",

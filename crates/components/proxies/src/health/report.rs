@@ -4,10 +4,11 @@ use super::specifier::{ADMIN, ANSWERS, SIDECAR, WORKLOAD};
 use envoy_types::pb::envoy::{
     config::core::v3::HealthStatus, service::health::v3::EndpointHealthResponse,
 };
+use ikada_instance_health::{HealthChecks, InstanceHealth, Symptom};
 use ikada_model::{
     Dataplane, Json, Resource,
     dataplane::State,
-    labels::{BY_WATCH, FAILING, NOT_READY},
+    labels::{BY_WATCH, FAILING, NOT_READY, SUSPECTED},
 };
 use ikada_world::{Expect, Put};
 use serde_json::{Map, Value, json};
@@ -20,20 +21,23 @@ pub(super) struct Report {
     envoy: Option<bool>,
     /// Whether `ikada-dp` confirms that its owner does not drain it. That of 0.4.0 never does.
     sidecar: Option<bool>,
-    /// Whether calls hang or get errors, and are not merely refused.
-    is_failing: bool,
+    /// Whether `ikada-dp` has no suspicion. It is checked only while an inbound is not ready.
+    answers: Option<bool>,
+    /// Whether the application may have been stopped for longer than a restart takes.
+    pub(super) is_lasting_stop: bool,
     /// Whether the application answers, by workload port.
     ports: BTreeMap<u16, bool>,
 }
 
 impl Report {
-    /// Stands for the report that a hung proxy cannot send.
-    pub(super) fn last_resort() -> Report {
+    /// Stands for a report that the proxy has not sent.
+    pub(super) fn of(health: InstanceHealth) -> Report {
+        let checks = health.encode();
         Report {
-            envoy: Some(false),
-            sidecar: Some(true),
-            is_failing: true,
-            ports: BTreeMap::new(),
+            envoy: Some(checks.is_envoy_ready),
+            sidecar: Some(checks.is_last_resort),
+            answers: Some(checks.has_answers),
+            ..Report::default()
         }
     }
 
@@ -54,7 +58,7 @@ impl Report {
             if ADMIN.contains(&cluster.cluster_name.as_str()) {
                 report.envoy = Some(report.envoy.unwrap_or(true) && healthy);
             } else if cluster.cluster_name == ANSWERS {
-                report.is_failing = !healthy;
+                report.answers = Some(healthy);
             } else if SIDECAR.contains(&cluster.cluster_name.as_str()) {
                 let is_slow = endpoints.any(|e| e.health_status == HealthStatus::Timeout as i32);
                 report.sidecar = Some(healthy || is_slow);
@@ -81,23 +85,34 @@ impl Report {
         self.sidecar == Some(false)
     }
 
-    /// Whether the inbounds are out, but neither by a drain nor by a `serviceProbe`.
-    fn leaves_last_resort(&self, dataplane: &Dataplane) -> bool {
-        self.envoy_is_unready()
-            && self.sidecar == Some(true)
-            && self.ports.values().all(|is_healthy| *is_healthy)
-            && !dataplane.networking.inbound.is_empty()
+    /// It is `None` if Envoy was not checked.
+    pub(super) fn health(&self) -> Option<InstanceHealth> {
+        Some(InstanceHealth::decode(HealthChecks {
+            is_envoy_ready: self.envoy?,
+            is_last_resort: self.sidecar.unwrap_or(false),
+            has_answers: self.answers.unwrap_or(true),
+        }))
     }
 
-    /// The value that the label [`NOT_READY`] should have.
-    fn label(&self, dataplane: &Dataplane) -> Option<&'static str> {
-        let value = if self.is_failing { FAILING } else { BY_WATCH };
-        self.leaves_last_resort(dataplane).then_some(value)
+    /// The labels of a last resort, each with the value that it should have. A failed
+    /// `serviceProbe` leaves no last resort.
+    fn labels(&self, dataplane: &Dataplane) -> [(&'static str, Option<&'static str>); 2] {
+        let may_serve =
+            !dataplane.networking.inbound.is_empty() && self.ports.values().all(|passes| *passes);
+        let (reason, suspicion) = match self.health() {
+            _ if !may_serve => (None, None),
+            None | Some(InstanceHealth::Ready | InstanceHealth::Drained) => (None, None),
+            _ if self.is_lasting_stop => (Some(FAILING), None),
+            Some(InstanceHealth::Stopped) => (Some(BY_WATCH), None),
+            Some(InstanceHealth::Suspected(_)) => (Some(FAILING), Some("true")),
+        };
+        [(NOT_READY, reason), (SUSPECTED, suspicion)]
     }
 
     pub(super) fn differs_from(&self, stored: &Resource) -> bool {
         stored.view::<Dataplane>().is_some_and(|dataplane| {
-            self.changes(dataplane) || self.label(dataplane) != stored.label(NOT_READY)
+            let mut labels = self.labels(dataplane).into_iter();
+            self.changes(dataplane) || labels.any(|(name, value)| stored.label(name) != value)
         })
     }
 
@@ -120,10 +135,11 @@ impl Report {
         if let Some(spec) = self.apply(dataplane, &put.spec.parsed()) {
             put.spec = Json::from_value(&spec);
         }
-        if let Some(value) = self.label(dataplane) {
-            put.labels.insert(NOT_READY.to_owned(), value.to_owned());
-        } else {
-            put.labels.remove(NOT_READY);
+        for (name, value) in self.labels(dataplane) {
+            match value {
+                Some(value) => put.labels.insert(name.to_owned(), value.to_owned()),
+                None => put.labels.remove(name),
+            };
         }
     }
 
@@ -187,9 +203,12 @@ pub(crate) fn keep_last_resort(stored: &Resource, registration: &mut Put) {
     if is_last_resort(stored)
         && let Ok(dataplane) = serde_json::from_value::<Dataplane>(registration.spec.parsed())
     {
-        let report = Report {
-            is_failing: stored.label(NOT_READY) == Some(FAILING),
-            ..Report::last_resort()
+        let report = match stored.label(SUSPECTED) {
+            Some(_) => Report::of(InstanceHealth::Suspected(Symptom::Unknown)),
+            None => Report {
+                is_lasting_stop: stored.label(NOT_READY) == Some(FAILING),
+                ..Report::of(InstanceHealth::Stopped)
+            },
         };
         report.edit(&dataplane, registration);
     }

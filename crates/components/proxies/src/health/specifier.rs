@@ -20,7 +20,6 @@ use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE};
 use ikada_model::{
     Dataplane, GoDuration,
     dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, State},
-    mesh::WatchBehaviour,
 };
 use serde_json::Value;
 use std::{
@@ -48,7 +47,6 @@ pub(super) struct Subject<'a> {
     /// The mesh's names are unified when the proxy understands that
     /// (`meshServices.mode: Exclusive`).
     pub(super) exclusive: bool,
-    pub(super) watch: WatchBehaviour,
     /// Whether all nodes of the cluster know last resorts.
     pub(super) keeps_last_resorts: bool,
     /// The IP address of each resolved DNS name.
@@ -229,17 +227,16 @@ fn sidecar(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
         "127.0.0.1"
     };
     let address = address::Address::SocketAddress(socket(ip.to_owned(), meta.readiness_port));
-    let path = match subject.watch.to_query() {
-        Some(query) => format!("{LAST_RESORT_PATH}?{query}"),
-        None => LAST_RESORT_PATH.to_owned(),
-    };
 
-    let mut checks = vec![own_check(subject, health, SIDECAR, address.clone(), &path)];
-    if networking
-        .inbound
-        .iter()
-        .any(|inbound| inbound.state == State::NotReady)
-    {
+    let mut checks = vec![own_check(
+        subject,
+        health,
+        SIDECAR,
+        address.clone(),
+        LAST_RESORT_PATH,
+    )];
+    let mut inbounds = networking.inbound.iter();
+    if inbounds.any(|it| it.state == State::NotReady) {
         checks.push(own_check(
             subject,
             health,
@@ -359,7 +356,6 @@ mod tests {
                 dataplane: &dataplane,
                 metadata: &metadata,
                 exclusive,
-                watch: WatchBehaviour::default(),
                 keeps_last_resorts: true,
                 hosts: &hosts,
             },

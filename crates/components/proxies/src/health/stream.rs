@@ -18,7 +18,8 @@ use envoy_types::pb::envoy::{
         health_check_request_or_endpoint_health_response::RequestType,
     },
 };
-use ikada_envoy::ProxyMetadata;
+use ikada_envoy::{ProxyMetadata, SUSPICION_FEATURE};
+use ikada_instance_health::{InstanceHealth, RESTART_TIME, Symptom};
 use ikada_model::{Dataplane, Mesh, mesh::MeshServicesMode};
 use ikada_xds::PeerAddr;
 use parking_lot::Mutex;
@@ -131,6 +132,8 @@ struct Session {
     opened: Instant,
     has_reported: bool,
     has_been_ready: bool,
+    /// The first of the latest reports that say that the application has stopped.
+    stopped_at: Option<Instant>,
     /// When the proxy may count as hung, unless it reports before.
     overdue_at: Option<Instant>,
 }
@@ -204,6 +207,7 @@ impl Session {
             opened: Instant::now(),
             has_reported: false,
             has_been_ready: false,
+            stopped_at: None,
             overdue_at: None,
         })
     }
@@ -245,7 +249,7 @@ impl Session {
         }
     }
 
-    fn receive(&mut self, report: Report) {
+    fn receive(&mut self, mut report: Report) {
         if self.keeps_last_resorts != self.proxies.keeps_last_resorts() {
             self.keeps_last_resorts = !self.keeps_last_resorts;
             self.entry.changed.notify_one();
@@ -267,7 +271,18 @@ impl Session {
         if report.envoy_is_unready() && (is_first || is_starting) {
             return;
         }
+        report.is_lasting_stop = self.is_lasting_stop(report.health(), now);
         self.proxies.found(&self.id, report);
+    }
+
+    fn is_lasting_stop(&mut self, health: Option<InstanceHealth>, now: Instant) -> bool {
+        if health == Some(InstanceHealth::Stopped) {
+            return now - *self.stopped_at.get_or_insert(now) >= RESTART_TIME;
+        }
+
+        self.stopped_at = None;
+        matches!(health, Some(InstanceHealth::Suspected(_)))
+            && !self.metadata.has_feature(SUSPICION_FEATURE)
     }
 
     /// Silence must not make a drained proxy a last resort. It also counts only once, because the
@@ -283,7 +298,10 @@ impl Session {
         self.expect_report_only_in_service();
         if self.overdue_at.is_some() && self.proxies.is_hung(&self.id, self.entry.peer) {
             tracing::debug!(proxy = %self.id, "a connected proxy sends no health reports");
-            self.proxies.found(&self.id, Report::last_resort());
+            self.proxies.found(
+                &self.id,
+                Report::of(InstanceHealth::Suspected(Symptom::Unknown)),
+            );
         }
     }
 
@@ -319,7 +337,6 @@ impl Session {
             dataplane,
             metadata: &self.metadata,
             exclusive: mesh.is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive),
-            watch: world.mesh_behaviour(&self.id.mesh).watch,
             keeps_last_resorts: self.keeps_last_resorts,
             hosts: &settings.hosts,
         };

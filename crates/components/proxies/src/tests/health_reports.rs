@@ -13,7 +13,7 @@ use envoy_types::pb::envoy::{
 use ikada_model::{
     Dataplane,
     dataplane::InboundAvailability::{self, LastResort, Ready, TakenOut},
-    labels::{FAILING, NOT_READY},
+    labels::{BY_WATCH, FAILING, NOT_READY, SUSPECTED},
 };
 use ikada_world::{Capabilities, Capability};
 use ikada_xds::PeerAddr;
@@ -167,6 +167,23 @@ async fn a_last_resort_stays_one_until_its_proxy_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lasting_stop_is_no_suspicion_and_neither_is_what_a_sidecar_of_0_5_0_reports() {
+    let (bench, web) = start().await;
+    for (seconds, checks, reason) in [
+        (20, vec![UNREADY, WATCHING], BY_WATCH),
+        (22, vec![UNREADY, WATCHING], FAILING),
+        (3, vec![UNREADY, WATCHING, CALLS_FAIL], FAILING),
+        (3, vec![UNREADY, WATCHING], BY_WATCH),
+    ] {
+        web.report(seconds, &checks).await;
+
+        let stored = bench.dataplane("web").unwrap();
+        assert_eq!(stored.label(NOT_READY), Some(reason));
+        assert_eq!(stored.label(SUSPECTED), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn silence_behind_a_load_balancer_counts_only_while_it_passes_other_reports() {
     let (bench, web) = start().await;
     let far = ReportingProxy::connect_from(&bench, "far", "192.0.2.9:1").await;
@@ -208,6 +225,7 @@ async fn a_proxy_that_alone_sends_no_reports_is_a_last_resort() {
 
     other.report(20, &[READY]).await;
     assert_eq!(availability(&bench, "web"), LastResort);
+    assert!(bench.dataplane("web").unwrap().label(SUSPECTED).is_some());
 
     web.report(2, &[READY]).await;
     assert_eq!(availability(&bench, "web"), Ready);

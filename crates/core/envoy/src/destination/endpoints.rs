@@ -23,6 +23,7 @@ use envoy_types::pb::envoy::config::{
         lb_endpoint::HostIdentifier,
     },
 };
+use ikada_instance_health::ignores_suspicions;
 use ikada_model::{
     Dataplane, Kind, MeshService, Resource,
     dataplane::{Inbound, InboundAvailability, Tags},
@@ -218,13 +219,63 @@ fn add_instances(
         None => inbound.port == 0,
     };
     let is_of_one_pod = spec.selector.dataplane_ref.is_some();
-    let mut counts = InstanceCounts::default();
-    for (r, dp, inbound) in inbounds(mesh_view, service, spec) {
-        if leads_here(inbound) {
-            let availability = kubernetes::availability(service, is_of_one_pod, r, inbound);
-            counts += count(mesh_view, availability);
-            push(out, mesh_view, r, dp, inbound, availability, share);
+    let instances: Vec<_> = inbounds(mesh_view, service, spec)
+        .into_iter()
+        .filter(|(_, _, inbound)| leads_here(inbound))
+        .map(|(resource, dataplane, inbound)| LocalInstance {
+            resource,
+            dataplane,
+            inbound,
+            availability: kubernetes::availability(service, is_of_one_pod, resource, inbound),
+        })
+        .collect();
+    add_local_instances(out, mesh_view, &instances, share)
+}
+
+/// One inbound of a service in this zone.
+struct LocalInstance<'a> {
+    resource: &'a Resource,
+    dataplane: &'a Dataplane,
+    inbound: &'a Inbound,
+    availability: InboundAvailability,
+}
+
+impl LocalInstance<'_> {
+    fn is_suspected(&self) -> bool {
+        self.availability == InboundAvailability::LastResort
+            && self.resource.label(labels::SUSPECTED).is_some()
+    }
+
+    fn last_resort_use(&self) -> LastResortUse {
+        if self.is_suspected() || self.resource.label(labels::NOT_READY) == Some(labels::BY_WATCH) {
+            LastResortUse::ForRetries
+        } else {
+            LastResortUse::IfNoneIsReady
         }
+    }
+}
+
+/// Adds those that get calls, out of all instances that a service has in this zone.
+fn add_local_instances(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    instances: &[LocalInstance<'_>],
+    share: u32,
+) -> InstanceCounts {
+    let mut counts = InstanceCounts::default();
+    for instance in instances {
+        counts += count(mesh_view, instance.availability);
+    }
+    let suspected = instances.iter().filter(|it| it.is_suspected()).count();
+    let trusts_all = ignores_suspicions(counts.ready as usize, suspected);
+
+    for instance in instances {
+        let is_last_resort = match instance.availability {
+            InboundAvailability::Ready => false,
+            InboundAvailability::LastResort => !(trusts_all && instance.is_suspected()),
+            InboundAvailability::TakenOut | InboundAvailability::Ignored => continue,
+        };
+        push(out, mesh_view, instance, is_last_resort, share);
     }
     counts
 }
@@ -450,63 +501,66 @@ pub(crate) fn add_inbounds(
     tags: &Tags,
     share: u32,
 ) -> InstanceCounts {
-    let mut counts = InstanceCounts::default();
     let Some(service) = tags.get(TAG_SERVICE) else {
-        return counts;
+        return InstanceCounts::default();
     };
-    for r in mesh_view
+
+    let mut instances = Vec::new();
+    for resource in mesh_view
         .world
         .dataplanes_of_service(mesh_view.mesh_name, service)
     {
-        let Some(dp) = r.view::<Dataplane>() else {
+        let Some(dataplane) = resource.view::<Dataplane>() else {
             continue;
         };
-        for inbound in dp
-            .networking
-            .inbound
-            .iter()
-            .filter(|i| has_tags(&i.tags, tags))
-        {
-            let availability = inbound.availability(&r.labels);
-            counts += count(mesh_view, availability);
-            push(out, mesh_view, r, dp, inbound, availability, share);
+        let inbounds = dataplane.networking.inbound.iter();
+        for inbound in inbounds.filter(|it| has_tags(&it.tags, tags)) {
+            instances.push(LocalInstance {
+                resource,
+                dataplane,
+                inbound,
+                availability: inbound.availability(&resource.labels),
+            });
         }
     }
-    counts
+    add_local_instances(out, mesh_view, &instances, share)
 }
 
 fn push(
     out: &mut Localities,
     mesh_view: &MeshView<'_>,
-    r: &Resource,
-    dp: &Dataplane,
-    inbound: &Inbound,
-    availability: InboundAvailability,
+    instance: &LocalInstance<'_>,
+    is_last_resort: bool,
     share: u32,
 ) {
-    let is_last_resort = match availability {
-        InboundAvailability::Ready => false,
-        InboundAvailability::LastResort => true,
-        InboundAvailability::TakenOut | InboundAvailability::Ignored => return,
-    };
+    let LocalInstance {
+        resource,
+        dataplane,
+        inbound,
+        ..
+    } = *instance;
     if inbound.port == PLACEHOLDER_PORT {
         return;
     }
-    let Some(address) = mesh_view.world.resolve(dp.networking.advertised(inbound)) else {
+    let Some(address) = mesh_view
+        .world
+        .resolve(dataplane.networking.advertised(inbound))
+    else {
         return;
     };
     let zone = inbound
         .tags
         .get(labels::ZONE)
-        .map_or_else(|| r.zone(), String::as_str);
+        .map_or_else(|| resource.zone(), String::as_str);
 
-    let mut endpoint = lb_endpoint((address, inbound.port), &inbound.tags, &r.labels, share);
+    let mut endpoint = lb_endpoint(
+        (address, inbound.port),
+        &inbound.tags,
+        &resource.labels,
+        share,
+    );
     if is_last_resort {
-        let usage = match r.label(labels::NOT_READY) {
-            Some(labels::BY_WATCH) => LastResortUse::ForRetries,
-            _ => LastResortUse::IfNoneIsReady,
-        };
-        last_resorts::mark(&mut endpoint, usage);
+        last_resorts::mark(&mut endpoint, instance.last_resort_use());
     }
     out.entry(place(mesh_view, zone))
         .or_default()

@@ -8,6 +8,7 @@ use crate::{
     view::MeshView,
     wire::{
         encode::pack,
+        keepalive,
         proto::{seconds, u32v},
         resources::ClusterItem,
     },
@@ -15,7 +16,7 @@ use crate::{
 use envoy_types::pb::envoy::{
     config::{
         cluster::v3::{OutlierDetection, UpstreamConnectionOptions},
-        core::v3::{KeepaliveSettings, TcpKeepalive},
+        core::v3::{Http2ProtocolOptions, KeepaliveSettings, TcpKeepalive},
         route::v3::retry_policy::{RetryHostPredicate, retry_host_predicate::ConfigType},
     },
     extensions::{
@@ -30,15 +31,13 @@ use std::collections::BTreeSet;
 
 /// Seconds between two probes of an open connection, and the time for the answer.
 const PROBE: u32 = 5;
-/// The same for pings between instances, which have many more connections than zone proxies.
-const INSTANCE_PING_SECONDS: i64 = 10;
 /// An ingress must try another instance before its client's connect timeout of 5 s ends.
 const INGRESS_CONNECT_SECONDS: i64 = 2;
 /// Failures in a row, without any answer, after which an endpoint is left.
 pub(crate) const FAILURES: u32 = 3;
-/// Seconds for which it is left the first time. Short, since a new instance is called a moment
-/// before it listens.
-const FIRST_PAUSE: i64 = 10;
+/// Envoy ends an ejection at its next sweep after this time, which takes up to 10 s more. It does
+/// not grow, so an endpoint that works again has its calls within 30 s.
+const EJECTION_SECONDS: i64 = 10;
 
 /// How the paths to a destination depend on zone proxies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,12 +70,13 @@ impl Paths {
 }
 
 impl Destination {
-    /// Applies [`Paths::protect`] to its cluster, or pings its instances.
+    /// Applies [`Paths::protect`] to its cluster, and has TCP notice a dead peer during a request.
     pub(crate) fn protect(&self, mesh_view: &MeshView<'_>, paths: Paths, item: &mut ClusterItem) {
-        // A TCP port hands a ping to its application, and gRPC servers hang up on frequent ones.
-        let may_ping = self.protocol.is_http() && mesh_view.behaviour().pings_instances;
-        if paths == Paths::Direct && may_ping {
-            ping_instances(item);
+        if self.protocol.is_http()
+            && http2_options(item).is_some()
+            && (paths != Paths::Direct || mesh_view.behaviour().limits_retransmissions)
+        {
+            keepalive::limit_retransmissions(&mut item.cluster);
         }
         paths.protect(item);
     }
@@ -137,7 +137,8 @@ pub(crate) fn ejection() -> OutlierDetection {
         enforcing_consecutive_5xx: u32v(0),
         enforcing_success_rate: u32v(0),
         enforcing_local_origin_success_rate: u32v(0),
-        base_ejection_time: seconds(FIRST_PAUSE),
+        base_ejection_time: seconds(EJECTION_SECONDS),
+        max_ejection_time: seconds(EJECTION_SECONDS),
         max_ejection_percent: u32v(100),
         ..Default::default()
     }
@@ -184,11 +185,6 @@ pub(crate) fn protect_ingress(mesh_view: &MeshView<'_>, item: &mut ClusterItem) 
     }
 }
 
-/// TCP keepalive notices neither a hung sidecar nor a dead connection that has a request in flight.
-pub(crate) fn ping_instances(item: &mut ClusterItem) {
-    ping(item, INSTANCE_PING_SECONDS);
-}
-
 /// Has a cluster close its dead connections within seconds.
 fn probe(item: &mut ClusterItem) {
     let tcp_keepalive = Some(TcpKeepalive {
@@ -200,20 +196,25 @@ fn probe(item: &mut ClusterItem) {
         tcp_keepalive,
         ..Default::default()
     });
-    ping(item, PROBE.into());
-}
 
-fn ping(item: &mut ClusterItem, period_seconds: i64) {
-    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item
-        .http
-        .as_mut()
-        .and_then(|http| http.upstream_protocol_options.as_mut())
-        && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
-    {
+    // The kernel of a hung zone proxy acknowledges everything. Only a new request on a silent
+    // connection causes a ping, because a periodic one would wait behind an upload on a slow link,
+    // and gRPC servers behind a TCP port hang up on it.
+    if let Some(options) = http2_options(item) {
         options.connection_keepalive = Some(KeepaliveSettings {
-            interval: seconds(period_seconds),
-            timeout: seconds(period_seconds),
+            connection_idle_interval: seconds(PROBE.into()),
+            timeout: seconds(PROBE.into()),
             ..Default::default()
         });
     }
+}
+
+fn http2_options(item: &mut ClusterItem) -> Option<&mut Http2ProtocolOptions> {
+    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) =
+        &mut item.http.as_mut()?.upstream_protocol_options
+        && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
+    {
+        return Some(options);
+    }
+    None
 }

@@ -1,6 +1,7 @@
 //! Chooses among the Pods of a Kubernetes Service as kube-proxy would. A sidecar takes the calls to
 //! a ClusterIP before kube-proxy sees them, so the MeshService has those settings as labels.
 
+use super::last_resorts;
 use crate::{
     destination::{
         Destination, Target,
@@ -186,8 +187,10 @@ impl Nearby {
             tag(endpoint, TAGS, key).or_else(|| tag(endpoint, LABELS, key)) == Some(value)
         };
         let nearest = self.places.iter().find(|place| {
-            let mut all = assignment.endpoints.iter().flat_map(|it| &it.lb_endpoints);
-            all.any(|endpoint| is_at(endpoint, place))
+            let all = assignment.endpoints.iter().flat_map(|it| &it.lb_endpoints);
+            // A ready Pod at any distance is better than a terminating one.
+            all.filter(|endpoint| self.is_required || !last_resorts::is_marked(endpoint))
+                .any(|endpoint| is_at(endpoint, place))
         });
         if nearest.is_none() && !self.is_required {
             return;

@@ -26,9 +26,10 @@ const NO_SPILLOVER: u32 = 100_000;
 /// When a client has a last resort among its endpoints.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LastResortUse {
-    /// Always. A stopped application fails a retry at once, unless it has returned.
+    /// Always, because it may work again at any moment.
     ForRetries,
-    /// Only without a ready endpoint, because a retry could wait there without end.
+    /// Only without a ready endpoint. A client that has ejected those would otherwise send all its
+    /// calls here, instead of ignoring the ejections.
     IfNoneIsReady,
 }
 

@@ -420,7 +420,12 @@ impl Backend {
         }
         item.track();
         said.edit_cluster(proxy, &mut item, destination, &sender(proxy.dataplane));
-        resilience::yield_to_health_checks(&mut item);
+        if !is_direct {
+            resilience::yield_to_health_checks(&mut item, destination.paths(proxy));
+        }
+        if protocol.is_http() {
+            crate::parts::delivery::mark_attempts(proxy, &mut item);
+        }
         if protocol.is_http() && !is_direct {
             web_sockets::carry(proxy, &mut item);
             if renewal::is_needed(proxy, destination) {

@@ -246,7 +246,7 @@ impl Encoder<'_> {
             request_headers_to_remove: vec![SENDER.to_owned()],
             ..Default::default()
         };
-        delivery::remove_mark(proxy, &mut settings);
+        delivery::remove_marks(proxy, &mut settings);
         let tail = Piece::new(encode(&settings));
         let routed = encoded.iter().map(|(_, host)| &host.value.piece);
         let pieces = [&head].into_iter().chain(routed).chain(&unrouted);

@@ -5,21 +5,39 @@
 //!
 //! Envoy has one set of retry conditions for each route. So a route with the default conditions is
 //! preceded by a copy for the methods that are not known to be idempotent.
+//!
+//! Envoy also has one number of retries for all conditions, but an error of the application is to
+//! be retried only once. So the client's cluster writes the number of the attempt and the status
+//! into a header of each reply, and the condition matches only that of a first attempt.
 
 use super::resilience::retries_of;
 use crate::{
     view::MeshView,
-    wire::{headers, resources::Hcm},
+    wire::{
+        encode::pack,
+        headers,
+        resources::{ClusterItem, Hcm},
+    },
 };
 use envoy_types::pb::envoy::{
     config::{
         accesslog::v3::{AccessLogFilter, ResponseFlagFilter, access_log_filter::FilterSpecifier},
+        common::mutation_rules::v3::{self as mutation_rules, header_mutation::Action},
+        core::v3::{HeaderValue, HeaderValueOption, header_value_option::HeaderAppendAction},
         route::v3::{
             HeaderMatcher, RetryPolicy, Route, RouteConfiguration,
             header_matcher::HeaderMatchSpecifier,
         },
     },
-    extensions::filters::network::http_connection_manager::v3::ResponseMapper,
+    extensions::filters::{
+        http::{
+            header_mutation::v3::{HeaderMutation, Mutations},
+            upstream_codec::v3::UpstreamCodec,
+        },
+        network::http_connection_manager::v3::{
+            HttpFilter, ResponseMapper, http_filter::ConfigType,
+        },
+    },
     r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
 };
 
@@ -28,9 +46,20 @@ pub(crate) const UNDELIVERED: &str = "x-ikada-undelivered";
 /// Envoy's response flags for a failed connection, no healthy endpoint and a circuit breaker.
 const UNDELIVERED_FLAGS: [&str; 3] = ["UF", "UH", "UO"];
 
-/// The default conditions. No policy results in this order, so it identifies them.
-pub(crate) const RETRY_ON_FAILURE: &str =
-    "retriable-headers,connect-failure,refused-stream,gateway-error";
+/// The header with the attempt that a reply answers, and with its HTTP and gRPC status.
+pub(crate) const ATTEMPT: &str = "x-ikada-attempt";
+const ATTEMPT_FORMAT: &str = "%UPSTREAM_REQUEST_ATTEMPT_COUNT%:%RESP(:status)%:%RESP(grpc-status)%";
+const FIRST_GATEWAY_ERROR: &str = "1:50[234]:.*";
+/// The same, or gRPC's `CANCELLED`, `RESOURCE_EXHAUSTED` or `UNAVAILABLE`.
+const FIRST_GRPC_ERROR: &str = "1:(50[234]:.*|200:(1|8|14))";
+
+/// The default conditions if a user has chosen the number of retries. No policy results in this
+/// order, so it identifies them.
+const RETRY_ON_FAILURE: &str = "retriable-headers,connect-failure,refused-stream,gateway-error";
+/// The default conditions with the initial number of retries.
+const RETRY_ON_FIRST_FAILURE: &str = "retriable-headers,connect-failure,refused-stream,reset";
+/// The same for gRPC, whose routes are not split by method.
+const RETRY_ON_FIRST_GRPC_FAILURE: &str = "connect-failure,refused-stream,reset,retriable-headers";
 /// The default conditions for all but the [`IDEMPOTENT_METHODS`].
 pub const RETRY_ON_UNDELIVERED: &str = "retriable-headers,connect-failure,refused-stream";
 pub const IDEMPOTENT_METHODS: &str = "GET|HEAD|PUT|DELETE|OPTIONS|TRACE|QUERY";
@@ -57,15 +86,57 @@ pub(crate) fn mark_undelivered(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
     });
 
     // Envoy removes headers before it runs the mappers.
-    remove_mark(mesh_view, &mut hcm.routes);
+    let removed = &mut hcm.routes.response_headers_to_remove;
+    removed.push(UNDELIVERED.to_owned());
 }
 
-/// Removes the mark from the replies that a proxy forwards. A client's proxy does so after its
-/// retries, so that no application can pass the mark on.
-pub(crate) fn remove_mark(mesh_view: &MeshView<'_>, routes: &mut RouteConfiguration) {
+/// Makes a client's cluster add [`ATTEMPT`] to each reply.
+pub(crate) fn mark_attempts(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
+    if mesh_view.behaviour().retries_only_undelivered_posts {
+        add_attempt_filters(item);
+    }
+}
+
+pub(crate) fn add_attempt_filters(item: &mut ClusterItem) {
+    let Some(http) = &mut item.http else {
+        return;
+    };
+
+    let header = HeaderValueOption {
+        header: Some(HeaderValue {
+            key: ATTEMPT.to_owned(),
+            value: ATTEMPT_FORMAT.to_owned(),
+            ..Default::default()
+        }),
+        append_action: HeaderAppendAction::OverwriteIfExistsOrAdd as i32,
+        ..Default::default()
+    };
+    let mutation = HeaderMutation {
+        mutations: Some(Mutations {
+            response_mutations: vec![mutation_rules::HeaderMutation {
+                action: Some(Action::Append(header)),
+            }],
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+
+    let filter = |name: &str, config| HttpFilter {
+        name: name.to_owned(),
+        config_type: Some(ConfigType::TypedConfig(config)),
+        ..Default::default()
+    };
+    http.http_filters = vec![
+        filter("ikada.attempt", pack(&mutation)),
+        filter("envoy.filters.http.upstream_codec", pack(&UpstreamCodec {})),
+    ];
+}
+
+/// Makes a client remove both marks after its retries, so that no application sees them.
+pub(crate) fn remove_marks(mesh_view: &MeshView<'_>, routes: &mut RouteConfiguration) {
     if mesh_view.behaviour().retries_only_undelivered_posts {
         let removed = &mut routes.response_headers_to_remove;
-        removed.push(UNDELIVERED.to_owned());
+        removed.extend([UNDELIVERED, ATTEMPT].map(str::to_owned));
     }
 }
 
@@ -76,6 +147,32 @@ pub(crate) fn set_default_conditions(policy: &mut RetryPolicy) {
         name: UNDELIVERED.to_owned(),
         ..Default::default()
     }];
+}
+
+/// Sets the default conditions under which an application's own error is retried only once.
+pub(crate) fn set_initial_conditions(policy: &mut RetryPolicy, is_grpc: bool) {
+    let (conditions, first_error) = if is_grpc {
+        (RETRY_ON_FIRST_GRPC_FAILURE, FIRST_GRPC_ERROR)
+    } else {
+        (RETRY_ON_FIRST_FAILURE, FIRST_GATEWAY_ERROR)
+    };
+
+    set_default_conditions(policy);
+    policy.retry_on = conditions.to_owned();
+    policy
+        .retriable_headers
+        .push(regex_matcher(ATTEMPT, first_error));
+}
+
+/// Whether these retries repeat an error of the application, but only that of the first attempt.
+pub fn retries_first_error(policy: &RetryPolicy) -> bool {
+    policy.retry_on.contains("retriable-headers")
+        && policy.retriable_headers.iter().any(|it| it.name == ATTEMPT)
+}
+
+/// Whether these are default conditions that only suit the [`IDEMPOTENT_METHODS`].
+pub(crate) fn needs_copy(retry_on: &str) -> bool {
+    [RETRY_ON_FAILURE, RETRY_ON_FIRST_FAILURE].contains(&retry_on)
 }
 
 /// Adds the routes for POST and PATCH. It runs after all other edits of the routes.
@@ -93,12 +190,13 @@ pub(crate) fn split_by_method(routes: &mut Vec<Route>) {
 }
 
 fn default_retries(route: &mut Route) -> Option<&mut RetryPolicy> {
-    retries_of(route).filter(|policy| policy.retry_on == RETRY_ON_FAILURE)
+    retries_of(route).filter(|policy| needs_copy(&policy.retry_on))
 }
 
 fn retry_only_undelivered(route: &mut Route) {
     if let Some(policy) = default_retries(route) {
         policy.retry_on = RETRY_ON_UNDELIVERED.to_owned();
+        policy.retriable_headers.retain(|it| it.name != ATTEMPT);
     }
 }
 
@@ -107,19 +205,25 @@ fn copy_for_methods(route: &Route) -> Route {
     let mut copy = route.clone();
     retry_only_undelivered(&mut copy);
 
-    let methods = StringMatcher {
+    let conditions = copy.r#match.get_or_insert_default();
+    conditions.headers.push(HeaderMatcher {
+        invert_match: true,
+        ..regex_matcher(":method", IDEMPOTENT_METHODS)
+    });
+    copy
+}
+
+fn regex_matcher(header: &str, regex: &str) -> HeaderMatcher {
+    let values = StringMatcher {
         match_pattern: Some(MatchPattern::SafeRegex(RegexMatcher {
-            regex: IDEMPOTENT_METHODS.to_owned(),
+            regex: regex.to_owned(),
             ..Default::default()
         })),
         ..Default::default()
     };
-    let conditions = copy.r#match.get_or_insert_default();
-    conditions.headers.push(HeaderMatcher {
-        name: ":method".to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(methods)),
-        invert_match: true,
+    HeaderMatcher {
+        name: header.to_owned(),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(values)),
         ..Default::default()
-    });
-    copy
+    }
 }

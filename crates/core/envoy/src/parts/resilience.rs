@@ -7,7 +7,10 @@
 
 use super::transparent::Transparent;
 use crate::{
-    destination::{Destination, failover},
+    destination::{
+        Destination,
+        failover::{self, Paths},
+    },
     view::{MeshView, ProxyView},
     wire::{
         encode::pack,
@@ -18,8 +21,8 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::{
-        cluster::v3::{OutlierDetection, circuit_breakers::thresholds::RetryBudget},
-        core::v3::TcpKeepalive,
+        cluster::v3::circuit_breakers::thresholds::RetryBudget,
+        core::v3::{BackoffStrategy, TcpKeepalive},
         listener::v3::listener::DrainType,
         route::v3::{
             RetryPolicy, Route,
@@ -29,6 +32,7 @@ use envoy_types::pb::envoy::{
     },
     extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
 };
+use envoy_types::pb::google::protobuf::Duration;
 use ikada_model::{Kind, labels};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -37,6 +41,9 @@ use std::sync::Arc;
 pub const RESILIENCE_FEATURE: &str = "feature-resilient-connections";
 /// The feature with which `ikada-dp` asks for retries that reach last resorts, since 0.5.0.
 pub const RETRY_PRIORITY_FEATURE: &str = "feature-retry-priorities";
+/// The feature with which `ikada-dp` says that it never reports a stopped application as failing.
+/// That of 0.5.0 does so after 30 s.
+pub const SUSPICION_FEATURE: &str = "feature-expiring-suspicions";
 
 /// With this key in the metadata of an inbound's routes, `ikada-dp` drains the connection of a
 /// failed request from another zone. Other proxies ignore it.
@@ -44,6 +51,8 @@ pub const DRAIN_AFTER_FAILURE: &str = "io.ikada.drain_after_failure";
 
 /// The most instances that one request or connection tries.
 pub(crate) const ATTEMPTS: u32 = 5;
+/// The first pause between two attempts to connect, as between those of a request.
+const RETRY_PAUSE_NANOS: i32 = 25_000_000;
 /// How often a retry asks the load balancer for an instance that it has not tried.
 const SELECTIONS: i64 = 10;
 /// With this many, the default retries reach the own zone, the other zones and the last resorts.
@@ -154,6 +163,20 @@ pub(crate) fn retry_connections(chain: &mut Chain) {
     }
 }
 
+/// Makes a TCP proxy pause between its attempts to connect. It cannot avoid the instance that it
+/// has just tried, so it would otherwise use them all up before Envoy has ejected that.
+pub(crate) fn pause_between_connections(chain: &mut Chain) {
+    for tcp in chain.tcp_proxies_mut() {
+        tcp.backoff_options = Some(BackoffStrategy {
+            base_interval: Some(Duration {
+                seconds: 0,
+                nanos: RETRY_PAUSE_NANOS,
+            }),
+            max_interval: None,
+        });
+    }
+}
+
 /// Whether a sidecar's retry may go to the next priority of these backends.
 pub(crate) fn may_change_priority(
     mesh_view: &MeshView<'_>,
@@ -219,25 +242,17 @@ pub(crate) fn stop_retrying(route: &mut Route) {
     }
 }
 
-/// Timeouts count as failures too, so an overloaded service must keep half of its instances.
-fn ejection() -> OutlierDetection {
-    OutlierDetection {
-        max_ejection_percent: u32v(50),
-        ..failover::ejection()
-    }
-}
-
 /// Stops calling an instance that does not answer. Otherwise each call to a machine that is gone
-/// would wait for the connect timeout.
+/// would wait for the connect timeout. If most are ejected, Envoy's panic mode calls them all.
 pub(crate) fn eject_instances(item: &mut ClusterItem) {
-    item.cluster.outlier_detection = Some(ejection());
+    item.cluster.outlier_detection = Some(failover::ejection());
 }
 
 /// Undoes [`eject_instances`] if a health check decides which instances get traffic.
-pub(crate) fn yield_to_health_checks(item: &mut ClusterItem) {
-    if !item.cluster.health_checks.is_empty() {
+pub(crate) fn yield_to_health_checks(item: &mut ClusterItem, paths: Paths) {
+    if paths != Paths::Several && !item.cluster.health_checks.is_empty() {
         item.cluster
             .outlier_detection
-            .take_if(|detection| *detection == ejection());
+            .take_if(|detection| *detection == failover::ejection());
     }
 }

@@ -18,11 +18,7 @@ use envoy_types::pb::envoy::{
     config::cluster::v3::{OutlierDetection, circuit_breakers::thresholds::RetryBudget},
     r#type::v3::Percent,
 };
-use ikada_model::{
-    Tags,
-    kinds::mesh_circuit_breaker::{self, Conf, ConnectionLimits, Consecutive},
-    labels::TAG_SERVICE,
-};
+use ikada_model::kinds::mesh_circuit_breaker::{self, Conf, ConnectionLimits, Consecutive};
 use ikada_policy::{ToRules, TypedMatch, no_effect::is_default_policy, provenance::Source};
 use serde::Deserialize;
 
@@ -54,15 +50,12 @@ pub(crate) struct ChosenLimits([Option<u32>; 4]);
 
 impl ChosenLimits {
     /// It is `None` unless the default policy applies to the destination.
-    pub(super) fn of(rules: &ToRules, destination: &Destination) -> Option<ChosenLimits> {
-        let layers = match &destination.section_kri {
-            Some(kri) => rules.compute(kri)?.layers(),
-            None => {
-                let service = destination.label();
-                let tags = Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]);
-                rules.for_service(service)?.layers_to(&tags)
-            }
-        };
+    pub(super) fn of(
+        rules: &ToRules,
+        destination: &Destination,
+        mesh: &str,
+    ) -> Option<ChosenLimits> {
+        let layers = Lookup::Compute.layers(rules, destination, mesh)?;
 
         ikada_policy::budget::steps(layers.len());
         let mut chosen = ChosenLimits::default();

@@ -20,7 +20,7 @@ use envoy_types::pb::envoy::config::route::v3::Route;
 use ikada_model::{Kind, Tags, kinds::mesh_load_balancing_strategy};
 use ikada_policy::{
     InboundKey, InboundRule, ListenerKey, Matched, PolicySpec, ToRules, TypedMatch, budget,
-    http_route::RULE_MATCHES_HASH_TAG, matching::is_per_host,
+    http_route::RULE_MATCHES_HASH_TAG, matching::is_per_host, provenance::Layer,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -116,6 +116,14 @@ impl Listening<'_> {
     /// The conf for everything that it forwards.
     pub(super) fn to_mesh(&self) -> Option<&Value> {
         self.rule(&Tags::new()).map(|conf| &**conf)
+    }
+
+    /// The confs from which [`Self::to_mesh`] is merged, weakest first.
+    pub(super) fn layers_to_mesh(&self) -> Vec<Layer> {
+        let everything = Tags::new();
+        let rules = self.rules.gateway.by_listener.get(self.key);
+        let rule = rules.and_then(|rules| rules.for_tags(&everything));
+        rule.map_or_else(Vec::new, |rule| rule.layers_to(&everything))
     }
 
     /// Edits each route that has a conf: that of a policy on its MeshHTTPRoute, or else that of the
@@ -250,9 +258,10 @@ impl BackendPolicies {
         BackendPolicies(Effective {
             confs: array::from_fn(conf),
             routes: None,
+            has_initial_retries: false,
             chosen_limits: Policy::of(Kind::MeshCircuitBreaker)
                 .and_then(|policy| rules_of_backend(policy, matched, listener, destination))
-                .and_then(|rules| ChosenLimits::of(rules, destination)),
+                .and_then(|rules| ChosenLimits::of(rules, destination, mesh)),
         })
     }
 

@@ -15,15 +15,19 @@ use crate::{
         conf,
         http_route::service_of,
         legacy::{self, outbound::LegacyClient},
+        retry,
         routed::RouteRules,
         tls,
     },
     view::{MeshView, ProxyView},
     wire::tls::Limits,
 };
-use ikada_model::{Key, Kind, Kri, Tags, TargetRefKind, kinds::mesh_load_balancing_strategy};
+use ikada_model::{
+    Key, Kind, Kri, Tags, TargetRefKind, kinds::mesh_load_balancing_strategy, labels::TAG_SERVICE,
+};
 use ikada_policy::{
-    Matched, PolicySpec, ResourceRule, ToRules, budget, rules::mesh_kri, spec::Item,
+    Matched, PolicySpec, ResourceRule, ToRules, budget, provenance::Layer, rules::mesh_kri,
+    spec::Item,
 };
 use ikada_world::World;
 use serde::{Deserialize, Serialize};
@@ -60,6 +64,22 @@ impl Lookup {
             Lookup::Context => rules.resource_context(None, Some(kri), mesh),
             Lookup::Compute => rules.compute(kri),
         }
+    }
+
+    /// The confs that are merged for any destination, weakest first.
+    pub(super) fn layers(
+        self,
+        rules: &ToRules,
+        destination: &Destination,
+        mesh: &str,
+    ) -> Option<Vec<Layer>> {
+        if let Some(kri) = &destination.section_kri {
+            return Some(self.rule(rules, kri, mesh)?.layers());
+        }
+
+        let service = destination.label();
+        let tags = Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]);
+        Some(rules.for_service(service)?.layers_to(&tags))
     }
 }
 
@@ -127,6 +147,8 @@ pub(crate) struct Effective {
     /// Where routes speak about the destination: they have confs of their own.
     pub(crate) routes: Option<Arc<RouteRules>>,
     pub(crate) chosen_limits: Option<ChosenLimits>,
+    /// Whether no user has chosen its number of retries.
+    pub(crate) has_initial_retries: bool,
 }
 
 /// What is said about one destination, by what depends on it: a policy that edits the one leaves
@@ -151,6 +173,7 @@ impl Effective {
             confs: array::from_fn(of_chain),
             routes: self.routes.clone(),
             chosen_limits: None,
+            has_initial_retries: self.has_initial_retries,
         };
         let cluster = Effective {
             confs: array::from_fn(|i| {
@@ -160,6 +183,7 @@ impl Effective {
             }),
             routes: None,
             chosen_limits: self.chosen_limits,
+            has_initial_retries: false,
         };
         let [chain, cluster] =
             [chain, cluster].map(|part| memo.intern(part.clone(), || Arc::new(part)));
@@ -532,7 +556,12 @@ impl Lists {
             chosen_limits: POLICIES
                 .iter()
                 .position(|policy| policy.kind == Kind::MeshCircuitBreaker)
-                .and_then(|kind| ChosenLimits::of(self.at(kind), destination)),
+                .and_then(|kind| ChosenLimits::of(self.at(kind), destination, mesh)),
+            has_initial_retries: POLICIES
+                .iter()
+                .position(|policy| policy.kind == Kind::MeshRetry)
+                .and_then(|kind| Lookup::Context.layers(self.at(kind), destination, mesh))
+                .is_some_and(|layers| retry::has_initial_number(&layers, destination.protocol)),
             routes: POLICIES
                 .iter()
                 .zip(&self.0)

@@ -40,6 +40,13 @@ use ikada_model::{
     labels::TAG_SERVICE,
     mesh::MeshBehaviour,
 };
+use ikada_policy::{
+    no_effect::is_default_policy,
+    provenance::{Layer, Source},
+};
+
+/// The `numRetries` of a mesh's initial policy.
+const INITIAL_RETRIES: u32 = 5;
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
     found: Lookup::Context,
@@ -94,22 +101,55 @@ fn edit_route(route: &mut Route, outbound: &Outgoing<'_>, conf: &Conf) {
     if retries == Some(0) {
         resilience::stop_retrying(route);
     }
-    set_policy(route, policy_in_mesh(outbound.behaviour, protocol, conf));
+    let is_initial = outbound.rules.has_initial_retries;
+    set_policy(
+        route,
+        policy_in_mesh(outbound.behaviour, protocol, conf, is_initial),
+    );
 }
 
-/// An HTTP conf that does not say what to retry gets the conditions of the mesh's defaults.
+/// Whether the number of retries in these layers is the unedited one of the mesh's initial policy.
+pub(super) fn has_initial_number(layers: &[Layer], protocol: Protocol) -> bool {
+    ikada_policy::budget::steps(layers.len());
+    let field = match protocol {
+        Protocol::Grpc => "/grpc/numRetries",
+        _ => "/http/numRetries",
+    };
+    let strongest = layers
+        .iter()
+        .rev()
+        .find_map(|layer| Some((&layer.source, layer.conf.pointer(field)?)));
+
+    matches!(strongest, Some((Source::Resource(policy), number))
+        if is_default_policy(policy) && *number == INITIAL_RETRIES)
+}
+
+/// A conf that does not say what to retry gets the conditions of the mesh's defaults.
 fn policy_in_mesh(
     behaviour: MeshBehaviour,
     protocol: Protocol,
     conf: &Conf,
+    has_initial_number: bool,
 ) -> Option<RetryPolicy> {
     let mut retries = policy(protocol, conf)?;
 
-    let retry_on = conf.http.as_ref().and_then(|http| http.retry_on.as_ref());
+    let is_grpc = protocol == Protocol::Grpc;
+    let retry_on = if is_grpc {
+        conf.grpc.as_ref().and_then(|grpc| grpc.retry_on.as_ref())
+    } else {
+        conf.http.as_ref().and_then(|http| http.retry_on.as_ref())
+    };
     let has_conditions = retry_on.is_some_and(|conditions| !conditions.is_empty())
         || !retries.retriable_headers.is_empty()
         || !retries.retriable_request_headers.is_empty();
-    if behaviour.retries_only_undelivered_posts && protocol != Protocol::Grpc && !has_conditions {
+    if !behaviour.retries_only_undelivered_posts || has_conditions {
+        return Some(retries);
+    }
+
+    // A policy for one route may have replaced the number of its destination.
+    if has_initial_number && retries.num_retries == u32v(INITIAL_RETRIES) {
+        delivery::set_initial_conditions(&mut retries, is_grpc);
+    } else if !is_grpc {
         delivery::set_default_conditions(&mut retries);
     }
     Some(retries)
@@ -304,8 +344,12 @@ fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
 /// The routes of a gateway.
 pub(super) fn gateway_routes(routes: &mut Vec<Route>, port: &Listening<'_>) {
     let behaviour = port.proxy.behaviour();
+    let is_initial = has_initial_number(&port.layers_to_mesh(), Protocol::Http);
     port.edit_routes(routes, |r, conf: &Conf| {
-        set_policy(r, policy_in_mesh(behaviour, Protocol::Http, conf))
+        set_policy(
+            r,
+            policy_in_mesh(behaviour, Protocol::Http, conf, is_initial),
+        )
     });
 }
 

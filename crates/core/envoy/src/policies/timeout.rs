@@ -55,6 +55,11 @@ const GATEWAY_IDLE: i64 = 300;
 const REQUEST: i64 = 15;
 const STREAM_IDLE: i64 = 1800;
 
+/// The `idleTimeout` of inbounds in a mesh's initial policy, and what it means for an HTTP/1
+/// connection to the application.
+const INITIAL_INBOUND_IDLE_SECONDS: i64 = 7200;
+const APPLICATION_IDLE_SECONDS: i64 = 1;
+
 /// Those values as a conf. `edits_listener` is false for a legacy outbound without a policy, where
 /// only the cluster gets them.
 pub(super) fn defaults(protocol: Protocol, edits_listener: bool) -> Value {
@@ -99,7 +104,21 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
             && let Some(conf) = of_inbound(proxy, rules, &key)
         {
             cluster(item, protocol, &conf);
+            if protocol == Protocol::Http && proxy.behaviour().closes_idle_connections_first {
+                shorten_initial_idle_timeout(item);
+            }
         }
+    }
+}
+
+/// A request fails if it is sent just as the application closes an idle connection, which common
+/// servers do after 2 to 5 s. A POST cannot be retried then.
+fn shorten_initial_idle_timeout(item: &mut ClusterItem) {
+    let http = item.http.as_mut();
+    if let Some(options) = http.and_then(|it| it.common_http_protocol_options.as_mut())
+        && options.idle_timeout == seconds(INITIAL_INBOUND_IDLE_SECONDS)
+    {
+        options.idle_timeout = seconds(APPLICATION_IDLE_SECONDS);
     }
 }
 

@@ -292,6 +292,10 @@ fn make_way(
             let changes_priority =
                 resilience::may_change_priority(mesh_view, said.client.resilience, &needed);
             resilience::retry_elsewhere(&mut chain, changes_priority);
+            // A stock proxy would close its connections for the change.
+            if said.client.resilience.is_asked_for() {
+                resilience::pause_between_connections(&mut chain);
+            }
         }
         if needed.iter().any(|backend| backend.has_session_affinity()) {
             kubernetes::hash_client_address(&mut chain);
@@ -303,7 +307,7 @@ fn make_way(
                 .for_each(|hcm| hcm.routes.request_headers_to_add.extend(header.clone()));
         }
         for hcm in chain.hcms_mut() {
-            delivery::remove_mark(mesh_view, &mut hcm.routes);
+            delivery::remove_marks(mesh_view, &mut hcm.routes);
             for host in &mut hcm.routes.virtual_hosts {
                 delivery::split_by_method(&mut host.routes);
             }

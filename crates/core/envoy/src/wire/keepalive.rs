@@ -1,7 +1,5 @@
 //! TCP keepalive between machines. The probes of an application end at its own sidecar, so the
 //! sidecar has to notice a dead peer and close the application's connection.
-//!
-//! `TCP_USER_TIMEOUT` is not set, because Linux also applies it to a live peer that reads slowly.
 
 use super::proto::u32v;
 use envoy_types::pb::envoy::config::{
@@ -9,10 +7,14 @@ use envoy_types::pb::envoy::config::{
         Cluster,
         cluster::{ClusterDiscoveryType, DiscoveryType},
     },
-    core::v3::{TcpKeepalive, address::Address},
+    core::v3::{SocketOption, TcpKeepalive, address::Address, socket_option},
     endpoint::v3::{LbEndpoint, lb_endpoint::HostIdentifier},
 };
 use std::net::IpAddr;
+
+const IPPROTO_TCP: i64 = 6;
+const TCP_USER_TIMEOUT: i64 = 18;
+const USER_TIMEOUT_MILLIS: i64 = 20_000;
 
 /// These probes close a connection 30 seconds after the last packet of its peer.
 pub(crate) fn probes() -> TcpKeepalive {
@@ -31,6 +33,20 @@ pub(crate) fn probe_servers(cluster: &mut Cluster) {
     }
 }
 
+/// Makes a cluster close a connection whose data stays unacknowledged. The kernel does not probe
+/// such a connection, and would retransmit for 15 minutes, with pauses of up to two.
+///
+/// Linux also applies this to a live peer that does not read, so it suits only HTTP/2.
+pub(crate) fn limit_retransmissions(cluster: &mut Cluster) {
+    let binding = cluster.upstream_bind_config.get_or_insert_default();
+    binding.socket_options.push(SocketOption {
+        level: IPPROTO_TCP,
+        name: TCP_USER_TIMEOUT,
+        value: Some(socket_option::Value::IntValue(USER_TIMEOUT_MILLIS)),
+        ..Default::default()
+    });
+}
+
 fn is_local(cluster: &Cluster) -> bool {
     let is_static = cluster.cluster_discovery_type
         == Some(ClusterDiscoveryType::Type(DiscoveryType::Static as i32));
@@ -45,7 +61,8 @@ fn is_local(cluster: &Cluster) -> bool {
         .clone()
         .any(|address| matches!(address, Address::Pipe(_)));
     // Only the clusters that lead to the proxy's own application choose their source address.
-    let is_inbound = cluster.upstream_bind_config.is_some();
+    let binding = cluster.upstream_bind_config.as_ref();
+    let is_inbound = binding.is_some_and(|it| it.source_address.is_some());
     has_pipe || is_inbound || is_static && addresses.all(is_loopback)
 }
 

@@ -51,7 +51,7 @@ fn additions(cluster: &Value) -> [bool; 5] {
         cluster["outlierDetection"]["consecutiveLocalOriginFailure"] == 3,
         cluster["commonLbConfig"]["healthyPanicThreshold"]["value"].as_f64() == Some(1.0),
         cluster["upstreamConnectionOptions"]["tcpKeepalive"]["keepaliveProbes"] == 3,
-        http["explicitHttpConfig"]["http2ProtocolOptions"]["connectionKeepalive"]["interval"]
+        http["explicitHttpConfig"]["http2ProtocolOptions"]["connectionKeepalive"]["connectionIdleInterval"]
             == "5s",
     ]
 }

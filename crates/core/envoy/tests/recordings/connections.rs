@@ -76,7 +76,7 @@ fn every_cluster_that_leaves_the_machine_is_probed() {
 }
 
 #[test]
-fn the_new_defaults_ping_instances_and_let_an_ingress_eject_them() {
+fn the_new_defaults_limit_retransmissions_and_let_an_ingress_eject_instances() {
     let older = zone();
     let mut newer = zone();
     let mut mesh = yaml(&input("mesh.yaml")).remove(0);
@@ -84,7 +84,7 @@ fn the_new_defaults_ping_instances_and_let_an_ingress_eject_them() {
     newer.put_in_zone(&mesh, ZONE);
 
     for (proxy, field) in [
-        ("shop", "connectionKeepalive"),
+        ("shop", "socketOptions"),
         ("ingress", "outlierDetection"),
         ("mesh-ingress", "outlierDetection"),
     ] {
@@ -122,7 +122,7 @@ fn an_installed_sidecar_skips_unreachable_instances_unless_a_policy_decides() {
     );
     assert_eq!(retries(&xds)["retryOn"], "connect-failure");
     assert_eq!(filter(&xds, TO_TCP)["maxConnectAttempts"], 5);
-    assert_eq!(ledger(&xds)["outlierDetection"]["maxEjectionPercent"], 50);
+    assert_eq!(ledger(&xds)["outlierDetection"]["maxEjectionTime"], "10s");
     assert_eq!(xds[LISTENER][TO_HTTP]["drainType"], "MODIFY_ONLY");
 
     let older = of(&zone(), "shop", &[TRANSPARENT]);

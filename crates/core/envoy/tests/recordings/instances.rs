@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 const ONE: &str = "10.0.0.1";
 const TWO: &str = "10.0.0.2";
+const THREE: &str = "10.0.0.3";
 const WEST: &str = "10.1.0.1";
 const MULTI_ZONE: &str = "_mzsvc_80";
 
@@ -18,7 +19,9 @@ const MULTI_ZONE: &str = "_mzsvc_80";
 enum InstanceState {
     Ready,
     Stopped,
+    LongStopped,
     Hung,
+    Terminating,
     TakenOut,
 }
 
@@ -75,7 +78,11 @@ impl EastZone {
         if state == InstanceState::Stopped {
             body["labels"] = json!({labels::NOT_READY: labels::BY_WATCH});
         } else if state == InstanceState::Hung {
+            body["labels"] = json!({labels::NOT_READY: labels::FAILING, labels::SUSPECTED: "true"});
+        } else if state == InstanceState::LongStopped {
             body["labels"] = json!({labels::NOT_READY: labels::FAILING});
+        } else if state == InstanceState::Terminating {
+            body["labels"] = json!({labels::NOT_READY: labels::TERMINATING});
         }
         self.put("Dataplane", address, body);
     }
@@ -193,12 +200,36 @@ fn a_zone_without_ready_instances_is_a_last_resort_unless_a_strategy_excludes_it
 }
 
 #[test]
-fn a_hung_instance_is_an_endpoint_only_while_none_is_ready() {
+fn a_suspected_instance_stays_an_endpoint_beside_a_ready_instance_or_zone() {
     let mut zone = EastZone::new(false, InstanceState::Hung);
-    zone.assert_both_names(&[(ONE, 0, 1)]);
+    zone.assert_both_names(&[(ONE, 0, 1), (TWO, 1, 1)]);
 
     zone.put_instance(ONE, InstanceState::TakenOut);
-    zone.assert_both_names(&[(TWO, 1, 1)]);
+    zone.put_west(4);
+    zone.assert_endpoints("shop", MULTI_ZONE, &[(WEST, 1, 1), (TWO, 2, 1)]);
+}
+
+#[test]
+fn a_terminating_or_long_stopped_instance_is_an_endpoint_only_while_none_is_ready() {
+    for state in [InstanceState::Terminating, InstanceState::LongStopped] {
+        let mut zone = EastZone::new(false, state);
+        zone.assert_both_names(&[(ONE, 0, 1)]);
+
+        zone.put_instance(ONE, InstanceState::TakenOut);
+        zone.assert_both_names(&[(TWO, 1, 1)]);
+    }
+}
+
+#[test]
+fn calls_go_to_all_instances_if_most_are_suspected_but_not_if_most_have_stopped() {
+    let all = [(ONE, 0, 1), (TWO, 0, 1), (THREE, 0, 1)];
+    let mut zone = EastZone::new(false, InstanceState::Hung);
+    zone.put_instance(THREE, InstanceState::Hung);
+    zone.assert_both_names(&all);
+    zone.assert_endpoints("ingress", MULTI_ZONE, &all);
+
+    zone.put_instance(THREE, InstanceState::Stopped);
+    zone.assert_both_names(&[(ONE, 0, 1), (TWO, 1, 1), (THREE, 1, 1)]);
 }
 
 #[test]

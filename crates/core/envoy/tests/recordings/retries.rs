@@ -16,6 +16,7 @@ use ikada_model::{JsonExt, labels};
 use serde_json::{Value, json};
 
 const MARK: &str = "x-ikada-undelivered";
+const ATTEMPT: &str = "x-ikada-attempt";
 const DEFAULT_BREAKER: &str = "mesh-circuit-breaker-all-default";
 
 fn put(zone: &mut Filler, kind: &str, name: &str, spec: Value) {
@@ -90,6 +91,45 @@ fn a_post_is_retried_only_on_a_mark_that_the_application_cannot_set() {
     assert!(inbound["localReplyConfig"].to_string().contains(MARK));
     for side in [inbound, manager(&xds, "outbound:127.0.0.1:7001")] {
         assert_eq!(side["routeConfig"]["responseHeadersToRemove"][0], MARK);
+    }
+}
+
+#[test]
+fn only_the_initial_number_of_retries_repeats_an_error_of_the_application_just_once() {
+    const INITIAL: &str = "mesh-retry-all-default";
+    let conf = |number: u32| to_all(json!({"http": {"numRetries": number}}));
+    let mut zone = with_retries(json!({"perTryTimeout": "9s"}));
+    put(&mut zone, "MeshRetry", INITIAL, conf(5));
+
+    let xds = of(&zone, "shop");
+    let dir = tempfile::tempdir().unwrap();
+    validate(
+        &ikada_testkit::envoy(),
+        &dir.path().join("envoy.json"),
+        &xds,
+    );
+    let [post, other] = outbound_routes(&xds) else {
+        panic!("{xds:#}");
+    };
+    assert!(is_copy_for_methods(post));
+    assert!(!post.to_string().contains(ATTEMPT));
+    assert!(!repeats_errors(other));
+    assert_eq!(other["route"]["retryPolicy"]["numRetries"], 5);
+    assert_eq!(
+        other["route"]["retryPolicy"]["retriableHeaders"][1]["name"],
+        ATTEMPT
+    );
+    let cluster = &xds[CLUSTER][other["route"]["cluster"].text()];
+    assert!(cluster.to_string().contains(ATTEMPT));
+
+    for (policy, number) in [(INITIAL, 4), ("all", 5)] {
+        put(&mut zone, "MeshRetry", INITIAL, conf(5));
+        put(&mut zone, "MeshRetry", policy, conf(number));
+
+        assert!(
+            repeats_errors(&outbound_routes(&of(&zone, "shop"))[1]),
+            "{policy}"
+        );
     }
 }
 

@@ -23,6 +23,7 @@ use envoy_types::pb::envoy::{
     },
 };
 use ikada_envoy::{DIRECT_BACKEND_METADATA, Generated, LAST_RESORT_METADATA, encode::unpack};
+use ikada_model::labels::{NOT_READY, TERMINATING};
 
 /// One side's transport socket.
 #[derive(Clone, Default)]
@@ -141,6 +142,7 @@ pub(crate) struct EndpointView {
     pub(crate) port: u32,
     pub(crate) zone: String,
     pub(crate) priority: u32,
+    /// A terminating Pod is none, because it is known to answer.
     pub(crate) is_last_resort: bool,
     subset_tags: MetadataTags,
     socket_tags: MetadataTags,
@@ -158,12 +160,15 @@ impl EndpointView {
                     _ => None,
                 });
 
+                let labels = tags("io.kuma.labels").unwrap_or_default();
+                let is_terminating = labels.get(NOT_READY).is_some_and(|it| it == TERMINATING);
+
                 all.push(EndpointView {
                     host: host.to_owned(),
                     port,
                     zone: zone.to_owned(),
                     priority: group.priority,
-                    is_last_resort: tags(LAST_RESORT_METADATA).is_some(),
+                    is_last_resort: tags(LAST_RESORT_METADATA).is_some() && !is_terminating,
                     subset_tags: tags("envoy.lb").unwrap_or_default(),
                     socket_tags: tags("envoy.transport_socket_match").unwrap_or_default(),
                 });

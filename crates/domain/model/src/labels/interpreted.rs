@@ -42,6 +42,7 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::SWITCHING_PREFIX, Setter::Controller),
     (labels::INSTANCES, Setter::Controller),
     (labels::NOT_READY, Setter::Controller),
+    (labels::SUSPECTED, Setter::Controller),
     (labels::SESSION_AFFINITY, Setter::Controller),
     (labels::TRAFFIC_DISTRIBUTION, Setter::Controller),
     (STAND_IN_LABEL, Setter::Controller),

@@ -2,26 +2,16 @@
 
 use super::port::{ApplicationPort, PortProtocol};
 use ikada_dp_common::admin::{self, AdminAddress};
+use ikada_instance_health::CallCounts;
+use ikada_listeners::closed_port;
 use std::collections::HashMap;
 
-/// The statistics of the inbounds' clusters, under their legacy and their unified names.
-const PATH: &str = "/stats?usedonly&filter=%5Ecluster%5C.(localhost_%7Cself_inbound_dp_)";
+/// The statistics of the inbounds' clusters, under their legacy and their unified names, and
+/// [`closed_port::REFUSALS`].
+const PATH: &str = "/stats?usedonly&filter=%5E(cluster%5C.(localhost_%7Cself_inbound_dp_)\
+                    %7Clocal_rate_limit%5C.ikada_closed_port)";
 /// The gRPC statuses that blame the server: UNKNOWN, INTERNAL, UNAVAILABLE and DATA_LOSS.
 pub const GRPC_ERRORS: [&str; 4] = ["2", "13", "14", "15"];
-
-/// What has happened to the calls of one port within some time. For TCP, a call is a connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CallCounts {
-    pub begun: u64,
-    /// Calls that got a server error, or whose connection the application closed.
-    pub errors: u64,
-    /// Calls that their client or a timeout ended.
-    pub abandoned: u64,
-    /// Whether those are more than were open before this time, so that some also began in it.
-    pub is_abandoned_at_once: bool,
-    /// Whether the application has sent any answer that is no server error.
-    pub has_success: bool,
-}
 
 /// One reading of the counters, by name.
 #[derive(Default)]
@@ -50,25 +40,15 @@ impl InboundCounters {
             .sum()
     }
 
-    /// The calls that have lost their connection, or got none, since an earlier reading.
-    pub fn closed_since(&self, earlier: &InboundCounters, port: &ApplicationPort) -> u64 {
-        let names = [
-            "upstream_cx_destroy_remote_with_active_rq",
-            "upstream_rq_rx_reset",
-            "upstream_cx_connect_fail",
-        ];
-        names
-            .iter()
-            .map(|name| self.sum(port, name).saturating_sub(earlier.sum(port, name)))
-            .sum()
-    }
-
     /// The calls of a port between an earlier reading and this one.
     pub fn calls_since(&self, earlier: &InboundCounters, port: &ApplicationPort) -> CallCounts {
         let added = |name: &str| self.sum(port, name).saturating_sub(earlier.sum(port, name));
+        let has_refusal = added("upstream_cx_connect_fail") > 0
+            || self.0.get(closed_port::REFUSALS) > earlier.0.get(closed_port::REFUSALS);
         if port.protocol == PortProtocol::Tcp {
             return CallCounts {
                 begun: added("upstream_cx_total"),
+                has_refusal,
                 has_success: added("upstream_cx_rx_bytes_total") > 0,
                 ..CallCounts::default()
             };
@@ -76,7 +56,11 @@ impl InboundCounters {
 
         let grpc_errors = GRPC_ERRORS.map(|status| added(&format!("grpc.{status}")));
         let failed = added("upstream_rq_5xx").max(grpc_errors.iter().sum());
-        let completed = added("upstream_rq_completed");
+        // These count as completed calls too, although they are no final answer of the application.
+        let others = added("upstream_rq_1xx").saturating_sub(added("upstream_rq_101"))
+            + added("ext_authz.denied")
+            + added("ratelimit.over_limit");
+        let completed = added("upstream_rq_completed").saturating_sub(others);
         // Envoy counts its own answers for limits and timeouts as the cluster's.
         let answered_by_envoy = added("upstream_rq_pending_overflow")
             + added("upstream_rq_active_overflow")
@@ -84,16 +68,16 @@ impl InboundCounters {
         // Envoy ends an HTTP/2 request by a reset, and an HTTP/1 request by closing its connection.
         let reset =
             added("upstream_rq_tx_reset").max(added("upstream_cx_destroy_local_with_active_rq"));
-        let abandoned = reset + added("upstream_rq_cancelled");
-        let open = earlier.sum(port, "upstream_rq_active")
-            + earlier.sum(port, "upstream_rq_pending_active");
 
         CallCounts {
             // A request stays pending while the application's accept queue is full.
             begun: added("upstream_rq_total").max(added("upstream_rq_pending_total")),
             errors: failed.min(completed).saturating_sub(answered_by_envoy),
-            abandoned,
-            is_abandoned_at_once: abandoned > open,
+            closed: added("upstream_cx_destroy_remote_with_active_rq")
+                + added("upstream_rq_rx_reset")
+                + added("upstream_cx_connect_fail"),
+            abandoned: reset + added("upstream_rq_cancelled"),
+            has_refusal,
             has_success: completed > failed || added("grpc.success") > 0,
         }
     }
@@ -134,10 +118,21 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_were_open_before_are_not_abandoned_at_once() {
-        let counters = ["upstream_rq_tx_reset", "upstream_rq_active"];
-        assert!(calls(PortProtocol::Http2, &counters[..1]).is_abandoned_at_once);
-        assert!(!calls(PortProtocol::Http2, &counters).is_abandoned_at_once);
+    fn interim_responses_and_rejections_by_the_sidecar_are_no_success() {
+        for (counters, has_success) in [
+            (vec!["upstream_rq_1xx"], false),
+            (vec!["upstream_rq_1xx", "upstream_rq_101"], true),
+            (vec!["upstream_rq_4xx", "ext_authz.denied"], false),
+            (vec!["upstream_rq_4xx", "ratelimit.over_limit"], false),
+        ] {
+            let all = [counters, vec!["upstream_rq_completed"]].concat();
+
+            assert_eq!(
+                calls(PortProtocol::Http, &all).has_success,
+                has_success,
+                "{all:?}"
+            );
+        }
     }
 
     #[test]

@@ -68,11 +68,6 @@ pub fn accept_queue(address: SocketAddr) -> Option<u32> {
     look_up(address).ok().flatten()
 }
 
-/// Whether a socket of this machine listens on `address`. It is false if the kernel does not say.
-pub fn is_open(address: SocketAddr) -> bool {
-    accept_queue(address).is_some()
-}
-
 /// Connects to the application, and not through Envoy.
 pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let (socket, source) = match address {
@@ -84,12 +79,77 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
         // without that firewall may lack the address.
         socket.bind(SocketAddr::new(source, 0)).ok();
     }
-    socket.connect(address).await
+    let stream = socket.connect(address).await?;
+
+    // A free port in the ephemeral range can be chosen as the source, and connects to itself.
+    if stream.local_addr()? == address {
+        // In TIME_WAIT, it would keep the application from its port.
+        stream.set_zero_linger()?;
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    Ok(stream)
 }
 
-/// Whether a connection to `address` is refused. Without a listener here, NAT or another machine
-/// may still take it.
-pub async fn is_refused(address: SocketAddr) -> bool {
-    let outcome = timeout(CONNECT_TIMEOUT, connect(address)).await;
-    matches!(outcome, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+/// Follows whether one port refuses connections.
+pub struct PortListener {
+    address: SocketAddr,
+    /// NAT or another machine has taken a connection, although no socket listens here. It gets no
+    /// second one.
+    is_elsewhere: bool,
+}
+
+impl PortListener {
+    pub fn new(address: SocketAddr) -> PortListener {
+        PortListener {
+            address,
+            is_elsewhere: false,
+        }
+    }
+
+    pub async fn is_closed(&mut self) -> bool {
+        if accept_queue(self.address).is_some() {
+            self.is_elsewhere = false;
+            return false;
+        }
+        if self.is_elsewhere {
+            return false;
+        }
+
+        let outcome = timeout(CONNECT_TIMEOUT, connect(self.address)).await;
+        let is_refused =
+            matches!(outcome, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused);
+        self.is_elsewhere = !is_refused;
+        is_refused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_is_closed_until_it_listens_and_then_gets_no_connection() {
+        for ip in [[127, 0, 0, 1], [0, 0, 0, 0]] {
+            // A bound socket keeps the port from other tests.
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind((ip, 0).into()).unwrap();
+            let number = socket.local_addr().unwrap().port();
+            let address = SocketAddr::from(([127, 0, 0, 1], number));
+            let mut port = PortListener::new(address);
+            assert!(port.is_closed().await);
+
+            let listener = socket.listen(8).unwrap();
+            assert!(!port.is_closed().await);
+            assert_eq!(accept_queue(address), Some(0));
+
+            // A process that another test forks holds the socket for a moment.
+            drop(listener);
+            let closes = async {
+                while !port.is_closed().await {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            timeout(Duration::from_secs(30), closes).await.unwrap();
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The ports of the application, as its Dataplane describes them.
 
 use crate::resource::Identity;
+use ikada_instance_health::PortKind;
 use ikada_model::Dataplane;
 use serde::Deserialize;
 use std::{
@@ -24,7 +25,7 @@ pub struct ApplicationPort {
     /// The names that its clusters can have in Envoy's statistics.
     pub clusters: BTreeSet<String>,
     /// Whether an HTTP `serviceProbe` says which answers are healthy.
-    pub has_http_probe: bool,
+    has_http_probe: bool,
 }
 
 impl ApplicationPort {
@@ -40,6 +41,14 @@ impl ApplicationPort {
     #[cfg(test)]
     pub fn local(port: u16, protocol: PortProtocol) -> ApplicationPort {
         ApplicationPort::new(SocketAddr::from(([127, 0, 0, 1], port)), protocol)
+    }
+
+    pub fn kind(&self) -> PortKind {
+        match self.protocol {
+            _ if self.has_http_probe => PortKind::ProbedByOwner,
+            PortProtocol::Tcp => PortKind::Tcp,
+            PortProtocol::Http | PortProtocol::Http2 | PortProtocol::Grpc => PortKind::Http,
+        }
     }
 
     /// It is `None` if the address of an inbound is a name.

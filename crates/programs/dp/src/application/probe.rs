@@ -7,53 +7,38 @@ use http_body_util::{Empty, Full};
 use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_dp_common::net::HttpConnection;
+use ikada_instance_health::{LISTENER_INTERVAL, ProbeOutcome};
 use std::{net::SocketAddr, time::Duration};
-use tokio::{io::AsyncReadExt, net::TcpStream, task::JoinSet, time::timeout};
+use tokio::{
+    net::TcpStream,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 const USER_AGENT: &str = "ikada-dp-watch";
 const UNKNOWN_PATH: &str = "/ikada-dp-watch/unknown";
 const GRPC_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 const EMPTY_GRPC_MESSAGE: &[u8] = &[0; 5];
-/// A TCP application that says nothing must keep the connection open for this long.
-const TCP_OPEN_TIME: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProbeOutcome {
-    /// Any answer but a server error, such as 401 or 404.
-    Answered,
-    /// A server error, or a connection that was refused or closed.
-    Failed,
-    TimedOut,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProbeResult {
-    /// A request that is likely to reach a handler: `GET /`, or gRPC's health check.
-    pub handler: ProbeOutcome,
-    /// A request for a path that no application has, so that it is neither slow nor a long poll.
-    pub unknown_path: ProbeOutcome,
-}
-
-impl ProbeResult {
-    pub const fn both(outcome: ProbeOutcome) -> ProbeResult {
-        ProbeResult {
-            handler: outcome,
-            unknown_path: outcome,
+/// Waits for the accept queue to empty, and then sends two requests, of which either may be
+/// answered. `/` may be a long poll, and an unknown path may be rejected.
+///
+/// A TCP application gets no connection, because databases block a client that does not log in.
+pub async fn send(address: SocketAddr, protocol: PortProtocol, limit: Duration) -> ProbeOutcome {
+    let accepts = async {
+        while listener::accept_queue(address).is_some_and(|waiting| waiting > 0) {
+            sleep(LISTENER_INTERVAL).await;
         }
+    };
+    if timeout(limit, accepts).await.is_err() {
+        return ProbeOutcome::NotAccepted;
     }
 
-    /// Whether a request is answered that was not answered earlier.
-    pub fn is_better_than(self, earlier: ProbeResult) -> bool {
-        [
-            (self.handler, earlier.handler),
-            (self.unknown_path, earlier.unknown_path),
-        ]
-        .into_iter()
-        .any(|(now, before)| now == ProbeOutcome::Answered && before != now)
-    }
-}
-
-pub async fn send(address: SocketAddr, protocol: PortProtocol, limit: Duration) -> ProbeResult {
+    let path = match protocol {
+        PortProtocol::Tcp => return ProbeOutcome::Answered,
+        PortProtocol::Http | PortProtocol::Http2 => "/",
+        PortProtocol::Grpc => GRPC_HEALTH_PATH,
+    };
     let ask = |path: &'static str| async move {
         match timeout(limit, is_answered(address, protocol, path)).await {
             Ok(Ok(true)) => ProbeOutcome::Answered,
@@ -61,16 +46,9 @@ pub async fn send(address: SocketAddr, protocol: PortProtocol, limit: Duration) 
             Err(_) => ProbeOutcome::TimedOut,
         }
     };
-    let path = match protocol {
-        PortProtocol::Tcp => return ProbeResult::both(ask("").await),
-        PortProtocol::Http | PortProtocol::Http2 => "/",
-        PortProtocol::Grpc => GRPC_HEALTH_PATH,
-    };
-
-    let (handler, unknown_path) = tokio::join!(ask(path), ask(UNKNOWN_PATH));
-    ProbeResult {
-        handler,
-        unknown_path,
+    match tokio::join!(ask(path), ask(UNKNOWN_PATH)) {
+        (_, ProbeOutcome::Answered) => ProbeOutcome::Answered,
+        (outcome, _) => outcome,
     }
 }
 
@@ -84,7 +62,7 @@ async fn is_answered(
     let url = format!("http://localhost{path}");
 
     let response = match protocol {
-        PortProtocol::Tcp => return Ok(is_accepted(stream, address).await),
+        PortProtocol::Tcp => anyhow::bail!("a TCP port takes no request"),
         PortProtocol::Http => {
             let request = request.uri(path).header("host", "localhost");
             let request = request.body(Empty::new())?;
@@ -126,18 +104,6 @@ async fn send_http2(
     let mut driver = JoinSet::new();
     driver.spawn(connection);
     sender.send_request(request).await
-}
-
-/// Whether the application sends something, or accepts the connection and keeps it open. The kernel
-/// also completes the handshake for a stopped process, so only the accept queue shows that.
-async fn is_accepted(mut stream: TcpStream, address: SocketAddr) -> bool {
-    loop {
-        match timeout(TCP_OPEN_TIME, stream.read_u8()).await {
-            Ok(read) => return read.is_ok(),
-            Err(_) if listener::accept_queue(address).unwrap_or(0) == 0 => return true,
-            Err(_) => {}
-        }
-    }
 }
 
 #[cfg(test)]
@@ -186,21 +152,25 @@ mod tests {
             (PortProtocol::Http2, Some((503, None)), Failed),
             (PortProtocol::Grpc, Some((200, Some("12"))), Answered),
             (PortProtocol::Grpc, Some((200, Some("14"))), Failed),
-            (PortProtocol::Tcp, Some((200, None)), Answered),
-            (PortProtocol::Tcp, None, Failed),
         ] {
             let result = send(serve(answer).await, protocol, LIMIT).await;
-            assert_eq!(result.handler, outcome, "{protocol:?} {answer:?}");
+            assert_eq!(result, outcome, "{protocol:?} {answer:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_tcp_application_that_accepts_nothing_times_out() {
+    async fn an_application_that_accepts_nothing_gets_no_further_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
+        let limit = Duration::from_millis(300);
 
-        let result = send(address, PortProtocol::Tcp, TCP_OPEN_TIME * 3 / 2).await;
+        assert_eq!(send(address, PortProtocol::Tcp, limit).await, Answered);
+        assert_eq!(listener::accept_queue(address), Some(0));
 
-        assert_eq!(result.handler, TimedOut);
+        assert_eq!(send(address, PortProtocol::Http, limit).await, TimedOut);
+        for protocol in [PortProtocol::Http, PortProtocol::Tcp] {
+            assert_eq!(send(address, protocol, limit).await, NotAccepted);
+        }
+        assert_eq!(listener::accept_queue(address), Some(2));
     }
 }

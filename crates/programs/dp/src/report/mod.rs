@@ -4,7 +4,8 @@
 mod ingress_probes;
 
 use crate::{dns, readiness::Readiness};
-use ikada_traffic::report::{ReportRequest, SidecarReport};
+use ikada_instance_health::{InstanceHealth, Symptom};
+use ikada_traffic::report::{ApplicationState, ReportRequest, SidecarReport};
 use ingress_probes::IngressProbes;
 use std::{sync::Arc, time::Instant};
 
@@ -28,10 +29,21 @@ impl SidecarReporter {
         let lookups = self.dns.lookups.lock();
 
         SidecarReport {
-            application: self.readiness.application_state(),
+            application: self.readiness.watched_health().and_then(application_state),
             failed_lookups: lookups.failures(Instant::now()),
             names: lookups.names(),
             probes,
         }
+    }
+}
+
+fn application_state(health: InstanceHealth) -> Option<ApplicationState> {
+    match health {
+        InstanceHealth::Ready => Some(ApplicationState::InService),
+        InstanceHealth::Stopped => Some(ApplicationState::Down),
+        InstanceHealth::Suspected(Symptom::Hangs) => Some(ApplicationState::Hangs),
+        InstanceHealth::Suspected(Symptom::Errors) => Some(ApplicationState::Errors),
+        InstanceHealth::Suspected(Symptom::Closes) => Some(ApplicationState::Closes),
+        InstanceHealth::Suspected(Symptom::Unknown) | InstanceHealth::Drained => None,
     }
 }

@@ -87,6 +87,7 @@ pub fn proxy(case: &Case) -> anyhow::Result<Value> {
                 .map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
             let mut of_kuma = Labels::clone(&resource.labels);
             of_kuma.retain(|key, _| !key.starts_with(labels::CLUSTER_IP_PREFIX));
+            of_kuma.remove(labels::NOT_READY);
             Ok(write(
                 &case.zone().system_namespace,
                 &resource.with_labels(of_kuma),

@@ -12,7 +12,7 @@ use crate::{
     destination::{failover, renewal},
     parts::{delivery, resilience},
     wire::{
-        json,
+        json, keepalive,
         resources::{ClusterItem, HttpVersion, ProxyPart, encoded},
     },
 };
@@ -43,6 +43,8 @@ const PINGS: Path = &[
     "http2ProtocolOptions",
     "connectionKeepalive",
 ];
+const UPSTREAM_FILTERS: Path = &[TYPED, HTTP, "httpFilters"];
+const BINDING: Path = &["upstreamBindConfig"];
 const TCP_KEEPALIVE: Path = &["upstreamConnectionOptions", "tcpKeepalive"];
 const UNIX_SOCKETS: Path = &[
     "loadAssignment",
@@ -114,12 +116,22 @@ const ADDITIONS: &[Addition] = &[
         ..OF_CLUSTER
     },
     Addition {
+        fields: &[BINDING],
+        rivals: &[BINDING, TCP_KEEPALIVE, UNIX_SOCKETS],
+        ..OF_CLUSTER
+    },
+    Addition {
         fields: &[TCP_KEEPALIVE],
         rivals: &[
             TCP_KEEPALIVE,
             UNIX_SOCKETS,
             &["upstreamBindConfig", "socketOptions"],
         ],
+        ..OF_CLUSTER
+    },
+    Addition {
+        fields: &[UPSTREAM_FILTERS],
+        rivals: &[UPSTREAM_FILTERS],
         ..OF_CLUSTER
     },
     Addition {
@@ -189,7 +201,8 @@ static SAMPLES: LazyLock<[Value; 2]> = LazyLock::new(|| {
             cluster(to_other_zones),
             cluster(|item| {
                 resilience::eject_instances(item);
-                failover::ping_instances(item);
+                keepalive::limit_retransmissions(&mut item.cluster);
+                delivery::add_attempt_filters(item);
             }),
         ]
     };

@@ -5,7 +5,7 @@
 
 use super::change::{list, managers};
 use crate::parts::delivery::{
-    IDEMPOTENT_METHODS, LOCAL_RATE_LIMIT, RETRY_ON_FAILURE, RETRY_ON_UNDELIVERED,
+    ATTEMPT, IDEMPOTENT_METHODS, LOCAL_RATE_LIMIT, RETRY_ON_UNDELIVERED, needs_copy,
 };
 use ikada_model::JsonExt;
 use ikada_policy::budget;
@@ -45,7 +45,7 @@ pub(super) fn remove_copies(listener: &mut Value) {
 pub(super) fn restore_copies(listener: &mut Value) {
     for routes in route_lists(listener) {
         for mut route in std::mem::take(routes) {
-            if retry_on(&route) == RETRY_ON_FAILURE && route["match"].is_object() {
+            if needs_copy(retry_on(&route)) && route["match"].is_object() {
                 if route["typedPerFilterConfig"][LOCAL_RATE_LIMIT].is_null() {
                     routes.push(copy_for_methods(&route));
                 } else {
@@ -58,7 +58,11 @@ pub(super) fn restore_copies(listener: &mut Value) {
 }
 
 fn retry_only_undelivered(route: &mut Value) {
-    route["route"]["retryPolicy"]["retryOn"] = RETRY_ON_UNDELIVERED.into();
+    let policy = &mut route["route"]["retryPolicy"];
+    policy["retryOn"] = RETRY_ON_UNDELIVERED.into();
+    if let Some(Value::Array(headers)) = policy.get_mut("retriableHeaders") {
+        headers.retain(|it| it["name"] != ATTEMPT);
+    }
 }
 
 fn copy_for_methods(route: &Value) -> Value {

@@ -517,13 +517,14 @@ impl Oracle {
             .all(|(decision, _)| decision.verdict == Verdict::Allowed)
             .then(|| self.traffic.attempts(probe));
         if let Some((route, attempts)) = route.zip(attempts) {
-            let is_retried = route
-                .retry_on
-                .iter()
-                .flat_map(|on| on.split(','))
-                .any(|on| matches!(on, "5xx" | "gateway-error" | "503"));
+            let conditions = route.retry_on.iter().flat_map(|on| on.split(','));
+            let retries = conditions.map(|on| match on {
+                "5xx" | "gateway-error" | "503" => route.retries,
+                "first-gateway-error" => route.retries.min(1),
+                _ => 0,
+            });
             require!(
-                attempts == 1 + if is_retried { route.retries } else { 0 },
+                attempts == 1 + retries.max().unwrap_or(0),
                 "why has the wrong retries",
                 "{attempts} attempts"
             );

@@ -8,7 +8,9 @@ use super::KindSpec;
 use crate::{
     duration::GoDuration,
     kind::Kind,
-    labels::{BY_WATCH, FAILING, Labels, NOT_READY, TAG_PROTOCOL, TAG_SERVICE, WORKLOAD},
+    labels::{
+        BY_WATCH, FAILING, Labels, NOT_READY, TAG_PROTOCOL, TAG_SERVICE, TERMINATING, WORKLOAD,
+    },
     mesh::MeshServicesMode,
     protobuf::{Proto, Unread},
     protocol,
@@ -21,7 +23,6 @@ use std::{
 };
 
 /// The readiness port of `ikada-dp` answers this path with 200 unless its owner drains the proxy.
-/// Its query is a [`crate::mesh::WatchBehaviour`].
 pub const LAST_RESORT_PATH: &str = "/last-resort";
 /// The readiness port answers this path with 503 while the application listens but fails its calls.
 pub const ANSWERS_PATH: &str = "/last-resort/answers";
@@ -458,7 +459,8 @@ impl View for Dataplane {
 pub enum InboundAvailability {
     /// It gets its share.
     Ready,
-    /// Only Ikada's own watch has made it `NotReady`, so it gets what no other instance answers.
+    /// It is `NotReady` only by Ikada's own watch, or because its Pod is ending. It gets what no
+    /// other instance answers.
     LastResort,
     /// Its owner, its probe or Kubernetes has made it `NotReady`. It gets nothing.
     TakenOut,
@@ -500,7 +502,7 @@ impl Inbound {
             State::NotReady
                 if labels
                     .get(NOT_READY)
-                    .is_some_and(|by| by == BY_WATCH || by == FAILING) =>
+                    .is_some_and(|by| [BY_WATCH, FAILING, TERMINATING].contains(&by.as_str())) =>
             {
                 InboundAvailability::LastResort
             }

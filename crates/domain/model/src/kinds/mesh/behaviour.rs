@@ -16,8 +16,6 @@ use serde::{Deserialize, Serialize};
 pub const DEFAULTS_RELEASE: &str = "0.5.0";
 /// How a node tells a sidecar that the mesh lacks those defaults.
 const NO_RELEASE: &str = "0.0.0";
-/// The query of a health check by which a node tells a sidecar that the mesh has them.
-const DEFAULTS_QUERY: &str = "defaults=0.5.0";
 
 /// The behaviour of one mesh. The default value is that of Kuma.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +37,8 @@ pub struct MeshBehaviour {
     /// A `deny` of methods also covers every method with a small letter.
     pub denies_lower_case_methods: bool,
 
-    /// A POST or PATCH is retried only if the application never got it.
+    /// A POST or PATCH is retried only if the application never got it. The initial MeshRetry
+    /// repeats any other request at most once after an error of the application.
     pub retries_only_undelivered_posts: bool,
     /// Every waiting request may be retried, unless a user limits that.
     pub retries_all_waiting_requests: bool,
@@ -51,12 +50,12 @@ pub struct MeshBehaviour {
 
     /// Every sidecar and gateway retries on another instance, and ejects an unreachable one.
     pub clients_skip_unreachable_instances: bool,
-    /// An ingress tries another instance, and ejects an unreachable one.
+    /// An ingress or egress tries another endpoint, and an ingress ejects an unreachable one.
     pub ingresses_skip_unreachable_instances: bool,
-    /// Clients ping their HTTP/2 connections to instances.
-    pub pings_instances: bool,
-    /// How `ikada-dp` watches its application.
-    pub watch: WatchBehaviour,
+    /// Clients close an HTTP/2 connection to an instance whose machine acknowledges nothing.
+    pub limits_retransmissions: bool,
+    /// An inbound closes its idle HTTP/1 connections before the application does.
+    pub closes_idle_connections_first: bool,
 
     /// Zones are weighed by their ready instances, and each unready one counts for a failover.
     pub counts_ready_instances: bool,
@@ -92,38 +91,13 @@ impl MeshBehaviour {
             drains_ingress_connections: has_defaults,
             clients_skip_unreachable_instances: has_defaults,
             ingresses_skip_unreachable_instances: has_defaults,
-            pings_instances: has_defaults,
-            watch: WatchBehaviour {
-                detects_stalled_traffic: has_defaults,
-            },
+            limits_retransmissions: has_defaults,
+            closes_idle_connections_first: has_defaults,
             counts_ready_instances: has_defaults,
             prefers_nearest_service: has_defaults,
             inherits_member_policies: has_defaults,
             starts_without_request_timeouts: is_set(INITIAL_POLICIES, STREAMING),
             starts_with_long_gateway_idle_timeout: has_defaults,
-        }
-    }
-}
-
-/// The part of [`MeshBehaviour`] that `ikada-dp` needs for the watch of its application. It travels
-/// in the query of a health check that the node gives to Envoy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WatchBehaviour {
-    /// An instance also fails if its calls wait without an end, or steady successes turn into
-    /// errors.
-    pub detects_stalled_traffic: bool,
-}
-
-impl WatchBehaviour {
-    /// Encodes it. Sidecars of 0.5.0 compare the whole query, so nothing may be added to it.
-    pub fn to_query(self) -> Option<&'static str> {
-        self.detects_stalled_traffic.then_some(DEFAULTS_QUERY)
-    }
-
-    /// Decodes it. An unknown query turns nothing on.
-    pub fn from_query(query: Option<&str>) -> WatchBehaviour {
-        WatchBehaviour {
-            detects_stalled_traffic: query == Some(DEFAULTS_QUERY),
         }
     }
 }
@@ -221,19 +195,6 @@ mod tests {
         ] {
             assert!(!is_release(value), "{value}");
             assert!(has_older_defaults(&with_defaults(value)), "{value}");
-        }
-    }
-
-    #[test]
-    fn the_query_of_the_health_check_is_that_of_0_5_0() {
-        for (labels, query) in [
-            (installed::labels(), Some("defaults=0.5.0")),
-            (Labels::new(), None),
-        ] {
-            let watch = MeshBehaviour::of(&labels).watch;
-
-            assert_eq!(watch.to_query(), query);
-            assert_eq!(WatchBehaviour::from_query(query), watch);
         }
     }
 

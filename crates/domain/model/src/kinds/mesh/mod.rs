@@ -9,7 +9,7 @@ pub(crate) mod rules;
 mod semantics;
 
 pub use behaviour::{
-    DEFAULTS_RELEASE, MeshBehaviour, OutboundLabels, WatchBehaviour, has_older_defaults, is_release,
+    DEFAULTS_RELEASE, MeshBehaviour, OutboundLabels, has_older_defaults, is_release,
 };
 pub use metrics::prometheus_conf;
 pub use semantics::{

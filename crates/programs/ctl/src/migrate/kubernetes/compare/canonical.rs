@@ -6,7 +6,7 @@ use ikada_model::{JsonExt, hidden};
 use serde_json::{Map, Value, json};
 
 /// The fields for statistics, logs, traces and the upkeep of connections.
-const WITHOUT_EFFECT: [&str; 14] = [
+const WITHOUT_EFFECT: [&str; 15] = [
     "@type",
     "accessLog",
     "altStatName",
@@ -19,6 +19,7 @@ const WITHOUT_EFFECT: [&str; 14] = [
     "totalWeight",
     "tracing",
     "trackRemaining",
+    "upstreamBindConfig",
     "upstreamConnectionOptions",
     "validateClusters",
 ];
