@@ -96,6 +96,19 @@ def mesh_chaos(
     )
 
 
+def harm(*options: str, seconds: int) -> Job:
+    command = ["{programs}/ikada-chaos", "harm", f"--time={seconds}", "--seed={seed}"]
+    return Job(
+        " ".join(["harm", *options]),
+        [*command, "--out={target}/chaos", *options],
+        ROOT,
+        estimate=(seconds + 120, seconds),
+        timeout=2 * seconds + 900,
+        show_output=True,
+        alone=True,
+    )
+
+
 def browser(*files: str, seconds: int) -> Job:
     command = ["npm", "run", "--silent", "e2e", "--", *files]
     return Job(
@@ -192,6 +205,8 @@ SUITES = {
             mesh_chaos("zones", "--zones", seconds=1800),
             mesh_chaos("failover", "--failover", seconds=2400),
             mesh_chaos("incidents", "--failover", seconds=3000, incidents=60),
+            harm(seconds=1350),
+            harm("--zones", seconds=1350),
         ),
         short=(
             # With this seed all nodes lose their power, and a node with sidecars is cut off.
@@ -226,6 +241,20 @@ SUITES = {
         FIREWALL,
         full=(pytest("outages", seconds=200),),
         short=(pytest("outages", "-m", "short", seconds=20),),
+    ),
+    "reactions": Suite(
+        (
+            *FIREWALL,
+            program("curl"),
+            program("nginx"),
+            program("redis-server"),
+            program("mariadbd", "mariadb-server"),
+        ),
+        full=(
+            pytest("reactions", "-k", "not test_real_servers.py", seconds=500),
+            pytest("reactions/test_real_servers.py", "-rP", seconds=130, show_output=True),
+        ),
+        short=(pytest("reactions", "-m", "short", seconds=45),),
     ),
     "connections": Suite(
         FIREWALL,
