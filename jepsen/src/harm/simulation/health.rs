@@ -13,7 +13,7 @@ use crate::{
 };
 use ikada_instance_health::{
     ApplicationWatch, CallCounts, InstanceHealth, PROBE_TIMEOUT, PortKind, PortReading,
-    ProbeOutcome, READING_INTERVAL, ignores_suspicions,
+    ProbeOutcome, READING_INTERVAL, RESTART_TIME, ignores_suspicions,
 };
 use std::{
     mem,
@@ -21,6 +21,7 @@ use std::{
 };
 
 const READING_SECONDS: Second = READING_INTERVAL.as_secs() as Second;
+const RESTART_SECONDS: Second = RESTART_TIME.as_secs() as Second;
 const PROBE_SECONDS: Second = PROBE_TIMEOUT.as_secs() as Second;
 /// Envoy reports this often while its node takes it for ready, and otherwise every second.
 const READY_REPORT_SECONDS: Second = 5;
@@ -54,6 +55,8 @@ struct SimulatedSidecar {
     stored: Option<InstanceHealth>,
     /// What the callers have.
     published: Option<InstanceHealth>,
+    /// For how long that has been [`InstanceHealth::Stopped`].
+    stopped_for: Second,
 }
 
 pub struct HealthModel<'a> {
@@ -87,6 +90,7 @@ impl<'a> HealthModel<'a> {
                 removed_until: 0,
                 stored: Some(InstanceHealth::Ready),
                 published: Some(InstanceHealth::Ready),
+                stopped_for: 0,
             }
         });
 
@@ -146,7 +150,8 @@ impl<'a> HealthModel<'a> {
         } else {
             layout.local[layout.instances[instance].service]
         };
-        let connected = peers.without(absent).len();
+        let is_ready = |peer: &usize| self.sidecars[*peer].stored == Some(InstanceHealth::Ready);
+        let connected = peers.without(absent).iter().filter(is_ready).count();
 
         let limit = if self.defect == Some(ModelDefect::SilenceDeletesTheLastInstance) {
             LONE_ABSENCE_SECONDS
@@ -172,7 +177,12 @@ impl<'a> HealthModel<'a> {
             let is_cut = conditions.is_standby_cut && self.step.layout.standby.contains(instance);
             if !is_cut && sidecar.published != sidecar.stored {
                 sidecar.published = sidecar.stored;
+                sidecar.stopped_for = 0;
                 has_changed = true;
+            }
+            if sidecar.published == Some(InstanceHealth::Stopped) {
+                sidecar.stopped_for += 1;
+                has_changed |= sidecar.stopped_for == RESTART_SECONDS;
             }
         }
         if has_changed {
@@ -184,10 +194,14 @@ impl<'a> HealthModel<'a> {
         let mut ready = InstanceSet::EMPTY;
         let mut suspected = InstanceSet::EMPTY;
         let mut stopped = InstanceSet::EMPTY;
+        let mut restarting = InstanceSet::EMPTY;
         for (instance, sidecar) in self.sidecars.iter().enumerate() {
             match sidecar.published {
                 Some(InstanceHealth::Ready) => ready.insert(instance),
                 Some(InstanceHealth::Suspected(_)) => suspected.insert(instance),
+                Some(InstanceHealth::Stopped) if sidecar.stopped_for < RESTART_SECONDS => {
+                    restarting.insert(instance);
+                }
                 Some(InstanceHealth::Stopped) => stopped.insert(instance),
                 Some(InstanceHealth::Drained) | None => {}
             }
@@ -201,7 +215,13 @@ impl<'a> HealthModel<'a> {
                 first = first.union(local.intersection(suspected));
             }
 
-            let unready = local.union(standby).intersection(suspected.union(stopped));
+            let all = local.union(standby);
+            let retried = suspected.union(restarting);
+            let unready = if all.intersection(ready).is_empty() {
+                all.intersection(retried.union(stopped))
+            } else {
+                local.intersection(retried)
+            };
             *priorities = [first, standby.intersection(ready), unready.without(first)];
         }
     }
