@@ -3,10 +3,10 @@
 //! If they can, deleting it by mistake fails no call. If they cannot, deleting it takes the last
 //! endpoints from a service that may be healthy.
 
-use crate::{ProxyId, health::is_last_resort, subscriptions};
+use crate::{ProxyId, subscriptions};
 use ikada_model::{
     Dataplane, Kind, Labels, MeshService, ProxyKind, Resource, dataplane::State,
-    kinds::mesh_service::Selector,
+    kinds::mesh_service::Selector, labels::NOT_READY,
 };
 use ikada_world::World;
 use std::{
@@ -72,7 +72,7 @@ impl ReplicaShares {
         for members in groups.filter(|members| !members.is_disjoint(absent)) {
             let online = members
                 .difference(absent)
-                .filter(|id| world.get(&id.key()).is_some_and(|it| !is_last_resort(it)))
+                .filter(|id| world.get(&id.key()).is_some_and(is_ready))
                 .filter_map(|id| world.get(&id.insight()))
                 .filter(|insight| is_online(insight));
             let share = OnlineShare::new(online.count(), members.len());
@@ -88,6 +88,11 @@ impl ReplicaShares {
     pub(crate) fn share(&self, id: &ProxyId) -> OnlineShare {
         self.0.get(id).copied().unwrap_or(OnlineShare::AtLeastHalf)
     }
+}
+
+/// Whether a member of a group is more than a last resort.
+fn is_ready(proxy: &Arc<Resource>) -> bool {
+    proxy.label(NOT_READY).is_none()
 }
 
 /// Whether the insight of a proxy of any type has an open subscription.

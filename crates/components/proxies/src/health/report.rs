@@ -198,6 +198,10 @@ pub(crate) fn is_last_resort(dataplane: &Resource) -> bool {
     matches!(dataplane.label(NOT_READY), Some(BY_WATCH | FAILING))
 }
 
+pub(super) fn has_lasting_stop(dataplane: &Resource) -> bool {
+    dataplane.label(NOT_READY) == Some(FAILING) && dataplane.label(SUSPECTED).is_none()
+}
+
 /// Keeps a running proxy that reconnects a last resort until it reports.
 pub(crate) fn keep_last_resort(stored: &Resource, registration: &mut Put) {
     if is_last_resort(stored)
@@ -206,7 +210,7 @@ pub(crate) fn keep_last_resort(stored: &Resource, registration: &mut Put) {
         let report = match stored.label(SUSPECTED) {
             Some(_) => Report::of(InstanceHealth::Suspected(Symptom::Unknown)),
             None => Report {
-                is_lasting_stop: stored.label(NOT_READY) == Some(FAILING),
+                is_lasting_stop: has_lasting_stop(stored),
                 ..Report::of(InstanceHealth::Stopped)
             },
         };

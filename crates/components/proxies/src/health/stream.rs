@@ -2,7 +2,7 @@
 
 use super::{
     Entry,
-    report::Report,
+    report::{Report, has_lasting_stop},
     specifier::{self, Subject},
 };
 use crate::{
@@ -277,7 +277,13 @@ impl Session {
 
     fn is_lasting_stop(&mut self, health: Option<InstanceHealth>, now: Instant) -> bool {
         if health == Some(InstanceHealth::Stopped) {
-            return now - *self.stopped_at.get_or_insert(now) >= RESTART_TIME;
+            // An earlier stream may have seen the stop begin.
+            let world = self.proxies.store.world();
+            let is_known = !self.has_been_ready
+                && world
+                    .get(&self.id.key())
+                    .is_some_and(|it| has_lasting_stop(it));
+            return is_known || now - *self.stopped_at.get_or_insert(now) >= RESTART_TIME;
         }
 
         self.stopped_at = None;

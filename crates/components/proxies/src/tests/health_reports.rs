@@ -169,9 +169,10 @@ async fn a_last_resort_stays_one_until_its_proxy_restarts() {
 #[tokio::test(start_paused = true)]
 async fn a_lasting_stop_is_no_suspicion_and_neither_is_what_a_sidecar_of_0_5_0_reports() {
     let (bench, web) = start().await;
+    web.report(1, &[READY, WATCHING]).await;
     for (seconds, checks, reason) in [
         (20, vec![UNREADY, WATCHING], BY_WATCH),
-        (22, vec![UNREADY, WATCHING], FAILING),
+        (13, vec![UNREADY, WATCHING], FAILING),
         (3, vec![UNREADY, WATCHING, CALLS_FAIL], FAILING),
         (3, vec![UNREADY, WATCHING], BY_WATCH),
     ] {
