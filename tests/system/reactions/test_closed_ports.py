@@ -112,7 +112,9 @@ def test_restarts_in_turn_lose_almost_no_connection_after_the_next_poll(mesh):
         if all(abs(call.began - stop) > POLL_SECONDS for stop in stops)
     ]
     # While both instances are ejected, all five attempts go to the stopped one for 3% of the calls.
-    assert len(late) <= 0.03 * len(load.calls), f"stopped at {[round(stop, 1) for stop in stops]} s, {load.tally()}"
+    assert len(late) <= 0.03 * len(load.calls), (
+        f"stopped at {[round(stop, 1) for stop in stops]} s, {load.tally()}"
+    )
 
 
 def test_a_tcp_health_check_sees_a_stopped_application(mesh):

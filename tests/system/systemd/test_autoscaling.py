@@ -34,7 +34,7 @@ PAGE = "docs/operate/autoscaling.md"
 MACHINES = 50
 AT_A_TIME = 5
 # When most instances of a service die together, their Dataplanes stay for this long.
-IDLE_TIMEOUT = 300
+REPLACEMENT_SECONDS = 900
 SEED = "var/lib/cloud/seed/nocloud"
 # cloud-init needs more CPU than all the rest of a machine's life. So the first machines run all of
 # it, and the others only what the page uses.
@@ -141,7 +141,7 @@ class TestAutoscaling:
     def test_machines_that_lose_power_are_removed(self, site: Site, group: Group) -> None:
         with site.traffic(group.app, WEB, may_fail=True):
             in_parallel(SystemdMachine.cut_power, group.leaving)
-            group.wait_for_members(group.steady + group.warm_pool, IDLE_TIMEOUT + TIMEOUT)
+            group.wait_for_members(group.steady + group.warm_pool, REPLACEMENT_SECONDS + TIMEOUT)
 
     def test_the_node_restarts_with_a_short_idle_timeout(self, site: Site, group: Group) -> None:
         with site.traffic(group.app, WEB):
