@@ -181,9 +181,12 @@ const INGRESSES: [(&str, usize); 3] = [
     ("ingress-east-2", PRIMARY_ZONE),
 ];
 
-/// Whether a run without `--failover` denies this client's calls in some rounds.
+/// Whether a run denies this client's calls in some rounds.
 pub fn is_ever_denied(client: &str, service: &str) -> bool {
-    FLOWS.iter().any(|&(from, to, access)| {
+    // The failover flows name the instances of their one service.
+    let of_failover = FAILOVER_FLOWS.map(|(from, _, access)| (from, FAILOVER_SERVICE, access));
+
+    FLOWS.iter().chain(&of_failover).any(|&(from, to, access)| {
         (from, to) == (client, service) && access != AccessSchedule::Always
     })
 }
