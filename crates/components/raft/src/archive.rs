@@ -380,6 +380,12 @@ fn fill(
         options.is_copy,
         now,
     );
+    // A surviving node knows which proxies run, and a backup does not.
+    let world = if source.is_recovered {
+        world
+    } else {
+        ikada_world::restore::begin(world, now)
+    };
     let nodes = BTreeMap::from([(dir.identity().node, node)]);
     let configuration = Configuration::new(vec![BTreeSet::from([dir.identity().node])], nodes)
         .map_err(|e| refused(&e))?;

@@ -25,6 +25,7 @@ mod outcome;
 mod quota;
 pub mod record;
 mod replicator;
+pub mod restore;
 pub mod secrets;
 mod selectors;
 mod size;

@@ -58,8 +58,9 @@ const NO_ADDRESS: &str = "this zone has synced with a global, but multizone.zone
                           not set on its leader, so sync has stopped: set it on every node, or \
                           run `ikadactl zone leave`";
 const KUMA_RUNS: &str = "this zone connects to its global when Kuma has stopped";
-const INCOMPLETE: &str = "this zone receives from its global, but sends nothing until it has read \
-                          its Kubernetes cluster and, in a takeover, replaced Kuma";
+const INCOMPLETE: &str = "this zone receives from its global, but sends nothing until it knows \
+                          its own proxies: it must have read its Kubernetes cluster, replaced Kuma \
+                          in a takeover, and had proxies for a minute after a restore";
 
 static HEALTH: Message = Message {
     name: "kuma.mesh.v1alpha1.ZoneHealthCheckResponse",

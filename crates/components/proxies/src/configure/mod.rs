@@ -35,6 +35,8 @@ pub(crate) enum GenerationError {
     Panicked,
     #[error("the zone has not yet read all resources of its cluster and its global")]
     IncompleteStore,
+    #[error("the zone was restored, and waits a minute for its proxies before it sends changes")]
+    RestoredStore,
 }
 
 /// The inputs and caches of generation.

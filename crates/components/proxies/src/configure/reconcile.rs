@@ -527,7 +527,7 @@ impl Proxies {
             return Ok(None);
         };
         if self.keeps_configuration(world, proxy) {
-            return Err(GenerationError::IncompleteStore);
+            return Err(self.reason_to_hold(world));
         }
 
         let secrets = self.certificates.secrets(

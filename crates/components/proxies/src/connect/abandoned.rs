@@ -32,7 +32,7 @@ const OFFLINE_SECONDS: &str = "offlineSeconds";
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct AbsenceFields {
     /// The proxy has registered itself, and does so again whenever it returns.
-    self_registered: bool,
+    pub(super) self_registered: bool,
     /// The proxy has said that it stops.
     pub(super) stopped: bool,
     offline_seconds: u64,
@@ -151,13 +151,14 @@ pub(super) fn deletion(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
 
 impl Proxies {
     /// Watches for faults of this node, and for departures from other nodes. On the leader, it also
-    /// deletes offline proxies.
+    /// deletes offline proxies, and completes a restore.
     pub async fn run_cleanup(self: Arc<Self>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
             () = self.liveness.beat(|| self.store.fitness().is_fit()) => {}
             () = self.follow_departures() => {}
             () = self.keep_deleting_offline() => {}
+            () = self.complete_restore(&stop) => {}
         }
     }
 

@@ -13,6 +13,7 @@ pub(crate) mod open;
 pub(crate) mod rebalance;
 pub(crate) mod registration;
 mod replicas;
+pub(crate) mod restore;
 mod revocation;
 pub(crate) mod session;
 

@@ -6,7 +6,7 @@ use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
     authentication::{Grant, check_exists, is_of_service_account},
     certificates::Holder,
-    configure::{GenerationError, catalogues::Usage},
+    configure::catalogues::Usage,
     connect::{
         deregistration::PendingDeregistration, disconnect::deregistered, name_conflict,
         session::ProxySession,
@@ -119,7 +119,7 @@ impl Source for ProxySource {
             check_exists(&world, &id, sent.as_ref())
                 .map_err(|error| {
                     if open.returns && !self.0.is_store_complete(&world) {
-                        Status::unavailable(GenerationError::IncompleteStore.to_string())
+                        Status::unavailable(self.0.reason_to_hold(&world).to_string())
                     } else {
                         error.into()
                     }

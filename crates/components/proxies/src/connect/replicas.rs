@@ -47,8 +47,8 @@ enum ReplicaGroup<'w> {
 
 type Groups<'w> = HashMap<ReplicaGroup<'w>, BTreeSet<ProxyId>>;
 
-/// The connected share of the replicas of some absent proxies.
-pub(crate) struct ReplicaShares(HashMap<ProxyId, OnlineShare>);
+/// The connected shares of the replicas of some absent proxies, one for each of their groups.
+pub(crate) struct ReplicaShares(HashMap<ProxyId, Vec<OnlineShare>>);
 
 impl ReplicaShares {
     /// Reads all proxies of their meshes, on a blocking thread. `None` if the runtime stops.
@@ -68,7 +68,7 @@ impl ReplicaShares {
             _ => dataplane_groups(world, mesh).into_values(),
         });
 
-        let mut shares = HashMap::new();
+        let mut shares = HashMap::<_, Vec<_>>::new();
         for members in groups.filter(|members| !members.is_disjoint(absent)) {
             let online = members
                 .difference(absent)
@@ -77,8 +77,7 @@ impl ReplicaShares {
                 .filter(|insight| is_online(insight));
             let share = OnlineShare::new(online.count(), members.len());
             for id in members.intersection(absent) {
-                let least = shares.entry(id.clone()).or_insert(share);
-                *least = share.min(*least);
+                shares.entry(id.clone()).or_default().push(share);
             }
         }
         ReplicaShares(shares)
@@ -86,7 +85,15 @@ impl ReplicaShares {
 
     /// The least share among the groups of a proxy. One that takes no calls needs no replica.
     pub(crate) fn share(&self, id: &ProxyId) -> OnlineShare {
-        self.0.get(id).copied().unwrap_or(OnlineShare::AtLeastHalf)
+        let least = self.0.get(id).and_then(|shares| shares.iter().min());
+        least.copied().unwrap_or(OnlineShare::AtLeastHalf)
+    }
+
+    /// Whether one of its groups has a connected member, or it takes no calls.
+    pub(crate) fn has_any_replica(&self, id: &ProxyId) -> bool {
+        self.0
+            .get(id)
+            .is_none_or(|shares| shares.iter().any(|share| *share != OnlineShare::None))
     }
 }
 

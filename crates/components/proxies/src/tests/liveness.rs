@@ -335,3 +335,63 @@ async fn the_times_of_a_node_with_a_wrong_clock_neither_age_a_proxy_nor_hide_its
         assert!(!cluster.nodes[0].is_elsewhere(&cluster.bench.store.world(), &id));
     }
 }
+
+impl Cluster {
+    /// New nodes start from the store as from a backup, in which all proxies are online.
+    async fn restore(&mut self) {
+        super::completeness::mark_restored(&self.bench).await;
+        self.replace_nodes(2);
+        sleep(MOMENT).await;
+    }
+
+    fn is_complete(&self) -> bool {
+        self.nodes[0].is_store_complete(&self.bench.store.world())
+    }
+
+    fn registered(&self) -> Vec<String> {
+        let world = self.bench.store.world();
+        let dataplanes = world.list(Kind::Dataplane);
+        dataplanes.map(|proxy| proxy.name().to_owned()).collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_deletes_replaced_instances_before_the_store_is_complete() {
+    let mut cluster = Cluster::new(1, IKADA, "web web db client").await;
+    cluster.services.push("web");
+    cluster.restore().await;
+
+    cluster.connect(3, address(3)).await;
+    sleep(MINUTE - DELAY).await;
+    assert!(!cluster.is_complete());
+    cluster.connect(4, address(4)).await;
+    sleep(DELAY + 2 * MOMENT).await;
+
+    assert!(cluster.is_complete());
+    assert_eq!(cluster.registered(), ["p2", "p3", "p4"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_waits_for_as_long_as_no_proxy_reaches_the_nodes() {
+    let mut cluster = Cluster::new(1, IKADA, "web web").await;
+    cluster.restore().await;
+
+    sleep(OUTAGE).await;
+
+    assert!(!cluster.is_complete());
+    assert_eq!(cluster.registered(), ["p0", "p1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_of_the_backup_does_not_keep_its_name_from_a_later_one() {
+    let mut cluster = Cluster::new(1, IKADA, "web").await;
+    cluster.restore().await;
+    let mut moved = resource("p0");
+    moved["networking"]["address"] = json!(address(9).ip());
+    let metadata = json!({"dataplane.resource": moved.to_string()});
+
+    let node = cluster.node(0);
+    let session = cluster.bench.try_connect(node, "p0", &metadata, true).await;
+
+    assert!(session.is_ok());
+}

@@ -124,11 +124,16 @@ impl Node {
         let c = &self.config;
         let agreement = self.agreement.clone();
         let cluster = self.cluster.clone();
+        let is_global = c.mode == Mode::Global;
+        let is_store_complete = self.completeness_check();
         Options {
             store: self.store.clone(),
             cluster: self.store.cluster_id().to_string(),
             incarnation: Arc::new(move || cluster.incarnation()),
-            is_store_complete: self.completeness_check().into(),
+            is_store_complete: Arc::new(move |world| {
+                let awaits_proxies = ikada_world::restore::pending_since(world).is_some();
+                (is_global || !awaits_proxies) && is_store_complete(world)
+            }),
             may_kuma_run: self.kuma_check(),
             introduction: self.introduction(self.agreement.instance()),
             max_message: c.multizone.max_message,
