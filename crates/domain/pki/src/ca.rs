@@ -25,7 +25,7 @@ pub const DEFAULT_WORKLOAD_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 pub const ADMIN_CA_COMMON_NAME: &str = "Envoy Admin CA";
 /// Certificates are valid from this long before they are made, because the clock of a peer may be
 /// behind. Kuma allows 10 s.
-pub(crate) const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
+pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 /// A CA with a life up to this keeps its true start, from which the warnings of its expiry are
 /// computed.
 const SHORT_CA_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -28,7 +28,7 @@ pub mod token;
 mod trial;
 
 pub use ca::{
-    ADMIN_CA_COMMON_NAME, Ca, DEFAULT_CA_EXPIRY, DEFAULT_WORKLOAD_EXPIRY, PemPair,
+    ADMIN_CA_COMMON_NAME, CLOCK_SKEW, Ca, DEFAULT_CA_EXPIRY, DEFAULT_WORKLOAD_EXPIRY, PemPair,
     WorkloadCertificate, builtin_ca, envoy_admin_ca, identity_ca, self_signed_server,
     workload_uris,
 };

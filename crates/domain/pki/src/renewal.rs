@@ -22,16 +22,17 @@ fn between(start: SystemTime, end: SystemTime) -> Duration {
 }
 
 impl Renewal {
-    /// A proxy's certificate is renewed after four fifths of its life, as in Kuma.
+    /// A proxy's certificate is renewed after 45% of its life. Half of it is then left for an
+    /// outage even if the renewal is late, and a CA signs less than twice as often as for Kuma.
     pub fn of_workload(issued_at: SystemTime, not_after: SystemTime) -> Renewal {
-        let used = between(issued_at, not_after).mul_f64(0.8);
+        let used = between(issued_at, not_after).mul_f64(0.45);
         Renewal::after(issued_at, used.max(SHORTEST_ROTATION))
     }
 
-    /// An intermediate is renewed after half of its life, which leaves the other half for an outage
-    /// of the external CA.
+    /// An intermediate is renewed after a third of its life. The rest is for an outage of the
+    /// external CA, and limits the life of the certificates that it signs.
     pub fn of_intermediate(issued_at: SystemTime, not_after: SystemTime) -> Renewal {
-        Renewal::after(issued_at, between(issued_at, not_after) / 2)
+        Renewal::after(issued_at, between(issued_at, not_after) / 3)
     }
 
     /// The certificates of nodes and the internal CAs are renewed when a third of `life` is left.
@@ -84,8 +85,8 @@ mod tests {
         let server = ca.server_certificate(&[], &[], DAY * 30, day(10)).unwrap();
 
         for (renewal, due) in [
-            (Renewal::of_workload(day(10), day(40)), 34),
-            (Renewal::of_intermediate(day(10), day(40)), 25),
+            (Renewal::of_workload(day(10), day(41)), 24),
+            (Renewal::of_intermediate(day(10), day(40)), 20),
             (Renewal::of_internal(&info(&server), DAY * 30), 30),
         ] {
             assert!(renewal.is_due(day(9)));
@@ -93,6 +94,32 @@ mod tests {
             assert!(!renewal.is_due(day(due - 1)));
             assert!(renewal.is_due(day(due)));
         }
+    }
+
+    /// The parts of the life of a proxy's certificate after it is due, and before.
+    fn reserve_and_interval(life: Duration) -> (Duration, Duration) {
+        let due = Renewal::of_workload(day(0), day(0) + life).due_at();
+        (between(due, day(0) + life), between(day(0), due))
+    }
+
+    #[test]
+    fn a_proxy_always_has_half_of_its_lifetime_left_for_an_outage() {
+        for life in [DAY, DAY * 5] {
+            let (reserve, interval) = reserve_and_interval(life);
+
+            assert!(reserve >= life / 2 + CLOCK_SKEW);
+            // Kuma renews after four fifths.
+            assert!(interval * 2 >= life * 4 / 5);
+        }
+    }
+
+    #[test]
+    fn an_intermediate_of_a_week_leaves_its_last_certificate_sixty_hours() {
+        let replaced = Renewal::of_intermediate(day(0), day(7)).due_at() + CLOCK_SKEW * 2;
+
+        let (reserve, _) = reserve_and_interval(between(replaced, day(7)).min(DAY * 5));
+
+        assert!(reserve >= Duration::from_secs(60 * 3600));
     }
 
     #[test]

@@ -135,8 +135,8 @@ impl Credential {
                 "Store a new certificate and key for it.",
             ),
             Purpose::ProxyCertificate => {
-                let fix = "Certificates are renewed after four fifths of their life. Check the \
-                           mesh's CA, and the log of the proxy's node.";
+                let fix = "Its renewal is overdue. Check the mesh's CA, and the log of the \
+                           proxy's node.";
                 (Cause::ProxyCertificateExpiring, "its certificate", fix)
             }
             Purpose::AdminToken => {

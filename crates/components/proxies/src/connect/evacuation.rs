@@ -153,11 +153,11 @@ impl Proxies {
         id.kind == ProxyKind::Egress
             || self.options.insights.subscription_limit == 0
             || self
-                .renewal_time(id)
-                .is_some_and(|due| due <= ikada_model::now())
+                .start_of_last_fifth(id)
+                .is_some_and(|start| start <= ikada_model::now())
     }
 
-    fn renewal_time(&self, id: &ProxyId) -> Option<Timestamp> {
+    fn start_of_last_fifth(&self, id: &ProxyId) -> Option<Timestamp> {
         let insight = self.store.world().get(&id.insight())?.spec.parsed();
         let times = CertificateTimes::deserialize(insight.get("mTLS")?).ok()?;
         let start = Timestamp::parse(&times.last_certificate_regeneration)

@@ -36,8 +36,8 @@ async fn a_certificate_is_renewed_without_any_other_change() {
     );
     let again = times().0;
     assert!(
-        again >= issued + (end - issued) * 4 / 5,
-        "after 4/5 of its life: issued {issued}, ends {end}, the next one {again}"
+        again >= issued + (end - issued) * 2 / 5,
+        "not before 2/5 of its life: issued {issued}, ends {end}, the next one {again}"
     );
     assert_eq!(b.store.world().index(), index, "nothing else happened");
 

@@ -119,7 +119,7 @@ export function sidecarVersion(insight?: Insight): string {
   return program?.version ? `kuma-dp ${program.version}` : "";
 }
 
-/** A certificate is renewed after four fifths of its life, so it is overdue after nine tenths. */
+/** Kuma renews a certificate only after four fifths of its life, so nine tenths are overdue. */
 function certificateProblem({ mTLS }: Insight, now: number): Problem[] {
   const [issued, expires] = [
     Date.parse(mTLS?.lastCertificateRegeneration ?? ""),
