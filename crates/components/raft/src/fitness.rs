@@ -68,11 +68,20 @@ impl RaftStore {
     pub(crate) fn verdict(&self) -> Fitness {
         let is_stale = self.health.freshness.lock().is_stale();
         let stopped = self.refusal().map(|error| error.to_string());
+        let (_, doubt) = self.check_clock();
+        let outvoted = doubt.filter(ClockDoubt::makes_unfit);
         Fitness {
             stale: stopped.or_else(|| is_stale.then(|| self.why_stale())),
             overdue_sync: self.health.disk.alarm(),
-            doubtful_clock: self.check_clock().1.map(|doubt| doubt.to_string()),
+            doubtful_clock: outvoted.map(|doubt| doubt.to_string()),
         }
+    }
+
+    /// The alarm of a clock that is disputed.
+    pub(crate) fn clock_alarm(&self) -> Option<String> {
+        let (_, doubt) = self.check_clock();
+        let disputed = doubt.filter(|doubt| *doubt == ClockDoubt::Disputed);
+        disputed.map(|doubt| doubt.to_string())
     }
 
     /// Why linearizable reads fail, as far as this node can tell. It assumes that they do.

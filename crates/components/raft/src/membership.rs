@@ -309,6 +309,7 @@ impl RaftStore {
         let unwritable = alarms.first().cloned();
         alarms.extend(difference);
         alarms.extend(self.sealed.alarm());
+        alarms.extend(self.clock_alarm());
         RaftStatus {
             cluster: self.identity.cluster,
             node: self.identity.node,

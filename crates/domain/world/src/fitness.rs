@@ -7,7 +7,7 @@ pub struct Fitness {
     pub stale: Option<String>,
     /// A sync of the node's disk has not returned in time.
     pub overdue_sync: Option<String>,
-    /// The node's clock may be wrong. It then issues no certificate and deletes nothing by age.
+    /// Most voters contradict the node's clock. It then signs nothing and deletes nothing by age.
     pub doubtful_clock: Option<String>,
 }
 

@@ -116,8 +116,8 @@ fn members(status: &ClusterStatus, now: Timestamp) -> Vec<Finding> {
     }
     for member in &status.members {
         all.extend(members::findings(status, member));
-        let fix = "Free space on a full disk, and repair one that hangs. For other alarms, see \
-                   \"Disk failures\" in docs/operate/backup.md.";
+        let fix = "Free space on a full disk, repair one that hangs, and correct a wrong clock. \
+                   For other alarms, see \"Disk failures\" in docs/operate/backup.md.";
         all.extend(
             member
                 .alarms

@@ -13,8 +13,6 @@ use tokio::time::Instant;
 const TOLERANCE: Duration = Duration::from_secs(120);
 /// A doubtful clock must come this close, so that one at the limit does not flap.
 const TOLERANCE_TO_RECOVER: Duration = Duration::from_secs(110);
-/// A node without peers to compare with accepts a step after this long.
-const ACCEPT_STEP_AFTER: Duration = Duration::from_secs(30);
 
 fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
@@ -53,10 +51,15 @@ impl ClockReading {
 pub(super) enum ClockDoubt {
     /// Most voters differ in the same direction. Their median is so many nanoseconds ahead.
     Outvoted { peers_ahead: i64 },
-    /// The voters disagree, and none of them is known to be right.
+    /// The voters disagree without a majority. This is only an alarm, because signing nothing would
+    /// be worse than signing with either clock.
     Disputed,
-    /// The clock has just stepped, and there is no peer to compare with.
-    Stepped,
+}
+
+impl ClockDoubt {
+    pub(super) fn makes_unfit(&self) -> bool {
+        matches!(self, ClockDoubt::Outvoted { .. })
+    }
 }
 
 impl fmt::Display for ClockDoubt {
@@ -80,12 +83,6 @@ impl fmt::Display for ClockDoubt {
                 "the clock of this node differs from that of another voter, and no quorum \
                  confirms it: check the time synchronization of all nodes",
             ),
-            ClockDoubt::Stepped => write!(
-                f,
-                "the clock of this node has jumped, and is accepted once it has run steadily for \
-                 {} s",
-                ACCEPT_STEP_AFTER.as_secs()
-            ),
         }
     }
 }
@@ -93,12 +90,6 @@ impl fmt::Display for ClockDoubt {
 pub(super) struct ClockCheck {
     previous: ClockReading,
     is_doubtful: bool,
-    /// The latest reading that most voters agreed with.
-    confirmed: Option<ClockReading>,
-    /// The latest reading that was not doubtful.
-    accepted: ClockReading,
-    /// The latest step, or else the start.
-    stepped: Instant,
     /// The latest step or doubt, or else the start.
     steady_since: Instant,
 }
@@ -108,9 +99,6 @@ impl ClockCheck {
         ClockCheck {
             previous: now,
             is_doubtful: false,
-            confirmed: None,
-            accepted: now,
-            stepped: now.at,
             steady_since: now.at,
         }
     }
@@ -122,33 +110,26 @@ impl ClockCheck {
         peers: &[ClockReading],
         is_voter: bool,
     ) -> Option<ClockDoubt> {
-        if !std::mem::replace(&mut self.previous, now).agrees_with(now) {
-            self.stepped = now.at;
-            self.steady_since = now.at;
-        }
-
-        let doubt = if peers.is_empty() {
-            let is_recent = now.at.saturating_duration_since(self.stepped) < ACCEPT_STEP_AFTER;
-            (is_recent && !self.accepted.agrees_with(now)).then_some(ClockDoubt::Stepped)
-        } else {
-            self.compare(now, peers, is_voter)
-        };
+        let has_stepped = !std::mem::replace(&mut self.previous, now).agrees_with(now);
+        let doubt = self.compare(now, peers, is_voter);
 
         self.is_doubtful = doubt.is_some();
-        if self.is_doubtful {
+        if has_stepped || self.is_doubtful {
             self.steady_since = now.at;
-        } else {
-            self.accepted = now;
         }
         doubt
     }
 
     fn compare(
-        &mut self,
+        &self,
         now: ClockReading,
         peers: &[ClockReading],
         is_voter: bool,
     ) -> Option<ClockDoubt> {
+        if peers.is_empty() {
+            return None;
+        }
+
         let tolerance = nanos(if self.is_doubtful {
             TOLERANCE_TO_RECOVER
         } else {
@@ -169,15 +150,9 @@ impl ClockCheck {
                 peers_ahead: offsets[half],
             });
         }
-        if offsets.len() - ahead - behind > half {
-            self.confirmed = Some(now);
-        }
 
-        // In a tie, the clock that has kept the time which was last agreed on is right.
-        let is_confirmed = self
-            .confirmed
-            .is_some_and(|reading| reading.agrees_with(now));
-        (!is_confirmed).then_some(ClockDoubt::Disputed)
+        let agreeing = offsets.len() - ahead - behind;
+        (agreeing <= half).then_some(ClockDoubt::Disputed)
     }
 
     /// For how long the clock had neither stepped nor been doubtful at the last evaluation.
@@ -192,9 +167,9 @@ impl ClockCheck {
 mod tests {
     use super::*;
 
-    /// Whether a voter is doubtful after each round. A round has the errors of the clocks in
-    /// seconds, the node's own first. Rounds are 20 s apart.
-    fn doubts(rounds: &[&[i64]]) -> Vec<bool> {
+    /// A voter's verdict after each round. A round has the errors of the clocks in seconds, the
+    /// node's own first. Rounds are 20 s apart.
+    fn verdicts(rounds: &[&[i64]]) -> Vec<&'static str> {
         let start = Instant::now();
         let reading = |round: usize, error: i64| {
             let elapsed = Duration::from_secs(20 * round as u64);
@@ -210,46 +185,46 @@ mod tests {
         let mut check = ClockCheck::new(reading(0, rounds[0][0]));
         let evaluated = rounds.iter().enumerate().map(|(round, errors)| {
             let clocks: Vec<_> = errors.iter().map(|error| reading(round, *error)).collect();
-            check.evaluate(clocks[0], &clocks[1..], true).is_some()
+            match check.evaluate(clocks[0], &clocks[1..], true) {
+                Some(ClockDoubt::Outvoted { .. }) => "outvoted",
+                Some(ClockDoubt::Disputed) => "disputed",
+                None => "ok",
+            }
         });
         evaluated.collect()
     }
 
     #[test]
-    fn only_the_clock_that_differs_from_most_is_doubtful() {
-        assert_eq!(doubts(&[&[7200, 0, 0], &[0, 0, 0]]), [true, false]);
-        assert_eq!(doubts(&[&[-7200, 0, 0, 0, -7200]]), [true]);
-        assert_eq!(doubts(&[&[0, 7200, 0]]), [false]);
-        assert_eq!(doubts(&[&[-60, 0, 0]]), [false]);
-        assert_eq!(doubts(&[&[0, 0, 0, i64::MIN, i64::MAX]]), [false]);
+    fn only_the_clock_that_differs_from_most_is_outvoted() {
+        assert_eq!(verdicts(&[&[7200, 0, 0], &[0, 0, 0]]), ["outvoted", "ok"]);
+        assert_eq!(verdicts(&[&[-7200, 0, 0, 0, -7200]]), ["outvoted"]);
+        assert_eq!(verdicts(&[&[0, 7200, 0]]), ["ok"]);
+        assert_eq!(verdicts(&[&[-60, 0, 0]]), ["ok"]);
+        assert_eq!(verdicts(&[&[0, 0, 0, i64::MIN, i64::MAX]]), ["ok"]);
     }
 
     #[test]
-    fn in_a_tie_the_clock_that_has_not_stepped_is_right() {
-        assert_eq!(doubts(&[&[0, 0], &[0, 900]]), [false, false]);
-        assert_eq!(doubts(&[&[0, 0], &[900, 0]]), [false, true]);
-        assert_eq!(doubts(&[&[0, 0, 0], &[0, 900, -900]]), [false, false]);
-        assert_eq!(doubts(&[&[900, 0]]), [true]);
+    fn in_a_tie_nobody_is_outvoted() {
+        assert_eq!(verdicts(&[&[0, 0], &[0, 900]]), ["ok", "disputed"]);
+        assert_eq!(verdicts(&[&[0, 0], &[900, 0]]), ["ok", "disputed"]);
+        assert_eq!(verdicts(&[&[0, 900, -900]]), ["disputed"]);
+        assert_eq!(verdicts(&[&[0, 0, 180, 180]]), ["disputed"]);
     }
 
     #[test]
     fn peers_confirm_a_step_that_all_have_made() {
-        let found = doubts(&[&[0, 0, 0], &[900, 0, 0], &[900, 900, 0]]);
-        assert_eq!(found, [false, true, false]);
+        let found = verdicts(&[&[0, 0, 0], &[900, 0, 0], &[900, 900, 0]]);
+        assert_eq!(found, ["ok", "outvoted", "ok"]);
     }
 
     #[test]
-    fn a_node_without_peers_accepts_a_step_that_lasts_or_is_undone() {
-        assert_eq!(
-            doubts(&[&[0], &[900], &[900], &[900]]),
-            [false, true, true, false]
-        );
-        assert_eq!(doubts(&[&[0], &[-900], &[0]]), [false, true, false]);
+    fn a_node_without_peers_trusts_its_clock() {
+        assert_eq!(verdicts(&[&[0], &[900], &[-900]]), ["ok"; 3]);
     }
 
     #[test]
     fn a_clock_at_the_tolerance_does_not_flap() {
-        let found = doubts(&[&[119, 0, 0], &[121, 0, 0], &[119, 0, 0], &[100, 0, 0]]);
-        assert_eq!(found, [false, true, true, false]);
+        let found = verdicts(&[&[119, 0, 0], &[121, 0, 0], &[119, 0, 0], &[100, 0, 0]]);
+        assert_eq!(found, ["ok", "outvoted", "outvoted", "ok"]);
     }
 }

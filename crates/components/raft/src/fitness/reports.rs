@@ -127,8 +127,7 @@ impl PeerReports {
     }
 }
 
-/// Returns true if the member has responded.
-async fn ping(peers: &Arc<Peers>, timings: &Recorder, node: u64) -> bool {
+async fn ping(peers: &Arc<Peers>, timings: &Recorder, node: u64) {
     let outcome = timeout(PING_TIMEOUT, peers.ping(node, PING_TIMEOUT)).await;
     let now = Instant::now();
 
@@ -136,18 +135,16 @@ async fn ping(peers: &Arc<Peers>, timings: &Recorder, node: u64) -> bool {
     peers.reports.not_asked.lock().remove(&node);
     let peer = members.entry(node).or_default();
     peer.first_attempt.get_or_insert(now);
-    match outcome {
-        // After a stall of this process, a response can be older than its timeout.
-        Ok(Ok((round_trip, mut report))) if round_trip <= PING_TIMEOUT => {
-            if let Some(report) = &mut report {
-                report.linked_voters.truncate(MAX_LINKS);
-            }
-            timings.round_trip(node, round_trip);
-            peer.responded = Some(now - round_trip / 2);
-            peer.report = report;
-            true
+    // After a stall of this process, a response can be older than its timeout.
+    if let Ok(Ok((round_trip, mut report))) = outcome
+        && round_trip <= PING_TIMEOUT
+    {
+        if let Some(report) = &mut report {
+            report.linked_voters.truncate(MAX_LINKS);
         }
-        _ => false,
+        timings.round_trip(node, round_trip);
+        peer.responded = Some(now - round_trip / 2);
+        peer.report = report;
     }
 }
 
@@ -196,7 +193,8 @@ impl RaftStore {
     pub(crate) fn own_report(&self) -> NodeReport {
         let (clock, doubt) = self.check_clock();
         let is_stale = self.health.freshness.lock().is_stale();
-        let is_impaired = doubt.is_some() || self.health.disk.alarm().is_some();
+        let is_outvoted = doubt.is_some_and(|doubt| doubt.makes_unfit());
+        let is_impaired = is_outvoted || self.health.disk.alarm().is_some();
         let is_unwritable = self.full_disk().is_some() || self.standstill.own_refusal().is_some();
         let linked_voters = self.voters_where(PeerState::is_linked);
 
@@ -223,22 +221,21 @@ impl RaftStore {
             .collect()
     }
 
-    /// Waits for the first response of another voter, so that a node which has started with a wrong
-    /// clock knows it before it serves.
+    /// Waits until the voters have decided on the clock or all were asked, so that a node which has
+    /// started with a wrong clock knows it before it serves.
     pub(crate) async fn compare_clock_once(&self) {
-        if !self
-            .voters_where(|peer| peer.responded.is_some())
-            .is_empty()
-        {
-            return;
-        }
         let mut pings = FuturesUnordered::new();
         for node in self.voters() {
             if node != self.identity.node {
                 pings.push(ping(&self.peers, &self.timings, node));
             }
         }
-        while pings.next().await == Some(false) {}
+
+        let is_undecided = || {
+            let known = self.voters_where(|peer| peer.responded.is_some());
+            known.is_empty() || self.clock_alarm().is_some()
+        };
+        while is_undecided() && pings.next().await.is_some() {}
     }
 
     /// The other voters with which pings have recently failed in either direction.

@@ -221,6 +221,33 @@ async fn a_node_that_starts_with_a_wrong_clock_knows_it_before_it_serves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_restarted_nodes_whose_clocks_differ_are_fit_until_the_third_decides() {
+    let (mut cluster, [a, b, c]) = three().await;
+    for node in [a, b, c] {
+        cluster.stop(node).await;
+    }
+    cluster.machines[&b].clock.set_error(180);
+
+    cluster.restart(a).await;
+    cluster.restart(b).await;
+    for store in [cluster.store(a), cluster.store(b)] {
+        until("it is fit", || store.fitness().is_fit()).await;
+        assert!(store.status().alarms.concat().contains("clock"));
+        assert!(store.clock_steady_for().is_zero());
+    }
+
+    cluster.restart(c).await;
+    until("the wrong clock is outvoted", || {
+        cluster.store(b).fitness().doubtful_clock.is_some()
+    })
+    .await;
+    until("the alarm ends", || {
+        cluster.store(a).status().alarms.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_history_of_a_single_node_expires_only_an_hour_after_a_jump() {
     let cluster = Cluster::simulated(1).await;
     let store = cluster.store(1);
@@ -229,7 +256,7 @@ async fn the_history_of_a_single_node_expires_only_an_hour_after_a_jump() {
 
     cluster.machines[&1].clock.set_error(YEAR_SECONDS);
     write(&store, "t", 2).await.unwrap();
-    until("it accepts the clock", || store.fitness().is_fit()).await;
+    assert!(store.fitness().is_fit());
     write(&store, "t", 3).await.unwrap();
     assert_eq!(store.world().versions().edits().len(), 3);
 

@@ -399,7 +399,8 @@ impl LocalEnvoys {
             }
         };
 
-        if self.store.fitness().doubtful_clock.is_some() {
+        // With a disputed or outvoted clock, the offset may be this node's.
+        if self.store.clock_steady_for().is_zero() {
             page.report.clock_offset = None;
         }
         Ok([&page.bytes, page.report.line().as_bytes()].concat())
