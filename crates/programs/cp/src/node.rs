@@ -13,7 +13,9 @@ mod mads;
 mod no_kubernetes;
 mod outside;
 mod proxy_runtime;
+mod reload;
 mod settings_trial;
+mod stored_state;
 mod tasks;
 /// The address at which Pods call the API server. The kubelet gives it to every Pod in these
 /// variables.
@@ -61,7 +63,10 @@ use std::{
     },
     time::Duration,
 };
-use tokio::net::TcpListener;
+use tokio::{
+    net::TcpListener,
+    signal::unix::{Signal, SignalKind, signal},
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// How long open API requests may take to end at shutdown.
@@ -119,10 +124,17 @@ fn load_config(args: &RunArgs, env: Vec<(String, String)>) -> Result<(Config, Ve
     Ok((config, warnings))
 }
 
-/// Runs a control plane until SIGTERM, SIGINT or a fatal fault of the store.
+/// Runs a control plane until SIGTERM, SIGINT or a fatal fault of the store. SIGHUP reloads it.
 pub async fn run(args: &RunArgs) -> Result<()> {
     // Signals come first, because a stop during a slow start must be orderly too.
-    run_with(args, process_variables(), StopSignals::new()?).await
+    let hangups = signal(SignalKind::hangup()).context("cannot handle signals")?;
+    run_with(
+        args,
+        process_variables(),
+        StopSignals::new()?,
+        Some(hangups),
+    )
+    .await
 }
 
 /// Runs a control plane with the variables `env` until `stop` is cancelled. It reads no variables
@@ -132,15 +144,17 @@ pub async fn run_until(
     env: Vec<(String, String)>,
     stop: CancellationToken,
 ) -> Result<()> {
-    run_with(args, env, StopSignals::Token(stop)).await
+    run_with(args, env, StopSignals::Token(stop), None).await
 }
 
 async fn run_with(
     args: &RunArgs,
     env: Vec<(String, String)>,
     mut stop_signals: StopSignals,
+    hangups: Option<Signal>,
 ) -> Result<()> {
-    let (config, warnings) = load_config(args, env)?;
+    let (config, warnings) = load_config(args, env.clone())?;
+    crate::logging::set_level(config.log_level)?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
@@ -161,6 +175,17 @@ async fn run_with(
         connections,
         certificates,
     };
+    if let Some(hangups) = hangups {
+        let reload = reload::Reload {
+            args: args.clone(),
+            variables: env,
+            config: config.clone(),
+            certificates: outside.certificates.files.clone(),
+        };
+        let stop = outside.stop.clone();
+        tokio::spawn(stop.run_until_cancelled_owned(reload.run(hangups)));
+    }
+
     // Before the store: a node may wait long for its cluster, and should say so.
     let zone = if config.mode == Mode::Global {
         "Global"
@@ -303,10 +328,10 @@ struct Services<'a> {
     envoys: Arc<EnvoyAdmin>,
     monitor: Arc<Monitor>,
     reporter: Arc<Reporter>,
-    /// Proxies and Prometheus get 503 until this is set, because a node that has not caught up
-    /// would give them an older state.
+    /// Proxies and Prometheus get 503 until this is set, so that they go to a node with a newer
+    /// state. See [`Node::open`].
     is_open: Arc<AtomicBool>,
-    /// It is cancelled when the node opens.
+    /// It is cancelled when the node has caught up.
     prepared: CancellationToken,
 }
 
@@ -385,6 +410,8 @@ impl Node {
         diagnostics: &Diagnostics,
         signals: &mut StopSignals,
     ) -> Result<()> {
+        cluster::former::require_same_access(&self.store, &self.config)?;
+
         let proxies = Proxies::new(
             self.store.clone(),
             self.proxies_options(self.agreement.instance()),
@@ -446,14 +473,12 @@ impl Node {
         self.serve_api(listeners.api, &services)?;
         self.serve_proxies(listeners.dp, &services)?;
         self.serve_mads(listeners.mads, &services)?;
-        if self
-            .starting(self.prepare_store(&services), signals)
-            .await?
-            .is_none()
-        {
-            return Ok(());
+        let started = self.starting(self.prepare(&services), signals).await;
+        if !matches!(started, Ok(Some(()))) {
+            services.proxies.begin_stop();
+            return started.map(drop);
         }
-        services.is_open.store(true, Ordering::Relaxed);
+        self.open(&services);
         services.prepared.cancel();
 
         self.run_background_tasks(listeners.kds, &services)?;
@@ -500,6 +525,31 @@ impl Node {
         Ok(())
     }
 
+    /// Prepares the store, and opens the node meanwhile if no quorum returns.
+    async fn prepare(&self, services: &Services<'_>) -> Result<()> {
+        let mut prepared = std::pin::pin!(self.prepare_store(services));
+        tokio::select! {
+            result = &mut prepared => return result,
+            () = self.stored_state_is_needed() => {}
+        }
+
+        tracing::warn!(
+            revision = self.store.world().revision(),
+            "this node cannot catch up and knows no fit member, so it serves proxies from its \
+             stored state and renews their certificates"
+        );
+        self.open(services);
+        prepared.await
+    }
+
+    /// Begins to serve proxies and Prometheus, unless the node does already.
+    fn open(&self, services: &Services<'_>) {
+        if !services.is_open.swap(true, Ordering::Relaxed) {
+            services.diagnostics.serving(services.proxies.clone());
+            self.run_proxy_tasks(services.tasks(), &services.proxies);
+        }
+    }
+
     /// Waits until the store has caught up and the members agree on their identity, then creates
     /// the default resources.
     async fn prepare_store(&self, services: &Services<'_>) -> Result<()> {
@@ -522,8 +572,7 @@ impl Node {
         Ok(())
     }
 
-    /// Starts what needs a store that has caught up: the configuration of proxies, the sync of
-    /// zones, and the controllers.
+    /// Starts what needs a store that has caught up: the sync of zones, and the controllers.
     fn run_background_tasks(
         &self,
         kds: Option<TcpListener>,
@@ -547,8 +596,6 @@ impl Node {
                 services.outside.certificates.of(tls.files.as_ref())?,
             );
         }
-        services.diagnostics.serving(services.proxies.clone());
-        self.run_proxy_tasks(services.tasks(), &services.proxies);
         if !services.api_only {
             self.run_sync(
                 kds,
