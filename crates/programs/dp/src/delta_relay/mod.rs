@@ -7,6 +7,7 @@
 //! `hold`. `saved` has what outlasts an Envoy or this program, and `names` has the DNS names of a
 //! catalogue.
 
+mod certificate;
 mod detour;
 mod hold;
 mod last_good;
@@ -18,6 +19,7 @@ mod state;
 mod warming;
 pub mod wire;
 
+pub use certificate::{CertificateState, CertificateStatus};
 pub use detour::{add_detour, serve_detour};
 pub use hold::{ConnectionHolder, Library, check_library};
 pub use last_good::Fallback;
@@ -31,6 +33,7 @@ use crate::{
     listeners::{SavedListeners, Stage},
     proxy::Proxy,
 };
+use certificate::CertificateWatch;
 use ikada_model::ProxyKind;
 use names::FormerNames;
 use parking_lot::Mutex;
@@ -147,6 +150,9 @@ pub struct RelayStatus {
     pub connected: Option<bool>,
     /// Whether Envoy was started from an earlier configuration that no node has confirmed.
     pub stale: bool,
+    /// The proxy's own certificate, if it has one from the control plane.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<CertificateStatus>,
     /// Whether this program generates services from a catalogue.
     pub catalogue: bool,
     /// The listeners that can wait for their first use.
@@ -167,6 +173,7 @@ pub struct ServiceLoader {
     lingering_listeners: Mutex<Option<SavedListeners>>,
     in_use: Mutex<InUse>,
     former_names: Arc<FormerNames>,
+    certificate: Mutex<CertificateWatch>,
     /// These are in use, and their batch is not over.
     queued: Mutex<BTreeSet<IpAddr>>,
     has_batch: Notify,
@@ -514,6 +521,7 @@ impl ServiceLoader {
             },
             connected: self.is_connected(),
             stale: self.is_stale(),
+            certificate: self.certificate.lock().status,
             catalogue: session.read(RelayState::has_catalogue),
             known,
             loaded,

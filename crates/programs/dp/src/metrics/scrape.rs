@@ -6,7 +6,7 @@ use super::{
     text::{self, Families, Family, Kind, Sample},
 };
 use crate::{
-    delta_relay::{LoadServices, ServiceLoader},
+    delta_relay::{CertificateState, LoadServices, ServiceLoader},
     dns,
 };
 use anyhow::{Context, anyhow, ensure};
@@ -294,6 +294,30 @@ impl Scraper {
                 .into_iter()
                 .filter(|_| status.mode == LoadServices::OnFirstUse),
         );
+        if let Some(certificate) = status.certificate {
+            families.extend([
+                family(
+                    "ikada_dp_certificate_overdue",
+                    Kind::Gauge,
+                    "Whether the renewal of the proxy's certificate is overdue.",
+                    single((certificate.state >= CertificateState::Overdue).into()),
+                ),
+                family(
+                    "ikada_dp_certificate_expired",
+                    Kind::Gauge,
+                    "Whether the proxy's certificate has expired.",
+                    single((certificate.state == CertificateState::Expired).into()),
+                ),
+            ]);
+            families.extend(certificate.expires.map(|end| {
+                family(
+                    "ikada_dp_certificate_expiration_timestamp_seconds",
+                    Kind::Gauge,
+                    "When the proxy's certificate expires.",
+                    single(u64::try_from(end.seconds()).unwrap_or(0)),
+                )
+            }));
+        }
         if let Some(limiter) = &self.limiter {
             let stats = &limiter.stats;
             let results = [

@@ -6,17 +6,19 @@
 
 mod file;
 mod inputs;
+mod report;
 mod writer;
 
 pub use file::LastGood;
 pub use inputs::Inputs;
+pub use report::report_warnings;
 pub use writer::Writer;
 
 use crate::{
     bootstrap::{self, NoBootstrap},
     cli::Run,
     control_plane::call,
-    delta_relay::{self, Fallback, ServiceLoader},
+    delta_relay::{self, Fallback},
     envoy::EnvoyBinary,
     login,
     plan::Plan,
@@ -25,19 +27,14 @@ use crate::{
     workdir::WorkDir,
 };
 use file::StateFile;
-use ikada_dp_common::{host, net::within, systemd::notify};
+use ikada_dp_common::{host, net::within};
 use inputs::Difference;
-use sd_notify::NotifyState;
 use serde::{Deserialize, Serialize};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// A proxy that has a saved configuration waits this long for its login and its bootstrap.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The warning about a stale configuration is repeated at this interval.
-const REMINDER: Duration = Duration::from_secs(600);
-const STALE: &str = "the configuration is stale: the proxy has started from its last good one, \
-                     which the control plane has not confirmed";
 const REJECTED: &str = "the control plane has rejected the proxy";
 
 /// When the Envoy of a plan gets the configuration of the Envoy before it.
@@ -224,18 +221,4 @@ pub async fn reload_plan(
         ))),
         _ => Err(error),
     }
-}
-
-/// Tells the log and systemd while the configuration is stale, until dropped.
-pub async fn report_staleness(loader: Arc<ServiceLoader>) {
-    // The previous Envoy may have left a status.
-    notify(NotifyState::Status(""));
-    loader.until(|| loader.is_stale()).await;
-    notify(NotifyState::Status(STALE));
-    while loader.is_stale() {
-        tracing::warn!("{STALE}");
-        let _ = tokio::time::timeout(REMINDER, loader.until(|| !loader.is_stale())).await;
-    }
-    notify(NotifyState::Status(""));
-    tracing::info!("the control plane has confirmed the configuration");
 }

@@ -3,12 +3,14 @@
 use super::{RelayState, held::Name, resources::Resources};
 use crate::delta_relay::{
     Saved,
+    certificate::{OwnCertificate, is_identity},
     wire::{ENDPOINTS, LISTENER, Request, Response, Secret},
 };
 use ikada_first_use::{
     REPORT_TYPE,
     catalogue::{TYPE_URL as CATALOGUE, Table},
 };
+use ikada_pki::CertInfo;
 use prost::Message;
 use std::time::SystemTime;
 
@@ -46,13 +48,12 @@ fn urgency_of(response: &Response) -> Unsaved {
     }
 }
 
-/// The end of the validity of the certificate in an encoded `Secret`.
-fn expiry(secret: &[u8]) -> Option<SystemTime> {
+/// The certificate in an encoded `Secret`.
+fn leaf(secret: &[u8]) -> Option<CertInfo> {
     let chain = Secret::decode(secret).ok()?.certificate?.chain?;
     let pem = [chain.inline_bytes, chain.inline_string].concat();
     let certificates = ikada_pki::certificates_der(&String::from_utf8_lossy(&pem)).ok()?;
-    let leaf = ikada_pki::parse_certificate(certificates.first()?).ok()?;
-    Some(leaf.not_after)
+    ikada_pki::parse_certificate(certificates.first()?).ok()
 }
 
 impl RelayState {
@@ -151,10 +152,31 @@ impl RelayState {
         }
     }
 
+    pub fn own_certificate(&self) -> OwnCertificate {
+        let envoy = self.secrets.envoy.iter();
+        let subscribed = envoy.flat_map(|envoy| &envoy.subscribed);
+
+        let mut leaves = Vec::new();
+        let mut without_leaf = OwnCertificate::Unused;
+        for name in subscribed.filter(|name| is_identity(name)) {
+            match self.secrets.get(name) {
+                Some(held) => leaves.extend(leaf(&held.body)),
+                None if self.secrets.reports_missing => return OwnCertificate::Dropped,
+                None => without_leaf = OwnCertificate::Awaited,
+            }
+        }
+
+        let first_to_expire = leaves.iter().min_by_key(|leaf| leaf.not_after);
+        first_to_expire.map_or(without_leaf, |leaf| OwnCertificate::Held {
+            not_before: leaf.not_before,
+            not_after: leaf.not_after,
+        })
+    }
+
     /// Drops the certificates that have expired, and returns their names. Envoy then closes the
     /// connections that need them.
     pub fn drop_expired_certificates(&mut self, now: SystemTime) -> Vec<Name> {
-        let is_expired = |secret: &[u8]| expiry(secret).is_some_and(|end| end <= now);
+        let is_expired = |secret: &[u8]| leaf(secret).is_some_and(|it| it.not_after <= now);
         let expired = self.secrets.discard(is_expired);
         self.secrets.reports_missing |= !expired.is_empty();
         expired
