@@ -51,11 +51,11 @@ class Machine(HubSidecar):
     def network(self) -> Iterator[None]:
         """Makes this thread create its sockets and processes on the machine."""
         with open("/proc/thread-self/ns/net") as before, open(f"/run/netns/{self.name}") as own:
-            _enter_namespace(own.fileno())
+            enter_namespace(own.fileno())
             try:
                 yield
             finally:
-                _enter_namespace(before.fileno())
+                enter_namespace(before.fileno())
 
     def launch(self) -> None:
         with self.network():
@@ -84,6 +84,6 @@ class Machine(HubSidecar):
         return socket.inet_ntop(family, answer[start : start + answer[start - 1]])
 
 
-def _enter_namespace(descriptor: int) -> None:
+def enter_namespace(descriptor: int) -> None:
     if LIBC.setns(descriptor, 0):
         raise OSError(ctypes.get_errno(), "setns")
