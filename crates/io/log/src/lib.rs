@@ -9,6 +9,7 @@ mod args;
 mod fields;
 mod file;
 mod format;
+mod journal;
 mod limit;
 mod sink;
 
@@ -31,6 +32,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 static STDOUT: OnceLock<Sink> = OnceLock::new();
 static STDERR: OnceLock<Sink> = OnceLock::new();
 static FILE: OnceLock<Sink> = OnceLock::new();
+static SET_FILTER: OnceLock<format::SetFilter> = OnceLock::new();
 
 /// The sink of standard output.
 pub fn stdout() -> &'static Sink {
@@ -39,7 +41,13 @@ pub fn stdout() -> &'static Sink {
 
 /// The sink of standard error.
 pub fn stderr() -> &'static Sink {
-    STDERR.get_or_init(|| Sink::new(io::stderr()))
+    STDERR.get_or_init(|| {
+        if journal::has_stderr() {
+            Sink::new(journal::JournalWriter::new(io::stderr()))
+        } else {
+            Sink::new(io::stderr())
+        }
+    })
 }
 
 /// Starts logging. `style` is completed from the flags.
@@ -59,7 +67,7 @@ pub fn init(args: &LogArgs, filter: EnvFilter, style: Style) -> anyhow::Result<(
         }
         None => (stderr(), io::stderr().is_terminal()),
     };
-    subscriber(
+    let (subscriber, set_filter) = format::reloadable_subscriber(
         filter,
         Style {
             json: args.log_format == LogFormat::Json,
@@ -67,9 +75,17 @@ pub fn init(args: &LogArgs, filter: EnvFilter, style: Style) -> anyhow::Result<(
             ..style
         },
         move || sink.clone(),
-    )
-    .init();
+    );
+    subscriber.init();
+    SET_FILTER.get_or_init(|| set_filter);
     Ok(())
+}
+
+/// Replaces the filter that [`init`] was given.
+pub fn set_filter(filter: EnvFilter) {
+    if let Some(set_filter) = SET_FILTER.get() {
+        set_filter(filter);
+    }
 }
 
 /// Prints the error that ends the program on standard error, whatever the log level, and writes it
