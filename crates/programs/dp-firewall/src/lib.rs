@@ -8,6 +8,7 @@ pub mod config;
 mod containers;
 mod firewall;
 mod guard;
+pub mod host_firewall;
 mod iptables;
 mod nftables;
 mod precedence;
