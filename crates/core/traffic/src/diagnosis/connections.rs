@@ -223,7 +223,17 @@ impl<'a> Analysis<'a> {
         let position = self.add_unreachable_sidecar(index);
         self.link_node(position, node);
         self.link_proxy(position, index, HopRole::ServerSidecar);
-        self.fault(position).add_evidence(format!(
+
+        // A Dataplane does not say whether its sidecar is transparent.
+        let (_, port) = endpoint.address.rsplit_once(':').unwrap_or_default();
+        let fault = self.fault(position);
+        fault.incident.fix = format!(
+            "Check that the proxy and its machine run, and open its ports. With a transparent \
+             proxy, a host firewall must match the original port: `meta l4proto tcp ct original \
+             proto-dst {port} accept` in nftables, or `-p tcp -m conntrack --ctorigdstport {port} \
+             -j ACCEPT` in iptables. Do not open port 15006."
+        );
+        fault.add_evidence(format!(
             "{} at {} {} the connections of {}.",
             resource.display_name(),
             endpoint.address,
