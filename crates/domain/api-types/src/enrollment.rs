@@ -39,6 +39,10 @@ pub struct EnrollmentRequest {
     pub port: Option<u16>,
     /// The protocol of a sidecar's service. The default is `http`.
     pub protocol: Option<String>,
+    /// Further ports of a sidecar's service. Release 0.5.0 rejects this field, and its `ikada-dp`
+    /// rejects the token.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub more_ports: Vec<ServicePort>,
     /// More tags of a sidecar or gateway.
     pub tags: BTreeMap<String, String>,
     /// More labels of a sidecar or gateway. The value `*` lets each machine choose a label or tag
@@ -56,6 +60,16 @@ pub struct EnrollmentRequest {
     /// The URLs that a proxy or zone dials instead of those of the nodes, such as that of a load
     /// balancer.
     pub addresses: Vec<String>,
+}
+
+/// A port of a sidecar's service.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ServicePort {
+    /// The port that other proxies call.
+    pub port: u16,
+    /// The default is `http`.
+    pub protocol: Option<String>,
 }
 
 /// An enrollment token.

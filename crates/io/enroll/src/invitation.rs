@@ -84,8 +84,8 @@ pub struct ProxyInvitation {
 pub enum ProxyRole {
     Sidecar {
         workload: Workload,
-        port: u16,
-        protocol: String,
+        #[serde(flatten)]
+        ports: SidecarPorts,
     },
     Gateway {
         workload: Workload,
@@ -96,6 +96,39 @@ pub enum ProxyRole {
     Egress {
         port: u16,
     },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SidecarPort {
+    pub port: u16,
+    pub protocol: String,
+}
+
+/// Release 0.5.0 reads only the first form. The second lacks its fields, so that it rejects the
+/// token instead of serving one of the ports.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum SidecarPorts {
+    One(SidecarPort),
+    Several { ports: Vec<SidecarPort> },
+}
+
+impl SidecarPorts {
+    pub fn new(first: SidecarPort, more: Vec<SidecarPort>) -> SidecarPorts {
+        if more.is_empty() {
+            return SidecarPorts::One(first);
+        }
+        SidecarPorts::Several {
+            ports: [vec![first], more].concat(),
+        }
+    }
+
+    pub fn all(&self) -> &[SidecarPort] {
+        match self {
+            SidecarPorts::One(port) => std::slice::from_ref(port),
+            SidecarPorts::Several { ports } => ports,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -239,6 +272,40 @@ mod tests {
             Invitation::decode("ikada-join-AQ").err(),
             Some(InvitationError::RaftToken)
         );
+    }
+
+    #[test]
+    fn release_0_5_reads_a_sidecar_with_one_port_and_rejects_one_with_several() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        enum ReleasedRole {
+            Sidecar { port: u16, protocol: String },
+        }
+        let port = |port| SidecarPort {
+            port,
+            protocol: "http".to_owned(),
+        };
+        let read_by_release = |more| {
+            let role = ProxyRole::Sidecar {
+                workload: Workload {
+                    mesh: "default".to_owned(),
+                    service: "web".to_owned(),
+                    tags: BTreeMap::new(),
+                    labels: BTreeMap::new(),
+                },
+                ports: SidecarPorts::new(port(80), more),
+            };
+            let json = serde_json::to_string(&role).unwrap();
+            assert_eq!(serde_json::from_str::<ProxyRole>(&json).unwrap(), role);
+            serde_json::from_str::<ReleasedRole>(&json).ok()
+        };
+
+        let released = ReleasedRole::Sidecar {
+            port: 80,
+            protocol: "http".to_owned(),
+        };
+        assert_eq!(read_by_release(Vec::new()), Some(released));
+        assert_eq!(read_by_release(vec![port(81)]), None);
     }
 
     #[test]

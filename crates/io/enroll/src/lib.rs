@@ -12,7 +12,7 @@ mod service;
 pub use environment::Environment;
 pub use invitation::{
     ClusterSettings, Invitation, InvitationError, NodeInvitation, ProxyInvitation, ProxyRole,
-    Workload, ZoneInvitation, fingerprint,
+    SidecarPort, SidecarPorts, Workload, ZoneInvitation, fingerprint,
 };
 pub use machine::{API_SOCKET, Machine, MachineArgs, SetupError, to_yaml};
 pub use service::Wait;

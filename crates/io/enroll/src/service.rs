@@ -58,7 +58,7 @@ fn systemctl(args: &[&str]) -> Result<String, SetupError> {
 }
 
 fn property(unit: &str, name: &str) -> Result<String, SetupError> {
-    systemctl(&["show", "--value", "--property", name, unit])
+    systemctl(&["show", "--value", "--property", name, "--", unit])
 }
 
 /// When a process started, which tells it from a later one with the same id. Returns `None` if it
@@ -133,6 +133,24 @@ impl Machine {
             }
         }
         systemctl(&["daemon-reload"]).map(drop)
+    }
+
+    /// Reads a property of a unit, as `systemctl show` names it.
+    pub fn unit_property(&self, unit: &str, name: &str) -> Result<String, SetupError> {
+        property(unit, name)
+    }
+
+    /// Makes systemd read the units and their drop-ins again.
+    pub fn reload_units(&self) -> Result<(), SetupError> {
+        if self.has_systemd {
+            systemctl(&["daemon-reload"])?;
+        }
+        Ok(())
+    }
+
+    /// Starts a systemd unit unless it is active. It neither enables it nor waits for it.
+    pub fn activate(&self, unit: &str) -> Result<(), SetupError> {
+        systemctl(&["start", "--no-block", unit]).map(drop)
     }
 
     /// Removes a unit file that [`Machine::install_unit`] wrote.

@@ -9,9 +9,13 @@ use crate::base::{
 };
 use anyhow::Context;
 use clap::{ArgGroup, Args};
-use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest};
+use ikada_api_types::enrollment::{
+    Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest, ServicePort,
+};
 use ikada_cli::Pairs;
 use reqwest::{Method, StatusCode};
+
+const PROTOCOLS: [&str; 5] = ["http", "http2", "grpc", "tcp", "kafka"];
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true).args(["service", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"]))]
@@ -22,6 +26,7 @@ use reqwest::{Method, StatusCode};
 Examples:
   ikadactl enroll web --port 8080                # then: ikada-dp join TOKEN
   ikadactl enroll db --port 5432 --protocol tcp --tag version=v2
+  ikadactl enroll shop --port 8080 --port 9090/grpc
   ikadactl enroll cart --port 8080 --label team=shop --label 'rack=*'
   ikadactl enroll edge --gateway
   ikadactl enroll --ingress
@@ -46,11 +51,12 @@ pub struct Enroll {
     /// Enroll a zone with this name in this global
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
-    /// Serve the service on this port [default: 10001 for an ingress, 10002 for an egress]
-    #[arg(long, required_unless_present_any = ["gateway", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"])]
-    port: Option<u16>,
-    /// Treat the service's traffic as this protocol [default: http]
-    #[arg(long, value_parser = ["http", "http2", "grpc", "tcp", "kafka"])]
+    /// Serve the service on this port (repeatable for a sidecar) [default: 10001 for an ingress,
+    /// 10002 for an egress]
+    #[arg(long, value_name = "PORT[/PROTOCOL]", value_parser = service_port, required_unless_present_any = ["gateway", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"])]
+    port: Vec<ServicePort>,
+    /// Treat the service's traffic as this protocol, on ports that name none [default: http]
+    #[arg(long, value_parser = PROTOCOLS)]
     protocol: Option<String>,
     /// Put the service into this mesh [default: default]
     #[arg(short, long)]
@@ -86,6 +92,23 @@ pub struct Enroll {
     delete_old_keys: bool,
     #[command(flatten)]
     consent: ConsentFlags,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("write a port such as 8080 or 9090/grpc; the protocols are {}", PROTOCOLS.join(", "))]
+struct InvalidPort;
+
+fn service_port(text: &str) -> Result<ServicePort, InvalidPort> {
+    let (port, protocol) = match text.split_once('/') {
+        Some((port, protocol)) if PROTOCOLS.contains(&protocol) => (port, Some(protocol)),
+        Some(_) => return Err(InvalidPort),
+        None => (text, None),
+    };
+
+    Ok(ServicePort {
+        port: port.parse().map_err(|_| InvalidPort)?,
+        protocol: protocol.map(str::to_owned),
+    })
 }
 
 async fn change_keys(root: &Root, method: Method) -> anyhow::Result<()> {
@@ -173,6 +196,11 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         Enroll { gateway: true, .. } => (Enrollee::Gateway, "ikada-dp join"),
         _ => (Enrollee::Sidecar, "ikada-dp join"),
     };
+    let mut ports = args.port.iter().map(|it| ServicePort {
+        port: it.port,
+        protocol: it.protocol.clone().or_else(|| args.protocol.clone()),
+    });
+    let first_port = ports.next();
     let request = EnrollmentRequest {
         enrollee,
         name: args
@@ -181,8 +209,9 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
             .or_else(|| args.zone.clone())
             .unwrap_or_default(),
         mesh: args.mesh.clone(),
-        port: args.port,
-        protocol: args.protocol.clone(),
+        port: first_port.as_ref().map(|it| it.port),
+        protocol: first_port.map_or_else(|| args.protocol.clone(), |it| it.protocol),
+        more_ports: ports.collect(),
         tags: Pairs::all(&args.tag)
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect(),
@@ -204,6 +233,10 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
     anyhow::ensure!(
         ![404, 405].contains(&answer.status.as_u16()),
         "this control plane cannot enroll: it is Kuma, or an earlier version of Ikada"
+    );
+    anyhow::ensure!(
+        !answer.body.contains("unknown field `morePorts`"),
+        "this node is of an earlier version, which enrolls only one port: upgrade it"
     );
     let Enrollment {
         token,

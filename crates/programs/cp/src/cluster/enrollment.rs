@@ -8,8 +8,8 @@ use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentRequest};
 use ikada_cluster::ClusterNode;
 use ikada_config::Config;
 use ikada_enroll::{
-    ClusterSettings, Invitation, NodeInvitation, ProxyInvitation, ProxyRole, Workload,
-    ZoneInvitation, fingerprint,
+    ClusterSettings, Invitation, NodeInvitation, ProxyInvitation, ProxyRole, SidecarPort,
+    SidecarPorts, Workload, ZoneInvitation, fingerprint,
 };
 use ikada_model::{JsonExt, Kind, Mode};
 use ikada_pki::token::{KeyScope, SigningKey, ZoneClaims, issue, unverified_claims};
@@ -90,10 +90,20 @@ fn role(request: &EnrollmentRequest) -> ProxyRole {
         },
         _ => ProxyRole::Sidecar {
             workload,
-            port: request.port.unwrap_or_default(),
-            protocol: request.protocol.clone().unwrap_or("http".into()),
+            ports: sidecar_ports(request),
         },
     }
+}
+
+fn sidecar_ports(request: &EnrollmentRequest) -> SidecarPorts {
+    let port = |port: u16, protocol: &Option<String>| SidecarPort {
+        port,
+        protocol: protocol.clone().unwrap_or("http".into()),
+    };
+    let first = port(request.port.unwrap_or_default(), &request.protocol);
+    let more = request.more_ports.iter();
+
+    SidecarPorts::new(first, more.map(|it| port(it.port, &it.protocol)).collect())
 }
 
 impl Enrollments {

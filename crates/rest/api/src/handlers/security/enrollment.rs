@@ -11,16 +11,19 @@ use crate::base::{
 use ikada_access::{audit::Token, lifetimes::Limit};
 use ikada_api_types::{
     common::Empty,
-    enrollment::{Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest},
+    enrollment::{Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest, ServicePort},
 };
 use ikada_model::{Mode, go, ident, labels};
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime},
+};
 
 pub const TITLE: &str = "Could not create an enrollment token";
 const SERVICE: &str = "kuma.io/service";
 const PROTOCOLS: [&str; 5] = ["http", "http2", "grpc", "tcp", "kafka"];
-/// The most tags, and the most addresses.
+/// The most tags, addresses and further ports.
 const MAX_ITEMS: usize = 32;
 
 /// The lifetime that was asked for, or else the usual one within the limit.
@@ -61,13 +64,14 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
     let mut require = |holds: bool, field: &str, reason: &str| {
         found.extend((!holds).then(|| Parameter::new(field, reason)))
     };
-    let applicable: [(&str, bool, &[Enrollee]); 9] = [
+    let applicable: [(&str, bool, &[Enrollee]); 10] = [
         ("name", !r.name.is_empty(), &[Sidecar, Gateway, Zone]),
         ("mesh", r.mesh.is_some(), &[Sidecar, Gateway]),
         ("tags", !r.tags.is_empty(), &[Sidecar, Gateway]),
         ("labels", !r.labels.is_empty(), &[Sidecar, Gateway]),
         ("port", r.port.is_some(), &[Sidecar, Ingress, Egress]),
         ("protocol", r.protocol.is_some(), &[Sidecar]),
+        ("morePorts", !r.more_ports.is_empty(), &[Sidecar]),
         ("uses", r.uses.is_some(), &[Node]),
         (
             "renewFor",
@@ -111,12 +115,20 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
         "port",
         "must be from 1 to 65535",
     );
+    let is_protocol =
+        |protocol: &Option<String>| protocol.as_deref().is_none_or(|it| PROTOCOLS.contains(&it));
     require(
-        r.protocol
-            .as_deref()
-            .is_none_or(|protocol| PROTOCOLS.contains(&protocol)),
+        is_protocol(&r.protocol),
         "protocol",
         "must be http, http2, grpc, tcp or kafka",
+    );
+    let mut ports = BTreeSet::from_iter(r.port);
+    let is_new_port =
+        |it: &ServicePort| it.port != 0 && ports.insert(it.port) && is_protocol(&it.protocol);
+    require(
+        r.more_ports.len() <= MAX_ITEMS && r.more_ports.iter().all(is_new_port),
+        "morePorts",
+        "must be at most 32 different ports from 1 to 65535, with the protocols of `protocol`",
     );
     let is_short = |text: &String| (1..=253).contains(&text.len());
     let is_tag = |(key, value): (&String, &String)| {
