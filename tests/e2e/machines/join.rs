@@ -567,5 +567,53 @@ async fn joining_again_keeps_an_edited_definition_and_replaces_no_other_proxy() 
     );
     host.run("ikada-dp leave").await?;
     assert_eq!(fs::read_dir(host.root.join("etc/ikada/dp"))?.count(), 0);
+
+    fs::write(&file, "{type: Dataplane, mesh: default}")?;
+    let left = host.run("ikada-dp leave").await?;
+    assert!(left.stderr.contains("`join` did not write"));
+    assert!(file.exists());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_service_with_two_ports_gets_calls_on_both() -> Result<()> {
+    init();
+    let dir = tempfile::tempdir()?;
+    let node = Host::new(dir.path(), "cp-1")?;
+    let host = Host::new(dir.path(), "shop-1")?;
+    node.run("ikada-cp init").await?;
+    let front = App::start("front").await?;
+    let admin = App::start("admin").await?;
+    let first = free_port()?;
+    let second = free_port()?;
+
+    let enroll = format!("ikadactl enroll shop --port {first} --port");
+    node.fails(&format!("{enroll} {first}"), "different ports")
+        .await;
+    node.fails(&format!("{enroll} {second}/udp"), "9090/grpc")
+        .await;
+    let token = node.run(&format!("{enroll} {second}/tcp")).await?.stdout;
+
+    let to_front = free_port()?;
+    let to_admin = free_port()?;
+    let join = format!(
+        "ikada-dp join {token} --name shop-1 --address 127.0.0.1 --outbound \
+         {to_front}:shop:{first} --outbound {to_admin}:shop:{second} --service-port {}",
+        front.port
+    );
+    host.fails(&join, &format!("in this order: {first}, {second}"))
+        .await;
+    let join = format!("{join} --service-port {}", admin.port);
+    host.fails(
+        &format!("{join} --binary-path no-envoy"),
+        "Envoy 1.38 to 1.40 from https",
+    )
+    .await;
+    host.run(&join).await?;
+
+    for (port, app) in [(to_front, "front"), (to_admin, "admin")] {
+        let answers = || async { get(port, "/").await.is_ok_and(|answer| answer.app == app) };
+        wait_until(&format!("{app} answers"), TIMEOUT, answers).await?;
+    }
     Ok(())
 }

@@ -49,7 +49,11 @@ pub enum Command {
     Wait(Wait),
     /// Drain the inbounds of this container's proxy, as a Pod's preStop hook
     #[command(hide = true)]
-    Drain,
+    Drain {
+        /// Drain the proxy of a machine that has this work directory, and wait for its drain time
+        #[arg(long, value_name = "DIR")]
+        work_dir: Option<PathBuf>,
+    },
     /// Install the transparent proxy rules
     #[command(subcommand)]
     Install(Installed),
@@ -241,7 +245,8 @@ pub struct Run {
         value_name = "DIR"
     )]
     pub work_dir: Option<PathBuf>,
-    /// Set Envoy's log level [default: the value of --log-level]
+    /// Set Envoy's log level [default: the value of --log-level, or after `join` warning in place
+    /// of info]
     #[arg(
         long,
         env = "KUMA_DATAPLANE_RUNTIME_ENVOY_LOG_LEVEL",

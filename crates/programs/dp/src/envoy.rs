@@ -41,6 +41,9 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Oldest and newest minor version of Envoy 1 that this program is tested with.
 const COMPATIBLE: std::ops::RangeInclusive<u32> = 38..=40;
 
+/// Where the package `ikada-envoy` puts its program. Envoy's own packages have `/usr/bin/envoy`.
+const PACKAGE_DIRECTORY: &str = "/usr/libexec/ikada-envoy";
+
 /// Version of the Envoy binary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -113,8 +116,8 @@ impl<'a> EnvoyBinary<'a> {
     }
 }
 
-/// Finds the binary: a path as it is, a bare name in `PATH`, in the working directory, and beside
-/// this program.
+/// Finds the binary: a path as it is, a bare name in `PATH`, in the package `ikada-envoy`, in the
+/// working directory, and beside this program.
 ///
 /// # Errors
 /// There is none.
@@ -131,15 +134,20 @@ pub fn find(binary: &Path) -> anyhow::Result<PathBuf> {
         .ok()
         .and_then(|p| p.parent().map(Path::to_owned));
     std::env::split_paths(&path)
+        .chain([PACKAGE_DIRECTORY.into()])
         .chain(std::env::current_dir())
         .chain(beside)
         .map(|dir| dir.join(binary))
         .find(|p| is_executable(p))
         .ok_or_else(|| {
             anyhow!(
-                "there is no {} in PATH, in the working directory or beside ikada-dp: install \
-                 Envoy, or set --binary-path",
-                binary.display()
+                "there is no {} in PATH, in the working directory or beside ikada-dp. Install \
+                 the package ikada-envoy, or put Envoy 1.{} to 1.{} from \
+                 https://github.com/envoyproxy/envoy/releases into /usr/local/bin as `envoy`, or \
+                 set --binary-path",
+                binary.display(),
+                COMPATIBLE.start(),
+                COMPATIBLE.end()
             )
         })
 }

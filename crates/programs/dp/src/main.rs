@@ -16,6 +16,7 @@ mod control_plane;
 mod delta_relay;
 mod denials;
 mod dns;
+mod drain;
 mod envoy;
 mod envoy_output;
 mod handover;
@@ -93,7 +94,10 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
             Command::DnsFallback(args) => dns::fallback(&args).await,
             Command::CopyInputs(args) => input::copy_all(args.input_files()),
             Command::Completion { shell } => completion(shell),
-            Command::Drain => pod::drain().await,
+            Command::Drain { work_dir } => match work_dir {
+                Some(work_dir) => drain::request(&work_dir).await,
+                None => pod::drain().await,
+            },
             Command::Install(Installed::TransparentProxyValidator(args)) => {
                 ikada_dp_firewall::validator::validate(&args).await
             }

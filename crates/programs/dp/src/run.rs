@@ -5,14 +5,14 @@ use crate::{
     delta_relay::Saved,
     envoy::{self, Envoy, HotRestart, Launch},
     handover::{self, Handover},
-    listeners,
+    join, listeners,
     outage::{self, Writer},
     plan::Plan,
     pod,
     prepare::{Prepared, check_reload, checked_plan, prepare},
     readiness::{self, Readiness},
     supervise::{self, End, Supervision},
-    takeover::{ActiveConfig, Takeover, TakeoverError},
+    takeover::{ActiveConfig, Takeover, TakeoverError, TakeoverKind},
     workdir::WorkDir,
 };
 use anyhow::{Context, anyhow, bail};
@@ -95,7 +95,8 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
     if args.pod_proxy().is_some() {
         tokio::spawn(pod::listen_for_drain()?);
     }
-    let log_level = args.envoy_log_level.as_deref().unwrap_or(log_level.name());
+    let default_level = join::default_envoy_log_level(log_level);
+    let log_level = args.envoy_log_level.as_deref().unwrap_or(&default_level);
     let mut runner = Runner {
         args: &args,
         binary,
@@ -183,7 +184,7 @@ impl Runner<'_> {
                 .spawn(report_ready(prepared.readiness.clone(), Instant::now()));
             let writer = Writer::new(self.args, &prepared);
             let mut while_serving = TaskSet::default();
-            while_serving.spawn(outage::report_staleness(prepared.services.loader.clone()));
+            while_serving.spawn(outage::report_warnings(prepared.services.loader.clone()));
             if let Some(writer) = &writer {
                 while_serving.spawn(writer.clone().run());
                 let confirmer = prepared.services.confirmer.iter();
@@ -252,7 +253,12 @@ impl Runner<'_> {
                     // An exit would close the connections of the previous Envoy too.
                     tracing::error!("{failure}; it is started once more beside the previous one");
                     match self
-                        .take_over(&prepared, None, handover::DEFAULT_TIMEOUT, false)
+                        .take_over(
+                            &prepared,
+                            None,
+                            handover::DEFAULT_TIMEOUT,
+                            TakeoverKind::AfterCrash,
+                        )
                         .await
                     {
                         Ok(envoy) => {
@@ -338,7 +344,7 @@ impl Runner<'_> {
         prepared: &Prepared,
         served: Option<ActiveConfig>,
         timeout: Duration,
-        is_trial: bool,
+        kind: TakeoverKind,
     ) -> Result<Envoy, TakeoverError> {
         let takeover = Takeover {
             launch: launch(self.args, &self.binary, self.log_level, prepared),
@@ -350,7 +356,8 @@ impl Runner<'_> {
             loader: &prepared.services.loader,
             timeout,
             hang_timeout: self.args.envoy_hang_timeout,
-            is_trial,
+            relay: prepared.services.relay.as_deref(),
+            kind,
         };
         takeover.run(self.signals.exit.received()).await
     }
@@ -367,10 +374,13 @@ impl Runner<'_> {
             tracing::info!(
                 "the definition has changed, so the new Envoy is first tried with the previous one"
             );
-            let trial = self.attempt(serving.clone(), serving, old, true).await?;
+            let trial = self
+                .attempt(serving.clone(), serving, old, TakeoverKind::Trial)
+                .await?;
             self.end_attempt(trial.prepared).await;
         }
-        self.attempt(checked, serving, old, false).await
+        self.attempt(checked, serving, old, TakeoverKind::Reload)
+            .await
     }
 
     /// Starts the checked plan beside the Envoy of the `serving` one.
@@ -379,7 +389,7 @@ impl Runner<'_> {
         checked: Plan,
         serving: &Plan,
         old: Pid,
-        is_trial: bool,
+        kind: TakeoverKind,
     ) -> Result<Running, TakeoverError> {
         let prepared = prepare(
             self.args,
@@ -405,7 +415,7 @@ impl Runner<'_> {
                 &prepared,
                 served,
                 handover::time_left(self.dir.path()),
-                is_trial,
+                kind,
             )
             .await
         };
@@ -478,9 +488,10 @@ impl Runner<'_> {
         let start_outcome = match error {
             TakeoverError::Stopping => StartOutcome::KeptWhileStopping,
             // An Envoy that is restarted would lack the same configuration.
-            TakeoverError::Late(_) | TakeoverError::Hangs(_) | TakeoverError::Rejected(_) => {
-                StartOutcome::Kept
-            }
+            TakeoverError::Late(_)
+            | TakeoverError::Hangs(_)
+            | TakeoverError::Rejected(_)
+            | TakeoverError::Refused(_) => StartOutcome::Kept,
             _ if is_outage => StartOutcome::KeptUnreachable,
             _ => StartOutcome::Kept,
         };

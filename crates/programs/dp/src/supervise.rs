@@ -3,6 +3,7 @@
 use crate::{
     application,
     cli::Run,
+    drain,
     envoy::{self, Envoy, EnvoyBinary},
     handover::Handover,
     machine::{self, Change},
@@ -32,7 +33,7 @@ const RETRY: Duration = Duration::from_secs(10);
 
 /// Why the supervision has ended.
 pub enum End {
-    /// A signal asks for a stop. After SIGUSR2 the connections have had their time already.
+    /// A signal asks for a stop. After SIGUSR2 or `drain` the connections have had their time.
     Stop { is_drained: bool },
     /// Envoy has exited, or was killed because it hung.
     Failed(anyhow::Error),
@@ -51,7 +52,7 @@ pub struct Supervision<'a> {
     pub is_unreachable: bool,
 }
 
-async fn order(admin: Option<&AdminAddress>, path: &str) {
+pub async fn order(admin: Option<&AdminAddress>, path: &str) {
     let Some(admin) = admin else { return };
     match admin::call(admin, http::Method::POST, path, ADMIN_TIMEOUT).await {
         Ok(status) if status.is_success() => {}
@@ -118,6 +119,19 @@ impl Supervision<'_> {
         std::future::pending().await
     }
 
+    /// Returns when `ikada-dp drain` has drained the proxy. Only a unit's proxy listens for that.
+    async fn drain_on_request(&self) {
+        if self.handover.is_some() {
+            let prepared = self.prepared;
+            let admin = prepared.admin.as_ref();
+            match drain::serve(self.dir, &prepared.readiness, admin, self.args.drain_time).await {
+                Ok(()) => return,
+                Err(e) => tracing::warn!("the proxy cannot drain before its application: {e:#}"),
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Changes of the machine are followed only after `pause`.
     pub async fn run(
         &self,
@@ -136,6 +150,7 @@ impl Supervision<'_> {
         let admin = &self.prepared.admin;
         let mut hang = std::pin::pin!(watchdog::hang(admin.as_ref(), pid, args.envoy_hang_timeout));
         let mut application = std::pin::pin!(self.watch_application());
+        let mut drained = std::pin::pin!(self.drain_on_request().fuse());
         let watch =
             |pause| machine::change(args, self.prepared, pause, !self.can_reload()).boxed_local();
         let mut changed = watch(pause);
@@ -154,6 +169,7 @@ impl Supervision<'_> {
                     return Ok(End::Failed(anyhow!("Envoy was killed: its admin API has not responded for {limit:?} (--envoy-hang-timeout)")));
                 }
                 never = &mut application => match never {},
+                () = &mut drained => is_drained = true,
                 // Envoy reopens its log files.
                 _ = user1.recv() => envoy.signal(Signal::SIGUSR1),
                 _ = user2.recv() => {

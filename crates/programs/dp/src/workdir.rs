@@ -163,7 +163,12 @@ impl WorkDir {
     /// Path of one of the proxy's sockets: cut to 98 bytes, then `.sock`. The control plane derives
     /// the same path.
     pub fn socket(&self, name: &str) -> PathBuf {
-        let mut path = self.path.join(name).display().to_string();
+        WorkDir::socket_in(&self.path, name)
+    }
+
+    /// The path of a [socket](WorkDir::socket) in the work directory of another process.
+    pub fn socket_in(directory: &Path, name: &str) -> PathBuf {
+        let mut path = directory.join(name).display().to_string();
         let mut end = path.len().min(98);
         while !path.is_char_boundary(end) {
             end -= 1;

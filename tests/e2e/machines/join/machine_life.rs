@@ -132,6 +132,16 @@ async fn the_old_envoy_serves_until_a_new_one_has_accepted_everything() -> Resul
         mesh.node
             .run("ikadactl delete meshproxypatch broken")
             .await?;
+        fs::write(
+            server.root.join("etc/ikada/dp/web.yaml"),
+            definition.replace("kuma.io/service: web", "kuma.io/service: other"),
+        )?;
+        server
+            .fails(RELOAD, "has refused the new Envoy: authentication failed")
+            .await;
+        assert_eq!(mesh.node.run(SHOW).await?.stdout, registered);
+
+        add_outbound(outbound)?;
         server.run(RELOAD).await?;
         assert_eq!(server.epoch().await, Some(1));
         mesh.node.shows(SHOW, &format!(": {outbound}")).await?;

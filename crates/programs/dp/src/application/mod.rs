@@ -15,6 +15,7 @@ mod port;
 mod probe;
 
 pub use envoy::add_runtime_layer;
+pub use listener::accept_queue;
 
 use crate::{readiness::Readiness, resource::Identity, workdir::WorkDir};
 use calls::CallReader;

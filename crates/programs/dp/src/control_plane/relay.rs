@@ -5,10 +5,10 @@ use super::{Nodes, ReceivedRevision, upstream::ControlPlaneLink};
 use crate::token::Token;
 use anyhow::ensure;
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full};
 use ikada_dp_common::{
-    grpc::{self, Body, Code},
+    grpc::{self, Body, Code, StreamError},
     logging::ThrottledWarning,
 };
 use ikada_enroll::check_in::REVISION_HEADER;
@@ -30,6 +30,8 @@ pub struct Relay {
     pub(super) upstream: ControlPlaneLink,
     /// Each open xDS stream holds a receiver.
     xds_streams: watch::Sender<()>,
+    /// Why the control plane has refused an xDS stream, if it has.
+    refusal: watch::Sender<Option<String>>,
     /// The relay of the next Envoy, and the end of its head start.
     successor: Option<(Arc<Relay>, Instant)>,
     warning: ThrottledWarning,
@@ -37,6 +39,20 @@ pub struct Relay {
 
 fn is_xds<B>(request: &Request<B>) -> bool {
     request.uri().path().contains("AggregatedDiscoveryService")
+}
+
+/// Records the reason, if these headers end a stream because of the proxy's token or definition. A
+/// name conflict does not count, because the proxy's own earlier stream can cause it.
+fn note_refusal(headers: &HeaderMap, refusal: &watch::Sender<Option<String>>) {
+    // These are INVALID_ARGUMENT, PERMISSION_DENIED, FAILED_PRECONDITION and UNAUTHENTICATED.
+    const CODES: [&str; 4] = ["3", "7", "9", "16"];
+
+    if let Some(StreamError::Status(code, message)) = grpc::status(headers)
+        // Kuma has no code for it.
+        && (CODES.contains(&code.as_str()) || message.contains("authentication failed"))
+    {
+        refusal.send_replace(Some(message));
+    }
 }
 
 /// Accepts the streams of the previous Envoy of a hot restart, and never answers them. It would
@@ -59,6 +75,7 @@ impl Relay {
         Ok(Relay {
             upstream: ControlPlaneLink::new(nodes, token, revision, ca_pem)?,
             xds_streams: watch::channel(()).0,
+            refusal: watch::Sender::default(),
             successor: None,
             warning: ThrottledWarning::default(),
         })
@@ -107,11 +124,26 @@ impl Relay {
         }
         let response = connection.send(request, self.token()).await?;
 
+        // The token of a login expires in an outage, and the next login decides.
+        let is_final = xds.is_some() && !self.token().is_some_and(Token::needs_login);
+        let refusal = is_final.then(|| self.refusal.clone());
+        if let Some(refusal) = &refusal {
+            note_refusal(response.headers(), refusal);
+        }
+
         let while_open = move |frame: hyper::body::Frame<Bytes>| {
+            if let Some((trailers, refusal)) = frame.trailers_ref().zip(refusal.as_ref()) {
+                note_refusal(trailers, refusal);
+            }
             if xds.is_some()
                 && frame.is_data()
                 && !connection.has_served.swap(true, Ordering::Relaxed)
             {
+                // Until its first response, the node may still reject the stream.
+                tracing::info!(
+                    node = connection.address.url(),
+                    "connected to the control plane"
+                );
                 connection.policies_received.notify_one();
             }
             frame
@@ -144,6 +176,13 @@ impl Relay {
     /// Waits for the end of an outage, if there is one.
     pub async fn until_reachable(&self) {
         self.upstream.until_reachable().await;
+    }
+
+    /// Waits until the control plane has refused an xDS stream, and returns its reason.
+    pub async fn until_refused(&self) -> String {
+        let mut refusals = self.refusal.subscribe();
+        let refusal = refusals.wait_for(Option::is_some).await;
+        refusal.ok().and_then(|it| it.clone()).unwrap_or_default()
     }
 
     /// Asks the node for its revision now, because it may have sent a denial.

@@ -12,7 +12,7 @@ use std::{net::IpAddr, path::PathBuf};
 Running it again with other flags replaces the Dataplane and restarts the proxy.
 
 Examples:
-  ikada-dp join ikada1-... --transparent-proxy
+  ikada-dp join ikada1-... --transparent-proxy --application-unit web
   ikada-dp join ikada1-... --outbound 5432:db:5432 --outbound 9001:west/web:8080
   ikada-dp join - --advertised-address west.example.org < ingress.token
   ikada-dp join --auth-type aws --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem --port 8080"
@@ -42,6 +42,10 @@ pub struct Join {
     /// name
     #[arg(long)]
     pub transparent_proxy: bool,
+    /// Start this systemd unit after the sidecar is ready, and at a shutdown stop it after the
+    /// drain (repeatable) [default: the units of an earlier join]
+    #[arg(long, value_name = "UNIT")]
+    pub application_unit: Vec<String>,
     /// Do not redirect inbound connections to these ports; SSH ports and those of a control plane
     /// on this machine are always excluded
     #[arg(
@@ -55,15 +59,16 @@ pub struct Join {
     /// a service of another zone
     #[arg(long, value_name = "LOCAL_PORT:[ZONE/]SERVICE:PORT", value_parser = outbound, conflicts_with = "transparent_proxy")]
     pub outbound: Vec<Outbound>,
-    /// Forward inbound connections to this port of the application [default: the service's port]
+    /// Forward inbound connections to this port of the application; give one for each port of the
+    /// token, in the same order [default: the service's port]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
-    pub service_port: Option<u16>,
+    pub service_port: Vec<u16>,
     /// Forward inbound connections to this address [default: 127.0.0.1, or with --transparent-proxy
     /// the machine's address]
     #[arg(long, value_name = "IP")]
     pub service_address: Option<IpAddr>,
     /// Get requests only while the application passes this probe: tcp, or an HTTP path such as
-    /// /healthz
+    /// /healthz, which applies only to its first port
     #[arg(long, value_name = "tcp|PATH", value_parser = probe)]
     pub service_probe: Option<Value>,
     /// Run the rate limit service of MeshGlobalRateLimit in place of an application; the token must
@@ -90,7 +95,8 @@ pub struct Join {
     /// have your own certificates; --auth-type needs it
     #[arg(long, value_name = "FILE")]
     pub ca_cert_file: Option<PathBuf>,
-    /// Run this Envoy binary [default: the one of an earlier join, or envoy in PATH]
+    /// Run this Envoy binary [default: the one of an earlier join, envoy in PATH, or that of the
+    /// package ikada-envoy]
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH", value_name = "FILE")]
     pub binary_path: Option<PathBuf>,
     /// Run this many Envoy worker threads; 0 means one per available CPU [default: the number of an
@@ -162,8 +168,7 @@ fn outbound(text: &str) -> Result<Outbound, FlagError> {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "It drains and stops the proxy, and removes its files and firewall rules. The \
-                  control plane then deletes the Dataplane.
+    after_help = "It drains and stops the proxy, and removes its firewall rules and the files that `join` wrote. The control plane then deletes the Dataplane.
 
 Examples:
   ikada-dp leave

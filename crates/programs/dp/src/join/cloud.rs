@@ -9,7 +9,8 @@ use crate::{
 use anyhow::{Context, ensure};
 use ikada_cli::ServerTrust;
 use ikada_enroll::{
-    Environment, Machine, ProxyInvitation, ProxyRole, SetupError, Workload, fingerprint,
+    Environment, Machine, ProxyInvitation, ProxyRole, SetupError, SidecarPort, SidecarPorts,
+    Workload, fingerprint,
 };
 use ikada_model::labels::{TAG_PROTOCOL, TAG_SERVICE, WORKLOAD};
 use ikada_pki::token::{DataplaneClaims, unverified_claims};
@@ -64,8 +65,7 @@ fn role(token: &str, args: &Join) -> anyhow::Result<ProxyRole> {
             tags,
             labels,
         },
-        port,
-        protocol,
+        ports: SidecarPorts::One(SidecarPort { port, protocol }),
     })
 }
 

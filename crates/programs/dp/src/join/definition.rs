@@ -2,7 +2,7 @@
 
 use super::args::{Join, Outbound};
 use anyhow::{anyhow, ensure};
-use ikada_enroll::{ProxyRole, Workload};
+use ikada_enroll::{ProxyRole, SidecarPort, Workload};
 use ikada_model::{DecodeError, ProxyKind, decode, labels};
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr};
@@ -24,17 +24,29 @@ pub fn instance(role: &ProxyRole) -> &str {
 }
 
 pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
-    let for_service = args.service_port.is_some()
+    let for_service = !args.service_port.is_empty()
         || args.service_address.is_some()
         || args.service_probe.is_some();
-    let for_sidecar = args.transparent_proxy || !args.outbound.is_empty() || for_service;
+    let for_sidecar = args.transparent_proxy
+        || !args.outbound.is_empty()
+        || !args.application_unit.is_empty()
+        || for_service;
     let is_sidecar = matches!(role, ProxyRole::Sidecar { .. });
     ensure!(
         is_sidecar || !for_sidecar,
-        "this token is not for a sidecar, so --transparent-proxy, --outbound and --service-… do \
-         not apply"
+        "this token is not for a sidecar, so --transparent-proxy, --outbound, --application-unit \
+         and --service-… do not apply"
     );
-    let is_grpc = matches!(role, ProxyRole::Sidecar { protocol, .. } if protocol == "grpc");
+    let ports = match role {
+        ProxyRole::Sidecar { ports, .. } => ports.all(),
+        _ => &[],
+    };
+    ensure!(
+        args.service_port.is_empty() || args.service_port.len() == ports.len(),
+        "give one --service-port for each port of the token, in this order: {}",
+        Vec::from_iter(ports.iter().map(|it| it.port.to_string())).join(", ")
+    );
+    let is_grpc = matches!(ports, [only] if only.protocol == "grpc");
     ensure!(
         is_grpc || !args.rate_limit_service,
         "--rate-limit-service needs a token from `ikadactl enroll ratelimit --port PORT \
@@ -52,6 +64,51 @@ fn tags(workload: &Workload) -> Value {
     let mut tags = json!(workload.tags);
     tags["kuma.io/service"] = json!(workload.service);
     tags
+}
+
+/// Builds the inbound for the port at this position in the token.
+fn inbound(
+    workload: &Workload,
+    SidecarPort { port, protocol }: &SidecarPort,
+    position: usize,
+    args: &Join,
+    address: IpAddr,
+) -> anyhow::Result<Value> {
+    let service_port = match args.service_port.get(position) {
+        Some(given) => *given,
+        // Envoy reaches the rate limit service on a Unix socket, so this port is never used. It
+        // only has to differ from the inbound's.
+        None if args.rate_limit_service => {
+            if *port == 1 {
+                2
+            } else {
+                1
+            }
+        }
+        None => *port,
+    };
+    let mut inbound = json!({"port": port, "servicePort": service_port, "tags": tags(workload)});
+    inbound["tags"]["kuma.io/protocol"] = json!(protocol);
+
+    // The other ports may not have the path, or speak no HTTP.
+    if let Some(probe) = &args.service_probe
+        && (position == 0 || probe.get("http").is_none())
+    {
+        inbound["serviceProbe"] = probe.clone();
+    }
+
+    // Without redirection Envoy listens on the machine's address itself, and would forward to its
+    // own port.
+    let loopback = (!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into());
+    if let Some(to) = args.service_address.or(loopback) {
+        let is_loop = !args.transparent_proxy && to == address && service_port == *port;
+        ensure!(
+            !is_loop,
+            "the proxy and the application cannot both listen on {to}:{port}: set --service-port"
+        );
+        inbound["serviceAddress"] = json!(to);
+    }
+    Ok(inbound)
 }
 
 fn outbound(outbound: &Outbound) -> Value {
@@ -76,41 +133,12 @@ pub fn build(
     admin_port: Option<u16>,
 ) -> anyhow::Result<Value> {
     let mut networking = match role {
-        ProxyRole::Sidecar {
-            workload,
-            port,
-            protocol,
-        } => {
-            let mut inbound = json!({
-                "port": port,
-                "servicePort": args.service_port.unwrap_or(*port),
-                "tags": tags(workload),
-            });
-            inbound["tags"]["kuma.io/protocol"] = json!(protocol);
-            // Envoy reaches the rate limit service on a Unix socket, so this port is never used. It
-            // only has to differ from the inbound's.
-            if args.rate_limit_service {
-                inbound["servicePort"] = json!(if *port == 1 { 2 } else { 1 });
-            }
-            if let Some(probe) = &args.service_probe {
-                inbound["serviceProbe"] = probe.clone();
-            }
-            // Without redirection Envoy listens on the machine's address itself, and would forward
-            // to its own port.
-            if let Some(to) = args
-                .service_address
-                .or((!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into()))
-            {
-                let is_loop =
-                    !args.transparent_proxy && to == address && inbound["servicePort"] == *port;
-                ensure!(
-                    !is_loop,
-                    "the proxy and the application cannot both listen on {to}:{port}: set \
-                     --service-port"
-                );
-                inbound["serviceAddress"] = json!(to);
-            }
-            json!({"inbound": [inbound]})
+        ProxyRole::Sidecar { workload, ports } => {
+            let inbounds = ports.all().iter().enumerate();
+            let inbounds: Vec<Value> = inbounds
+                .map(|(position, port)| inbound(workload, port, position, args, address))
+                .collect::<anyhow::Result<_>>()?;
+            json!({"inbound": inbounds})
         }
         ProxyRole::Gateway { workload } => {
             json!({"gateway": {"type": "BUILTIN", "tags": tags(workload)}})

@@ -6,6 +6,8 @@ mod aws;
 mod cloud;
 mod definition;
 mod exchange;
+mod exposure;
+mod ordering;
 mod outbounds;
 mod transparent;
 
@@ -13,13 +15,16 @@ use crate::{clone, envoy, own_address::address_towards, token};
 use anyhow::{Context, bail, ensure};
 use args::{Join, Leave};
 use exchange::{Credentials, Stored};
+use exposure::Exposure;
 use ikada_dp_common::{
     admin::{self, AdminAddress},
     host,
     input::read_file,
 };
 use ikada_enroll::{Environment, Invitation, Machine, check_in::original_name, to_yaml};
-use ikada_model::ident::name_error;
+use ikada_log::LogLevel;
+use ikada_model::{dataplane::Inbound, ident::name_error};
+use serde::Deserialize;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener},
@@ -45,6 +50,10 @@ const CONCURRENCY: &str = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY";
 /// Holds the default of [`CONCURRENCY`]. A value for that variable in the environment file would
 /// override the operator's `Environment=` in a drop-in of the unit.
 const DEFAULT_CONCURRENCY: &str = "IKADA_DP_DEFAULT_CONCURRENCY";
+/// Holds Envoy's log level for a proxy whose own is `info`. It is a default for the same reason.
+const DEFAULT_ENVOY_LOG_LEVEL: &str = "IKADA_DP_DEFAULT_ENVOY_LOG_LEVEL";
+const CA_FILE: &str = "KUMA_CONTROL_PLANE_CA_CERT_FILE";
+const FOLLOW_NODES: &str = "IKADA_CONTROL_PLANE_FOLLOW_NODES";
 const READINESS_PORT: &str = "KUMA_READINESS_PORT";
 const LOAD_SERVICES: &str = "IKADA_DP_LOAD_SERVICES";
 const RATE_LIMIT_SERVICE: &str = "IKADA_DP_RATE_LIMIT_SERVICE";
@@ -73,6 +82,13 @@ impl Instance<'_> {
             self.machine.remove(&format!("{parent}/{}", self.name))?;
         }
         Ok(())
+    }
+
+    /// Whether `join` has written the proxy's files, and not the operator. Every release of it
+    /// sets these variables. `packaging/scripts/ikada-dp.purged.sh` has the same rule.
+    fn has_joined(&self, environment: &Environment) -> bool {
+        let ca_file = environment.get(CA_FILE).unwrap_or_default();
+        ca_file.ends_with(&self.file("ca.pem")) && environment.get(FOLLOW_NODES).is_some()
     }
 
     fn state_file(&self, name: &str) -> String {
@@ -267,12 +283,41 @@ fn proxy_name(args: &Join, instance: &str) -> anyhow::Result<String> {
     })
 }
 
+/// Checks each port on which the proxy of this definition receives calls.
+fn exposure_warnings(
+    exposure: &Exposure<'_>,
+    definition: &serde_json::Value,
+    args: &Join,
+) -> Vec<String> {
+    let networking = &definition["networking"];
+    let inbounds = Vec::<Inbound>::deserialize(&networking["inbound"]).unwrap_or_default();
+    let zone_proxy_port = u16::deserialize(&networking["port"]).ok();
+
+    let mut warnings = Vec::new();
+    if !args.rate_limit_service {
+        warnings.extend(inbounds.iter().filter_map(|it| exposure.bypass_warning(it)));
+    }
+
+    let inbound_ports = inbounds.iter().filter_map(|it| it.port.try_into().ok());
+    let ports = inbound_ports.chain(zone_proxy_port);
+    warnings.extend(ports.filter_map(|port| exposure.firewall_warning(port)));
+    warnings
+}
+
 /// The default of `run --concurrency`, which `join` has chosen. Without a join it is 0.
 pub fn default_concurrency() -> u32 {
     std::env::var(DEFAULT_CONCURRENCY)
         .ok()
         .and_then(|workers| workers.parse().ok())
         .unwrap_or(0)
+}
+
+/// The default of `run --envoy-log-level`. Without a join it is the proxy's own level.
+pub fn default_envoy_log_level(own: LogLevel) -> String {
+    match std::env::var(DEFAULT_ENVOY_LOG_LEVEL) {
+        Ok(level) if own == LogLevel::Info => level,
+        _ => own.name().to_owned(),
+    }
 }
 
 pub async fn join(args: &Join) -> anyhow::Result<()> {
@@ -313,7 +358,10 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         ensure!(
             !is_sidecar,
             "this machine's traffic is redirected to the sidecar of {other}, so it cannot have a \
-             second one"
+             second one. For a second port with the same identity, run `ikadactl enroll {other} \
+             --port PORT --port PORT` and join again. For a service with its own identity, run \
+             `ikada-dp leave {other}` and join both without --transparent-proxy, or use another \
+             machine"
         );
         machine.say(&format!(
             "Warning: inbound connections go to the sidecar of {other}; exclude this proxy's \
@@ -334,6 +382,7 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
          first"
     );
 
+    let application_units = ordering::resolve(&instance, &args.application_unit)?;
     let name = proxy_name(args, instance.name)?;
     let urls = invitation.addresses.join(",");
     let binary = find_envoy(machine, args, &environment).await?;
@@ -372,14 +421,8 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         .transpose()?;
     let real = |path: &str| machine.path(path).to_string_lossy().into_owned();
     environment.set("KUMA_CONTROL_PLANE_URL", &urls)?;
-    environment.set(
-        "KUMA_CONTROL_PLANE_CA_CERT_FILE",
-        &real(&instance.file("ca.pem")),
-    )?;
-    environment.set(
-        "IKADA_CONTROL_PLANE_FOLLOW_NODES",
-        &invitation.follows_nodes.to_string(),
-    )?;
+    environment.set(CA_FILE, &real(&instance.file("ca.pem")))?;
+    environment.set(FOLLOW_NODES, &invitation.follows_nodes.to_string())?;
     environment.set("KUMA_DATAPLANE_PROXY_TYPE", definition::kind(role).as_str())?;
     environment.set(BINARY, &binary.to_string_lossy())?;
     environment.set(READINESS_PORT, &readiness_port.to_string())?;
@@ -412,6 +455,10 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     if previous.is_none() && environment.get(LOAD_SERVICES).is_none() {
         environment.set(LOAD_SERVICES, "on-first-use")?;
     }
+    // At the level `info`, Envoy's start alone has more than 100 lines.
+    if previous.is_none() {
+        environment.set(DEFAULT_ENVOY_LOG_LEVEL, "warning")?;
+    }
 
     if args.transparent_proxy {
         environment.set(REDIRECT, &real(transparent::CONFIG))?;
@@ -435,6 +482,12 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     };
 
     let unit = instance.unit();
+    let exposure = Exposure {
+        address,
+        redirection: redirection.as_ref().map(|it| &it.config),
+        is_running: machine.is_running(&unit)?,
+    };
+    let warnings = exposure_warnings(&exposure, &definition, args);
     machine.create_users(USERS, "")?;
     machine.install_unit(UNIT.0, UNIT.1, PROGRAM)?;
     machine.configure(&unit, &instance.file("env"), &environment.text(), 0o644)?;
@@ -461,10 +514,13 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         .try_for_each(|file| machine.remove(file))?;
     }
     let start = async {
-        if let Some(configuration) = &redirection {
-            transparent::set_up(machine, configuration)?;
+        if let Some(redirection) = &redirection {
+            transparent::set_up(machine, redirection)?;
         }
         machine.start(&unit, Some(&mut instance.command(&environment)?))?;
+        ordering::set_up(&instance, &application_units)?;
+        // An application that has Envoy's port keeps the proxy from becoming ready.
+        warnings.iter().for_each(|warning| machine.say(warning));
         instance.wait_until_ready(readiness_port).await
     };
     start.await.with_context(|| {
@@ -521,6 +577,7 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
         name: &name,
     };
     machine.disable(&instance.unit())?;
+    ordering::remove(&instance, all.is_empty())?;
     if environment.get(REDIRECT).is_some() {
         transparent::remove(machine)?;
     }
@@ -529,9 +586,14 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
     if all.is_empty() {
         machine.uninstall_unit(UNIT.0)?;
     }
-    // The variables go last, so that an interrupted command can be run again.
-    for extension in ["token", "redis", "ca.pem", "yaml.orig", "yaml", "env"] {
-        machine.remove(&instance.file(extension))?;
+    if instance.has_joined(&environment) {
+        // The variables go last, so that an interrupted command can be run again.
+        for extension in ["token", "redis", "ca.pem", "yaml.orig", "yaml", "env"] {
+            machine.remove(&instance.file(extension))?;
+        }
+    } else {
+        let files = instance.file("*");
+        machine.say(&format!("Keeping {files}, which `join` did not write"));
     }
     machine.finish(&format!("The proxy of {name} has left the mesh."));
     Ok(())

@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use std::{collections::BTreeSet, net::IpAddr};
 
 pub const CONFIG: &str = "/etc/ikada/redirect.yaml";
+/// The first line of a configuration file that did not exist before `join`.
+const OWN_CONFIG: &str = "# `ikada-dp join` wrote this file, and `ikada-dp leave` removes it.\n";
 const FIREWALL: (&str, &str) = (
     "ikada-dp-firewall.service",
     include_str!("../../../../../deploy/systemd/ikada-dp-firewall.service"),
@@ -88,13 +90,18 @@ fn extend(list: &mut Value, more: impl IntoIterator<Item = String>) {
     *list = items.into();
 }
 
-/// Returns the text of the configuration file: the present one, with the exclusions that this
-/// machine needs.
+/// A configuration file, and what it means.
+pub struct Redirection {
+    text: String,
+    pub config: config::Config,
+}
+
+/// Returns the present configuration, with the exclusions that this machine needs.
 pub fn configuration(
     machine: &Machine,
     args: &Join,
     control_plane: &[String],
-) -> anyhow::Result<String> {
+) -> anyhow::Result<Redirection> {
     ensure!(
         machine.has_systemd(),
         "--transparent-proxy needs systemd: without it, use `ikada-dp install transparent-proxy` \
@@ -133,15 +140,19 @@ pub fn configuration(
         &mut file["redirect"]["outbound"]["excludePortsForUIDs"],
         ports.map(|port| format!("tcp:{port}:0")),
     );
-    config::Config::of(vec![file.clone()])?;
-    Ok(text
-        .filter(|_| present.as_ref() == Some(&file))
-        .map_or_else(|| to_yaml(&file), Ok)?)
+
+    let config = config::Config::of(vec![file.clone()])?;
+    let text = match text {
+        Some(text) if present.as_ref() == Some(&file) => text,
+        Some(text) if !text.starts_with(OWN_CONFIG) => to_yaml(&file)?,
+        _ => format!("{OWN_CONFIG}{}", to_yaml(&file)?),
+    };
+    Ok(Redirection { text, config })
 }
 
 /// Starts the DNS fallback before the rules that send queries to it.
-pub fn set_up(machine: &Machine, configuration: &str) -> anyhow::Result<()> {
-    machine.configure(FIREWALL.0, CONFIG, configuration, 0o644)?;
+pub fn set_up(machine: &Machine, redirection: &Redirection) -> anyhow::Result<()> {
+    machine.configure(FIREWALL.0, CONFIG, &redirection.text, 0o644)?;
     for (unit, text) in [DNS, FIREWALL] {
         machine.install_unit(unit, text, PROGRAM)?;
         machine.start(unit, None)?;
@@ -161,7 +172,13 @@ pub fn remove(machine: &Machine) -> anyhow::Result<()> {
     machine.disable(DNS.0)?;
     machine.uninstall_unit(FIREWALL.0)?;
     machine.uninstall_unit(DNS.0)?;
-    Ok(machine.remove(CONFIG)?)
+
+    match machine.read(CONFIG) {
+        Ok(None) => {}
+        Ok(Some(text)) if text.starts_with(OWN_CONFIG) => machine.remove(CONFIG)?,
+        _ => machine.say(&format!("Keeping {CONFIG}, which may be your own")),
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod channel;
 mod gate;
 
 use crate::{
+    control_plane::Relay,
     delta_relay::ServiceLoader,
     envoy::{Envoy, HotRestart, Launch},
     watchdog,
@@ -23,6 +24,7 @@ use crate::{
 };
 pub use acceptance::ActiveConfig;
 use channel::Channel;
+use futures::future::OptionFuture;
 use gate::Gate;
 use ikada_dp_common::admin::AdminAddress;
 use std::{cell::Cell, path::PathBuf, process::ExitStatus, time::Duration};
@@ -40,6 +42,8 @@ pub enum TakeoverError {
     Hangs(Duration),
     #[error("the new Envoy has rejected {0}")]
     Rejected(String),
+    #[error("the control plane has refused the new Envoy: {0}")]
+    Refused(String),
     #[error("the new Envoy is not ready in time (--timeout): it waits for {0}")]
     Late(String),
     #[error("the new Envoy lacks a service that the old one serves: {0}")]
@@ -50,6 +54,16 @@ pub enum TakeoverError {
     Channel(#[from] std::io::Error),
     #[error("{0:#}")]
     Start(#[from] anyhow::Error),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum TakeoverKind {
+    /// The new Envoy only has to accept its configuration. It is returned dead, and has accepted no
+    /// connection.
+    Trial,
+    Reload,
+    /// It replaces one that has crashed. A failure ends the proxy, so it outwaits a refusal.
+    AfterCrash,
 }
 
 pub struct Takeover<'a> {
@@ -66,9 +80,9 @@ pub struct Takeover<'a> {
     pub loader: &'a ServiceLoader,
     pub timeout: Duration,
     pub hang_timeout: Duration,
-    /// The new Envoy only has to accept its configuration. It is returned dead, and has accepted no
-    /// connection.
-    pub is_trial: bool,
+    /// The new Envoy's link to the control plane.
+    pub relay: Option<&'a Relay>,
+    pub kind: TakeoverKind,
 }
 
 impl Takeover<'_> {
@@ -104,6 +118,9 @@ impl Takeover<'_> {
         let mut envoy = self.launch.start(&config, Some(&self.hot_restart))?;
 
         let pid = envoy.pid();
+        let is_trial = self.kind == TakeoverKind::Trial;
+        let relay = self.relay.filter(|_| self.kind != TakeoverKind::AfterCrash);
+        let refusal = OptionFuture::from(relay.map(Relay::until_refused));
         let awaited = Cell::new("its admin API".to_owned());
         let verify = async {
             if let Some(admin) = &admin {
@@ -119,7 +136,7 @@ impl Takeover<'_> {
             if let Some(reason) = self.loader.lost_service() {
                 return Err(TakeoverError::LostService(reason));
             }
-            if self.is_trial {
+            if is_trial {
                 return Ok(());
             }
             awaited.set("the start of its listeners".to_owned());
@@ -130,12 +147,13 @@ impl Takeover<'_> {
             biased;
             () = stop => Err(TakeoverError::Stopping),
             status = envoy.wait() => Err(status.map_or_else(TakeoverError::Start, TakeoverError::Exited)),
+            Some(reason) = refusal => Err(TakeoverError::Refused(reason)),
             verified = verify => verified,
             proven = channel.until_proven() => proven.map_err(TakeoverError::from),
             () = watchdog::hang(admin.as_ref(), pid, self.hang_timeout) => Err(TakeoverError::Hangs(self.hang_timeout)),
             () = tokio::time::sleep(self.timeout) => Err(TakeoverError::Late(awaited.take())),
         };
-        if outcome.is_ok() && !self.is_trial {
+        if outcome.is_ok() && !is_trial {
             outcome = channel
                 .commit(
                     sockets
@@ -145,7 +163,7 @@ impl Takeover<'_> {
                 .await
                 .map_err(TakeoverError::from);
         }
-        if outcome.is_err() || self.is_trial {
+        if outcome.is_err() || is_trial {
             envoy.kill().await;
             channel.abandon();
         }

@@ -1,0 +1,152 @@
+//! Says where the calls of other machines would bypass a proxy, or be dropped before it.
+
+use crate::application::accept_queue;
+use ikada_dp_common::host::{self, Family};
+use ikada_dp_firewall::{
+    config::{Config, FamilyMode},
+    host_firewall::{self, InboundCall},
+};
+use ikada_model::dataplane::Inbound;
+use std::net::{IpAddr, SocketAddr};
+
+pub(super) struct Exposure<'a> {
+    /// The address at which other proxies call this one.
+    pub address: IpAddr,
+    pub redirection: Option<&'a Config>,
+    /// The proxy of an earlier join runs, so a listener on an inbound's own port is Envoy's.
+    pub is_running: bool,
+}
+
+impl Exposure<'_> {
+    /// The port to which the transparent proxy rules send a connection of another machine.
+    fn redirected_to(&self, destination: SocketAddr) -> Option<u16> {
+        let config = self.redirection?;
+        let inbound = &config.redirect.inbound;
+        let has_rules = destination.is_ipv4() || config.ip_family_mode == FamilyMode::Dualstack;
+
+        (has_rules && inbound.takes(destination.port())).then_some(inbound.port)
+    }
+
+    /// Says so if the machine's firewall is certain to drop the calls to a port of the proxy.
+    pub(super) fn firewall_warning(&self, port: u16) -> Option<String> {
+        let call = InboundCall {
+            family: Family::of(self.address),
+            port,
+            redirected_to: self.redirected_to(SocketAddr::new(self.address, port)),
+        };
+        if self.address.is_loopback() {
+            return None;
+        }
+
+        let chain = host_firewall::dropping_chain(call)?;
+        let cause = call.redirected_to.map(|redirected| {
+            format!(" It sees them on port {redirected}, which you must not open.")
+        });
+        Some(format!(
+            "Warning: {} drops the mesh's calls to port {port}.{} Run `{}`, and add that rule to \
+             your firewall's configuration.",
+            chain.description,
+            cause.unwrap_or_default(),
+            chain.repair
+        ))
+    }
+
+    /// Says so if other machines can reach the application of an inbound without the sidecar, or if
+    /// that cannot be known yet.
+    pub(super) fn bypass_warning(&self, inbound: &Inbound) -> Option<String> {
+        let called = SocketAddr::new(self.address, inbound.port.try_into().ok()?);
+        let port = inbound.workload_port().try_into().ok()?;
+        let is_transparent = self.redirection.is_some();
+
+        if is_transparent && self.redirected_to(called).is_none() {
+            return Some(format!(
+                "Warning: connections to {called} are not redirected, so they bypass the sidecar. \
+                 Correct the excluded ports in {}.",
+                super::transparent::CONFIG
+            ));
+        }
+
+        let mut listening: Vec<SocketAddr> = host::addresses()
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, port))
+            .filter(|address| accept_queue(*address).is_some())
+            .collect();
+        if !is_transparent && self.is_running {
+            listening.retain(|address| *address != called);
+        }
+        if listening.is_empty() && !is_transparent {
+            return Some(format!(
+                "Note: nothing listens on port {port} of this machine yet. If the application \
+                 listens on more than 127.0.0.1, callers can bypass the sidecar."
+            ));
+        }
+
+        let open = listening.into_iter().find(|address| {
+            let ip = address.ip();
+            !ip.is_loopback()
+                && ip != Family::V6.passing_source()
+                && self.redirected_to(*address).is_none()
+        })?;
+        let remedy = if is_transparent {
+            "redirect that address and port too"
+        } else {
+            "join with --transparent-proxy"
+        };
+        Some(format!(
+            "Warning: the application listens on {open}, so callers can bypass the sidecar with \
+             its mTLS and permissions, unless a firewall stops them. Make it listen only on \
+             127.0.0.1, or {remedy}."
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use std::net::TcpListener;
+
+    fn warning(redirection: Option<&Config>, service_port: u16) -> Option<String> {
+        let exposure = Exposure {
+            address: IpAddr::from([192, 0, 2, 1]),
+            redirection,
+            is_running: false,
+        };
+        let inbound = json!({"port": 80, "servicePort": service_port});
+        exposure.bypass_warning(&serde_json::from_value(inbound).unwrap())
+    }
+
+    #[test]
+    fn an_application_on_the_loopback_address_cannot_be_bypassed() {
+        let application = TcpListener::bind("127.0.0.1:0").unwrap();
+
+        assert_eq!(
+            warning(None, application.local_addr().unwrap().port()),
+            None
+        );
+    }
+
+    #[test]
+    fn an_application_that_does_not_listen_yet_is_not_taken_for_safe() {
+        assert!(
+            warning(None, 1)
+                .unwrap()
+                .starts_with("Note: nothing listens")
+        );
+    }
+
+    #[test]
+    fn an_excluded_port_bypasses_a_transparent_proxy() {
+        let excluding = |port: u16| {
+            let layer = json!({"redirect": {"inbound": {"excludePorts": [port]}}});
+            Config::of(vec![layer]).unwrap()
+        };
+
+        assert_eq!(warning(Some(&excluding(22)), 1), None);
+        assert!(
+            warning(Some(&excluding(80)), 1)
+                .unwrap()
+                .contains("not redirected")
+        );
+    }
+}

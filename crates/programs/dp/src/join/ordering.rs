@@ -1,0 +1,122 @@
+//! Orders an application's unit with its sidecar: it starts after the sidecar is ready, and stops
+//! between the sidecar's [drain](crate::drain) and its exit.
+
+use super::{Instance, PROGRAM, UNIT};
+use anyhow::ensure;
+
+const DRAIN_UNIT: (&str, &str) = (
+    "ikada-dp-drain@.service",
+    include_str!("../../../../../deploy/systemd/ikada-dp-drain@.service"),
+);
+const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+
+/// Returns the full names of the application's units, if systemd can order them after the sidecar.
+pub(super) fn resolve(instance: &Instance<'_>, names: &[String]) -> anyhow::Result<Vec<String>> {
+    let machine = instance.machine;
+    ensure!(
+        names.is_empty() || machine.has_systemd(),
+        "--application-unit needs systemd: without it, run `ikada-dp wait` before the application"
+    );
+    let sidecar = instance.unit();
+    let before_sidecar = UNIT
+        .1
+        .lines()
+        .filter_map(|line| line.strip_prefix("After="));
+    let earlier: Vec<&str> = before_sidecar
+        .flat_map(|units| units.split(' '))
+        .chain([sidecar.as_str()])
+        .collect();
+
+    let mut units = Vec::new();
+    for name in names {
+        ensure!(
+            machine.unit_property(name, "LoadState")? == "loaded",
+            "systemd has no unit {name:?}: install the application first, or leave out \
+             --application-unit"
+        );
+        let unit = machine.unit_property(name, "Id")?;
+        ensure!(
+            !unit.starts_with("ikada-dp") && !earlier.contains(&unit.as_str()),
+            "the sidecar needs {unit}, so that cannot be its application"
+        );
+
+        // systemd would break the cycle at the next boot, by leaving out one of its units.
+        for later in machine.unit_property(&unit, "Before")?.split(' ') {
+            ensure!(
+                !earlier.contains(&later),
+                "{unit} has Before={later}, so it cannot start after the sidecar: remove that \
+                 line, and run `systemctl daemon-reload`"
+            );
+        }
+        units.push(unit);
+    }
+    Ok(units)
+}
+
+fn drain_unit(instance: &Instance<'_>) -> String {
+    format!("ikada-dp-drain@{}.service", instance.name)
+}
+
+fn drop_in(instance: &Instance<'_>, unit: &str) -> String {
+    format!("{UNIT_DIRECTORY}/{unit}.d/ikada-dp-{}.conf", instance.name)
+}
+
+/// The application does not want the sidecar, which therefore stays off after `systemctl disable`.
+fn drop_in_text(instance: &Instance<'_>) -> String {
+    let sidecar = instance.unit();
+    let drain = drain_unit(instance);
+    format!(
+        "# `ikada-dp join` wrote this file, and `ikada-dp leave` removes it.\n\
+         [Unit]\nAfter={sidecar}\nWants={drain}\nBefore={drain}\n"
+    )
+}
+
+/// Removes our drop-ins from all units but these.
+fn remove_drop_ins(instance: &Instance<'_>, kept: &[String]) -> anyhow::Result<()> {
+    let machine = instance.machine;
+    let entries = std::fs::read_dir(machine.path(UNIT_DIRECTORY));
+
+    for entry in entries.into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if let Some(unit) = name.strip_suffix(".d")
+            && !kept.iter().any(|kept| kept == unit)
+            && let Ok(Some(text)) = machine.read(&drop_in(instance, unit))
+            && text == drop_in_text(instance)
+        {
+            machine.remove(&drop_in(instance, unit))?;
+            // It stays if it has other drop-ins.
+            let _ = std::fs::remove_dir(entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// Orders exactly these units with the sidecar, and restarts none. Without any, those of an earlier
+/// join stay.
+pub(super) fn set_up(instance: &Instance<'_>, units: &[String]) -> anyhow::Result<()> {
+    let machine = instance.machine;
+    if units.is_empty() {
+        return Ok(());
+    }
+
+    remove_drop_ins(instance, units)?;
+    for unit in units {
+        machine.write(&drop_in(instance, unit), &drop_in_text(instance), 0o644)?;
+    }
+    machine.install_unit(DRAIN_UNIT.0, DRAIN_UNIT.1, PROGRAM)?;
+
+    // An application that runs already has not started it.
+    Ok(machine.activate(&drain_unit(instance))?)
+}
+
+/// Call this when the sidecar has stopped.
+pub(super) fn remove(instance: &Instance<'_>, is_last_proxy: bool) -> anyhow::Result<()> {
+    let machine = instance.machine;
+
+    machine.stop(&drain_unit(instance))?;
+    remove_drop_ins(instance, &[])?;
+    if is_last_proxy {
+        machine.uninstall_unit(DRAIN_UNIT.0)?;
+    }
+    Ok(machine.reload_units()?)
+}
