@@ -152,7 +152,7 @@ NEEDED_PACKAGES := $(if $(PACKAGES),,packages)
 PACKAGES_DIR := $(or $(PACKAGES),$(TARGET)/packages)
 
 .PHONY: packages
-packages: gui ## Write .deb, .rpm, a tarball, an OCI image and the Helm chart to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, ENVOY=program for an image of ikada-dp, FROM=directory of built programs.
+packages: gui ## Write .deb, .rpm, a tarball, an OCI image and the Helm chart to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, ENVOY=program for the package ikada-envoy and an image of ikada-dp, FROM=directory of built programs.
 	$(if $(FROM),,$(COMPILE) $(if $(FIPS),fips))
 	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(DIST)) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS)) \
 		$(if $(FIPS),--fips --any-glibc) $(if $(BASE_IMAGE),--base-image '$(BASE_IMAGE)') $(if $(ENVOY),--envoy '$(ENVOY)')
@@ -161,14 +161,16 @@ packages: gui ## Write .deb, .rpm, a tarball, an OCI image and the Helm chart to
 
 PUBLIC_KEY ?= packaging/release-key.pem
 PUBLISH = $(PYTHON) packaging/publish.py --packages '$(PACKAGES_DIR)' --public-key '$(PUBLIC_KEY)'
+RELEASED_ENVOY = $(TARGET)/envoy-release/$(ARCH)/envoy
 
 .PHONY: release-check
-release-check: ## Check that the last commit's tag, Cargo.toml, the chart and the changelog name one version.
+release-check: ## Check that the last commit's tag, Cargo.toml, the chart and the changelog name one version, and that Envoy's checksum is there.
 	@$(PUBLISH) check
 
 .PHONY: release
-release: ENVOY ?= $(IKADA_ENVOY)
-release: setup packages ## Write all files of a release: those of `make packages`, with the image of ikada-dp.
+release: ## Write all files of a release: those of `make packages`, with the Envoy that packaging/envoy.sha256 names. ENVOY=program takes another.
+	$(if $(ENVOY),,$(PUBLISH) --arch $(ARCH) --envoy '$(RELEASED_ENVOY)' envoy)
+	$(MAKE) packages ENVOY='$(or $(ENVOY),$(RELEASED_ENVOY))'
 
 .PHONY: sign
 sign: ## Sign the checksums of the packages with the private key in IKADA_SIGNING_KEY. It must belong to PUBLIC_KEY=packaging/release-key.pem.

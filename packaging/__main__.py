@@ -17,6 +17,7 @@ from pathlib import Path
 import archives
 import deb
 import dependencies
+import envoy
 import gui
 import oci
 import payload
@@ -95,7 +96,7 @@ def main() -> None:
         "--envoy",
         type=Path,
         metavar="FILE",
-        help="also write an image of ikada-dp, with this Envoy",
+        help="also write the package ikada-envoy and an image of ikada-dp, with this Envoy",
     )
     options = parser.parse_args()
     os.umask(0o022)
@@ -116,6 +117,8 @@ def main() -> None:
         gui.require_embedded(release)
         crates = dependencies.read(release)
         packages = payload.collect(release, crates)
+        if release.envoy:
+            packages.append(envoy.package(release, release.envoy))
         files = [dependencies.write_sbom(release, crates)]
         for name in options.formats:
             print(f"Writing {name}", flush=True)

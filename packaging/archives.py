@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 
 import payload
 from payload import Files, Package
-from release import CHAOS, CHART, ROOT, Release
+from release import CHART, PROGRAMS, ROOT, Release
 
 
 def write_tar(
@@ -71,7 +71,7 @@ def write_tarball(release: Release, packages: list[Package]) -> list[Path]:
     files: Files = {
         f"{name}/{path.removeprefix('usr/')}": content
         for package in packages
-        if package.name != CHAOS
+        if package.name in PROGRAMS
         for path, content in package.files.items()
     }
     files[f"{name}/share/doc/ikadactl/LICENSE"] = ROOT / "LICENSE"

@@ -7,12 +7,24 @@ from pathlib import Path
 
 import payload
 from payload import Files, Package
-from release import MAINTAINER, Release, output
+from release import ENVOY, MAINTAINER, Release, output
 
 RELOAD = "if [ -d /run/systemd/system ]; then\n  systemctl --system daemon-reload || true\nfi\n"
+LICENCE = (
+    "Licensed under the Apache License, Version 2.0. Its text is in\n"
+    "/usr/share/common-licenses/Apache-2.0.\n\n"
+)
+RECOMMENDED = {"ikada-dp": f"ca-certificates, nftables | iptables, {ENVOY}"}
 OVERRIDES = """\
 # CPU profiles and backtraces read the symbol table. The program has no debug information.
 {name}: unstripped-binary-or-object [usr/bin/{name}]
+"""
+ENVOY_OVERRIDES = """\
+# The program is packaged as it was given.
+{name}: unstripped-binary-or-object [usr/libexec/{name}/envoy]
+{name}: embedded-library * [usr/libexec/{name}/envoy]
+# Envoy's copyright notice has no year.
+{name}: copyright-without-copyright-notice
 """
 SERVICE_OVERRIDES = """\
 # The programs enable their units with systemctl, so deb-systemd-helper does not know the links
@@ -31,38 +43,42 @@ def documents(release: Release, package: Package) -> Files:
     name = package.name
     date = formatdate(release.time).replace("-0000", "+0000")
     changelog = (
-        f"{name} ({release.epoch_and_version}) stable; urgency=medium\n\n  * CHANGELOG.md in the "
-        f"source lists the changes.\n\n -- {MAINTAINER}  {date}\n"
+        f"{name} ({release.with_epoch(package.version)}) stable; urgency=medium\n\n"
+        f"  * CHANGELOG.md in the source lists the changes.\n\n -- {MAINTAINER}  {date}\n"
     )
     copyright = (
         f"Ikada, {release.homepage}\n\nCopyright {date.split()[3]} The Ikada authors\n\n"
-        "Licensed under the Apache License, Version 2.0. Its text is in\n"
-        "/usr/share/common-licenses/Apache-2.0.\n\n"
-        "THIRD-PARTY-NOTICES.gz has the licences of the libraries in the program.\n"
+        f"{LICENCE}THIRD-PARTY-NOTICES.gz has the licences of the libraries in the program.\n"
     )
+    overrides = OVERRIDES + SERVICE_OVERRIDES * package.has_service
+    if name == ENVOY:
+        copyright = (
+            "Envoy, https://www.envoyproxy.io\n\nCopyright The Envoy Project Authors\n\n"
+            f"{LICENCE}NOTICE says where the source and the licences of its libraries are.\n"
+        )
+        overrides = ENVOY_OVERRIDES
+
     return {
         f"usr/share/doc/{name}/changelog.gz": payload.compressed(changelog),
         f"usr/share/doc/{name}/copyright": copyright.encode(),
-        f"usr/share/lintian/overrides/{name}": (OVERRIDES + SERVICE_OVERRIDES * package.has_service)
-        .format(name=name)
-        .encode(),
+        f"usr/share/lintian/overrides/{name}": overrides.format(name=name).encode(),
     }
 
 
 def control(release: Release, package: Package, size: int) -> str:
-    depends = [f"libc6 (>= {release.glibc_version(package.name)})"]
-    depends += ["libgcc-s1"] if release.needs_library(package.name, "libgcc_s.so.1") else []
+    version = release.with_epoch(package.version)
+    depends = [f"libc6 (>= {release.glibc_version(package.program)})"]
+    depends += ["libgcc-s1"] if release.needs_library(package.program, "libgcc_s.so.1") else []
     depends += ["systemd"] if package.has_service else []
-    depends += {"ikada-cp": [f"ikadactl (= {release.epoch_and_version})"]}.get(package.name, [])
+    depends += {"ikada-cp": [f"ikadactl (= {version})"]}.get(package.name, [])
     fields = {
         "Package": package.name,
-        "Version": release.epoch_and_version,
+        "Version": version,
         "Architecture": release.architecture.debian,
         "Maintainer": MAINTAINER,
         "Installed-Size": str(size // 1024 + 1),
         "Depends": ", ".join(depends),
-        "Recommends": "ca-certificates"
-        + (", nftables | iptables" if package.name == "ikada-dp" else ""),
+        "Recommends": RECOMMENDED.get(package.name, "ca-certificates"),
         "Section": "net",
         "Priority": "optional",
         "Homepage": release.homepage,
@@ -107,10 +123,7 @@ def write(release: Release, packages: list[Package]) -> list[Path]:
         for name, script in scripts(package).items() if package.has_service else ():
             (meta / name).write_text(script)
             (meta / name).chmod(0o755)
-        file = (
-            release.work
-            / f"{package.name}_{release.package_version}_{release.architecture.debian}.deb"
-        )
+        file = release.work / f"{package.name}_{package.version}_{release.architecture.debian}.deb"
         output(
             "dpkg-deb",
             "--root-owner-group",

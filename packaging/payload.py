@@ -19,10 +19,13 @@ UNITS = "usr/lib/systemd/system"
 
 @dataclass(frozen=True)
 class Package:
-    # The name of the package and of its program.
     name: str
+    # It has no epoch.
+    version: str
     summary: str
     description: str
+    # The libraries that this file needs are the package's dependencies.
+    program: Path
     files: Files
 
     @property
@@ -59,7 +62,7 @@ TEXTS = {
     ),
     "ikada-dp": (
         "sidecar of the Ikada service mesh",
-        "This package runs Envoy beside an application. Install Envoy separately.",
+        "This package runs Envoy beside an application. ikada-envoy has an Envoy.",
     ),
     CHAOS: (
         "fault injector for the Ikada service mesh",
@@ -116,7 +119,16 @@ def collect(release: Release, crates: dict[str, dependencies.Crate]) -> list[Pac
             files |= {
                 f"usr/share/{name}/{file.relative_to(ROOT / 'deploy')}": file for file in monitoring
             }
-        packages.append(Package(name, summary, INTRODUCTION + description, files))
+        packages.append(
+            Package(
+                name=name,
+                version=release.package_version,
+                summary=summary,
+                description=INTRODUCTION + description,
+                program=release.programs / name,
+                files=files,
+            )
+        )
     return packages
 
 

@@ -1,4 +1,7 @@
-"""Checks, signs and uploads a release. docs/contribute/release.md has the steps."""
+"""Checks a release, gets its Envoy, and signs and uploads it.
+
+docs/contribute/release.md has the steps.
+"""
 
 import argparse
 import hashlib
@@ -9,7 +12,8 @@ import sys
 import tomllib
 from pathlib import Path
 
-from release import CHART, CHECKSUMS, ROOT, PackagingError, output
+import envoy
+from release import ARCHITECTURES, CHART, CHECKSUMS, ROOT, PackagingError, output
 
 SIGNATURE = f"{CHECKSUMS}.sig"
 KEY_VARIABLE = "IKADA_SIGNING_KEY"
@@ -31,6 +35,11 @@ def check(public_key: Path) -> None:
         problems.append(f'The changelog\'s first section must be "{VERSION} (YYYY-MM-DD)".')
     if not public_key.is_file():
         problems.append(f"The public key {public_key} is missing.")
+    try:
+        # The workflow builds for this architecture.
+        envoy.pinned_file(ARCHITECTURES["amd64"])
+    except PackagingError as error:
+        problems.append(str(error))
     if problems:
         raise PackagingError("\n  ".join([f"Cargo.toml has the version {VERSION}.", *problems]))
     print(f"The last commit is release {VERSION}.")
@@ -83,12 +92,20 @@ def upload(packages: Path, public_key: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("step", choices=("check", "sign", "upload"))
+    parser.add_argument("step", choices=("check", "envoy", "sign", "upload"))
     parser.add_argument("--packages", type=Path, required=True, metavar="DIR")
     parser.add_argument("--public-key", type=Path, required=True, metavar="FILE")
+    parser.add_argument("--arch", choices=ARCHITECTURES, default="amd64")
+    parser.add_argument("--envoy", type=Path, metavar="FILE", help="where the step envoy puts it")
+    parser.add_argument("--envoy-releases", default=envoy.RELEASES, metavar="URL")
     options = parser.parse_args()
     if options.step == "check":
         check(options.public_key)
+    elif options.step == "envoy":
+        if not options.envoy:
+            parser.error("the step envoy needs --envoy")
+        architecture = ARCHITECTURES[options.arch]
+        envoy.download(architecture, options.envoy_releases, options.envoy.absolute())
     elif options.step == "sign":
         sign(options.packages, options.public_key)
     else:

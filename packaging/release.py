@@ -13,6 +13,7 @@ ROOT = Path(__file__).resolve().parents[1]
 PROGRAMS = ("ikadactl", "ikada-cp", "ikada-dp")
 # It breaks clusters, so it is in no image and not in the tarball, which are installed as a whole.
 CHAOS = "ikada-chaos"
+ENVOY = "ikada-envoy"
 CHART = ROOT / "deploy/helm/ikada"
 CHECKSUMS = "SHA256SUMS"
 MAINTAINER = os.environ.get("MAINTAINER") or "Ikada maintainers <ikada@users.noreply.github.com>"
@@ -92,7 +93,7 @@ class Release:
     is_fips: bool
     # An OCI archive on which the container image is built.
     base_image: Path | None
-    # The Envoy of the proxy's image. Without one, that image is not written.
+    # Without an Envoy, its package and the proxy's image are not written.
     envoy: Path | None
 
     @staticmethod
@@ -159,12 +160,11 @@ class Release:
         """dpkg and rpm sort 1.0.0~dev before 1.0.0."""
         return self.version.replace("-", "~") + "+fips" * self.is_fips
 
-    @property
-    def epoch_and_version(self) -> str:
+    def with_epoch(self, version: str) -> str:
         """The epoch sorts every FIPS package after every ordinary one, so that no upgrade replaces
         it with one of those.
         """
-        return "1:" * self.is_fips + self.package_version
+        return "1:" * self.is_fips + version
 
     @property
     def tag(self) -> str:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import payload
 from payload import Files, Package
-from release import MAINTAINER, ROOT, Release, output
+from release import ENVOY, MAINTAINER, ROOT, Release, output
 
 RELOAD = "if [ -d /run/systemd/system ]; then\n  systemctl --system daemon-reload || true\nfi\n"
 
@@ -30,10 +30,10 @@ def file_list(name: str, files: Files) -> list[str]:
 
 
 def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
-    version = release.epoch_and_version
+    version = release.with_epoch(package.version)
     lines = [
         f"Name: {package.name}",
-        f"Version: {release.package_version}",
+        f"Version: {package.version}",
         "Release: 1",
         f"Summary: {package.summary[0].upper()}{package.summary[1:]}",
     ]
@@ -47,7 +47,7 @@ def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
     lines += ["Requires: systemd"] if package.has_service else []
     lines += {
         "ikada-cp": [f"Requires: ikadactl = {version}"],
-        "ikada-dp": ["Recommends: (nftables or iptables)"],
+        "ikada-dp": ["Recommends: (nftables or iptables)", f"Recommends: {ENVOY}"],
     }.get(package.name, [])
     lines += ["%description", package.description, "%install", f"cp -a '{staged}/.' %{{buildroot}}"]
     if package.has_service:

@@ -24,6 +24,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/tools
       - run: make release-check
+      # It downloads Envoy's own release, and fails unless that has the checksum in packaging/envoy.sha256.
       # As root, the target installs the system packages that it lacks.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make release
       - uses: actions/upload-artifact@v4

@@ -136,7 +136,7 @@ def table() -> dict[str, Target]:
         "packages": Target(packages()),
         "release-check": Target((GIT,)),
         "release": Target(
-            (*packages(), *VENV, program("nft", "nftables"), program("ip", "iproute2")),
+            (*packages(), program("curl"), program("nft", "nftables"), program("ip", "iproute2")),
             installs=True,
         ),
         "sign": Target((program("openssl"),)),

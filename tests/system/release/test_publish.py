@@ -1,5 +1,6 @@
 """Signs files as the release workflow does, and verifies them by the manual's commands."""
 
+import hashlib
 import re
 import shutil
 import sys
@@ -15,7 +16,12 @@ def new_key() -> str:
 
 
 def publish(step: str, folder: Path, key: str = "", source: Path = ROOT) -> str:
-    flags = (f"--packages={folder}", f"--public-key={folder}/release-key.pem")
+    flags = (
+        f"--packages={folder}",
+        f"--public-key={folder}/release-key.pem",
+        f"--envoy={folder}/envoy",
+        f"--envoy-releases=file://{folder}/releases",
+    )
     script = source / "packaging/publish.py"
     return run(sys.executable, script, *flags, step, env={"IKADA_SIGNING_KEY": key})
 
@@ -62,10 +68,39 @@ def test_a_wrong_key_or_a_changed_file_gives_no_signature(tmp_path, key):
     assert not (tmp_path / "SHA256SUMS.sig").exists()
 
 
+def copy_source(folder: Path) -> None:
+    """The copy has the version 1.2.3, and names no Envoy."""
+    shutil.copytree(ROOT / "packaging", folder / "packaging")
+    (folder / "Cargo.toml").write_text('[workspace.package]\nversion = "1.2.3"\n')
+    (folder / "packaging/envoy.sha256").write_text("# A comment.\n")
+
+
+def pin_envoy(source: Path, content: bytes) -> None:
+    checksum = hashlib.sha256(content).hexdigest()
+    (source / "packaging/envoy.sha256").write_text(f"{checksum}  envoy-1.2.0-linux-x86_64\n")
+
+
+def test_envoy_is_taken_only_with_its_checksum(tmp_path):
+    copy_source(tmp_path)
+    released = tmp_path / "releases/v1.2.0/envoy-1.2.0-linux-x86_64"
+    released.parent.mkdir(parents=True)
+    released.write_bytes(b"released")
+    with pytest.raises(Failure, match=r"envoy\.sha256 must have one line"):
+        publish("envoy", tmp_path, source=tmp_path)
+
+    pin_envoy(tmp_path, b"other")
+    with pytest.raises(Failure, match="does not have the checksum"):
+        publish("envoy", tmp_path, source=tmp_path)
+    assert not (tmp_path / "envoy").exists()
+
+    pin_envoy(tmp_path, b"released")
+    publish("envoy", tmp_path, source=tmp_path)
+    assert (tmp_path / "envoy").read_bytes() == b"released"
+
+
 @pytest.mark.usefixtures("key")
-def test_a_release_needs_its_tag_its_chart_and_a_date(tmp_path):
-    shutil.copytree(ROOT / "packaging", tmp_path / "packaging")
-    (tmp_path / "Cargo.toml").write_text('[workspace.package]\nversion = "1.2.3"\n')
+def test_a_release_needs_its_tag_its_chart_a_date_and_an_envoy(tmp_path):
+    copy_source(tmp_path)
     chart = tmp_path / "deploy/helm/ikada/Chart.yaml"
     chart.parent.mkdir(parents=True)
     chart.write_text("version: 1.2.3\nappVersion: 1.2.2\n")
@@ -74,10 +109,11 @@ def test_a_release_needs_its_tag_its_chart_and_a_date(tmp_path):
     git = ("git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.org")
     run(*git, "init")
     run(*git, "commit", "--allow-empty", "--message=release")
-    with pytest.raises(Failure, match=r"(?s)lacks the tag.*appVersion.*YYYY-MM-DD"):
+    with pytest.raises(Failure, match=r"(?s)lacks the tag.*appVersion.*YYYY-MM-DD.*envoy.sha256"):
         publish("check", tmp_path, source=tmp_path)
 
     run(*git, "tag", "v1.2.3")
+    pin_envoy(tmp_path, b"released")
     chart.write_text("version: 1.2.3\nappVersion: 1.2.3\n")
     changelog.write_text("# Changelog\n## 1.2.3 (2026-01-31)\n")
     assert "is release 1.2.3" in publish("check", tmp_path, source=tmp_path)
