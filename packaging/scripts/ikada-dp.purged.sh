@@ -1,5 +1,30 @@
 #!/bin/sh
-rm -rf /etc/ikada/dp /etc/ikada/redirect.yaml /etc/ikada/ansible-proxy.json /etc/ikada/ikada-dp.enabled
+# Only the files of `join` go. `ikada-dp leave` recognizes them in the same way.
+for variables in /etc/ikada/dp/*.env; do
+  proxy=${variables%.env}
+  if grep -qsxF "KUMA_CONTROL_PLANE_CA_CERT_FILE=$proxy.ca.pem" "$variables" && grep -q '^IKADA_CONTROL_PLANE_FOLLOW_NODES=' "$variables"; then
+    rm -f "$proxy.token" "$proxy.redis" "$proxy.ca.pem" "$proxy.yaml.orig" "$proxy.yaml" "$variables"
+  fi
+done
+for file in /etc/ikada/redirect.yaml /etc/systemd/system/*.d/ikada-dp-*.conf; do
+  if grep -qs '^# .ikada-dp join. wrote this file' "$file"; then
+    rm -f "$file"
+    rmdir "${file%/*}" 2> /dev/null || true
+  fi
+done
+rm -f /etc/ikada/ansible-proxy.json /etc/ikada/ikada-dp.enabled
 # A directory that is a mount point is emptied, and stays.
-rm -rf /var/lib/ikada-dp /var/lib/private/ikada-dp /var/log/ikada-dp /var/log/private/ikada-dp || true
-rmdir /etc/ikada 2> /dev/null || true
+rm -rf /var/lib/ikada-dp /var/lib/private/ikada-dp || true
+rmdir /etc/ikada/dp 2> /dev/null || true
+rmdir /etc/ikada /var/log/private/ikada-dp 2> /dev/null || true
+# systemd may have linked the logs to the private directory.
+if [ -L /var/log/ikada-dp ] && [ ! -e /var/log/ikada-dp ]; then
+  rm /var/log/ikada-dp
+fi
+rmdir /var/log/ikada-dp 2> /dev/null || true
+
+for kept in /etc/ikada/dp /etc/ikada/redirect.yaml /var/log/ikada-dp; do
+  if [ -e "$kept" ]; then
+    echo "$kept stays, because it may have your own data."
+  fi
+done
