@@ -26,7 +26,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The node {{ $labels.instance }} is behind, or has a hung disk or a doubtful clock.
+          summary: The node {{ $labels.instance }} is behind, or has a hung disk or an outvoted clock.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanodeunfit
 
       - alert: IkadaClusterDegraded
