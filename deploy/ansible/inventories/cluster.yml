@@ -3,6 +3,7 @@
 all:
   vars:
     ansible_user: root
+    ikada_cluster_production: true
 ikada_globals:
 ikada_zones:
   children:

@@ -6,6 +6,8 @@ ikada_cluster_is_global: false
 # The nodes of the global, if this cluster is one of its zones, and the zone's name.
 ikada_cluster_global_nodes: []
 ikada_cluster_zone: "{{ ikada_cluster_group | replace('_', '-') }}"
+# Whether a new cluster gets the production profile of `ikada-cp init --production`.
+ikada_cluster_production: false
 # More arguments of `ikada-cp init`, such as [--profile, wan].
 ikada_cluster_init: []
 # The address at which the other nodes reach this one. If it is empty, ikada-cp chooses it.

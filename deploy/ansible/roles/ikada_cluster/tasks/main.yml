@@ -44,6 +44,7 @@
       ansible.builtin.shell:
         cmd: >-
           ikada-cp init {{ '--global' if ikada_cluster_is_global else '-' if ikada_cluster_global_nodes else '' }}
+          {{ '--production' if ikada_cluster_production | bool else '' }}
           {{ (ikada_cluster_options + ikada_cluster_init) | map('quote') | join(' ') }} > /dev/null
         stdin: "{{ ikada_cluster_zone_token.stdout | default('') }}"
       register: ikada_cluster_created

@@ -7,7 +7,10 @@
 
 - name: Choose the packages
   vars:
-    ikada_install_names: "{{ (['ikadactl', 'ikada-cp'] if ikada_install_node else []) + (['ikada-dp'] if ikada_install_proxy else []) }}"
+    ikada_install_names: >-
+      {{ (['ikadactl', 'ikada-cp'] if ikada_install_node else [])
+         + (['ikada-dp'] if ikada_install_proxy else [])
+         + (['ikada-envoy'] if ikada_install_proxy and ikada_install_envoy_package | bool else []) }}
     ikada_install_patterns: >-
       {{ ikada_install_names | map('regex_replace', '$', '_*.deb' if ikada_install_apt.stat.exists else '-*.rpm') }}
     ikada_install_found: >-
