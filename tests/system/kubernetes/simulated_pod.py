@@ -112,6 +112,7 @@ class SimulatedPod:
         }
         env |= {
             "TMPDIR": "/dev/shm",
+            "IKADA_DATAPLANE_STATE_DIR": "/dev/shm/state",
             "KUMA_DATAPLANE_RUNTIME_TOKEN_PATH": self.token,
             "KUMA_DATAPLANE_RUNTIME_BINARY_PATH": ENVOY,
         }

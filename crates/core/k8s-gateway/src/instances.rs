@@ -34,6 +34,8 @@ use std::collections::BTreeSet;
 
 const CONTAINER: &str = "kuma-gateway";
 const TMP_VOLUME: &str = "tmp";
+/// It has the saved configuration with its private keys, so it is in memory.
+const STATE_VOLUME: &str = "state";
 /// The API server stores this for an instance without `replicas`, so it counts as unset.
 const DEFAULT_REPLICAS: i32 = 1;
 /// The annotation of a Deployment whose instance sets the number of its Pods.
@@ -73,6 +75,17 @@ fn with(given: &Labels, fixed: &[(&str, &str)]) -> Labels {
     let mut all = given.clone();
     all.extend(string_map(fixed));
     all
+}
+
+fn empty_volume(name: &str, medium: Option<&str>) -> Volume {
+    Volume {
+        name: name.to_owned(),
+        empty_dir: Some(EmptyDirVolumeSource {
+            medium: medium.map(str::to_owned),
+            size_limit: None,
+        }),
+        ..Volume::default()
+    }
 }
 
 struct Instance<'a> {
@@ -194,11 +207,15 @@ impl<'a> Instance<'a> {
     fn container(&self) -> Container {
         let mut container = self.container.clone();
         container.name = CONTAINER.to_owned();
-        container.volume_mounts = Some(vec![VolumeMount {
-            name: TMP_VOLUME.to_owned(),
-            mount_path: "/tmp".to_owned(),
+        let mount = |name: &str, path: &str| VolumeMount {
+            name: name.to_owned(),
+            mount_path: path.to_owned(),
             ..VolumeMount::default()
-        }]);
+        };
+        container.volume_mounts = Some(vec![
+            mount(TMP_VOLUME, "/tmp"),
+            mount(STATE_VOLUME, "/var/lib/ikada-dp"),
+        ]);
 
         let security = container.security_context.get_or_insert_default();
         let capabilities = security.capabilities.get_or_insert_default();
@@ -253,11 +270,10 @@ impl<'a> Instance<'a> {
             }),
             spec: Some(PodSpec {
                 containers: vec![self.container()],
-                volumes: Some(vec![Volume {
-                    name: TMP_VOLUME.to_owned(),
-                    empty_dir: Some(EmptyDirVolumeSource::default()),
-                    ..Volume::default()
-                }]),
+                volumes: Some(vec![
+                    empty_volume(TMP_VOLUME, None),
+                    empty_volume(STATE_VOLUME, Some("Memory")),
+                ]),
                 security_context: Some(PodSecurityContext {
                     sysctls: Some(vec![low_ports]),
                     fs_group: given.spec.security_context.fs_group,

@@ -5,7 +5,7 @@
 
 use crate::{
     Context, InjectError, Injector, PROGRAM, Plan,
-    containers::{read_only_mount, variable},
+    containers::{read_only_mount, state_mount, variable},
     json::{field, fields, list_field},
     patches, repairs,
     resources::workers,
@@ -56,6 +56,12 @@ impl Injector {
         }
         list_field(spec_json, "initContainers").splice(..0, added);
         list_field(spec_json, "volumes").extend(plan.volumes.iter().map(|volume| json!(volume)));
+        for name in &self.settings.image_pull_secrets {
+            let secrets = list_field(spec_json, "imagePullSecrets");
+            if secrets.iter().all(|secret| secret["name"] != *name) {
+                secrets.push(json!({"name": name}));
+            }
+        }
 
         let metadata = field(&mut pod, "metadata");
         *field(field(metadata, "labels"), MESH.key) = plan.mesh.into();
@@ -111,6 +117,7 @@ fn patched_sidecar(
     if !CONCURRENCY.is_set(annotations) {
         follow_cpu_limit(&unpatched, &mut sidecar);
     }
+    list_field(&mut sidecar, "volumeMounts").push(json!(state_mount()));
     for (name, value) in &plan.own_variables {
         if !variable_names(&sidecar).any(|present| present == *name) {
             list_field(&mut sidecar, "env").push(json!(variable(name, value)));

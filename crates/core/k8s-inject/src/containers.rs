@@ -6,6 +6,12 @@ use k8s_openapi::{
 };
 
 pub const PULL_POLICY: &str = "IfNotPresent";
+/// The volume from which a restarted proxy reads its saved configuration.
+pub const STATE_VOLUME: &str = "ikada-dp-state";
+/// The variable that names the state directory.
+pub const STATE_VARIABLE: &str = "IKADA_DATAPLANE_STATE_DIR";
+/// It is below [`state_mount`], because only a directory that the proxy creates is private.
+pub const STATE_DIRECTORY: &str = "/var/lib/ikada-dp/state";
 
 pub fn variable(name: &str, value: impl ToString) -> EnvVar {
     EnvVar {
@@ -22,6 +28,27 @@ pub fn tmp_volume(name: &str) -> Volume {
             size_limit: Some(Quantity("10M".to_owned())),
             ..Default::default()
         }),
+        ..Default::default()
+    }
+}
+
+/// The saved configuration has private keys, so it stays in memory. It outlives a container, but
+/// not its Pod.
+pub fn state_volume() -> Volume {
+    Volume {
+        name: STATE_VOLUME.to_owned(),
+        empty_dir: Some(EmptyDirVolumeSource {
+            medium: Some("Memory".to_owned()),
+            size_limit: Some(Quantity("128Mi".to_owned())),
+        }),
+        ..Default::default()
+    }
+}
+
+pub fn state_mount() -> VolumeMount {
+    VolumeMount {
+        name: STATE_VOLUME.to_owned(),
+        mount_path: "/var/lib/ikada-dp".to_owned(),
         ..Default::default()
     }
 }

@@ -14,6 +14,7 @@ pub struct Settings {
     pub(crate) init_container: Init,
     pub(crate) validation_container: Init,
     pub(crate) container_patches: Vec<String>,
+    pub(crate) image_pull_secrets: Vec<String>,
     pub(crate) cni_enabled: bool,
     pub(crate) virtual_probes_enabled: bool,
     pub(crate) virtual_probes_port: u16,

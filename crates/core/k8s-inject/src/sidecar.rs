@@ -2,7 +2,9 @@
 
 use crate::{
     InjectError, Injector, Plan, SIDECAR,
-    containers::{PULL_POLICY, read_only_mount, tmp_mount, variable},
+    containers::{
+        PULL_POLICY, STATE_DIRECTORY, STATE_VARIABLE, read_only_mount, tmp_mount, variable,
+    },
     resources::workers,
     settings::ProbeTiming,
 };
@@ -246,7 +248,7 @@ impl Injector {
     }
 
     /// The container of a proxy that has a Pod of its own, without a name and without mounts. It
-    /// needs a `/tmp` that it can write.
+    /// needs a `/tmp` that it can write, and a volume at `/var/lib/ikada-dp`.
     ///
     /// # Errors
     /// An annotation is not valid, or the settings have no image.
@@ -260,6 +262,9 @@ impl Injector {
         let env = container.env.get_or_insert_default();
         env.retain(|variable| !variable.name.starts_with("KUMA_DNS_"));
         env.push(variable("KUMA_DNS_ENABLED", false));
+        if env.iter().all(|variable| variable.name != STATE_VARIABLE) {
+            env.push(variable(STATE_VARIABLE, STATE_DIRECTORY));
+        }
         Ok(container)
     }
 

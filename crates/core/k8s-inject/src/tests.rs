@@ -167,6 +167,44 @@ fn unknown_fields_survive_in_probes_mounts_and_container_patches() {
 }
 
 #[test]
+fn the_state_directory_is_in_memory_whatever_a_patch_does_to_the_mounts() {
+    let replacement = json!([{"op": "replace", "path": "/volumeMounts", "value": "[]"}]);
+    let pod = pod(json!({"kuma.io/container-patches": "p"}));
+
+    let injected = injector(&[]).inject_json(&pod, &patched(replacement));
+
+    let injected = injected.unwrap().unwrap();
+    let sidecar = sidecar_in(&injected).unwrap();
+    let named = |list: &Value, name: &Value| {
+        let found = list.items().iter().find(|item| item["name"] == *name);
+        found.unwrap().clone()
+    };
+    let directory = named(&sidecar["env"], &json!("IKADA_DATAPLANE_STATE_DIR"));
+    let mount = &sidecar["volumeMounts"][0];
+    let volume = named(&injected["spec"]["volumes"], &mount["name"]);
+    assert!(
+        directory["value"]
+            .text()
+            .starts_with(mount["mountPath"].text())
+    );
+    assert_eq!(volume["emptyDir"]["medium"], "Memory");
+}
+
+#[test]
+fn a_pod_keeps_its_pull_secrets_and_gets_those_of_the_settings_once() {
+    let injector = injector(&[("RUNTIME_KUBERNETES_INJECTOR_IMAGE_PULL_SECRETS", "own,mesh")]);
+    let mut pod = pod(json!({}));
+    pod["spec"]["imagePullSecrets"] = json!([{"name": "own"}]);
+
+    let injected = injector.inject_json(&pod, &context(json!({})));
+
+    assert_eq!(
+        injected.unwrap().unwrap()["spec"]["imagePullSecrets"],
+        json!([{"name": "own"}, {"name": "mesh"}])
+    );
+}
+
+#[test]
 fn a_pod_overrides_the_resources_of_its_namespace() {
     let namespace = context(
         json!({"ikada.io/sidecar-cpu-limit": "3500m", "ikada.io/sidecar-memory-limit": "32Mi"}),

@@ -166,7 +166,7 @@ impl ControlPlaneLink {
             Some(previous) => previous.close(),
             None => {}
         }
-        tracing::info!(node = next.address.url(), "connected to the control plane");
+        tracing::debug!(node = next.address.url(), "opened a connection to a node");
         self.connected.notify_one();
     }
 

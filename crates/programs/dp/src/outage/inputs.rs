@@ -64,6 +64,10 @@ fn identity_of(token: &str) -> String {
         return fingerprint(token);
     };
     claims.retain(|name, _| !PASSING_CLAIMS.contains(&name.as_str()));
+    // The token of a Pod has one more time, which changes whenever the kubelet renews it.
+    if let Some(serde_json::Value::Object(binding)) = claims.get_mut("kubernetes.io") {
+        binding.retain(|name, _| name != "warnafter");
+    }
     fingerprint(&serde_json::Value::Object(claims).to_string())
 }
 
@@ -144,5 +148,27 @@ impl Inputs {
         ];
         all.into_iter()
             .find_map(|(differs, difference)| differs.then_some(difference))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+    use serde_json::json;
+
+    fn identity_of_pod(uid: &str, issued: u64) -> String {
+        let binding = json!({"pod": {"name": "web", "uid": uid}, "warnafter": issued + 3607});
+        let claims = json!({"iat": issued, "jti": issued.to_string(), "kubernetes.io": binding});
+        identity_of(&format!(
+            "e30.{}.c2ln",
+            URL_SAFE_NO_PAD.encode(claims.to_string())
+        ))
+    }
+
+    #[test]
+    fn a_pod_keeps_its_identity_when_the_kubelet_renews_its_token() {
+        assert_eq!(identity_of_pod("1", 1000), identity_of_pod("1", 4000));
+        assert_ne!(identity_of_pod("1", 1000), identity_of_pod("2", 1000));
     }
 }

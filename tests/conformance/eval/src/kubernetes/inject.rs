@@ -1,7 +1,9 @@
 //! The function `inject`.
 
 use super::Case;
-use ikada_k8s_inject::{Context, Injector, OWN_TOKEN_VOLUME, Settings, may_precede_mesh, mesh_of};
+use ikada_k8s_inject::{
+    Context, Injector, OWN_TOKEN_VOLUME, STATE_VOLUME, Settings, may_precede_mesh, mesh_of,
+};
 use ikada_k8s_workloads::{decode, decode_metadata};
 use serde_json::{Value, json};
 
@@ -55,16 +57,16 @@ pub fn inject(case: &Case) -> anyhow::Result<Value> {
     };
     Ok(injector.inject(&decoded, pod, &context).map_or_else(
         |error| json!({"error": error.to_string()}),
-        |injected| injected.map_or_else(|| pod.clone(), without_own_token),
+        |injected| injected.map_or_else(|| pod.clone(), without_own_volumes),
     ))
 }
 
-/// Leaves out a deliberate difference: in Kuma, the sidecar of a Pod that mounts no service account
-/// token gets none, and so never starts.
-fn without_own_token(mut pod: Value) -> Value {
+/// Leaves out two deliberate differences. In Kuma, the sidecar of a Pod that mounts no service
+/// account token gets none, and so never starts. It also saves no configuration.
+fn without_own_volumes(mut pod: Value) -> Value {
     let remove = |list: Option<&mut Value>| {
         if let Some(Value::Array(items)) = list {
-            items.retain(|item| item["name"] != OWN_TOKEN_VOLUME);
+            items.retain(|item| item["name"] != OWN_TOKEN_VOLUME && item["name"] != STATE_VOLUME);
         }
     };
     remove(pod.pointer_mut("/spec/volumes"));
