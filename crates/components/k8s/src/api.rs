@@ -1,7 +1,7 @@
 //! Calls the API server. Objects are JSON, so that fields which this version does not know survive.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::{error::Error, fmt::Display, path::Path, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -278,11 +278,27 @@ impl Api {
     }
 
     /// Succeeds also if there is no such object.
-    pub async fn delete(&self, c: Collection, namespace: &str, name: &str) -> Result<(), ApiError> {
+    ///
+    /// With a `version`, it fails with 409 if the object has changed since. Somebody else may have
+    /// created another object of that name.
+    pub async fn delete(
+        &self,
+        c: Collection,
+        namespace: &str,
+        name: &str,
+        version: Option<&str>,
+    ) -> Result<(), ApiError> {
         let Ok(path) = c.object_path(namespace, name) else {
             return Ok(());
         };
-        match self.call("DELETE", path, None).await {
+
+        let options = json!({
+            "apiVersion": "v1",
+            "kind": "DeleteOptions",
+            "preconditions": {"resourceVersion": version},
+        });
+        let body = version.map(|_| (JSON, &options));
+        match self.call("DELETE", path, body).await {
             Err(e) if !e.is(404) => Err(e),
             _ => Ok(()),
         }

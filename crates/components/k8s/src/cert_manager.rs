@@ -63,7 +63,7 @@ impl Drop for Pending<'_> {
         let namespace = self.client.namespace.clone();
         let name = self.name.clone();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { api.delete(REQUESTS, &namespace, &name).await });
+            runtime.spawn(async move { api.delete(REQUESTS, &namespace, &name, None).await });
         }
     }
 }
@@ -75,7 +75,8 @@ async fn sweep(api: Api, namespace: String) -> Result<(), ApiError> {
         if created.is_ok_and(|created| {
             now().seconds() - created.seconds() > ABANDONED.as_secs().cast_signed()
         }) {
-            api.delete(REQUESTS, &namespace, &metadata.name).await?;
+            api.delete(REQUESTS, &namespace, &metadata.name, None)
+                .await?;
         }
     }
     Ok(())

@@ -187,7 +187,7 @@ mod tests {
         let (address, seen) = server(&[429, 200, 503, 200]).await;
         let api = connect(json!({"server": format!("http://{address}")})).await;
         assert!(api.get(NAMESPACES, "", "shop").await.unwrap().is_some());
-        let failure = api.delete(NAMESPACES, "", "shop").await.unwrap_err();
+        let failure = api.delete(NAMESPACES, "", "shop", None).await.unwrap_err();
         assert!(failure.is(503));
         assert_eq!(seen.lock().len(), 3);
     }

@@ -203,8 +203,21 @@ impl Writer {
             if i == WRITES_PER_PLAN {
                 return objects.touch(id);
             }
-            match api.delete(collection(id.of), &id.namespace, &id.name).await {
+            let Some(version) = objects
+                .get(id)
+                .map(|it| it.metadata.resource_version.clone())
+            else {
+                continue;
+            };
+
+            let of = collection(id.of);
+            match api
+                .delete(of, &id.namespace, &id.name, Some(&version))
+                .await
+            {
                 Ok(()) => objects.remove(id),
+                // The watch brings the newer object, which may not be a generated one.
+                Err(error) if error.is(409) => {}
                 Err(error) => {
                     self.fail(leader, objects, id, &error);
                     if matches!(error, ApiError::Unreachable(_)) {

@@ -56,7 +56,8 @@ enum Call {
     Create(Value),
     Replace(Value),
     Merge(Value),
-    Delete,
+    /// It has the version of the copy.
+    Delete(String),
 }
 
 #[derive(Default)]
@@ -169,7 +170,7 @@ impl State {
                     (wanted != *digest).then_some((Call::Replace(object), wanted))
                 }
                 None => (*is_ours && leader.runtime.is_store_complete(world))
-                    .then(|| (Call::Delete, "deleted".to_owned())),
+                    .then(|| (Call::Delete(version.clone()), "deleted".to_owned())),
             },
             Some(Seen::Source { key, uid, status }) if id.collection != SECRETS => {
                 let stored = world
@@ -324,7 +325,10 @@ impl Mirror {
                 .merge(*collection, namespace, name, patch)
                 .await
                 .map(drop),
-            Call::Delete => api.delete(*collection, namespace, name).await,
+            Call::Delete(version) => {
+                api.delete(*collection, namespace, name, Some(version))
+                    .await
+            }
         };
         match result {
             Err(error) if is_final(&error) => {
