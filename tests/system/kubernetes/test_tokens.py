@@ -128,6 +128,16 @@ class TestTokens:
         with running_sidecar(node, tokens["own"]):
             wait_until(lambda: has_acked_listeners(node))
 
+    def test_a_node_that_restarts_without_the_api_server_accepts_a_running_pod(self, node, tokens):
+        def connections() -> int:
+            return sidecar.log.read_text().count("connected to the control plane")
+
+        with running_sidecar(node, tokens["own"]) as sidecar:
+            wait_until(lambda: has_acked_listeners(node))
+            before = connections()
+            node.kill_and_restart()
+            wait_until(lambda: connections() > before, "the sidecar is connected again")
+
     @pytest.mark.parametrize("name", ["other-audience", "wrong-signature"])
     def test_a_wrong_token_is_rejected_without_the_api_server(self, kubernetes, node, tokens, name):
         kubernetes.api_server.kill()

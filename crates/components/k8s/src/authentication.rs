@@ -2,7 +2,8 @@
 //!
 //! While the API server does not answer, a token counts if one of the cluster's public keys has
 //! signed it for the API server. That cannot show that the Pod still exists, but the token opens
-//! only the stored resource that has the Pod's uid.
+//! only the stored resource that has the Pod's uid. A node saves these keys, so that it also has
+//! them if it restarts meanwhile.
 
 use crate::{Api, ApiError, Collection};
 use async_trait::async_trait;
@@ -13,10 +14,12 @@ use ikada_pki::token::unverified_claims;
 use ikada_proxies::{AuthError, Pod, PodAuthenticator};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewStatus, UserInfo};
 use parking_lot::Mutex;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeSet, HashMap},
+    io,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -27,6 +30,8 @@ use tokio::{
 
 const TOKEN_REVIEWS: Collection =
     Collection::new("authentication.k8s.io/v1", "TokenReview", "tokenreviews");
+/// The file of the data directory that has [`SavedKeys`].
+const KEYS_FILE: &str = "kubernetes-keys.json";
 /// How long an accepted token is not reviewed again, and how long the public keys are used before
 /// they are read again.
 const ACCEPTED_FOR: Duration = Duration::from_secs(600);
@@ -102,6 +107,37 @@ struct Discovery {
 #[derive(Default, Deserialize)]
 struct KeySet {
     keys: Vec<Value>,
+}
+
+/// What verifies a token without the API server. None of it is secret.
+#[derive(Default, Deserialize, Serialize)]
+struct SavedKeys {
+    keys: Vec<Value>,
+    audiences: BTreeSet<String>,
+}
+
+impl SavedKeys {
+    /// A file that cannot be read counts as empty, and the next answer of the API server replaces
+    /// it.
+    fn read(file: &Path) -> SavedKeys {
+        let bytes = std::fs::read(file).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    async fn write(&self, file: &Path) -> io::Result<()> {
+        let bytes = serde_json::to_vec(self)?;
+        if tokio::fs::read(file).await.is_ok_and(|old| old == bytes) {
+            return Ok(());
+        }
+
+        let unfinished = file.with_extension("new");
+        tokio::fs::write(&unfinished, bytes).await?;
+        tokio::fs::rename(unfinished, file).await
+    }
+}
+
+fn public_keys(jwks: &[Value]) -> Arc<Vec<PublicKey>> {
+    Arc::new(jwks.iter().filter_map(PublicKey::from_jwk).collect())
 }
 
 #[derive(Default)]
@@ -183,16 +219,26 @@ fn reviewed_pod(status: &TokenReviewStatus) -> Answer {
 /// Authenticates the Pods of one cluster.
 pub struct ServiceAccounts {
     api: Api,
+    keys_file: PathBuf,
     state: Mutex<State>,
     reviews: Semaphore,
     wants_keys: Notify,
 }
 
 impl ServiceAccounts {
-    pub fn new(api: Api) -> Arc<ServiceAccounts> {
+    pub fn new(api: Api, data_dir: &Path) -> Arc<ServiceAccounts> {
+        let keys_file = data_dir.join(KEYS_FILE);
+        let saved = SavedKeys::read(&keys_file);
+        let state = State {
+            keys: public_keys(&saved.keys),
+            audiences: saved.audiences,
+            ..State::default()
+        };
+
         Arc::new(ServiceAccounts {
             api,
-            state: Mutex::default(),
+            keys_file,
+            state: Mutex::new(state),
             reviews: Semaphore::new(MAX_REVIEWS),
             wants_keys: Notify::new(),
         })
@@ -232,12 +278,27 @@ impl ServiceAccounts {
             .await?;
         let discovery: Discovery = lenient::read(&discovery);
         let set: KeySet = lenient::read(&self.api.get_path("/openid/v1/jwks").await?);
-        let mut state = self.state.lock();
-        state.keys = Arc::new(set.keys.iter().filter_map(PublicKey::from_jwk).collect());
-        state.keys_read_at = Some(Instant::now());
-        // The issuer is the default audience. The first review names the real ones.
-        if state.audiences.is_empty() {
-            state.audiences.extend(discovery.issuer);
+
+        let saved = {
+            let mut state = self.state.lock();
+            state.keys = public_keys(&set.keys);
+            state.keys_read_at = Some(Instant::now());
+            // The issuer is the default audience. The first review names the real ones.
+            if state.audiences.is_empty() {
+                state.audiences.extend(discovery.issuer);
+            }
+            SavedKeys {
+                keys: set.keys,
+                audiences: state.audiences.clone(),
+            }
+        };
+
+        if let Err(error) = saved.write(&self.keys_file).await {
+            tracing::warn!(
+                file = %self.keys_file.display(),
+                %error,
+                "cannot save the cluster's public keys"
+            );
         }
         Ok(())
     }
@@ -252,10 +313,13 @@ impl ServiceAccounts {
         let status = review.status.unwrap_or_default();
         let answer = reviewed_pod(&status);
         if answer.is_ok() {
-            self.state
-                .lock()
-                .audiences
-                .extend(status.audiences.unwrap_or_default());
+            let mut state = self.state.lock();
+            for audience in status.audiences.unwrap_or_default() {
+                // The next read of the keys saves it.
+                if state.audiences.insert(audience) {
+                    self.wants_keys.notify_one();
+                }
+            }
         }
         Ok(answer)
     }

@@ -210,12 +210,12 @@ impl Formation {
     }
 
     /// Puts a token into the Secret unless it has a good one. `unpublished` keeps a token that
-    /// could not be written, since their number is limited.
+    /// could not be written, since their number is limited. Returns the id of the Secret's token.
     async fn publish_token(
         &self,
         node: &ClusterNode,
         unpublished: &mut Option<NewToken>,
-    ) -> Result<()> {
+    ) -> Result<String> {
         let secret: Secret = self.get(SECRETS, &self.secret_name()).await?;
         let tokens = node.join_tokens().await?;
         let is_usable = |id: &str| tokens.iter().any(|token| token.id == id && !token.spent);
@@ -224,10 +224,10 @@ impl Formation {
             .is_some_and(|time| time > unix_seconds());
         if is_fresh
             && field(&secret, TOKEN).is_some()
-            && field(&secret, TOKEN_ID).is_some_and(|id| is_usable(&id))
+            && let Some(id) = field(&secret, TOKEN_ID).filter(|id| is_usable(id))
         {
             *unpublished = None;
-            return Ok(());
+            return Ok(id);
         }
         let token = match unpublished.take().filter(|token| is_usable(&token.info.id)) {
             Some(token) => token,
@@ -249,10 +249,11 @@ impl Formation {
             (RENEW_AT, renew_at.to_string()),
         ];
         keys.extend(values.map(|(key, value)| (key.to_owned(), Some(value))));
+        let id = token.info.id.clone();
         *unpublished = Some(token);
         self.write(&secret, keys).await?;
         *unpublished = None;
-        Ok(())
+        Ok(id)
     }
 
     /// Puts the CA that proxies or zones must trust into a ConfigMap, which the chart also creates
@@ -278,6 +279,8 @@ impl Formation {
         let store = node.store();
         let mut leads = store.leadership();
         let mut checked = None::<Instant>;
+        let mut published_ca = None;
+        let mut published_token = String::new();
         let mut unpublished = None;
         let mut logged = String::new();
         loop {
@@ -323,12 +326,19 @@ impl Formation {
             if is_silent && let Err(error) = self.remove_surplus(&node).await {
                 tracing::debug!("cannot remove the members beyond `replicas`: {error:#}");
             }
-            if is_silent || checked.is_none_or(|at| at.elapsed() > CHECK_INTERVAL) {
+            let ca = ca_pem();
+            let is_due = checked.is_none_or(|at| at.elapsed() > CHECK_INTERVAL);
+            // A new peer CA ends all join tokens.
+            let tokens = node.join_tokens().await;
+            let is_revoked = tokens.is_ok_and(|all| all.iter().all(|it| it.id != published_token));
+            if is_silent || is_due || is_revoked || ca != published_ca {
                 let result = self
                     .publish_token(&node, &mut unpublished)
                     .await
+                    .map(|id| published_token = id)
                     .context("cannot publish the join token");
-                let result = result.and(self.publish_ca(ca_pem()).await);
+                let result = result.and(self.publish_ca(ca.clone()).await);
+                published_ca = ca;
                 checked = result.is_ok().then(Instant::now);
                 let error = result
                     .err()

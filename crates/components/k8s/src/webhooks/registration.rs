@@ -12,7 +12,7 @@ use crate::{
     watch::{self, Update, Watch},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_k8s_annotations::{INJECTION, MESH, ZONE_PROXY_TYPE};
+use ikada_k8s_annotations::{GATEWAY, INJECTED, INJECTION, MESH, ZONE_PROXY_TYPE};
 use ikada_k8s_resources::{Metadata, lenient, metadata::set_annotation};
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use serde_json::{Value, json};
@@ -35,6 +35,8 @@ const SELF_SUBJECT_REVIEWS: Collection = Collection::new(
 );
 /// Keeps two control planes that claim one configuration from overloading the API server.
 const PAUSE: Duration = Duration::from_millis(200);
+/// How often the leader compares its CAs with those that it has registered. That makes no call.
+const CA_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Kubernetes' namespace controller and garbage collector. The webhooks would reject nothing that
 /// they do, and a namespace must be deletable while no node answers.
@@ -62,6 +64,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
     );
     let on = label(INJECTION.key, "In", &["enabled", "true"]);
     let off = label(INJECTION.key, "NotIn", &["enabled", "true"]);
+    let not_disabled = label(INJECTION.key, "NotIn", &["disabled", "false", "no"]);
     let unreviewed: Vec<String> = user
         .iter()
         .chain(&COLLECTORS)
@@ -121,7 +124,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
                 Webhook::Inject,
                 create,
                 &[&on, &not_system],
-                &[],
+                &[&not_disabled],
                 None,
             ),
             hook(
@@ -142,9 +145,12 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
             ),
         ];
     }
-    let new_labels = "request.operation == 'CREATE' || has(object.metadata.labels) && \
-                      (!has(oldObject.metadata.labels) || object.metadata.labels != \
-                      oldObject.metadata.labels)";
+    let new_labels_of_proxy = format!(
+        "has(object.metadata.annotations) && ('{INJECTED}' in object.metadata.annotations || \
+         '{GATEWAY}' in object.metadata.annotations && object.metadata.annotations['{GATEWAY}'] \
+         == 'builtin') && (request.operation == 'CREATE' || has(object.metadata.labels) && \
+         (!has(oldObject.metadata.labels) || object.metadata.labels != oldObject.metadata.labels))"
+    );
     let of_the_mesh = format!(
         "{not_own} && (request.operation == 'DELETE' ? oldObject : \
          object).type.startsWith('system.kuma.io/')"
@@ -164,7 +170,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
             write,
             &[&exists(INJECTION.key), &not_system],
             &[],
-            Some(new_labels),
+            Some(&new_labels_of_proxy),
         ),
         hook(
             "secrets",
@@ -264,7 +270,31 @@ async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiErro
     Ok(())
 }
 
+/// Registers the webhooks again whenever a rotation changes the CAs of their server.
+async fn follow_ca(leader: &Leader) {
+    let mut registered = pem(&leader.runtime.webhook_ca).await;
+    loop {
+        tokio::time::sleep(CA_INTERVAL).await;
+        let current = pem(&leader.runtime.webhook_ca).await;
+        if current == registered {
+            continue;
+        }
+
+        for collection in [MUTATING, VALIDATING] {
+            retry("register the webhooks", || register(leader, collection)).await;
+        }
+        registered = current;
+    }
+}
+
 pub async fn run(leader: &Leader) {
+    tokio::select! {
+        () = follow_configurations(leader) => {}
+        () = follow_ca(leader) => {}
+    }
+}
+
+async fn follow_configurations(leader: &Leader) {
     let fields = format!(
         "metadata.name={}",
         leader.runtime.settings.webhook_configuration

@@ -265,7 +265,7 @@ impl Node {
                 .is_some_and(|it| it.may_configure_proxies(world))
         });
 
-        let accounts = ServiceAccounts::new(api.clone());
+        let accounts = ServiceAccounts::new(api.clone(), &self.config.data_dir);
         let stop = self.stop.clone();
         services.proxies.authenticate_pods(accounts.clone());
         self.tracker
