@@ -1,5 +1,6 @@
 """The preflight keeps or reports the fields of Kuma's objects, as an API server returns them."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from .objects import SYSTEM
 
 pytestmark = pytest.mark.sandbox
 
+BALANCER_ID = "kubernetes.digitalocean.com/load-balancer-id"
 RANGES = ["192.0.2.0/24"]
 POOL = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "pool", "operator": "Exists"}]}]}
 NODE_AFFINITY = {"requiredDuringSchedulingIgnoredDuringExecution": POOL}
@@ -63,6 +65,11 @@ def report(kubernetes: Kubernetes) -> str:
         *program("ingress", {"kuma.io/ingress": "enabled"}, {"TOKEN": "unprintable"}, balancer),
         manifest("networking.k8s.io/v1", "NetworkPolicy", "only-kuma", SYSTEM, spec={}),
     )
+    service = ("-n", SYSTEM, "service/kuma-ingress")
+    applied = {"metadata": {"annotations": {"cloud.invalid/size": "large"}}}
+    last_applied = f"kubectl.kubernetes.io/last-applied-configuration={json.dumps(applied)}"
+    annotations = (last_applied, "cloud.invalid/size=large", f"{BALANCER_ID}=1111")
+    kubernetes.kubectl("annotate", "--overwrite", *service, *annotations)
     return preflight(kubernetes, with_report=True)
 
 
@@ -98,6 +105,13 @@ def test_the_ingress_keeps_its_source_ranges(installed):
     service = installed.get("service/ikada-ingress", "-n", SYSTEM)
 
     assert service["spec"]["loadBalancerSourceRanges"] == RANGES
+
+
+def test_the_ingress_does_not_claim_kumas_load_balancer(installed, report):
+    service = installed.get("service/ikada-ingress", "-n", SYSTEM)
+
+    assert service["metadata"]["annotations"] == {"cloud.invalid/size": "large"}
+    assert f"service/kuma-ingress: {BALANCER_ID}" in report
 
 
 @pytest.mark.parametrize("name", ["statefulset/ikada-control-plane", "deployment/ikada-ingress"])

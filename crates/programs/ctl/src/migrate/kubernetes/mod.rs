@@ -1,5 +1,6 @@
 //! `takeover`: replaces a Kuma on Kubernetes in place. It reaches the cluster through `kubectl`.
 
+mod balancer;
 mod cluster;
 mod compare;
 mod finish;
@@ -151,11 +152,11 @@ impl Findings {
 
 async fn preflight(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
     let mut findings = Findings::default();
-    let mut values = values::of(kuma, &mut findings);
+    let release = Release::of(cluster, kuma)?;
+    let mut values = values::of(kuma, release.as_ref(), &mut findings);
     let objects = resources::read(cluster)?;
     resources::examine(kuma, &objects, &mut findings).await;
     values::add_gateways(&mut values, &objects, &mut findings);
-    let release = Release::of(cluster, kuma)?;
     for policy in cluster.list::<cluster::Data>(&["networkpolicies"])? {
         findings.differs(
             "These NetworkPolicies must give app=ikada-control-plane the access that Kuma has",

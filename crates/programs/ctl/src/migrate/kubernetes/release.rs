@@ -10,7 +10,7 @@ use crate::base::lenient;
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
-use ikada_model::{JsonExt, yaml};
+use ikada_model::{JsonExt, Labels, yaml};
 use serde_json::Value;
 use std::io::Read;
 
@@ -67,8 +67,10 @@ fn in_use(kuma: &Kuma, document: &str) -> Option<String> {
         || part.starts_with("-control-plane")
         || part.starts_with("-cni")
         || name == kuma.service_name();
-    let is_kumas =
-        kind.ends_with("WebhookConfiguration") || (OF_PROGRAMS.contains(&kind) && is_program);
+    // A parent chart may have the webhooks of other programs.
+    let is_webhook = kind.ends_with("WebhookConfiguration")
+        && (part.starts_with("-admission") || part.starts_with("-validating"));
+    let is_kumas = is_webhook || (OF_PROGRAMS.contains(&kind) && is_program);
     (!is_kumas).then(|| format!("{kind} {name}"))
 }
 
@@ -102,6 +104,15 @@ impl Release {
         self.record["manifest"].text().split(SEPARATOR)
     }
 
+    /// The annotations that the release has given to one of its Services.
+    pub fn service_annotations(&self, name: &str) -> Labels {
+        let mut objects = self.documents().filter_map(|text| yaml::parse(text).ok());
+        let service = objects.find(|it| it["kind"] == "Service" && it["metadata"]["name"] == name);
+        lenient::read::<Data>(&service.unwrap_or_default())
+            .metadata
+            .annotations
+    }
+
     /// The objects that must outlive the release.
     pub fn in_use(&self, kuma: &Kuma) -> Vec<String> {
         let documents = self.documents();
@@ -126,6 +137,23 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn the_annotations_of_a_service_are_read_from_the_manifest() {
+        let manifest = "kind: Deployment\nmetadata: {name: a, annotations: {of: pods}}\n---\n\
+                        kind: Service\nmetadata: {name: a, annotations: {pool: edge}}\n";
+        let release = Release {
+            name: "kuma".to_owned(),
+            secret: json!({}),
+            record: json!({"manifest": manifest}),
+        };
+
+        assert_eq!(
+            json!(release.service_annotations("a")),
+            json!({"pool": "edge"})
+        );
+        assert!(release.service_annotations("b").is_empty());
+    }
+
+    #[test]
     fn only_kumas_programs_stay_in_the_release() {
         let kept = [
             "Namespace kuma-system",
@@ -135,12 +163,15 @@ mod tests {
             "Mesh kuma-ingress",
             "Deployment kuma-default-ingress",
             "GatewayClass kuma",
+            "ValidatingWebhookConfiguration cert-manager-webhook",
+            "MutatingWebhookConfiguration kuma-cert-manager-webhook",
         ];
         let deleted = [
             "Deployment kuma-control-plane",
             "Service kuma-ingress",
             "DaemonSet kuma-cni-node",
-            "MutatingWebhookConfiguration kuma-admission",
+            "MutatingWebhookConfiguration kuma-admission-mutating-webhook-configuration",
+            "ValidatingWebhookConfiguration kuma-validating-webhook-configuration",
         ];
         let document = |object: &&str| {
             let (kind, name) = object.split_once(' ').unwrap();

@@ -1,9 +1,10 @@
 //! The chart's values that continue a Kuma installation.
 
 use super::{
-    Findings,
+    Findings, balancer,
     cluster::{PodSpec, ServiceAccount},
     kuma::{CA_FILE, CERT_FILES, Kuma},
+    release::Release,
     unused,
 };
 use crate::base::lenient;
@@ -274,7 +275,12 @@ fn add_placement(section: &mut Value, pod: &PodSpec) {
 }
 
 /// `kind` is `ingress` or `egress`.
-fn zone_proxy(kuma: &Kuma, kind: &str, findings: &mut Findings) -> Option<Value> {
+fn zone_proxy(
+    kuma: &Kuma,
+    release: Option<&Release>,
+    kind: &str,
+    findings: &mut Findings,
+) -> Option<Value> {
     let deployment = kuma.zone_proxy(kind)?;
     let pod = &deployment.spec.template.metadata;
     let service = kuma.services.iter().find(|service| {
@@ -303,10 +309,8 @@ fn zone_proxy(kuma: &Kuma, kind: &str, findings: &mut Findings) -> Option<Value>
     }
     unused::report_zone_proxy(kuma, deployment, service, findings);
 
-    let mut annotations = service.metadata.annotations.clone();
-    annotations.retain(|key, _| {
-        !key.starts_with("meta.helm.sh/") && !key.starts_with("kubectl.kubernetes.io/")
-    });
+    let of_release = release.map(|it| it.service_annotations(&service.metadata.name));
+    let annotations = balancer::annotations(service, &of_release.unwrap_or_default(), findings);
     let mut values = json!({
         "enabled": true,
         "replicas": deployment.spec.replicas.max(1),
@@ -343,7 +347,7 @@ fn cni(kuma: &Kuma, findings: &mut Findings) -> Option<Value> {
     Some(values)
 }
 
-pub fn of(kuma: &Kuma, findings: &mut Findings) -> Value {
+pub fn of(kuma: &Kuma, release: Option<&Release>, findings: &mut Findings) -> Value {
     examine_installation(kuma, findings);
     report_mads(kuma, findings);
     report_scraping(kuma, findings);
@@ -379,8 +383,8 @@ pub fn of(kuma: &Kuma, findings: &mut Findings) -> Value {
     }
     values["takeover"] = takeover(kuma, findings);
     for (key, section) in [
-        ("ingress", zone_proxy(kuma, "ingress", findings)),
-        ("egress", zone_proxy(kuma, "egress", findings)),
+        ("ingress", zone_proxy(kuma, release, "ingress", findings)),
+        ("egress", zone_proxy(kuma, release, "egress", findings)),
         ("cni", cni(kuma, findings)),
     ] {
         if let Some(section) = section {
@@ -482,7 +486,7 @@ pub(super) mod tests {
     #[test]
     fn the_values_continue_a_zone_with_a_global_an_ingress_and_the_cni_plugin() {
         let mut findings = Findings::default();
-        let values = of(&kuma(&[]), &mut findings);
+        let values = of(&kuma(&[]), None, &mut findings);
         assert_eq!(findings.obstacles, [""; 0]);
         for (path, expected) in [
             ("/takeover/tlsSecret", json!("own-tls")),
@@ -543,7 +547,7 @@ pub(super) mod tests {
             ),
         ] {
             let mut findings = Findings::default();
-            of(&kuma(&[further]), &mut findings);
+            of(&kuma(&[further]), None, &mut findings);
             let found = &findings.obstacles;
             assert!(found.len() == 1 && found[0].contains(why), "{found:?}");
         }
