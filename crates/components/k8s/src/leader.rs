@@ -44,6 +44,7 @@ pub struct Leader {
     pub gateways: Mutex<gateway::Facts>,
     pub sidecars: Mutex<Sidecars>,
     pub plain_text: Mutex<Vec<facts::PlainTextService>>,
+    pub ignored_plain_text: Mutex<Vec<facts::PlainTextService>>,
     pub takeover: tokio::sync::watch::Sender<takeover::State>,
 }
 
@@ -112,6 +113,7 @@ impl Leader {
             gateway_api: gateways.problems(),
             pods,
             plain_text: self.plain_text.lock().clone(),
+            ignored_plain_text: self.ignored_plain_text.lock().clone(),
             takeover,
         }
     }
@@ -153,6 +155,7 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         gateways: Mutex::default(),
         sidecars: Mutex::default(),
         plain_text: Mutex::default(),
+        ignored_plain_text: Mutex::default(),
         takeover,
     });
     *runtime.leader.lock() = Arc::downgrade(&leader);

@@ -183,6 +183,15 @@ impl<'a> Members<'a> {
             && self.passes_through(mesh)
     }
 
+    /// Whether its annotation [`IGNORE`] exempts it from a mesh that forbids plain text.
+    pub fn evades_forbidden_plain_text(&self, mesh: MeshSummary) -> bool {
+        mesh.is_strict
+            && mesh.forbids_plain_text
+            && IGNORE.is_on(&self.service.meta.annotations)
+            && self.lacking().is_some()
+            && self.could_have_sidecars()
+    }
+
     /// Whether calls can reach its Pods without a sidecar. If it has no Pod with one, only a
     /// MeshService that all clients get can stop them.
     fn passes_through(&self, mesh: MeshSummary) -> bool {

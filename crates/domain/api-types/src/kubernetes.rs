@@ -21,6 +21,8 @@ pub struct SourceFacts {
     pub gateway_api: Vec<Refused>,
     pub pods: Vec<PodProblem>,
     pub plain_text: Vec<PlainTextService>,
+    /// Those that `kuma.io/ignore` exempts from a mesh that forbids plain text.
+    pub ignored_plain_text: Vec<PlainTextService>,
     /// `None` unless the control plane replaces a Kuma.
     pub takeover: Option<TakeoverFacts>,
 }

@@ -1,6 +1,7 @@
 //! Findings about a Kubernetes cluster. Every node calls the API server for its webhooks, and only
 //! the leader reads the Pods and the resources.
 
+use crate::ClusterFacts;
 use ikada_api_types::{
     cause::Cause,
     check::{
@@ -29,6 +30,9 @@ pub struct KubernetesReport {
     /// It leads, so its findings cover the cluster.
     pub(super) is_of_leader: bool,
     pub(super) findings: Vec<Finding>,
+    /// Releases up to 0.5.0 send none.
+    #[serde(default)]
+    pub(super) notes: Vec<String>,
 }
 
 /// The findings of one node. One without a subject is about the node itself.
@@ -47,7 +51,34 @@ pub fn of_kubernetes(facts: KubernetesFacts) -> KubernetesReport {
     KubernetesReport {
         is_of_leader: facts.source.is_some(),
         findings,
+        notes: Vec::from_iter(facts.source.as_ref().and_then(note_on_ignored_services)),
     }
+}
+
+/// It is no finding, because the annotation is how a Service is meant to be exempted.
+fn note_on_ignored_services(source: &SourceFacts) -> Option<String> {
+    let services: Vec<String> = source
+        .ignored_plain_text
+        .iter()
+        .map(|it| PlainTextService::subject(&it.namespace, &it.name))
+        .collect();
+    (!services.is_empty()).then(|| {
+        format!(
+            "These Services are called in plain text although their mesh forbids that, because \
+             they have the annotation kuma.io/ignore: {}.",
+            named(&services)
+        )
+    })
+}
+
+/// The notes of the leader, whichever member that is.
+pub fn notes_on_kubernetes(cluster: &ClusterFacts) -> Vec<String> {
+    let others = cluster.others.values().map(|member| &member.report);
+    let reports = others.chain([&cluster.own]);
+    reports
+        .filter_map(|report| report.kubernetes.as_ref())
+        .flat_map(|report| report.notes.clone())
+        .collect()
 }
 
 /// The finding when no report is the leader's.
@@ -148,9 +179,9 @@ fn of_plain_text(
     Cause::ServicePlainText.finding(Warning, subject, message, fix)
 }
 
-/// The first workloads, and the number of the others.
-fn named(workloads: &[String]) -> String {
-    let (first, others) = workloads.split_at(workloads.len().min(CheckReport::LISTED));
+/// The first objects, and the number of the others.
+fn named(objects: &[String]) -> String {
+    let (first, others) = objects.split_at(objects.len().min(CheckReport::LISTED));
     match others.len() {
         0 => first.join(", "),
         count => format!("{} and {count} more", first.join(", ")),

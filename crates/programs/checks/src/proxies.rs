@@ -15,7 +15,8 @@ use ikada_api_types::{
 };
 use ikada_health::{ProxyHealth, Survey, UnknownReason, ZoneProxies};
 use ikada_model::{
-    Dataplane, JsonExt, Key, Kind, ProxyId, ProxyKind, Resource, Timestamp, release::Release,
+    Dataplane, JsonExt, Key, Kind, ProxyId, ProxyKind, Resource, Timestamp, labels,
+    release::Release,
 };
 use ikada_policy::writer::Omission;
 use ikada_world::World;
@@ -34,7 +35,7 @@ pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Fi
         all.extend(
             mesh.services
                 .iter()
-                .filter_map(|service| of_service(name, service, survey)),
+                .filter_map(|service| of_service(world, name, service, survey)),
         );
         all.extend(
             mesh.unhealthy
@@ -107,14 +108,28 @@ fn of_zone(zone: &str, proxies: &ZoneProxies) -> Option<Finding> {
     ))
 }
 
-fn of_service(mesh: &str, service: &ServiceHealth, survey: &Survey) -> Option<Finding> {
+fn of_service(
+    world: &World,
+    mesh: &str,
+    service: &ServiceHealth,
+    survey: &Survey,
+) -> Option<Finding> {
     let subject = || match &service.mesh_service {
         Some(name) => Key::new(Kind::MeshService, mesh, name).to_string(),
         None => format!("service {:?} in mesh {mesh:?}", service.name),
     };
+    let is_of_kubernetes = service
+        .mesh_service
+        .as_ref()
+        .and_then(|name| world.find(Kind::MeshService, mesh, name))
+        .is_some_and(|it| it.label(labels::MANAGED_BY) == Some(labels::KUBERNETES_CONTROLLER));
     let fix = match service {
         ServiceHealth { proxies: 1.., .. } => {
             "Repair one of its proxies, as their own findings say."
+        }
+        _ if is_of_kubernetes => {
+            "Scale its workload up, or see why its Pods do not start with a sidecar. If the \
+             service is retired, delete its Service with kubectl."
         }
         ServiceHealth {
             mesh_service: Some(_),

@@ -546,3 +546,24 @@ fn a_service_that_is_called_in_plain_text_is_a_warning() {
     let remedy = "kubectl -n shop annotate service bare kuma.io/ignore=true";
     assert!(finding.fix.contains(remedy), "{}", finding.fix);
 }
+
+#[test]
+fn an_ignored_service_of_a_mesh_that_forbids_plain_text_is_a_note() {
+    use ikada_api_types::kubernetes::{KubernetesFacts, PlainTextService, SourceFacts};
+    let source = SourceFacts {
+        ignored_plain_text: vec![PlainTextService {
+            namespace: "shop".to_owned(),
+            name: "bare".to_owned(),
+            mesh: "default".to_owned(),
+        }],
+        ..SourceFacts::default()
+    };
+
+    let report = of_kubernetes(KubernetesFacts {
+        unreachable: None,
+        source: Some(source),
+    });
+
+    assert!(report.findings.is_empty());
+    assert!(report.notes[0].ends_with("kuma.io/ignore: service/bare in shop."));
+}

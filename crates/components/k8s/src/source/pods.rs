@@ -78,6 +78,14 @@ fn lacks_service_upstream(service: &Service) -> bool {
             .any(|annotation| annotation.is_set(annotations))
 }
 
+fn plain_text_service((namespace, name, mesh): (&str, &str, &str)) -> PlainTextService {
+    PlainTextService {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        mesh: mesh.to_owned(),
+    }
+}
+
 fn service_upstream_patch() -> Value {
     let mut annotations = Labels::new();
     for annotation in SERVICE_UPSTREAM {
@@ -221,12 +229,9 @@ impl Source for Pods {
     fn take_affected(&mut self, world: &World) -> Vec<Key> {
         let changes = self.cache.take_changes(world);
         let plain_text = self.cache.plain_text_services();
-        let plain_text = plain_text.map(|(namespace, name, mesh)| PlainTextService {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            mesh: mesh.to_owned(),
-        });
-        *self.leader.plain_text.lock() = plain_text.collect();
+        *self.leader.plain_text.lock() = plain_text.map(plain_text_service).collect();
+        let ignored = self.cache.ignored_plain_text_services();
+        *self.leader.ignored_plain_text.lock() = ignored.map(plain_text_service).collect();
 
         for event in changes.events {
             self.leader

@@ -208,6 +208,8 @@ pub struct Cache {
     meshes: BTreeMap<Arc<str>, MeshSummaries>,
     /// The Services that a strict mesh calls in plain text, each with that mesh.
     plain_text: BTreeMap<Name, String>,
+    /// The same for the ignored Services of a mesh that forbids plain text.
+    ignored_plain_text: BTreeMap<Name, String>,
     /// The Services of the mesh that have a Pod with a sidecar.
     with_sidecars: BTreeSet<Name>,
     /// The Services that are between two selectors.
@@ -344,6 +346,7 @@ impl Cache {
             let mut has_sidecars = false;
             let mut is_inside = None;
             let mut plain_text = None;
+            let mut ignored_plain_text = None;
             if let Some(namespace) = self.namespaces.get(within)
                 && let Some(service) = namespace.services.get(name)
             {
@@ -358,10 +361,15 @@ impl Cache {
                 let gets_plain_text = subject.mesh.is_some_and(|it| members.gets_plain_text(it))
                     && service.zone_proxy_type().is_none();
                 plain_text = gets_plain_text.then(|| members.mesh.to_owned());
+                ignored_plain_text = subject
+                    .mesh
+                    .filter(|mesh| members.evades_forbidden_plain_text(*mesh))
+                    .map(|_| members.mesh.to_owned());
                 has_sidecars =
                     standing != Standing::Outside && !subject.members.with_sidecar.is_empty();
             }
             update(&mut self.plain_text, full, plain_text);
+            update(&mut self.ignored_plain_text, full, ignored_plain_text);
             if let Some(namespace) = self.namespaces.get_mut(within) {
                 update(&mut namespace.is_inside, name, is_inside);
             }
@@ -384,6 +392,12 @@ impl Cache {
     /// The namespace, the name and the mesh of each Service that a strict mesh calls in plain text.
     pub fn plain_text_services(&self) -> impl Iterator<Item = (&str, &str, &str)> {
         let all = self.plain_text.iter();
+        all.map(|((namespace, name), mesh)| (namespace.as_str(), name.as_str(), mesh.as_str()))
+    }
+
+    /// The same for each Service that `kuma.io/ignore` exempts from a mesh that forbids plain text.
+    pub fn ignored_plain_text_services(&self) -> impl Iterator<Item = (&str, &str, &str)> {
+        let all = self.ignored_plain_text.iter();
         all.map(|((namespace, name), mesh)| (namespace.as_str(), name.as_str(), mesh.as_str()))
     }
 

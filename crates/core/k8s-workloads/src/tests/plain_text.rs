@@ -164,6 +164,18 @@ fn forbidding_plain_text_spares_ignored_services_and_namespaces_outside_the_mesh
 }
 
 #[test]
+fn an_ignored_service_is_named_only_if_the_mesh_forbids_plain_text() {
+    let mut objects = injected("shop", "P");
+    objects[1]["metadata"]["annotations"] = json!({"kuma.io/ignore": "true"});
+    for (plain_text, count) in [(labels::FORBIDDEN, 1), ("allowed", 0)] {
+        let (cache, _) = loaded(&objects, &strict_mesh("Exclusive", plain_text));
+
+        assert_eq!(cache.ignored_plain_text_services().count(), count);
+        assert_eq!(reported(&cache), []);
+    }
+}
+
+#[test]
 fn plain_text_that_the_mesh_cannot_stop_is_still_reported() {
     for (mode, cluster_ip) in [
         ("Exclusive", "None"),
