@@ -38,7 +38,7 @@ def check_calls_between_pods() -> None:
         lambda: example.call("client", example.WEB),
     )
     show(
-        "No permission allows the Pod stranger",
+        "A permission denies the Pod stranger",
         "403 Forbidden",
         lambda: example.call("stranger", example.WEB),
     )

@@ -313,8 +313,12 @@ SUITES = {
         full=(
             pytest("kubernetes/test_zone.py", seconds=180),
             pytest("kubernetes/test_tokens.py", seconds=60),
+            pytest("kubernetes/test_no_member.py", seconds=20),
         ),
-        short=(pytest("kubernetes/test_zone.py", "-m", "short", seconds=60),),
+        short=(
+            pytest("kubernetes/test_zone.py", "-m", "short", seconds=60),
+            pytest("kubernetes/test_no_member.py", seconds=20),
+        ),
     ),
     "observed": Suite(
         (AS_ROOT, *NAMESPACES),
@@ -356,6 +360,8 @@ SUITES = {
         KUBELET,
         full=(
             pytest("kubernetes/test_helm_zone.py", seconds=700, alone=True),
+            pytest("kubernetes/test_production.py", seconds=300, alone=True),
+            pytest("kubernetes/test_adoption.py", seconds=150, alone=True),
             pytest("kubernetes/test_operations.py", seconds=400, alone=True),
             pytest("kubernetes/test_move.py", seconds=600, alone=True),
             pytest("kubernetes/test_uninstall.py", seconds=240, alone=True),

@@ -1,11 +1,16 @@
 # The release's namespace is the system namespace. A cluster can have one zone, and a global in another namespace.
+
+# Sets up what `ikada-cp init --production` does: roles, an audit log, labels for every Mesh, and in a new cluster the mesh default with strict mTLS.
+# Without it, calls are not encrypted. It only adds settings, which controlPlane.config can override.
+production: false
+
 global:
   image:
     # The registry to which you pushed the images ikada-cp and ikada-dp of `make packages`. If empty, the nodes must have them already.
     registry: ""
     # If empty, it is the version of the chart.
     tag: ""
-  # Names of Secrets, for the Pods of this chart. Pods with a sidecar need their own.
+  # Names of Secrets, for the Pods of this chart. Injected Pods get these names too, so copy the Secrets into their namespaces.
   imagePullSecrets: []
   # Leaves the users and groups of this chart's Pods to OpenShift, which rejects fixed ones.
   openshift: false
@@ -45,6 +50,13 @@ controlPlane:
     className: ""
     # A claim that all nodes share, in place of a volume for each.
     existingClaim: ""
+  # One of off, error, warn, info, debug and trace. If empty, the setting log.level applies.
+  logLevel: ""
+  # Lets the Prometheus Operator scrape the members. The cluster must have its CRDs.
+  serviceMonitor:
+    enabled: false
+    # Those by which your Prometheus selects its ServiceMonitors.
+    labels: {}
   # The configuration file of ikada-cp.
   config:
     apiServer:
@@ -97,7 +109,7 @@ upgradeCheck:
 takeover:
   # When Kuma has stopped, the control plane points Kuma's Service at itself. Meanwhile `cni.enabled` uses Kuma's plugin.
   enabled: false
-  # The control plane only reads until `ikadactl takeover switch`. It has no webhooks and no zone proxies, and `helm uninstall` deletes its volumes.
+  # The control plane only reads until `ikadactl takeover switch`. It has no webhooks and no zone proxies.
   passive: false
   service: kuma-control-plane
   # The Secrets with Kuma's tls.crt and tls.key, and with its ca.crt.

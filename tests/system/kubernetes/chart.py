@@ -27,6 +27,7 @@ PROXY = {
     ],
 }
 EVERYTHING = {
+    "production": True,
     "global": {
         "image": {"registry": "registry.invalid/mesh", "tag": "1.0"},
         "imagePullSecrets": ["one", "two"],
@@ -38,6 +39,7 @@ EVERYTHING = {
         "kdsSecret": "global",
         "replicas": 5,
         "webhookPort": 10250,
+        "logLevel": "debug",
         "service": {"name": "kuma-control-plane"},
         "externalService": {
             "enabled": True,
@@ -49,6 +51,8 @@ EVERYTHING = {
         "backups": {"existingClaim": "shared"},
         "config": {
             "apiServer": {"gui": {"rootUrl": 'https://gui.invalid/?a=é&b="c"'}},
+            "access": {"audit": {"backends": []}},
+            "defaults": {"meshLabels": {"ikada.io/plain-text": "allowed"}},
             "multizone": None,
             "raft": {"snapshotBytes": 33554432},
         },

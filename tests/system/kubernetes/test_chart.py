@@ -57,6 +57,17 @@ def test_a_passive_installation_has_only_the_members_of_an_active_one():
     assert not re.search(r"kind: (Deployment|Mutating|Validating)", passive)
 
     (members,) = (text for text in documents(passive) if "kind: StatefulSet" in text)
-    retention = "  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}\n"
-    assert retention in members
-    assert members.replace(retention, "") in documents(chart.render(values))
+    assert "persistentVolumeClaimRetentionPolicy" not in members
+    assert members in documents(chart.render(values))
+
+
+def test_the_service_monitor_has_its_labels_and_the_job_of_the_alerts():
+    values = "--set=controlPlane.serviceMonitor.enabled=true,controlPlane.serviceMonitor.labels.a=b"
+    printed = documents(run(PROGRAMS / "ikadactl", "install", "control-plane", values))
+
+    (monitor,) = documents(chart.render(values, "--show-only=templates/service-monitor.yaml"))
+
+    assert monitor in printed
+    assert '"a": "b"' in monitor
+    assert "targetLabel: job, replacement: kuma-control-plane" in monitor
+    assert "ServiceMonitor" not in chart.render()

@@ -207,7 +207,7 @@ class TestLifeOfAZone:
         release.kubectl("apply", "-f-", stdin=job.replace("ikada-cp:VERSION", image))
         release.kubectl("wait", "--for=condition=Complete", "--timeout=2m", "job/ikada-restore")
         release.kubectl("delete", "job/ikada-restore")
-        release.install()
+        release.install("production=true")
         release.wait_for_three_voters()
         assert release.status()["cluster"] != cluster_id
         kubernetes.kubectl("-n", "shop", "delete", "pods", "-l", "app=web")
@@ -218,7 +218,7 @@ class TestLifeOfAZone:
         check_uninstall(release)
         release.kubectl("delete", f"pvc/data-{NAME}-0")
         kubelet.add_volumes(1)
-        release.install()
+        release.install("production=true")
         release.wait_for_three_voters()
         assert release.status()["cluster"] == cluster_id
         check_calls_between_pods()

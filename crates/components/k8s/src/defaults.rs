@@ -1,6 +1,6 @@
-//! Creates the default Mesh, and the default policies of each Mesh, as custom resources. Each is
-//! created once, and is the user's from then on. The policies are created again only if they went
-//! with the system namespace.
+//! Creates the default Mesh with the permissions of `defaults.resources`, and the default policies
+//! of each Mesh, as custom resources. Each is created once, and is the user's from then on. The
+//! default policies are created again only if they went with the system namespace.
 
 use crate::{
     api::{ApiError, NAMESPACES},
@@ -12,8 +12,9 @@ use crate::{
 use ikada_k8s_resources::{
     API_VERSION, DEFAULTS_GENERATED, Metadata, Object, default_policies,
     metadata::{OwnerReference, set_owner},
+    write,
 };
-use ikada_model::mesh::installed;
+use ikada_model::{Kind, Labels, mesh::installed};
 use ikada_world::ProposeError;
 use serde_json::{Value, json};
 
@@ -36,6 +37,44 @@ fn unless_it_exists(created: Result<Value, ApiError>) -> Result<(), ApiError> {
         .or_else(|error| if error.is(409) { Ok(()) } else { Err(error) })
 }
 
+fn mesh_object(leader: &Leader) -> Value {
+    let mut resources = leader.runtime.default_resources.iter();
+    let given = resources.find(|resource| resource.kind() == Kind::Mesh);
+
+    let mut labels = installed::labels();
+    labels.extend(leader.zone.admission.mesh_labels.clone());
+    if let Some(given) = given {
+        labels.extend(Labels::clone(&given.labels));
+    }
+
+    json!({
+        "apiVersion": API_VERSION,
+        "kind": MESHES.kind,
+        "metadata": {"name": DEFAULT, "labels": labels},
+        "spec": given.map_or_else(|| json!({}), |mesh| mesh.spec.parsed()),
+    })
+}
+
+/// The Mesh comes last, so that the next leader finishes what this one has begun.
+async fn create_mesh_objects(leader: &Leader) -> Result<(), ApiError> {
+    let api = &leader.runtime.api;
+    // A Mesh that the store lacks may have been rejected, and must not get a permission.
+    if api.get(MESHES, "", DEFAULT).await?.is_some() {
+        return Ok(());
+    }
+
+    let system = &leader.zone.system_namespace;
+    for resource in &leader.runtime.default_resources {
+        if resource.kind() == Kind::MeshTrafficPermission
+            && let Some(permissions) = collection(resource.kind())
+        {
+            let object = write(system, resource, &Value::Null);
+            unless_it_exists(api.create(permissions, system, &object).await)?;
+        }
+    }
+    unless_it_exists(api.create(MESHES, "", &mesh_object(leader)).await)
+}
+
 async fn create_mesh(leader: &Leader) -> Result<(), CreateMeshError> {
     leader
         .until(|guard| guard.is_open() && guard.has_policies)
@@ -46,13 +85,7 @@ async fn create_mesh(leader: &Leader) -> Result<(), CreateMeshError> {
         return Ok(());
     };
     if runtime.creates_default_mesh && world.mesh(DEFAULT).is_none() {
-        let mesh = json!({
-            "apiVersion": API_VERSION,
-            "kind": MESHES.kind,
-            "metadata": {"name": DEFAULT, "labels": installed::labels()},
-            "spec": {},
-        });
-        unless_it_exists(runtime.api.create(MESHES, "", &mesh).await)?;
+        create_mesh_objects(leader).await?;
     }
     // The store may have been marked as complete meanwhile.
     record = Record::of(&runtime.store.world()).unwrap_or(record);

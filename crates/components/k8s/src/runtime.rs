@@ -11,6 +11,7 @@ use ikada_cluster::ClusterNode;
 use ikada_config::Config;
 use ikada_k8s_inject::{Injector, SettingsError};
 use ikada_k8s_resources::Zone;
+use ikada_model::Resource;
 use ikada_send_sync::SendSync;
 use ikada_world::Replicator;
 use parking_lot::Mutex;
@@ -58,6 +59,8 @@ pub struct Runtime {
     pub(crate) census: tokio::sync::Mutex<Census>,
     pub(crate) settings: ikada_config::Kubernetes,
     pub(crate) creates_default_mesh: bool,
+    /// `defaults.resources`.
+    pub(crate) default_resources: Vec<Resource>,
     pub(crate) gaps: Box<dyn GapFinder>,
     pub(crate) rollouts: RolloutReader,
     pub(crate) webhook_ca: Anchor,
@@ -103,6 +106,7 @@ impl Runtime {
         Ok(Arc::new(Runtime {
             injection: ikada_k8s_inject::Settings::read(&config.effective())?,
             creates_default_mesh: !config.skip_mesh_creation && !config.skip_tenant_resources,
+            default_resources: config.default_resources.clone(),
             leader: Mutex::default(),
             unreachable: Mutex::default(),
             census: tokio::sync::Mutex::default(),

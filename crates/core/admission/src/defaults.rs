@@ -1,6 +1,9 @@
 //! Resources that have to exist.
 
-use crate::{AdmissionError, Settings, create, mesh::create_mesh, mesh::default_policies};
+use crate::{
+    AdmissionError, Origin, Settings, WriteRequest, create, mesh::create_mesh,
+    mesh::default_policies,
+};
 use ikada_ca::{ENVOY_ADMIN_CA, generate, version_key};
 use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp, access::ADMIN, labels};
 use ikada_pki::{
@@ -27,6 +30,8 @@ pub struct DefaultsOptions {
     pub skip_tenant_resources: bool,
     /// `defaults.skipMeshCreation`.
     pub skip_mesh_creation: bool,
+    /// `defaults.resources`.
+    pub resources: Vec<Resource>,
     /// `defaults.SkipHostnameGenerators`.
     pub skip_hostname_generators: bool,
     /// `apiServer.authn.type` is `tokens`.
@@ -88,13 +93,8 @@ pub async fn ensure_defaults(
             add("zone", ensure_zone(world, &s.zone));
         }
         if !federated && !o.skip_mesh_creation {
-            let key = Key::new(Kind::Mesh, "", "default");
-            if world.get(&key).is_none() {
-                let put = Put {
-                    expect: Expect::Absent,
-                    ..Put::new(key, Labels::new(), Json::default())
-                };
-                add("mesh \"default\"", create_mesh(s, world, put, now).await?);
+            if missing(Kind::Mesh, "default") {
+                add("mesh \"default\"", default_mesh(o, world, now).await?);
             }
             add("labels of default policies", heal_labels(s, world));
         }
@@ -112,6 +112,14 @@ pub async fn ensure_defaults(
             add("hostname generators", hostname_generators(zone, world));
         }
     }
+    if world.list(Kind::AccessAudit).next().is_none() {
+        let audits = o
+            .resources
+            .iter()
+            .filter(|it| it.kind() == Kind::AccessAudit);
+        let ops = audits.map(|audit| Op::Put(creation(s, world, audit)));
+        add("rules of the audit log", ops.collect());
+    }
     if o.user_tokens {
         add(
             "user token signing key and admin token",
@@ -119,6 +127,47 @@ pub async fn ensure_defaults(
         );
     }
     Ok(all)
+}
+
+/// Creates a resource with the labels and defaults that a client's write would get.
+fn creation(settings: &Settings, world: &World, wanted: &Resource) -> Put {
+    let request = WriteRequest::new(Origin::Rest, &wanted.key, &wanted.labels, &wanted.spec);
+    let complete = request.resource(settings, world);
+    Put {
+        expect: Expect::Absent,
+        ..Put::new(
+            complete.key.clone(),
+            Labels::clone(&complete.labels),
+            complete.spec.clone(),
+        )
+    }
+}
+
+/// A permission is created only with the mesh, so one that was deleted does not come back.
+async fn default_mesh(
+    o: &DefaultsOptions,
+    world: &World,
+    now: Timestamp,
+) -> Result<Vec<Op>, AdmissionError> {
+    let settings = &o.settings;
+    let of_kind = |kind: Kind| o.resources.iter().filter(move |it| it.kind() == kind);
+    let mesh = match of_kind(Kind::Mesh).next() {
+        Some(given) => creation(settings, world, given),
+        None => Put {
+            expect: Expect::Absent,
+            ..Put::new(
+                Key::new(Kind::Mesh, "", "default"),
+                settings.mesh_labels.clone(),
+                Json::default(),
+            )
+        },
+    };
+
+    let mut ops = create_mesh(settings, world, mesh, now).await?;
+    for permission in of_kind(Kind::MeshTrafficPermission) {
+        ops.push(Op::Put(creation(settings, world, permission)));
+    }
+    Ok(ops)
 }
 
 /// Creates or renews the keys that a zone needs to configure its proxies. Unlike the other
@@ -366,6 +415,7 @@ mod tests {
             },
             skip_tenant_resources: false,
             skip_mesh_creation: false,
+            resources: Vec::new(),
             skip_hostname_generators: false,
             user_tokens: true,
             bootstrap_admin_token: true,
@@ -387,6 +437,46 @@ mod tests {
             world = next;
         }
         world
+    }
+
+    #[tokio::test]
+    async fn the_given_permission_is_created_only_with_the_given_mesh() {
+        use ikada_model::mesh::installed;
+        let permission = Key::new(Kind::MeshTrafficPermission, "default", "allow-mesh");
+        let audit = Key::new(Kind::AccessAudit, "", "all");
+        let mut o = options(Mode::Global);
+        o.resources = vec![
+            Resource::new(permission.clone(), installed::permission_spec().into()),
+            Resource::new(
+                audit.clone(),
+                json!({"rules": [{"accessAll": true}]}).into(),
+            ),
+            Resource::new(
+                Key::new(Kind::Mesh, "", "default"),
+                installed::mesh_spec().into(),
+            ),
+        ];
+
+        let missing = ensure_defaults(&o, &World::empty(), NOW).await.unwrap();
+        let world = run(World::empty(), missing);
+
+        assert!(world.get(&permission).is_some());
+        assert!(world.get(&audit).is_some());
+        let ca = "default.ca-builtin-key-ca-1";
+        assert!(world.find(Kind::Secret, "default", ca).is_some());
+
+        let deletion = Command {
+            id: [99; 16],
+            ops: vec![Op::Delete {
+                key: permission,
+                expect: Expect::Any,
+            }],
+        };
+        let index = world.index() + 1;
+        let (world, _, outcome) = world.apply(EntryMeta { index, time: NOW }, &deletion);
+        outcome.unwrap();
+
+        assert_eq!(ensure_defaults(&o, &world, NOW).await.unwrap(), []);
     }
 
     #[tokio::test]

@@ -182,19 +182,19 @@ pub fn default_policies(zone: &Zone, mesh: &Object) -> Vec<Value> {
     let name = &mesh.metadata.name;
     let skipped = lenient::read::<MeshSpec>(&mesh.spec).skip_creating_initial_policies;
     let has_routing = zone.admission.create_mesh_routing_resources;
-    let all =
-        ikada_admission::default_policies(name, &mesh.metadata.labels, has_routing).into_iter();
+    let mut mesh_labels = mesh.metadata.labels.clone();
+    zone.admission.add_mesh_labels(&mut mesh_labels);
+
+    let all = ikada_admission::default_policies(name, &mesh_labels, has_routing).into_iter();
     all.filter(|(kind, ..)| {
         !skipped
             .iter()
             .any(|skipped| skipped == "*" || skipped == kind.name())
     })
     .filter_map(|(kind, policy, spec)| {
-        Some(from_rest(
-            kind,
-            body(&Key::new(kind, name, &policy), spec)?,
-            &zone.system_namespace,
-        ))
+        let mut policy = body(&Key::new(kind, name, &policy), spec)?;
+        policy["labels"] = json!(ikada_admission::default_policy_labels(&mesh_labels));
+        Some(from_rest(kind, policy, &zone.system_namespace))
     })
     .collect()
 }

@@ -1,4 +1,5 @@
 {{- $cp := .Values.controlPlane -}}
+{{- $config := include "ikada.config" $ -}}
 {{- $webhookPort := toJson (default 5443 $cp.webhookPort) -}}
 {{- $isZone := eq $cp.mode "zone" -}}
 {{- $isTakeover := include "ikada.takeover" $ -}}
@@ -17,7 +18,7 @@ kind: ConfigMap
 metadata:
   {{ $metadata }}
 data:
-  cp.yaml: {{ toJson $cp.config | toJson }}
+  cp.yaml: {{ toJson $config }}
 ---
 # The leader keeps the CA that proxies or zones must trust here, as ca.crt.
 apiVersion: v1
@@ -89,21 +90,18 @@ spec:
   serviceName: ikada-peers
   # One node alone has no quorum, so the others must not wait for it to be ready.
   podManagementPolicy: Parallel
-  {{- if $isPassive }}
-  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}
-  {{- end }}
   selector:
     matchLabels: {app: ikada-control-plane}
   template:
     metadata:
       labels: {app: ikada-control-plane, app.kubernetes.io/part-of: ikada}
-      annotations: {ikada.io/config-checksum: {{ toJson $cp.config | sha256sum | quote }} }
+      annotations: {ikada.io/config-checksum: {{ sha256sum $config | quote }} }
     spec:
       {{ include "ikada.pod" (list $ "ikada-control-plane" 65532 $cp) }}
       containers:
       - name: control-plane
         image: {{ include "ikada.image" (list $ "ikada-cp") | quote }}
-        args: [run, --config-file=/etc/ikada/cp.yaml]
+        args: [run, --config-file=/etc/ikada/cp.yaml{{ with $cp.logLevel }}, --log-level={{ . }}{{ end }}]
         {{ include "ikada.container" . }}
         resources: {{ toJson $cp.resources }}
         ports:
@@ -135,6 +133,9 @@ spec:
         - {name: IKADA_STORE_KUBERNETES_SYSTEM_NAMESPACE, value: {{ quote .Release.Namespace }} }
         - {name: IKADA_RUNTIME_KUBERNETES_CONTROL_PLANE_SERVICE_NAME, value: {{ quote $cp.service.name }} }
         - {name: IKADA_RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE, value: {{ include "ikada.image" (list $ "ikada-dp") | quote }} }
+        {{- with .Values.global.imagePullSecrets }}
+        - {name: IKADA_RUNTIME_KUBERNETES_INJECTOR_IMAGE_PULL_SECRETS, value: "{{ range $i, $name := . }}{{ if $i }},{{ end }}{{ $name }}{{ end }}"}
+        {{- end }}
         {{- end }}
         {{- if $isTakeover }}
         {{ include "ikada.takeover.env" $ }}

@@ -14,7 +14,7 @@ spec:
   - expression: "request.namespace != '{{ .Release.Namespace }}'"
     message: >-
       This is only a notice, which does not apply if Kuma has taken over again. Running Pods keep their sidecars, which no longer learn of new Pods or policies,
-      and whose calls fail when their certificates expire, by default after 5 to 24 hours. New Pods get no sidecar.
+      and whose calls fail when their certificates expire, by default after 12 to 24 hours. New Pods get no sidecar.
       Restart the workloads now, or install the chart again. The volumes and the custom resources stay.
 ---
 apiVersion: admissionregistration.k8s.io/v1

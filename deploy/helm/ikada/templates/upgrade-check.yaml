@@ -18,7 +18,7 @@ spec:
     metadata:
       labels: {app: ikada-upgrade-check, app.kubernetes.io/part-of: ikada}
       # The ConfigMap still has the old settings.
-      annotations: {config: {{ toJson $cp.config | toJson }} }
+      annotations: {config: {{ include "ikada.config" $ | toJson }} }
     spec:
       {{- omit . "containers" "volumes" "topologySpreadConstraints" | toYaml | nindent 6 }}
       restartPolicy: Never

@@ -25,6 +25,10 @@ webhooks:
     matchExpressions:
     - {key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}
     - {{ $notSystem }}
+  # A Pod that gets no sidecar must not depend on the control plane.
+  objectSelector:
+    matchExpressions:
+    - {key: kuma.io/sidecar-injection, operator: NotIn, values: [disabled, "false", "no"]}
 - name: inject-by-pod.ikada.io
   {{ include "ikada.webhook" (list $ "/inject-sidecar") }}
   failurePolicy: Fail
@@ -69,12 +73,14 @@ webhooks:
     matchExpressions:
     - {key: kuma.io/sidecar-injection, operator: Exists}
     - {{ $notSystem }}
-  # Other updates, such as the removal of a finalizer, go on while the control plane is down.
+  # Pods without a proxy and other updates, such as the removal of a finalizer, go on while the control plane is down.
   matchConditions:
   - name: new-labels
     expression: >-
-      request.operation == 'CREATE' ||
-      has(object.metadata.labels) && (!has(oldObject.metadata.labels) || object.metadata.labels != oldObject.metadata.labels)
+      has(object.metadata.annotations) && ('kuma.io/sidecar-injected' in object.metadata.annotations ||
+      'kuma.io/gateway' in object.metadata.annotations && object.metadata.annotations['kuma.io/gateway'] == 'builtin') &&
+      (request.operation == 'CREATE' ||
+      has(object.metadata.labels) && (!has(oldObject.metadata.labels) || object.metadata.labels != oldObject.metadata.labels))
 - name: secrets.ikada.io
   {{ include "ikada.webhook" (list $ "/validate-v1-secret") }}
   failurePolicy: Fail

@@ -62,12 +62,16 @@ spec:
         - {name: KUMA_CONTROL_PLANE_CA_CERT_FILE, value: /etc/ikada/ca.crt}
         - {name: KUMA_DATAPLANE_RUNTIME_TOKEN_PATH, value: /var/run/secrets/kubernetes.io/serviceaccount/token}
         - {name: KUMA_DATAPLANE_PROXY_TYPE, value: {{ $type }} }
+        - {name: IKADA_DATAPLANE_STATE_DIR, value: /var/lib/ikada-dp/state}
         volumeMounts:
         - {name: ca, mountPath: /etc/ikada, readOnly: true}
         - {name: tmp, mountPath: /tmp}
+        - {name: state, mountPath: /var/lib/ikada-dp}
       volumes:
       # The Pod starts when the control plane has written this key.
       - {name: ca, configMap: {name: ikada-control-plane-ca, items: [{key: ca.crt, path: ca.crt}]} }
       - {name: tmp, emptyDir: {} }
+      # A restarted container serves its saved configuration, which has private keys.
+      - {name: state, emptyDir: {medium: Memory} }
 {{- end }}
 {{- end }}

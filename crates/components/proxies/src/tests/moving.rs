@@ -16,6 +16,7 @@ async fn bench(expiration: &str) -> Bench {
         settings,
         skip_tenant_resources: false,
         skip_mesh_creation: true,
+        resources: Vec::new(),
         skip_hostname_generators: true,
         user_tokens: false,
         bootstrap_admin_token: false,

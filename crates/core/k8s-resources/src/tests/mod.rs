@@ -566,3 +566,16 @@ async fn a_damaged_request_gets_an_answer() {
         }
     }
 }
+
+#[test]
+fn a_mesh_is_read_with_the_labels_of_the_setting_unless_it_sets_them() {
+    let mut zone = Zone::default();
+    zone.admission.mesh_labels = ikada_model::mesh::installed::production_labels();
+    let mut mesh = object("Mesh", "", "{}");
+    mesh["metadata"]["labels"] = json!({labels::PLAIN_TEXT: "allowed"});
+
+    let wanted = read(&zone, &mesh).unwrap();
+
+    assert_eq!(wanted.labels[labels::HTTP10], labels::ENABLED);
+    assert_eq!(wanted.labels[labels::PLAIN_TEXT], "allowed");
+}

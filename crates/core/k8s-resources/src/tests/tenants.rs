@@ -119,8 +119,8 @@ async fn the_example_allows_one_identity_of_its_namespace_without_a_warning() {
         .unwrap();
     let client = json!({"type": "Exact", "value": "spiffe://default/client_shop_svc"});
     assert_eq!(
-        permission["spec"]["rules"],
-        json!([{"default": {"allow": [{"spiffeID": client}]}}])
+        permission["spec"]["rules"][0]["default"]["allow"],
+        json!([{"spiffeID": client}])
     );
     let response = review(&permission).await;
     assert_eq!(response["allowed"], true, "{response}");

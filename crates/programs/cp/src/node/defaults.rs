@@ -115,6 +115,7 @@ impl Node {
             skip_tenant_resources: c.skip_tenant_resources,
             // On Kubernetes, the default Mesh is a custom resource.
             skip_mesh_creation: c.skip_mesh_creation || c.kubernetes.is_some(),
+            resources: c.default_resources.clone(),
             skip_hostname_generators: c.skip_hostname_generators,
             user_tokens: true,
             bootstrap_admin_token: c.api.bootstrap_admin_token && c.api.user_token_issuer,

@@ -21,10 +21,12 @@ macro_rules! chart {
 /// In the order in which they are applied.
 const TEMPLATES: &[&str] = &[
     chart!("templates/_helpers.tpl"),
+    chart!("templates/_production.tpl"),
     chart!("templates/_takeover.tpl"),
     chart!("templates/rbac.yaml"),
     chart!("templates/cni.yaml"),
     chart!("templates/control-plane.yaml"),
+    chart!("templates/service-monitor.yaml"),
     chart!("templates/zone-proxies.yaml"),
     chart!("templates/gateways.yaml"),
     chart!("templates/webhooks.yaml"),
@@ -34,7 +36,7 @@ const TEMPLATES: &[&str] = &[
 /// `install`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  ikadactl install control-plane | kubectl apply --server-side -f -
+  ikadactl install control-plane --set production=true | kubectl apply --server-side -f -
   ikadactl install crds | kubectl apply --server-side -f -")]
 pub struct Install {
     #[command(subcommand)]
@@ -145,6 +147,8 @@ pub fn run(args: &Install) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_config::{Config, Flags};
+    use ikada_model::mesh::installed;
     use rand::{Rng, SeedableRng, rngs::StdRng};
 
     fn manifests(set: &str) -> Result<String> {
@@ -164,6 +168,58 @@ mod tests {
             [&chart["version"], &chart["appVersion"]],
             [env!("CARGO_PKG_VERSION"); 2]
         );
+    }
+
+    /// The settings of the members, as `ikada-cp` reads them.
+    fn config(set: &str) -> Config {
+        let objects = yaml::parse_documents(&manifests(set).unwrap()).unwrap();
+        let text = objects.iter().find_map(|it| it["data"]["cp.yaml"].as_str());
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("cp.yaml");
+        std::fs::write(&file, text.unwrap()).unwrap();
+        Config::load(Some(&file), [], &Flags::default()).unwrap().0
+    }
+
+    #[test]
+    fn the_production_profile_is_that_of_init() {
+        let config = config("production=true");
+
+        assert!(config.access_control.uses_rbac);
+        assert_eq!(config.access_control.audit.backends.len(), 1);
+        assert_eq!(config.mesh_labels, installed::production_labels());
+        let resources = config.default_resources.iter();
+        let resources: Vec<_> = resources.map(|it| (it.name(), it.spec.parsed())).collect();
+        let audit = installed::audit();
+        let expected = [
+            (
+                audit["name"].as_str().unwrap(),
+                json!({"rules": audit["rules"]}),
+            ),
+            (installed::MESH, installed::production_mesh_spec()),
+            (installed::PERMISSION, installed::permission_spec()),
+        ];
+        assert_eq!(resources, expected);
+    }
+
+    #[test]
+    fn the_manifest_for_an_existing_release_has_the_mesh_of_the_profile() {
+        let text = include_str!("../../../../../deploy/kubernetes/production-mesh.yaml");
+        let objects = yaml::parse_documents(text).unwrap();
+
+        assert_eq!(objects[0]["spec"], installed::permission_spec());
+        assert_eq!(objects[1]["spec"], installed::production_mesh_spec());
+    }
+
+    #[test]
+    fn a_setting_wins_over_the_profile_and_a_plain_release_has_none_of_it() {
+        let overridden = config("production=true,controlPlane.config.access.type=static");
+        let plain = config("production=false");
+
+        assert!(!overridden.access_control.uses_rbac);
+        assert_eq!(overridden.access_control.audit.backends.len(), 1);
+        assert!(!plain.access_control.uses_rbac);
+        assert!(plain.mesh_labels.is_empty());
+        assert!(plain.default_resources.is_empty());
     }
 
     #[test]

@@ -4,7 +4,9 @@
 //! [`Templates::call`]. The templates are compiled in, so nothing here bounds their work.
 //! `ikada_go_compat::template` is for those of users, and has no loops, lists or maps.
 
+use super::values;
 use anyhow::{Context, Result, bail, ensure};
+use ikada_model::yaml;
 use regex::Regex;
 use serde_json::{Map, Value};
 use std::{collections::BTreeMap, iter::Peekable};
@@ -301,6 +303,13 @@ impl Templates {
                 (if is_true(value) { value } else { fallback }).clone()
             }
             ("list", items) => items.into(),
+            ("dict", []) => Map::new().into(),
+            ("fromYaml", [Value::String(text)]) => yaml::parse(text)?,
+            ("mergeOverwrite", [first, second]) => {
+                let mut merged = first.clone();
+                values::merge(&mut merged, second.clone());
+                merged
+            }
             ("index", [map, Value::String(key)]) => map[key].clone(),
             ("index", [list, Value::Number(at)]) => at
                 .as_u64()

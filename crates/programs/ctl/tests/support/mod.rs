@@ -43,6 +43,7 @@ impl App {
             settings: options.admission(),
             skip_tenant_resources: false,
             skip_mesh_creation: false,
+            resources: Vec::new(),
             skip_hostname_generators: false,
             user_tokens: true,
             bootstrap_admin_token: true,

@@ -1,0 +1,41 @@
+{{/* The settings of `ikada-cp init --production`. A test of ikadactl compares them with those. */}}
+{{- define "ikada.production" -}}
+access:
+  type: rbac
+  audit:
+    # The image has no shell with which to read a file.
+    backends: [{type: file, file: {path: /dev/stdout} }]
+defaults:
+  meshLabels:
+    ikada.io/defaults: 0.5.0
+    ikada.io/http10: enabled
+    ikada.io/initial-policies: streaming
+    ikada.io/initial-precedence: lowest
+    ikada.io/plain-text: forbidden
+  resources:
+  - type: AccessAudit
+    name: all
+    rules: [{accessAll: true}]
+  - type: Mesh
+    name: default
+    meshServices: {mode: Exclusive}
+    mtls:
+      enabledBackend: ca-1
+      backends: [{name: ca-1, type: builtin, dpCert: {rotation: {expiration: 120h} } }]
+    networking: {webSockets: true}
+  - type: MeshTrafficPermission
+    mesh: default
+    name: allow-mesh
+    spec:
+      rules: [{default: {allow: [{spiffeID: {type: Prefix, value: "spiffe://default"} }]} }]
+{{- end -}}
+
+{{/* The members' configuration file, as JSON. What controlPlane.config sets wins. */}}
+{{- define "ikada.config" -}}
+{{- $config := .Values.controlPlane.config -}}
+{{- if .Values.production -}}
+{{ mergeOverwrite (include "ikada.production" . | fromYaml) (or $config (dict)) | toJson }}
+{{- else -}}
+{{ toJson $config }}
+{{- end -}}
+{{- end -}}

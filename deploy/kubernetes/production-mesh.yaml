@@ -1,0 +1,20 @@
+# The mesh that the chart's value production=true creates, for a release that had its mesh before.
+# It rejects clients without a sidecar. docs/kubernetes/install.md has the steps for a mesh in use.
+apiVersion: kuma.io/v1alpha1
+kind: MeshTrafficPermission
+metadata: {name: allow-mesh, namespace: kuma-system}
+spec:
+  rules:
+  - default:
+      allow:
+      - spiffeID: {type: Prefix, value: spiffe://default}
+---
+apiVersion: kuma.io/v1alpha1
+kind: Mesh
+metadata: {name: default}
+spec:
+  meshServices: {mode: Exclusive}
+  mtls:
+    enabledBackend: ca-1
+    backends: [{name: ca-1, type: builtin, dpCert: {rotation: {expiration: 120h}}}]
+  networking: {webSockets: true}

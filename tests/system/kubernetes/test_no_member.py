@@ -1,0 +1,73 @@
+"""What the chart blocks and deletes, in a cluster in which no member ever runs."""
+
+import pytest
+
+from tests.system.harness import Failure, Kubernetes, wait_until
+from tests.system.harness.kubernetes import ApiClient, manifest
+
+from .chart import CHART
+from .objects import CORE, SYSTEM, add_namespace, pod
+
+pytestmark = [pytest.mark.sandbox, pytest.mark.short]
+
+LABEL = "kuma.io/sidecar-injection"
+INSTALL = ("install", "ikada", CHART, "-n", SYSTEM, "--skip-crds")
+
+
+def create_pod(api: ApiClient, namespace: str, injection: str = "") -> None:
+    wanted = pod("trial", "trial")
+    if injection:
+        wanted["metadata"]["labels"][LABEL] = injection
+    api.post(f"{CORE}/namespaces/{namespace}/pods?dryRun=All", wanted)
+
+
+def is_blocked(api: ApiClient, namespace: str, injection: str = "") -> bool:
+    try:
+        create_pod(api, namespace, injection)
+    except Failure as failure:
+        if "failed calling webhook" not in str(failure):
+            raise
+        return True
+    return False
+
+
+@pytest.fixture(scope="module")
+def notes(kubernetes: Kubernetes, api: ApiClient) -> str:
+    """What a plain installation prints. Each namespace has the name of its label's value."""
+    for name in ("enabled", "disabled"):
+        add_namespace(api, name, {LABEL: name})
+    api.post(f"{CORE}/namespaces/enabled/pods", pod("older", "older"))
+    kubernetes.apply(manifest("v1", "Namespace", SYSTEM))
+
+    printed = kubernetes.helm(*INSTALL)
+    wait_until(lambda: is_blocked(api, "enabled"), "the API server calls the webhooks")
+    return printed
+
+
+def test_a_plain_installation_says_that_calls_are_not_encrypted(notes):
+    assert "CALLS ARE NOT ENCRYPTED" in notes
+    assert "production=true" in notes
+
+
+@pytest.mark.usefixtures("notes")
+@pytest.mark.parametrize(
+    ("namespace", "injection", "gets_sidecar"),
+    [
+        ("enabled", "", True),
+        ("enabled", "disabled", False),
+        ("enabled", "false", False),
+        ("disabled", "", False),
+        ("disabled", "enabled", True),
+    ],
+)
+def test_only_a_pod_that_would_get_a_sidecar_is_blocked(api, namespace, injection, gets_sidecar):
+    assert is_blocked(api, namespace, injection) == gets_sidecar
+
+
+@pytest.mark.usefixtures("notes")
+def test_a_pod_without_a_sidecar_can_get_new_labels(api):
+    labels = {"metadata": {"labels": {"role": "primary"}}}
+
+    changed = api.patch(f"{CORE}/namespaces/enabled/pods/older", labels)
+
+    assert changed["metadata"]["labels"]["role"] == "primary"

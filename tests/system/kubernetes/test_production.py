@@ -1,0 +1,162 @@
+"""The chart's production profile on a real kubelet, with one member."""
+
+import json
+import os
+import signal
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.demo.kubernetes import check_calls_between_pods
+from tests.system.harness import (
+    ROOT,
+    Failure,
+    Json,
+    Kubernetes,
+    attempt,
+    wait_until,
+    wait_until_equal,
+)
+from tests.system.harness.kubernetes import ApiClient, manifest
+
+from . import example
+from .chart import CHART
+from .helm_zone import NAME, ONE_MEMBER, Release
+from .images import EXAMPLE_IMAGE
+from .objects import CORE, INJECTED, KUMA, SYSTEM, add_namespace, custom, pods_of
+
+pytestmark = pytest.mark.sandbox
+
+VALUES = (ONE_MEMBER, "production=true")
+# The garbage collector would delete a claim within this time.
+COLLECTION_SECONDS = 10
+
+
+def start_caller(kubernetes: Kubernetes, namespace: str) -> None:
+    container = {"name": "caller", "image": EXAMPLE_IMAGE, "command": ["sh", "-c", "sleep 9999"]}
+    spec = {"containers": [container], "terminationGracePeriodSeconds": 1}
+    kubernetes.apply(manifest("v1", "Pod", "caller", namespace, spec=spec))
+    flags = ("--for=condition=Ready", "--timeout=5m")
+    kubernetes.kubectl("-n", namespace, "wait", "pod/caller", *flags)
+
+
+def call_web(namespace: str) -> str:
+    command = f"kubectl -n {namespace} exec caller -c caller -- wget -qO- http://web.shop:8080"
+    done = attempt(*command.split(), timeout=120)
+    return done.stdout + done.stderr
+
+
+def sidecar_status(api: ApiClient, app: str) -> Json:
+    (found,) = pods_of(api, app)
+    return dict(found["status"]["initContainerStatuses"][-1])
+
+
+def kill_sidecar(api: ApiClient, app: str) -> None:
+    """Ends the container's processes, as the kernel does at its memory limit."""
+    container = sidecar_status(api, app)["containerID"].removeprefix("containerd://")
+    (group,) = Path("/sys/fs/cgroup").rglob(f"*{container}*")
+    for pid in (group / "cgroup.procs").read_text().split():
+        os.kill(int(pid), signal.SIGKILL)
+
+
+def stored(release: Release, *arguments: str) -> Json:
+    return dict(json.loads(release.ctl("get", *arguments, "-ojson")))
+
+
+@pytest.mark.scenario
+class TestProduction:
+    """Every step needs the first one."""
+
+    def test_the_example_works(self, kubernetes, api, release):
+        release.install(*VALUES)
+        wait_until(lambda: "allow-mesh" in release.ctl("get", "meshtrafficpermissions"))
+        kubernetes.kubectl("apply", "-f", ROOT / "deploy/kubernetes/example.yaml")
+        example.wait_until_ready(api)
+
+        check_calls_between_pods()
+
+    def test_a_caller_without_a_sidecar_is_rejected(self, kubernetes, api):
+        add_namespace(api, "outside")
+        start_caller(kubernetes, "outside")
+
+        assert "error getting response" in call_web("outside")
+
+    def test_a_caller_with_a_sidecar_in_another_namespace_is_allowed(self, kubernetes, api):
+        add_namespace(api, "inside", INJECTED)
+        start_caller(kubernetes, "inside")
+
+        wait_until(lambda: "answers spiffe://default/" in call_web("inside"), interval=1)
+        kubernetes.kubectl("-n", "inside", "delete", "pod/caller")
+
+    def test_a_new_user_cannot_write_and_the_attempt_is_recorded(self, release):
+        token = release.ctl("generate", "user-token", "--name=ann", "--valid-for=1h")
+        flags = ("--address=http://127.0.0.1:5681", "--token-file=/dev/stdin")
+        policy = f"allow-mesh.{SYSTEM}"
+        command = ("exec", "-i", f"{NAME}-0", "--", "ikadactl", *flags, "delete")
+
+        with pytest.raises(Failure, match="Access Denied"):
+            release.kubectl(*command, "meshtrafficpermission", policy, stdin=token)
+
+        wait_until(lambda: '"result":"denied"' in release.kubectl("logs", f"{NAME}-0"))
+
+    def test_a_mesh_from_git_has_the_labels_and_its_object_is_not_edited(
+        self, kubernetes, api, release
+    ):
+        kubernetes.apply(custom("Mesh", "second", {}))
+        retry = f"{KUMA}/namespaces/{SYSTEM}/meshretries/mesh-retry-all-second"
+        policy = wait_until(lambda: api.get(retry))
+
+        labels = wait_until(lambda: stored(release, "mesh", "second"))["labels"]
+        assert labels["ikada.io/plain-text"] == "forbidden"
+        assert policy["metadata"]["labels"]["ikada.io/precedence"] == "lowest"
+        assert "ikada.io/" not in str(api.get(f"{KUMA}/meshes/second")["metadata"].get("labels"))
+        api.delete(f"{KUMA}/meshes/second")
+
+    def test_check_names_a_service_that_evades_the_mesh(self, kubernetes, api, release):
+        def report() -> str:
+            command = f"kubectl -n {SYSTEM} exec {NAME}-0 -- ikadactl check"
+            return " ".join(attempt(*command.split()).stdout.split())
+
+        kubernetes.kubectl("label", "namespace", "outside", "kuma.io/sidecar-injection=disabled")
+        kubernetes.kubectl("-n", "outside", "label", "pod/caller", "app=bare")
+        spec = {"selector": {"app": "bare"}, "ports": [{"port": 80}]}
+        metadata = {"name": "bare", "annotations": {"kuma.io/ignore": "true"}}
+        api.post(f"{CORE}/namespaces/outside/services", {"metadata": metadata, "spec": spec})
+
+        wait_until(lambda: "kuma.io/ignore: service/bare in outside" in report(), interval=2)
+        api.delete(f"{CORE}/namespaces/outside/services/bare")
+
+    def test_a_restarted_sidecar_serves_without_a_control_plane(self, api, release):
+        release.uninstall()
+
+        for app in ("web", "client"):
+            kill_sidecar(api, app)
+        wait_until_equal(
+            lambda: [sidecar_status(api, app)["restartCount"] for app in ("web", "client")], [1, 1]
+        )
+
+        check_calls_between_pods()
+        assert not release.pods()
+
+    def test_a_passive_release_leaves_the_volumes_of_an_earlier_one(self, api, release):
+        claims = f"{release.path}/persistentvolumeclaims"
+        values = f"--set={ONE_MEMBER},takeover.enabled=true,takeover.passive=true"
+        release.helm("install", "ikada", CHART, values)
+        wait_until(release.pods, "the StatefulSet has taken the claim")
+
+        release.uninstall()
+        time.sleep(COLLECTION_SECONDS)
+
+        (claim,) = api.get(claims)["items"]
+        assert "deletionTimestamp" not in claim["metadata"]
+
+    def test_a_deleted_permission_does_not_come_back(self, api, release):
+        permissions = f"{KUMA}/namespaces/{SYSTEM}/meshtrafficpermissions"
+        api.delete(f"{permissions}/allow-mesh")
+
+        release.install(*VALUES)
+
+        wait_until(lambda: "allow-mesh" not in release.ctl("get", "meshtrafficpermissions"))
+        assert not api.names(permissions)
+        check_calls_between_pods()
