@@ -1,7 +1,8 @@
-//! The CAs of a mesh, and the steps of their rotation.
+//! The CAs of a mesh, the keys of a cluster, and the steps of their rotation.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// A step of a CA rotation.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
@@ -18,6 +19,19 @@ pub struct RotationRequest {
     /// The new CA, if it is external.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalBackend>,
+}
+
+impl RotationRequest {
+    /// A step without a new CA of the operator.
+    pub fn of(step: RotationStep, skip: Option<RotationSkip>) -> RotationRequest {
+        RotationRequest {
+            step,
+            skip,
+            name: None,
+            provided: None,
+            external: None,
+        }
+    }
 }
 
 /// An external CA, as in `mtls.backends` of a Mesh.
@@ -45,6 +59,18 @@ pub enum RotationStep {
     SwitchBack,
     /// The new CA is removed.
     Abort,
+}
+
+impl RotationStep {
+    /// The subcommand of `ikadactl ca` that takes it.
+    pub fn command(self) -> &'static str {
+        match self {
+            RotationStep::Start => "start",
+            RotationStep::Switch => "switch",
+            RotationStep::Finish => "finish",
+            RotationStep::SwitchBack | RotationStep::Abort => "abort",
+        }
+    }
 }
 
 /// The proxies that a step does not wait for.
@@ -76,6 +102,87 @@ pub struct CaStatus {
     /// The rotation, if one is under way.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rotation: Option<RotationProgress>,
+    /// The proxies whose Dataplane was deleted although they may still run. No step waits for them.
+    #[serde(skip_serializing_if = "Awaited::is_empty")]
+    pub deleted: Awaited,
+}
+
+/// The keys of a cluster that are replaced together, in the order of a rotation. Its very first
+/// step replaces the keys of users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum KeySet {
+    /// The CA by which nodes know each other.
+    PeerCa,
+    /// The CA by which proxies, zones and clients of the API know the nodes.
+    ServerCa,
+    /// The keys of the tokens of zones, ingresses and egresses.
+    ZoneTokens,
+    /// The keys of the tokens of sidecars and gateways.
+    DataplaneTokens,
+}
+
+impl KeySet {
+    /// The keys that are replaced after these.
+    pub fn next(self) -> Option<KeySet> {
+        match self {
+            KeySet::PeerCa => Some(KeySet::ServerCa),
+            KeySet::ServerCa => Some(KeySet::ZoneTokens),
+            KeySet::ZoneTokens => Some(KeySet::DataplaneTokens),
+            KeySet::DataplaneTokens => None,
+        }
+    }
+}
+
+impl fmt::Display for KeySet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            KeySet::PeerCa => "the peer CA",
+            KeySet::ServerCa => "the server CA",
+            KeySet::ZoneTokens => "the keys of zone tokens",
+            KeySet::DataplaneTokens => "the keys of dataplane tokens",
+        })
+    }
+}
+
+/// The rotation of a cluster's own keys.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ClusterKeyStatus {
+    /// The rotation, if one is under way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<KeyRotationProgress>,
+    /// The nodes, zones and proxies that cannot follow a rotation by themselves, with the reasons.
+    pub obstacles: Vec<String>,
+    /// The keys that this rotation does not replace.
+    pub remaining: Vec<String>,
+    /// The proxies whose Dataplane was deleted although they may still run. No step waits for them.
+    pub deleted: Awaited,
+}
+
+/// Where the rotation of a cluster's keys is, and whom its next step waits for.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KeyRotationProgress {
+    /// The keys that are being replaced.
+    pub keys: KeySet,
+    /// The step that is due.
+    pub next_step: RotationStep,
+    /// The connected nodes, zones and proxies that have not acknowledged the last step.
+    pub behind: Awaited,
+    /// The disconnected ones. They may still run.
+    pub offline: Awaited,
+}
+
+impl KeyRotationProgress {
+    /// The group for somebody who has not acknowledged.
+    pub fn group(&mut self, is_online: bool) -> &mut Awaited {
+        if is_online {
+            &mut self.behind
+        } else {
+            &mut self.offline
+        }
+    }
 }
 
 /// The public facts about a CA.
@@ -127,7 +234,22 @@ pub struct Awaited {
     pub names: Vec<String>,
 }
 
+impl fmt::Display for Awaited {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.names.join(", "))?;
+        match self.count.saturating_sub(self.names.len()) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
 impl Awaited {
+    /// Whether there is nobody.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     /// Counts one more, and names it if there is room.
     pub fn add(&mut self, name: impl FnOnce() -> String) {
         self.count += 1;

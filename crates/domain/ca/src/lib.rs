@@ -1,21 +1,28 @@
 //! The certificate authorities that are stored in the `World`: where they are kept, how they are
-//! generated, and how a mesh rotates its CA. `ikada-pki` does the cryptography.
+//! generated, and how they and the signing keys are rotated. `ikada-pki` does the cryptography.
 
 pub mod external;
 pub mod identity_ca;
 mod issuer;
 pub mod mesh_ca;
+pub mod node_ca;
 pub mod rotation;
 pub mod version_key;
+pub mod zone_proxy_key;
 
 pub use issuer::Issuer;
 
-use ikada_model::Violation;
+use ikada_model::{Timestamp, Violation, access::ADMIN};
+use ikada_pki::token::{SigningKey, UserClaims, issue};
 use ikada_shares::{Holder, Pool};
 use std::time::Duration;
 
 /// The GlobalSecret with the CA of Envoy's admin listeners: the PEM certificate, then the PEM key.
 pub const ENVOY_ADMIN_CA: &str = "envoy-admin-ca";
+/// The GlobalSecret with the first administrator's token.
+pub const ADMIN_USER_TOKEN: &str = "admin-user-token";
+/// That token is valid for ten years.
+const ADMIN_TOKEN_LIFE: Duration = Duration::from_secs(24 * 365 * 10 * 3600);
 
 /// Limits the keys that are generated at a time. Each takes a core, some for a second.
 static KEYS: Pool = Pool::new(2);
@@ -34,6 +41,18 @@ pub enum CaError {
     /// Other requests hold all permits.
     #[error("too many keys are being generated; try again")]
     Busy,
+}
+
+/// Issues the first administrator's token.
+///
+/// # Errors
+/// The key cannot sign.
+pub fn admin_token(key: &SigningKey, now: Timestamp) -> ikada_pki::Result<String> {
+    let claims = UserClaims {
+        name: ADMIN.to_owned(),
+        groups: vec![ADMIN.to_owned()],
+    };
+    issue(&claims, key, ADMIN_TOKEN_LIFE, now.system_time())
 }
 
 /// Runs slow cryptography on the blocking pool, a few jobs at a time.

@@ -11,15 +11,19 @@ pub fn key() -> Key {
     Key::new(Kind::Config, "", "ikada-certificate-versions")
 }
 
+pub(crate) fn spec() -> ikada_pki::Result<Json> {
+    let key = ikada_pki::generate_key()?;
+    Ok(Json::from_value(&json!({ "key": key })))
+}
+
 /// Stores a new one.
 ///
 /// # Errors
 /// The library has no randomness.
 pub fn create() -> ikada_pki::Result<Op> {
-    let spec = Json::from_value(&json!({"key": ikada_pki::generate_key()?}));
     Ok(Op::Put(Put {
         expect: Expect::Absent,
-        ..Put::new(key(), Labels::new(), spec)
+        ..Put::new(key(), Labels::new(), spec()?)
     }))
 }
 

@@ -7,8 +7,10 @@
 //! webpki.
 
 mod clients;
+mod server_cas;
 
 pub use clients::{check_member, client_verifier};
+pub use server_cas::ServerCas;
 
 use crate::{Error, Result, cert::bundle_der, parse_certificate};
 use rustls::{

@@ -1,14 +1,21 @@
 //! Another CA for a live mesh, in three steps: everybody accepts both, the new one issues, the old
 //! one goes. A step is taken when every proxy has acknowledged the one before. `mtls.backends`
-//! keeps its length, as stock zones refuse a second entry.
+//! keeps its length, as stock zones refuse a second entry. `cluster` takes the same steps
+//! for the keys of the cluster itself.
 
+mod cluster;
+mod deleted;
 pub(crate) mod progress;
+mod receipt;
 mod record;
 #[cfg(test)]
 mod tests;
 mod usable;
 
+pub use cluster::{ClusterKeys, ClusterRotation, NodeProgress};
+pub use deleted::DeletedProxies;
 pub use progress::EGRESS_RECEIPTS;
+pub use receipt::{KEY_RECEIPT, KeyReceipt};
 pub use record::{Authority, Rotation};
 
 use crate::{
@@ -17,7 +24,7 @@ use crate::{
     mesh_ca,
 };
 use ikada_api_types::ca::{
-    CaStatus, ProvidedCa, RotationProgress, RotationRequest, RotationSkip as Skip,
+    Awaited, CaStatus, ProvidedCa, RotationProgress, RotationRequest, RotationSkip as Skip,
     RotationStep as Step,
 };
 use ikada_model::{
@@ -43,6 +50,32 @@ pub enum Obstacle {
 
 fn invalid(field: &str, why: impl std::fmt::Display) -> Obstacle {
     CaError::Invalid(vec![Violation::new(field, why)]).into()
+}
+
+/// Fails while a step has to wait for somebody whom it does not skip.
+fn check_acknowledged(
+    behind: &Awaited,
+    offline: &Awaited,
+    skip: Option<Skip>,
+) -> Result<(), Obstacle> {
+    let awaited = [
+        (behind, "connected", skip != Some(Skip::All)),
+        (offline, "offline", skip.is_none()),
+    ];
+    let awaited = awaited
+        .iter()
+        .filter(|(group, _, counts)| *counts && group.count > 0);
+    let texts: Vec<String> = awaited
+        .map(|(group, state, _)| format!("{} {state} ({})", group.count, group.names.join(", ")))
+        .collect();
+    if texts.is_empty() {
+        Ok(())
+    } else {
+        Err(Obstacle::Early(format!(
+            "the last step is not acknowledged by {}",
+            texts.join(" and ")
+        )))
+    }
 }
 
 /// Returns the rules that a stored Mesh would break with another spec.
@@ -410,26 +443,7 @@ impl<'w> SecuredMesh<'w> {
             rotation,
             &self.issuer.name,
         );
-        let awaited = [
-            (behind, "connected", skip != Some(Skip::All)),
-            (offline, "offline", skip.is_none()),
-        ];
-        let awaited = awaited
-            .iter()
-            .filter(|(group, _, counts)| *counts && group.count > 0);
-        let texts: Vec<String> = awaited
-            .map(|(group, state, _)| {
-                format!("{} {state} ({})", group.count, group.names.join(", "))
-            })
-            .collect();
-        if texts.is_empty() {
-            Ok(())
-        } else {
-            Err(Obstacle::Early(format!(
-                "the last step is not acknowledged by {}",
-                texts.join(" and ")
-            )))
-        }
+        check_acknowledged(&behind, &offline, skip)
     }
 
     /// The spec of the Mesh with this CA in the place of the one that issues. Mode and life of

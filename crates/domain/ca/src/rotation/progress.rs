@@ -58,6 +58,7 @@ pub(super) fn status(world: &World, mode: Mode, mesh: &str, backend: &CaBackend)
     CaStatus {
         authorities,
         rotation: rotation.map(|r| progress(world, mode, mesh, &r, &backend.name)),
+        deleted: Awaited::default(),
     }
 }
 
@@ -107,7 +108,7 @@ fn holders<'w>(
 }
 
 /// The zones that are not connected to this global.
-fn absent_zones(world: &World, mode: Mode) -> Vec<&str> {
+pub(super) fn absent_zones(world: &World, mode: Mode) -> Vec<&str> {
     world
         .list(Kind::Zone)
         .map(|zone| zone.name())
@@ -126,6 +127,14 @@ pub(crate) fn unaware(world: &World, mode: Mode, mesh: &str, receipt: &str) -> A
         .filter(|holder| holder.has_certificate && !holder.has_acknowledged);
     proxies.for_each(|holder| all.add(|| holder.proxy.display_name().to_owned()));
     all
+}
+
+pub(super) fn shown_name(proxy: &Resource, mode: Mode) -> String {
+    if mode == Mode::Global {
+        format!("{}/{}", proxy.zone(), proxy.display_name())
+    } else {
+        proxy.name().to_owned()
+    }
 }
 
 pub(super) fn progress(
@@ -147,13 +156,6 @@ pub(super) fn progress(
     let away = absent_zones(world, mode);
     away.iter()
         .for_each(|zone| progress.offline.add(|| format!("zone {zone}")));
-    let shown = |r: &Resource| {
-        if mode == Mode::Global {
-            format!("{}/{}", r.zone(), r.display_name())
-        } else {
-            r.name().to_owned()
-        }
-    };
     for Holder {
         proxy,
         is_online,
@@ -164,9 +166,9 @@ pub(super) fn progress(
         if has_acknowledged {
             progress.acknowledged += 1;
         } else if is_online && !away.contains(&proxy.zone()) {
-            progress.behind.add(|| shown(proxy));
+            progress.behind.add(|| shown_name(proxy, mode));
         } else {
-            progress.offline.add(|| shown(proxy));
+            progress.offline.add(|| shown_name(proxy, mode));
         }
     }
     progress

@@ -170,6 +170,31 @@ async fn every_step_waits_for_the_one_before() {
 }
 
 #[tokio::test]
+async fn the_secrets_of_a_ca_that_the_operator_has_provided_outlive_its_rotation() {
+    let mut global = Global::new().await;
+    let pair = ikada_pki::builtin_ca("m", 0, Duration::from_secs(3600), NOW.system_time()).unwrap();
+    for (name, pem) in [("our-cert", pair.cert_pem), ("our-key", pair.key_pem)] {
+        let spec = secrets::spec(pem.as_bytes()).parsed();
+        global.put(Kind::Secret, "m", name, spec);
+    }
+    let conf = json!({"cert": {"secret": "our-cert"}, "key": {"secret": "our-key"}});
+    let backend = json!({"name": "ours", "type": "provided", "conf": conf});
+    let spec = json!({"mtls": {"enabledBackend": "ours", "backends": [backend]}});
+    global.put(Kind::Mesh, "", "m", spec);
+
+    global.step("start").await.unwrap();
+    for step in ["switch", "finish"] {
+        global.acknowledge();
+        global.step(step).await.unwrap();
+    }
+
+    assert_ne!(global.mesh().issuer.name, "ours");
+    for name in ["our-cert", "our-key", "m.ca-builtin-key-ca"] {
+        assert!(global.0.find(Kind::Secret, "m", name).is_some(), "{name}");
+    }
+}
+
+#[tokio::test]
 async fn on_the_way_back_earlier_acknowledgements_do_not_count() {
     let mut global = Global::new().await;
     for step in ["start", "abort", "start"] {

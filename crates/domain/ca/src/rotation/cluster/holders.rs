@@ -1,0 +1,312 @@
+//! The proxies and zones that depend on a cluster's keys, by their insights.
+
+use super::{
+    super::{
+        KeyReceipt,
+        progress::{absent_zones, shown_name},
+    },
+    ClusterKeys, ClusterRotation, SigningKeys,
+};
+use crate::node_ca::{NodeCa, NodeCaRole};
+use ikada_api_types::ca::{Awaited, KeyRotationProgress, KeySet, RotationStep as Step};
+use ikada_model::{
+    DataplaneInsight, Kind, Mesh, Mode, ProxyKind, Resource,
+    kinds::{mesh_identity::MeshIdentity, zone_proxy_insight::ZoneProxyInsight},
+};
+use ikada_pki::token::KeyScope;
+use ikada_zone_state::global_nodes;
+use std::collections::BTreeSet;
+
+struct ProxyHolder<'w> {
+    proxy: &'w Resource,
+    is_online: bool,
+    /// Without one, nothing is known of its token and its trust.
+    receipt: Option<KeyReceipt>,
+}
+
+impl ProxyHolder<'_> {
+    fn is_dataplane(&self) -> bool {
+        self.proxy.kind() == Kind::Dataplane
+    }
+
+    /// Whether its token may be signed by one of these keys.
+    fn may_depend_on(&self, keys: &KeyNames) -> bool {
+        let mesh = self.proxy.mesh();
+        match &self.receipt {
+            Some(receipt) => (receipt.signed_by.iter())
+                .any(|name| keys.0.contains(&(mesh.to_owned(), name.clone()))),
+            // A Pod has a token of Kubernetes.
+            None => {
+                self.proxy.kubernetes_uid().is_none() && keys.0.iter().any(|(of, _)| of == mesh)
+            }
+        }
+    }
+}
+
+/// The meshes and the names under which the nodes of proxies store some signing keys.
+#[derive(Default)]
+struct KeyNames(BTreeSet<(String, String)>);
+
+/// Whether a step is about the keys that it withdraws, or a rotation about all of them.
+#[derive(Clone, Copy)]
+enum Which {
+    Old,
+    All,
+}
+
+impl ClusterKeys<'_> {
+    fn proxies(&self) -> impl Iterator<Item = ProxyHolder<'_>> {
+        let of_kind = move |kind: ProxyKind| {
+            self.world.list(kind.resource()).map(move |proxy| {
+                let insight = self.world.find(kind.insight(), proxy.mesh(), proxy.name());
+                let is_online = insight.is_some_and(|insight| match kind {
+                    ProxyKind::Dataplane => insight.view().is_some_and(DataplaneInsight::is_online),
+                    _ => insight.view().is_some_and(ZoneProxyInsight::is_online),
+                });
+                ProxyHolder {
+                    proxy,
+                    is_online,
+                    receipt: insight.and_then(|insight| KeyReceipt::of(insight)),
+                }
+            })
+        };
+        let all = ProxyKind::ALL.into_iter().flat_map(of_kind);
+        all.filter(move |holder| !self.is_of_another_zone(holder.proxy))
+    }
+
+    /// A zone also stores the ingresses of the other zones.
+    fn is_of_another_zone(&self, proxy: &Resource) -> bool {
+        if self.mode == Mode::Global || proxy.kind() != Kind::ZoneIngress {
+            return false;
+        }
+        let zone = proxy.spec.value()["zone"].as_str().unwrap_or_default();
+        !zone.is_empty() && self.world.find(Kind::Zone, "", zone).is_none()
+    }
+
+    fn zones(&self) -> impl Iterator<Item = &str> {
+        let zones = self.world.list(Kind::Zone).map(|zone| zone.name());
+        zones.filter(|_| self.mode == Mode::Global)
+    }
+
+    fn add_names(&self, names: &mut KeyNames, keys: &SigningKeys<'_>, which: Which) {
+        let stored = match which {
+            Which::Old => keys.old(),
+            Which::All => keys.all(),
+        };
+        for (serial, key) in stored {
+            // Zones verify with the public halves of a global's keys.
+            let public = KeyScope::Zone.public_prefix().unwrap_or_default();
+            let name = match (self.mode, key.kind()) {
+                (Mode::Global, Kind::GlobalSecret) => format!("{public}-{serial}"),
+                _ => key.name().to_owned(),
+            };
+            names.0.insert((key.mesh().to_owned(), name));
+        }
+    }
+
+    fn zone_key_names(&self, which: Which) -> KeyNames {
+        let mut names = KeyNames::default();
+        for keys in self.zone_keys() {
+            self.add_names(&mut names, &keys, which);
+        }
+        names
+    }
+
+    fn dataplane_key_names(&self, which: Which) -> KeyNames {
+        let mut names = KeyNames::default();
+        for mesh in self.mesh_names() {
+            self.add_names(&mut names, &self.dataplane_keys(mesh), which);
+        }
+        names
+    }
+
+    /// The server CA, if proxies or zones depend on it.
+    fn server_ca(&self) -> Option<NodeCa> {
+        NodeCa::read(self.world, NodeCaRole::Servers).filter(|_| self.nodes.serves_own_ca)
+    }
+
+    /// Who has not acknowledged the last step.
+    pub(super) fn progress(&self, rotation: &ClusterRotation) -> KeyRotationProgress {
+        let stage = (rotation.keys, rotation.next_step);
+        let is_last = stage == (KeySet::DataplaneTokens, Step::Finish);
+        let old_keys = match stage {
+            (KeySet::ZoneTokens, Step::Finish) => self.zone_key_names(Which::Old),
+            (KeySet::DataplaneTokens, Step::Finish) => self.dataplane_key_names(Which::Old),
+            _ => KeyNames::default(),
+        };
+        // The last step also waits until nobody trusts the old server CA. An earlier wait for that
+        // would only keep the old tokens valid for longer.
+        let server_ca = self.server_ca();
+        let server_ca = server_ca.filter(|_| is_last || stage == (KeySet::ServerCa, Step::Switch));
+
+        let mut progress = KeyRotationProgress {
+            keys: rotation.keys,
+            next_step: rotation.next_step,
+            behind: Awaited::default(),
+            offline: Awaited::default(),
+        };
+        for node in &self.nodes.behind {
+            progress.behind.add(|| node.clone());
+        }
+        for node in &self.nodes.silent {
+            progress.offline.add(|| node.clone());
+        }
+
+        let absent = absent_zones(self.world, self.mode);
+        for zone in self.zones() {
+            let is_absent = absent.contains(&zone);
+            let lacks_ca = (server_ca.as_ref()).is_some_and(|ca| self.lacks_server_ca(zone, ca));
+            let has_old_token =
+                stage == (KeySet::ZoneTokens, Step::Finish) && self.may_have_old_token(zone);
+            if lacks_ca || has_old_token || (is_last && is_absent) {
+                progress.group(!is_absent).add(|| format!("zone {zone}"));
+            }
+        }
+
+        let cas_id = server_ca
+            .filter(|_| self.mode != Mode::Global)
+            .map(|ca| ca.for_clients().id());
+        if cas_id.is_none() && old_keys.0.is_empty() {
+            return progress;
+        }
+        for holder in self.proxies() {
+            let saved = holder
+                .receipt
+                .as_ref()
+                .and_then(|it| it.server_cas.as_ref());
+            let lacks_ca = cas_id.is_some() && saved != cas_id.as_ref();
+            if lacks_ca || holder.may_depend_on(&old_keys) {
+                let is_online = holder.is_online && !absent.contains(&holder.proxy.zone());
+                let group = progress.group(is_online);
+                group.add(|| shown_name(holder.proxy, self.mode));
+            }
+        }
+        progress
+    }
+
+    fn lacks_server_ca(&self, zone: &str, ca: &NodeCa) -> bool {
+        match (ca.idle(), ca.withdrawn.last()) {
+            (Some(next), _) => global_nodes::may_reject(self.world, zone, next),
+            (None, Some(old)) => global_nodes::still_trusts(self.world, zone, old),
+            (None, None) => false,
+        }
+    }
+
+    fn may_have_old_token(&self, zone: &str) -> bool {
+        let keys = SigningKeys::of(self.world, self.mode, KeyScope::Zone);
+        let Some(report) = global_nodes::report(self.world, zone) else {
+            return !keys.old().is_empty();
+        };
+        let mut old = keys.old().iter().map(|(serial, _)| serial.to_string());
+        old.any(|kid| Some(kid) == report.token_key)
+    }
+
+    /// A sentence for each group of nodes, zones and proxies that cannot follow a rotation by
+    /// itself.
+    pub(super) fn obstacles(&self) -> Vec<String> {
+        let has_server_ca = self.server_ca().is_some();
+        let mut silent_nodes = Awaited::default();
+        let mut unknown = Awaited::default();
+        let mut fixed_ca = Awaited::default();
+        let mut fixed_token = Awaited::default();
+        for node in &self.nodes.silent {
+            silent_nodes.add(|| node.clone());
+        }
+
+        for zone in self.zones() {
+            let name = || format!("zone {zone}");
+            let Some(report) = global_nodes::report(self.world, zone) else {
+                unknown.add(name);
+                continue;
+            };
+            if has_server_ca && !report.follows_cas {
+                fixed_ca.add(name);
+            }
+            if report.token_key.is_some() && !report.renews_token {
+                fixed_token.add(name);
+            }
+        }
+
+        let zone_keys = self.zone_key_names(Which::All);
+        let dataplane_keys = self.dataplane_key_names(Which::All);
+        let needs_ca = has_server_ca && self.mode != Mode::Global;
+        for holder in self.proxies() {
+            let name = || shown_name(holder.proxy, self.mode);
+            let keys = match holder.is_dataplane() {
+                true => &dataplane_keys,
+                false => &zone_keys,
+            };
+            let needs_token = holder.may_depend_on(keys);
+            let Some(receipt) = &holder.receipt else {
+                if needs_ca || needs_token {
+                    unknown.add(name);
+                }
+                continue;
+            };
+            if needs_ca && !receipt.follows_ca {
+                fixed_ca.add(name);
+            }
+            if needs_token && !receipt.renews {
+                fixed_token.add(name);
+            }
+        }
+
+        let groups = [
+            (silent_nodes, "No answer, or release 0.5.0 or earlier"),
+            (
+                unknown,
+                "Never connected, or served by Kuma or by release 0.5.0 or earlier",
+            ),
+            (
+                fixed_ca,
+                "Cannot save a new server CA (kuma-dp, ikada-dp 0.5.0 or earlier, no --state-dir, \
+                 or a zone's rootCaFile)",
+            ),
+            (fixed_token, "Cannot renew its token"),
+        ];
+        let groups = groups.into_iter().filter(|(group, _)| group.count > 0);
+        groups
+            .map(|(group, why)| format!("{why}: {group}"))
+            .collect()
+    }
+
+    /// A sentence for each key that this rotation does not replace.
+    pub(super) fn remaining(&self) -> Vec<String> {
+        let mut all = Vec::new();
+        if self.mode.is_federated() {
+            all.push(
+                "The global has this zone's token and the keys of the meshes: run `ikadactl ca \
+                 rotate --cluster` there"
+                    .to_owned(),
+            );
+        } else {
+            let secured = self.world.list(Kind::Mesh);
+            let secured = secured.filter(|mesh| mesh.view().is_some_and(Mesh::mtls_enabled));
+            all.extend(secured.map(|mesh| {
+                let name = mesh.name();
+                format!("The CA of the mesh {name}: run `ikadactl ca rotate --mesh {name}`")
+            }));
+        }
+
+        for identity in self.world.list(Kind::MeshIdentity) {
+            let spec = identity.view::<MeshIdentity>();
+            if spec.is_some_and(|spec| spec.bundled().is_some()) {
+                all.push(format!(
+                    "The CA of the MeshIdentity {} in the mesh {}: see docs/security/compromise.md",
+                    identity.display_name(),
+                    identity.mesh()
+                ));
+            }
+        }
+
+        if !self.nodes.serves_own_ca {
+            all.push(
+                "The certificate that this node shows to proxies or zones: it is not of the \
+                 cluster's CA, and no backup has its key"
+                    .to_owned(),
+            );
+        }
+        all.push("Your own Secrets, including the credentials of external CAs".to_owned());
+        all
+    }
+}

@@ -1,0 +1,47 @@
+//! What the insight of a proxy says about the keys that it depends on.
+
+use ikada_model::Resource;
+use serde::{Deserialize, Serialize};
+
+/// The key of a [`KeyReceipt`] in the `metadata` of an insight, which reaches every global.
+pub const KEY_RECEIPT: &str = "ikada.keys";
+
+/// The node of a proxy writes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct KeyReceipt {
+    /// The name of the stored key that has verified the token of its stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signed_by: Option<String>,
+    /// It gets new tokens by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub renews: bool,
+    /// It can save a new server CA.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub follows_ca: bool,
+    /// The id of the server CAs that it has saved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_cas: Option<String>,
+    /// It is known not to run once its Dataplane is deleted: it has said that it stops, or it is a
+    /// Pod.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ends_with_resource: bool,
+}
+
+impl KeyReceipt {
+    /// It is `None` if a node of 0.5.0 or of Kuma wrote the insight.
+    pub fn of(insight: &Resource) -> Option<KeyReceipt> {
+        #[derive(Deserialize)]
+        struct Insight {
+            metadata: Metadata,
+        }
+        #[derive(Deserialize)]
+        struct Metadata {
+            #[serde(rename = "ikada.keys")]
+            receipt: KeyReceipt,
+        }
+
+        let insight: Insight = serde_json::from_str(insight.spec.text()).ok()?;
+        Some(insight.metadata.receipt)
+    }
+}
