@@ -2,10 +2,17 @@
 //! the state, so each issues its own certificate; nobody has to be asked, also when all
 //! certificates have expired while the cluster was off.
 
-use crate::{StartError, context::NodeContext, identity::Credentials, identity::NodeName, records};
+use crate::{
+    StartError,
+    ca_rotation::{TrustedCas, hash_of},
+    context::NodeContext,
+    identity::Credentials,
+    identity::NodeName,
+    records,
+};
+use ikada_ca::node_ca::{NodeCa, NodeCaRole};
 use ikada_pki::{
-    Ca, CertInfo, CertificateRequest, PemPair, RENEWAL_CHECK_INTERVAL, Renewal,
-    certificate_request, certificates_der,
+    Ca, CertInfo, CertificateRequest, RENEWAL_CHECK_INTERVAL, Renewal, certificate_request,
 };
 use ikada_raft::Role;
 use ikada_world::{ProposeError, Replicator};
@@ -22,11 +29,21 @@ fn identity(e: impl std::fmt::Display) -> StartError {
 }
 
 impl NodeContext {
+    fn stored_ca(&self) -> Option<NodeCa> {
+        NodeCa::read(&self.store.world(), NodeCaRole::Peers)
+    }
+
+    /// The hash of the CA with which the cluster's data began. It outlasts a rotation.
+    pub(crate) fn first_ca_hash(&self) -> Option<[u8; 32]> {
+        let first = self.stored_ca().map(|ca| ca.first.unwrap_or(ca.cert));
+        first.as_deref().and_then(hash_of).or(self.tls.ca_hash())
+    }
+
     /// Makes the CA if this node leads and there is none.
-    pub(crate) async fn ensure_ca(&self) -> Result<Option<PemPair>, StartError> {
+    async fn ensure_ca(&self) -> Result<Option<NodeCa>, StartError> {
         for _ in 0..CA_ATTEMPTS {
-            if let Some(pair) = records::ca(&self.store.world()) {
-                return Ok(Some(pair));
+            if let Some(stored) = self.stored_ca() {
+                return Ok(Some(stored));
             }
             if self.store.status().role != Role::Leader {
                 return Ok(None);
@@ -40,12 +57,12 @@ impl NodeContext {
                 Err(e) => tracing::warn!("cannot store the CA of the cluster: {e}"),
             }
         }
-        Ok(records::ca(&self.store.world()))
+        Ok(self.stored_ca())
     }
 
     /// Issues this node a certificate from the CA in its own world, stores it and uses it.
-    pub(crate) fn issue(&self, pair: &PemPair) -> Result<(), StartError> {
-        let ca = Ca::from_pair(pair).map_err(identity)?;
+    fn issue(&self, stored: &NodeCa) -> Result<(), StartError> {
+        let ca = Ca::from_pair(&stored.issuer()).map_err(identity)?;
         let key = ikada_pki::generate_key().map_err(identity)?;
         let request = certificate_request(&key)
             .and_then(|der| CertificateRequest::parse(&der))
@@ -58,7 +75,8 @@ impl NodeContext {
                 self.system_now(),
             )
             .map_err(identity)?;
-        let credentials = Credentials::new(&certificate, &pair.cert_pem, &key)
+        let cas = format!("{}{}", stored.cert, stored.idle().unwrap_or_default());
+        let credentials = Credentials::new(&certificate, &cas, &key)
             .map_err(|e| StartError::Identity(e.to_string()))?;
         self.tls
             .set(&credentials)
@@ -81,24 +99,20 @@ impl NodeContext {
 
     /// Gives this node a good certificate if it has none and can.
     pub(crate) async fn ensure_certificate(&self) -> Result<(), StartError> {
-        let pair = self.ensure_ca().await?;
+        let _turn = self.issuing.lock().await;
+        let stored = self.ensure_ca().await?;
         let usable = |name: Option<NodeName>| name == Some(self.identity());
         let good = usable(self.tls.name())
             && self
                 .tls
                 .validity()
                 .is_some_and(|own| !self.should_renew(&own));
-        match pair {
-            Some(pair) => {
-                let ours = certificates_der(&pair.cert_pem)
-                    .ok()
-                    .and_then(|c| c.first().map(|der| ikada_pki::sha256(der)));
-                if good && ours == self.tls.ca_hash() {
-                    Ok(())
-                } else {
-                    self.issue(&pair)
-                }
-            }
+        let own_cas = self.tls.cas().filter(|_| usable(self.tls.name()));
+        let is_world_behind = |stored: &NodeCa| own_cas.is_some_and(|own| own.is_ahead_of(stored));
+
+        match stored.filter(|stored| !is_world_behind(stored)) {
+            Some(stored) if good && own_cas == TrustedCas::of_record(&stored) => Ok(()),
+            Some(stored) => self.issue(&stored),
             None if good => Ok(()),
             None if usable(self.tls.name()) => {
                 tracing::warn!(
@@ -113,6 +127,26 @@ impl NodeContext {
                     .to_owned(),
             )),
         }
+    }
+
+    /// Returns whether this node uses the stored CAs, and has them on its disk.
+    pub(crate) async fn adopt_stored_ca(&self) -> Result<bool, StartError> {
+        self.ensure_certificate().await?;
+
+        let _turn = self.issuing.lock().await;
+        let Some(stored) = self.stored_ca() else {
+            return Ok(false);
+        };
+        let wanted = TrustedCas::of_record(&stored);
+        if self.tls.cas() != wanted {
+            return Ok(false);
+        }
+        // An earlier write may have failed.
+        let saved = self.dir.credentials()?;
+        if saved.as_ref().map(TrustedCas::of_credentials) != wanted {
+            self.issue(&stored)?;
+        }
+        Ok(true)
     }
 
     /// Renews the certificate when it is due, and makes the CA when a cluster that has none gets

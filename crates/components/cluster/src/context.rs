@@ -76,6 +76,8 @@ pub(crate) struct NodeContext {
     pub succession: Succession,
     /// One change of the cluster at a time on this node.
     pub turn: Mutex<()>,
+    /// One change of this node's certificate at a time.
+    pub issuing: Mutex<()>,
     /// Joins that this node looks at or passes on at a time.
     pub joins: Semaphore,
     /// Calls to each other node.

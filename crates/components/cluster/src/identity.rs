@@ -1,8 +1,8 @@
 //! Who a node is: the name in its certificate, and where certificate and key are kept.
 //!
 //! ```text
-//! <data>/peer/node.pem     certificate, certificate of the CA, private key; mode 0600
-//!                          (`RealDisk`); replaced as a whole
+//! <data>/peer/node.pem     certificate, certificate of the CA, that of the other CA during a
+//!                          rotation, private key; mode 0600 (`RealDisk`); replaced as a whole
 //! <data>/peer/joining.key  key of a join that has not ended; gone afterwards
 //! <data>/peer/tuned.json   settings of replication that were applied to the whole cluster
 //! <data>/peer/removed      which node of which cluster is not a member any more, and why
@@ -54,7 +54,7 @@ pub(crate) enum CredentialsError {
     NotANode { uri: String },
     #[error("its certificate names no node")]
     NoName,
-    #[error("{count} certificates instead of two")]
+    #[error("{count} certificates instead of two or three")]
     CertificateCount { count: usize },
     #[error("key and certificate do not belong together")]
     KeyMismatch,
@@ -113,12 +113,14 @@ pub(crate) struct Credentials {
     pub info: CertInfo,
     pub certificate: CertificateDer<'static>,
     pub ca: CertificateDer<'static>,
+    /// The CA that is trusted too, during a rotation.
+    pub idle_ca: Option<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
     text: String,
 }
 
 impl Credentials {
-    /// From PEM texts of certificate, CA and key.
+    /// From PEM texts of certificate, CAs and key. The issuer comes first.
     pub(crate) fn new(
         certificate: &str,
         ca: &str,
@@ -129,8 +131,10 @@ impl Credentials {
 
     fn read(text: String) -> Result<Credentials, CredentialsError> {
         let certs = certificates_der(&text)?;
-        let [certificate, ca] = certs.as_slice() else {
-            return Err(CredentialsError::CertificateCount { count: certs.len() });
+        let (certificate, ca, idle_ca) = match certs.as_slice() {
+            [certificate, ca] => (certificate, ca, None),
+            [certificate, ca, idle] => (certificate, ca, Some(idle.clone())),
+            _ => return Err(CredentialsError::CertificateCount { count: certs.len() }),
         };
         if !ikada_pki::key_matches(&text, &text)? {
             return Err(CredentialsError::KeyMismatch);
@@ -140,6 +144,7 @@ impl Credentials {
             info: parse_certificate(certificate)?,
             certificate: certificate.clone(),
             ca: ca.clone(),
+            idle_ca,
             key: private_key_der(&text)?,
             text,
         })

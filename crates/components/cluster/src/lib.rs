@@ -4,7 +4,7 @@
 //! | module | job |
 //! |---|---|
 //! | `node` | the entry points, [`start`] and [`ClusterNode`] |
-//! | `identity`, `certificates`, `tls` | the cluster's CA, node certificates and mutual TLS |
+//! | `identity`, `certificates`, `ca_rotation`, `tls` | the cluster's CA, node certificates and mutual TLS |
 //! | `listen`, `service`, `client` | the peer port, its authentication, and calls between nodes |
 //! | `join`, `token` | joining with a token |
 //! | `expected` | detects that a node with an empty disk belongs to an existing cluster |
@@ -22,6 +22,7 @@
 mod admin;
 mod applied_settings;
 mod autopilot;
+mod ca_rotation;
 mod called;
 mod capabilities;
 mod certificates;

@@ -7,6 +7,7 @@
 //! | shows a certificate of another CA | the handshake fails |
 //! | shows the certificate of a removed node | hears so for 10 s at most |
 //! | a member | 16 connections at a time; a further one ends the oldest |
+//! | a member, when a CA is withdrawn | has to shake hands again |
 
 use crate::{
     context::NodeContext,
@@ -157,6 +158,7 @@ impl Listener {
         handshake: Permit,
         stop: CancellationToken,
     ) {
+        let withdrawal = self.shared.tls.next_withdrawal();
         let shaken = tokio::select! {
             () = stop.cancelled() => return,
             shaken = timeout(HANDSHAKE, self.shared.tls.accept(io)) => shaken,
@@ -222,7 +224,9 @@ impl Listener {
                     .store
                     .peer_routes()
                     .add_service(Service::server(self.shared.clone(), Caller::Member(node)));
-                serve_connection(io, Some(PeerIdentity { node }), routes, stop.clone()).await;
+                let served =
+                    serve_connection(io, Some(PeerIdentity { node }), routes, stop.clone());
+                withdrawal.run_until_cancelled(served).await;
                 // Marks the entry as ended.
                 stop.cancel();
             }

@@ -184,6 +184,7 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         probes: ProbeResults::default(),
         succession: Succession::default(),
         turn: Mutex::new(()),
+        issuing: Mutex::new(()),
         joins: Semaphore::new(MAX_JOINS),
         calls: parking_lot::Mutex::default(),
         relays: watch::channel(Vec::new()).0,
@@ -275,6 +276,16 @@ impl ClusterNode {
     /// has a certificate.
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.shared.incarnation()
+    }
+
+    /// Makes this node use the peer CAs that its world has, and returns whether it would also use
+    /// them after a restart.
+    pub async fn adopt_stored_ca(&self) -> bool {
+        let adopted = self.shared.adopt_stored_ca().await;
+        adopted.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot use the cluster's CA");
+            false
+        })
     }
 
     /// The nodes of replaced clusters that answered the latest calls.

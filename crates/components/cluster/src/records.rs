@@ -5,14 +5,13 @@ use crate::{
     stored_settings::Tuned,
     token::{TokenId, hex},
 };
+use ikada_ca::node_ca::{JOIN_TOKEN_PREFIX as TOKEN, NodeCa, NodeCaRole};
 use ikada_model::{Json, Key, Kind, Labels, Timestamp};
 use ikada_pki::PemPair;
 use ikada_raft::ClusterId;
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-const CA: &str = "ikada-cluster-ca";
-const TOKEN: &str = "ikada-cluster-token-";
 const REMOVED: &str = "ikada-cluster-removed-";
 const TUNED: &str = "ikada-cluster-tuned";
 
@@ -55,32 +54,14 @@ fn put<T: Serialize>(name: &str, record: &T, expect: Expect) -> Op {
     })
 }
 
-/// The CA of the cluster.
-#[derive(Clone, Serialize, Deserialize)]
-struct CaRecord {
-    cert: String,
-    key: String,
-}
-
-/// The CA, as this world has it.
+/// The CA that issues, as this world has it.
 pub(crate) fn ca(world: &World) -> Option<PemPair> {
-    let CaRecord { cert, key } = read(world, CA)?.record;
-    Some(PemPair {
-        cert_pem: cert,
-        key_pem: key,
-    })
+    NodeCa::read(world, NodeCaRole::Peers).map(|stored| stored.issuer())
 }
 
 /// Stores the CA; of several nodes that try, the first one succeeds.
 pub(crate) fn put_ca(pair: &PemPair) -> Op {
-    put(
-        CA,
-        &CaRecord {
-            cert: pair.cert_pem.clone(),
-            key: pair.key_pem.clone(),
-        },
-        Expect::Absent,
-    )
+    NodeCa::new(pair.clone()).write(&World::empty(), NodeCaRole::Peers)
 }
 
 /// A node that joined with a token.

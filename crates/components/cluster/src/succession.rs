@@ -144,8 +144,7 @@ impl NodeContext {
         } = self.lineage();
         let lineage = name.or_else(|| {
             Some(
-                self.tls
-                    .ca_hash()?
+                self.first_ca_hash()?
                     .iter()
                     .take(16)
                     .map(|byte| format!("{byte:02x}"))

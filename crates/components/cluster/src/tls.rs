@@ -2,6 +2,7 @@
 //! takes the newest.
 
 use crate::{
+    ca_rotation::TrustedCas,
     called::Called,
     identity::{Credentials, CredentialsError, NodeName},
     wire::Wire,
@@ -13,6 +14,7 @@ use ikada_raft::{
     Clock, ClusterId,
     connection::{Io, Net},
 };
+use parking_lot::Mutex;
 use std::{
     fmt, io,
     sync::Arc,
@@ -35,6 +37,7 @@ use tokio_rustls::{
         version::TLS13,
     },
 };
+use tokio_util::sync::CancellationToken;
 
 /// Longest time to connect and shake hands, as a client.
 const CONNECT: Duration = Duration::from_secs(5);
@@ -70,12 +73,14 @@ impl TimeProvider for Time {
 pub(crate) struct Tls {
     clock: Arc<dyn Clock>,
     current: ArcSwapOption<Material>,
+    /// It is cancelled and replaced whenever a CA is no longer trusted.
+    withdrawal: Mutex<CancellationToken>,
 }
 
 struct Material {
     name: NodeName,
     info: CertInfo,
-    ca_hash: [u8; 32],
+    cas: TrustedCas,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
 }
@@ -93,6 +98,7 @@ impl Tls {
         Tls {
             clock,
             current: ArcSwapOption::empty(),
+            withdrawal: Mutex::default(),
         }
     }
 
@@ -101,7 +107,9 @@ impl Tls {
         let time = Arc::new(Time(self.clock.clone()));
         let provider = provider();
         let mut roots = RootCertStore::empty();
-        roots.add(c.ca.clone())?;
+        for ca in std::iter::once(&c.ca).chain(&c.idle_ca) {
+            roots.add(ca.clone())?;
+        }
         let roots = Arc::new(roots);
         let chain = vec![c.certificate.clone(), c.ca.clone()];
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -122,14 +130,29 @@ impl Tls {
         });
         let client = client_config(provider, time, verifier)?
             .with_client_auth_cert(chain, c.key.clone_key())?;
-        self.current.store(Some(Arc::new(Material {
+
+        let cas = TrustedCas::of_credentials(c);
+        let former = self.current.swap(Some(Arc::new(Material {
             name: c.name,
             info: c.info.clone(),
-            ca_hash: c.ca_hash(),
+            cas,
             server: Arc::new(server),
             client: Arc::new(finished(client)),
         })));
+        if former.is_some_and(|former| former.cas.loses_one_to(cas)) {
+            std::mem::take(&mut *self.withdrawal.lock()).cancel();
+        }
         Ok(())
+    }
+
+    /// Is cancelled when a CA that is trusted now is withdrawn.
+    pub(crate) fn next_withdrawal(&self) -> CancellationToken {
+        self.withdrawal.lock().clone()
+    }
+
+    /// The CAs in use.
+    pub(crate) fn cas(&self) -> Option<TrustedCas> {
+        self.current.load().as_ref().map(|m| m.cas)
     }
 
     /// Whose certificate is in use.
@@ -139,7 +162,7 @@ impl Tls {
 
     /// Hash of the CA's certificate.
     pub(crate) fn ca_hash(&self) -> Option<[u8; 32]> {
-        self.current.load().as_ref().map(|m| m.ca_hash)
+        self.cas().map(|cas| cas.issuer)
     }
 
     /// The certificate in use, with its dates.

@@ -84,13 +84,14 @@ fn distance(link: &RoundTrip) -> Option<u64> {
     Some(fastest.saturating_sub(median.saturating_sub(fastest)))
 }
 
-/// The settings that fit the measurements, or why there are none. `missing` has the voters that
-/// were not measured.
+/// The settings that fit the measurements with their reasons, or why there are none. `missing` has
+/// the voters that were not measured.
 fn proposal(
+    current: &Settings,
     trips: (Duration, Duration),
     sync: Duration,
     missing: &[String],
-) -> Result<Settings, String> {
+) -> Result<(Settings, Vec<String>), String> {
     if !missing.is_empty() {
         return Err(format!(
             "node {} did not answer, and the settings have to fit its links too; try again when \
@@ -99,7 +100,7 @@ fn proposal(
         ));
     }
 
-    let proposed = Settings::propose(trips, sync);
+    let (proposed, reasons) = current.advice(trips, sync);
     let failover = proposed.derived().worst_failover;
     if failover > LONGEST_FAILOVER {
         return Err(format!(
@@ -111,7 +112,7 @@ fn proposal(
             failover.as_secs()
         ));
     }
-    Ok(proposed)
+    Ok((proposed, reasons))
 }
 
 async fn store(shared: &NodeContext, settings: Option<&Tuned>) -> Result<(), ClusterError> {
@@ -223,8 +224,8 @@ pub(crate) async fn tune(
     let trip = duration(slowest_trip);
     let sync = duration(slowest_sync);
     let trips = (duration(longest_distance), trip);
-    let proposed = match proposal(trips, sync, &missing) {
-        Ok(proposed) => proposed,
+    let (proposed, mut reasons) = match proposal(&shared.settings, trips, sync, &missing) {
+        Ok(advice) => advice,
         Err(why) if apply => {
             return Err(ClusterError::refused(format!("nothing was applied: {why}")));
         }
@@ -239,8 +240,6 @@ pub(crate) async fn tune(
     };
 
     let settings = table(&shared.settings, &proposed);
-    let mut reasons = Settings::reasons(trips, sync);
-    reasons.extend(shared.settings.warnings(trip, sync));
     let silent: Vec<String> = measured
         .iter()
         .filter(|m| m.error.is_some())
@@ -305,7 +304,7 @@ mod tests {
             }),
         };
         let trips = (duration(distance(&link).unwrap()), duration(p99_ms * MS));
-        proposal(trips, duration(MS), &[])
+        proposal(&Settings::lan(), trips, duration(MS), &[]).map(|(settings, _)| settings)
     }
 
     #[test]
