@@ -1,6 +1,7 @@
 //! The requests that `ikada-dp` sends to the data plane server besides bootstrap and xDS. Kuma
 //! answers them with 404.
 
+use ikada_pki::tls::ServerCas;
 use serde::{Deserialize, Serialize};
 
 /// `GET` returns the CA of the server's certificate as PEM, without authentication. A joining proxy
@@ -9,6 +10,11 @@ pub const CA_PATH: &str = "/ikada/ca";
 /// The response header of [`CA_PATH`] with a [`NodeState`]. A connected sidecar polls it with
 /// `HEAD`. Nodes of 0.4.0 do not send it.
 pub const STATE_HEADER: &str = "ikada-node-state";
+/// The response header of a poll with an opaque value. A sidecar checks in with [`HeldKeys`] when it
+/// changes. It is absent in a cluster that has never replaced a key.
+pub const KEYS_HEADER: &str = "ikada-keys";
+/// The feature of a sidecar that can save a new CA of the servers.
+pub const FOLLOWS_CA_FEATURE: &str = "ikada-follows-server-ca";
 /// `POST` takes a [`Request`] and the proxy's token in `authorization`, and returns a [`Response`].
 pub const PATH: &str = "/ikada/check-in";
 /// The request header of an xDS stream with the revision that the sidecar's configuration may have.
@@ -29,6 +35,18 @@ pub struct Request {
     /// Says that this proxy stops. Nodes of 0.4.0 ignore it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopping: Option<ProxyName>,
+    /// Answers a new value of [`KEYS_HEADER`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<HeldKeys>,
+}
+
+/// What a proxy has of the cluster's keys, besides the token of its request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HeldKeys {
+    pub proxy: ProxyName,
+    /// The id of the [`ServerCas`] that it has saved.
+    pub server_cas: Option<String>,
 }
 
 /// What a sidecar chooses its node by.
@@ -79,6 +97,15 @@ pub struct Response {
     /// The address of the proxy that is connected under the name that was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder: Option<String>,
+    /// It answers [`HeldKeys`], if the node's certificate is of the cluster's CA and that has changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_cas: Option<ServerCas>,
+    /// The node has recorded the [`HeldKeys`]. It cannot before the proxy has a stream.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_recorded: bool,
+    /// The token is signed by an old key, and this response has no renewal of it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_old_key: bool,
 }
 
 /// Stands between the name of a proxy and the eight hexadecimal digits that tell its clones apart.

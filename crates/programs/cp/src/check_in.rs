@@ -201,6 +201,7 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
         nodes: agreement.client_urls(),
         token,
         holder,
+        ..Default::default()
     };
     reply(
         StatusCode::OK,

@@ -6,16 +6,17 @@
 //! renewal also binds the token to one proxy's name, and to the names of that proxy's clones.
 
 use super::{AuthError, zone_proxy_keys::ZoneProxyKey};
-use crate::{Proxies, secret_data};
+use crate::{Proxies, Proxy, secret_data};
 use ikada_access::lifetimes::Limit;
 use ikada_enroll::check_in::{RENEW_FOR, may_renew_as};
 use ikada_model::{Kind, ProxyId, ProxyKind, ident::name_error};
-use ikada_pki::token::{Claims, KeyScope, SigningKey, issue_with_id, key_id, unverified_claims};
+use ikada_pki::token::{Claims, KeyScope, SigningKey, issue_with_id, unverified_claims};
 use ikada_world::{ProposeError, World};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::{
     net::SocketAddr,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -159,16 +160,10 @@ impl Proxies {
         .map_err(|e| SigningError::from(e).into())
     }
 
-    /// The name of an enrolled ingress or egress whose token has an older key than the newest. It
-    /// is renewed without asking.
+    /// The name of an enrolled proxy whose token has an older key than the newest. It is renewed
+    /// without asking.
     pub fn name_to_renew(&self, token: &str) -> Option<String> {
-        let world = self.store.world();
-        let key = ZoneProxyKey::find(&world, &key_id(token)?)?;
-        bound_name(token).filter(|_| {
-            ZoneProxyKey::all(&world)
-                .last()
-                .is_some_and(|newest| newest.id != key.id)
-        })
+        bound_name(token).filter(|_| self.has_old_key(token))
     }
 
     /// Renews a valid token for the proxy `name`, with the newest signing key and at most the
@@ -225,20 +220,23 @@ impl Proxies {
     /// `ikada-dp` renews its token over the connection of its stream, so the node that has the
     /// stream knows with which token it would reconnect.
     fn record_renewal(&self, scope: &KeyScope, name: &str, renewed: &str) {
+        for proxy in self.connected_as(scope, name) {
+            let mut validity = proxy.renewable_validity.lock();
+            *validity = validity.and(renewable_validity(renewed));
+        }
+    }
+
+    /// The connected proxies that a token of this scope and name can be for.
+    pub(super) fn connected_as(&self, scope: &KeyScope, name: &str) -> Vec<Arc<Proxy>> {
         let (mesh, kinds): (&str, &[ProxyKind]) = match scope {
             KeyScope::Dataplane { mesh } => (mesh.as_str(), &[ProxyKind::Dataplane]),
             _ => ("", &[ProxyKind::Ingress, ProxyKind::Egress]),
         };
-        for kind in kinds {
-            let id = ProxyId {
-                kind: *kind,
-                mesh: mesh.into(),
-                name: name.into(),
-            };
-            if let Some(proxy) = self.connected(&id) {
-                let mut validity = proxy.renewable_validity.lock();
-                *validity = validity.and(renewable_validity(renewed));
-            }
-        }
+        let ids = kinds.iter().map(|kind| ProxyId {
+            kind: *kind,
+            mesh: mesh.into(),
+            name: name.into(),
+        });
+        ids.filter_map(|id| self.connected(&id)).collect()
     }
 }

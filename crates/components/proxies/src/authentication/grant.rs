@@ -131,6 +131,11 @@ impl Grant {
         }
     }
 
+    /// The stored key that has verified the token.
+    pub fn signing_key(&self) -> Option<&Resource> {
+        self.signing_key.as_deref()
+    }
+
     /// Which labels may decide the holder's identity. `is_registered` says that the proxy has
     /// brought its own Dataplane.
     pub fn proof(&self, is_registered: bool) -> Proof {

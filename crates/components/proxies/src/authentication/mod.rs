@@ -11,6 +11,7 @@ mod enrollment;
 mod error;
 mod grant;
 mod login;
+mod new_keys;
 mod pods;
 mod proof;
 mod rejections;
@@ -124,6 +125,7 @@ pub(crate) struct Authentication {
     waiting: Semaphore,
     audit: OnceLock<Arc<Audit>>,
     rejections: OnceLock<RejectionObserver>,
+    pub new_keys: new_keys::NewKeys,
 }
 
 /// Checks that a proxy has sent its resource, or that one is stored.
@@ -170,6 +172,7 @@ impl Authentication {
             waiting: Semaphore::new(pods::MAX_WAITING),
             audit: OnceLock::new(),
             rejections: OnceLock::new(),
+            new_keys: new_keys::NewKeys::default(),
         }
     }
 

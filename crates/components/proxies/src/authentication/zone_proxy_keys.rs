@@ -3,19 +3,18 @@
 
 use super::{EnrollmentError, SigningError};
 use crate::Proxies;
-use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource};
+use ikada_ca::zone_proxy_key::{self, FIRST_NAME};
+use ikada_model::{JsonExt, Key, Kind, Labels, Resource};
 use ikada_pki::token::generate_signing_key;
 use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
-use serde_json::json;
 use std::sync::Arc;
 
-/// The name and the id of the first key. Later keys append `-2`, `-3` and so on to both.
-const FIRST_NAME: &str = "ikada-cluster-enrollment-key";
+/// The id of the first key. Later keys append to it what they append to its name.
 const FIRST_ID: &str = "enrollment";
 
 /// A stored key.
 pub(super) struct ZoneProxyKey {
-    serial: u64,
+    pub serial: u64,
     pub id: String,
     pub stored: Arc<Resource>,
 }
@@ -27,11 +26,7 @@ pub(crate) fn is_zone_proxy_key(key: &Key) -> bool {
 impl ZoneProxyKey {
     fn read(stored: &Arc<Resource>) -> Option<ZoneProxyKey> {
         let suffix = stored.name().strip_prefix(FIRST_NAME)?;
-        let serial = if suffix.is_empty() {
-            1
-        } else {
-            suffix.strip_prefix('-')?.parse().ok()?
-        };
+        let serial = zone_proxy_key::serial_of(stored.name())?;
         Some(ZoneProxyKey {
             serial,
             id: format!("{FIRST_ID}{suffix}"),
@@ -69,19 +64,13 @@ impl Proxies {
         &self,
         newest: Option<ZoneProxyKey>,
     ) -> Result<(), EnrollmentError> {
-        let name = newest.map_or_else(
-            || FIRST_NAME.to_owned(),
-            |key| format!("{FIRST_NAME}-{}", key.serial + 1),
-        );
+        let serial = newest.map_or(1, |key| key.serial + 1);
         let pem = tokio::task::spawn_blocking(generate_signing_key)
             .await
             .map_err(SigningError::from)?
             .map_err(SigningError::from)?;
-        let put = Put::new(
-            Key::new(Kind::Config, "", &name),
-            Labels::new(),
-            Json::from_value(&json!({"key": pem})),
-        );
+        let key = zone_proxy_key::key(serial);
+        let put = Put::new(key, Labels::new(), zone_proxy_key::spec(&pem));
         match self
             .store
             .propose(Command {

@@ -240,6 +240,7 @@ impl Plan {
             });
             set.status.iter().for_each(|c| {
                 self.proxies.progress.departed.follow(c);
+                self.proxies.authentication.new_keys.follow(c);
                 self.proxies.reopen_insight(c);
             });
         }

@@ -74,6 +74,9 @@ impl Proxies {
     }
 
     pub(crate) fn enforce_all_grants(&self) {
+        let new_keys = &self.authentication.new_keys;
+        new_keys.read_version(&self.store.world());
+
         self.all()
             .iter()
             .for_each(|proxy| self.enforce_grant(proxy));

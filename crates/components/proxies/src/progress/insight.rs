@@ -9,7 +9,7 @@ use crate::{
     subscriptions,
 };
 use ikada_api_types::loaded::FirstUseInsight;
-use ikada_ca::rotation::EGRESS_RECEIPTS;
+use ikada_ca::rotation::{EGRESS_RECEIPTS, KEY_RECEIPT};
 use ikada_envoy::FirstUse;
 use ikada_model::{Json, JsonExt, Labels, ProxyKind, Resource, Timestamp, now, release::Release};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
@@ -88,6 +88,8 @@ pub struct Subscription {
     unanswered: Option<(String, String)>,
     /// The proxy has said that it stops.
     pub is_stopping: bool,
+    /// The id of the server CAs that the proxy has saved.
+    pub server_cas: Option<String>,
 }
 
 /// What happened to a response.
@@ -125,6 +127,7 @@ impl Subscription {
             last_nack: None,
             unanswered: None,
             is_stopping: false,
+            server_cas: None,
         }
     }
     /// When the stream began.
@@ -414,9 +417,9 @@ impl Proxies {
             }
             _ => {}
         }
-        if !metadata.is_null() {
-            spec["metadata"] = metadata;
-        }
+        let server_cas = state.subscription.server_cas.as_deref();
+        metadata[KEY_RECEIPT] = json!(last.key_receipt(server_cas, state.subscription.is_stopping));
+        spec["metadata"] = metadata;
         if let Some(source) = last.peer {
             let registered = || {
                 world
