@@ -92,7 +92,7 @@ pub enum Command {
     Generate(crate::generate::Generate),
     /// List and revoke tokens
     Token(crate::token::Token),
-    /// Show the CA of a mesh, or rotate it without downtime
+    /// Show the CA of a mesh, or rotate it or the cluster's own keys without downtime
     Ca(crate::ca::Ca),
     /// Show state that the control plane has observed
     Inspect(crate::inspect::Inspect),

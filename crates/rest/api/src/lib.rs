@@ -18,8 +18,8 @@ pub use base::{
     auth,
     backends::{
         ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyError, EnvoyPage,
-        EnvoyQuestion, Envoys, GlobalProber, InspectError, ProbeError, PropagationError,
-        RolloutSource, TrialCertificate, TrialConfig,
+        EnvoyQuestion, Envoys, GlobalProber, InspectError, KeyHolders, ProbeError,
+        PropagationError, RolloutSource, TrialCertificate, TrialConfig,
     },
     call::Call,
     caller::Caller,

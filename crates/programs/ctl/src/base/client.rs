@@ -245,6 +245,14 @@ impl Client {
             timeout,
         })
     }
+    /// Whether its requests have a token that a user key of the control plane has signed.
+    pub fn has_user_token(&self) -> bool {
+        let token = self.api.auth_conf.get("token");
+        let claims = token.and_then(|token| ikada_pki::token::unverified_claims(token));
+        // The tokens of an OIDC provider name it.
+        claims.is_some_and(|claims| claims.get("iss").is_none())
+    }
+
     /// Base address.
     pub fn address(&self) -> &str {
         &self.api.url

@@ -2,6 +2,7 @@
 
 use crate::base::{args::Output, consent::ConsentFlags};
 use clap::{Args, Subcommand};
+use ikada_api_types::ca::RotationSkip;
 use std::{path::PathBuf, time::Duration};
 
 /// `ca`.
@@ -10,17 +11,23 @@ use std::{path::PathBuf, time::Duration};
     after_help = "A rotation has three steps: start, switch, finish. Each waits until all proxies \
                   have acknowledged the previous one, so no request fails.
 With several zones, run these commands against the global control plane.
+With --cluster, they replace the keys of the cluster itself, as is needed after a stolen backup.
+Run that as root on a node, in each zone and then on the global.
 
 Examples:
   ikadactl ca status
   ikadactl ca rotate --mesh shop
   ikadactl ca start --name corp-2027 --cert-file chain.pem --key-file key.pem
-  ikadactl ca switch && ikadactl ca finish"
+  ikadactl ca switch && ikadactl ca finish
+  ikadactl ca rotate --cluster"
 )]
 pub struct Ca {
     /// Mesh
     #[arg(short, long, global = true, default_value = "default")]
     pub mesh: String,
+    /// Instead of a mesh's CA, the signing keys of all tokens and the CAs of the nodes
+    #[arg(long, global = true)]
+    pub cluster: bool,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -34,7 +41,8 @@ pub enum Command {
     /// Rotate the CA by running start, switch and finish
     #[command(
         after_help = "Examples:\n  ikadactl ca rotate\n  ikadactl ca rotate --cert-file chain.pem \
-                      --key-file key.pem\n  ikadactl ca rotate --backend vault.yaml"
+                      --key-file key.pem\n  ikadactl ca rotate --backend vault.yaml\n  ikadactl ca \
+                      rotate --cluster --dry-run"
     )]
     Rotate {
         #[command(flatten)]
@@ -107,7 +115,29 @@ pub struct Wait {
     /// until they connect
     #[arg(long)]
     pub skip_offline: bool,
-    /// Do not wait for any proxy: requests fail until all proxies have caught up
+    /// Do not wait for any proxy: requests fail until all proxies have caught up. With `rotate
+    /// --cluster`, all tokens end at once, and proxies and zones have to join again
     #[arg(long, conflicts_with = "skip_offline")]
     pub force: bool,
+}
+
+impl Default for Wait {
+    fn default() -> Wait {
+        Wait {
+            timeout: Duration::from_mins(5),
+            skip_offline: false,
+            force: false,
+        }
+    }
+}
+
+impl Wait {
+    /// Whom a step does not wait for.
+    pub fn skip(&self) -> Option<RotationSkip> {
+        if self.force {
+            Some(RotationSkip::All)
+        } else {
+            self.skip_offline.then_some(RotationSkip::Offline)
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use super::{
     MeshCa,
     args::{Command, NewCa, Wait},
-    start_request,
+    start_request, warn_of_deleted,
 };
 use anyhow::{Context, Result, bail, ensure};
 use ikada_api_types::ca::{CaStatus, RotationProgress};
@@ -67,6 +67,7 @@ async fn describe_start(ca: &MeshCa, new: &NewCa) -> Result<String> {
     if let Some(RotationProgress { old, new, .. }) = &status.rotation {
         bail!("a rotation from {old} to {new} is under way: finish or abort it first");
     }
+    warn_of_deleted(&status.deleted);
     let issuer = status.authorities.first().context("the mesh has no CA")?;
 
     let kind = match (&request.external, &request.provided) {

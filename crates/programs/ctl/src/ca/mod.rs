@@ -2,6 +2,7 @@
 //! it is taken.
 
 mod args;
+mod cluster;
 mod dry_run;
 
 pub use args::Ca;
@@ -17,8 +18,8 @@ use anyhow::{Context, bail};
 use args::{Command, NewCa, Wait};
 use ikada_api_types::{
     ca::{
-        CaStatus, CaSummary, ExternalBackend, ProvidedCa, RotationProgress, RotationRequest,
-        RotationSkip, RotationStep,
+        Awaited, CaStatus, CaSummary, ExternalBackend, ProvidedCa, RotationProgress,
+        RotationRequest, RotationStep,
     },
     common::ErrorBody,
 };
@@ -40,6 +41,12 @@ struct MeshCa {
 
 /// Runs the command.
 pub async fn run(root: &Root, args: &Ca) -> anyhow::Result<()> {
+    if args.cluster {
+        return cluster::ClusterKeys(Client::new(root)?)
+            .run(&args.command)
+            .await;
+    }
+
     let ca = MeshCa {
         client: Client::new(root)?,
         mesh: args.mesh.clone(),
@@ -67,13 +74,13 @@ pub async fn run(root: &Root, args: &Ca) -> anyhow::Result<()> {
     }
 }
 
-/// The subcommand that takes a step.
-fn command(step: RotationStep) -> &'static str {
-    match step {
-        RotationStep::Start => "start",
-        RotationStep::Switch => "switch",
-        RotationStep::Finish => "finish",
-        RotationStep::SwitchBack | RotationStep::Abort => "abort",
+fn warn_of_deleted(deleted: &Awaited) {
+    if !deleted.is_empty() {
+        output::warn(&format!(
+            "these proxies have no Dataplane any more, but have not said that they stop. No step \
+             waits for them, so any that still runs is cut off: {}",
+            shown(&deleted.to_string())
+        ));
     }
 }
 
@@ -138,20 +145,25 @@ impl MeshCa {
         match format {
             Format::Json => output::line(output::pretty_json(&answer.body).trim_end()),
             Format::Yaml => output::line(output::yaml(&answer.json()?)?.trim_end()),
-            Format::Table => output::line(&described(&answer.decode()?, &self.mesh)),
+            Format::Table => {
+                let status: CaStatus = answer.decode()?;
+                warn_of_deleted(&status.deleted);
+                output::line(&described(&status, &self.mesh))
+            }
         }
     }
 
     async fn start(&self, new: &NewCa) -> anyhow::Result<()> {
         let request = start_request(new)?;
-        let rotation = self
+        let status: CaStatus = self
             .client
             .post(&self.path, &request)
             .await?
             .ok()?
-            .decode::<CaStatus>()?
-            .rotation
-            .unwrap_or_default();
+            .decode()?;
+        warn_of_deleted(&status.deleted);
+
+        let rotation = status.rotation.unwrap_or_default();
         output::line(&format!(
             "Proxies are told to accept {} beside {}.",
             shown(&rotation.new),
@@ -174,18 +186,7 @@ impl MeshCa {
 
     /// Takes a step when it can be taken. Gives the name of the CA that issues then.
     async fn take(&self, step: RotationStep, wait: &Wait) -> anyhow::Result<String> {
-        let skip = if wait.force {
-            Some(RotationSkip::All)
-        } else {
-            wait.skip_offline.then_some(RotationSkip::Offline)
-        };
-        let request = RotationRequest {
-            step,
-            skip,
-            name: None,
-            provided: None,
-            external: None,
-        };
+        let request = RotationRequest::of(step, wait.skip());
         let began = Instant::now();
         let mut said = String::new();
         loop {
@@ -201,7 +202,7 @@ impl MeshCa {
             }
             let why = shown(&answer.decode::<ErrorBody>()?.detail);
             if began.elapsed() >= wait.timeout {
-                let step = command(step);
+                let step = step.command();
                 let mesh = &self.mesh;
                 bail!(
                     "{why}. Both CAs stay trusted. Continue with `ikadactl ca {step} --mesh \
@@ -259,15 +260,17 @@ fn progress(rotation: &RotationProgress, mesh: &str) -> Vec<String> {
         ),
         format!("  acknowledged: {}", rotation.acknowledged),
     ];
-    for (title, group) in [("behind", &rotation.behind), ("offline", &rotation.offline)]
-        .into_iter()
-        .filter(|(_, group)| group.count != 0)
-    {
-        lines.push(format!(
-            "  {title}: {} ({})",
-            group.count,
-            shown(&group.names.join(", "))
-        ));
-    }
+    lines.extend(group_lines(&rotation.behind, &rotation.offline));
     lines
+}
+
+fn group_lines(behind: &Awaited, offline: &Awaited) -> Vec<String> {
+    let groups = [("behind", behind), ("offline", offline)].into_iter();
+    groups
+        .filter(|(_, group)| !group.is_empty())
+        .map(|(title, group)| {
+            let names = shown(&group.names.join(", "));
+            format!("  {title}: {} ({names})", group.count)
+        })
+        .collect()
 }

@@ -4,12 +4,14 @@ use crate::base::cluster_admin::ClusterError;
 use async_trait::async_trait;
 use ikada_api_types::{
     batch::Rollout,
+    ca::Awaited,
     check::CheckReport,
     enrollment::{Enrollment, EnrollmentRequest},
     propagation::PropagationReport,
     storage::NodeStorage,
     zone::{GlobalAccess, ProbeResult},
 };
+use ikada_ca::rotation::NodeProgress;
 use ikada_health::{Survey, Visibility};
 use ikada_model::{ProxyId, Resource};
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
@@ -247,4 +249,13 @@ pub trait Enroller: Send + Sync + 'static {
     async fn add_key(&self) -> Result<Vec<String>, ClusterError>;
     /// Deletes all of those keys but the newest, and returns the ids that remain.
     async fn delete_old_keys(&self) -> Result<Vec<String>, ClusterError>;
+}
+
+/// What a rotation needs to know besides the stored state.
+#[async_trait]
+pub trait KeyHolders: Send + Sync + 'static {
+    /// Asks every node whether it uses the keys of this revision.
+    async fn nodes(&self, revision: u64) -> NodeProgress;
+    /// The proxies of one mesh, or of all, whose Dataplane was deleted although they may still run.
+    fn deleted_proxies(&self, mesh: Option<&str>) -> Awaited;
 }

@@ -1,7 +1,9 @@
 //! The state that all requests of one server share.
 
 use crate::base::{
-    backends::{Checker, ConfigInspector, Enroller, Envoys, GlobalProber, RolloutSource},
+    backends::{
+        Checker, ConfigInspector, Enroller, Envoys, GlobalProber, KeyHolders, RolloutSource,
+    },
     cluster_admin::ClusterAdmin,
     collector::TrafficCollector,
     feed::Feed,
@@ -56,6 +58,8 @@ pub struct ApiState {
     pub prober: Option<Arc<dyn GlobalProber>>,
     /// Makes enrollment tokens.
     pub enroller: Option<Arc<dyn Enroller>>,
+    /// Without it, the keys of the cluster cannot be rotated.
+    pub key_holders: Option<Arc<dyn KeyHolders>>,
     /// `/_check`; without it that path answers 501.
     pub checker: Option<Arc<dyn Checker>>,
     /// `/_rollout`; without it that path answers 501.
@@ -96,6 +100,7 @@ impl ApiState {
             prober: None,
             settle: ikada_explain::Explainer::default().settle,
             enroller: None,
+            key_holders: None,
             audit: None,
             checker: None,
             rollouts: None,

@@ -2,7 +2,7 @@
 
 use crate::{
     base::{auth::Action, cluster_admin::TITLE, endpoint::Endpoint, permission::Permission},
-    handlers::control_plane::cluster,
+    handlers::{control_plane::cluster, security::cluster_keys},
 };
 
 const ADMIN: Permission = Permission::Do(Action::Cluster);
@@ -48,6 +48,14 @@ pub(super) fn rows() -> Vec<Endpoint> {
         Endpoint::post("/cluster/adopt-ca", ADMIN, cluster::adopt_ca).doc(
             "adoptClusterCa",
             "Makes every node serve certificates of one CA.",
+        ),
+        Endpoint::get("/cluster/keys", ADMIN, cluster_keys::status).doc(
+            "getClusterKeys",
+            "Gets the progress of the rotation of the cluster's keys, and who cannot follow one.",
+        ),
+        Endpoint::post("/cluster/keys", ADMIN, cluster_keys::step).doc(
+            "rotateClusterKeys",
+            "Takes one step of the rotation of the cluster's keys.",
         ),
     ];
     rows.into_iter().map(|row| row.title(TITLE)).collect()

@@ -39,6 +39,7 @@ const ADMINISTRATION: &str = "
     deleteOldEnrollmentKeys rotateMeshCa getPropagation getTrialConfig
     getCluster listMembers promoteMember removeMember listJoinTokens createJoinToken
     revokeJoinToken transferLeader getSnapshot tuneCluster untuneCluster adoptClusterCa
+    getClusterKeys rotateClusterKeys
     getZoneLink exportZone probeGlobal joinGlobal leaveGlobal confirmSync listSynced restoreGlobal
 ";
 

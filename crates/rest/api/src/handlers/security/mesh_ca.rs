@@ -24,7 +24,7 @@ const ROTATE: &str = "Could not rotate the CA";
 /// Bytes of a request: a key and a long chain.
 pub const LARGEST_REQUEST: usize = 128 << 10;
 
-fn error(title: &str, obstacle: Obstacle) -> ApiError {
+pub(super) fn error(title: &str, obstacle: Obstacle) -> ApiError {
     match obstacle {
         Obstacle::Early(why) => ApiError::new(StatusCode::CONFLICT, title, why),
         Obstacle::Refused(CaError::Invalid(all)) => ApiError::invalid(
@@ -107,9 +107,13 @@ pub async fn status(call: Call) -> Result<Json<CaStatus>, ApiError> {
         .linearizable()
         .await
         .map_err(|e| ApiError::from_store(title::GET, &e))?;
-    Ok(Json(
-        secured(&call.state, &world, call.target.mesh(), title::GET)?.status(),
-    ))
+
+    let mesh = call.target.mesh();
+    let mut status = secured(&call.state, &world, mesh, title::GET)?.status();
+    if let Some(holders) = &call.state.key_holders {
+        status.deleted = holders.deleted_proxies(Some(mesh));
+    }
+    Ok(Json(status))
 }
 
 /// `POST /meshes/{mesh}/_ca`: takes a step, and gives the status after it.

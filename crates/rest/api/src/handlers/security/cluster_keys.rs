@@ -1,0 +1,66 @@
+//! `/cluster/keys`, not in Kuma: the steps that replace the keys of the cluster itself.
+
+use super::mesh_ca::error;
+use crate::base::{call::Call, error::ApiError, reply::Json, state::ApiState};
+use http::StatusCode;
+use ikada_api_types::ca::{ClusterKeyStatus, RotationRequest};
+use ikada_ca::rotation::ClusterKeys;
+use ikada_model::now;
+use ikada_world::World;
+use std::sync::Arc;
+
+const TITLE: &str = "Could not rotate the keys of the cluster";
+
+async fn latest_world(state: &ApiState) -> Result<Arc<World>, ApiError> {
+    let world = state.replicator.linearizable().await;
+    world.map_err(|e| ApiError::from_store(TITLE, &e))
+}
+
+async fn keys_of<'w>(state: &ApiState, world: &'w World) -> Result<ClusterKeys<'w>, ApiError> {
+    let Some(holders) = &state.key_holders else {
+        return Err(ApiError::not_implemented(TITLE, "the rotation of keys"));
+    };
+    Ok(ClusterKeys {
+        world,
+        mode: state.options.mode,
+        nodes: holders.nodes(world.revision()).await,
+    })
+}
+
+/// `GET /cluster/keys`
+pub async fn status(call: Call) -> Result<Json<ClusterKeyStatus>, ApiError> {
+    let state = &call.state;
+    let world = latest_world(state).await?;
+
+    let mut status = keys_of(state, &world).await?.status();
+    if let Some(holders) = &state.key_holders {
+        status.deleted = holders.deleted_proxies(None);
+    }
+    Ok(Json(status))
+}
+
+/// `POST /cluster/keys`: takes a step, and gives the status after it.
+pub async fn step(
+    call: Call,
+    Json(request): Json<RotationRequest>,
+) -> Result<Json<ClusterKeyStatus>, ApiError> {
+    let state = &call.state;
+    // The other nodes would reject a CA with wrong dates.
+    if let Some(why) = state.replicator.fitness().doubtful_clock {
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, TITLE, why));
+    }
+
+    let world = latest_world(state).await?;
+    let keys = keys_of(state, &world).await?;
+    let ops = keys.step(&request, now()).await;
+    let ops = ops.map_err(|obstacle| error(TITLE, obstacle))?;
+
+    let committed = call.caller.commit(state.replicator.new_id(), ops).await;
+    committed.map_err(|e| ApiError::from_store(TITLE, &e))?;
+    tracing::info!(
+        step = request.step.command(),
+        "took a step of the rotation of the cluster's keys"
+    );
+
+    status(call).await
+}
