@@ -5,7 +5,8 @@
 //!    that is written on the global. The freeze ends when both sides are equal, when the global has
 //!    that change again, or when an operator confirms.
 //! 3. After any loss on the global, and after a join, a zone keeps what it knows of another zone
-//!    until that zone has synced with the global.
+//!    until that zone has synced with the global. It also keeps what it had before the join and the
+//!    global lacks, until an operator confirms.
 //! 4. A global holds back nothing of a zone. The exception is a zone of an earlier version that
 //!    comes back as another cluster: it cannot show that it is the same zone, so its deletions wait
 //!    for an operator.
@@ -17,7 +18,7 @@ use crate::{
     proto::ikada::Held,
     rules::Direction,
 };
-use ikada_model::{Key, Kind, ident};
+use ikada_model::{Key, Kind, Resource, ident, labels};
 use ikada_world::World;
 use ikada_zone_state::{
     holds::{Authority, HoldReason},
@@ -30,6 +31,9 @@ pub(crate) const CHOOSE: &str = "Compare both with `ikadactl zone diff --global 
                                  the zone. Then keep the state of the zone with `ikadactl zone \
                                  restore-global --global GLOBAL`, or take that of the global with \
                                  `ikadactl zone confirm`";
+const KEEPS_OWN: &str = "the zone had these resources before it joined, and the global lacks them. \
+                         Apply them on the global, or delete them with `ikadactl zone confirm` in \
+                         the zone";
 /// Zones that are remembered as synced: more than a global takes.
 const MAX_ZONES: usize = 10_000;
 
@@ -90,6 +94,10 @@ pub(crate) struct Hold {
     /// All that the sender had at the start has come.
     is_complete: bool,
     reason: Option<HoldReason>,
+    /// The join has asked to delete the zone's own resources that the global lacks.
+    deletes_missing: bool,
+    /// Some of those wait.
+    keeps_own: bool,
     /// Zones that had synced with the global when the stream began.
     offered: BTreeSet<String>,
     /// Zones that have synced since.
@@ -118,6 +126,17 @@ fn authority<'a>(world: &'a World, key: &Key, item: Option<&'a Item>) -> Authori
     }
 }
 
+/// Whether deleting this would lose something that the zone had before it joined: a resource that
+/// has not come back from the global under another name, or any part of such a mesh.
+fn is_left_behind(world: &World, key: &Key) -> bool {
+    let has_come = |r: &Resource| r.label(labels::ORIGIN) == Some("global");
+    let is_in_own_mesh = world.mesh(&key.mesh).is_some_and(|mesh| !has_come(mesh));
+    let is_own = world.get(key).is_some_and(|r| !has_come(r));
+    let mut copies = world.with_display_name(key.kind, &key.mesh, &key.name);
+
+    is_in_own_mesh || (is_own && !copies.any(|r| has_come(r)))
+}
+
 impl Hold {
     pub fn new(direction: Direction) -> Hold {
         let (offered, synced, waiting) = Default::default();
@@ -128,6 +147,8 @@ impl Hold {
             is_judged: false,
             is_complete: false,
             reason: None,
+            deletes_missing: false,
+            keeps_own: false,
             offered,
             synced,
             waiting,
@@ -177,6 +198,7 @@ impl Hold {
 
     /// Begins a review: gives the record with the verdict about the sender.
     pub fn judge(&mut self, world: &World, known: &Peer, record: &Key) -> Peer {
+        self.deletes_missing = known.deletes_missing;
         let mut next = known.clone();
         let Some(source) = &self.source else {
             return next;
@@ -258,12 +280,19 @@ impl Hold {
         next
     }
 
+    fn keeps(&self, world: &World, key: &Key, item: Option<&Item>) -> bool {
+        item.is_none()
+            && self.reason == Some(HoldReason::AwaitingZones)
+            && !self.deletes_missing
+            && is_left_behind(world, key)
+    }
+
     fn must_wait(&self, world: &World, key: &Key, item: Option<&Item>) -> bool {
         if self.direction == Direction::ToGlobal {
             return item.is_none() && self.reason.is_some();
         }
         match authority(world, key, item) {
-            Authority::Global => self.is_frozen(),
+            Authority::Global => self.is_frozen() || self.keeps(world, key, item),
             // The global updates its copy of a zone's CAs a moment after the zone has synced. That
             // update comes as a change of its own.
             Authority::Zone(zone) => {
@@ -313,6 +342,7 @@ impl Hold {
             } else if self.is_frozen() && !waiting.iter().any(differs) {
                 self.reason = Some(HoldReason::AwaitingZones);
             }
+            self.keeps_own = !self.is_frozen() && waiting.iter().any(differs);
             record.hold = self.reason;
             record.confirmed = false;
         }
@@ -356,7 +386,11 @@ impl Hold {
         };
         Some(Held {
             count: self.waiting.len() as u64,
-            reason: reason.to_string(),
+            reason: if self.keeps_own && self.direction == Direction::ToZone {
+                KEEPS_OWN.to_owned()
+            } else {
+                reason.to_string()
+            },
             examples: self.waiting.iter().take(EXAMPLES).map(example).collect(),
             frozen: self.is_frozen(),
             cause: reason.code().to_owned(),

@@ -68,6 +68,9 @@ pub struct Peer {
     pub hold: Option<HoldReason>,
     /// An operator has said that it is right as it is.
     pub confirmed: bool,
+    /// Of a global: the join has asked to delete the zone's own resources that the global lacks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub deletes_missing: bool,
 }
 
 /// Whose data this is. A backup takes the record along, and so a restored cluster finds the id of
@@ -270,10 +273,14 @@ pub fn keeps_name(kind: Kind) -> bool {
     )
 }
 
+pub(crate) fn membership_key() -> Key {
+    Key::new(Kind::Config, "", MEMBERSHIP)
+}
+
 /// `None`: nobody has decided, and the configuration counts.
 pub fn membership(world: &World) -> Option<Membership> {
     // Every request asks.
-    static KEY: LazyLock<Key> = LazyLock::new(|| Key::new(Kind::Config, "", MEMBERSHIP));
+    static KEY: LazyLock<Key> = LazyLock::new(membership_key);
     read_record(world, &KEY)
 }
 
@@ -299,7 +306,7 @@ pub fn may_sync(world: &World) -> bool {
 }
 
 fn write_membership(membership: &Membership) -> Op {
-    Op::Put(put(Key::new(Kind::Config, "", MEMBERSHIP), membership))
+    Op::Put(put(membership_key(), membership))
 }
 
 fn decide(membership: &Membership) -> Vec<Op> {
@@ -313,16 +320,21 @@ fn decide(membership: &Membership) -> Vec<Op> {
     ]
 }
 
-/// Makes a zone a member. Its first sync deletes the meshes, and the resources of the other kinds
-/// of the global alone, that the global lacks.
+/// Makes a zone a member. Its meshes, and its resources of the global's other kinds, stay if the
+/// global lacks them, until an operator confirms their deletion.
 pub fn join(access: GlobalAccess) -> Vec<Op> {
     decide(&Membership::Joined(access))
 }
 
 /// [`join`], after which the zone takes nothing of another global than the one with this
 /// `kuma-cluster-id`. A member of that very global gets a new link and keeps its record, by which
-/// it notices a restore.
-pub fn join_deployment(world: &World, access: GlobalAccess, deployment: String) -> Vec<Op> {
+/// it notices a restore. With `deletes_missing`, the deletions need no confirmation.
+pub fn join_deployment(
+    world: &World,
+    access: GlobalAccess,
+    deployment: String,
+    deletes_missing: bool,
+) -> Vec<Op> {
     match Peer::read(world, None)
         .filter(|known| !deployment.is_empty() && known.deployment == deployment)
     {
@@ -331,6 +343,7 @@ pub fn join_deployment(world: &World, access: GlobalAccess, deployment: String) 
                 session: String::new(),
                 heard_by: String::new(),
                 incarnation: None,
+                deletes_missing,
                 ..known
             };
             vec![
@@ -343,6 +356,7 @@ pub fn join_deployment(world: &World, access: GlobalAccess, deployment: String) 
             .into_iter()
             .chain([Peer {
                 deployment,
+                deletes_missing,
                 ..Peer::default()
             }
             .write(&World::empty(), None)])

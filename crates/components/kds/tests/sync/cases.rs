@@ -160,7 +160,13 @@ fn joining_and_leaving() {
         zone.put([remote]);
         global.put([secret("equal", 1), secret("other", 2)]);
         assert!(!zones::may_sync(&zone.world));
-        zone.apply(zones::join(GlobalAccess::default()));
+        let access = GlobalAccess::default();
+        zone.apply(zones::join_deployment(
+            &zone.world,
+            access,
+            String::new(),
+            true,
+        ));
         let mut stream = Stream::open(protocol, &mut global, &mut zone);
         assert_eq!(
             (stream.held(), zone.names(Kind::MeshService)),
@@ -195,6 +201,43 @@ fn joining_and_leaving() {
         global.delete(Kind::Mesh, "default");
         assert!(stream.settle(&mut global, &mut zone).is_err() && !zones::may_sync(&zone.world));
         assert_eq!(zone.names(Kind::Mesh), ["default"]);
+    }
+}
+
+#[test]
+fn a_join_keeps_what_the_global_lacks_until_an_operator_confirms() {
+    let external = |name: &str| {
+        json!({
+            "type": "ExternalService",
+            "mesh": "default",
+            "name": name,
+            "tags": {"kuma.io/service": name},
+            "networking": {"address": "example.org:443"},
+        })
+    };
+
+    for protocol in PROTOCOLS {
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
+        let mesh = |name: &str| json!({"type": "Mesh", "name": name});
+        zone.put([mesh("own"), external("forgotten"), external("moved")]);
+        global.put([external("moved"), policy("new", 1)]);
+        zone.apply(zones::join(GlobalAccess::default()));
+
+        Stream::open(protocol, &mut global, &mut zone);
+        let mut stream = Stream::open(protocol, &mut global, &mut zone);
+        let held = stream.receiver.report().held.unwrap();
+        assert_eq!(held.count, 2, "{held:?}");
+        assert!(held.reason.contains("before it joined"));
+        assert_eq!(zone.names(Kind::Mesh), ["default", "own"]);
+        assert_eq!(zone.names(Kind::ExternalService), ["forgotten", "moved"]);
+        assert_eq!(zone.names(Kind::MeshTimeout), ["new"]);
+
+        zone.apply(Vec::from_iter(zones::confirm(&zone.world, None)));
+        stream.settle(&mut global, &mut zone).unwrap();
+        assert_eq!(stream.held(), 0);
+        assert_eq!(zone.names(Kind::Mesh), ["default"]);
+        assert_eq!(zone.names(Kind::ExternalService), ["moved"]);
     }
 }
 

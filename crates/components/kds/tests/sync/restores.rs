@@ -565,7 +565,8 @@ fn a_member_that_joins_again_still_notices_a_restore() {
     assert!(east.apply(zones::join_deployment(
         &east.world,
         GlobalAccess::default(),
-        deployment
+        deployment,
+        false
     )));
     assert!(
         stream.settle(&mut global, &mut east).is_err(),

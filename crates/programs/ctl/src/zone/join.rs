@@ -474,7 +474,9 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         global: access,
         replace_secrets: plan.replaced_secrets.clone(),
     };
-    zone.post("/zone/join", &request).await?.ok()?;
+    // Each deletion was among the risks to which the operator has agreed.
+    let path = "/zone/join?deleteMissing=true";
+    zone.post(path, &request).await?.ok()?;
     if let Some(id) = TokenClaims::of(&request.global.token).id {
         output::line(&format!(
             "The zone's token has the id {}. Keep it to be able to revoke the token.",

@@ -1,7 +1,11 @@
 //! The link between a zone and its global.
 
 use crate::{
-    base::{auth::Action, endpoint::Endpoint, permission::Permission},
+    base::{
+        auth::Action,
+        endpoint::{Endpoint, Param},
+        permission::Permission,
+    },
     handlers::zone::{errors::TITLE, membership},
 };
 
@@ -25,6 +29,11 @@ pub(super) fn rows() -> Vec<Endpoint> {
             ),
         Endpoint::post("/zone/join", ADMIN, membership::post_join)
             .dialing_out()
+            .query(&[Param::flag(
+                "deleteMissing",
+                "Deletes the zone's meshes, legacy policies and ExternalServices that the global \
+                 lacks. By default they stay until `POST /zone/confirm`.",
+            )])
             .doc("joinGlobal", "Makes this zone a member of a global."),
         Endpoint::post("/zone/leave", ADMIN, membership::post_leave).doc(
             "leaveGlobal",

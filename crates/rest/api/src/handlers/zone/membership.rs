@@ -104,7 +104,9 @@ pub async fn post_join(
 ) -> Result<Json<Empty>, ApiError> {
     require_zone(&call)?;
     let world = begin_write(&call).await?;
-    propose(&call, join(&call.state, &world, parse(&body)?)?).await?;
+    let deletes_missing = call.flag("deleteMissing", false)?;
+    let ops = join(&call.state, &world, parse(&body)?, deletes_missing)?;
+    propose(&call, ops).await?;
     Ok(decided("Join"))
 }
 
@@ -253,7 +255,12 @@ fn check_access(state: &ApiState, access: &GlobalAccess) -> Result<(), ApiError>
     Ok(())
 }
 
-fn join(state: &ApiState, world: &World, request: JoinRequest) -> Result<Vec<Op>, ApiError> {
+fn join(
+    state: &ApiState,
+    world: &World,
+    request: JoinRequest,
+    deletes_missing: bool,
+) -> Result<Vec<Op>, ApiError> {
     check_access(state, &request.global)?;
     if request.digest != digest(world) {
         return Err(conflict(
@@ -261,7 +268,12 @@ fn join(state: &ApiState, world: &World, request: JoinRequest) -> Result<Vec<Op>
              the global's: join again",
         ));
     }
-    let mut ops = zones::join_deployment(world, request.global, request.global_cluster_id);
+    let mut ops = zones::join_deployment(
+        world,
+        request.global,
+        request.global_cluster_id,
+        deletes_missing,
+    );
     for (mesh, name) in &request.replace_secrets {
         let kind = if mesh.is_empty() {
             Kind::GlobalSecret
