@@ -73,6 +73,9 @@ pub struct Hello {
     /// The kinds and fields that every member of the receiver's cluster reads. Earlier versions announce none.
     #[prost(string, repeated, tag = "6")]
     pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The program and its own release, as `ikada-cp-0.6.0`. `version` is that of Kuma. Release 0.5.0 sends none.
+    #[prost(string, tag = "7")]
+    pub git_tag: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Offer {
@@ -184,4 +187,30 @@ pub struct Held {
     /// The reason, for programs.
     #[prost(string, tag = "5")]
     pub cause: ::prost::alloc::string::String,
+}
+/// Sent by a global on the stream `/ikada.sync.v1.ZoneSync/Nodes`, at first and after each change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GlobalNodes {
+    /// `grpcs://HOST:PORT` of each member.
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The CAs whose certificates the members show or are about to show. Empty if the operator provides the certificates.
+    #[prost(string, tag = "2")]
+    pub ca_pem: ::prost::alloc::string::String,
+    /// The serial number of the key with which zone tokens are renewed, or 0. A zone renews a token of an earlier key at once.
+    #[prost(uint64, tag = "3")]
+    pub token_key: u64,
+}
+/// Sent by a zone once it has stored a GlobalNodes, and when what it tells has changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GlobalNodesAck {
+    /// The present and former CAs that the zone trusts, each as the SHA-256 of its public key in hexadecimal.
+    #[prost(string, repeated, tag = "1")]
+    pub trusted_cas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The zone replaces them by itself.
+    #[prost(bool, tag = "2")]
+    pub follows_cas: bool,
+    /// The zone has stored the addresses.
+    #[prost(bool, tag = "3")]
+    pub follows_nodes: bool,
 }

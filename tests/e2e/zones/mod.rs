@@ -3,6 +3,7 @@
 mod applications;
 mod examples;
 mod faults;
+mod global_nodes;
 mod membership;
 mod recovery;
 mod retries;

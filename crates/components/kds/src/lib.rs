@@ -30,8 +30,8 @@ pub use item::Item;
 pub use machine::{End, Event, Introduction, LinkError, Progress, Receiver, Report, Sender, Step};
 pub use metrics::KdsMetrics;
 pub use net::{
-    AdminRpc, AdminStreams, FitPeerCheck, Global, Observer, Options, Pipe, RenewalObserver,
-    ZoneTokens, current_token, keep_history, probe, run_zone,
+    AdminRpc, AdminStreams, FitPeerCheck, Global, NodesSource, Observer, Options, Pipe,
+    RenewalObserver, ZoneTokens, current_token, keep_history, probe, run_zone,
 };
 pub use position::{applied_index, applied_index_in};
 pub use protocol::Protocol;

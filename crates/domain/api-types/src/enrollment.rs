@@ -82,6 +82,9 @@ pub struct Enrollment {
     pub id: String,
     /// How long it is valid.
     pub valid_for: String,
+    /// What else the operator has to do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The keys that verify the tokens of enrolled ingresses and egresses.

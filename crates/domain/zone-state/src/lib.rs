@@ -2,6 +2,7 @@
 //! and histories. The functions read a `World` and return operations. `ikada-kds` runs the sync
 //! that these records steer. [`sync`] has its rules, which a global also answers by.
 
+pub mod global_nodes;
 pub mod history;
 pub mod holds;
 pub mod kuma;

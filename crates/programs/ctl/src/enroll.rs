@@ -242,8 +242,13 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         token,
         id,
         valid_for,
+        warning,
     } = serde_json::from_str(&answer.ok()?.body)
         .context("the control plane's answer cannot be read")?;
+    if let Some(warning) = &warning {
+        output::warn(warning);
+    }
+
     let advice = format!(
         "Run `{command} TOKEN` as root on the machine. The token is a secret, is valid for \
          {valid_for}, and has the id {id}."

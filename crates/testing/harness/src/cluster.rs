@@ -38,7 +38,7 @@ pub async fn form(configs: Vec<NodeConfig>, voters: usize) -> Result<Vec<Node>> 
     Ok(nodes)
 }
 
-async fn wait_for_voters(node: &Node, voters: usize) -> Result<()> {
+pub(crate) async fn wait_for_voters(node: &Node, voters: usize) -> Result<()> {
     let wait = Wait::new(&format!("{voters} nodes vote"), WAIT_LIMIT).every(STATUS_INTERVAL);
     loop {
         let answer = node.api.get("/cluster").await;

@@ -49,6 +49,18 @@ impl Global {
             .collect())
     }
 
+    /// Adds the node `name` to this one's cluster, and waits until that has so many voters.
+    pub async fn add_node(&self, dir: &Path, name: &str, voters: usize) -> Result<Global> {
+        let kds_port = free_port()?;
+        let token = self.cp.join_token(1).await?;
+        let config = Self::config(&dir.join(name), kds_port)?.env("IKADA_RAFT_NAME", name);
+        let config = config.join(std::slice::from_ref(&self.cp), &token)?;
+
+        let cp = config.start().await?;
+        cluster::wait_for_voters(&self.cp, voters).await?;
+        Ok(Global { cp, kds_port })
+    }
+
     fn config(dir: &Path, kds_port: u16) -> Result<NodeConfig> {
         Ok(NodeConfig::new(dir)?
             .env("KUMA_MODE", "global")

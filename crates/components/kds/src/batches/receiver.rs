@@ -75,6 +75,7 @@ impl BatchReceiver {
             position: position::read(world, &Peer::key(self.intake.sender())),
             instance: introduction.instance.clone(),
             version: introduction.version["version"].text().to_owned(),
+            git_tag: introduction.version["gitTag"].text().to_owned(),
             config: introduction.config.clone(),
             capabilities: capabilities.names(),
         }

@@ -170,7 +170,10 @@ impl BatchSender {
         );
         self.peer = Some(Introduction {
             instance: hello.instance,
-            version: json!({"version": hello.version}),
+            version: json!({
+                "version": hello.version,
+                "gitTag": Some(hello.git_tag).filter(|tag| !tag.is_empty()),
+            }),
             config: hello.config,
         });
         let offer = Offer {

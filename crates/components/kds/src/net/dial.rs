@@ -24,7 +24,7 @@ use ikada_request_budget::grpc::Intake;
 use ikada_world::World;
 use ikada_zone_state::zones::{self, GlobalAccess, Incarnation, Membership, incarnation};
 use parking_lot::Mutex;
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{net::TcpStream, sync::mpsc};
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
 use tokio_stream::wrappers::ReceiverStream;
@@ -69,22 +69,23 @@ async fn connect_to_any(host: &str, port: u16) -> io::Result<TcpStream> {
     ikada_net::tcp::connect(addresses.as_slice()).await
 }
 
+/// The CAs by which the zone verifies its global.
+pub(super) fn trusted_bundle(access: &GlobalAccess) -> String {
+    if !access.ca_pem.is_empty() || access.skip_verify {
+        return access.ca_pem.clone();
+    }
+
+    let mut paths = SYSTEM_CA_PATHS.iter();
+    let of_system = paths.find_map(|path| std::fs::read_to_string(path).ok());
+    of_system.unwrap_or_default()
+}
+
 async fn secure(
     tcp: Metered<TcpStream>,
     host: &str,
     access: &GlobalAccess,
 ) -> Result<TlsStream<Metered<TcpStream>>, LinkError> {
-    let of_system = || {
-        SYSTEM_CA_PATHS
-            .iter()
-            .find_map(|path| std::fs::read_to_string(path).ok())
-            .unwrap_or_default()
-    };
-    let bundle = if access.ca_pem.is_empty() && !access.skip_verify {
-        of_system()
-    } else {
-        access.ca_pem.clone()
-    };
+    let bundle = trusted_bundle(access);
     let unusable = |e| {
         LinkError(format!(
             "the zone has no usable CA for the global's certificate: see \
@@ -174,7 +175,11 @@ pub(super) struct Connection {
     metadata: Arc<Mutex<MetadataMap>>,
     /// What the global has announced in its health check.
     pub incarnation: Option<Incarnation>,
-    address: Arc<str>,
+    pub address: Arc<str>,
+    /// The socket to which `address` has led.
+    pub peer: SocketAddr,
+    /// The global has shown a certificate that the zone trusts.
+    pub is_verified: bool,
     pub activity: Activity,
 }
 
@@ -211,6 +216,7 @@ impl Connection {
             .await
             .map_err(|e| diagnosis::of_tcp(&e))?;
         tcp.set_nodelay(true).ok();
+        let peer = tcp.peer_addr().map_err(|e| diagnosis::of_tcp(&e))?;
         let tcp = Metered(tcp, activity.clone());
         let mut socket = Some(if is_secure {
             Either::Left(secure(tcp, bare, access).await?)
@@ -257,6 +263,8 @@ impl Connection {
             metadata,
             incarnation: None,
             address: address.into(),
+            peer,
+            is_verified: is_secure && !access.skip_verify,
             activity,
         })
     }

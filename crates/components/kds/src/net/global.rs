@@ -2,13 +2,14 @@
 
 use super::{
     activity::Activity,
+    global_nodes::{NodeAnnouncer, NodesSource},
     node::{Node, Options, now, ticks},
     receiving::receive,
     rejections::Rejections,
     sending::{Caller, Sending},
     stream::{
-        AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NOT_A_METHOD,
-        OUTGOING, PROBE, Pipe, RENEWED_TOKEN, Raw, Wire,
+        AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NODES,
+        NOT_A_METHOD, OUTGOING, PROBE, Pipe, RENEWED_TOKEN, Raw, Wire,
     },
     tokens::{self, ZoneTokens},
 };
@@ -46,7 +47,7 @@ use tonic::{
 
 /// Zones that may appear by connecting.
 const MAX_ZONES: usize = 1000;
-/// Calls of one zone that are open on a node. A link has seven.
+/// Calls of one zone that are open on a node. A link has eight.
 const MAX_CALLS: usize = 48;
 /// The ticks between two searches for subscriptions that nobody serves.
 const FINALIZER_TICKS: usize = 4;
@@ -59,10 +60,15 @@ const UNFIT: &str = "this node of the global is unfit: see `ikadactl cluster sta
 enum Method {
     Sync(Protocol, Direction),
     Admin(AdminRpc),
+    Nodes,
 }
 
 impl Method {
     fn of(path: &str) -> Option<Method> {
+        if path == NODES {
+            return Some(Method::Nodes);
+        }
+
         let mut syncs = [Protocol::Kuma, Protocol::Ikada]
             .into_iter()
             .flat_map(|p| [(p, Direction::ToZone), (p, Direction::ToGlobal)]);
@@ -82,6 +88,7 @@ impl Method {
             Method::Sync(_, Direction::ToZone) => "globalToZone",
             Method::Sync(_, Direction::ToGlobal) => "zoneToGlobal",
             Method::Admin(rpc) => rpc.name(),
+            Method::Nodes => "nodes",
         }
     }
 }
@@ -115,6 +122,7 @@ pub type FitPeerCheck = Box<dyn Fn() -> bool + Send + Sync>;
 pub struct Global {
     node: Node,
     has_fit_peer: FitPeerCheck,
+    nodes: NodesSource,
     on_renewal: RenewalObserver,
     tokens: watch::Receiver<ZoneTokens>,
     rejections: Rejections,
@@ -150,12 +158,14 @@ impl Global {
         tokens: watch::Receiver<ZoneTokens>,
         on_renewal: RenewalObserver,
         has_fit_peer: FitPeerCheck,
+        nodes: NodesSource,
         stop: CancellationToken,
     ) -> Arc<Global> {
         let node = Node::new(options, Direction::ToZone, "");
         Arc::new(Global {
             node,
             has_fit_peer,
+            nodes,
             on_renewal,
             tokens,
             rejections: Rejections::default(),
@@ -374,8 +384,8 @@ impl Global {
             insight
                 .admit(&caller.cluster, &caller.address, now())
                 .map(|()| match method {
-                    // A ZoneInsight has no field for this stream.
-                    Some(Method::Admin(AdminRpc::Rollout)) => {}
+                    // A ZoneInsight has no field for these streams.
+                    Some(Method::Admin(AdminRpc::Rollout) | Method::Nodes) => {}
                     Some(method) => insight.stream(
                         method.name(),
                         matches!(method, Method::Admin(_)),
@@ -647,6 +657,16 @@ impl Global {
                     Err("stream stopped".into())
                 };
                 self.supervise(call, served).await
+            }
+            Method::Nodes => {
+                let announcer = NodeAnnouncer {
+                    node,
+                    zone,
+                    token: call.token.as_deref(),
+                    source: &self.nodes,
+                    tokens: &self.tokens,
+                };
+                self.supervise(call, announcer.run(pipe)).await
             }
         }
     }

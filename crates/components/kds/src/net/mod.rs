@@ -4,11 +4,13 @@ mod activity;
 mod diagnosis;
 mod dial;
 mod global;
+mod global_nodes;
 mod history;
 mod node;
 mod probe;
 mod receiving;
 mod rejections;
+mod rounds;
 mod sending;
 mod stream;
 #[cfg(test)]
@@ -18,6 +20,7 @@ mod traces;
 mod zone;
 
 pub use global::{FitPeerCheck, Global, RenewalObserver};
+pub use global_nodes::NodesSource;
 pub use history::keep_history;
 pub use node::{Observer, Options};
 pub use probe::probe;

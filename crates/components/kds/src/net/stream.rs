@@ -27,6 +27,8 @@ pub(super) const HEALTH_CHECK: &str = "/kuma.mesh.v1alpha1.GlobalKDSService/Heal
 /// Authenticates a zone and stores nothing. It is in Kuma's service so that Kuma's answer tells its
 /// KDS port from its other gRPC ports.
 pub(super) const PROBE: &str = "/kuma.mesh.v1alpha1.KDSSyncService/IkadaProbe";
+/// The stream on which a global announces its nodes.
+pub(super) const NODES: &str = "/ikada.sync.v1.ZoneSync/Nodes";
 /// The header of the answer to [`PROBE`] with the global's `kuma-cluster-id`.
 pub(super) const DEPLOYMENT: &str = "ikada-global-id";
 /// A zone sets this header in a [`PROBE`] to ask for a renewed token, and the answer has the token
@@ -101,6 +103,7 @@ pub fn methods() -> impl Iterator<Item = (&'static str, bool)> {
         .flat_map(|protocol| [Direction::ToZone, Direction::ToGlobal].map(|to| protocol.path(to)));
     syncs
         .chain(AdminRpc::ALL.map(AdminRpc::path))
+        .chain([NODES])
         .map(|path| (path, false))
         .chain([(HEALTH_CHECK, true), (PROBE, true)])
 }

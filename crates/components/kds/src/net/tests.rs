@@ -14,10 +14,16 @@ use ikada_config_types::kds::Dialing;
 use ikada_fake_store::FakeStore;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_world::{Command, Fitness, Op, Put, Replicator};
+use ikada_zone_state::global_nodes;
 use prost::Message;
 use serde_json::json;
-use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{
+    net::Ipv4Addr,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 use tokio::{
+    io::AsyncReadExt,
     net::TcpListener,
     sync::{mpsc, watch},
     time::{sleep, timeout},
@@ -83,6 +89,7 @@ async fn global(store: &Arc<FakeStore>, has_fit_peer: bool) -> Arc<Global> {
         watch::channel(tokens).1,
         Box::new(|_, _| ()),
         Box::new(move || has_fit_peer),
+        Box::new(Default::default),
         CancellationToken::new(),
     )
 }
@@ -169,6 +176,37 @@ async fn a_stale_leader_of_a_zone_does_not_dial() {
 
     store.set_fitness(Fitness::default());
     timeout(WAIT, listener.accept()).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_silent_learned_address_does_not_delay_the_configured_one() {
+    let configured = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = |listener: &TcpListener| format!("grpcs://{}", listener.local_addr().unwrap());
+    let ca = ikada_pki::server_ca("global", SystemTime::now()).unwrap();
+    let mut dialing = Dialing::default();
+    dialing.addresses.push(url(&configured));
+    dialing.inherited.ca_pem = ca.cert_pem;
+
+    let store = FakeStore::new();
+    let learned = [url(&silent)].into();
+    let ops = global_nodes::learn(&store.world(), &dialing.addresses, learned, "");
+    let id = store.new_id();
+    store.propose(Command { id, ops }).await.unwrap();
+
+    let dialing = watch::channel(dialing).1;
+    let stop = CancellationToken::new();
+    tokio::spawn(run_zone(options(&store), "east".into(), dialing, stop));
+    let first_attempt = timeout(WAIT, configured.accept()).await.unwrap().unwrap();
+    let (mut waiting, _) = timeout(WAIT, silent.accept()).await.unwrap().unwrap();
+    drop(first_attempt);
+
+    let mut hello = Vec::new();
+    tokio::select! {
+        biased;
+        _ = waiting.read_to_end(&mut hello) => panic!("the zone waited for the silent address"),
+        second_attempt = configured.accept() => drop(second_attempt.unwrap()),
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@ use ikada_config_types::kds::Exemption;
 use ikada_model::{JsonExt, Kind, Resource};
 use ikada_pki::token::{
     CLOCK_SKEW, KeyScope, Revocations, SigningKey, Validated, VerificationKeys, ZoneClaims,
-    issue_with_id, unverified_claims, validate,
+    issue_with_id, key_id, unverified_claims, validate,
 };
 use ikada_world::{World, secrets};
 use ikada_zone_state::zones::{self, GlobalAccess};
@@ -150,6 +150,18 @@ impl ZoneTokens {
         })
     }
 
+    /// The serial number of the key that signs renewed tokens, if this global renews any.
+    pub(super) fn renewal_key(&self, world: &World) -> Option<u64> {
+        if self.longest_renewal.is_none() || !self.use_secrets {
+            return None;
+        }
+
+        let secrets = world.list(Kind::GlobalSecret);
+        secrets
+            .filter_map(|secret| KeyScope::Zone.serial_of(secret.name()))
+            .max()
+    }
+
     /// Signs a valid token again, with the same id and claims, so that one revocation ends all its
     /// versions.
     pub(super) fn renew(
@@ -226,6 +238,21 @@ impl ZoneTokens {
         }
         Ok(validated)
     }
+}
+
+pub(super) fn token_id(token: &str) -> Option<String> {
+    Some(unverified_claims(token)?["jti"].as_str()?.to_owned())
+}
+
+pub(super) fn is_renewable(token: &str) -> bool {
+    unverified_claims(token)
+        .is_some_and(|claims| claims["RenewFor"].is_u64() && claims["jti"].is_string())
+}
+
+/// Whether a renewal would sign the token with a newer key than it has.
+pub(super) fn has_older_key(token: &str, renewal_key: u64) -> bool {
+    let serial = key_id(token).and_then(|id| id.parse::<u64>().ok());
+    is_renewable(token) && serial.is_some_and(|serial| serial < renewal_key)
 }
 
 /// Whether `renewed` is a later version of `token`. Only the global checks signatures.

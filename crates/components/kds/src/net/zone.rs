@@ -4,9 +4,11 @@ use super::{
     activity::Activity,
     diagnosis,
     dial::{self, Connection},
+    global_nodes::NodeLearner,
     history::begin_history,
     node::{Node, Options, TICK, now, ticks},
     receiving::receive,
+    rounds::{AddressSource, Outage, REMINDER, Rounds},
     sending::{Caller, Sending},
     stream::{AdminRpc, OPENING_SILENCE, Pipe, Wire},
     tokens,
@@ -23,11 +25,16 @@ use ikada_model::{
     GoDuration, Timestamp,
     protobuf::{Message, Type, field, wire},
 };
-use ikada_net::backoff::Backoff;
+use ikada_pki::token::key_id;
 use ikada_world::World;
-use ikada_zone_state::zones::{self, GlobalAccess, Membership, Peer};
+use ikada_zone_state::{
+    global_nodes::learned_addresses,
+    zones::{self, GlobalAccess, Membership, Peer},
+};
+use parking_lot::Mutex;
 use std::{
     convert::Infallible,
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 use tokio::{
@@ -37,21 +44,20 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-/// How long one address may be silent: at first, and when none has answered for several rounds.
-const CONNECT: [Duration; 2] = [Duration::from_secs(3), OPENING_SILENCE];
 /// The limit for connecting to an address that keeps sending.
 const MAX_CONNECT: Duration = Duration::from_secs(60);
-/// The pause after a round over all addresses: it doubles from the first to the last.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// How long the configured addresses are dialled alone.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// The least time between two looks at a store that changes.
+const STORE_PAUSE: Duration = Duration::from_millis(100);
+/// The time between two looks at the token and at Kuma, and before a stream is opened again.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a zone checks its standing although neither the store nor its settings have changed.
 const RECHECK: Duration = Duration::from_secs(10);
 /// A link that has lasted so long was a success.
 const STEADY: Duration = Duration::from_secs(5);
 /// Between two health checks, where Kuma asks for nothing else.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(300);
-/// What goes on is said again after this.
-const REMINDER: Duration = Duration::from_secs(600);
 const NOT_JOINED: &str = "this zone has meshes of its own and does not sync with its global, \
                           which would replace them: see `ikadactl zone join --help`";
 const NO_ADDRESS: &str = "this zone has synced with a global, but multizone.zone.globalAddress is \
@@ -74,6 +80,15 @@ enum Standing {
     NoAddress,
     NotJoined,
     Member,
+}
+
+/// A connection that has passed the global's health check.
+struct Opened {
+    connection: Connection,
+    /// The token that it sends.
+    token: String,
+    protocol: Protocol,
+    health: Bytes,
 }
 
 struct Zone<'a> {
@@ -106,10 +121,6 @@ pub async fn run_zone(
         }
     };
     stop.run_until_cancelled(terms).await;
-}
-
-fn random() -> usize {
-    uuid::Uuid::new_v4().as_fields().0 as usize
 }
 
 /// Kuma can be told to end links whose zone does not call.
@@ -166,7 +177,7 @@ impl Zone<'_> {
                 std::future::pending::<()>().await;
             }
             // A busy store is not followed entry by entry.
-            sleep(FIRST_PAUSE).await;
+            sleep(STORE_PAUSE).await;
             changes = changes.resubscribe();
         }
     }
@@ -211,79 +222,121 @@ impl Zone<'_> {
         self.node.edit_insight(self.name, false, note).await.ok();
     }
 
+    /// The configured and the learned addresses are dialled side by side, so a learned one that the
+    /// zone cannot reach delays nothing.
     async fn keep_linked(&self) {
-        // Zones spread over the nodes of the global.
-        let first = random();
-        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).with_jitter(0.5..=1.5);
-        let mut said = (String::new(), Instant::now());
+        let mut configured = Rounds::new(AddressSource::Configured);
+        let mut learned = Rounds::new(AddressSource::Learned);
+        let outage = Mutex::new(Outage::default());
         loop {
+            let (source, opened) = self.dial_both(&mut configured, &mut learned, &outage).await;
+            let (used, unused) = match source {
+                AddressSource::Configured => (&mut configured, &mut learned),
+                AddressSource::Learned => (&mut learned, &mut configured),
+            };
+
             let began = Instant::now();
-            let (why, was_steady) = self
-                .round(first, CONNECT[usize::from(backoff.has_reached_limit())])
-                .await;
-            if !was_steady && (why != said.0 || said.1.elapsed() > REMINDER) {
-                tracing::warn!(
-                    "no KDS connection to the global; the zone keeps serving its current state: \
-                     {why}"
-                );
-                said = (why.clone(), Instant::now());
+            let address = opened.connection.address.clone();
+            let why = self.link(opened).await;
+            if began.elapsed() <= STEADY {
+                used.note_failure(&address, &Connection::hinted(&address, why));
+                continue;
             }
-            self.note_offline(&why).await;
-            if was_steady {
-                backoff.reset();
-            }
-            sleep(backoff.next_delay().saturating_sub(began.elapsed())).await;
+
+            tracing::warn!(
+                address = &*address,
+                "the KDS connection to the global has closed: {why}"
+            );
+            used.note_failure(&address, &why);
+            used.reset_backoff();
+            *unused = Rounds::new(unused.source);
+            *outage.lock() = Outage::after_connection();
         }
     }
 
-    /// Connects to each address in turn. Returns why the connections closed, and whether one of
-    /// them had been steady.
-    async fn round(&self, first: usize, limit: Duration) -> (String, bool) {
-        let mut reasons = Vec::new();
-        let mut was_steady = false;
+    async fn dial_both(
+        &self,
+        configured: &mut Rounds,
+        learned: &mut Rounds,
+        outage: &Mutex<Outage>,
+    ) -> (AddressSource, Opened) {
+        let has_learned = self
+            .access()
+            .is_ok_and(|access| !self.addresses(learned.source, &access).is_empty());
+        if !has_learned {
+            outage.lock().note_round(learned.source, String::new());
+        }
+
+        let to_learned = async {
+            sleep(HEAD_START).await;
+            self.dial(learned, outage).await
+        };
+        tokio::select! {
+            biased;
+            opened = self.dial(configured, outage) => (AddressSource::Configured, opened),
+            opened = to_learned, if has_learned => (AddressSource::Learned, opened),
+        }
+    }
+
+    fn addresses(&self, source: AddressSource, access: &GlobalAccess) -> Vec<String> {
+        match source {
+            AddressSource::Configured => access.addresses.clone(),
+            // Only its certificate shows that the server at a learned address is the global.
+            AddressSource::Learned if access.skip_verify => Vec::new(),
+            AddressSource::Learned => {
+                let world = self.node.options.store.world();
+                let mut learned = learned_addresses(&world, &access.addresses);
+                learned.retain(|address| !access.addresses.contains(address));
+                learned.into_iter().collect()
+            }
+        }
+    }
+
+    /// Dials one list of addresses until a node of the global accepts the zone.
+    async fn dial(&self, rounds: &mut Rounds, outage: &Mutex<Outage>) -> Opened {
+        loop {
+            rounds.pause().await;
+            let failures = match self.round(rounds).await {
+                Ok(Some(opened)) => return opened,
+                Ok(None) => rounds.finish(),
+                Err(why) => {
+                    rounds.finish();
+                    why.0
+                }
+            };
+
+            outage.lock().note_round(rounds.source, failures);
+            let reason = outage.lock().report();
+            if let Some(reason) = reason {
+                self.note_offline(&reason).await;
+            }
+        }
+    }
+
+    /// Dials the remaining addresses of a round. It fails if the settings are unusable.
+    async fn round(&self, rounds: &mut Rounds) -> Result<Option<Opened>, LinkError> {
         loop {
             self.wait_until_kuma_has_stopped().await;
             self.wait_until_able_to_sync().await;
-            let access = match self.access() {
-                Ok(access) if access.addresses.is_empty() => {
-                    return ("multizone.zone.globalAddress is not set".to_owned(), false);
-                }
-                Ok(access) => access,
-                Err(why) => return (why.0, false),
+            let access = self.access()?;
+            if access.addresses.is_empty() {
+                return Err("multizone.zone.globalAddress is not set".into());
+            }
+
+            let addresses = self.addresses(rounds.source, &access);
+            let Some(address) = rounds.next(&addresses) else {
+                return Ok(None);
             };
-            let count = access.addresses.len();
-            let Some(address) = access
-                .addresses
-                .iter()
-                .cycle()
-                .skip(first % count)
-                .take(count)
-                .nth(reasons.len())
-            else {
-                return (reasons.join("; "), was_steady);
-            };
+
             let activity = Activity::default();
             let connecting = self.connect(address, &access, activity.clone());
-            let connected = timeout(MAX_CONNECT, activity.unless_silent(limit, connecting)).await;
-            let why = match connected.ok().flatten() {
-                Some(Ok((connection, health))) => {
-                    let began = Instant::now();
-                    let why = self.link(address, &access, &connection, health).await;
-                    if began.elapsed() > STEADY {
-                        was_steady = true;
-                        tracing::warn!(
-                            address,
-                            "the KDS connection to the global has closed: {why}"
-                        );
-                        why
-                    } else {
-                        Connection::hinted(address, why)
-                    }
-                }
-                Some(Err(why)) => Connection::hinted(address, why),
-                None => Connection::hinted(address, diagnosis::NO_ANSWER.into()),
+            let connecting = activity.unless_silent(rounds.silence_limit(), connecting);
+            let why = match timeout(MAX_CONNECT, connecting).await.ok().flatten() {
+                Some(Ok(opened)) => return Ok(Some(opened)),
+                Some(Err(why)) => why,
+                None => diagnosis::NO_ANSWER.into(),
             };
-            reasons.push(format!("{address}: {why}"));
+            rounds.note_failure(address, &Connection::hinted(address, why));
         }
     }
 
@@ -311,7 +364,7 @@ impl Zone<'_> {
 
     async fn end_when_kuma_runs(&self) -> Result<Infallible, LinkError> {
         while !(self.node.options.may_kuma_run)() {
-            sleep(LONGEST_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
 
         Err(KUMA_RUNS.into())
@@ -333,12 +386,12 @@ impl Zone<'_> {
         address: &str,
         access: &GlobalAccess,
         activity: Activity,
-    ) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
+    ) -> Result<Opened, LinkError> {
         begin_history(&*self.node.options.store, &self.node.options.cluster).await?;
         let end = self.node.end(Direction::ToGlobal, self.name);
         let own = (self.node.options.incarnation)();
         let mut connection = Connection::open(address, access, &end, own, activity).await?;
-        let health = match connection.check_health().await {
+        let (protocol, health) = match connection.check_health().await {
             Ok(health) => health,
             Err(status) => return Err(connection.explain(status).await),
         };
@@ -349,17 +402,24 @@ impl Zone<'_> {
                 .check_incarnation(offered, None)
                 .map_err(|why| LinkError(why.to_string()))?;
         }
-        Ok((connection, health))
+        Ok(Opened {
+            connection,
+            token: access.token.clone(),
+            protocol,
+            health,
+        })
     }
 
     /// All streams of a connection, until one of those of sync ends.
-    async fn link(
-        &self,
-        address: &str,
-        access: &GlobalAccess,
-        connection: &Connection,
-        (protocol, health): (Protocol, Bytes),
-    ) -> LinkError {
+    async fn link(&self, opened: Opened) -> LinkError {
+        let Opened {
+            connection,
+            token,
+            protocol,
+            health,
+        } = opened;
+        let connection = &connection;
+        let address = &*connection.address;
         let node = &self.node;
         let known = Notify::new();
         let wire = |direction| {
@@ -368,7 +428,7 @@ impl Zone<'_> {
         };
         let caller = Caller {
             cluster: node.options.cluster.clone(),
-            has_token: !access.token.is_empty(),
+            has_token: !token.is_empty(),
             ..Caller::default()
         };
         let sending = Sending::new(node, self.name, protocol, caller);
@@ -380,8 +440,6 @@ impl Zone<'_> {
             )
         };
         let giving = async {
-            // Another global than this zone's own is given nothing.
-            known.notified().await;
             // An Ikada global ends a stream that stays unanswered. Kuma's stream has to open now,
             // because its meshes cannot be read without the release that it names there.
             if protocol == Protocol::Ikada {
@@ -399,6 +457,22 @@ impl Zone<'_> {
                 (never, ..) = admin => Ok(never),
             }
         };
+        let renewal_key = AtomicU64::new(0);
+        let learner = NodeLearner {
+            node,
+            connection,
+            dialing: self.dialing,
+            renewal_key: &renewal_key,
+        };
+        let once_known = async {
+            // Another global than this zone's own is given nothing, and teaches it nothing.
+            known.notified().await;
+            tokio::select! {
+                biased;
+                ended = giving => ended,
+                never = learner.run(), if protocol == Protocol::Ikada => Ok(never),
+            }
+        };
         let end = End {
             incarnation: connection.incarnation.clone(),
             ..node.end(Direction::ToZone, self.name)
@@ -414,10 +488,10 @@ impl Zone<'_> {
         );
         let Err(why) = tokio::select! {
             ended = taking => ended,
-            ended = giving => ended,
+            ended = once_known => ended,
             ended = self.end_when_kuma_runs() => ended,
             ended = check_health(connection, health), if protocol == Protocol::Kuma => ended,
-            ended = self.watch_token(connection, access.token.clone()), if !access.token.is_empty() => ended,
+            ended = self.watch_token(connection, token.clone(), &renewal_key), if !token.is_empty() => ended,
         };
         sending.close(&why).await;
         why
@@ -435,14 +509,14 @@ impl Zone<'_> {
                     status.message()
                 ),
             }
-            sleep(LONGEST_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         std::future::pending().await
     }
 
     /// Exchanges the token for one with a later end, and stores that in the cluster for all nodes.
     async fn renew_token(&self, connection: &Connection, token: &str) -> Result<String, LinkError> {
-        let renewed = timeout(CONNECT[1], connection.clone().renew_token())
+        let renewed = timeout(OPENING_SILENCE, connection.clone().renew_token())
             .await
             .map_err(|_| diagnosis::NO_ANSWER)??;
         if !tokens::is_renewal(&renewed, token) {
@@ -464,13 +538,14 @@ impl Zone<'_> {
         &self,
         connection: &Connection,
         mut token: String,
+        renewal_key: &AtomicU64,
     ) -> Result<Infallible, LinkError> {
         let mut ticks = ticks();
         let mut warned = None::<Instant>;
         let mut failed = None::<Instant>;
         loop {
             ticks.tick().await;
-            ticks.reset_after(LONGEST_PAUSE);
+            ticks.reset_after(POLL_INTERVAL);
             if self.access().is_ok_and(|access| {
                 !access.token.is_empty()
                     && access.token != token
@@ -480,9 +555,17 @@ impl Zone<'_> {
             }
             let is_due =
                 |interval: Duration| failed.is_none_or(|at| at.elapsed() > interval.min(REMINDER));
-            if tokens::renewal_interval(&token, now().seconds().unsigned_abs()).is_some_and(is_due)
-            {
+            let interval = if tokens::has_older_key(&token, renewal_key.load(Ordering::Relaxed)) {
+                Some(RECHECK)
+            } else {
+                tokens::renewal_interval(&token, now().seconds().unsigned_abs())
+            };
+            if interval.is_some_and(is_due) {
                 match self.renew_token(connection, &token).await {
+                    // The open streams have the former token, and would end with its key.
+                    Ok(renewed) if key_id(&renewed) != key_id(&token) => {
+                        return Err("the zone's token was renewed with a new signing key".into());
+                    }
                     Ok(renewed) => {
                         token = renewed;
                         failed = None;

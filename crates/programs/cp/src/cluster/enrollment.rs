@@ -15,7 +15,7 @@ use ikada_model::{JsonExt, Kind, Mode};
 use ikada_pki::token::{KeyScope, SigningKey, ZoneClaims, issue, unverified_claims};
 use ikada_proxies::{EnrollmentError, Proxies};
 use ikada_world::{Replicator, secrets};
-use ikada_zone_state::CLUSTER_ID;
+use ikada_zone_state::{CLUSTER_ID, global_nodes};
 use serde_json::json;
 use std::{
     sync::Arc,
@@ -167,6 +167,31 @@ impl Enrollments {
         ))
     }
 
+    /// Names the zones that will not learn of a new node of this global.
+    fn warning_about_zones(&self) -> Option<String> {
+        if self.agreement.current().mode != Mode::Global {
+            return None;
+        }
+
+        let world = self.cluster.store().world();
+        let follows = |zone| global_nodes::report(&world, zone).is_some_and(|it| it.follows_nodes);
+        let zones = world.list(Kind::Zone).map(|zone| zone.name());
+        let left_out: Vec<String> = zones
+            .filter(|zone| !follows(zone))
+            .map(|zone| format!("zone {zone}"))
+            .collect();
+
+        (!left_out.is_empty()).then(|| {
+            format!(
+                "these zones will not learn the address of the new node: {}. If one dials a load \
+                 balancer or a forwarded port, let that lead to the node too. Otherwise, after the \
+                 node has joined, run `ikadactl enroll --zone NAME` here and `ikada-cp init TOKEN` \
+                 in the zone, or add the node to its multizone.zone.globalAddress",
+                left_out.join(", ")
+            )
+        })
+    }
+
     async fn zone(
         &self,
         approved: &ApprovedEnrollment,
@@ -293,6 +318,10 @@ impl Enroller for Enrollments {
             token: invitation.encode().map_err(unavailable)?,
             id,
             valid_for,
+            warning: match approved.credential {
+                Credential::Node => self.warning_about_zones(),
+                _ => None,
+            },
         })
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     envoy_admin::{EnvoyAdmin, GlobalRollouts, LocalEnvoys, RemoteEnvoys, ZoneRollouts},
     listen::{self, ConnectionLimiter, Peer},
     telemetry::count_call,
+    tls::Identity,
 };
 use anyhow::Result;
 use async_trait::async_trait;
@@ -19,7 +20,10 @@ use hyper::body::Incoming;
 use ikada_access::audit::{Activity, Actor, Outcome, Record, Token};
 use ikada_api::{GlobalProber, ProbeError};
 use ikada_config::{Config, KdsServer};
-use ikada_kds::{AdminStreams, Global, Introduction, Observer, Options, ZoneTokens};
+use ikada_kds::{
+    AdminStreams, Global, Introduction, NodesSource, Observer, Options, ZoneTokens,
+    proto::ikada::GlobalNodes,
+};
 use ikada_model::{Mode, kinds::access::Access};
 use ikada_proxies::Proxies;
 use ikada_world::{Replicator, World};
@@ -236,7 +240,7 @@ impl Node {
             instance: instance_id.to_owned(),
             version: json!({
                 "version": KUMA_VERSION,
-                "gitTag": "unknown",
+                "gitTag": concat!("ikada-cp-", env!("CARGO_PKG_VERSION")),
                 "gitCommit": "unknown",
                 "buildDate": "unknown",
             }),
@@ -275,6 +279,25 @@ impl Node {
         })
     }
 
+    /// What this node tells zones about the global's nodes. Certificates of the operator may differ
+    /// from node to node, so it announces no CA for them.
+    fn global_nodes(&self, server: &KdsServer, identity: Option<Identity>) -> NodesSource {
+        let agreement = self.agreement.clone();
+        let is_issued = server.tls.is_none() && self.config.tls.is_none();
+        let issued = if is_issued { identity } else { None };
+
+        Box::new(move || {
+            let certificate = issued.as_ref().and_then(Identity::current);
+            GlobalNodes {
+                addresses: agreement.client_urls(),
+                ca_pem: certificate
+                    .map(|it| it.anchor_pem.clone())
+                    .unwrap_or_default(),
+                ..GlobalNodes::default()
+            }
+        })
+    }
+
     fn take_zones(
         &self,
         listener: TcpListener,
@@ -287,12 +310,18 @@ impl Node {
         let tokens = self.watched(zone_tokens(&self.config, server), |c| {
             Some(zone_tokens(c, c.multizone.server.as_ref()?))
         });
+        let identity = server
+            .tls_rules
+            .as_ref()
+            .map(|_| outside.certificates.of(server.tls.as_ref()))
+            .transpose()?;
         let store = self.store.clone();
         let global = Global::new(
             options,
             tokens,
             self.audit_renewals(),
             Box::new(move || store.has_fit_peer()),
+            self.global_nodes(server, identity.clone()),
             self.stop.clone(),
         );
         let instances = Instances(self.store.clone());
@@ -305,11 +334,6 @@ impl Node {
             ),
         );
 
-        let identity = server
-            .tls_rules
-            .as_ref()
-            .map(|_| outside.certificates.of(server.tls.as_ref()))
-            .transpose()?;
         let tls = identity
             .as_ref()
             .zip(server.tls_rules.as_ref())

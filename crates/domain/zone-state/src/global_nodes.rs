@@ -1,0 +1,300 @@
+//! What a zone has learned about the nodes of its global: their addresses, and the CAs of their
+//! certificates. The global stores which of those CAs each zone trusts.
+//!
+//! A CA is identified by its key, which a renewal keeps.
+
+use crate::zones::{self, GlobalAccess, Membership, put_record, read_record};
+use ikada_model::{Key, Kind};
+use ikada_pki::{certificate_fingerprint, certificate_pem, certificates_der};
+use ikada_world::{Op, Put, World};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A zone forgets the former CAs of its global when it knows more than this many.
+pub const MAX_CAS: usize = 64;
+
+/// The SHA-256 of the public keys of some CAs, in hexadecimal.
+pub type CaIds = BTreeSet<String>;
+
+/// The record in a zone.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct LearnedNodes {
+    /// What the zone was told to dial. If it is told to dial none of these any more, `addresses`
+    /// may be those of another global.
+    configured: BTreeSet<String>,
+    addresses: BTreeSet<String>,
+    /// The CAs that the global has ever announced. A zone may trust others too.
+    cas: CaIds,
+}
+
+impl LearnedNodes {
+    fn key() -> Key {
+        Key::new(Kind::Config, "", "ikada-sync-nodes")
+    }
+
+    fn read(world: &World) -> LearnedNodes {
+        read_record(world, &LearnedNodes::key()).unwrap_or_default()
+    }
+}
+
+/// What the global knows about how a zone reaches it. It stays while the zone is offline.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ZoneReport {
+    /// The present and former CAs of the global that the zone trusts.
+    pub cas: CaIds,
+    /// The zone replaces those CAs by itself. It does not if they are in a file of the operator.
+    pub follows_cas: bool,
+    /// The zone learns the addresses of new nodes.
+    pub follows_nodes: bool,
+    /// The id of the token of the zone's connection, by which it is revoked.
+    pub token_id: Option<String>,
+    /// The id of the key that has signed that token.
+    pub token_key: Option<String>,
+    /// The zone exchanges that token when the global has a newer key.
+    pub renews_token: bool,
+}
+
+fn report_key(zone: &str) -> Key {
+    Key::new(Kind::Config, "", &format!("ikada-sync-keys-{zone}"))
+}
+
+/// The readable certificates of a bundle as PEM, by their ids.
+fn by_id(bundle: &str) -> BTreeMap<String, String> {
+    let entry = |block: &str| {
+        let der = certificates_der(block).ok()?.pop()?;
+        let hash = certificate_fingerprint(&der).ok()?;
+        let id = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        Some((id, certificate_pem(&der)))
+    };
+
+    // A bundle may be longer than a chain, so each block is read alone.
+    let blocks = bundle.split_inclusive("-----END CERTIFICATE-----");
+    blocks.filter_map(entry).collect()
+}
+
+/// The nodes of the global that a zone with these configured addresses has learned.
+pub fn learned_addresses(world: &World, configured: &[String]) -> BTreeSet<String> {
+    let learned = LearnedNodes::read(world);
+    if configured.iter().any(|it| learned.configured.contains(it)) {
+        learned.addresses
+    } else {
+        BTreeSet::new()
+    }
+}
+
+/// Replaces the global's CAs in a bundle, and keeps all others. Returns `None` if nothing changes.
+/// A zone that trusts no CA of the global, such as one behind a proxy that ends TLS, gains none.
+fn replace_cas(bundle: &str, former: &CaIds, announced: &str) -> Option<String> {
+    let trusted = by_id(bundle);
+    let announced = by_id(announced);
+    let is_of_global = |id: &String| former.contains(id) || announced.contains_key(id);
+    if announced.is_empty() || !trusted.keys().any(is_of_global) {
+        return None;
+    }
+
+    let mut next = trusted.clone();
+    next.retain(|id, _| !is_of_global(id));
+    next.extend(announced);
+
+    let is_changed = !next.keys().eq(trusted.keys());
+    is_changed.then(|| next.into_values().collect())
+}
+
+/// Stores in a zone what its global has announced. The result is empty if that is known.
+///
+/// The CAs go into the membership, where nodes of earlier releases find them too. A CA file of the
+/// settings is the operator's, and still wins.
+pub fn learn(
+    world: &World,
+    configured: &[String],
+    addresses: BTreeSet<String>,
+    ca_pem: &str,
+) -> Vec<Op> {
+    let former = LearnedNodes::read(world);
+    let mut ops = Vec::new();
+
+    if let Some(Membership::Joined(access)) = zones::membership(world)
+        && let Some(ca_pem) = replace_cas(&access.ca_pem, &former.cas, ca_pem)
+    {
+        let membership = Membership::Joined(GlobalAccess { ca_pem, ..access });
+        let put = put_record(world, zones::membership_key(), &membership);
+        ops.push(Op::Put(put));
+    }
+
+    let mut cas: CaIds = by_id(ca_pem).into_keys().collect();
+    if cas.union(&former.cas).count() <= MAX_CAS {
+        cas.extend(former.cas.iter().cloned());
+    }
+    let learned = LearnedNodes {
+        configured: configured.iter().cloned().collect(),
+        addresses,
+        cas,
+    };
+    if learned != former {
+        ops.push(Op::Put(put_record(world, LearnedNodes::key(), &learned)));
+    }
+    ops
+}
+
+/// The present and former CAs of the global that a zone has in this bundle.
+pub fn trusted_cas(world: &World, bundle: &str) -> CaIds {
+    let trusted = by_id(bundle);
+    let mut cas = LearnedNodes::read(world).cas;
+    cas.retain(|id| trusted.contains_key(id));
+    cas
+}
+
+/// The last report of a zone. Kuma and zones of 0.5.0 send none.
+pub fn report(global: &World, zone: &str) -> Option<ZoneReport> {
+    read_record(global, &report_key(zone))
+}
+
+/// Stores the report of a zone. Returns `None` if it is stored already.
+pub fn write_report(global: &World, zone: &str, new: &ZoneReport) -> Option<Op> {
+    if report(global, zone).as_ref() == Some(new) {
+        return None;
+    }
+
+    Some(Op::Put(Put {
+        owner: Some(Key::new(Kind::Zone, "", zone)),
+        ..put_record(global, report_key(zone), new)
+    }))
+}
+
+impl ZoneReport {
+    fn has(&self, ca_pem: &str) -> bool {
+        by_id(ca_pem).keys().any(|id| self.cas.contains(id))
+    }
+}
+
+/// Whether a zone may lose its global if that shows certificates of this CA. It is true without a
+/// report, and false for a zone that relies on no CA of the global.
+pub fn may_reject(global: &World, zone: &str, ca_pem: &str) -> bool {
+    report(global, zone).is_none_or(|report| !report.cas.is_empty() && !report.has(ca_pem))
+}
+
+/// Whether a zone may still accept a CA that the global has withdrawn. It is true without a report.
+pub fn still_trusts(global: &World, zone: &str, ca_pem: &str) -> bool {
+    report(global, zone).is_none_or(|report| report.has(ca_pem))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::{Json, Labels, Timestamp};
+    use ikada_world::{Command, EntryMeta};
+    use std::time::SystemTime;
+
+    fn apply(world: &mut World, ops: impl IntoIterator<Item = Op>) {
+        let entry = EntryMeta {
+            index: world.index() + 1,
+            time: Timestamp(1),
+        };
+        let command = Command {
+            id: u128::from(entry.index).to_be_bytes(),
+            ops: ops.into_iter().collect(),
+        };
+        world.advance(entry, &command).1.unwrap();
+    }
+
+    fn new_ca() -> String {
+        let pair = ikada_pki::server_ca("global", SystemTime::now());
+        pair.unwrap().cert_pem
+    }
+
+    fn joined_with(ca_pem: &str) -> World {
+        let access = GlobalAccess {
+            ca_pem: ca_pem.to_owned(),
+            ..GlobalAccess::default()
+        };
+        let mut world = World::empty();
+        apply(&mut world, zones::join(access));
+        world
+    }
+
+    /// Returns the CAs that the zone trusts afterwards.
+    fn announce(zone: &mut World, ca_pem: &str) -> BTreeMap<String, String> {
+        let ops = learn(zone, &[], BTreeSet::new(), ca_pem);
+        if !ops.is_empty() {
+            apply(zone, ops);
+        }
+
+        assert!(learn(zone, &[], BTreeSet::new(), ca_pem).is_empty());
+        match zones::membership(zone) {
+            Some(Membership::Joined(access)) => by_id(&access.ca_pem),
+            _ => panic!("the zone is no member"),
+        }
+    }
+
+    #[test]
+    fn a_zone_replaces_the_cas_of_its_global_and_keeps_all_others() {
+        let old = new_ca();
+        let new = new_ca();
+        let foreign = new_ca();
+        let mut zone = joined_with(&format!("{old}{foreign}"));
+
+        let trusted = announce(&mut zone, &format!("{old}{new}"));
+        assert_eq!(trusted, by_id(&format!("{old}{new}{foreign}")));
+
+        assert_eq!(announce(&mut zone, ""), trusted);
+        assert_eq!(announce(&mut zone, "no certificate"), trusted);
+        assert_eq!(announce(&mut zone, &new), by_id(&format!("{new}{foreign}")));
+    }
+
+    #[test]
+    fn a_zone_that_trusts_no_ca_of_its_global_gains_none() {
+        for bundle in [new_ca(), String::new()] {
+            let mut zone = joined_with(&bundle);
+
+            assert_eq!(announce(&mut zone, &new_ca()), by_id(&bundle));
+        }
+    }
+
+    #[test]
+    fn learned_addresses_are_ignored_once_the_zone_is_told_to_dial_elsewhere() {
+        let configured = ["grpcs://a:5685".to_owned(), "grpcs://other:5685".to_owned()];
+        let nodes = BTreeSet::from(["grpcs://b:5685".to_owned()]);
+        let mut zone = World::empty();
+        let ops = learn(&zone, &configured[..1], nodes.clone(), "");
+        apply(&mut zone, ops);
+
+        assert_eq!(learned_addresses(&zone, &configured), nodes);
+        assert!(learned_addresses(&zone, &configured[1..]).is_empty());
+    }
+
+    #[test]
+    fn the_global_knows_which_of_its_cas_a_zone_trusts() {
+        let old = new_ca();
+        let new = new_ca();
+        let both = format!("{old}{new}");
+        let mut zone = joined_with(&old);
+        announce(&mut zone, &both);
+        announce(&mut zone, &new);
+
+        let key = Key::new(Kind::Zone, "", "east");
+        let east = Put::new(key, Labels::new(), Json::from(serde_json::json!({})));
+        let mut global = World::empty();
+        apply(&mut global, [Op::Put(east)]);
+        assert!(may_reject(&global, "east", &new));
+        assert!(still_trusts(&global, "east", &old));
+
+        for (bundle, rejects_new, trusts_old) in [
+            (&old, true, true),
+            (&both, false, true),
+            (&new, false, false),
+            (&new_ca(), false, false),
+        ] {
+            let report = ZoneReport {
+                cas: trusted_cas(&zone, bundle),
+                ..ZoneReport::default()
+            };
+            let op = write_report(&global, "east", &report);
+            apply(&mut global, op);
+
+            assert_eq!(may_reject(&global, "east", &new), rejects_new);
+            assert_eq!(still_trusts(&global, "east", &old), trusts_old);
+        }
+    }
+}
