@@ -4,7 +4,7 @@ use anyhow::Result;
 use ikada_harness::{
     Global, Node, Traffic, WAIT_LIMIT, Zone, answers, api_url,
     apps::App,
-    envoy, free_port, ikadactl,
+    ctl, envoy, free_port, ikadactl,
     resources::{self, dataplane, outbound, permission},
     shows, wait_until,
 };
@@ -412,6 +412,52 @@ async fn a_zone_takes_nothing_of_another_global_than_it_was_compared_with() {
     .await
     .unwrap();
     get(&zone.cp, "/meshes/own").await;
+}
+
+#[tokio::test]
+async fn a_join_by_the_api_and_the_deletion_of_the_zone_leave_what_is_not_theirs() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (global, mut zone) = tokio::try_join!(
+        Global::start(dir.path(), &[]),
+        Zone::start(dir.path(), "west", &[])
+    )?;
+    global.cp.api.apply(&resources::mesh()).await?;
+    global.cp.api.apply(&timeout()).await?;
+    let own = json!({"type": "Mesh", "name": "own"});
+    zone.cp.api.apply(&own).await?;
+
+    let request = json!({
+        "digest": get(&zone.cp, "/zone/export").await["digest"],
+        "globalClusterId": get(&global.cp, "/").await["clusterId"],
+        "global": {
+            "addresses": [format!("grpcs://localhost:{}", global.kds_port)],
+            "caPem": std::fs::read_to_string(global.ca_file().await?)?,
+            "token": global.token("west", "cp").await?.trim(),
+        },
+    });
+    let api = &zone.cp.api;
+    let joined = api.request("POST", "/zone/join", Some(&request)).await?;
+    assert_eq!(joined.status, 200, "{}", joined.text);
+    shows(&zone.cp, "/zone", |zone| {
+        zone["zoneInsight"]["sync"]["held"]["count"] == 1
+    })
+    .await?;
+    get(&zone.cp, "/meshes/own").await;
+
+    ikadactl(&zone.cp, &["zone", "confirm", "--yes"]).await?;
+    shows(&zone.cp, "/meshes", |all| all["total"] == 1).await?;
+
+    zone.cp.process.kill();
+    shows(&global.cp, "/zones/west/_overview", |zone| {
+        zone["zoneInsight"]["subscriptions"][0]["disconnectTime"].is_string()
+    })
+    .await?;
+    let deleted = ctl(Some(&global.cp), &["delete", "zone", "west"]).await;
+    let warning = String::from_utf8(deleted.stderr)?;
+    assert!(warning.contains("registers again"), "{warning}");
+    assert!(warning.contains("ikadactl token revoke"), "{warning}");
+    get(&global.cp, "/meshes/default/meshtimeouts/slow").await;
+    Ok(())
 }
 
 #[tokio::test]

@@ -5,9 +5,9 @@ use crate::{
     warnings::{WarningKind, of_frozen_zones, users_of},
 };
 use ikada_ca::rotation::Rotation;
-use ikada_model::{Kind, Mesh, Resource, Violations, labels};
+use ikada_model::{Kind, Mesh, Mode, Resource, Violations, labels};
 use ikada_world::{Expect, Op, World};
-use ikada_zone_state::zone_online;
+use ikada_zone_state::{global_nodes, zone_online};
 
 /// A deletion that is allowed.
 pub struct Deletion {
@@ -55,7 +55,33 @@ pub fn admit_deletion(
         &crate::opa::KINDS,
         crate::opa::of_deletion(cx.world, r),
     ));
+    warnings.extend(WarningKind::ReturningZone.of(of_returning_zone(cx, r)));
     Ok(Deletion { ops, warnings })
+}
+
+/// Says how to keep a deleted zone away, if it has ever connected.
+fn of_returning_zone(cx: Context<'_>, r: &Resource) -> Option<String> {
+    if cx.settings.mode != Mode::Global || r.kind() != Kind::Zone {
+        return None;
+    }
+
+    let insight = cx.world.find(Kind::ZoneInsight, "", r.name())?;
+    let last = insight.spec.value()["subscriptions"].as_array()?.last()?;
+    let remedy = if last["authTokenProvided"] == true {
+        let id = global_nodes::report(cx.world, r.name()).and_then(|report| report.token_id);
+        let id = id.as_deref().unwrap_or("ID");
+        format!("revoke its token with `ikadactl token revoke {id} --kind zone`")
+    } else {
+        "require a token from it: set multizone.global.kds.auth.type to zoneToken, and remove the \
+         zone from exemptZones"
+            .to_owned()
+    };
+
+    Some(format!(
+        "zone {:?} registers again, enabled and trusted, when one of its nodes connects. Unless it \
+         has left or is uninstalled, {remedy}",
+        r.name()
+    ))
 }
 
 pub(crate) fn origin_label(cx: &Context<'_>, r: &Resource, out: &mut Violations) {

@@ -42,6 +42,8 @@ pub enum WarningKind {
     FrozenZones,
     /// A Zone that is disabled stays trusted, or an untrusted one loses its label.
     TrustedZone,
+    /// A Zone that is deleted can register again.
+    ReturningZone,
     /// Zones that run Kuma or an older Ikada ignore a part of the resource.
     IgnoredByZones,
     /// Zones that run Kuma may not enforce a denial.
