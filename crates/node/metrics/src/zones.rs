@@ -5,7 +5,7 @@ use super::MOST_LABELS;
 use ikada_health::zone::ZoneHealth;
 use ikada_model::{Kind, Mode};
 use ikada_world::World;
-use ikada_zone_state::zones;
+use ikada_zone_state::{sync::export::is_disabled, zones};
 use prometheus_client::{
     metrics::{family::Family, gauge::Gauge},
     registry::Registry,
@@ -32,7 +32,8 @@ impl ZoneMetrics {
         let m = ZoneMetrics::default();
         registry.register(
             "ikada_zone_connected",
-            "1 while the zone has a KDS connection to its global, otherwise 0",
+            "1 while the zone has a KDS connection to its global, otherwise 0. Absent if it is \
+             disabled and offline",
             m.connected.clone(),
         );
         registry.register(
@@ -74,9 +75,12 @@ impl ZoneMetrics {
         for name in names {
             let health = ZoneHealth::of(world, name);
             let zone = [("zone_name", name.to_owned())];
-            self.connected
-                .get_or_create(&zone)
-                .set((has_quorum && health.is_connected).into());
+            let is_connected = has_quorum && health.is_connected;
+            // A disabled zone may be switched off, and nobody is to be paged for that.
+            let stored = world.find(Kind::Zone, "", name);
+            if is_connected || !stored.is_some_and(|stored| is_disabled(stored)) {
+                self.connected.get_or_create(&zone).set(is_connected.into());
+            }
             self.frozen
                 .get_or_create(&zone)
                 .set(health.is_frozen.into());
@@ -95,5 +99,31 @@ impl ZoneMetrics {
                     .set(count);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::rest;
+    use serde_json::json;
+
+    #[test]
+    fn a_disabled_zone_does_not_count_as_disconnected() {
+        let mut world = World::empty();
+        for (name, enabled) in [("drained", false), ("lost", true)] {
+            let zone = json!({"type": "Zone", "name": name, "enabled": enabled});
+            world = world.with_resource(rest::from_value_verbatim(&zone).unwrap());
+        }
+        let mut registry = Registry::default();
+        let metrics = ZoneMetrics::new(&mut registry);
+
+        metrics.observe(&world, Mode::Global, "", true);
+
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        let is_series = |line: &&str| line.starts_with("ikada_zone_connected");
+        let series: Vec<&str> = text.lines().filter(is_series).collect();
+        assert_eq!(series, [r#"ikada_zone_connected{zone_name="lost"} 0"#]);
     }
 }
