@@ -37,8 +37,8 @@ pub mod title {
     pub const LIST: &str = "Could not retrieve resources";
     /// Body and metadata of a PUT.
     pub const PROCESS: &str = "Could not process a resource";
-    /// Reading the current version in a PUT.
-    pub const FIND: &str = "Failed to find a resource";
+    /// A PUT on a node that cannot read the current version.
+    pub const WRITE: &str = "This node cannot write now";
     /// Creating.
     pub const CREATE: &str = "Failed to create a resource";
     /// Updating.

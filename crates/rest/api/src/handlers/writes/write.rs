@@ -343,7 +343,7 @@ async fn store(
     let caller = &call.caller;
     let turn = state.turns.of(key).await;
     let admission = Admission::of(state);
-    let mut world = fresh(state, title::FIND).await?;
+    let mut world = fresh(state, title::WRITE).await?;
     // Also when what it needed, or what it made, is gone by now.
     if let Some(applied) = ids.check(&world)? {
         // The first request was allowed with this body, and nothing is written now.
