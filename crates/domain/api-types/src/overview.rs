@@ -168,10 +168,23 @@ pub struct Versions {
 
 /// One program.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Program {
-    /// Its version.
+    /// Its version. Ikada's programs report that of the Kuma whose API they serve.
     pub version: String,
+    /// For Ikada's programs, their name and their own version.
+    pub git_tag: String,
+}
+
+impl Program {
+    /// The version for people, such as `ikada-dp-0.5.0`, or `2.14.3` for Kuma.
+    pub fn shown_version(&self) -> &str {
+        if self.git_tag.starts_with("ikada-") {
+            &self.git_tag
+        } else {
+            &self.version
+        }
+    }
 }
 
 /// The certificate of a proxy.

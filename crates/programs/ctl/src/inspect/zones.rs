@@ -56,13 +56,20 @@ fn store(config: &str) -> String {
     }
 }
 
+/// The version of a zone's control plane. Up to 0.5.0, Ikada has reported only that of Kuma.
+pub fn zone_version(subscription: &Subscription) -> String {
+    let shown = subscription.version.kuma_cp.shown_version();
+    if !shown.starts_with("ikada-") && store(&subscription.config) == "raft" {
+        return "ikada-cp".to_owned();
+    }
+
+    shown.to_owned()
+}
+
 /// The table of zones.
 pub fn zones(items: &[Overview], now: OffsetDateTime) -> String {
     overviews(items, now, ["ZONE-CP VERSION", "BACKEND"], |zone, last| {
-        (
-            status(zone),
-            [last.version.kuma_cp.version, store(&last.config)],
-        )
+        (status(zone), [zone_version(&last), store(&last.config)])
     })
 }
 
@@ -91,7 +98,7 @@ pub fn proxies(items: &[Overview], offline: &OfflineZones, now: OffsetDateTime) 
         let is_remote = proxy.labels.get(ORIGIN).is_some_and(|it| it == "global");
         let status = if is_remote { "Unknown" } else { status(proxy) };
         let cells = [
-            last.version.kuma_dp.version,
+            last.version.kuma_dp.shown_version().to_owned(),
             last.version.envoy.version,
             proxy.zone_name().to_owned(),
             address(proxy),
@@ -115,6 +122,20 @@ mod tests {
             "raft"
         );
         assert_eq!(shown(json!({"store": {"type": "postgres"}})), "postgres");
+    }
+
+    #[test]
+    fn an_ikada_zone_is_not_shown_with_the_version_of_kuma() {
+        for (tag, config, shown) in [
+            ("ikada-cp-1.2.3", r#"{"raft": {}}"#, "ikada-cp-1.2.3"),
+            ("", r#"{"raft": {}}"#, "ikada-cp"),
+            ("v2.14.3", "{}", "2.14.3"),
+        ] {
+            let version = json!({"kumaCp": {"version": "2.14.3", "gitTag": tag}});
+            let subscription = example(json!({"version": version, "config": config}));
+
+            assert_eq!(zone_version(&subscription), shown);
+        }
     }
 
     #[test]
