@@ -114,17 +114,57 @@ impl Settings {
                 Text(proposed.derived().worst_failover)
             ),
         ];
-        if rtt_min >= SITES_APART {
-            reasons.push(format!(
+        reasons.extend(proposed.reason_for_sites(rtt_min));
+        reasons
+    }
+
+    fn reason_for_sites(&self, rtt_min: Duration) -> Option<String> {
+        (rtt_min >= SITES_APART).then(|| {
+            format!(
                 "round trips of at least {} are between sites: writes are collected for {}, {} \
                  entries stay in the log for those who were away, a snapshot gets {}",
                 Text(rtt_min),
-                Text(proposed.batch_linger),
-                proposed.keep_entries,
-                Text(proposed.snapshot_deadline)
-            ));
+                Text(self.batch_linger),
+                self.keep_entries,
+                Text(self.snapshot_deadline)
+            )
+        })
+    }
+
+    /// What a cluster with these settings should change to, and why.
+    ///
+    /// [`Settings::propose`] multiplies the slowest syncs of a short measurement by 30, so its
+    /// timeouts differ from run to run. The present ones therefore stay, unless an append as it was
+    /// measured does not fit them, or a failover could take half the time.
+    pub fn advice(
+        &self,
+        (rtt_min, rtt_p99): (Duration, Duration),
+        fsync_p99: Duration,
+    ) -> (Settings, Vec<String>) {
+        let proposed = Settings::propose((rtt_min, rtt_p99), fsync_p99);
+        let append = slow_append(rtt_p99, fsync_p99 / SYNC_TAIL);
+        let budget = self.heartbeat.saturating_mul(3) / 4;
+        let fits = append <= budget && self.doubts().is_empty();
+
+        if !fits || proposed.election.0 <= self.election.0 / 2 {
+            let mut reasons = Settings::reasons((rtt_min, rtt_p99), fsync_p99);
+            reasons.extend(self.warnings(rtt_p99, fsync_p99));
+            return (proposed, reasons);
         }
-        reasons
+
+        let kept = Settings {
+            heartbeat: self.heartbeat,
+            election: self.election,
+            proposal_deadline: self.proposal_deadline,
+            ..proposed
+        };
+        let mut reasons = vec![format!(
+            "the timeouts stay: a slow append took {}, and may take {}, which is 3/4 of a heartbeat",
+            Text(round_up(append, ms(1))),
+            Text(budget)
+        )];
+        reasons.extend(kept.reason_for_sites(rtt_min));
+        (kept, reasons)
     }
 
     /// What is too tight in these settings for a cluster as measured (see [`Settings::propose`]),

@@ -122,6 +122,26 @@ fn every_mistake_is_named_at_once() {
 }
 
 #[test]
+fn timeouts_change_only_if_they_do_not_fit_or_can_be_halved() {
+    let ms = Duration::from_millis;
+    let trips = (Duration::from_micros(300), ms(2));
+
+    for noisy_sync in [1, 21, 38, 60].map(ms) {
+        let (settings, reasons) = Settings::lan().advice(trips, noisy_sync);
+        assert_eq!(settings, Settings::lan());
+        assert!(!reasons.concat().contains("too short"), "{reasons:?}");
+    }
+
+    let (slower, reasons) = Settings::lan().advice(trips, ms(100));
+    assert!(slower.heartbeat >= ms(400));
+    assert!(reasons.concat().contains("too short"));
+    assert_eq!(slower.advice(trips, ms(70)).0, slower);
+    assert_eq!(slower.advice(trips, ms(180)).0, slower);
+
+    assert_eq!(Settings::wan().advice(trips, ms(1)).0, Settings::lan());
+}
+
+#[test]
 fn what_is_too_tight_is_said() {
     let ms = Duration::from_millis;
     let said = Settings::lan().warnings(ms(60), ms(10)).join("\n");

@@ -28,8 +28,8 @@ const MAX_ROWS: usize = 20;
 /// `tune`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The report covers reachable services, replication, the xDS refresh interval and \
-                  Envoy's concurrency.
+    after_help = "The report covers replication, the xDS refresh interval, Envoy's concurrency and \
+                  reachable services.
 It reads the statistics of every connected Envoy, and changes nothing.
 
 Examples:
@@ -228,10 +228,6 @@ impl Report {
     fn text(&self) -> String {
         let more = "`ikadactl tune reachable` prints the lists.\n";
         let sections = [
-            self.reachable_services
-                .text("Reachable services", |report| {
-                    report.summary(MAX_ROWS) + if report.has_changes() { more } else { "" }
-                }),
             self.replication.text("Replication", cluster::show::tune),
             self.refresh_interval
                 .text("xDS refresh interval", |interval| {
@@ -239,6 +235,10 @@ impl Report {
                 }),
             Section::Done(&self.concurrency)
                 .text("Envoy concurrency", |report| report.text(MAX_ROWS)),
+            self.reachable_services
+                .text("Reachable services", |report| {
+                    report.summary(MAX_ROWS) + if report.has_changes() { more } else { "" }
+                }),
         ];
         sections.join("\n")
     }
