@@ -84,12 +84,16 @@ impl Directory {
 
     /// Writes the CA where proxies' machines get it from, unless it is there.
     pub fn publish(&self, ca_pem: &str) -> Result<()> {
-        if self.read(SHOWN, "crt")?.as_deref() == Some(ca_pem) && !self.path(SHOWN, "key").exists()
-        {
+        // The operator is putting a certificate here, which the next start uses.
+        if self.read(SHOWN, "key")?.is_some() {
+            let key = self.path(SHOWN, "key");
+            tracing::warn!(key = %key.display(), "the CA is not written beside an operator's key");
             return Ok(());
         }
-        // Beside the CA it would look like its key.
-        self.remove_key()?;
+        if self.read(SHOWN, "crt")?.as_deref() == Some(ca_pem) {
+            return Ok(());
+        }
+
         self.replace(SHOWN, "crt", ca_pem)?;
         tracing::info!(
             "{} is the CA that proxies trust",
@@ -129,5 +133,25 @@ impl Directory {
             fs::File::open(&self.0)?.sync_all()
         };
         write().with_context(|| format!("cannot write {}", path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pair_that_the_operator_adds_while_the_node_runs_stays() {
+        let tmp = tempfile::tempdir().unwrap();
+        let directory = Directory(tmp.path().to_owned());
+        directory.publish("the CA").unwrap();
+        fs::write(directory.path(SHOWN, "crt"), "their certificate").unwrap();
+        fs::write(directory.path(SHOWN, "key"), "their key").unwrap();
+
+        directory.publish("the CA").unwrap();
+
+        let pair = directory.pair(SHOWN).unwrap().unwrap();
+        assert_eq!(pair.cert_pem, "their certificate");
+        assert_eq!(pair.key_pem, "their key");
     }
 }
