@@ -207,6 +207,8 @@ fn parse(text: &str) -> Result<Configuration, SyntaxError> {
 pub fn save(path: &Path, config: &Configuration) -> anyhow::Result<()> {
     use ikada_fs::portable::{DirBuilderExt, OpenOptionsExt};
     let failed = || format!("cannot write the configuration file {}", path.display());
+    // A link is the user's, so the file behind it is replaced.
+    let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
         fs::DirBuilder::new()
             .recursive(true)
@@ -346,6 +348,21 @@ controlPlanes:
         value: '7'
 currentContext: 'no'
 ";
+
+    #[test]
+    #[cfg(unix)]
+    fn saving_keeps_a_link_to_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("dotfile");
+        let link = dir.path().join("config");
+        fs::write(&file, "").unwrap();
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+
+        save(&link, &parse(CLEAN).unwrap()).unwrap();
+
+        assert!(link.is_symlink());
+        assert!(fs::read_to_string(&file).unwrap().contains("x-team"));
+    }
 
     #[test]
     fn files_are_read_as_people_save_them() {

@@ -19,6 +19,7 @@ use ikada_api_types::{
         CallStatus, ObservedCall, ObservedProxy, PermissionPlan, PermissionStage,
     },
 };
+use ikada_model::yaml::{Document, documents};
 use reqwest::Method;
 use std::{
     path::{Path, PathBuf},
@@ -168,7 +169,17 @@ fn report(plan: &PermissionPlan) -> String {
     .concat()
 }
 
-/// The control plane chooses the names, so they must not lead out of the folder.
+/// Whether a text has this resource and no other.
+fn has_only(text: &str, id: &ResourceId) -> bool {
+    let is_it = |document: &Document| {
+        let parsed = document.parse().unwrap_or_default();
+        typed::decode::<ResourceId>(&parsed).is_ok_and(|found| found == *id)
+    };
+    documents(text).iter().all(is_it)
+}
+
+/// The file that may be replaced or removed for a resource. The control plane chooses the names, so
+/// they must not lead out of the folder.
 fn file_of(folder: &Path, id: &ResourceId) -> Result<PathBuf> {
     let file = format!("{}_{}_{}.yaml", id.kind.to_lowercase(), id.mesh, id.name);
     ensure!(
@@ -176,11 +187,18 @@ fn file_of(folder: &Path, id: &ResourceId) -> Result<PathBuf> {
             .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)),
         "{file:?} is not a safe name for a file"
     );
-    Ok(folder.join(file))
+
+    let path = folder.join(file);
+    ensure!(
+        !path.exists() || ikada_fs::read_text(&path).is_ok_and(|text| has_only(&text, id)),
+        "nothing was written, because {} has something other than {id}: move that to another file",
+        path.display()
+    );
+    Ok(path)
 }
 
 /// Names the files that [`save`] would write and remove.
-fn preview_save(folder: &Path, request: &BatchRequest) -> Result<()> {
+fn planned_effects(folder: &Path, request: &BatchRequest) -> Result<String> {
     let mut effects = Vec::new();
     for resource in &request.resources {
         let file = file_of(folder, &typed::decode::<ResourceId>(resource)?)?;
@@ -193,12 +211,14 @@ fn preview_save(folder: &Path, request: &BatchRequest) -> Result<()> {
         }
     }
 
-    report_dry_run(&effects.join("\n"))
+    Ok(effects.join("\n"))
 }
 
 /// Writes one file for each permission. Only the files of deleted permissions that this command
 /// would have written are removed.
 fn save(folder: &Path, request: &BatchRequest) -> Result<()> {
+    planned_effects(folder, request)?;
+
     std::fs::create_dir_all(folder)
         .with_context(|| format!("cannot create {}", folder.display()))?;
     for resource in &request.resources {
@@ -304,7 +324,9 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
         );
     };
     match &args.output_dir {
-        Some(folder) if args.consent.dry_run => preview_save(folder, &request)?,
+        Some(folder) if args.consent.dry_run => {
+            report_dry_run(&planned_effects(folder, &request)?)?
+        }
         Some(folder) => save(folder, &request)?,
         None => {
             request.dry_run = args.consent.dry_run;
@@ -320,4 +342,38 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_file_with_other_resources_is_neither_replaced_nor_removed() {
+        let folder = tempfile::tempdir().unwrap();
+        let permission = json!({"type": "MeshTrafficPermission", "mesh": "m", "name": "all"});
+        let id: ResourceId = typed::example(permission.clone());
+        let file = file_of(folder.path(), &id).unwrap();
+        let write = BatchRequest {
+            resources: vec![permission],
+            ..BatchRequest::default()
+        };
+        let delete = BatchRequest {
+            delete: vec![id],
+            ..BatchRequest::default()
+        };
+        save(folder.path(), &write).unwrap();
+        let own = std::fs::read_to_string(&file).unwrap();
+
+        let extended = format!("{own}---\ntype: MeshTimeout\nmesh: m\nname: mine\n");
+        std::fs::write(&file, &extended).unwrap();
+        assert!(save(folder.path(), &write).is_err());
+        assert!(save(folder.path(), &delete).is_err());
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), extended);
+
+        std::fs::write(&file, own).unwrap();
+        save(folder.path(), &delete).unwrap();
+        assert!(!file.exists());
+    }
 }
