@@ -243,16 +243,20 @@ pub async fn validate(binary: &Path, config: &Path) -> anyhow::Result<()> {
 /// serves.
 pub async fn try_out(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
     const TIME: Duration = Duration::from_secs(5);
-    let work_dir = &work_dir.join("try");
+    // The name is short, because the path of a socket has a limit.
+    let temporary = tempfile::Builder::new()
+        .prefix("t")
+        .rand_bytes(2)
+        .tempdir_in(work_dir)
+        .with_context(|| format!("cannot write to {}", work_dir.display()))?;
+    let work_dir = temporary.path();
     let config = work_dir.join("empty.yaml");
     let alone = HotRestart {
         work_dir,
         epoch: 0,
         linger: TIME,
     };
-    fs::create_dir_all(work_dir)
-        .and_then(|()| fs::write(&config, "{}"))
-        .with_context(|| format!("cannot write {}", config.display()))?;
+    fs::write(&config, "{}").with_context(|| format!("cannot write {}", config.display()))?;
     let launch = Launch {
         binary,
         drain_time: Duration::ZERO,
@@ -267,7 +271,6 @@ pub async fn try_out(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
         envoy.kill().await;
     }
     alone.clean_up();
-    let _ = fs::remove_dir_all(work_dir);
     exit.map_or(Ok(()), |status| {
         bail!("{} exits at its start ({})", binary.display(), status?)
     })
@@ -578,6 +581,24 @@ impl Envoy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_trial_leaves_the_work_directory_as_it_was() {
+        let work_dir = tempfile::tempdir().unwrap();
+        let foreign = work_dir.path().join("try");
+        fs::create_dir(&foreign).unwrap();
+
+        let failure = try_out(Path::new("/bin/false"), work_dir.path()).await;
+
+        assert!(
+            failure
+                .unwrap_err()
+                .to_string()
+                .contains("exits at its start")
+        );
+        assert!(foreign.exists());
+        assert_eq!(fs::read_dir(work_dir.path()).unwrap().count(), 1);
+    }
 
     #[test]
     fn versions() {
