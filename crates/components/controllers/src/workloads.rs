@@ -146,3 +146,30 @@ impl Workloads {
         ops
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::rest;
+    use serde_json::json;
+
+    #[test]
+    fn a_workload_without_proxies_is_deleted_only_if_it_was_generated() {
+        let read = |body| rest::from_value_verbatim(&body).unwrap();
+        let generated = json!({labels::MANAGED_BY: MANAGED_BY});
+
+        for (labels, is_deleted) in [(generated, true), (json!({}), false)] {
+            let workload =
+                json!({"type": "Workload", "mesh": "m", "name": "w", "labels": labels, "spec": {}});
+            let world = World::empty()
+                .with_resource(read(json!({"type": "Mesh", "name": "m"})))
+                .with_resource(read(workload));
+
+            let mesh = world.mesh("m").unwrap();
+            let ops = Workloads::default().plan(&world, mesh, &"w".into(), "east");
+
+            let deletes = ops.iter().any(|op| matches!(op, Op::Delete { .. }));
+            assert_eq!(deletes, is_deleted);
+        }
+    }
+}
