@@ -5,9 +5,7 @@ raft:
   profile: lan
   listen: 0.0.0.0:5690
   advertise: dc-1.example.org:5690
-  # As soon as there are others: a node that is told of members never makes a cluster.
-  # join:
-  #   addresses: [dc-2.example.org:5690, dc-3.example.org:5690]
+  # README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
 multizone:
   zone:
     name: on-prem

@@ -5,9 +5,7 @@ raft:
   profile: lan
   listen: 0.0.0.0:5690
   advertise: global-1.example.org:5690
-  # As soon as there are others: a node that is told of members never makes a cluster.
-  # join:
-  #   addresses: [global-2.example.org:5690, global-3.example.org:5690]
+  # README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
 multizone:
   global:
     kds:

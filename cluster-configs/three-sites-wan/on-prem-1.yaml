@@ -7,9 +7,7 @@ raft:
   listen: 0.0.0.0:5690
   # A name or address that the other sites reach, and a port that their firewalls let through.
   advertise: cp.on-prem-1.example.org:5690
-  # As soon as there are others: a node that is told of members never makes a cluster. It needs no token while it has its data.
-  # join:
-  #   addresses: [cp.on-prem-2.example.org:5690]
+  # README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
 multizone:
   zone:
     name: default

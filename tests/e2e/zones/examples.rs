@@ -63,20 +63,21 @@ impl Machines {
         self.dir.path().join(name)
     }
 
+    fn with_local_addresses(&self, text: &str) -> String {
+        let mut text = text.to_owned();
+        for (host, (peer, kds)) in &self.ports {
+            for (usual, local) in [(5690, peer), (5685, kds)] {
+                let address = format!("{host}.example.org:{usual}");
+                text = text.replace(&address, &format!("127.0.0.1:{local}"));
+            }
+        }
+        text
+    }
+
     async fn start(&mut self, name: &str) {
         let home = self.home(name);
         let (peer, kds) = self.ports[name];
-        let mut config = example(&format!("{name}.yaml"));
-        for (host, (peer, kds)) in &self.ports {
-            config = config.replace(
-                &format!("{host}.example.org:5690"),
-                &format!("127.0.0.1:{peer}"),
-            );
-            config = config.replace(
-                &format!("{host}.example.org:5685"),
-                &format!("127.0.0.1:{kds}"),
-            );
-        }
+        let config = self.with_local_addresses(&example(&format!("{name}.yaml")));
         assert!(!config.contains("example.org"), "{config}");
         let file = home.join("etc/ikada/cp.yaml");
         fs::write(
@@ -103,6 +104,8 @@ impl Machines {
         if line == "systemctl enable --now ikada-cp" {
             return self.start(name).await;
         }
+        let line = self.with_local_addresses(line);
+        let line = line.replace(" /etc/ikada/cp.d", " etc/ikada/cp.d");
         let tools = r#"scp() { cp "$1" "../${2/:/}"; }; ikadactl() { "$IKADACTL" "$@"; }"#;
         let mut shell = Command::new("bash");
         shell
@@ -160,7 +163,14 @@ async fn on_prem_and_cloud_works_as_written() {
     }
 
     for first in ["global-1", "dc-1"] {
-        machines.running.remove(first).unwrap().process.kill();
+        let mut node = machines.running.remove(first).unwrap();
+        node.process.kill();
+
+        // Without its disk, it does not create a second cluster.
+        fs::remove_dir_all(node.data()).unwrap();
+        node.relaunch().unwrap();
+        assert!(!node.process.wait(WAIT_LIMIT).await.unwrap().success());
+        assert!(node.process.output().contains("a join token is missing"));
     }
     let global = &machines.running["global-3"];
     wait_until("the global takes a write", WAIT_LIMIT, || async {
