@@ -809,6 +809,10 @@ impl Proxies {
         }
         // The proxies move to other nodes now, whose writes can conflict with this one.
         for _ in 0..CONFLICT_RETRIES {
+            // Without a quorum, each attempt would delay the stop by the deadline of a write.
+            if self.store.fitness().stale.is_some() {
+                return;
+            }
             self.flush_insights().await;
         }
     }

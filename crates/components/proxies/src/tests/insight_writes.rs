@@ -333,3 +333,21 @@ async fn nodes_do_not_undo_each_others_insights() {
     assert_eq!(open(&here.subscriptions("web")), ["there"]);
     drop(moved);
 }
+
+#[tokio::test]
+async fn a_node_without_a_quorum_stops_without_writing_insights() {
+    let b = Bench::new(Duration::ZERO).await;
+    b.mesh(json!({})).await;
+    let _web = b.connect("web").await;
+    b.store.set_fitness(ikada_world::Fitness {
+        stale: Some("no quorum".into()),
+        ..Default::default()
+    });
+    let stop = CancellationToken::new();
+    stop.cancel();
+    let before = b.store.proposals();
+
+    b.proxies.clone().run_insights(stop).await;
+
+    assert_eq!(b.store.proposals(), before);
+}
