@@ -237,6 +237,13 @@ SUITES = {
         full=(pytest("incidents", "-rP", seconds=300),),
         short=(pytest("incidents", "-m", "short", seconds=25),),
     ),
+    "disasters": Suite(
+        (*FIREWALL, program("openssl"), program("curl"), program("git")),
+        full=(
+            pytest("disasters", "-rP", "--sandboxes=2", seconds=720, alone=True, show_output=True),
+        ),
+        short=(pytest("disasters", "-k", "TestThisRelease and replaced_node", seconds=60),),
+    ),
     "outages": Suite(
         FIREWALL,
         full=(pytest("outages", seconds=200),),
