@@ -51,6 +51,7 @@ use ikada_profiler::Tasks;
 use ikada_proxies::{Proxies, ProxiesOptions};
 use ikada_raft::RaftStore;
 use ikada_request_budget::Load;
+use ikada_world::Replicator;
 #[cfg(not(feature = "kubernetes"))]
 use no_kubernetes::KubernetesRuntime;
 use outside::{Certificates, Listeners, Outside, StopSignals};
