@@ -47,8 +47,14 @@ enum ReplicaGroup<'w> {
 
 type Groups<'w> = HashMap<ReplicaGroup<'w>, BTreeSet<ProxyId>>;
 
-/// The connected shares of the replicas of some absent proxies, one for each of their groups.
-pub(crate) struct ReplicaShares(HashMap<ProxyId, Vec<OnlineShare>>);
+/// The connected share of one group of an absent proxy.
+struct GroupShare {
+    share: OnlineShare,
+    is_of_version: bool,
+}
+
+/// The connected shares of the replicas of some absent proxies.
+pub(crate) struct ReplicaShares(HashMap<ProxyId, Vec<GroupShare>>);
 
 impl ReplicaShares {
     /// Reads all proxies of their meshes, on a blocking thread. `None` if the runtime stops.
@@ -64,12 +70,12 @@ impl ReplicaShares {
     fn new(world: &World, absent: &BTreeSet<ProxyId>) -> ReplicaShares {
         let meshes: BTreeSet<&str> = absent.iter().map(|id| &*id.mesh).collect();
         let groups = meshes.into_iter().flat_map(|mesh| match mesh {
-            "" => zone_proxy_groups(world).into_values(),
-            _ => dataplane_groups(world, mesh).into_values(),
+            "" => zone_proxy_groups(world),
+            _ => dataplane_groups(world, mesh),
         });
 
         let mut shares = HashMap::<_, Vec<_>>::new();
-        for members in groups.filter(|members| !members.is_disjoint(absent)) {
+        for (group, members) in groups.filter(|(_, members)| !members.is_disjoint(absent)) {
             let online = members
                 .difference(absent)
                 .filter(|id| world.get(&id.key()).is_some_and(is_ready))
@@ -77,7 +83,10 @@ impl ReplicaShares {
                 .filter(|insight| is_online(insight));
             let share = OnlineShare::new(online.count(), members.len());
             for id in members.intersection(absent) {
-                shares.entry(id.clone()).or_default().push(share);
+                shares.entry(id.clone()).or_default().push(GroupShare {
+                    share,
+                    is_of_version: matches!(group, ReplicaGroup::Version { .. }),
+                });
             }
         }
         ReplicaShares(shares)
@@ -85,15 +94,18 @@ impl ReplicaShares {
 
     /// The least share among the groups of a proxy. One that takes no calls needs no replica.
     pub(crate) fn share(&self, id: &ProxyId) -> OnlineShare {
-        let least = self.0.get(id).and_then(|shares| shares.iter().min());
-        least.copied().unwrap_or(OnlineShare::AtLeastHalf)
+        let least = self.groups(id).map(|group| group.share).min();
+        least.unwrap_or(OnlineShare::AtLeastHalf)
     }
 
-    /// Whether one of its groups has a connected member, or it takes no calls.
-    pub(crate) fn has_any_replica(&self, id: &ProxyId) -> bool {
-        self.0
-            .get(id)
-            .is_none_or(|shares| shares.iter().any(|share| *share != OnlineShare::None))
+    /// Whether each of its services has a connected instance, which may be of another version.
+    pub(crate) fn is_replaced(&self, id: &ProxyId) -> bool {
+        self.groups(id)
+            .all(|group| group.is_of_version || group.share != OnlineShare::None)
+    }
+
+    fn groups(&self, id: &ProxyId) -> impl Iterator<Item = &GroupShare> {
+        self.0.get(id).into_iter().flatten()
     }
 }
 

@@ -3,7 +3,7 @@
 //! A backup has instances that were retired since, and lacks those that replaced them. So the store
 //! counts as incomplete until the proxies have had time to return: they keep
 //! their configuration, and the zone sends nothing to its global. Then each proxy that has stayed
-//! away is deleted, unless no instance of its services has returned.
+//! away is deleted, unless that would leave one of its services without an instance.
 //!
 //! The time counts from the first proxy, because until then the nodes may be out of their reach.
 
@@ -15,11 +15,17 @@ use crate::{Proxies, ProxyId, subscriptions};
 use ikada_model::{ProxyKind, Resource};
 use ikada_world::{Command, Op, ProposeError, World, restore};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// A sidecar that has been without nodes for long has tried each of their addresses in this time.
 pub(crate) const RETURN_TIME: Duration = Duration::from_secs(60);
+/// The wait goes on while more proxies have connected within this time, as in a large zone.
+const QUIET_TIME: Duration = Duration::from_secs(15);
+/// It then ends this long after the first proxy, before the nodes give up holding proxies.
+const MAX_RETURN_TIME: Duration = Duration::from_secs(150);
+/// A zone that no proxy has reached for this long goes on with those of its backup.
+const MAX_WAIT_FOR_FIRST: Duration = Duration::from_secs(3600);
 const POLL: Duration = Duration::from_secs(1);
 
 fn insights(world: &World) -> impl Iterator<Item = &Arc<Resource>> {
@@ -69,14 +75,37 @@ impl Proxies {
         self.finalize(&world, &serving_instances(&world, since), stop)
             .await;
 
-        while !insights(&self.store.world()).any(|insight| has_returned(insight, since)) {
-            sleep(POLL).await;
+        let first = async {
+            while self.count_returned(since) == 0 {
+                sleep(POLL).await;
+            }
+        };
+        if timeout(MAX_WAIT_FOR_FIRST, first).await.is_ok() {
+            let others = self.await_other_proxies(since);
+            timeout(MAX_RETURN_TIME, others).await.ok();
         }
-        sleep(RETURN_TIME).await;
 
         while let Err(error) = self.end_restore(since).await {
             tracing::warn!(%error, "cannot complete the restore; retrying");
             sleep(POLL).await;
+        }
+    }
+
+    /// Without insights, only this node's proxies are known.
+    fn count_returned(&self, since: u64) -> usize {
+        let world = self.store.world();
+        let returned = insights(&world).filter(|insight| has_returned(insight, since));
+        returned.count().max(self.count())
+    }
+
+    async fn await_other_proxies(&self, since: u64) {
+        sleep(RETURN_TIME - QUIET_TIME).await;
+        loop {
+            let before = self.count_returned(since);
+            sleep(QUIET_TIME).await;
+            if self.count_returned(since) <= before {
+                return;
+            }
         }
     }
 
@@ -92,7 +121,7 @@ impl Proxies {
             .ok_or(ProposeError::Unknown)?;
 
         let mut deleted = 0_usize;
-        for id in absent.iter().filter(|id| replicas.has_any_replica(id)) {
+        for id in absent.iter().filter(|id| replicas.is_replaced(id)) {
             let insight = world.get(&id.insight());
             if insight.is_some_and(|insight| AbsenceFields::of(insight).self_registered)
                 && let Some(ops) = deletion(&world, id)

@@ -362,23 +362,62 @@ async fn a_restore_deletes_replaced_instances_before_the_store_is_complete() {
     cluster.restore().await;
 
     cluster.connect(3, address(3)).await;
-    sleep(MINUTE - DELAY).await;
-    assert!(!cluster.is_complete());
+    sleep(MINUTE / 2).await;
     cluster.connect(4, address(4)).await;
-    sleep(DELAY + 2 * MOMENT).await;
+    sleep(MINUTE / 2 - MOMENT).await;
+    assert!(!cluster.is_complete());
+    sleep(3 * MOMENT).await;
 
     assert!(cluster.is_complete());
     assert_eq!(cluster.registered(), ["p2", "p3", "p4"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restore_waits_for_as_long_as_no_proxy_reaches_the_nodes() {
+async fn a_restore_waits_while_more_proxies_return() {
+    let mut cluster = Cluster::new(1, IKADA, "a a a a a a a a a a").await;
+    cluster.restore().await;
+
+    for machine in 0..10 {
+        assert_eq!(cluster.registered().len(), 10);
+        cluster.connect(machine, address(machine)).await;
+        sleep(DELAY).await;
+    }
+
+    assert!(!cluster.is_complete());
+    sleep(3 * DELAY).await;
+    assert!(cluster.is_complete());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_deletes_a_replaced_version_but_no_last_instance_of_a_service() {
+    let mut cluster = Cluster::new(1, IKADA, "web web web db").await;
+    let version = json!({"kuma.io/service": "web", "version": "v1"});
+    let other_service = json!({"kuma.io/service": "admin"});
+    for (name, tags) in [("p0", version), ("p1", other_service)] {
+        let stored = cluster.bench.dataplane(name).unwrap();
+        let mut spec = stored.spec.parsed();
+        let inbounds = spec["networking"]["inbound"].as_array_mut().unwrap();
+        inbounds.push(json!({"port": 8081, "tags": tags}));
+        cluster.put(stored.key.clone(), spec).await;
+    }
+    cluster.restore().await;
+
+    cluster.connect(2, address(2)).await;
+    sleep(MINUTE + DELAY).await;
+
+    assert_eq!(cluster.registered(), ["p1", "p2", "p3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_waits_an_hour_for_the_first_proxy() {
     let mut cluster = Cluster::new(1, IKADA, "web web").await;
     cluster.restore().await;
 
-    sleep(OUTAGE).await;
-
+    sleep(59 * MINUTE).await;
     assert!(!cluster.is_complete());
+    sleep(2 * MINUTE).await;
+
+    assert!(cluster.is_complete());
     assert_eq!(cluster.registered(), ["p0", "p1"]);
 }
 
