@@ -458,6 +458,22 @@ async fn a_stop_ends_waits_with_the_current_answer() {
 }
 
 #[tokio::test]
+async fn a_write_to_a_node_that_is_behind_blames_the_node() {
+    let app = app();
+    app.store.conditions().contact = Contact {
+        leader: None,
+        since: None,
+        lease: Duration::from_millis(600),
+    };
+
+    let mesh = serde_json::json!({"type": "Mesh", "name": "m"});
+    let answer = app.put("/meshes/m", &mesh).await;
+
+    assert_eq!(answer.status, 503);
+    assert_eq!(answer.json()["title"], "This node cannot write now");
+}
+
+#[tokio::test]
 async fn contact_that_is_lost_during_a_wait_is_told() {
     let app = app();
     let local = {
