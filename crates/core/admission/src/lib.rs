@@ -39,7 +39,7 @@ pub use certificates::SERVICES;
 pub use dataplane::MembershipError;
 pub use defaults::{DefaultsOptions, Ensure, ensure_defaults, ensure_internal_keys};
 pub use delete::{Deletion, admit_deletion};
-pub use mesh::{create_mesh, default_policies};
+pub use mesh::{create_mesh, default_policies, default_policy_labels};
 pub use origin::Origin;
 pub use permissions::unproven_tags;
 pub use pipeline::{Admitted, Candidate, Context, WriteRequest, admit, admit_blocking, warnings};
@@ -48,7 +48,7 @@ pub use warnings::{StoredWarnings, Warning, WarningKind, deprecations, stored_wa
 pub use writer::owned_by_kubernetes;
 
 use ikada_ca::CaError;
-use ikada_model::{Json, Key, Labels, Mode, Violation, labels};
+use ikada_model::{Json, Key, Kind, Labels, Mode, Violation, labels};
 use ikada_world::{Expect, Op, Put};
 use serde_json::Value;
 
@@ -64,6 +64,8 @@ pub struct Settings {
     /// `defaults.createMeshRoutingResources`: new meshes get a TrafficPermission and a
     /// TrafficRoute.
     pub create_mesh_routing_resources: bool,
+    /// `defaults.meshLabels`: a Mesh gets each of these unless it sets that label.
+    pub mesh_labels: Labels,
     /// `experimental`: the origin label of a body may be anything.
     pub disable_origin_validation: bool,
     /// Dataplanes get the zone's tag, and wait for their probes.
@@ -78,6 +80,7 @@ impl Default for Settings {
             zone: "default".to_owned(),
             unsafe_delete: false,
             create_mesh_routing_resources: false,
+            mesh_labels: Labels::new(),
             disable_origin_validation: false,
             complete_dataplanes: true,
         }
@@ -89,7 +92,17 @@ impl Settings {
     fn computed_labels(&self, key: &Key, given: &Labels, spec: &Value) -> Labels {
         let mut all = given.clone();
         labels::compute(self.mode, &self.zone, key.kind, &key.mesh, spec, &mut all);
+        if key.kind == Kind::Mesh {
+            self.add_mesh_labels(&mut all);
+        }
         all
+    }
+
+    /// Adds those of [`Settings::mesh_labels`] that these labels of a Mesh lack.
+    pub fn add_mesh_labels(&self, labels: &mut Labels) {
+        for (name, value) in &self.mesh_labels {
+            labels.entry(name.clone()).or_insert_with(|| value.clone());
+        }
     }
 
     fn label_rules(&self) -> labels::Rules<'_> {

@@ -8,6 +8,7 @@ use ikada_ca::{
 };
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Resource, Timestamp, Violation,
+    labels::{LOWEST, PRECEDENCE},
     mesh::{
         CaBackend, MeshBehaviour, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret,
     },
@@ -92,7 +93,7 @@ pub(crate) async fn companions(
         if skip.iter().any(|s| s == "*" || s == kind.name()) || world.get(&key).is_some() {
             continue;
         }
-        let labels = settings.computed_labels(&key, &Labels::new(), &spec);
+        let labels = settings.computed_labels(&key, &default_policy_labels(labels), &spec);
         ops.push(create(
             key,
             labels,
@@ -249,6 +250,15 @@ pub(crate) fn check_backends(world: Option<&World>, name: &str, spec: &Value) ->
         }
     }
     found
+}
+
+/// The labels of the policies that a new mesh with these labels gets.
+pub fn default_policy_labels(mesh_labels: &Labels) -> Labels {
+    if MeshBehaviour::of(mesh_labels).starts_with_lowest_precedence {
+        Labels::from([(PRECEDENCE.to_owned(), LOWEST.to_owned())])
+    } else {
+        Labels::new()
+    }
 }
 
 /// Kind, name and canonical spec of the policies that a new mesh with these labels gets.

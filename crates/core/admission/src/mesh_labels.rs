@@ -3,14 +3,18 @@
 use crate::pipeline::Draft;
 use ikada_model::{
     Kind, Labels, Violations,
-    labels::{DEFAULTS, ENABLED, FORBIDDEN, HTTP10, INITIAL_POLICIES, PLAIN_TEXT, STREAMING},
+    labels::{
+        DEFAULTS, ENABLED, FORBIDDEN, HTTP10, INITIAL_POLICIES, INITIAL_PRECEDENCE, LOWEST,
+        PLAIN_TEXT, STREAMING,
+    },
     mesh::{DEFAULTS_RELEASE, MeshBehaviour, has_older_defaults, is_release},
 };
 
 /// Each label, with the value that turns it on and the one that is the default.
-const SETTINGS: [[&str; 3]; 3] = [
+const SETTINGS: [[&str; 3]; 4] = [
     [HTTP10, ENABLED, "disabled"],
     [INITIAL_POLICIES, STREAMING, "kuma"],
+    [INITIAL_PRECEDENCE, LOWEST, "normal"],
     [PLAIN_TEXT, FORBIDDEN, "allowed"],
 ];
 
@@ -104,6 +108,38 @@ mod tests {
 
             assert_eq!(result.is_ok(), is_valid, "{value}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_mesh_gets_the_labels_of_the_setting_unless_it_sets_them_or_is_a_copy() {
+        let settings = crate::Settings {
+            mesh_labels: installed::production_labels(),
+            ..Default::default()
+        };
+        let cx = Context {
+            settings: &settings,
+            ..Context::offline()
+        };
+        let key = Key::new(Kind::Mesh, "", "m");
+        let spec = Json::from(serde_json::json!({}));
+        let own = Labels::from([(HTTP10.to_owned(), "disabled".to_owned())]);
+
+        let written = admit(cx, WriteRequest::new(Origin::Rest, &key, &own, &spec));
+        let written = written.await.unwrap();
+        let copied = admit(cx, WriteRequest::new(Origin::Sync, &key, &own, &spec));
+        let copied = copied.await.unwrap();
+
+        let behaviour = MeshBehaviour::of(&written.put.labels);
+        assert!(behaviour.retries_only_undelivered_posts);
+        assert!(!behaviour.accepts_http10);
+        assert!(has_older_defaults(&copied.put.labels));
+        let is_lowest = |op: &&ikada_world::Op| {
+            let ikada_world::Op::Put(put) = op else {
+                return false;
+            };
+            put.labels.contains_key(ikada_model::labels::PRECEDENCE)
+        };
+        assert_eq!(written.companions.iter().filter(is_lowest).count(), 4);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::{
     table::{self, Rule},
     warnings::{Subject, Warning},
 };
-use ikada_model::{Decoded, Json, Key, Kind, Labels, Resource, Timestamp, Violations, labels};
+use ikada_model::{Decoded, Json, Key, Kind, Labels, Resource, Timestamp, Violations};
 use ikada_world::{Expect, MemberCapabilities, Op, Put, World};
 use serde_json::Value;
 use std::{
@@ -87,18 +87,14 @@ impl<'a> WriteRequest<'a> {
 
     /// The resource with the labels and defaults that the control plane adds. It is not validated.
     pub fn resource(&self, settings: &Settings, world: &World) -> Resource {
-        let mut all = self.labels.clone();
-        if !self.origin.is_in(table::COPY | table::OFFLINE) {
-            labels::compute(
-                settings.mode,
-                &settings.zone,
-                self.key.kind,
-                &self.key.mesh,
-                self.spec,
-                &mut all,
-            );
+        let all = if self.origin.is_in(table::COPY | table::OFFLINE) {
+            self.labels.clone()
+        } else {
+            let mut all = settings.computed_labels(self.key, self.labels, self.spec);
             world.add_display_name(self.key, &mut all);
-        }
+            all
+        };
+
         Resource::new(
             self.key.clone(),
             self.encode(&crate::with_defaults(self.key.kind, self.labels, self.spec)),

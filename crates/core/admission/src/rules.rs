@@ -149,15 +149,8 @@ pub(crate) fn decode_copy(draft: &mut Draft<'_>) -> Outcome {
 
 pub(crate) fn compute_labels(draft: &mut Draft<'_>) -> Outcome {
     let settings = draft.cx.settings;
-    let key = draft.key;
-    labels::compute(
-        settings.mode,
-        &settings.zone,
-        key.kind,
-        &key.mesh,
-        draft.request.spec,
-        draft.labels.to_mut(),
-    );
+    let all = settings.computed_labels(draft.key, &draft.labels, draft.request.spec);
+    draft.labels = std::borrow::Cow::Owned(all);
     Ok(())
 }
 

@@ -47,10 +47,15 @@ fn top_level(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering
         }
         _ => Ordering::Equal,
     };
-    a.1.kind
-        .cmp(&b.1.kind)
+    is_lowest(b.0)
+        .cmp(&is_lowest(a.0))
+        .then_with(|| a.1.kind.cmp(&b.1.kind))
         .then_with(by_dataplane)
         .then_with(|| origin(a.0).cmp(&origin(b.0)))
+}
+
+fn is_lowest(policy: &Resource) -> bool {
+    policy.label(labels::PRECEDENCE) == Some(labels::LOWEST)
 }
 
 /// 0 by labels, 1 by name; `None` for every dataplane, which is as strong as either.
@@ -141,7 +146,25 @@ fn merge_runs<T>(a: Vec<T>, b: Vec<T>, cmp: &impl Fn(&T, &T) -> Ordering) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_model::{Json, Key, Kind, Labels};
     use proptest::prelude::*;
+
+    #[test]
+    fn a_policy_with_the_lowest_precedence_loses_whatever_the_names() {
+        let policy = |name| Resource::new(Key::new(Kind::MeshTimeout, "m", name), Json::default());
+        let lowest = Labels::from([(labels::PRECEDENCE.to_owned(), labels::LOWEST.to_owned())]);
+        let mesh = TargetRef::default();
+        let own = policy("zz");
+
+        for (labels, expected) in [(Labels::new(), Ordering::Greater), (lowest, Ordering::Less)] {
+            let initial = policy("mesh-timeout-all-m").with_labels(labels);
+
+            let of_items = to_items((&initial, &mesh, &mesh), (&own, &mesh, &mesh));
+            assert_eq!(of_items, expected);
+            assert_eq!(inbound_items((&initial, &mesh), (&own, &mesh)), expected);
+            assert_eq!(policies((&initial, &mesh), (&own, &mesh)), expected);
+        }
+    }
 
     proptest! {
         #[test]

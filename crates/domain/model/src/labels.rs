@@ -35,6 +35,13 @@ pub const ENABLED: &str = "enabled";
 pub const INITIAL_POLICIES: &str = "ikada.io/initial-policies";
 /// The value of [`INITIAL_POLICIES`] for policies that let a request last for any time.
 pub const STREAMING: &str = "streaming";
+/// With the value [`LOWEST`], this label of a policy makes it lose to every policy without it.
+pub const PRECEDENCE: &str = "ikada.io/precedence";
+/// This label of a Mesh is the [`PRECEDENCE`] of its default policies, so it counts only when the
+/// mesh is created.
+pub const INITIAL_PRECEDENCE: &str = "ikada.io/initial-precedence";
+/// The value that turns [`PRECEDENCE`] and [`INITIAL_PRECEDENCE`] on.
+pub const LOWEST: &str = "lowest";
 /// With the value [`FORBIDDEN`], this label of a Mesh makes the calls fail that would reach a
 /// Service's Pods without a sidecar in plain text.
 pub const PLAIN_TEXT: &str = "ikada.io/plain-text";

@@ -59,6 +59,7 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::TAG_INSTANCE, Setter::Writer),
     (labels::EFFECT, Setter::Writer),
     (labels::UNTRUSTED, Setter::Writer),
+    (labels::PRECEDENCE, Setter::Writer),
     ("kuma.io/service-name", Setter::Writer),
     ("ikada.io/observed", Setter::Writer),
     ("gateways.kuma.io/listener-name", Setter::Writer),
@@ -70,6 +71,7 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::PLAIN_TEXT, Setter::Writer),
     (labels::HTTP10, Setter::Writer),
     (labels::INITIAL_POLICIES, Setter::Writer),
+    (labels::INITIAL_PRECEDENCE, Setter::Writer),
     ("cross-mesh.ikada.io/", Setter::Writer),
 ];
 

@@ -22,7 +22,9 @@ pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) ->
         .keys()
         .any(|label| mesh.labels.contains_key(label))
         && !asks_for_v3(&mesh.labels)
-        && installed::mesh_spec().as_object() == Some(&mesh.content);
+        && [installed::mesh_spec(), installed::production_mesh_spec()]
+            .iter()
+            .any(|spec| spec.as_object() == Some(&mesh.content));
     // With the zone's CA, it is the zone's own mesh after an earlier join or a restore.
     let has_same_ca = global
         .iter()

@@ -59,6 +59,8 @@ pub struct ApiOptions {
     pub unsafe_delete: bool,
     /// `defaults.createMeshRoutingResources`.
     pub create_mesh_routing_resources: bool,
+    /// `defaults.meshLabels`.
+    pub mesh_labels: ikada_model::Labels,
     /// Complete dataplanes that are written: the zone tag, `NotReady` of probed inbounds. Without,
     /// they are stored as written.
     pub complete_dataplanes: bool,
@@ -121,6 +123,7 @@ impl Default for ApiOptions {
             disable_origin_label_validation: false,
             unsafe_delete: false,
             create_mesh_routing_resources: false,
+            mesh_labels: ikada_model::Labels::new(),
             complete_dataplanes: true,
             max_body: 8 * 1024 * 1024,
             read_timeout: Duration::from_secs(10),
@@ -147,6 +150,7 @@ impl ApiOptions {
             zone: self.zone.clone(),
             unsafe_delete: self.unsafe_delete,
             create_mesh_routing_resources: self.create_mesh_routing_resources,
+            mesh_labels: self.mesh_labels.clone(),
             disable_origin_validation: self.disable_origin_label_validation,
             complete_dataplanes: self.complete_dataplanes,
         }

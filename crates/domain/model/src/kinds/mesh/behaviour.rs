@@ -8,7 +8,10 @@
 
 use crate::{
     Labels,
-    labels::{DEFAULTS, ENABLED, FORBIDDEN, HTTP10, INITIAL_POLICIES, PLAIN_TEXT, STREAMING},
+    labels::{
+        DEFAULTS, ENABLED, FORBIDDEN, HTTP10, INITIAL_POLICIES, INITIAL_PRECEDENCE, LOWEST,
+        PLAIN_TEXT, STREAMING,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -68,6 +71,8 @@ pub struct MeshBehaviour {
     pub starts_without_request_timeouts: bool,
     /// The initial policies let a stream through a gateway be silent for minutes.
     pub starts_with_long_gateway_idle_timeout: bool,
+    /// The initial policies lose to every other policy.
+    pub starts_with_lowest_precedence: bool,
 }
 
 impl MeshBehaviour {
@@ -98,6 +103,7 @@ impl MeshBehaviour {
             inherits_member_policies: has_defaults,
             starts_without_request_timeouts: is_set(INITIAL_POLICIES, STREAMING),
             starts_with_long_gateway_idle_timeout: has_defaults,
+            starts_with_lowest_precedence: is_set(INITIAL_PRECEDENCE, LOWEST),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What `ikada-cp init` creates. `ikadactl zone join` recognizes an unedited mesh by it.
 //!
-//! The Mesh is a file, so that the tests in Rust and in Python create the same one.
+//! Each Mesh is a file, so that the tests in Rust and in Python create the same one.
 
 use crate::Labels;
 use serde::Deserialize;
@@ -10,6 +10,8 @@ use serde_json::{Map, Value, json};
 pub const MESH: &str = "default";
 /// The name of the MeshTrafficPermission that lets all its services call each other.
 pub const PERMISSION: &str = "allow-mesh";
+/// The name of the AccessAudit.
+pub const AUDIT: &str = "all";
 
 #[derive(Deserialize)]
 struct InstalledMesh {
@@ -18,26 +20,52 @@ struct InstalledMesh {
     fields: Map<String, Value>,
 }
 
-fn parse<T: Deserialize<'static>>() -> T {
-    serde_json::from_str(include_str!("../../../assets/installed-mesh.json"))
-        .expect("a test parses the same file")
+const PLAIN: &str = include_str!("../../../assets/installed-mesh.json");
+const PRODUCTION: &str = include_str!("../../../assets/production-mesh.json");
+
+fn parse<T: Deserialize<'static>>(file: &'static str) -> T {
+    serde_json::from_str(file).expect("a test parses the same file")
+}
+
+fn spec(file: &'static str) -> Value {
+    let mut fields = parse::<InstalledMesh>(file).fields;
+    fields.retain(|field, _| field != "type" && field != "name");
+    Value::Object(fields)
 }
 
 /// The Mesh in its REST form.
 pub fn mesh() -> Value {
-    parse()
+    parse(PLAIN)
 }
 
 /// The labels of the mesh. An installation on Kubernetes gives its mesh the same.
 pub fn labels() -> Labels {
-    parse::<InstalledMesh>().labels
+    parse::<InstalledMesh>(PLAIN).labels
 }
 
 /// The canonical spec of the mesh.
 pub fn mesh_spec() -> Value {
-    let mut fields = parse::<InstalledMesh>().fields;
-    fields.retain(|field, _| field != "type" && field != "name");
-    Value::Object(fields)
+    spec(PLAIN)
+}
+
+/// The Mesh of the production profile in its REST form.
+pub fn production_mesh() -> Value {
+    parse(PRODUCTION)
+}
+
+/// The labels that the production profile gives every mesh.
+pub fn production_labels() -> Labels {
+    parse::<InstalledMesh>(PRODUCTION).labels
+}
+
+/// The canonical spec of the production profile's mesh.
+pub fn production_mesh_spec() -> Value {
+    spec(PRODUCTION)
+}
+
+/// The AccessAudit in its REST form.
+pub fn audit() -> Value {
+    json!({"type": "AccessAudit", "name": AUDIT, "rules": [{"accessAll": true}]})
 }
 
 /// The canonical spec of the permission.
