@@ -12,6 +12,9 @@ use ikada_model::Kind;
 use serde::Deserialize;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
+/// The audit log of a node that `ikada-cp init` or `join` has set up.
+pub const AUDIT_LOG: &str = "/var/log/ikada-cp/audit.log";
+
 /// Access control beyond Kuma's static lists.
 #[derive(Clone, Debug)]
 pub struct AccessControl {

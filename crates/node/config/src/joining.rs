@@ -10,7 +10,8 @@ use ikada_model::Mode;
 use serde_json::Value;
 use std::{collections::BTreeMap, path::Path};
 
-/// The shared values of a node that `ikada-cp init` has set up, and that has no other settings.
+/// The shared values of a node that `ikada-cp init` has set up, without an audit log. A token names
+/// what differs from them, so every release must have the same.
 fn usual(is_global: bool) -> Result<SharedValues> {
     let mut variables = vec![
         ("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none"),
@@ -30,6 +31,16 @@ fn usual(is_global: bool) -> Result<SharedValues> {
         .shared_values();
     // A node without an address takes that of the others, with their CA and token.
     values.remove(GLOBAL_ADDRESS);
+    Ok(values)
+}
+
+/// Those of a node's shared values that differ from the ones of `ikada-cp init`.
+///
+/// # Errors
+/// The defaults cannot be loaded.
+pub fn unusual(mut values: SharedValues, is_global: bool) -> Result<SharedValues> {
+    let usual = usual(is_global)?;
+    values.retain(|key, value| usual.get(key).is_some_and(|usual| usual != value));
     Ok(values)
 }
 
@@ -79,10 +90,7 @@ impl Config {
     /// # Errors
     /// The defaults cannot be loaded.
     pub fn unusual_values(&self) -> Result<SharedValues> {
-        let usual = usual(self.mode == Mode::Global)?;
-        let mut values = self.shared_values();
-        values.retain(|key, value| usual.get(key).is_some_and(|usual| usual != value));
-        Ok(values)
+        unusual(self.shared_values(), self.mode == Mode::Global)
     }
 
     /// The absolute paths in the settings with [`Sharing::File`].

@@ -1,15 +1,17 @@
 //! Reads and validates the configuration of `ikada-cp`.
 //!
-//! Settings have Kuma's keys. They come from a YAML file, then `KUMA_` variables, then `IKADA_`
+//! Settings have Kuma's keys. They come from YAML [`files`], then `KUMA_` variables, then `IKADA_`
 //! variables, then flags; the later one wins. [`Config::load`] returns the typed result and the
 //! warnings to log.
 
 mod access;
 mod backup;
 mod cloud;
+mod default_resources;
 mod encryption;
 mod exposure;
 mod external_ca;
+pub mod files;
 pub mod joining;
 mod kubernetes;
 mod load;
@@ -23,9 +25,10 @@ pub mod shared;
 mod telemetry;
 mod tls;
 mod tokens;
+mod weaker;
 mod zone_proxies;
 
-pub use access::AccessControl;
+pub use access::{AUDIT_LOG, AccessControl};
 pub use backup::Backup;
 pub use cloud::{Cloud, Route53};
 pub use exposure::OpenPort;
@@ -48,7 +51,7 @@ use servers::{auth, tls_files, tls_names};
 use anyhow::{Context, Result, bail};
 use ikada_access::users::{Allowed, StaticAccess};
 use ikada_config_types::envoy::{BootstrapParams, KNOWN_INTERNAL_CIDRS};
-use ikada_model::Mode;
+use ikada_model::{Labels, Mode, labels, mesh::is_release};
 use ikada_send_sync::SendSync;
 use ikada_store::Keys;
 use std::{
@@ -240,6 +243,10 @@ pub struct Config {
     pub service_vips: bool,
     /// New meshes get a TrafficRoute and a TrafficPermission.
     pub create_mesh_routing_resources: bool,
+    /// `defaults.meshLabels`.
+    pub mesh_labels: Labels,
+    /// `log.level`, which is one of the levels of `--log-level`.
+    pub log_level: &'static str,
     /// CIDR of MeshService VIPs.
     pub mesh_service_cidr: String,
     /// CIDR of MeshExternalService VIPs.
@@ -266,6 +273,8 @@ pub struct Config {
     pub unsafe_delete: bool,
     /// Create no mesh at start.
     pub skip_mesh_creation: bool,
+    /// `defaults.resources`.
+    pub default_resources: Vec<ikada_model::Resource>,
     /// Create nothing at start.
     pub skip_tenant_resources: bool,
     /// Create no hostname generators at start.
@@ -317,6 +326,39 @@ fn bootstrap_params(v: &mut Values, dp_port: u16) -> Result<BootstrapParams> {
             .number("proxy.gateway.globalDownstreamMaxConnections")?,
         inbound_tags_disabled: v.flag("experimental.inboundTagsDisabled"),
     })
+}
+
+fn log_level(v: &Values) -> Result<&'static str> {
+    const KEY: &str = "log.level";
+    const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+
+    let text = v.text(KEY);
+    let level = LEVELS.into_iter().find(|it| it.eq_ignore_ascii_case(&text));
+    level.with_context(|| {
+        let origin = v.origin(KEY);
+        format!("{KEY}{origin}: {text:?} is none of {}", LEVELS.join(", "))
+    })
+}
+
+/// A label that admission rejects would make every write of a Mesh fail.
+fn mesh_labels(v: &Values) -> Result<Labels> {
+    const KEY: &str = "defaults.meshLabels";
+
+    let all = v.map(KEY);
+    for (name, value) in &all {
+        let mut errors = labels::qualified_name_errors(name);
+        errors.extend(labels::value_errors(value));
+        if name == labels::DEFAULTS && !is_release(value) {
+            errors.push("must be a release, such as 0.5.0".to_owned());
+        }
+        if name.starts_with("kuma.io/") || name == labels::KUBERNETES_UID {
+            errors.push("only the control plane or the Mesh itself may set it".to_owned());
+        }
+        if let Some(error) = errors.first() {
+            bail!("{KEY}{}: the label {name:?}: {error}", v.origin(KEY));
+        }
+    }
+    Ok(all)
 }
 
 /// The parts of `access.static` by name.
@@ -477,6 +519,8 @@ impl Config {
             legacy_cidr: v.text("dnsServer.CIDR"),
             service_vips: v.flag("dnsServer.serviceVipEnabled"),
             create_mesh_routing_resources: v.flag("defaults.createMeshRoutingResources"),
+            mesh_labels: mesh_labels(&v)?,
+            log_level: log_level(&v)?,
             mesh_service_cidr: v.text("ipam.meshService.cidr"),
             mesh_external_service_cidr: v.text("ipam.meshExternalService.cidr"),
             mesh_multi_zone_service_cidr: v.text("ipam.meshMultiZoneService.cidr"),
@@ -493,6 +537,7 @@ impl Config {
             store_quota: Some(v.number::<u64>("store.quotaBytes")?).filter(|bytes| *bytes > 0),
             unsafe_delete: v.flag("store.unsafeDelete"),
             skip_mesh_creation: v.flag("defaults.skipMeshCreation"),
+            default_resources: default_resources::read(&v)?,
             skip_tenant_resources: v.flag("defaults.skipTenantResources"),
             skip_hostname_generators: v.flag("defaults.SkipHostnameGenerators"),
             disable_origin_label_validation: v.flag("multizone.zone.disableOriginLabelValidation"),
@@ -520,6 +565,16 @@ impl Config {
             );
         }
         Ok((config, warnings))
+    }
+
+    /// The keys of the settings that were given other values in `other`.
+    pub fn changed_settings(&self, other: &Config) -> Vec<&'static str> {
+        let differs = |key: &&str| {
+            let pointer = format!("/{}", key.replace('.', "/"));
+            self.settings.pointer(&pointer) != other.settings.pointer(&pointer)
+        };
+        let effective = SETTINGS.iter().filter(|setting| setting.effective);
+        effective.map(|it| it.key).filter(differs).collect()
     }
 
     /// The whole effective configuration in Kuma's structure, for `GET /config`. What was left to

@@ -5,11 +5,14 @@ mod postgres;
 mod tests;
 mod value;
 
-use super::settings::{SETTINGS, Setting, ValueKind};
+use super::{
+    files::{self, AddedFiles},
+    settings::{SETTINGS, Setting, ValueKind},
+};
 use anyhow::{Context, Result, bail};
 use ikada_model::{
     duration::GoDuration,
-    yaml::{Lines, documents, false_indentation},
+    yaml::{Lines, false_indentation},
 };
 use postgres::{camel, postgres_warning};
 use serde_json::{Map, Value};
@@ -93,29 +96,17 @@ fn from_kong_mesh(name: String) -> String {
         .replace("kds.auth.cpToken", "kds.auth.zoneToken")
 }
 
-/// The one document of a file that has content. Its values are those of YAML 1.2, as former
-/// versions read them.
-fn document(text: &str) -> Result<(Value, Lines)> {
-    let found = documents(text);
-    let text = match found.as_slice() {
-        [] => return Ok((Value::Null, Lines::default())),
-        // In its place, for the lines of mistakes. Files that were put together have a byte order
-        // mark each.
-        [one] => "\n".repeat(one.line - 1) + &one.text.replace("\n\u{feff}", "\n"),
-        _ => text.to_owned(),
-    };
-    // A snippet would print the lines around a mistake, and those may have a token.
-    match (
-        serde_saphyr::from_str_with_options(&text, serde_saphyr::options! { with_snippet: false }),
-        found.get(1),
-    ) {
-        (Ok(value), _) => Ok((value, Lines::read(&text, 1))),
-        (Err(_), Some(second)) => bail!(
-            "the configuration must be one document: a second begins in line {}",
-            second.first_line()
-        ),
-        (Err(e), None) => bail!("{}", e.to_string().replace('\n', " ")),
+/// A blank file is an error, because it may have been truncated and have lost a restriction.
+fn read_parts(path: &Path, if_blank: &str) -> Result<Vec<files::Part>> {
+    let shown = path.display();
+    let text = ikada_fs::read_text(path)
+        .with_context(|| format!("cannot read configuration file {shown}"))?;
+    let parts = files::parts(&text).map_err(|e| anyhow::anyhow!("{shown}: {e}"))?;
+
+    if parts.is_empty() && !text.contains('#') {
+        bail!("the configuration file {shown} is empty, {if_blank}, write {{}} into the file");
     }
+    Ok(parts)
 }
 
 impl Values {
@@ -137,7 +128,7 @@ impl Values {
         self.set.remove(key);
     }
 
-    /// Defaults, then the file, then the environment (`IKADA_…` wins over `KUMA_…`).
+    /// Defaults, then the files, then the environment (`IKADA_…` wins over `KUMA_…`).
     ///
     /// Errors: unreadable file, bad YAML, unknown key, value of a wrong type; one line each.
     pub fn load(
@@ -150,31 +141,7 @@ impl Values {
                 "--config-file is empty, so no configuration file is read; {DEFAULTS_APPLY}"
             ));
         } else if let Some(path) = file {
-            let text = ikada_fs::read_text(path)
-                .with_context(|| format!("cannot read configuration file {}", path.display()))?;
-            let (doc, lines) =
-                document(&text).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
-            // A blank file may have been truncated, and have lost any restriction.
-            values.has_only_comments = doc.is_null() && text.contains('#');
-            if values.has_only_comments || doc.as_object().is_some_and(Map::is_empty) {
-                values.warnings.push(format!(
-                    "the configuration file {} is empty; {DEFAULTS_APPLY}",
-                    path.display()
-                ));
-            }
-            match doc {
-                Value::Null if values.has_only_comments => {}
-                Value::Null => bail!(
-                    "the configuration file {} is empty, and the defaults open the API to \
-                     everybody. If you want them, write {{}} into the file",
-                    path.display()
-                ),
-                Value::Object(m) => values.take_file("", &m, &lines, path)?,
-                _ => bail!(
-                    "{}: the configuration must be a YAML mapping",
-                    path.display()
-                ),
-            }
+            values.take_files(path)?;
         }
         let env: BTreeMap<String, String> = env
             .into_iter()
@@ -248,6 +215,58 @@ impl Values {
         Ok(values)
     }
 
+    /// Takes the configuration file, and then the files of its directory.
+    fn take_files(&mut self, path: &Path) -> Result<()> {
+        let parts = read_parts(
+            path,
+            "and the defaults open the API to everybody. If you want them",
+        )?;
+        self.has_only_comments = parts.is_empty();
+        let is_empty = parts.iter().all(|part| part.sections.is_empty());
+        for part in parts {
+            self.take_file("", &part.sections, &part.lines, path)?;
+        }
+
+        let added = AddedFiles::of(path)?;
+        for file in &added.settings {
+            for part in read_parts(file, "and may have lost its settings. If it has none")? {
+                self.take_file("", &part.sections, &part.lines, file)?;
+            }
+        }
+
+        for file in &added.ignored {
+            self.warnings.push(format!(
+                "{} is not read, because its name does not end with .yaml",
+                file.display()
+            ));
+        }
+        if is_empty && added.settings.is_empty() {
+            self.warnings.push(format!(
+                "the configuration file {} is empty; {DEFAULTS_APPLY}",
+                path.display()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Forgets the value of an earlier section or file. A mapping is added to the earlier one.
+    fn replace_earlier(&mut self, setting: &Setting, value: &Value, file: &Path) -> Value {
+        match (self.set.remove(setting.key), value) {
+            (Some((Value::Object(mut all), _)), Value::Object(later)) => {
+                all.extend(later.clone());
+                return Value::Object(all);
+            }
+            (Some((_, origin)), _) if origin.starts_with(&format!("{},", file.display())) => {
+                self.warnings.push(format!(
+                    "{} is set twice, so its value in {origin} does not apply",
+                    setting.key
+                ));
+            }
+            _ => {}
+        }
+        value.clone()
+    }
+
     fn take_file(
         &mut self,
         prefix: &str,
@@ -298,7 +317,7 @@ impl Values {
                          quotes; a different string in quotes is a different value"
                     ));
                 }
-                let value = as_meant(setting, value);
+                let value = as_meant(setting, &self.replace_earlier(setting, value, file));
                 check(setting, &value).with_context(|| format!("{key} in {origin}"))?;
                 // An empty value is the default, as in Kuma.
                 if !value.is_null() {
@@ -405,6 +424,13 @@ impl Values {
             let default = self.value(key).map_or("", |(setting, _)| setting.default);
             split(default).map(str::to_owned).collect()
         })
+    }
+    /// As a mapping of strings, without the setting's default.
+    pub fn map(&self, key: &str) -> BTreeMap<String, String> {
+        let given = self.set.get(key).and_then(|(value, _)| value.as_object());
+        let text =
+            |(name, value): (&String, &Value)| Some((name.clone(), value.as_str()?.to_owned()));
+        given.into_iter().flatten().filter_map(text).collect()
     }
     /// A list as it was written.
     pub fn items(&self, key: &str) -> &[Value] {

@@ -4,7 +4,7 @@
 //! [`STRICTEST`] also takes its strictest value on every node, while the node runs.
 
 use super::{
-    Config, ProxyAuth, access_rows,
+    AUDIT_LOG, Config, ProxyAuth, access_rows,
     cloud::AWS_IAM,
     load::insert,
     settings::{SETTINGS, Setting, Sharing},
@@ -25,6 +25,9 @@ const EXEMPT_ZONES: &str = "multizone.global.kds.auth.exemptZones";
 const SKIP_VERIFY: &str = "multizone.zone.kds.tlsSkipVerify";
 /// The key of the file for encryption at rest.
 pub const ENCRYPTION: &str = "store.encryption.keyFile";
+
+/// The key of the audit files.
+pub const AUDIT_BACKENDS: &str = "access.audit.backends";
 
 /// How the values of several nodes become one.
 #[derive(Clone, Copy)]
@@ -104,6 +107,25 @@ fn duration(text: &Value) -> std::time::Duration {
         .as_str()
         .and_then(|text| ikada_model::go::parse_duration(text).ok());
     std::time::Duration::from_nanos(nanos.unwrap_or(0).unsigned_abs())
+}
+
+/// `ikada-cp init --root` puts the audit log below that directory, which differs between nodes.
+fn without_root(backends: &Value) -> Value {
+    let shared = |text: &str| {
+        let mut backend: Value = serde_json::from_str(text).ok()?;
+        let path = backend.pointer_mut("/file/path")?;
+        path.text()
+            .ends_with(AUDIT_LOG)
+            .then(|| *path = AUDIT_LOG.into())?;
+        Some(backend.to_string())
+    };
+
+    let mut all: Vec<String> = backends
+        .texts()
+        .map(|text| shared(text).unwrap_or_else(|| text.to_owned()))
+        .collect();
+    all.sort();
+    all.into()
 }
 
 fn exemptions(list: &Value) -> Vec<Exemption> {
@@ -200,6 +222,7 @@ impl Config {
             SKIP_VERIFY if is_global || addresses.is_empty() => None,
             EXEMPT_ZONES if !requires_token => None,
             KDS_AUTH => Some(if requires_token { "zoneToken" } else { "none" }.into()),
+            AUDIT_BACKENDS => Some(without_root(&all["access"]["audit"]["backends"])),
             ENCRYPTION => Some(
                 if self.encryption.is_some() {
                     "set"
