@@ -47,6 +47,10 @@ systemctl() {
       while is_running; do sleep 0.1; done
       rm run/ikada-cp.service.pid
       ;;
+    "reload ikada-cp")
+      ikada-cp run --check --config-file etc/ikada/cp.yaml --data-dir var/lib/ikada-cp > /dev/null
+      kill -HUP "$(head -n 1 run/ikada-cp.service.pid)"
+      ;;
     "restart ikada-cp")
       systemctl stop ikada-cp
       systemctl start ikada-cp

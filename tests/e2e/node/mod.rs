@@ -6,4 +6,5 @@ pub mod intake;
 mod lifecycle;
 mod memory;
 mod products;
+mod reload;
 mod settings_trial;

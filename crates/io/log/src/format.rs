@@ -37,21 +37,32 @@ pub struct Style {
 }
 
 /// A subscriber that writes the events that pass `filter` to `out`.
-pub fn subscriber<W>(
+pub fn subscriber<W>(filter: EnvFilter, style: Style, out: W) -> impl Subscriber + Send + Sync
+where
+    W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
+{
+    reloadable_subscriber(filter, style, out).0
+}
+
+/// Replaces the filter of a subscriber.
+pub(crate) type SetFilter = Box<dyn Fn(EnvFilter) + Send + Sync>;
+
+pub(crate) fn reloadable_subscriber<W>(
     filter: EnvFilter,
-    Style {
+    style: Style,
+    out: W,
+) -> (impl Subscriber + Send + Sync, SetFilter)
+where
+    W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
+{
+    let Style {
         json,
         color,
         target,
         rate_limit,
-    }: Style,
-    out: W,
-) -> impl Subscriber + Send + Sync
-where
-    W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
-{
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    } = style;
+
+    let builder = tracing_subscriber::fmt()
         // A span tells how long it took when it ends.
         .with_span_events(FmtSpan::CLOSE)
         .with_writer(out)
@@ -65,7 +76,13 @@ where
             json,
             limit: rate_limit.then(Limit::default),
         })
-        .finish()
+        .with_env_filter(filter)
+        .with_filter_reloading();
+
+    let handle = builder.reload_handle();
+    // A reload fails only if the subscriber is gone.
+    let set_filter = move |filter| drop(handle.reload(filter));
+    (builder.finish(), Box::new(set_filter))
 }
 
 /// Where a line of the crate `log` comes from.

@@ -1,9 +1,10 @@
 //! The command line of `ikada-cp`.
 
-use crate::{logging, node};
+use crate::{cluster, logging, node};
 use clap::{
     CommandFactory, FromArgMatches, Parser, Subcommand,
     builder::{OsStringValueParser, TypedValueParser},
+    parser::ValueSource,
 };
 use ikada_config as config;
 use ikada_log::LogArgs;
@@ -81,10 +82,11 @@ const REMOVED: u8 = 3;
 const LAST_WRITES: Duration = Duration::from_secs(10);
 
 /// Arguments of `run`.
-#[derive(Parser)]
+#[derive(Clone, Parser)]
 pub struct RunArgs {
-    /// Configuration file (YAML, Kuma's structure; `raft:` in place of `store.postgres:`). KUMA_…
-    /// and IKADA_… variables override it.
+    /// Configuration file (YAML, Kuma's structure; `raft:` in place of `store.postgres:`). For
+    /// NAME.yaml, the files NAME.d/*.yaml override it in the order of their names, and so do KUMA_…
+    /// and IKADA_… variables. SIGHUP reloads the log level and the server certificates.
     #[arg(short, long, value_name = "FILE", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) config_file: Option<PathBuf>,
     /// Data directory; overrides raft.dataDir and IKADA_DATA_DIR [default: ./ikada-data].
@@ -139,11 +141,11 @@ impl RunArgs {
 /// Parses the arguments of the process and runs the command.
 pub fn main() -> ExitCode {
     let matches = ikada_cli::parse_arguments(Cli::command(), std::env::args_os());
-    let result = execute(
-        matches
-            .and_then(|matches| Cli::from_arg_matches(&matches))
-            .unwrap_or_else(|error| error.exit()),
-    );
+    let matches = matches.unwrap_or_else(|error| error.exit());
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let has_log_level = matches.value_source("log_level") == Some(ValueSource::CommandLine);
+
+    let result = execute(cli, has_log_level);
     if let Err(error) = &result {
         ikada_log::print_error("ikada-cp", error);
     }
@@ -155,12 +157,15 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn execute(cli: Cli) -> anyhow::Result<()> {
+fn execute(cli: Cli, has_log_level: bool) -> anyhow::Result<()> {
     ikada_pki::install_provider()?;
     let output = match cli.command {
         Command::Run(args) if args.check => check(&args, &cli.log)?.into(),
-        Command::Run(args) => return run(&args, &cli.log),
-        Command::Init(args) => return set_up(ikada_installer::init(&args)),
+        Command::Run(args) => {
+            logging::init(&cli.log, has_log_level)?;
+            return run(&args);
+        }
+        Command::Init(args) => return set_up(ikada_installer::init(&args, cluster::former::read)),
         Command::Join(args) => return set_up(ikada_installer::join(&args)),
         Command::Leave(args) => return set_up(ikada_installer::leave(&args)),
         Command::Completion { shell } => {
@@ -199,8 +204,7 @@ fn check(args: &RunArgs, log: &LogArgs) -> anyhow::Result<&'static str> {
         Not tried: the store, the ports, the log and audit files, and other machines.\n")
 }
 
-fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {
-    logging::init(log)?;
+fn run(args: &RunArgs) -> anyhow::Result<()> {
     // Before keys are read; the configuration may allow them again.
     ikada_profiler::allow_core_dumps(false);
     #[cfg(feature = "jemalloc")]

@@ -2,13 +2,21 @@
 
 use anyhow::Context;
 use ikada_log::{LogArgs, Style};
+use std::sync::OnceLock;
 use tracing_subscriber::EnvFilter;
 
-/// Starts logging.
+/// The `--log-filter` of a process whose level follows the setting `log.level`.
+static DIRECTIVES: OnceLock<Option<String>> = OnceLock::new();
+
+/// Starts logging. `has_level` says that `--log-level` was given, which overrides the setting.
 ///
 /// # Errors
 /// `--log-filter` is invalid, or the log file cannot be opened.
-pub fn init(args: &LogArgs) -> anyhow::Result<()> {
+pub fn init(args: &LogArgs, has_level: bool) -> anyhow::Result<()> {
+    if !has_level {
+        DIRECTIVES.get_or_init(|| args.log_filter.clone());
+    }
+
     ikada_log::init(
         args,
         filter(args.log_level.name(), args.log_filter.as_deref())?,
@@ -18,6 +26,14 @@ pub fn init(args: &LogArgs) -> anyhow::Result<()> {
             ..Style::default()
         },
     )
+}
+
+/// Applies the setting `log.level`.
+pub fn set_level(level: &str) -> anyhow::Result<()> {
+    if let Some(directives) = DIRECTIVES.get() {
+        ikada_log::set_filter(filter(level, directives.as_deref())?);
+    }
+    Ok(())
 }
 
 /// `level` applies to Ikada's crates; libraries are one step quieter. The directives in `more`

@@ -208,6 +208,7 @@ impl Node {
             unsafe_delete: c.unsafe_delete,
             access: Arc::new(c.access.clone()),
             create_mesh_routing_resources: c.create_mesh_routing_resources,
+            mesh_labels: c.mesh_labels.clone(),
             rbac: access::rbac(&c),
             token_lifetimes: c.access_control.token_lifetimes,
             oidc: c.access_control.oidc.clone(),

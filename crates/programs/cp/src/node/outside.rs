@@ -6,7 +6,7 @@ use crate::{
     diagnostics::Diagnostics,
     listen::{self, ConnectionLimiter},
     socket::{self, Socket},
-    tls::{Certificate, Identity, Issuer},
+    tls::{Certificate, CertificateFiles, Identity, Issuer},
 };
 use anyhow::{Context, Result};
 use http::Request;
@@ -136,6 +136,7 @@ pub(super) struct Outside {
 /// itself.
 pub(super) struct Certificates {
     general: Option<TlsFiles>,
+    pub files: CertificateFiles,
     issued: Identity,
     /// Gives `issued` its certificates.
     shown: watch::Sender<Option<Arc<Certificate>>>,
@@ -146,6 +147,7 @@ impl Certificates {
         let (shown, issued) = Identity::pending();
         Certificates {
             general: c.tls.clone(),
+            files: CertificateFiles::default(),
             issued,
             shown,
         }
@@ -153,8 +155,10 @@ impl Certificates {
 
     /// Of a server with these files of its own.
     pub fn of(&self, own: Option<&TlsFiles>) -> Result<Identity> {
-        own.or(self.general.as_ref())
-            .map_or_else(|| Ok(self.issued.clone()), Identity::from_files)
+        own.or(self.general.as_ref()).map_or_else(
+            || Ok(self.issued.clone()),
+            |files| self.files.identity(files),
+        )
     }
 
     /// Of the server for proxies, or on a global of the one for zones.

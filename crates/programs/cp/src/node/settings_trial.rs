@@ -15,17 +15,7 @@ pub fn try_settings(args: &RunArgs) -> Result<Vec<String>> {
     let variables = process_variables();
     let (config, mut warnings) = load_config(args, variables.clone())?;
 
-    ensure!(
-        !config.data_dir.is_file(),
-        "the data directory {} is a file",
-        config.data_dir.display()
-    );
-
-    let certificates = Certificates::new(&config);
-    for (files, rules) in tls_servers(&config) {
-        certificates.of(files)?.server(rules)?;
-    }
-    cluster::options(&config, &hostname())?;
+    try_config(&config)?;
     if let Some(path) = &args.load {
         bundle::read(path)?;
     }
@@ -39,6 +29,27 @@ pub fn try_settings(args: &RunArgs) -> Result<Vec<String>> {
         ));
     }
     Ok(warnings)
+}
+
+/// Reads the files that the settings name.
+pub(super) fn try_config(config: &Config) -> Result<()> {
+    ensure!(
+        !config.data_dir.is_file(),
+        "the data directory {} is a file",
+        config.data_dir.display()
+    );
+
+    let certificates = Certificates::new(config);
+    for (files, rules) in tls_servers(config) {
+        certificates.of(files)?.server(rules)?;
+    }
+    cluster::options(config, &hostname()).map(drop)
+}
+
+/// The operator's certificates that a server presents.
+pub(super) fn certificate_files(config: &Config) -> Vec<&TlsFiles> {
+    let own = tls_servers(config).filter_map(|(files, _)| files);
+    own.chain(&config.tls).collect()
 }
 
 /// Each server that speaks TLS, with the files that it has for itself.

@@ -71,6 +71,24 @@ impl Certificate {
         })
     }
 
+    /// From files of the operator. Errors name them.
+    pub fn read(files: &TlsFiles) -> Result<Certificate> {
+        let cert = read(&files.cert)?;
+        let key = read(&files.key)?;
+        Certificate::new(&cert, &key, None).with_context(|| {
+            format!(
+                "certificate {} with key {}",
+                files.cert.display(),
+                files.key.display()
+            )
+        })
+    }
+
+    /// Whether both present the same certificates.
+    pub fn has_chain_of(&self, other: &Certificate) -> bool {
+        self.key.cert == other.key.cert
+    }
+
     /// The server's own certificate, as DER.
     pub fn leaf(&self) -> &[u8] {
         self.key.cert.first().map_or(&[], |leaf| leaf)
@@ -100,21 +118,6 @@ impl Identity {
     pub fn pending() -> (watch::Sender<Option<Arc<Certificate>>>, Identity) {
         let (to, own) = watch::channel(None);
         (to, Identity { own, kumas: None })
-    }
-    /// From files of the operator. Errors name them.
-    pub fn from_files(files: &TlsFiles) -> Result<Identity> {
-        let cert = read(&files.cert)?;
-        let key = read(&files.key)?;
-        let what = || {
-            format!(
-                "certificate {} with key {}",
-                files.cert.display(),
-                files.key.display()
-            )
-        };
-        let certificate = Certificate::new(&cert, &key, None).with_context(what)?;
-        let own = watch::channel(Some(Arc::new(certificate))).1;
-        Ok(Identity { own, kumas: None })
     }
     /// Adds the certificate of the Kuma that this control plane replaces, if it replaces one.
     pub fn with_takeover(mut self, takeover: Option<&Takeover>) -> Result<Identity> {

@@ -7,10 +7,12 @@
 
 mod authority;
 mod directory;
+mod files;
 mod identity;
 mod issuer;
 
 pub use authority::adopt;
+pub use files::CertificateFiles;
 pub use identity::{Certificate, Identity};
 pub use issuer::Issuer;
 
