@@ -2,6 +2,7 @@
 //! are background processes.
 
 mod machine_life;
+mod production;
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};

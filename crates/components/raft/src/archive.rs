@@ -20,7 +20,7 @@ mod format;
 mod lineage;
 mod recover;
 
-pub use encrypted::{decrypt_backup, encrypt_backup};
+pub use encrypted::{decrypt_backup, encrypt_backup, read_backup};
 pub use lineage::{Lineage, Predecessor};
 pub use recover::{Recovered, Remains, recover, remains};
 
@@ -120,6 +120,8 @@ pub struct Contents {
     pub cluster: ClusterId,
     /// The node that wrote it.
     pub node: u64,
+    /// The ids of that cluster's members.
+    pub members: Vec<u64>,
     /// Last entry in it.
     pub index: u64,
     /// When it was written, by that node's clock.
@@ -261,6 +263,7 @@ fn read(input: &mut dyn Read) -> Result<(Contents, Mark, World, Membership), Arc
         Contents {
             cluster,
             node,
+            members: lineage::member_ids(&members),
             index: at.index,
             time,
             program,

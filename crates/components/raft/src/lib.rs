@@ -53,7 +53,7 @@ pub use archive::{
     Archive, ArchiveError, Contents, Recovered, Remains, Restored, Saved, inspect, read_world,
     recover, remains, restore,
 };
-pub use archive::{Lineage, Predecessor, decrypt_backup, encrypt_backup};
+pub use archive::{Lineage, Predecessor, decrypt_backup, encrypt_backup, read_backup};
 pub use capabilities::Joining;
 pub use encryption::Encryption;
 pub use ikada_store::{ClusterId, Keyring, Keys, KeysError};

@@ -1,5 +1,7 @@
 //! File operations that the store, the logs and `ikadactl` share.
 
+#[cfg(unix)]
+pub mod owner;
 pub mod portable;
 pub mod rotation;
 

@@ -14,8 +14,9 @@ pub use folder::disk_space;
 use folder::{BackupError, Folder};
 use ikada_config::Backup;
 use ikada_metrics::BackupMetrics;
-use ikada_model::{Timestamp, now};
+use ikada_model::{Kind, Timestamp, now};
 use ikada_raft::{Keys, RaftStore};
+use ikada_world::Replicator;
 use parking_lot::Mutex;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -27,6 +28,8 @@ const RETRY: Duration = Duration::from_secs(60);
 const CLOCK_CHECK: Duration = Duration::from_secs(30);
 /// How long a starting node waits for its cluster before it backs up its own state.
 const CATCH_UP: Duration = Duration::from_secs(30);
+/// How often a new node looks for a mesh meanwhile.
+const MESH_CHECK: Duration = Duration::from_secs(2);
 
 /// How this node's backups are doing.
 #[derive(Clone, Debug)]
@@ -122,7 +125,7 @@ impl Backups {
     pub async fn run(self: Arc<Self>, serving: CancellationToken, stop: CancellationToken) {
         let schedule = async {
             let mut pause = self.resume().await;
-            timeout(CATCH_UP, serving.cancelled()).await.ok();
+            timeout(CATCH_UP, self.has_content(&serving)).await.ok();
             let mut written = None;
             loop {
                 timeout(pause, self.follow_clock(written)).await.ok();
@@ -142,6 +145,15 @@ impl Backups {
             }
         };
         stop.run_until_cancelled(schedule).await;
+    }
+
+    /// `init` creates the mesh after the node's start. A first backup without it would be the only
+    /// one for a whole interval.
+    async fn has_content(&self, serving: &CancellationToken) {
+        serving.cancelled().await;
+        while self.store.world().list(Kind::Mesh).next().is_none() {
+            sleep(MESH_CHECK).await;
+        }
     }
 
     /// Corrects the reported time of the newest backup after a step of the clock. Otherwise a wrong

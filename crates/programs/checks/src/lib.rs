@@ -17,6 +17,7 @@ mod members;
 mod mesh_defaults;
 mod node;
 mod policies;
+mod profile;
 mod protections;
 mod proxies;
 mod rate_limits;
@@ -34,9 +35,12 @@ pub use cluster::{ClusterFacts, MemberReport, of_cluster};
 pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use denials::notes_on_denials;
 pub use derived::of_controllers;
-pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes, without_kumas_topics};
+pub use kubernetes::{
+    KubernetesReport, notes_on_kubernetes, of_kubernetes, unknown_kubernetes, without_kumas_topics,
+};
 pub use mesh_defaults::notes_on_defaults;
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
+pub use profile::{ProfileSettings, note_on_profile};
 pub use proxies::are_many_absent;
 pub use rate_limits::{
     RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,

@@ -5,7 +5,7 @@ use ikada_api_types::{
     cause::Cause,
     check::{Finding, Severity::Warning},
 };
-use ikada_model::{Dataplane, Kind, Mode, Resource, kinds, labels};
+use ikada_model::{Dataplane, Kind, Mode, Resource, kinds, labels, mesh::installed};
 use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
 use ikada_zone_state::kuma;
@@ -74,6 +74,13 @@ fn is_default(resource: &Resource) -> bool {
         .any(|(kind, name)| *kind == resource.kind() && stem == Some(name.as_str()))
 }
 
+/// Whether this is the permission of `init`, in a mesh that has no proxy yet.
+fn awaits_first_proxy(world: &World, resource: &Resource) -> bool {
+    let is_installed = resource.kind() == Kind::MeshTrafficPermission
+        && *resource.spec.value() == installed::permission_spec();
+    is_installed && !world.has_any(Kind::Dataplane, resource.mesh())
+}
+
 /// What the instances of a workload have in common: everything but their names and addresses.
 fn workload(resource: &Resource) -> Option<(&str, &str, String)> {
     let address = format!(
@@ -117,7 +124,7 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
     });
     for resource in checked
         .flat_map(|kind| world.list(kind))
-        .filter(|resource| is_intended(resource, mode))
+        .filter(|resource| is_intended(resource, mode) && !awaits_first_proxy(world, resource))
     {
         let workload = workload(resource);
         if workload
@@ -160,7 +167,8 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
         } else if let Some((why, fix)) = warnings.iter().find_map(|warning| why_idle(&warning.kind))
         {
             add(format!("{WHOLLY_IDLE}: {why}"), fix);
-        } else {
+        } else if !resource.is_derived_from_kubernetes() {
+            // Nobody can edit what is derived from a Service, and its health has its own finding.
             let parts = warnings
                 .into_iter()
                 .filter(|warning| warning.kind == WarningKind::NoEffect);

@@ -27,12 +27,8 @@ impl Node {
             })
         };
         let mut missing = BTreeMap::new();
-        let has_credential = self.has_key_credential();
         for (key, path) in &settings.files {
-            if self.file.get(key).is_some()
-                || has_variable(key)
-                || (key == ENCRYPTION && has_credential)
-            {
+            if self.file.get(key).is_some() || has_variable(key) || self.has_credential_for(key) {
                 continue;
             }
             if Path::new(path).exists() {
@@ -45,6 +41,11 @@ impl Node {
             }
         }
         Ok(missing)
+    }
+
+    /// Whether the unit gives the node the file of this setting.
+    pub(crate) fn has_credential_for(&self, key: &str) -> bool {
+        key == ENCRYPTION && self.has_key_credential()
     }
 
     /// Whether a drop-in of the unit gives the node its keys for encryption at rest. Only the

@@ -2,16 +2,20 @@
 
 use clap::Args;
 use ikada_enroll::MachineArgs;
+use std::path::PathBuf;
 
 #[derive(Args)]
 #[command(
     after_help = "It writes /etc/ikada/cp.yaml and cp.env, starts the unit ikada-cp, waits until \
                   the node is ready, and prints the command for the
-other two nodes. The API is closed to anonymous callers, and the mesh `default` has mTLS. Settings \
-                  that cp.yaml already has are kept.
+other two nodes. The API is closed to anonymous callers, and the mesh `default` has mTLS. Each \
+                  node writes backups to
+/var/backups/ikada, and an audit log to /var/log/ikada-cp. Settings that cp.yaml or \
+                  /etc/ikada/cp.d already has are kept.
 
 Examples:
-  ikada-cp init
+  ikada-cp init --production --zone on-prem
+  ikada-cp init --restore backup.ikada --advertise cp-1.example.org
   ikada-cp init --global --tls-name global.example.org
   ikada-cp init ikada1-...    # a zone, with the token of `ikadactl enroll --zone west` on the \
                   global"
@@ -42,6 +46,33 @@ pub struct Init {
     /// each other
     #[arg(long)]
     pub deny_by_default: bool,
+    /// Also turn on roles, give every Mesh the strictest labels, and create the mesh with
+    /// WebSockets and certificates of five days; on an existing node, only add the settings
+    #[arg(long)]
+    pub production: bool,
+    /// Start from this backup, with the mode, zone and shared settings of its cluster; no old node
+    /// may still run
+    #[arg(
+        long,
+        value_name = "FILE",
+        help_heading = "Restore",
+        conflicts_with_all = ["token", "global", "zone", "deny_by_default", "production"]
+    )]
+    pub restore: Option<PathBuf>,
+    /// Decrypt the backup with these keys, and encrypt the node's data with them
+    #[arg(
+        long,
+        value_name = "FILE",
+        help_heading = "Restore",
+        requires = "restore"
+    )]
+    pub encryption_key_file: Option<PathBuf>,
+    /// Make a copy for a test, which does not replace the original cluster
+    #[arg(long, help_heading = "Restore", requires = "restore")]
+    pub copy: bool,
+    /// Restore although this machine lacks keys or certificates that the old nodes had
+    #[arg(long, help_heading = "Restore", requires = "restore")]
+    pub allow_differences: bool,
     #[command(flatten)]
     pub machine: MachineArgs,
 }
@@ -74,8 +105,10 @@ pub struct Join {
 
 #[derive(Args)]
 #[command(
-    after_help = "It removes this node from its cluster, disables the unit, and deletes the data \
-                  directory, cp.yaml and cp.env.
+    after_help = "It removes this node from its cluster, disables the unit, and deletes its data, \
+                  cp.yaml and cp.env.
+If one of those has settings of your own, a copy stays as FILE.saved. Backups, the audit log and \
+                  /etc/ikada/cp.d stay too.
 
 Example:
   ikada-cp leave"

@@ -2,38 +2,93 @@
 //! kept, and ours are added where they are missing.
 
 use anyhow::{Context, Result, anyhow, ensure};
+use ikada_config::files::merge_text;
 use ikada_enroll::{ClusterSettings, to_yaml};
 use serde_json::{Value, json};
+use std::path::Path;
 
 pub const PATH: &str = "/etc/ikada/cp.yaml";
+/// The operator's further files, which override [`PATH`]. They are only read.
+pub const DIRECTORY: &str = "/etc/ikada/cp.d";
 pub const JOIN_ADDRESSES: &str = "raft.join.addresses";
 const TLS_NAMES: &str = "general.tlsNames";
+
+/// The settings that `init` writes.
+const OWN_KEYS: [&str; 14] = [
+    "access.audit.backends",
+    "access.type",
+    "apiServer.authn.anonymousAccess",
+    "apiServer.authn.localhostIsAdmin",
+    "apiServer.unixSocket",
+    "backup.directory",
+    "defaults.meshLabels",
+    "defaults.skipMeshCreation",
+    "mode",
+    "multizone.global.kds.auth.type",
+    "multizone.zone.name",
+    "raft.profile",
+    JOIN_ADDRESSES,
+    TLS_NAMES,
+];
 
 pub struct ConfigFile {
     text: Option<String>,
     read: Value,
     values: Value,
+    /// The merged files of [`DIRECTORY`].
+    added: Value,
 }
 
 impl ConfigFile {
     pub fn parse(text: Option<String>) -> Result<ConfigFile> {
-        let content = text
-            .as_deref()
-            .filter(|text| !ikada_model::yaml::documents(text).is_empty());
-        let read = content
-            .map_or(Ok(json!({})), ikada_cli::parse_yaml)
+        let mut read = json!({});
+        merge_text(&mut read, text.as_deref().unwrap_or_default())
             .map_err(|e| anyhow!("{PATH} is not valid YAML: {e}"))?;
         Ok(ConfigFile {
             text,
             values: read.clone(),
             read,
+            added: json!({}),
         })
     }
 
+    /// Takes note of a file in [`DIRECTORY`].
+    pub fn read_added(&mut self, path: &Path) -> Result<()> {
+        let shown = path.display();
+        let text = ikada_fs::read_text(path).with_context(|| format!("cannot read {shown}"))?;
+        merge_text(&mut self.added, &text).map_err(|e| anyhow!("{shown} is not valid YAML: {e}"))
+    }
+
+    fn find(&self, key: &str) -> Option<&Value> {
+        let pointer = format!("/{}", key.replace('.', "/"));
+        let added = self.added.pointer(&pointer);
+        added.or_else(|| self.values.pointer(&pointer))
+    }
+
+    /// The value that applies, unless it is empty.
     pub fn get(&self, key: &str) -> Option<&Value> {
-        key.split('.')
-            .try_fold(&self.values, |value, part| value.get(part))
+        self.find(key)
             .filter(|value| !value.is_null() && **value != "")
+    }
+
+    /// Whether a file has the key, even without a value.
+    pub fn mentions(&self, key: &str) -> bool {
+        self.find(key).is_some()
+    }
+
+    /// Whether `cp.yaml` has a comment, or a setting that `init` never writes.
+    pub fn has_operators_settings(&self) -> bool {
+        fn has_other(prefix: &str, value: &Value) -> bool {
+            match value {
+                _ if OWN_KEYS.contains(&prefix) => false,
+                Value::Object(section) => section.iter().any(|(name, value)| {
+                    has_other(format!("{prefix}.{name}").trim_start_matches('.'), value)
+                }),
+                _ => true,
+            }
+        }
+
+        has_other("", &self.read) || self.text.as_deref().is_some_and(|text| text.contains('#'))
     }
 
     pub fn set(&mut self, key: &str, new: Value) -> Result<()> {

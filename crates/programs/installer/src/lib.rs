@@ -7,16 +7,22 @@
 mod agree;
 mod args;
 mod file;
+mod leave;
 mod local_api;
+mod profile;
+mod restore;
 mod snapshot_progress;
 
 pub use args::{Init, Join, Leave};
+pub use leave::leave;
+pub use restore::{FormerCluster, ReadFormerCluster};
 pub use snapshot_progress::SnapshotProgress;
 
 use anyhow::{Context, Result, bail, ensure};
 use file::{ConfigFile, JOIN_ADDRESSES};
 use http::Method;
-use ikada_config::{Config, Flags};
+use ikada_api_types::cluster_status::MemberInfo;
+use ikada_config::{Config, Flags, files::AddedFiles};
 use ikada_enroll::{
     API_SOCKET, ClusterSettings, Environment, Invitation, Machine, MachineArgs, ZoneInvitation,
     fingerprint,
@@ -81,8 +87,13 @@ fn address_towards(peers: &[String]) -> Option<String> {
 impl Node {
     fn open(args: &MachineArgs) -> Result<Node> {
         let machine = Machine::open(args)?;
+        let mut file = ConfigFile::parse(machine.read(file::PATH)?)?;
+        for path in AddedFiles::of(&machine.path(file::PATH))?.settings {
+            file.read_added(&path)?;
+        }
+
         Ok(Node {
-            file: ConfigFile::parse(machine.read(file::PATH)?)?,
+            file,
             environment: machine.environment(ENVIRONMENT)?,
             machine,
         })
@@ -109,15 +120,23 @@ impl Node {
 
     /// The configuration that the node will have.
     fn config(&self) -> Result<Config> {
-        let mut file = tempfile::NamedTempFile::new()?;
-        file.write_all(self.file.text()?.as_bytes())?;
+        let folder = tempfile::tempdir()?;
+        let file = folder.path().join("cp.yaml");
+        std::fs::write(&file, self.file.text()?)?;
+        std::os::unix::fs::symlink(
+            self.machine.path(file::DIRECTORY),
+            ikada_config::files::directory_of(&file),
+        )?;
+
         let flags = Flags {
             data_dir: Some(self.machine.path(DATA)),
             ..Flags::default()
         };
-        let loaded = Config::load(Some(file.path()), self.variables(), &flags);
+        let loaded = Config::load(Some(&file), self.variables(), &flags);
         let named = |e: anyhow::Error| {
-            anyhow::anyhow!(format!("{e:#}").replace(&*file.path().to_string_lossy(), file::PATH))
+            anyhow::anyhow!(
+                format!("{e:#}").replace(&*folder.path().to_string_lossy(), "/etc/ikada")
+            )
         };
         Ok(loaded
             .map_err(named)
@@ -133,6 +152,7 @@ impl Node {
     ) -> Result<()> {
         let has_data = self.has_data();
         self.file.apply(settings, has_data)?;
+        self.place_audit_log()?;
         if !has_data {
             let is_global = self.file.get("mode").is_some_and(|mode| mode == "global");
             self.file
@@ -204,15 +224,22 @@ impl Node {
         }
     }
 
+    fn write_files(&self) -> Result<()> {
+        let machine = &self.machine;
+        self.keep_comments()?;
+        machine.configure(UNIT, file::PATH, &self.file.text()?, self.file_mode())?;
+        machine.configure(UNIT, ENVIRONMENT, &self.environment.text(), 0o600)?;
+        std::fs::create_dir_all(machine.path(file::DIRECTORY))
+            .with_context(|| format!("cannot create {}", file::DIRECTORY))
+    }
+
     /// Writes the files, starts the node, and waits until it is ready.
     async fn start(&self) -> Result<LocalApi> {
         let machine = &self.machine;
         let api = LocalApi::new(&self.config()?)?;
         machine.create_users(USERS, DIRECTORIES)?;
         machine.install_unit(UNIT, UNIT_FILE, "/usr/bin/ikada-cp")?;
-        self.keep_comments()?;
-        machine.configure(UNIT, file::PATH, &self.file.text()?, self.file_mode())?;
-        machine.configure(UNIT, ENVIRONMENT, &self.environment.text(), 0o600)?;
+        self.write_files()?;
         if !machine.has_systemd() {
             std::fs::create_dir_all(machine.path(API_SOCKET).with_file_name(""))
                 .context("cannot create the directory of the API's socket")?;
@@ -242,37 +269,6 @@ impl Node {
         }
         wait.until_active()?;
         Ok(api)
-    }
-
-    async fn create_mesh(&self, api: &LocalApi, allows_all: bool) -> Result<()> {
-        if !api
-            .get("/meshes/default")
-            .await
-            .is_ok_and(|present| present["mtls"]["enabledBackend"].is_string())
-        {
-            api.call(Method::PUT, "/meshes/default", Some(&installed::mesh()))
-                .await?;
-            self.machine.changed("Created the mesh default, with mTLS");
-        }
-        if allows_all {
-            let permission = json!({
-                "type": "MeshTrafficPermission",
-                "mesh": installed::MESH,
-                "name": installed::PERMISSION,
-                "spec": installed::permission_spec(),
-            });
-            api.call(
-                Method::PUT,
-                "/meshes/default/meshtrafficpermissions/allow-mesh",
-                Some(&permission),
-            )
-            .await?;
-            self.machine.changed(
-                "Created the MeshTrafficPermission allow-mesh, which lets its services call each \
-                 other",
-            );
-        }
-        Ok(())
     }
 
     /// Stores the global's addresses, CA and token in the cluster, as `ikadactl zone join` does.
@@ -340,85 +336,142 @@ impl Node {
 }
 
 /// Sets up the first node of a cluster, and prints the command for the others.
-pub async fn init(args: &Init) -> Result<()> {
-    let zone = match args
-        .token
-        .as_deref()
-        .map(Invitation::from_argument)
-        .transpose()?
-    {
+pub async fn init(args: &Init, read_former: ReadFormerCluster) -> Result<()> {
+    let invitation = args.token.as_deref().map(Invitation::from_argument);
+    let zone = match invitation.transpose()? {
         Some(Invitation::Zone(zone)) => Some(zone),
         Some(other) => bail!(other.wrong_command()),
         None => None,
     };
     let mut node = Node::open(&args.machine)?;
-    let was_member = node.file.get(JOIN_ADDRESSES).is_some();
-    ensure!(
-        node.has_data() || !was_member,
-        "{} names a cluster, but {DATA} has no data, and a second cluster must not be created by \
-         accident: mount the disk, rejoin with `ikada-cp join`, or start over with `ikada-cp \
-         leave --force`",
-        file::PATH
-    );
-    let is_foreign = !node.has_data()
-        && !node.machine.path(UNFINISHED).exists()
-        && node.machine.is_running(UNIT)?;
-    ensure!(!is_foreign, OTHER_DATA);
-    let name = zone
-        .as_ref()
-        .map(|zone| zone.zone.clone())
-        .or_else(|| args.zone.clone());
-    let tls_names = args.tls_name.clone();
-    let profile = args.profile.clone();
-    let settings = ClusterSettings {
-        is_global: args.global,
-        zone: name,
-        tls_names,
-        profile,
-        ..ClusterSettings::default()
+
+    let api = if let Some(backup) = &args.restore {
+        node.restore(args, backup, read_former)?;
+        let api = node.start().await?;
+        node.machine.remove(restore::RESTORED_FROM)?;
+        api
+    } else {
+        node.create_cluster(args, zone.as_ref()).await?
     };
-    node.configure(&settings, args.advertise.as_deref(), &[])?;
-    let config = node.config()?;
-    if !node.has_data() {
-        node.machine.mark(UNFINISHED)?;
-    }
-    let api = node.start().await?;
-    let is_unfinished = node.machine.path(UNFINISHED).exists();
-    ensure!(node.has_data(), OTHER_DATA);
-    if let Some(zone) = &zone {
-        node.connect_to_global(&api, zone).await?;
-    } else if is_unfinished && !config.mode.is_federated() {
-        node.create_mesh(&api, !args.deny_by_default).await?;
-    }
-    if is_unfinished {
-        // A node that has these addresses never creates a second cluster when its disk is lost.
-        node.file
-            .set(JOIN_ADDRESSES, json!([config.raft.advertise]))?;
-        node.keep_comments()?;
-        node.machine
-            .write(file::PATH, &node.file.text()?, node.file_mode())?;
-        std::fs::remove_file(node.machine.path(UNFINISHED))
-            .with_context(|| format!("cannot remove {UNFINISHED}"))?;
-    }
+
+    let request = json!({"type": "node", "uses": 2});
     let enrollment = api
-        .call(
-            Method::POST,
-            "/enrollments",
-            Some(&json!({"type": "node", "uses": 2})),
-        )
+        .call(Method::POST, "/enrollments", Some(&request))
         .await?;
+    let token = enrollment["token"].as_str();
+    let token = token.context("the node returned no token")?;
     node.machine
         .say("For high availability, run this on two more machines within an hour:");
-    writeln!(
-        std::io::stdout(),
-        "ikada-cp join {}",
-        enrollment["token"]
-            .as_str()
-            .context("the node returned no token")?
-    )?;
+    writeln!(std::io::stdout(), "ikada-cp join {token}")?;
+
+    let advertise = node.config()?.raft.advertise;
     node.machine
-        .finish(&format!("The node at {} is ready.", config.raft.advertise));
+        .finish(&format!("The node at {advertise} is ready."));
     Ok(())
+}
+
+impl Node {
+    async fn create_cluster(
+        &mut self,
+        args: &Init,
+        zone: Option<&ZoneInvitation>,
+    ) -> Result<LocalApi> {
+        let is_new = !self.has_data();
+        ensure!(
+            !is_new || self.file.get(JOIN_ADDRESSES).is_none(),
+            "{} names a cluster, but {DATA} has no data, and a second cluster must not be created \
+             by accident: mount the disk, rejoin with `ikada-cp join`, restore a backup with \
+             --restore, or start over with `ikada-cp leave --force`",
+            file::PATH
+        );
+        let is_foreign =
+            is_new && !self.machine.path(UNFINISHED).exists() && self.machine.is_running(UNIT)?;
+        ensure!(!is_foreign, OTHER_DATA);
+
+        if is_new || args.production {
+            self.schedule_backups()?;
+            self.add_audit_log()?;
+        }
+        let name = zone.map(|zone| zone.zone.clone());
+        let settings = ClusterSettings {
+            is_global: args.global,
+            zone: name.or_else(|| args.zone.clone()),
+            tls_names: args.tls_name.clone(),
+            profile: args.profile.clone(),
+            ..ClusterSettings::default()
+        };
+        self.configure(&settings, args.advertise.as_deref(), &[])?;
+        if args.production {
+            self.add_production_settings()?;
+        }
+
+        let config = self.config()?;
+        if is_new {
+            self.machine.mark(UNFINISHED)?;
+        }
+        let api = self.start().await?;
+        let is_unfinished = self.machine.path(UNFINISHED).exists();
+        ensure!(self.has_data(), OTHER_DATA);
+
+        if is_unfinished || args.production {
+            self.create_audit_rules(&api).await?;
+        }
+        if let Some(zone) = zone {
+            self.connect_to_global(&api, zone).await?;
+        } else if is_unfinished && !config.mode.is_federated() {
+            let mesh = if args.production {
+                installed::production_mesh()
+            } else {
+                installed::mesh()
+            };
+            self.create_mesh(&api, &mesh).await?;
+            if !args.deny_by_default {
+                self.create_permission(&api).await?;
+            }
+        }
+
+        if is_unfinished {
+            self.forbid_second_cluster()?;
+            self.keep_comments()?;
+            self.machine
+                .write(file::PATH, &self.file.text()?, self.file_mode())?;
+            std::fs::remove_file(self.machine.path(UNFINISHED))
+                .with_context(|| format!("cannot remove {UNFINISHED}"))?;
+        }
+        if is_unfinished && !args.production {
+            self.machine.say(
+                "For production, give --production, which adds roles and a stricter mesh. \
+                 `ikadactl check` lists what this cluster lacks.",
+            );
+        } else if !is_unfinished && args.production {
+            self.machine.say(
+                "Existing meshes are unchanged. When every node has run this command, `ikadactl \
+                 check` lists what they lack.",
+            );
+        }
+        Ok(api)
+    }
+
+    /// A node that has these addresses never creates a second cluster when its disk is lost.
+    fn forbid_second_cluster(&mut self) -> Result<()> {
+        let advertise = self.config()?.raft.advertise;
+        self.file.set(JOIN_ADDRESSES, json!([advertise]))
+    }
+}
+
+/// What to do about the members of a cluster that a node has just joined.
+fn advice_on_members(members: &[MemberInfo]) -> Option<String> {
+    if let Some(silent) = members.iter().find(|member| !member.reachable) {
+        return Some(format!(
+            "Node {} ({}) does not answer. If this node replaces it, run `ikadactl cluster remove \
+             {0}`.",
+            silent.id, silent.name
+        ));
+    }
+    members.len().is_multiple_of(2).then(|| {
+        "An even number of nodes tolerates no more failures than one node fewer, so add another."
+            .to_owned()
+    })
 }
 
 /// Sets up another node of a cluster.
@@ -448,9 +501,11 @@ pub async fn join(args: &Join) -> Result<()> {
                 "This node has {key}: {value}, as its cluster does"
             ));
         }
+        node.schedule_backups()?;
         node.file.set(JOIN_ADDRESSES, json!(invitation.peers))?;
         node.environment.set(JOIN_TOKEN, &invitation.join_token)?;
         node.machine.remove(UNFINISHED)?;
+        node.machine.remove(restore::RESTORED_FROM)?;
     }
     let started = node.start().await;
     if started.is_err() && !node.has_data() && !node.machine.is_running(UNIT)? {
@@ -466,77 +521,14 @@ pub async fn join(args: &Join) -> Result<()> {
         "this machine is a node of another cluster, {}: run `ikada-cp leave` first",
         status["cluster"]
     );
-    if status["members"]
-        .as_array()
-        .is_some_and(|members| members.len() % 2 == 0)
-    {
-        node.machine.say(
-            "An even number of nodes tolerates no more failures than one node fewer, so add \
-             another.",
-        );
+    let members: Vec<MemberInfo> =
+        serde_json::from_value(status["members"].clone()).unwrap_or_default();
+    if let Some(advice) = advice_on_members(&members) {
+        node.machine.say(&advice);
     }
     node.machine.finish(&format!(
         "The node at {} is ready.",
         node.config()?.raft.advertise
     ));
-    Ok(())
-}
-
-/// Removes this machine's node from its cluster, and deletes its data.
-pub async fn leave(args: &Leave) -> Result<()> {
-    let node = Node::open(&args.machine)?;
-    let machine = &node.machine;
-    if node.has_data() && machine.is_running(UNIT)? {
-        let api = LocalApi::new(&node.config()?)?;
-        let status = api
-            .get("/cluster")
-            .await
-            .context("cannot ask the node for its cluster; stop it to leave with --force")?;
-        if status["members"]
-            .as_array()
-            .is_some_and(|members| members.len() > 1)
-        {
-            let path = format!("/cluster/members/{}:remove", status["node"]);
-            api.call(Method::POST, &path, Some(&json!({"force": args.force})))
-                .await
-                .context("the node was not removed, and keeps its data")?;
-            machine.changed(&format!("Removed node {} from its cluster", status["node"]));
-        } else {
-            ensure!(
-                args.force,
-                "this is the last node, so leaving deletes all meshes and keys: give --force to \
-                 do that"
-            );
-        }
-    } else if node.has_data() || node.file.get(JOIN_ADDRESSES).is_some() {
-        ensure!(
-            args.force,
-            "the node does not run, so it cannot leave by itself: run `ikadactl cluster remove` \
-             on a member, then give --force here"
-        );
-    } else if machine.is_running(UNIT)? {
-        ensure!(args.force, OTHER_DATA);
-    }
-    machine.disable(UNIT)?;
-    // The directory stays, because it may be a mount point.
-    for entry in std::fs::read_dir(machine.path(DATA))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(|entry| entry.file_name() != "lost+found")
-    {
-        machine.remove(&format!("{DATA}/{}", entry.file_name().to_string_lossy()))?;
-    }
-    for path in [
-        "/var/lib/private/ikada-cp",
-        ZONE_TOKEN_STORED,
-        UNFINISHED,
-        ENVIRONMENT,
-        file::PATH,
-    ] {
-        machine.remove(path)?;
-    }
-    machine.uninstall_unit(UNIT)?;
-    machine.finish("This machine runs no node.");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use super::ArchiveError;
 use crate::seam::{OsRandomness, Randomness};
 use ikada_store::{ClusterId, Identity, Keyring, Keys, seal};
-use std::{path::Path, sync::Arc};
+use std::{fs::File, io::Read, path::Path, sync::Arc};
 
 /// A backup opens on any machine that has its key, so it is bound to no node.
 const NO_OWNER: Identity = Identity {
@@ -19,6 +19,23 @@ fn keyring(keys: &Keys) -> Arc<Keyring> {
 /// Encrypts an archive with the first of the keys.
 pub fn encrypt_backup(keys: &Keys, archive: &[u8]) -> Result<Vec<u8>, ArchiveError> {
     Ok(seal::seal_file(&keyring(keys), NO_OWNER, PURPOSE, archive)?)
+}
+
+/// The archive in a backup file, which may be encrypted or not.
+pub fn read_backup(keys: Option<&Keys>, path: &Path) -> Result<Vec<u8>, ArchiveError> {
+    let read = || {
+        let mut input = File::open(path)?;
+        let mut bytes = Vec::new();
+        // A large file that is no backup is rejected by its first bytes.
+        input.by_ref().take(5).read_to_end(&mut bytes)?;
+        if bytes == b"IKADA" {
+            input.read_to_end(&mut bytes)?;
+        }
+        std::io::Result::Ok(bytes)
+    };
+
+    let bytes = read().map_err(|e| ArchiveError::Read(e.to_string()))?;
+    decrypt_backup(keys, path, bytes)
 }
 
 /// The archive in the bytes of a backup file, which may be encrypted or not. `path` is for

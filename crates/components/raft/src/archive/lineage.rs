@@ -39,6 +39,8 @@ pub struct Lineage {
     pub predecessors: Vec<Predecessor>,
     /// Clusters that were restored while this one had a quorum, and that do not replace it.
     pub overruled: Vec<String>,
+    /// The node ids of the cluster that this one was made of. Release 0.5.0 records none.
+    pub source_members: Vec<u64>,
 }
 
 fn key() -> Key {
@@ -69,6 +71,7 @@ impl Lineage {
             Some(former) => Lineage {
                 cluster,
                 since: former.since.saturating_add(1),
+                source_members: Vec::new(),
                 ..former
             },
             None => Lineage {
@@ -111,6 +114,10 @@ pub(super) struct Source<'a> {
     pub is_recovered: bool,
 }
 
+pub(super) fn member_ids(members: &Membership) -> Vec<u64> {
+    members.membership().nodes().map(|(id, _)| *id).collect()
+}
+
 /// Adds the record of the new cluster to its first world.
 pub(super) fn begin(
     world: World,
@@ -146,6 +153,8 @@ pub(super) fn begin(
         };
         push_bounded(&mut lineage.predecessors, predecessor);
     }
+    lineage.source_members = member_ids(source.members);
+
     let mut record = Resource::new(key(), lineage.spec());
     record.version = world.index();
     record.creation_time = now;

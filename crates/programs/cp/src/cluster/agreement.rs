@@ -169,6 +169,7 @@ impl Agreement {
             global_access: GlobalAccess::default(),
             client_url,
             store_quota: None,
+            setup: instances::Setup::of(&own),
         };
         Arc::new(Agreement {
             store,
@@ -430,6 +431,7 @@ mod tests {
             global_access,
             client_url: None,
             store_quota: None,
+            setup: instances::Setup::default(),
         }
     }
 

@@ -257,6 +257,7 @@ mod tests {
             global_access: Default::default(),
             client_url: None,
             store_quota: None,
+            setup: Default::default(),
         };
         (1..)
             .zip(identities)

@@ -5,13 +5,17 @@
 //! kind `Config`. The leader knows which nodes answer.
 
 use super::identity::Identity;
-use ikada_config::shared::SharedValues;
+use ikada_config::{Config, shared::SharedValues};
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{RaftStatus, RaftStore};
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::zones::GlobalAccess;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 const PREFIX: &str = "ikada-cluster-instance-";
 
@@ -35,9 +39,48 @@ pub struct Record {
     /// The largest store that it can hold, in bytes. Release 0.4.0 publishes none.
     #[serde(default)]
     pub store_quota: Option<u64>,
+    /// Release 0.5.0 publishes none.
+    #[serde(default)]
+    pub setup: Setup,
+}
+
+/// What `init --restore` needs of a node besides its shared settings.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Setup {
+    /// `general.tlsNames`.
+    pub tls_names: Vec<String>,
+    /// `raft.profile`, if it is `wan`.
+    pub profile: Option<String>,
+    /// The paths of its keys and certificates, by their settings.
+    pub files: BTreeMap<String, String>,
+}
+
+impl Setup {
+    /// Of a node with these settings.
+    pub fn of(config: &Config) -> Setup {
+        Setup {
+            tls_names: config.tls_names.clone(),
+            profile: Some(config.raft.profile.clone()).filter(|profile| profile == "wan"),
+            files: config.shared_files(),
+        }
+    }
 }
 
 impl Record {
+    /// All records with their node ids. Those of former members and clusters are among them.
+    pub fn newest_first(world: &World) -> Vec<(u64, Record)> {
+        let mut stored: Vec<_> = world.list(Kind::Config).collect();
+        stored.sort_by_key(|resource| std::cmp::Reverse(resource.version));
+
+        let nodes = stored
+            .iter()
+            .filter_map(|resource| resource.name().strip_prefix(PREFIX)?.parse().ok());
+        nodes
+            .filter_map(|node| Some((node, Record::read(world, node)?)))
+            .collect()
+    }
+
     /// `None` also for the record of an earlier version.
     pub fn read(world: &World, node: u64) -> Option<Record> {
         Record::deserialize(world.get(&key(node))?.spec.value()).ok()

@@ -9,6 +9,7 @@ mod default_quota;
 mod disk_space;
 mod enrollment;
 pub mod formation;
+pub mod former;
 mod identity;
 mod instances;
 mod monitor;

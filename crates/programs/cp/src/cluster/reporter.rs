@@ -374,6 +374,17 @@ fn of_proxies(purpose: Purpose, all: Vec<(Key, (i64, i64))>) -> impl Iterator<It
         })
 }
 
+fn note_on_profile(world: &ikada_world::World, config: &ikada_config::Config) -> Option<String> {
+    let settings = ikada_checks::ProfileSettings {
+        has_roles: config.access_control.uses_rbac,
+        has_audit_log: !config.access_control.audit.backends.is_empty(),
+        has_backups: config.backup.is_some(),
+        mesh_labels: &config.mesh_labels,
+        is_from_chart: config.raft.stateful_set.is_some(),
+    };
+    ikada_checks::note_on_profile(world, zones::mode(config.mode, world), &settings)
+}
+
 fn member_report(answer: &RelayedAnswer) -> Option<MemberReport> {
     Some(MemberReport {
         report: serde_json::from_slice(&answer.content).ok()?,
@@ -405,20 +416,20 @@ impl ikada_api::Checker for Reporter {
 
         let mut readings = self.running.lock().await;
         let survey = self.survey().await;
+        let mut of_kubernetes = Vec::new();
         let mut findings = match status {
             Ok(status) => {
                 let others = answers
                     .iter()
                     .filter_map(|(id, answer)| Some((*id, member_report(answer)?)))
                     .collect();
-                ikada_checks::of_cluster(
-                    ClusterFacts {
-                        status,
-                        own: self.own_report().await,
-                        others,
-                    },
-                    now(),
-                )
+                let facts = ClusterFacts {
+                    status,
+                    own: self.own_report().await,
+                    others,
+                };
+                of_kubernetes = ikada_checks::notes_on_kubernetes(&facts);
+                ikada_checks::of_cluster(facts, now())
             }
             Err(e) => vec![
                 Cause::NodeUnknown.finding(
@@ -454,11 +465,16 @@ impl ikada_api::Checker for Reporter {
             );
         }
         let mut notes = ikada_checks::notes_on_defaults(&world, zones::mode(config.mode, &world));
-        let of_denials = {
+        let of_policies = {
             let world = world.clone();
-            tokio::task::spawn_blocking(move || ikada_checks::notes_on_denials(&world))
+            let config = config.clone();
+            tokio::task::spawn_blocking(move || {
+                let mut notes = ikada_checks::notes_on_denials(&world);
+                notes.extend(note_on_profile(&world, &config));
+                notes
+            })
         };
-        notes.extend(of_denials.await.unwrap_or_default());
+        notes.extend(of_policies.await.unwrap_or_default());
         let protections = self.protections.clone();
         let of_state = move || {
             survey.map(|survey| {
@@ -490,6 +506,7 @@ impl ikada_api::Checker for Reporter {
         );
         calls.correct(&mut findings);
         notes.extend(calls.notes.iter().cloned());
+        notes.extend(of_kubernetes);
 
         let report = CheckReport {
             zone_paths: calls.paths.clone(),

@@ -216,18 +216,7 @@ fn keys(file: Option<&Path>) -> anyhow::Result<Option<Keys>> {
 
 /// The archive in a backup file, decrypted if need be.
 fn read_backup(file: &Path, keys: Option<&Keys>) -> anyhow::Result<Vec<u8>> {
-    let failed = || format!("cannot read {}", file.display());
-    let mut input = File::open(file).with_context(failed)?;
-    let mut bytes = Vec::new();
-    // A large file that is no backup is rejected by its first bytes.
-    Read::by_ref(&mut input)
-        .take(5)
-        .read_to_end(&mut bytes)
-        .with_context(failed)?;
-    if bytes == b"IKADA" {
-        input.read_to_end(&mut bytes).with_context(failed)?;
-    }
-    ikada_raft::decrypt_backup(keys, file, bytes).with_context(failed)
+    ikada_raft::read_backup(keys, file).with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Reads the resources of a backup file.

@@ -1,13 +1,8 @@
 //! Keeps a data directory usable for the service's user when root restores or recovers it.
 
 use anyhow::Context;
-use std::{
-    fs, io,
-    os::unix::fs::{MetadataExt, lchown},
-    path::Path,
-};
-
-const ROOT: u32 = 0;
+use ikada_fs::owner::Owner;
+use std::path::Path;
 
 /// Runs `work`, and then gives the files that root created in `directory` to the user who owned
 /// that directory before.
@@ -17,45 +12,34 @@ pub async fn keep<T>(
     directory: &Path,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let owner = fs::metadata(directory)
-        .ok()
-        .map(|found| (found.uid(), found.gid()))
-        .filter(|(user, _)| *user != ROOT);
+    let owner = Owner::of(directory);
     let result = work.await;
-    let Some((user, group)) = owner else {
+    let Some(owner) = owner else {
         return result;
     };
-    // The directory itself may be a link, as it is with systemd's DynamicUser.
-    let given = fs::canonicalize(directory).and_then(|real| give(&real, user, group));
+
+    let given = owner.take_files(directory);
     let done = result?;
     given.with_context(|| {
         format!(
-            "the node may be unable to open its files: run `chown -R {user}:{group} {}/`",
+            "the node may be unable to open its files: run `chown -R {}:{} {}/`",
+            owner.user,
+            owner.group,
             directory.display()
         )
     })?;
     Ok(done)
 }
 
-/// Changes the owner of root's files. It follows no links, and skips files that also have a name
-/// elsewhere.
-fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
-    let found = fs::symlink_metadata(path)?;
-    if found.is_dir() && !path.ends_with("lost+found") {
-        fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), user, group))?;
-    } else if !found.is_file() || found.nlink() > 1 {
-        return Ok(());
-    }
-    if found.uid() == ROOT {
-        lchown(path, Some(user), Some(group))
-    } else {
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::{
+        fs,
+        os::unix::fs::{MetadataExt, lchown},
+    };
+
+    const ROOT: u32 = 0;
 
     #[tokio::test]
     #[ignore = "needs root"]
