@@ -228,6 +228,10 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
             "feature-strict-inbound-addresses",
         ),
         (args.reuse_port, "feature-reuse-port"),
+        (
+            args.state_dir.is_some(),
+            ikada_enroll::check_in::FOLLOWS_CA_FEATURE,
+        ),
         (true, ikada_envoy::RESILIENCE_FEATURE),
         (true, ikada_envoy::RETRY_PRIORITY_FEATURE),
         (true, ikada_envoy::SUSPICION_FEATURE),

@@ -5,7 +5,7 @@ use crate::{
     bootstrap::{self, Bootstrap, Origin, Request},
     cli::Run,
     clone,
-    control_plane::Nodes,
+    control_plane::{FollowedCas, Nodes},
     delta_relay::{self, LoadServices},
     envoy::EnvoyBinary,
     login::Login,
@@ -54,13 +54,17 @@ pub struct Plan {
     token_id: Option<String>,
 }
 
-pub fn trust(args: &Run) -> anyhow::Result<ServerTrust> {
-    let ca_pem = match (&args.ca_cert_file, &args.ca_cert) {
+/// The CA that the user gave. It names the control plane, also after that has replaced it.
+pub fn configured_ca(args: &Run) -> anyhow::Result<Option<String>> {
+    Ok(match (&args.ca_cert_file, &args.ca_cert) {
         (Some(path), _) => Some(read_file(path, "CA certificate")?),
         (None, pem) => pem.clone().filter(|p| !p.trim().is_empty()),
-    };
+    })
+}
+
+pub fn trust(args: &Run) -> anyhow::Result<ServerTrust> {
     Ok(ServerTrust {
-        ca_pem,
+        ca_pem: configured_ca(args)?.map(|pem| FollowedCas::load(args).apply_to(&pem)),
         skip_verify: args.skip_verify,
     })
 }
@@ -102,7 +106,7 @@ impl Plan {
             tracing::warn!("{warning}");
         }
         let trust = trust(args)?;
-        let inputs = Inputs::new(args, &proxy, &version, trust.ca_pem.as_deref(), dir)?;
+        let inputs = Inputs::new(args, &proxy, &version, configured_ca(args)?.as_deref(), dir)?;
         // A token for one name would not be accepted for a new host name.
         if let Some(bound) = token
             .as_ref()

@@ -167,7 +167,7 @@ fn listen_for_questions(dir: &WorkDir, name: &str) -> anyhow::Result<tokio::net:
 /// The previous Envoy has one until `replaced`.
 fn start_relays(
     args: &Run,
-    (name, token): (&str, Option<Token>),
+    (proxy, token): (ProxyName, Option<Token>),
     bootstrap: &Bootstrap,
     (dir, epoch): (&WorkDir, u32),
     replaced: oneshot::Receiver<Vec<i32>>,
@@ -275,7 +275,7 @@ fn start_relays(
     if let Some(socket) = earlier(3) {
         let _ = std::fs::remove_file(socket);
     }
-    services.tasks.spawn(check_in::run(relay, name.to_owned()));
+    services.tasks.spawn(check_in::run(relay, proxy));
     with_detour(rerouted.config, dir)
 }
 
@@ -351,10 +351,15 @@ pub async fn prepare(
         args,
         can_fall_back || saved.is_some(),
     ));
+    let proxy_name = ProxyName {
+        proxy_type: args.proxy_type.as_str().to_owned(),
+        mesh: identity.mesh.clone(),
+        name: identity.name.clone(),
+    };
     let mut config = match needs_relay {
         true => start_relays(
             args,
-            (&identity.name, token.clone()),
+            (proxy_name, token.clone()),
             &bootstrap,
             (dir, epoch),
             replaced,

@@ -21,6 +21,7 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
+use tokio::sync::Notify;
 
 /// The file in the work directory that Envoy reads.
 pub const COPY: &str = "ikada-dp.token";
@@ -100,6 +101,8 @@ pub struct Token {
     source: Option<PathBuf>,
     renewed: Option<PathBuf>,
     is_from_login: bool,
+    /// Signals that the next login is due early.
+    pub login_request: Arc<Notify>,
 }
 
 fn cleaned(text: &str, origin: &dyn std::fmt::Display) -> anyhow::Result<String> {
@@ -124,6 +127,7 @@ impl Token {
                 source: None,
                 renewed: None,
                 is_from_login: true,
+                login_request: Arc::default(),
             }));
         }
         let value = match (&args.dataplane_token_file, &args.dataplane_token) {
@@ -140,6 +144,7 @@ impl Token {
             source: args.dataplane_token_file.clone(),
             renewed,
             is_from_login: false,
+            login_request: Arc::default(),
         }))
     }
 

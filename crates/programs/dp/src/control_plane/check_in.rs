@@ -1,5 +1,5 @@
-//! Asks the control plane for its nodes, and for a renewed token when one is due. Tells it when
-//! the proxy stops.
+//! Asks the control plane for its nodes, for a renewed token when one is due, and for what a
+//! rotation of its keys has changed. Tells it when the proxy stops.
 
 use super::{Relay, relay};
 use crate::token::Lifetime;
@@ -10,7 +10,7 @@ use ikada_dp_common::{
     logging::ThrottledWarning,
     net::{collect, within},
 };
-use ikada_enroll::check_in::{self, ProxyName, Response};
+use ikada_enroll::check_in::{self, HeldKeys, ProxyName, Response};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
@@ -23,8 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MAX_RESPONSE: usize = 256 << 10;
 
-/// Checks in once a minute and after each new connection, until dropped.
-pub async fn run(relay: Arc<Relay>, name: String) {
+/// Checks in once a minute, after each new connection, and when the node has new keys, until dropped.
+pub async fn run(relay: Arc<Relay>, proxy: ProxyName) {
     let warning = ThrottledWarning::default();
     loop {
         let lifetime = || {
@@ -35,19 +35,24 @@ pub async fn run(relay: Arc<Relay>, name: String) {
         let pause = lifetime().map_or(INTERVAL, |lifetime| {
             (lifetime.length() / 10).clamp(SHORTEST_INTERVAL, INTERVAL)
         });
-        let _ = tokio::time::timeout(pause, relay.upstream.connected.notified()).await;
+        let _ = tokio::time::timeout(pause, relay.upstream.needs_check_in.notified()).await;
         let renew_as = lifetime()
             .is_some_and(|lifetime| lifetime.is_due(SystemTime::now()))
-            .then(|| name.clone());
+            .then(|| proxy.name.clone());
         let task = if renew_as.is_some() {
             "renew the token"
         } else {
             "update the list of nodes"
         };
         if (renew_as.is_some() || relay.upstream.nodes.follows())
-            && let Err(e) = within(TIMEOUT, call(&relay, renew_as)).await
+            && let Err(e) = within(TIMEOUT, call(&relay, renew_as, None)).await
         {
             warning.log(format_args!("cannot {task}, trying again: {e:#}"));
+        }
+        if let Err(e) = within(TIMEOUT, follow_keys(&relay, &proxy)).await {
+            warning.log(format_args!(
+                "cannot follow the new keys, trying again: {e:#}"
+            ));
         }
         tokio::time::sleep(SHORTEST_INTERVAL).await;
     }
@@ -79,17 +84,57 @@ pub async fn announce_stop(relay: &Relay, proxy: ProxyName) {
     }
 }
 
-async fn call(relay: &Relay, renew_as: Option<String>) -> anyhow::Result<()> {
+/// Answers the node's notice of new keys, if there is one. The node repeats it at each poll.
+async fn follow_keys(relay: &Relay, proxy: &ProxyName) -> anyhow::Result<()> {
+    let upstream = &relay.upstream;
+    let Some(connection) = upstream.current() else {
+        return Ok(());
+    };
+    let Some(notice) = connection.unanswered_keys() else {
+        return Ok(());
+    };
+
+    let held = HeldKeys {
+        proxy: proxy.clone(),
+        server_cas: upstream.nodes.cas.saved_id(),
+    };
+    let response = call(relay, None, Some(held)).await?;
+    let has_new_cas = match &response.server_cas {
+        Some(told) => upstream.nodes.cas.update(told)?,
+        None => false,
+    };
+
+    if has_new_cas || response.token.is_some() {
+        // The next check-in shows the node that the proxy has them.
+        upstream.needs_check_in.notify_one();
+    } else if response.has_old_key {
+        // Only a login or the user can provide another token, which a later check-in then shows.
+        relay
+            .token()
+            .inspect(|token| token.login_request.notify_one());
+    } else if response.is_recorded {
+        connection.keys.lock().answered = Some(notice);
+    }
+    Ok(())
+}
+
+/// Checks in, and takes the list of nodes and the token of the response.
+async fn call(
+    relay: &Relay,
+    renew_as: Option<String>,
+    keys: Option<HeldKeys>,
+) -> anyhow::Result<Response> {
     let wants_token = renew_as.is_some();
     let request = request(&check_in::Request {
         renew_as,
+        keys,
         ..Default::default()
     })?;
     let (head, body) = relay.open(request).await?.into_parts();
     let body = collect(body, MAX_RESPONSE).await?.to_bytes();
     if head.status == StatusCode::NOT_FOUND && !wants_token {
         // Kuma and earlier versions report no nodes.
-        return Ok(());
+        return Ok(Response::default());
     }
     ensure!(
         head.status.is_success(),
@@ -97,10 +142,11 @@ async fn call(relay: &Relay, renew_as: Option<String>) -> anyhow::Result<()> {
         head.status,
         String::from_utf8_lossy(&body).trim()
     );
+
     let response: Response = serde_json::from_slice(&body)?;
-    let saved = relay.upstream.nodes.update(response.nodes);
-    if let Some((token, renewed)) = relay.token().zip(response.token) {
+    let saved = relay.upstream.nodes.update(response.nodes.clone());
+    if let Some((token, renewed)) = relay.token().zip(response.token.clone()) {
         token.renew(renewed)?;
     }
-    saved
+    saved.map(|()| response)
 }

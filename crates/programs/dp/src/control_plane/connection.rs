@@ -8,8 +8,9 @@ use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use ikada_api_types::incarnation::{self, Incarnation};
 use ikada_dp_common::{grpc::Body, net::within};
-use ikada_enroll::check_in::{CA_PATH, NodeState, STATE_HEADER};
+use ikada_enroll::check_in::{CA_PATH, KEYS_HEADER, NodeState, STATE_HEADER};
 use ikada_net::reconnect::PING;
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use std::{
     net::Shutdown,
@@ -21,6 +22,14 @@ use tokio::{
     sync::{Notify, watch},
 };
 use tokio_rustls::TlsConnector;
+
+/// The values of [`KEYS_HEADER`] on one connection.
+#[derive(Default)]
+pub struct KeyNotices {
+    pub latest: Option<HeaderValue>,
+    /// The node has recorded what the proxy holds since this one.
+    pub answered: Option<HeaderValue>,
+}
 
 pub struct NodeConnection {
     pub address: NodeAddress,
@@ -34,6 +43,7 @@ pub struct NodeConnection {
     pub policies_received: Notify,
     /// The node was told that the proxy stops.
     pub knows_of_stop: AtomicBool,
+    pub keys: Mutex<KeyNotices>,
     sender: http2::SendRequest<Body>,
     /// hyper keeps a connection open while it has streams, so it is closed through this duplicate.
     socket: std::net::TcpStream,
@@ -80,6 +90,7 @@ impl NodeConnection {
             has_served: AtomicBool::new(false),
             policies_received: Notify::new(),
             knows_of_stop: AtomicBool::new(false),
+            keys: Mutex::default(),
             sender,
             socket,
             task,
@@ -121,7 +132,15 @@ impl NodeConnection {
     pub async fn poll(&self) -> Option<NodeState> {
         self.first_state?;
         let request = Request::head(CA_PATH).body(body(Vec::new())).ok()?;
-        state_in(self.send(request, None).await.ok()?.headers())
+        let answer = self.send(request, None).await.ok()?;
+        self.keys.lock().latest = answer.headers().get(KEYS_HEADER).cloned();
+        state_in(answer.headers())
+    }
+
+    /// The node's notice of new keys, if the proxy has yet to answer it.
+    pub fn unanswered_keys(&self) -> Option<HeaderValue> {
+        let keys = self.keys.lock();
+        keys.latest.clone().filter(|_| keys.latest != keys.answered)
     }
 
     pub fn is_closed(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The addresses of the control plane: those that were configured, and those that its nodes have
 //! reported.
 
-use super::incarnations::Incarnations;
+use super::{FollowedCas, incarnations::Incarnations};
 use crate::{cli::Run, workdir::write_secret};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -87,6 +87,7 @@ struct NodeAddresses {
 pub struct Nodes {
     known: Mutex<NodeAddresses>,
     pub(super) incarnations: Incarnations,
+    pub(super) cas: FollowedCas,
     follows: bool,
     file: Option<PathBuf>,
     /// Each proxy has a random order of its own. That spreads the proxies over the cluster, and
@@ -110,12 +111,13 @@ impl Nodes {
     }
 
     /// Saves which cluster the proxy has reached in its state directory, or else in its work
-    /// directory.
+    /// directory. New CAs are saved only in the former.
     pub fn remembering(self, args: &Run) -> Nodes {
         Nodes {
             incarnations: Incarnations::load(
                 args.state_dir.as_deref().or(args.work_dir.as_deref()),
             ),
+            cas: FollowedCas::load(args),
             ..self
         }
     }
@@ -133,6 +135,7 @@ impl Nodes {
         Nodes {
             known: Mutex::new(known),
             incarnations: Incarnations::default(),
+            cas: FollowedCas::default(),
             follows,
             file,
             order: RandomState::new(),

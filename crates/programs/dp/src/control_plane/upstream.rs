@@ -59,12 +59,20 @@ pub struct ControlPlaneLink {
     pub nodes: Nodes,
     pub token: Option<Token>,
     pub revision: Arc<ReceivedRevision>,
-    /// Signals each new connection.
-    pub connected: Notify,
+    /// Signals each new connection, and each notice of new keys.
+    pub needs_check_in: Notify,
     /// Nothing is dialled before the first request.
     needed: Notify,
     state: watch::Sender<State>,
-    tls: TlsConnector,
+    /// The CA of the bootstrap configuration.
+    ca_pem: String,
+}
+
+fn connector(ca_pem: &str) -> anyhow::Result<TlsConnector> {
+    let mut tls =
+        client_config(Trust::Bundle(ca_pem)).context("the control plane's CA cannot be used")?;
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(tls).into())
 }
 
 impl ControlPlaneLink {
@@ -74,17 +82,15 @@ impl ControlPlaneLink {
         revision: Arc<ReceivedRevision>,
         ca_pem: &str,
     ) -> anyhow::Result<ControlPlaneLink> {
-        let mut tls = client_config(Trust::Bundle(ca_pem))
-            .context("the control plane's CA cannot be used")?;
-        tls.alpn_protocols = vec![b"h2".to_vec()];
+        connector(ca_pem)?;
         Ok(ControlPlaneLink {
             nodes,
             token,
             revision,
-            connected: Notify::new(),
+            needs_check_in: Notify::new(),
             needed: Notify::new(),
             state: watch::Sender::default(),
-            tls: Arc::new(tls).into(),
+            ca_pem: ca_pem.to_owned(),
         })
     }
 
@@ -137,6 +143,8 @@ impl ControlPlaneLink {
 
         loop {
             self.switch_to(&current);
+            // A new stream on the same connection has no record of the keys either.
+            current.keys.lock().answered = None;
             let since = Instant::now();
             let is_fit = watch::Sender::new(true);
             let fit_node = tokio::select! {
@@ -167,7 +175,7 @@ impl ControlPlaneLink {
             None => {}
         }
         tracing::debug!(node = next.address.url(), "opened a connection to a node");
-        self.connected.notify_one();
+        self.needs_check_in.notify_one();
     }
 
     /// Returns a new connection, or the `old` one if only that works.
@@ -203,6 +211,9 @@ impl ControlPlaneLink {
             };
 
             is_fit.send_replace(state.is_fit);
+            if connection.unanswered_keys().is_some() {
+                self.needs_check_in.notify_one();
+            }
             if has_served {
                 self.revision.set(&connection.cluster, state.revision);
             }
@@ -299,8 +310,8 @@ impl Dialer for Search<'_> {
         let upstream = self.upstream;
         self.dials.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%address, "dialling the control plane");
-        let connection =
-            NodeConnection::open(address, &upstream.tls, &upstream.nodes.incarnations).await?;
+        let tls = connector(&upstream.nodes.cas.apply_to(&upstream.ca_pem))?;
+        let connection = NodeConnection::open(address, &tls, &upstream.nodes.incarnations).await?;
 
         if let Some(state) = connection.first_state
             && (!state.is_fit || state.revision < upstream.revision.of(&connection.cluster))

@@ -11,7 +11,13 @@ mod ordering;
 mod outbounds;
 mod transparent;
 
-use crate::{clone, envoy, own_address::address_towards, token};
+use crate::{
+    clone,
+    control_plane::{SERVER_CAS_FILE, with_saved_cas},
+    envoy,
+    own_address::address_towards,
+    token,
+};
 use anyhow::{Context, bail, ensure};
 use args::{Join, Leave};
 use exchange::{Credentials, Stored};
@@ -97,14 +103,18 @@ impl Instance<'_> {
 
     /// A file that cannot be read counts as missing.
     fn stored(&self) -> Stored {
-        let [ca_pem, token, renewed] = [
+        let [ca_pem, token, renewed, saved_cas] = [
             self.file("ca.pem"),
             self.file("token"),
             self.state_file(token::RENEWED_FILE),
+            self.state_file(SERVER_CAS_FILE),
         ]
         .map(|file| self.machine.read(&file).ok().flatten());
+
+        let both = ca_pem.as_deref().zip(saved_cas.as_deref());
+        let followed = both.and_then(|(ca_pem, saved)| with_saved_cas(ca_pem, saved));
         Stored {
-            ca_pem,
+            ca_pem: followed.or(ca_pem),
             token,
             renewed,
         }
@@ -119,17 +129,20 @@ impl Instance<'_> {
             self.machine
                 .configure(&self.unit(), &self.file(extension), content, mode)
         };
-        write("ca.pem", &credentials.ca_pem, 0o644)?;
+        // A join that is repeated after a rotation changes nothing either.
+        let is_followed = credentials.token.is_none()
+            && self.stored().ca_pem.as_ref() == Some(&credentials.ca_pem);
+        if !is_followed {
+            write("ca.pem", &credentials.ca_pem, 0o644)?;
+        }
         if let Some(token) = &credentials.token {
-            // The proxy might prefer the renewed token that was not accepted. It must not write
-            // that again either.
-            if self
-                .machine
-                .path(&self.state_file(token::RENEWED_FILE))
-                .exists()
-            {
-                self.machine.stop(&self.unit())?;
-                self.machine.remove(&self.state_file(token::RENEWED_FILE))?;
+            // The proxy might prefer the renewed token that was not accepted, or the CAs of a
+            // cluster that has been restored since. It must not write those again either.
+            for file in [token::RENEWED_FILE, SERVER_CAS_FILE].map(|name| self.state_file(name)) {
+                if self.machine.path(&file).exists() {
+                    self.machine.stop(&self.unit())?;
+                    self.machine.remove(&file)?;
+                }
             }
             write("token", token, 0o600)?;
         }

@@ -39,7 +39,7 @@ pub struct Refused(String);
 
 pub struct Login {
     auth: Auth,
-    trust: ServerTrust,
+    trust: Box<dyn Fn() -> ServerTrust + Send + Sync>,
     nodes: Box<dyn Fn() -> Nodes + Send + Sync>,
     aws: Provider,
 }
@@ -89,8 +89,13 @@ impl Login {
         }
         let login = Login::new(&args.auth, &args.cp_address, crate::plan::trust(args)?)?;
         let args = args.clone();
-        // The relay may save another list of nodes at any time.
+        let own_args = args.clone();
+        let first_trust = login.trust;
+        // The relay may save another list of nodes, and other CAs, at any time.
         Ok(Some(Login {
+            trust: Box::new(move || {
+                crate::plan::trust(&own_args).unwrap_or_else(|_| first_trust())
+            }),
             nodes: Box::new(move || Nodes::new(&args)),
             ..login
         }))
@@ -110,7 +115,7 @@ impl Login {
         let aws = Provider::new(Environment::of_process());
         Ok(Login {
             auth: auth.clone(),
-            trust,
+            trust: Box::new(move || trust.clone()),
             nodes: Box::new(move || Nodes::fixed(urls.clone())),
             aws,
         })
@@ -122,7 +127,7 @@ impl Login {
             redirects: Redirects::Returned,
             timeout: Some(TIMEOUT),
         };
-        let client = client_with(rules, url, &self.trust)?
+        let client = client_with(rules, url, &(self.trust)())?
             .tls_info(true)
             .build()?;
         let url = format!("{url}{PATH}");
@@ -243,7 +248,13 @@ impl Login {
                 .ok()
                 .and_then(|elapsed| pause.checked_sub(elapsed))
             {
-                tokio::time::sleep(rest.min(LONGEST_RETRY)).await;
+                let request = token.login_request.notified();
+                if tokio::time::timeout(rest.min(LONGEST_RETRY), request)
+                    .await
+                    .is_ok()
+                {
+                    break;
+                }
             }
             let outcome = self.token().await.and_then(|new| token.replace(new));
             longest = if outcome.is_ok() {

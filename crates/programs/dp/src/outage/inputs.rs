@@ -113,7 +113,7 @@ impl Inputs {
         dir: &WorkDir,
     ) -> anyhow::Result<Inputs> {
         let version = binary.version().await?;
-        let ca_pem = plan::trust(args)?.ca_pem;
+        let ca_pem = plan::configured_ca(args)?;
         let inputs = Inputs::new(args, proxy, version, ca_pem.as_deref(), dir)?;
         Ok(inputs.with_token(Token::load(args, dir)?.as_ref()))
     }
