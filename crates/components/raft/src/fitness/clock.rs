@@ -90,6 +90,8 @@ impl fmt::Display for ClockDoubt {
 pub(super) struct ClockCheck {
     previous: ClockReading,
     is_doubtful: bool,
+    /// The latest reading that most voters agreed with.
+    confirmed: Option<ClockReading>,
     /// The latest step or doubt, or else the start.
     steady_since: Instant,
 }
@@ -99,6 +101,7 @@ impl ClockCheck {
         ClockCheck {
             previous: now,
             is_doubtful: false,
+            confirmed: None,
             steady_since: now.at,
         }
     }
@@ -121,7 +124,7 @@ impl ClockCheck {
     }
 
     fn compare(
-        &self,
+        &mut self,
         now: ClockReading,
         peers: &[ClockReading],
         is_voter: bool,
@@ -151,8 +154,24 @@ impl ClockCheck {
             });
         }
 
-        let agreeing = offsets.len() - ahead - behind;
-        (agreeing <= half).then_some(ClockDoubt::Disputed)
+        if offsets.len() - ahead - behind > half {
+            self.confirmed = Some(now);
+            return None;
+        }
+
+        // In a tie, the time that was last agreed on has a vote. So a clock that has jumped away
+        // from it replaces no certificate, while the others still keep that time and sign.
+        let agreed = self.confirmed.map_or(0, |reading| reading.ahead_of(now));
+        let keeping = offsets
+            .iter()
+            .filter(|offset| offset.saturating_sub(agreed).saturating_abs() <= tolerance)
+            .count();
+        if agreed.saturating_abs() > tolerance && keeping * 2 >= offsets.len() {
+            return Some(ClockDoubt::Outvoted {
+                peers_ahead: agreed,
+            });
+        }
+        Some(ClockDoubt::Disputed)
     }
 
     /// For how long the clock had neither stepped nor been doubtful at the last evaluation.
@@ -204,9 +223,11 @@ mod tests {
     }
 
     #[test]
-    fn in_a_tie_nobody_is_outvoted() {
+    fn in_a_tie_only_a_clock_that_has_left_the_agreed_time_is_outvoted() {
+        assert_eq!(verdicts(&[&[900, 0]]), ["disputed"]);
+        assert_eq!(verdicts(&[&[0, 0], &[900, -900]]), ["ok", "disputed"]);
         assert_eq!(verdicts(&[&[0, 0], &[0, 900]]), ["ok", "disputed"]);
-        assert_eq!(verdicts(&[&[0, 0], &[900, 0]]), ["ok", "disputed"]);
+        assert_eq!(verdicts(&[&[0, 0], &[900, 0]]), ["ok", "outvoted"]);
         assert_eq!(verdicts(&[&[0, 900, -900]]), ["disputed"]);
         assert_eq!(verdicts(&[&[0, 0, 180, 180]]), ["disputed"]);
     }
