@@ -350,6 +350,7 @@ pub async fn prepare(
     let revision = Arc::new(ReceivedRevision::load(
         args,
         can_fall_back || saved.is_some(),
+        services.loader.clone(),
     ));
     let proxy_name = ProxyName {
         proxy_type: args.proxy_type.as_str().to_owned(),

@@ -1,10 +1,10 @@
 //! Remembers how new the proxy's configuration is, so that no stale node replaces it.
 
-use crate::cli::Run;
+use crate::{cli::Run, delta_relay::ServiceLoader};
 use ikada_dp_common::input::read_file;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Position {
@@ -18,11 +18,16 @@ struct Position {
 pub struct ReceivedRevision {
     position: Mutex<Position>,
     file: Option<PathBuf>,
+    loader: Arc<ServiceLoader>,
 }
 
 impl ReceivedRevision {
     /// The revision of the previous process counts only if its configuration can still be used.
-    pub fn load(args: &Run, has_configuration: bool) -> ReceivedRevision {
+    pub fn load(
+        args: &Run,
+        has_configuration: bool,
+        loader: Arc<ServiceLoader>,
+    ) -> ReceivedRevision {
         let directory = args.state_dir.as_ref().or(args.work_dir.as_ref());
         let file = directory.map(|directory| directory.join("revision.json"));
 
@@ -36,7 +41,14 @@ impl ReceivedRevision {
         ReceivedRevision {
             position: Mutex::new(position),
             file,
+            loader,
         }
+    }
+
+    /// Whether the proxy may need a certificate so much that it takes older policies with it. A
+    /// node that has been down for long cannot tell, because it knows only an earlier certificate.
+    pub(super) fn may_go_back(&self) -> bool {
+        !self.loader.has_lasting_certificate()
     }
 
     pub(super) fn of(&self, cluster: &str) -> u64 {

@@ -313,10 +313,15 @@ impl Dialer for Search<'_> {
         let tls = connector(&upstream.nodes.cas.apply_to(&upstream.ca_pem))?;
         let connection = NodeConnection::open(address, &tls, &upstream.nodes.incarnations).await?;
 
+        let revision = upstream.revision.of(&connection.cluster);
         if let Some(state) = connection.first_state
-            && (!state.is_fit || state.revision < upstream.revision.of(&connection.cluster))
+            && (!state.is_fit || state.revision < revision)
         {
             ensure!(self.goal == Goal::AnyNode, "the node is unfit or behind");
+            ensure!(
+                state.is_fit || state.revision >= revision || upstream.revision.may_go_back(),
+                "the node is unfit, and has older policies than the proxy"
+            );
             return Ok(Offer::Unfit {
                 connection,
                 revision: state.revision,

@@ -4,10 +4,13 @@ use super::ServiceLoader;
 use ikada_model::Timestamp;
 use ikada_pki::CLOCK_SKEW;
 use serde::Serialize;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// The beginnings of the names of the secrets with a proxy's own certificate.
 const IDENTITY_PREFIXES: [&str; 3] = ["identity_cert:secret:", "system_mtls_identity_", "kri_mid_"];
+
+/// A shorter time without a node is a reconnect, and no outage.
+const LONGEST_RECONNECT: Duration = Duration::from_secs(60);
 
 pub(super) fn is_identity(secret: &str) -> bool {
     IDENTITY_PREFIXES
@@ -52,10 +55,20 @@ pub(super) struct CertificateWatch {
     pub status: Option<CertificateStatus>,
     /// When the certificate of the status was first observed.
     first_seen: Option<SystemTime>,
+    disconnected_since: Option<SystemTime>,
+    /// The proxy has a certificate, with more than a fifth of its life left.
+    is_lasting: bool,
 }
 
 impl CertificateWatch {
     fn observe(&mut self, own: OwnCertificate, is_connected: bool, now: SystemTime) {
+        self.disconnected_since = if is_connected {
+            None
+        } else {
+            self.disconnected_since.or(Some(now))
+        };
+        self.is_lasting = false;
+
         match own {
             OwnCertificate::Unused => self.status = None,
             OwnCertificate::Awaited => {}
@@ -68,17 +81,11 @@ impl CertificateWatch {
             OwnCertificate::Held {
                 not_before,
                 not_after,
-            } => self.observe_held(not_before, not_after, is_connected, now),
+            } => self.observe_held(not_before, not_after, now),
         }
     }
 
-    fn observe_held(
-        &mut self,
-        not_before: SystemTime,
-        not_after: SystemTime,
-        is_connected: bool,
-        now: SystemTime,
-    ) {
+    fn observe_held(&mut self, not_before: SystemTime, not_after: SystemTime, now: SystemTime) {
         let expires = Some(Timestamp::from(not_after));
         let previous = self.status.filter(|status| status.expires == expires);
         let first_seen = previous.and(self.first_seen).unwrap_or(now);
@@ -89,7 +96,10 @@ impl CertificateWatch {
         let left = not_after.duration_since(now).unwrap_or_default();
 
         // Kuma and nodes up to 0.5.0 renew only when a fifth is left.
-        let least_left = if is_connected { life / 6 } else { life / 2 };
+        let is_outage = self
+            .disconnected_since
+            .is_some_and(|since| since + LONGEST_RECONNECT.min(life / 50) <= now);
+        let least_left = if is_outage { life / 2 } else { life / 6 };
         let was_overdue = previous.is_some_and(|it| it.state == CertificateState::Overdue);
         let state = if left.is_zero() {
             CertificateState::Expired
@@ -101,6 +111,7 @@ impl CertificateWatch {
 
         self.status = Some(CertificateStatus { state, expires });
         self.first_seen = Some(first_seen);
+        self.is_lasting = left > life / 5;
     }
 }
 
@@ -116,12 +127,16 @@ impl ServiceLoader {
         watch.observe(own, is_connected, SystemTime::now());
         watch.status
     }
+
+    /// Whether the proxy had a certificate at the last check, and can wait for the next one.
+    pub fn has_lasting_certificate(&self) -> bool {
+        self.certificate.lock().is_lasting
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{CertificateState::*, *};
-    use std::time::Duration;
 
     const HOUR: u64 = 3600;
 
@@ -165,7 +180,12 @@ mod tests {
         let watch = &mut CertificateWatch::default();
         let own = issued(0, 100 * HOUR);
 
+        assert_eq!(state_at(watch, own, false, 70 * HOUR), Some(Valid));
+        assert_eq!(state_at(watch, own, false, 70 * HOUR + 10), Some(Valid));
+        assert!(watch.is_lasting);
+
         assert_eq!(state_at(watch, own, true, 81 * HOUR), Some(Valid));
+        assert!(!watch.is_lasting);
         assert_eq!(state_at(watch, own, true, 84 * HOUR), Some(Overdue));
     }
 
