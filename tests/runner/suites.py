@@ -245,8 +245,8 @@ SUITES = {
         short=(pytest("disasters", "-k", "TestThisRelease and replaced_node", seconds=60),),
     ),
     "outages": Suite(
-        FIREWALL,
-        full=(pytest("outages", seconds=200),),
+        (*FIREWALL, FAKETIME),
+        full=(pytest("outages", seconds=450),),
         short=(pytest("outages", "-m", "short", seconds=20),),
     ),
     "reactions": Suite(
