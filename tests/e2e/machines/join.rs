@@ -1,6 +1,7 @@
 //! One command per machine. Each machine is a root directory with its own ports, and its services
 //! are background processes.
 
+mod keys;
 mod machine_life;
 mod production;
 
@@ -570,9 +571,9 @@ async fn joining_again_keeps_an_edited_definition_and_replaces_no_other_proxy() 
     assert_eq!(fs::read_dir(host.root.join("etc/ikada/dp"))?.count(), 0);
 
     fs::write(&file, "{type: Dataplane, mesh: default}")?;
-    let left = host.run("ikada-dp leave").await?;
-    assert!(left.stderr.contains("`join` did not write"));
-    assert!(file.exists());
+    host.run("ikada-dp leave").await?;
+    assert!(file.with_extension("yaml.saved").exists());
+    assert!(!file.exists());
     Ok(())
 }
 

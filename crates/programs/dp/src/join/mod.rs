@@ -560,6 +560,24 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Renames a file that may be the operator's, so that it has no effect on the next `join`.
+fn set_aside(machine: &Machine, file: &str) -> anyhow::Result<()> {
+    if !machine.path(file).exists() {
+        return Ok(());
+    }
+
+    let mut saved = format!("{file}.saved");
+    while machine.path(&saved).exists() {
+        saved.push('~');
+    }
+    std::fs::rename(machine.path(file), machine.path(&saved))
+        .with_context(|| format!("cannot rename {file}"))?;
+    machine.changed(&format!(
+        "Kept {file} as {saved}, because it may be your own"
+    ));
+    Ok(())
+}
+
 pub fn leave(args: &Leave) -> anyhow::Result<()> {
     let machine = &Machine::open(&args.machine)?;
     let mut all = instances(machine)?;
@@ -605,8 +623,9 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
             machine.remove(&instance.file(extension))?;
         }
     } else {
-        let files = instance.file("*");
-        machine.say(&format!("Keeping {files}, which `join` did not write"));
+        for extension in ["yaml", "env"] {
+            set_aside(machine, &instance.file(extension))?;
+        }
     }
     machine.finish(&format!("The proxy of {name} has left the mesh."));
     Ok(())

@@ -22,9 +22,10 @@ pub(super) fn resolve(instance: &Instance<'_>, names: &[String]) -> anyhow::Resu
         .1
         .lines()
         .filter_map(|line| line.strip_prefix("After="));
+    // The two targets precede network-online.target.
     let earlier: Vec<&str> = before_sidecar
         .flat_map(|units| units.split(' '))
-        .chain([sidecar.as_str()])
+        .chain(["network-pre.target", "network.target", sidecar.as_str()])
         .collect();
 
     let mut units = Vec::new();

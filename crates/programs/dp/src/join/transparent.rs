@@ -1,6 +1,6 @@
 //! The units and the file that a transparent proxy needs besides its own. A machine has them once.
 
-use super::{PROGRAM, args::Join};
+use super::{PROGRAM, args::Join, set_aside};
 use anyhow::ensure;
 use ikada_dp_firewall::{args::Uninstall, config};
 use ikada_enroll::{Machine, to_yaml};
@@ -174,11 +174,9 @@ pub fn remove(machine: &Machine) -> anyhow::Result<()> {
     machine.uninstall_unit(DNS.0)?;
 
     match machine.read(CONFIG) {
-        Ok(None) => {}
-        Ok(Some(text)) if text.starts_with(OWN_CONFIG) => machine.remove(CONFIG)?,
-        _ => machine.say(&format!("Keeping {CONFIG}, which may be your own")),
+        Ok(Some(text)) if text.starts_with(OWN_CONFIG) => Ok(machine.remove(CONFIG)?),
+        _ => set_aside(machine, CONFIG),
     }
-    Ok(())
 }
 
 #[cfg(test)]
