@@ -4,21 +4,15 @@ use crate::{
     AdmissionError, Origin, Settings, WriteRequest, create, mesh::create_mesh,
     mesh::default_policies,
 };
-use ikada_ca::{ENVOY_ADMIN_CA, generate, version_key};
-use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp, access::ADMIN, labels};
+use ikada_ca::{ADMIN_USER_TOKEN, ENVOY_ADMIN_CA, generate, version_key};
+use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp, labels};
 use ikada_pki::{
     ADMIN_CA_COMMON_NAME, DEFAULT_CA_EXPIRY, PemPair,
-    token::{KeyScope, SigningKey, UserClaims, generate_signing_key, issue},
+    token::{KeyScope, SigningKey, generate_signing_key},
 };
 use ikada_world::{Expect, Op, Put, World, secrets};
 use ikada_zone_state::CLUSTER_ID;
 use serde_json::{Value, json};
-use std::time::Duration;
-
-/// GlobalSecret with the first administrator's token.
-pub const ADMIN_USER_TOKEN: &str = "admin-user-token";
-/// Life of that token: ten years.
-const ADMIN_TOKEN_LIFE: Duration = Duration::from_secs(24 * 365 * 10 * 3600);
 
 /// What is wanted at start.
 #[derive(Clone, Debug)]
@@ -390,11 +384,7 @@ async fn admin_token(
             keys.iter().map(|(n, d)| (n.as_str(), d.as_slice())),
         )?;
         if let Some(key) = key {
-            let claims = UserClaims {
-                name: ADMIN.to_owned(),
-                groups: vec![ADMIN.to_owned()],
-            };
-            let token = issue(&claims, &key, ADMIN_TOKEN_LIFE, now.system_time())?;
+            let token = ikada_ca::admin_token(&key, now)?;
             ops.push(global_secret(ADMIN_USER_TOKEN, token.as_bytes()));
         }
     }

@@ -1,5 +1,5 @@
-//! The names of the keys that sign the tokens of enrolled ingresses and egresses. Each is a resource
-//! of the internal kind `Config`.
+//! The names of the keys that sign the tokens of enrolled ingresses and egresses. Each is a
+//! resource of the internal kind `Config`.
 
 use ikada_model::{Json, Key, Kind};
 use serde_json::json;

@@ -10,8 +10,8 @@ pub const CA_PATH: &str = "/ikada/ca";
 /// The response header of [`CA_PATH`] with a [`NodeState`]. A connected sidecar polls it with
 /// `HEAD`. Nodes of 0.4.0 do not send it.
 pub const STATE_HEADER: &str = "ikada-node-state";
-/// The response header of a poll with an opaque value. A sidecar checks in with [`HeldKeys`] when it
-/// changes. It is absent in a cluster that has never replaced a key.
+/// The response header of a poll with an opaque value. A sidecar checks in with [`HeldKeys`] when
+/// it changes. It is absent in a cluster that has never replaced a key.
 pub const KEYS_HEADER: &str = "ikada-keys";
 /// The feature of a sidecar that can save a new CA of the servers.
 pub const FOLLOWS_CA_FEATURE: &str = "ikada-follows-server-ca";
@@ -97,7 +97,7 @@ pub struct Response {
     /// The address of the proxy that is connected under the name that was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder: Option<String>,
-    /// It answers [`HeldKeys`], if the node's certificate is of the cluster's CA and that has changed.
+    /// It answers [`HeldKeys`], if the cluster's CA has changed and the node serves it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_cas: Option<ServerCas>,
     /// The node has recorded the [`HeldKeys`]. It cannot before the proxy has a stream.

@@ -1,5 +1,5 @@
 //! The paths of the data plane server for enrolled proxies: the CA, the node's state, the list of
-//! nodes, token renewal, and the notice of a stop.
+//! nodes, token renewal, new CAs of the servers, and the notice of a stop.
 
 use crate::{
     cluster::Agreement,
@@ -10,7 +10,7 @@ use http::{Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use ikada_enroll::check_in;
 use ikada_model::ProxyId;
-use ikada_pki::token::unverified_claims;
+use ikada_pki::{tls::ServerCas, token::unverified_claims};
 use ikada_proxies::{EnrollmentError, Proxies};
 use ikada_request_budget::read_body;
 use ikada_world::Replicator;
@@ -21,7 +21,12 @@ const MAX_BODY: usize = 4096;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers a sidecar that chooses a node with `GET`, or polls its own with `HEAD`.
-pub fn probe(identity: &Identity, store: &dyn Replicator, method: &Method) -> Reply {
+pub fn probe(
+    identity: &Identity,
+    proxies: &Proxies,
+    store: &dyn Replicator,
+    method: &Method,
+) -> Reply {
     let is_poll = method == Method::HEAD;
     let mut response = if is_poll {
         reply(StatusCode::OK, TEXT, "")
@@ -39,7 +44,40 @@ pub fn probe(identity: &Identity, store: &dyn Replicator, method: &Method) -> Re
         value.set_sensitive(true);
         response.headers_mut().insert(check_in::STATE_HEADER, value);
     }
+
+    let cas = changed_cas(identity).map(|cas| cas.id());
+    let signing_keys = proxies.signing_keys_version();
+    if (cas.is_some() || signing_keys > 0)
+        && let Ok(value) = format!("{}/{signing_keys}", cas.unwrap_or_default()).parse()
+    {
+        response.headers_mut().insert(check_in::KEYS_HEADER, value);
+    }
     response
+}
+
+/// The CAs of this node's certificate, once a rotation has changed them.
+fn changed_cas(identity: &Identity) -> Option<ServerCas> {
+    let certificate = identity.current()?;
+    certificate
+        .cas
+        .as_ref()
+        .filter(|cas| cas.have_changed())
+        .cloned()
+}
+
+async fn note_keys(
+    proxies: &Proxies,
+    held: Option<&check_in::HeldKeys>,
+    token: Option<&str>,
+    peer: Option<std::net::SocketAddr>,
+) -> bool {
+    /// The id of some CAs is much shorter. It is written into the proxy's insight.
+    const MAX_ID: usize = 64;
+
+    let id = held.and_then(|held| proxy_id(&held.proxy).ok());
+    let cas = held.and_then(|held| held.server_cas.clone());
+    let cas = cas.filter(|id| id.len() <= MAX_ID);
+    proxies.note_keys(id.as_ref(), token, cas, peer).await
 }
 
 fn ca(identity: &Identity) -> Reply {
@@ -104,7 +142,12 @@ async fn holder(
         .await
 }
 
-pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<Incoming>) -> Reply {
+pub async fn answer(
+    proxies: &Proxies,
+    agreement: &Agreement,
+    identity: &Identity,
+    request: Request<Incoming>,
+) -> Reply {
     let (parts, body) = request.into_parts();
     if parts.method != Method::POST {
         return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use POST\n");
@@ -156,6 +199,10 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
         Err(status) => return rejection(&status),
     };
 
+    let held = request.as_ref().ok().and_then(|it| it.keys.clone());
+    let is_recorded = note_keys(proxies, held.as_ref(), token, peer).await;
+    let has_old_key = held.is_some() && token.is_some_and(|token| proxies.has_old_key(token));
+
     let renewed = match request {
         Ok(request) => {
             let token = token.unwrap_or_default();
@@ -199,9 +246,11 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
     }
     let response = check_in::Response {
         nodes: agreement.client_urls(),
+        server_cas: changed_cas(identity).filter(|_| held.is_some()),
+        is_recorded: is_recorded && held.is_some(),
+        has_old_key: has_old_key && token.is_none(),
         token,
         holder,
-        ..Default::default()
     };
     reply(
         StatusCode::OK,

@@ -121,10 +121,16 @@ impl DpServer {
         match request.uri().path() {
             "/bootstrap" => {}
             ikada_enroll::check_in::CA_PATH => {
-                return check_in::probe(&self.identity, &*self.store, request.method());
+                return check_in::probe(
+                    &self.identity,
+                    &self.proxies,
+                    &*self.store,
+                    request.method(),
+                );
             }
             ikada_enroll::check_in::PATH => {
-                return check_in::answer(&self.proxies, &self.agreement, request).await;
+                return check_in::answer(&self.proxies, &self.agreement, &self.identity, request)
+                    .await;
             }
             ikada_enroll::login::PATH => return self.logins.answer(request).await,
             _ => return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),

@@ -228,8 +228,9 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
             "feature-strict-inbound-addresses",
         ),
         (args.reuse_port, "feature-reuse-port"),
+        // Only the relay learns of a new CA.
         (
-            args.state_dir.is_some(),
+            args.state_dir.is_some() && (args.xds_variant == "DELTA_GRPC" || args.hot_restart),
             ikada_enroll::check_in::FOLLOWS_CA_FEATURE,
         ),
         (true, ikada_envoy::RESILIENCE_FEATURE),

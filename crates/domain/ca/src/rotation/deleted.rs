@@ -6,6 +6,7 @@
 use super::KeyReceipt;
 use ikada_api_types::ca::Awaited;
 use ikada_model::{Key, Kind, Resource, Timestamp};
+use ikada_pki::DEFAULT_WORKLOAD_EXPIRY;
 use ikada_world::Change;
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ const MAX_PROXIES: usize = 1000;
 
 struct DeletedProxy {
     name: String,
-    /// It can take part in calls until then.
+    /// It can take part in calls until then. Without mTLS, it is named for as long as usual.
     certificate_end: Timestamp,
 }
 
@@ -28,10 +29,12 @@ fn may_still_run(insight: &Resource) -> Option<DeletedProxy> {
     }
 
     let spec = insight.spec.parsed();
-    let end = spec["mTLS"]["certificateExpirationTime"].as_str()?;
+    let end = spec["mTLS"]["certificateExpirationTime"].as_str();
+    let end = end.and_then(|end| Timestamp::parse(end).ok());
+    let usual_end = insight.modification_time.system_time() + DEFAULT_WORKLOAD_EXPIRY;
     Some(DeletedProxy {
         name: insight.display_name().to_owned(),
-        certificate_end: Timestamp::parse(end).ok()?,
+        certificate_end: end.unwrap_or(usual_end.into()),
     })
 }
 

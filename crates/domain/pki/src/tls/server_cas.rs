@@ -1,13 +1,13 @@
 //! What the nodes tell their clients about the CAs of their servers, once those have changed.
 //!
-//! It is an edit of a client's bundle and no replacement, because the bundle may also have the CA of
-//! an operator's certificate.
+//! It is an edit of a client's bundle and no replacement, because the bundle may also have the CA
+//! of an operator's certificate.
 
 use crate::{Error, Result, cert::bundle_der, certificate_fingerprint, certificate_pem, sha256};
 use serde::{Deserialize, Serialize};
 
-/// A client remembers this many withdrawn CAs.
-const MAX_WITHDRAWN: usize = 64;
+/// A client remembers this many trusted CAs, and as many withdrawn ones.
+const MAX_CAS: usize = 64;
 
 /// A certificate with the hash of its key, which a renewal keeps.
 struct KeyedCa {
@@ -56,8 +56,8 @@ impl ServerCas {
         hash.iter().take(8).map(|b| format!("{b:02x}")).collect()
     }
 
-    /// Combines this with what a client was told `earlier`. A withdrawn CA stays withdrawn, because
-    /// this may come from a node that is behind.
+    /// Combines this with what a client was told `earlier`. Only a withdrawal ends the trust in a
+    /// CA, and it lasts, because this may come from a node that is behind.
     ///
     /// # Errors
     /// A certificate cannot be read, or no CA would be left.
@@ -65,11 +65,13 @@ impl ServerCas {
         let latest = read(&self.withdrawn)?;
         let mut withdrawn: Vec<_> = without(read(&earlier.withdrawn)?, &latest).collect();
         withdrawn.extend(latest);
-        withdrawn.drain(..withdrawn.len().saturating_sub(MAX_WITHDRAWN));
+        withdrawn.drain(..withdrawn.len().saturating_sub(MAX_CAS));
 
-        let trusted: String = without(read(&self.trusted)?, &withdrawn)
-            .map(|ca| ca.pem)
-            .collect();
+        let told = read(&self.trusted)?;
+        let mut trusted: Vec<_> = without(read(&earlier.trusted)?, &told).collect();
+        trusted.extend(told);
+        trusted.drain(..trusted.len().saturating_sub(MAX_CAS));
+        let trusted: String = without(trusted, &withdrawn).map(|ca| ca.pem).collect();
         if trusted.is_empty() {
             return Err(Error::NoPem("trusted CA"));
         }
@@ -131,6 +133,12 @@ mod tests {
             format!("{new}{operators}")
         );
         assert_eq!(told_late, finished);
+
+        let only_old = ServerCas {
+            trusted: old,
+            withdrawn: String::new(),
+        };
+        assert!(only_old.after(&started).unwrap().trusted.contains(&new));
     }
 
     proptest! {

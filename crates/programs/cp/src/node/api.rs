@@ -5,7 +5,7 @@ use super::{
     outside::{ApiListeners, known_as, shown},
 };
 use crate::{
-    cluster::{Admin, Enrollments},
+    cluster::{Admin, Enrollments, NodeKeys},
     envoy_admin::EnvoyAdmin,
     inspector::Inspector,
     listen::{self, ConnectionLimiter, LocalClient, Opener, Peer, Reply},
@@ -160,6 +160,12 @@ impl Node {
             proxies: proxies.clone(),
             identity: outside.certificates.for_clients(c)?,
         }));
+        state.key_holders = Some(NodeKeys::start(
+            self.cluster.clone(),
+            proxies.clone(),
+            outside.certificates.of(None)?,
+            outside.certificates.for_clients(c)?,
+        ));
         state.audit.clone_from(&self.audit);
         state.rollouts = Some(envoys.rollouts());
         state.checker = Some(services.reporter.clone());

@@ -3,41 +3,21 @@
 //! and it is part of every copy.
 
 use anyhow::{Context, Result, anyhow};
-use ikada_model::{Json, Key, Kind, Labels};
-use ikada_pki::{CLUSTER_CA_EXPIRY, PemPair};
+use ikada_ca::node_ca::{NodeCa, NodeCaRole};
+use ikada_model::{Json, Key, Labels};
+use ikada_pki::CLUSTER_CA_EXPIRY;
 use ikada_world::{Change, ChangeSet, Command, Expect, Op, ProposeError, Put, Replicator, World};
-use serde::{Deserialize, Serialize};
 use std::time::SystemTime;
 
-const NAME: &str = "ikada-cluster-server-ca";
 /// Attempts to write it while others do.
 const ATTEMPTS: usize = 5;
 
-#[derive(Clone, Serialize, Deserialize)]
-struct Record {
-    cert: String,
-    key: String,
-    /// Nodes that have a certificate of a former version go over to this CA.
-    #[serde(default)]
-    adopted: bool,
-    /// The CA's first certificate, once it has been renewed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pinned: Option<String>,
-}
-
-/// The CA as one world has it.
-pub(super) struct Authority {
-    pub pair: PemPair,
-    pub adopted: bool,
-    pub pinned_pem: String,
-}
-
 fn key() -> Key {
-    Key::new(Kind::Config, "", NAME)
+    NodeCaRole::Servers.key()
 }
 
 /// The record and its version. Errors: it is there and cannot be read; then nobody may replace it.
-fn record(world: &World) -> Result<Option<(Record, u64)>> {
+fn record(world: &World) -> Result<Option<(NodeCa, u64)>> {
     let Some(resource) = world.get(&key()) else {
         return Ok(None);
     };
@@ -46,15 +26,8 @@ fn record(world: &World) -> Result<Option<(Record, u64)>> {
     Ok(Some((record, resource.version)))
 }
 
-pub(super) fn read(world: &World) -> Result<Option<Authority>> {
-    Ok(record(world)?.map(|(r, _)| Authority {
-        pinned_pem: r.pinned.unwrap_or_else(|| r.cert.clone()),
-        pair: PemPair {
-            cert_pem: r.cert,
-            key_pem: r.key,
-        },
-        adopted: r.adopted,
-    }))
+pub(super) fn read(world: &World) -> Result<Option<NodeCa>> {
+    Ok(record(world)?.map(|(record, _)| record))
 }
 
 /// Whether something changed about it.
@@ -68,7 +41,7 @@ pub(super) fn changed(changes: &ChangeSet) -> bool {
 
 async fn write(
     store: &dyn Replicator,
-    record: &Record,
+    record: &NodeCa,
     expect: Expect,
 ) -> Result<(), ProposeError> {
     let spec = Json::from_value(&serde_json::to_value(record).unwrap_or_default());
@@ -88,19 +61,16 @@ pub(super) async fn renew(store: &dyn Replicator, now: SystemTime) -> Result<()>
     let Some((stored, version)) = record(&store.world())? else {
         return Ok(());
     };
-    let pair = PemPair {
-        cert_pem: stored.cert,
-        key_pem: stored.key,
-    };
+    let pair = stored.issuer();
     let Some(renewed) = pair.renewed_ca(CLUSTER_CA_EXPIRY, now)? else {
         return Ok(());
     };
 
-    let record = Record {
+    let record = NodeCa {
         cert: renewed.cert_pem,
         key: renewed.key_pem,
-        adopted: stored.adopted,
-        pinned: stored.pinned.or(Some(pair.cert_pem)),
+        pinned: stored.pinned.clone().or(Some(pair.cert_pem)),
+        ..stored
     };
     write(store, &record, Expect::Version(version))
         .await
@@ -114,7 +84,7 @@ pub(super) async fn renew(store: &dyn Replicator, now: SystemTime) -> Result<()>
 
 /// Makes the CA if there is none, and has it adopted if that is wanted. Of several nodes that try
 /// at once one succeeds, and all get the same.
-async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeError> {
+async fn settle(store: &dyn Replicator, adopt: bool) -> Result<NodeCa, ProposeError> {
     let mut lost = None;
     for _ in 0..ATTEMPTS {
         let world = store.linearizable().await?;
@@ -122,7 +92,7 @@ async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeEr
         let (record, expect) = match record(&world).map_err(failed)? {
             Some((record, _)) if record.adopted || !adopt => return Ok(record),
             Some((record, version)) => (
-                Record {
+                NodeCa {
                     adopted: true,
                     ..record
                 },
@@ -136,11 +106,9 @@ async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeEr
                 let pair =
                     ikada_pki::server_ca(&name, SystemTime::now()).map_err(|e| failed(e.into()))?;
                 (
-                    Record {
-                        cert: pair.cert_pem,
-                        key: pair.key_pem,
+                    NodeCa {
                         adopted: adopt,
-                        pinned: None,
+                        ..NodeCa::new(pair)
                     },
                     Expect::Absent,
                 )

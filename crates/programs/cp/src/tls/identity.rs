@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, anyhow};
 use ikada_config::{Takeover, TlsFiles, TlsRules};
-use ikada_pki::CertInfo;
+use ikada_pki::{CertInfo, tls::ServerCas};
 use std::{fmt, path::Path, sync::Arc};
 use tokio::sync::watch;
 use tokio_rustls::rustls::{
@@ -18,9 +18,11 @@ pub struct Certificate {
     key: Arc<CertifiedKey>,
     /// What a proxy that brings no CA is told to trust (PEM).
     pub anchor_pem: String,
-    /// The anchor as it was before its renewals. Enrollment tokens have the hash of this text.
+    /// The issuer as it was before its renewals. Enrollment tokens have the hash of this text.
     /// Enrolled proxies and zones read only its key and its subject, which a renewal keeps.
     pub pinned_pem: String,
+    /// The CAs of the cluster's servers, if one of them has issued it.
+    pub cas: Option<ServerCas>,
     /// What the server's own certificate says; `None` when only rustls can read it.
     pub info: Option<CertInfo>,
 }
@@ -67,6 +69,7 @@ impl Certificate {
             key,
             pinned_pem: anchor_pem.clone(),
             anchor_pem,
+            cas: None,
             info,
         })
     }

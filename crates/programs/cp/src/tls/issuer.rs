@@ -5,7 +5,8 @@ use super::{
     directory::{Directory, Found},
 };
 use anyhow::{Context, Result, bail};
-use ikada_pki::{Ca, PemPair, RENEWAL_CHECK_INTERVAL, Renewal};
+use ikada_ca::node_ca::NodeCa;
+use ikada_pki::{Ca, PemPair, RENEWAL_CHECK_INTERVAL, Renewal, tls::ServerCas};
 use ikada_world::Replicator;
 use parking_lot::Mutex;
 use std::{
@@ -42,6 +43,7 @@ enum Source {
 #[derive(PartialEq, Eq)]
 struct Issued {
     ca: String,
+    trusted: ServerCas,
     names: BTreeSet<String>,
     addresses: BTreeSet<IpAddr>,
     renewal: Renewal,
@@ -74,12 +76,13 @@ fn local_addresses() -> BTreeSet<IpAddr> {
 }
 
 fn issue(
-    ca: &PemPair,
+    stored: &NodeCa,
     earlier: Option<&PemPair>,
     names: &BTreeSet<String>,
     addresses: &BTreeSet<IpAddr>,
     now: SystemTime,
 ) -> Result<Certificate> {
+    let ca = &stored.issuer();
     let names: Vec<String> = names.iter().cloned().collect();
     let addresses: Vec<IpAddr> = addresses.iter().copied().collect();
     let leaf = Ca::from_pair(ca)?.server_certificate(&names, &addresses, LIFE, now)?;
@@ -93,11 +96,13 @@ fn issue(
             })
             .ok()
     });
-    Certificate::new(
-        &(leaf.cert_pem + vouched.as_deref().unwrap_or("")),
-        &leaf.key_pem,
-        Some(&ca.cert_pem),
-    )
+
+    let cas = stored.for_clients();
+    let chain = leaf.cert_pem + vouched.as_deref().unwrap_or("");
+    let mut certificate = Certificate::new(&chain, &leaf.key_pem, Some(&cas.trusted))?;
+    certificate.pinned_pem = stored.pinned.as_ref().unwrap_or(&stored.cert).clone();
+    certificate.cas = Some(cas);
+    Ok(certificate)
 }
 
 impl Issuer {
@@ -168,8 +173,10 @@ impl Issuer {
             return Ok(());
         };
         let (names, addresses) = self.names(earlier.as_ref());
+        let trusted = authority.for_clients();
         let right = |i: &Issued| {
-            i.ca == authority.pair.cert_pem
+            i.ca == authority.cert
+                && i.trusted == trusted
                 && i.names == names
                 && i.addresses == addresses
                 && !i.renewal.is_due(now)
@@ -179,9 +186,8 @@ impl Issuer {
             if issued.is_some() && self.store.fitness().doubtful_clock.is_some() {
                 bail!("the serving certificate is not renewed while the clock is doubtful");
             }
-            let mut certificate = issue(&authority.pair, earlier.as_ref(), &names, &addresses, now)
+            let certificate = issue(&authority, earlier.as_ref(), &names, &addresses, now)
                 .context("cannot issue the serving certificate")?;
-            certificate.pinned_pem.clone_from(&authority.pinned_pem);
             let info = certificate.info.as_ref();
             let renewal =
                 Renewal::of_internal(info.context("the serving certificate is unreadable")?, LIFE);
@@ -189,14 +195,15 @@ impl Issuer {
             self.shown.send_replace(Some(Arc::new(certificate)));
             tracing::debug!(?names, ?addresses, "switched to a new serving certificate");
             *issued = Some(Issued {
-                ca: authority.pair.cert_pem.clone(),
+                ca: authority.cert.clone(),
+                trusted: trusted.clone(),
                 names,
                 addresses,
                 renewal,
             });
         }
         // In use already: a full disk must not keep proxies out.
-        self.directory.publish(&authority.pair.cert_pem)
+        self.directory.publish(&trusted.trusted)
     }
 
     /// What the certificate is for. Who knows this node by a name of its earlier certificate goes

@@ -198,14 +198,15 @@ impl ClusterKeys {
              node"
         );
         consent.ask(if wait.force {
-            "This ends all tokens at once, so proxies and zones have to join again. Continue?"
+            "This ends all tokens at once, so proxies and zones have to join again. Is the peer \
+             port closed to all but the nodes?"
         } else {
-            "This ends all user tokens at once. Continue?"
+            "This ends all user tokens at once. Is the peer port closed to all but the nodes?"
         })
     }
 
-    /// Asks for the step of a stage until the rotation has left that stage. The answer of a step can
-    /// be lost, because a new peer CA closes the connections between nodes.
+    /// Asks for the step of a stage until the rotation has left that stage. The answer of a step
+    /// can be lost, because a new peer CA closes the connections between nodes.
     async fn leave(&self, stage: Stage, wait: &Wait) -> Result<ClusterKeyStatus> {
         let request = RotationRequest::of(due_step(stage), wait.skip());
         let mut began = Instant::now();

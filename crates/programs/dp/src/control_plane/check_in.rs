@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MAX_RESPONSE: usize = 256 << 10;
 
-/// Checks in once a minute, after each new connection, and when the node has new keys, until dropped.
+/// Checks in once a minute, after each new connection and when there are new keys, until dropped.
 pub async fn run(relay: Arc<Relay>, proxy: ProxyName) {
     let warning = ThrottledWarning::default();
     loop {

@@ -288,6 +288,24 @@ impl ClusterKeys<'_> {
             }));
         }
 
+        for zone in absent_zones(self.world, self.mode) {
+            all.push(format!(
+                "The copies in the zone {zone}: it is offline, and accepts the old keys of tokens \
+                 until it is connected again"
+            ));
+        }
+
+        let public = KeyScope::Zone.public_prefix().unwrap_or_default();
+        for secret in self.world.list(Kind::GlobalSecret) {
+            if !self.mode.is_federated() && secret.name().starts_with(public) {
+                all.push(format!(
+                    "The GlobalSecret {}, whose private half is elsewhere: delete it unless you \
+                     know who has that",
+                    secret.name()
+                ));
+            }
+        }
+
         for identity in self.world.list(Kind::MeshIdentity) {
             let spec = identity.view::<MeshIdentity>();
             if spec.is_some_and(|spec| spec.bundled().is_some()) {
@@ -301,7 +319,7 @@ impl ClusterKeys<'_> {
 
         if !self.nodes.serves_own_ca {
             all.push(
-                "The certificate that this node shows to proxies or zones: it is not of the \
+                "The certificate that the nodes show to proxies or zones: it is not of the \
                  cluster's CA, and no backup has its key"
                     .to_owned(),
             );

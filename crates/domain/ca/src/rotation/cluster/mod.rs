@@ -1,8 +1,9 @@
-//! Replaces the keys of a cluster itself, with the steps of a mesh's rotation, one set of keys after
-//! the other.
+//! Replaces the keys of a cluster itself, with the steps of a mesh's rotation, one set of keys
+//! after the other.
 //!
-//! The order is that of [`KeySet`]. A new key is made only when no old key can read it any more: an
-//! administrator and a peer read the whole store, and a zone gets the keys of all meshes.
+//! The order is that of [`KeySet`], so that no old token can read a new key: an administrator reads
+//! the whole store, and a zone gets the keys of all meshes. The old peer CA can read the first new
+//! keys, which only a firewall prevents.
 //!
 //! | Keys | Start | Switch | Finish |
 //! |---|---|---|---|
@@ -83,7 +84,7 @@ pub struct NodeProgress {
     pub behind: Vec<String>,
     /// The nodes that do not answer. A node of 0.5.0 does not.
     pub silent: Vec<String>,
-    /// Whether proxies or zones see a certificate of the server CA, and not one of the operator.
+    /// Whether any node shows proxies or zones a certificate of the server CA.
     pub serves_own_ca: bool,
 }
 
@@ -141,7 +142,7 @@ impl ClusterKeys<'_> {
             return Ok(ops);
         };
 
-        if matches!(request.step, Step::SwitchBack | Step::Abort) {
+        if request.step == Step::Abort {
             return self.abort(&rotation);
         }
         if request.step != rotation.next_step {
