@@ -1,5 +1,17 @@
-# A namespace in which `client` may call `web` and `stranger` may not.
-# It needs a mesh with mTLS, as the chart's value production=true creates it.
+# A mesh with mTLS, and a namespace in which `client` may call `web` and `stranger` may not.
+# It is for the scripts of 0.5.0, and an empty release without the production profile. It replaces
+# the Mesh `default`, which denies the calls of all other namespaces. The manual uses shop.yaml.
+apiVersion: kuma.io/v1alpha1
+kind: Mesh
+metadata:
+  name: default
+  labels: {ikada.io/defaults: 0.5.0, ikada.io/http10: enabled, ikada.io/initial-policies: streaming}
+spec:
+  meshServices: {mode: Exclusive}
+  mtls:
+    enabledBackend: ca-1
+    backends: [{name: ca-1, type: builtin}]
+---
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -17,9 +29,6 @@ spec:
       # A Pod without a Service is WORKLOAD_NAMESPACE_svc, and one with a Service is
       # SERVICE_NAMESPACE_svc_PORT. Unlike a label, no other namespace can take this name.
       - spiffeID: {type: Exact, value: spiffe://default/client_shop_svc}
-      # A denial wins over allow-mesh, which lets all services of the mesh call each other.
-      deny:
-      - spiffeID: {type: Exact, value: spiffe://default/stranger_shop_svc}
 ---
 apiVersion: v1
 kind: Service

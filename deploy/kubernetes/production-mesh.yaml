@@ -1,8 +1,9 @@
 # The mesh that the chart's value production=true creates, for a release that had its mesh before.
+# Apply it in the release's namespace.
 # It rejects clients without a sidecar. docs/kubernetes/install.md has the steps for a mesh in use.
 apiVersion: kuma.io/v1alpha1
 kind: MeshTrafficPermission
-metadata: {name: allow-mesh, namespace: kuma-system}
+metadata: {name: allow-mesh}
 spec:
   rules:
   - default:

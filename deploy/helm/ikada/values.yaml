@@ -10,7 +10,7 @@ global:
     registry: ""
     # If empty, it is the version of the chart.
     tag: ""
-  # Names of Secrets, for the Pods of this chart. Injected Pods get these names too, so copy the Secrets into their namespaces.
+  # Names of Secrets, for the Pods of this chart. Pods with a sidecar get dataPlane.imagePullSecrets.
   imagePullSecrets: []
   # Leaves the users and groups of this chart's Pods to OpenShift, which rejects fixed ones.
   openshift: false
@@ -95,6 +95,10 @@ controlPlane:
   nodeAffinity: {}
   topologySpreadConstraints: []
   priorityClassName: ""
+
+dataPlane:
+  # Names of Secrets that injection adds to a Pod, for the sidecar's image. Copy them into each namespace of the mesh.
+  imagePullSecrets: []
 
 # Before `helm upgrade` changes the image, a Job of the new release checks the installation.
 upgradeCheck:

@@ -1,24 +1,19 @@
-"""The manual's example, in which `client` may call `web` and `stranger` may not."""
+"""The example: a mesh with mTLS, in which `client` may call `web` and `stranger` not."""
 
 import json
 
-from tests.system.harness import ROOT, Json, Kubernetes, attempt, installed_mesh, wait_until_equal
+from tests.system.harness import ROOT, Json, Kubernetes, attempt, wait_until_equal
 from tests.system.harness.kubernetes import ApiClient
 
-from .objects import CORE, custom, is_ready
+from .objects import CORE, is_ready
 
 WEB = "http://web:8080"
 
 
 def objects(kubernetes: Kubernetes) -> list[Json]:
-    """Returns a mesh with mTLS that allows nothing, and then the objects of the example."""
-    spec = installed_mesh()
-    fields = {key: spec[key] for key in ("meshServices", "mtls")}
-    mesh = custom("Mesh", "default", fields, labels=spec["labels"])
-
     file = ROOT / "deploy/kubernetes/example.yaml"
     lines = kubernetes.kubectl("create", "--dry-run=client", '-ojsonpath={@}{"\\n"}', "-f", file)
-    return [mesh, *map(json.loads, lines.splitlines())]
+    return [json.loads(line) for line in lines.splitlines()]
 
 
 def wait_until_ready(api: ApiClient, namespace: str = "shop") -> None:

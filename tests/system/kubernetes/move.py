@@ -149,4 +149,6 @@ def assert_a_missing_image_leaves_kuma_serving(kubernetes: Kubernetes, manual: M
 
     release.uninstall()
     manual.run("delete pvc")
-    assert not api.names(f"{release.path}/persistentvolumeclaims")
+    claims = api.names(f"{release.path}/persistentvolumeclaims")
+    assert {name.partition("-")[0] for name in claims} == {"backups"}
+    release.kubectl("delete", "pvc", *claims)

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.sandbox
 
 def test_a_running_mesh_gets_roles_labels_and_mtls(kubernetes, api, release):
     release.install(ONE_MEMBER)
-    file = ROOT / "deploy/kubernetes/example.yaml"
+    file = ROOT / "deploy/kubernetes/shop.yaml"
     wait_for_success(lambda: kubernetes.kubectl("apply", "-f", file), "the mesh exists")
     example.wait_until_ready(api)
     wait_until(lambda: example.call("stranger", example.WEB).endswith(" answers"), interval=1)

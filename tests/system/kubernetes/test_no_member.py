@@ -1,4 +1,4 @@
-"""What the chart blocks and deletes, in a cluster in which no member ever runs."""
+"""What the chart prints and blocks, in a cluster in which no member ever runs."""
 
 import pytest
 
@@ -11,7 +11,8 @@ from .objects import CORE, SYSTEM, add_namespace, pod
 pytestmark = [pytest.mark.sandbox, pytest.mark.short]
 
 LABEL = "kuma.io/sidecar-injection"
-INSTALL = ("install", "ikada", CHART, "-n", SYSTEM, "--skip-crds")
+EXCEPTION = "controlPlane.config.runtime.kubernetes.injector.exceptions.labels.role=driver"
+INSTALL = ("install", "ikada", CHART, "-n", SYSTEM, "--skip-crds", f"--set={EXCEPTION}")
 
 
 def create_pod(api: ApiClient, namespace: str, injection: str = "") -> None:
@@ -62,6 +63,15 @@ def test_a_plain_installation_says_that_calls_are_not_encrypted(notes):
 )
 def test_only_a_pod_that_would_get_a_sidecar_is_blocked(api, namespace, injection, gets_sidecar):
     assert is_blocked(api, namespace, injection) == gets_sidecar
+
+
+@pytest.mark.usefixtures("notes")
+@pytest.mark.parametrize("label", ["openshift.io/build.name", "role"])
+def test_a_pod_that_the_injectors_exceptions_spare_is_created(api, label):
+    wanted = pod("trial", "trial")
+    wanted["metadata"]["labels"][label] = "driver"
+
+    assert api.post(f"{CORE}/namespaces/enabled/pods?dryRun=All", wanted)["kind"] == "Pod"
 
 
 @pytest.mark.usefixtures("notes")

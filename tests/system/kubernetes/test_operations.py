@@ -9,7 +9,7 @@ import pytest
 from tests.system.harness import ROOT, Failure, run, wait_for_success, wait_until, wait_until_equal
 
 from .helm_zone import NAME, Release
-from .objects import CORE, INJECTED, SYSTEM, add_namespace, custom
+from .objects import CORE, INJECTED, SYSTEM, add_namespace, custom, is_ready
 
 pytestmark = pytest.mark.sandbox
 
@@ -53,6 +53,19 @@ class TestOperations:
             wait_until_equal(lambda: release.status()["health"]["reachableVoters"], 2)
             with pytest.raises(Failure, match="not a quorum"):
                 try_eviction(release, 0)
+        release.wait_for_voters(3)
+
+    def test_a_member_that_restarts_without_a_quorum_joins_its_service(self, release):
+        def is_back() -> bool:
+            first = release.pods()[0]
+            is_new = first["metadata"]["uid"] != uid
+            return is_new and is_ready(first)
+
+        uid = release.pods()[0]["metadata"]["uid"]
+        with release.cut_off(1, 2):
+            release.kubectl("delete", f"pod/{NAME}-0")
+            wait_until(is_back, "the member is ready", interval=1)
+            assert "from its stored state" in release.kubectl("logs", f"{NAME}-0")
         release.wait_for_voters(3)
 
     def test_a_drain_takes_one_member_and_then_waits(self, kubernetes, release):

@@ -71,7 +71,7 @@ class TestProduction:
     def test_the_example_works(self, kubernetes, api, release):
         release.install(*VALUES)
         wait_until(lambda: "allow-mesh" in release.ctl("get", "meshtrafficpermissions"))
-        kubernetes.kubectl("apply", "-f", ROOT / "deploy/kubernetes/example.yaml")
+        kubernetes.kubectl("apply", "-f", ROOT / "deploy/kubernetes/shop.yaml")
         example.wait_until_ready(api)
 
         check_calls_between_pods()

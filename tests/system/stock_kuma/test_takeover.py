@@ -205,7 +205,7 @@ class TestTakeover:
         assert connections_to_global(kuma) == connections
 
         Release(kubernetes).uninstall()
-        manual.run("delete pvc")
+        Release(kubernetes).kubectl("delete", "pvc", "--selector=app=ikada-control-plane")
 
         wait_until_equal(changes, [], "the cluster is as before", interval=5)
 

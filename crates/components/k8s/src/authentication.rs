@@ -130,7 +130,7 @@ impl SavedKeys {
             return Ok(());
         }
 
-        let unfinished = file.with_extension("new");
+        let unfinished = file.with_extension("json.tmp");
         tokio::fs::write(&unfinished, bytes).await?;
         tokio::fs::rename(unfinished, file).await
     }

@@ -5,7 +5,9 @@
 
 use crate::{
     Context, InjectError, Injector, PROGRAM, Plan,
-    containers::{read_only_mount, state_mount, variable},
+    containers::{
+        STATE_DIRECTORY, STATE_VARIABLE, read_only_mount, state_mount, state_volume, variable,
+    },
     json::{field, fields, list_field},
     patches, repairs,
     resources::workers,
@@ -38,7 +40,8 @@ impl Injector {
 
         let token_mount = token_mount(spec, spec_json, annotations)?
             .unwrap_or_else(|| repairs::add_token_volume(spec_json));
-        let sidecar = patched_sidecar(&plan, token_mount, annotations, context)?;
+        let mut sidecar = patched_sidecar(&plan, token_mount, annotations, context)?;
+        add_state_directory(spec_json, &mut sidecar);
         let mut added = Vec::new();
         if let Some(init) = &plan.init {
             let mut init = patches::apply(json!(init), &plan.patches, "initPatch")?;
@@ -117,7 +120,6 @@ fn patched_sidecar(
     if !CONCURRENCY.is_set(annotations) {
         follow_cpu_limit(&unpatched, &mut sidecar);
     }
-    list_field(&mut sidecar, "volumeMounts").push(json!(state_mount()));
     for (name, value) in &plan.own_variables {
         if !variable_names(&sidecar).any(|present| present == *name) {
             list_field(&mut sidecar, "env").push(json!(variable(name, value)));
@@ -129,6 +131,22 @@ fn patched_sidecar(
     *field(&mut sidecar, "lifecycle") =
         json!({"preStop": {"exec": {"command": [PROGRAM, "drain"]}}});
     Ok(sidecar)
+}
+
+/// Leaves a directory or a mount alone that the user has given to the sidecar. This is not part of
+/// the plan, so a Pod that lacks it does not count as outdated.
+fn add_state_directory(spec: &mut Value, sidecar: &mut Value) {
+    let mount = state_mount();
+    let mut mounts = sidecar["volumeMounts"].items().iter();
+    if mounts.any(|present| present["mountPath"] == mount.mount_path)
+        || variable_names(sidecar).any(|name| name == STATE_VARIABLE)
+    {
+        return;
+    }
+
+    list_field(spec, "volumes").push(json!(state_volume()));
+    list_field(sidecar, "volumeMounts").push(json!(mount));
+    list_field(sidecar, "env").push(json!(variable(STATE_VARIABLE, STATE_DIRECTORY)));
 }
 
 fn variable_names(container: &Value) -> impl Iterator<Item = &str> {

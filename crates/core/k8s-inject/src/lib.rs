@@ -27,7 +27,7 @@ pub use error::{ConfigMapError, InjectError, PatchError, SettingsError};
 pub use repairs::{OWN_TOKEN_VOLUME, demands_cpu_limits, has_cpu_limits, supplies_cpu_limits};
 pub use settings::Settings;
 
-use containers::{STATE_DIRECTORY, STATE_VARIABLE, state_volume, tmp_volume};
+use containers::tmp_volume;
 use ikada_k8s_annotations::{ADMIN_PORT, INJECTED, INJECTION, StringMap, ZONE_PROXY_TYPE};
 use ikada_model::Labels;
 use k8s_openapi::{
@@ -204,14 +204,10 @@ impl Injector {
             volumes: vec![
                 tmp_volume(redirect::INIT_VOLUME),
                 tmp_volume(sidecar::VOLUME),
-                state_volume(),
             ],
             init: None,
             sidecar: self.sidecar(mesh, annotations, &context.namespace, probing.proxy_port)?,
-            own_variables: vec![
-                ("IKADA_DP_LOAD_SERVICES", "on-first-use".to_owned()),
-                (STATE_VARIABLE, STATE_DIRECTORY.to_owned()),
-            ],
+            own_variables: vec![("IKADA_DP_LOAD_SERVICES", "on-first-use".to_owned())],
             patches,
             probing,
         };

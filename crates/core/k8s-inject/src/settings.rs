@@ -147,6 +147,11 @@ impl Settings {
         Some(self.transparent_proxy_config_map.as_str()).filter(|name| !name.is_empty())
     }
 
+    /// The labels of Pods that get no sidecar. The value `*` stands for any.
+    pub fn exceptions(&self) -> &Labels {
+        &self.exceptions.labels
+    }
+
     /// A mistake would otherwise show only as an init container that fails again and again.
     fn check(&self) -> Result<(), SettingsError> {
         let invalid = |key| move |error| SettingsError::Value { key, error };

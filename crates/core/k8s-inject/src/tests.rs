@@ -191,6 +191,21 @@ fn the_state_directory_is_in_memory_whatever_a_patch_does_to_the_mounts() {
 }
 
 #[test]
+fn a_state_directory_of_the_user_gets_no_volume() {
+    let pod = pod(json!({"kuma.io/sidecar-env-vars": "IKADA_DATAPLANE_STATE_DIR=/tmp/own"}));
+
+    let injected = injector(&[]).inject_json(&pod, &context(json!({})));
+
+    assert!(
+        !injected
+            .unwrap()
+            .unwrap()
+            .to_string()
+            .contains(STATE_VOLUME)
+    );
+}
+
+#[test]
 fn a_pod_keeps_its_pull_secrets_and_gets_those_of_the_settings_once() {
     let injector = injector(&[("RUNTIME_KUBERNETES_INJECTOR_IMAGE_PULL_SECRETS", "own,mesh")]);
     let mut pod = pod(json!({}));

@@ -86,6 +86,19 @@ spec:
       {{- end }}
 {{- end -}}
 
+{{/* Items of matchExpressions for the Pods that injector.exceptions spares. A variable would replace that setting. */}}
+{{- define "ikada.exceptions" -}}
+{{- $cp := .Values.controlPlane -}}
+{{- $variables := or $cp.envVars (dict) -}}
+{{- if not (or $variables.KUMA_RUNTIME_KUBERNETES_EXCEPTIONS_LABELS $variables.IKADA_RUNTIME_KUBERNETES_EXCEPTIONS_LABELS) -}}
+{{- $defaults := `runtime: {kubernetes: {injector: {exceptions: {labels: {openshift.io/build.name: "*", openshift.io/deployer-pod-for.name: "*"} } } } }` -}}
+{{- $config := mergeOverwrite (fromYaml $defaults) (or $cp.config (dict)) -}}
+{{- range $key, $value := $config.runtime.kubernetes.injector.exceptions.labels }}
+    - {key: {{ quote $key }}, operator: {{ if eq (quote $value) `"*"` }}DoesNotExist{{ else }}NotIn, values: [{{ quote $value }}]{{ end }} }
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* What all webhooks have. The argument is a list of the root and the path. The control plane adds caBundle. */}}
 {{- define "ikada.webhook" -}}
 {{- $root := index . 0 -}}

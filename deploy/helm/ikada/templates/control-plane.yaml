@@ -106,8 +106,8 @@ spec:
         resources: {{ toJson $cp.resources }}
         ports:
         - {name: diagnostics, containerPort: 5680}
-        # A node gets traffic once it has caught up, however long that takes. It keeps it without a quorum, so that the webhooks still answer.
-        startupProbe: {httpGet: {path: /ready, port: 5680}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 43200}
+        # A node gets traffic once it has caught up, or serves its stored state because no member can. It keeps it without a quorum, so that the webhooks still answer.
+        startupProbe: {httpGet: {path: "/ready?stale", port: 5680}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 43200}
         readinessProbe: {httpGet: {path: /healthy, port: 5680}, periodSeconds: 5, timeoutSeconds: 5}
         livenessProbe: {httpGet: {path: /healthy, port: 5680}, periodSeconds: 10, timeoutSeconds: 10, failureThreshold: 6}
         env:
@@ -133,9 +133,9 @@ spec:
         - {name: IKADA_STORE_KUBERNETES_SYSTEM_NAMESPACE, value: {{ quote .Release.Namespace }} }
         - {name: IKADA_RUNTIME_KUBERNETES_CONTROL_PLANE_SERVICE_NAME, value: {{ quote $cp.service.name }} }
         - {name: IKADA_RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE, value: {{ include "ikada.image" (list $ "ikada-dp") | quote }} }
-        {{- with .Values.global.imagePullSecrets }}
+        {{- with .Values.dataPlane }}{{ with .imagePullSecrets }}
         - {name: IKADA_RUNTIME_KUBERNETES_INJECTOR_IMAGE_PULL_SECRETS, value: "{{ range $i, $name := . }}{{ if $i }},{{ end }}{{ $name }}{{ end }}"}
-        {{- end }}
+        {{- end }}{{ end }}
         {{- end }}
         {{- if $isTakeover }}
         {{ include "ikada.takeover.env" $ }}

@@ -29,6 +29,7 @@ webhooks:
   objectSelector:
     matchExpressions:
     - {key: kuma.io/sidecar-injection, operator: NotIn, values: [disabled, "false", "no"]}
+    {{- include "ikada.exceptions" $ }}
 - name: inject-by-pod.ikada.io
   {{ include "ikada.webhook" (list $ "/inject-sidecar") }}
   failurePolicy: Fail
@@ -41,6 +42,7 @@ webhooks:
   objectSelector:
     matchExpressions:
     - {key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}
+    {{- include "ikada.exceptions" $ }}
 - name: inject-zone-proxy.ikada.io
   {{ include "ikada.webhook" (list $ "/inject-sidecar") }}
   failurePolicy: Fail

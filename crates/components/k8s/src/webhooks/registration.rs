@@ -14,6 +14,7 @@ use crate::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_k8s_annotations::{GATEWAY, INJECTED, INJECTION, MESH, ZONE_PROXY_TYPE};
 use ikada_k8s_resources::{Metadata, lenient, metadata::set_annotation};
+use ikada_model::Labels;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -47,7 +48,13 @@ const COLLECTORS: [&str; 3] = [
 ];
 
 /// The webhooks of a control plane at `url`, whose own writes are not reviewed.
-fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>) -> Vec<Value> {
+fn webhooks(
+    collection: Collection,
+    url: &str,
+    system: &str,
+    user: Option<&str>,
+    exceptions: &Labels,
+) -> Vec<Value> {
     let label = |key: &str, operator: &str, values: &[&str]| {
         json!({
             "key": key,
@@ -65,6 +72,13 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
     let on = label(INJECTION.key, "In", &["enabled", "true"]);
     let off = label(INJECTION.key, "NotIn", &["enabled", "true"]);
     let not_disabled = label(INJECTION.key, "NotIn", &["disabled", "false", "no"]);
+    let not_excepted: Vec<Value> = exceptions
+        .iter()
+        .map(|(key, value)| match value.as_str() {
+            "*" => json!({"key": key, "operator": "DoesNotExist"}),
+            value => label(key, "NotIn", &[value]),
+        })
+        .collect();
     let unreviewed: Vec<String> = user
         .iter()
         .chain(&COLLECTORS)
@@ -110,6 +124,8 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
     let all = &["CREATE", "UPDATE", "DELETE"];
     if collection == MUTATING {
         let zone_proxy = [&on, &exists(MESH.key), &exists(ZONE_PROXY_TYPE.key)];
+        let by_namespace = Vec::from_iter([&not_disabled].into_iter().chain(&not_excepted));
+        let by_pod = Vec::from_iter([&on].into_iter().chain(&not_excepted));
         return vec![
             hook(
                 "defaults",
@@ -124,7 +140,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
                 Webhook::Inject,
                 create,
                 &[&on, &not_system],
-                &[&not_disabled],
+                &by_namespace,
                 None,
             ),
             hook(
@@ -132,7 +148,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
                 Webhook::Inject,
                 create,
                 &[&exists(INJECTION.key), &off, &not_system],
-                &[&on],
+                &by_pod,
                 None,
             ),
             hook(
@@ -226,6 +242,7 @@ async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiErro
             url,
             &settings.system_namespace,
             user.as_deref(),
+            leader.runtime.injection.exceptions(),
         ));
         // The API server adds defaults and some clouds add selectors, so the digest tells whether
         // these are the current rules.

@@ -112,7 +112,7 @@ async fn the_webhook_warns_of_tags_that_any_namespace_can_choose() {
 
 #[tokio::test]
 async fn the_example_allows_one_identity_of_its_namespace_without_a_warning() {
-    let permission = include_str!("../../../../../deploy/kubernetes/example.yaml")
+    let permission = include_str!("../../../../../deploy/kubernetes/shop.yaml")
         .split("---\n")
         .map(|document| yaml::parse(document).unwrap())
         .find(|object| object["kind"] == "MeshTrafficPermission")

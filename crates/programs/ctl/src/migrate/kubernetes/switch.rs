@@ -387,7 +387,7 @@ impl ZoneSwitch<'_> {
              to continue. To look for the cause:\n  \
              kubectl -n {namespace} exec {STATEFUL_SET}-0 -- ikadactl check\n\
              To go back, unless a new Pod dials Ikada's name (see \"Go back\" in the manual), \
-             run these:\n  \
+             run these. Ikada's volumes stay.\n  \
              helm uninstall {} -n {namespace} --wait\n  \
              kubectl -n {namespace} set selector service/{} {}\n  \
              kubectl -n {namespace} scale deployment/{} --replicas={replicas}",
