@@ -21,7 +21,7 @@ use crate::{
 use ikada_model::{Key, Kind, Resource, ident, labels};
 use ikada_world::World;
 use ikada_zone_state::{
-    holds::{Authority, HoldReason},
+    holds::{Authority, HoldReason, OWN_RESOURCES},
     zones::{self, Peer},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +32,8 @@ pub(crate) const CHOOSE: &str = "Compare both with `ikadactl zone diff --global 
                                  restore-global --global GLOBAL`, or take that of the global with \
                                  `ikadactl zone confirm`";
 const KEEPS_OWN: &str = "the zone had these resources before it joined, and the global lacks them. \
-                         Apply them on the global, or delete them with `ikadactl zone confirm` in \
-                         the zone";
+                         `ikadactl zone join` moves them there, and `ikadactl zone confirm` \
+                         deletes them";
 /// Zones that are remembered as synced: more than a global takes.
 const MAX_ZONES: usize = 10_000;
 
@@ -94,9 +94,7 @@ pub(crate) struct Hold {
     /// All that the sender had at the start has come.
     is_complete: bool,
     reason: Option<HoldReason>,
-    /// The join has asked to delete the zone's own resources that the global lacks.
-    deletes_missing: bool,
-    /// Some of those wait.
+    /// See [`Peer::keeps_own`].
     keeps_own: bool,
     /// Zones that had synced with the global when the stream began.
     offered: BTreeSet<String>,
@@ -147,7 +145,6 @@ impl Hold {
             is_judged: false,
             is_complete: false,
             reason: None,
-            deletes_missing: false,
             keeps_own: false,
             offered,
             synced,
@@ -198,7 +195,7 @@ impl Hold {
 
     /// Begins a review: gives the record with the verdict about the sender.
     pub fn judge(&mut self, world: &World, known: &Peer, record: &Key) -> Peer {
-        self.deletes_missing = known.deletes_missing;
+        self.keeps_own = known.keeps_own && !(known.confirmed && self.is_complete);
         let mut next = known.clone();
         let Some(source) = &self.source else {
             return next;
@@ -256,9 +253,12 @@ impl Hold {
         // A Kuma does not tell of a restore. But it deletes no mesh in which it knows proxies.
         let is_in_use = |mesh: &Key| world.list_in(Kind::Dataplane, &mesh.name).next().is_some();
         let lacks_mesh = || {
-            self.waiting
-                .iter()
-                .any(|(key, item)| key.kind == Kind::Mesh && item.is_none() && is_in_use(key))
+            self.waiting.iter().any(|(key, item)| {
+                key.kind == Kind::Mesh
+                    && item.is_none()
+                    && is_in_use(key)
+                    && !self.keeps(world, key, None)
+            })
         };
         if source.cluster.is_empty() && !is_first && was_frozen.is_none() && lacks_mesh() {
             next.hold = Some(HoldReason::Incomplete);
@@ -281,9 +281,9 @@ impl Hold {
     }
 
     fn keeps(&self, world: &World, key: &Key, item: Option<&Item>) -> bool {
-        item.is_none()
-            && self.reason == Some(HoldReason::AwaitingZones)
-            && !self.deletes_missing
+        self.keeps_own
+            && item.is_none()
+            && authority(world, key, item) == Authority::Global
             && is_left_behind(world, key)
     }
 
@@ -334,15 +334,21 @@ impl Hold {
             .extract_if(.., |key, item| !waits(key, item))
             .collect();
         if self.is_complete {
-            let differs = |(key, item): (&Key, &Option<Item>)| {
+            // What is kept may stay for good, so it does not prolong the hold of other changes.
+            let (kept, held): (Vec<_>, Vec<_>) = waiting
+                .iter()
+                .partition(|(key, item)| self.keeps(world, key, item.as_ref()));
+            let differs = |(key, item): &(&Key, &Option<Item>)| {
                 authority(world, key, item.as_ref()) == Authority::Global
             };
-            if waiting.is_empty() {
+            if held.is_empty() {
                 self.reason = None;
-            } else if self.is_frozen() && !waiting.iter().any(differs) {
+            } else if self.is_frozen() && !held.iter().any(differs) {
                 self.reason = Some(HoldReason::AwaitingZones);
             }
-            self.keeps_own = !self.is_frozen() && waiting.iter().any(differs);
+
+            self.keeps_own = !kept.is_empty();
+            record.keeps_own = self.keeps_own;
             record.hold = self.reason;
             record.confirmed = false;
         }
@@ -378,7 +384,12 @@ impl Hold {
     }
 
     pub fn report(&self, exists: impl Fn(&Key) -> bool) -> Option<Held> {
-        let reason = self.reason.filter(|_| self.is_complete)?;
+        let (reason, cause) = match self.reason {
+            _ if !self.is_complete => return None,
+            Some(reason) => (reason.to_string(), reason.code()),
+            None if self.keeps_own => (KEEPS_OWN.to_owned(), OWN_RESOURCES),
+            None => return None,
+        };
         let example = |(key, item): (&Key, &Option<Item>)| match item {
             None => format!("{key} (would be deleted)"),
             Some(_) if exists(key) => format!("{key} (would be replaced)"),
@@ -386,14 +397,10 @@ impl Hold {
         };
         Some(Held {
             count: self.waiting.len() as u64,
-            reason: if self.keeps_own && self.direction == Direction::ToZone {
-                KEEPS_OWN.to_owned()
-            } else {
-                reason.to_string()
-            },
+            reason,
             examples: self.waiting.iter().take(EXAMPLES).map(example).collect(),
             frozen: self.is_frozen(),
-            cause: reason.code().to_owned(),
+            cause: cause.to_owned(),
         })
     }
 }

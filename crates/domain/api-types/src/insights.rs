@@ -233,7 +233,7 @@ pub struct HeldChanges {
     /// The zone takes no meshes, keys or policies from the global.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub frozen: Option<bool>,
-    /// `restored`, `staleDisk`, `incomplete`, `awaitingZones` or `nameClaimed`.
+    /// `restored`, `staleDisk`, `incomplete`, `awaitingZones`, `ownResources` or `nameClaimed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// The cluster that asks for the zone's name.

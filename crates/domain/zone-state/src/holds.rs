@@ -87,6 +87,9 @@ pub(crate) mod stored {
     }
 }
 
+/// `cause` of `sync.held` while a zone keeps what it had before it joined, and nothing else waits.
+pub const OWN_RESOURCES: &str = "ownResources";
+
 /// `cause` of `sync.held` on a global while a cluster asks for the name of a zone that is offline.
 pub const NAME_CLAIMED: &str = "nameClaimed";
 

@@ -68,9 +68,9 @@ pub struct Peer {
     pub hold: Option<HoldReason>,
     /// An operator has said that it is right as it is.
     pub confirmed: bool,
-    /// Of a global: the join has asked to delete the zone's own resources that the global lacks.
+    /// Of a global: what the zone had before it joined is not deleted if the global lacks it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub deletes_missing: bool,
+    pub keeps_own: bool,
 }
 
 /// Whose data this is. A backup takes the record along, and so a restored cluster finds the id of
@@ -320,15 +320,15 @@ fn decide(membership: &Membership) -> Vec<Op> {
     ]
 }
 
-/// Makes a zone a member. Its meshes, and its resources of the global's other kinds, stay if the
-/// global lacks them, until an operator confirms their deletion.
+/// Makes a zone a member. Its first sync deletes the meshes, and the resources of the other kinds
+/// of the global alone, that the global lacks.
 pub fn join(access: GlobalAccess) -> Vec<Op> {
     decide(&Membership::Joined(access))
 }
 
 /// [`join`], after which the zone takes nothing of another global than the one with this
 /// `kuma-cluster-id`. A member of that very global gets a new link and keeps its record, by which
-/// it notices a restore. With `deletes_missing`, the deletions need no confirmation.
+/// it notices a restore. Without `deletes_missing`, the deletions wait for [`confirm`].
 pub fn join_deployment(
     world: &World,
     access: GlobalAccess,
@@ -343,7 +343,7 @@ pub fn join_deployment(
                 session: String::new(),
                 heard_by: String::new(),
                 incarnation: None,
-                deletes_missing,
+                keeps_own: !deletes_missing,
                 ..known
             };
             vec![
@@ -356,7 +356,7 @@ pub fn join_deployment(
             .into_iter()
             .chain([Peer {
                 deployment,
-                deletes_missing,
+                keeps_own: !deletes_missing,
                 ..Peer::default()
             }
             .write(&World::empty(), None)])
@@ -372,8 +372,8 @@ pub fn leave() -> Vec<Op> {
 /// Says that the other side is right as it is: what it lacks is deleted here. `None`: nothing waits
 /// for that.
 pub fn confirm(world: &World, zone: Option<&str>) -> Option<Op> {
-    let peer =
-        Peer::read(world, zone).filter(|peer| peer.hold.is_some() || !peer.stranger.is_empty())?;
+    let waits = |peer: &Peer| peer.hold.is_some() || peer.keeps_own || !peer.stranger.is_empty();
+    let peer = Peer::read(world, zone).filter(waits)?;
     Some(
         Peer {
             confirmed: true,

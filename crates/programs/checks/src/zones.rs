@@ -143,7 +143,11 @@ fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> 
                 "{state}: {}",
                 held["reason"].as_str().unwrap_or("no reason is known")
             ),
-            resolve,
+            if held["cause"] == ikada_zone_state::holds::OWN_RESOURCES {
+                "Run one of these in the zone. `ikadactl zone status` lists the resources."
+            } else {
+                resolve
+            },
         );
     }
     if let Some(why) = sync["withheld"].as_str() {

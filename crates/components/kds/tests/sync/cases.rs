@@ -222,9 +222,21 @@ fn a_join_keeps_what_the_global_lacks_until_an_operator_confirms() {
         let mesh = |name: &str| json!({"type": "Mesh", "name": name});
         zone.put([mesh("own"), external("forgotten"), external("moved")]);
         global.put([external("moved"), policy("new", 1)]);
-        zone.apply(zones::join(GlobalAccess::default()));
-
+        let access = GlobalAccess::default();
+        zone.apply(zones::join_deployment(
+            &zone.world,
+            access,
+            String::new(),
+            false,
+        ));
+        let mut west = Site::new("west");
+        west.put([service("web", 80)]);
+        Stream::open(protocol, &mut west, &mut global);
         Stream::open(protocol, &mut global, &mut zone);
+        assert_eq!(zone.names(Kind::MeshService), ["web"]);
+
+        // What is kept does not hold back the deletion of another zone.
+        global.delete(Kind::Zone, "west");
         let mut stream = Stream::open(protocol, &mut global, &mut zone);
         let held = stream.receiver.report().held.unwrap();
         assert_eq!(held.count, 2, "{held:?}");
@@ -232,6 +244,7 @@ fn a_join_keeps_what_the_global_lacks_until_an_operator_confirms() {
         assert_eq!(zone.names(Kind::Mesh), ["default", "own"]);
         assert_eq!(zone.names(Kind::ExternalService), ["forgotten", "moved"]);
         assert_eq!(zone.names(Kind::MeshTimeout), ["new"]);
+        assert!(zone.names(Kind::MeshService).is_empty());
 
         zone.apply(Vec::from_iter(zones::confirm(&zone.world, None)));
         stream.settle(&mut global, &mut zone).unwrap();
