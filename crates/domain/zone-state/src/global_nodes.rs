@@ -4,7 +4,7 @@
 //! A CA is identified by its key, which a renewal keeps.
 
 use crate::zones::{self, GlobalAccess, Membership, put_record, read_record};
-use ikada_model::{Key, Kind};
+use ikada_model::{JsonExt, Key, Kind};
 use ikada_pki::{certificate_fingerprint, certificate_pem, certificates_der};
 use ikada_world::{Op, Put, World};
 use serde::{Deserialize, Serialize};
@@ -146,14 +146,22 @@ pub fn trusted_cas(world: &World, bundle: &str) -> CaIds {
     cas
 }
 
-/// The last report of a zone. Kuma and zones of 0.5.0 send none.
+/// The last report of a zone. Kuma and 0.5.0 send none, so there is none either if one side of the
+/// zone's last connection has run them.
 pub fn report(global: &World, zone: &str) -> Option<ZoneReport> {
+    let insight = global.find(Kind::ZoneInsight, "", zone);
+    let last = insight.and_then(|it| it.spec.value()["subscriptions"].items().last());
+    let tag = last.map(|subscription| subscription["version"]["kumaCp"]["gitTag"].text());
+    if tag.is_some_and(|tag| !tag.starts_with("ikada-")) {
+        return None;
+    }
+
     read_record(global, &report_key(zone))
 }
 
 /// Stores the report of a zone. Returns `None` if it is stored already.
 pub fn write_report(global: &World, zone: &str, new: &ZoneReport) -> Option<Op> {
-    if report(global, zone).as_ref() == Some(new) {
+    if read_record(global, &report_key(zone)).as_ref() == Some(new) {
         return None;
     }
 
@@ -296,5 +304,12 @@ mod tests {
             assert_eq!(may_reject(&global, "east", &new), rejects_new);
             assert_eq!(still_trusts(&global, "east", &old), trusts_old);
         }
+
+        // The zone goes back to a release that sends no report.
+        let insight = serde_json::json!({"subscriptions": [{"id": "later"}]});
+        let key = Key::new(Kind::ZoneInsight, "", "east");
+        let insight = Put::new(key, Labels::new(), Json::from(insight));
+        apply(&mut global, [Op::Put(insight)]);
+        assert_eq!(report(&global, "east"), None);
     }
 }

@@ -31,7 +31,7 @@ use std::{
 use tokio::{
     net::lookup_host,
     sync::{mpsc, watch},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tonic::Code;
 
@@ -40,6 +40,8 @@ const MAX_ADDRESS_BYTES: usize = 300;
 const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 const CA_ID_BYTES: usize = 64;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// A lookup may have failed, so a zone that has not found its node repeats them.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a zone reads its CA file again, and retries a write or the stream.
 const RECHECK: Duration = Duration::from_secs(5);
 
@@ -211,22 +213,18 @@ impl NodeLearner<'_> {
         let nodes: GlobalNodes = receive(messages).await?;
         self.renewal_key.store(nodes.token_key, Ordering::Relaxed);
 
-        let mut addresses = usable(nodes.addresses);
-        if !self.dials_nodes(&addresses).await? {
-            addresses.clear();
-        }
-
         Ok(Announcement {
-            addresses,
+            addresses: usable(nodes.addresses),
             ca_pem: nodes.ca_pem,
         })
     }
 
-    /// Whether this connection or an earlier one has gone directly to a node.
-    async fn dials_nodes(&self, nodes: &BTreeSet<String>) -> Result<bool, LinkError> {
+    /// Whether this connection goes directly to a node. That may be one which has just been removed.
+    async fn dials_node(&self, announced: &BTreeSet<String>) -> Result<bool, LinkError> {
         let world = self.node.options.store.world();
-        let learned = global_nodes::learned_addresses(&world, &self.access()?.addresses);
-        if !learned.is_empty() || nodes.contains(&*self.connection.address) {
+        let mut nodes = global_nodes::learned_addresses(&world, &self.access()?.addresses);
+        nodes.extend(announced.iter().cloned());
+        if nodes.contains(&*self.connection.address) {
             return Ok(true);
         }
 
@@ -240,8 +238,18 @@ impl NodeLearner<'_> {
         acks: &mpsc::Sender<Bytes>,
     ) -> Result<Infallible, LinkError> {
         let mut acked = None;
+        let mut is_direct = false;
+        let mut next_lookup = Instant::now();
         loop {
-            let announcement = announcements.borrow_and_update().clone();
+            let mut announcement = announcements.borrow_and_update().clone();
+            if !is_direct && Instant::now() >= next_lookup {
+                is_direct = self.dials_node(&announcement.addresses).await?;
+                next_lookup = Instant::now() + LOOKUP_INTERVAL;
+            }
+            if !is_direct {
+                announcement.addresses.clear();
+            }
+
             let ack = if self.connection.is_verified {
                 self.store(&announcement).await?
             } else {

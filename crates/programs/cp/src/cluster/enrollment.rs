@@ -15,7 +15,7 @@ use ikada_model::{JsonExt, Kind, Mode};
 use ikada_pki::token::{KeyScope, SigningKey, ZoneClaims, issue, unverified_claims};
 use ikada_proxies::{EnrollmentError, Proxies};
 use ikada_world::{Replicator, secrets};
-use ikada_zone_state::{CLUSTER_ID, global_nodes};
+use ikada_zone_state::{CLUSTER_ID, global_nodes, zone_online};
 use serde_json::json;
 use std::{
     sync::Arc,
@@ -174,7 +174,10 @@ impl Enrollments {
         }
 
         let world = self.cluster.store().world();
-        let follows = |zone| global_nodes::report(&world, zone).is_some_and(|it| it.follows_nodes);
+        let follows = |zone| {
+            let report = global_nodes::report(&world, zone);
+            zone_online(&world, zone) && report.is_some_and(|it| it.follows_nodes)
+        };
         let zones = world.list(Kind::Zone).map(|zone| zone.name());
         let left_out: Vec<String> = zones
             .filter(|zone| !follows(zone))
@@ -183,7 +186,7 @@ impl Enrollments {
 
         (!left_out.is_empty()).then(|| {
             format!(
-                "these zones will not learn the address of the new node: {}. If one dials a load \
+                "these zones are offline, or will not learn the address of the new node: {}. If one dials a load \
                  balancer or a forwarded port, let that lead to the node too. Otherwise, after the \
                  node has joined, run `ikadactl enroll --zone NAME` here and `ikada-cp init TOKEN` \
                  in the zone, or add the node to its multizone.zone.globalAddress",
