@@ -84,13 +84,18 @@ impl Directory {
 
     /// Writes the CA where proxies' machines get it from, unless it is there.
     pub fn publish(&self, ca_pem: &str) -> Result<()> {
-        // The operator is putting a certificate here, which the next start uses.
-        if self.read(SHOWN, "key")?.is_some() {
-            let key = self.path(SHOWN, "key");
-            tracing::warn!(key = %key.display(), "the CA is not written beside an operator's key");
+        let present = self.read(SHOWN, "crt")?.unwrap_or_default();
+        let chain = ikada_pki::parse_chain(&present).unwrap_or_default();
+        // The operator is putting a pair here, which the next start uses.
+        if self.read(SHOWN, "key")?.is_some() || chain.iter().any(|it| !it.is_ca) {
+            tracing::warn!(
+                directory = %self.0.display(),
+                "kuma-cp.crt is not the node's CA while a certificate or key of yours is there: \
+                 restart the node to use that pair, or delete both files"
+            );
             return Ok(());
         }
-        if self.read(SHOWN, "crt")?.as_deref() == Some(ca_pem) {
+        if present == ca_pem {
             return Ok(());
         }
 
@@ -139,19 +144,28 @@ impl Directory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_pki::{Ca, server_ca};
+    use std::time::{Duration, SystemTime};
 
     #[test]
     fn a_pair_that_the_operator_adds_while_the_node_runs_stays() {
         let tmp = tempfile::tempdir().unwrap();
         let directory = Directory(tmp.path().to_owned());
         directory.publish("the CA").unwrap();
-        fs::write(directory.path(SHOWN, "crt"), "their certificate").unwrap();
-        fs::write(directory.path(SHOWN, "key"), "their key").unwrap();
+        let now = SystemTime::now();
+        let ca = Ca::from_pair(&server_ca("theirs", now).unwrap()).unwrap();
+        let life = Duration::from_secs(3600);
+        let theirs = ca
+            .server_certificate(&["cp".to_owned()], &[], life, now)
+            .unwrap();
 
-        directory.publish("the CA").unwrap();
+        for (kind, text) in [("crt", &theirs.cert_pem), ("key", &theirs.key_pem)] {
+            fs::write(directory.path(SHOWN, kind), text).unwrap();
+            directory.publish("the CA").unwrap();
+        }
 
         let pair = directory.pair(SHOWN).unwrap().unwrap();
-        assert_eq!(pair.cert_pem, "their certificate");
-        assert_eq!(pair.key_pem, "their key");
+        assert_eq!(pair.cert_pem, theirs.cert_pem);
+        assert_eq!(pair.key_pem, theirs.key_pem);
     }
 }
