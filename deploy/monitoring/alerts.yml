@@ -345,7 +345,7 @@ groups:
   - name: ikada-zones
     rules:
       - alert: IkadaZoneDisconnected
-        expr: min by (zone_name) (max by (zone, zone_name) (ikada_zone_connected{job="kuma-control-plane"})) == 0
+        expr: min by (zone_name) (max by (zone, zone_name) (ikada_zone_connected{job="kuma-control-plane"})) == 0 unless on (zone_name) ikada_zone_disabled{job="kuma-control-plane"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:

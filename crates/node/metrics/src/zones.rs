@@ -22,6 +22,7 @@ const UNSYNCED: [(&str, &str); 3] = [
 #[derive(Default)]
 pub struct ZoneMetrics {
     connected: Family<[(&'static str, String); 1], Gauge>,
+    disabled: Family<[(&'static str, String); 1], Gauge>,
     disconnected_at: Family<[(&'static str, String); 1], Gauge>,
     frozen: Family<[(&'static str, String); 1], Gauge>,
     unsynced: Family<[(&'static str, String); 2], Gauge>,
@@ -32,9 +33,13 @@ impl ZoneMetrics {
         let m = ZoneMetrics::default();
         registry.register(
             "ikada_zone_connected",
-            "1 while the zone has a KDS connection to its global, otherwise 0. Absent if it is \
-             disabled and offline",
+            "1 while the zone has a KDS connection to its global, otherwise 0",
             m.connected.clone(),
+        );
+        registry.register(
+            "ikada_zone_disabled",
+            "On a global: 1 while the Zone is disabled, otherwise 0",
+            m.disabled.clone(),
         );
         registry.register(
             "ikada_zone_disconnect_timestamp_seconds",
@@ -69,17 +74,21 @@ impl ZoneMetrics {
             Mode::Zone { .. } => Vec::new(),
         };
         self.connected.clear();
+        self.disabled.clear();
         self.disconnected_at.clear();
         self.frozen.clear();
         self.unsynced.clear();
         for name in names {
             let health = ZoneHealth::of(world, name);
             let zone = [("zone_name", name.to_owned())];
-            let is_connected = has_quorum && health.is_connected;
-            // A disabled zone may be switched off, and nobody is to be paged for that.
+            self.connected
+                .get_or_create(&zone)
+                .set((has_quorum && health.is_connected).into());
             let stored = world.find(Kind::Zone, "", name);
-            if is_connected || !stored.is_some_and(|stored| is_disabled(stored)) {
-                self.connected.get_or_create(&zone).set(is_connected.into());
+            if let (Mode::Global, Some(stored)) = (mode, stored) {
+                self.disabled
+                    .get_or_create(&zone)
+                    .set(is_disabled(stored).into());
             }
             self.frozen
                 .get_or_create(&zone)
@@ -109,7 +118,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_disabled_zone_does_not_count_as_disconnected() {
+    fn a_disabled_zone_can_be_told_from_a_lost_one() {
         let mut world = World::empty();
         for (name, enabled) in [("drained", false), ("lost", true)] {
             let zone = json!({"type": "Zone", "name": name, "enabled": enabled});
@@ -122,8 +131,7 @@ mod tests {
 
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
-        let is_series = |line: &&str| line.starts_with("ikada_zone_connected");
-        let series: Vec<&str> = text.lines().filter(is_series).collect();
-        assert_eq!(series, [r#"ikada_zone_connected{zone_name="lost"} 0"#]);
+        assert!(text.contains(r#"ikada_zone_disabled{zone_name="drained"} 1"#));
+        assert!(text.contains(r#"ikada_zone_disabled{zone_name="lost"} 0"#));
     }
 }
