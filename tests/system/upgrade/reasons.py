@@ -78,6 +78,9 @@ REASONS = {
             r'\[\{[^{]+"a client that is allowed now may be denied"\}\] -> absent'
         ),
     ),
+    "An insight says which keys its proxy depends on": (
+        rf"{INSIGHT}/metadata/ikada\.keys: absent -> .+",
+    ),
     "A zone announces that it knows last resorts": (
         rf'{INSIGHT}/sync/capabilities/\d+: absent -> "xds:LastResorts"',
     ),
