@@ -24,7 +24,7 @@ from . import example
 from .chart import CHART
 from .helm_zone import NAME, ONE_MEMBER, Release
 from .images import EXAMPLE_IMAGE
-from .objects import CORE, INJECTED, KUMA, SYSTEM, add_namespace, custom, pods_of
+from .objects import CORE, INJECTED, KUMA, SYSTEM, add_namespace, add_service, custom, pods_of
 
 pytestmark = pytest.mark.sandbox
 
@@ -60,6 +60,12 @@ def kill_sidecar(api: ApiClient, app: str) -> None:
         os.kill(int(pid), signal.SIGKILL)
 
 
+def report() -> str:
+    """What `ikadactl check` prints, in one line."""
+    command = f"kubectl -n {SYSTEM} exec {NAME}-0 -- ikadactl check"
+    return " ".join(attempt(*command.split()).stdout.split())
+
+
 def stored(release: Release, *arguments: str) -> Json:
     return dict(json.loads(release.ctl("get", *arguments, "-ojson")))
 
@@ -75,6 +81,7 @@ class TestProduction:
         example.wait_until_ready(api)
 
         check_calls_between_pods()
+        wait_until(lambda: "allow-mesh" not in report() and "production" not in report())
 
     def test_a_caller_without_a_sidecar_is_rejected(self, kubernetes, api):
         add_namespace(api, "outside")
@@ -113,11 +120,7 @@ class TestProduction:
         assert "ikada.io/" not in str(api.get(f"{KUMA}/meshes/second")["metadata"].get("labels"))
         api.delete(f"{KUMA}/meshes/second")
 
-    def test_check_names_a_service_that_evades_the_mesh(self, kubernetes, api, release):
-        def report() -> str:
-            command = f"kubectl -n {SYSTEM} exec {NAME}-0 -- ikadactl check"
-            return " ".join(attempt(*command.split()).stdout.split())
-
+    def test_check_names_a_service_that_evades_the_mesh(self, kubernetes, api):
         kubernetes.kubectl("label", "namespace", "outside", "kuma.io/sidecar-injection=disabled")
         kubernetes.kubectl("-n", "outside", "label", "pod/caller", "app=bare")
         spec = {"selector": {"app": "bare"}, "ports": [{"port": 80}]}
@@ -126,6 +129,14 @@ class TestProduction:
 
         wait_until(lambda: "kuma.io/ignore: service/bare in outside" in report(), interval=2)
         api.delete(f"{CORE}/namespaces/outside/services/bare")
+
+    def test_check_reports_a_service_without_pods_once(self, api):
+        add_service(api, "shop", "idle")
+
+        wait_until(lambda: "Scale its workload up" in report(), interval=2)
+
+        assert report().count("idle.shop") == 1
+        api.delete(f"{CORE}/namespaces/shop/services/idle")
 
     def test_a_restarted_sidecar_serves_without_a_control_plane(self, api, release):
         release.uninstall()
