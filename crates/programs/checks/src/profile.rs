@@ -92,7 +92,11 @@ fn missing_in_mesh(world: &World, resource: &Resource, mesh: &Mesh) -> Vec<Strin
     let mut missing = Vec::new();
     match mesh.enabled_backend() {
         None if world.has_any(Kind::MeshIdentity, resource.name()) => {}
-        None => missing.push("mtls, so its calls are not encrypted".to_owned()),
+        None => missing.push(
+            "mtls, so its calls are not encrypted (first write the MeshTrafficPermissions that \
+             allow them)"
+                .to_owned(),
+        ),
         Some(backend) => {
             if backend.mode == TlsMode::Permissive {
                 missing.push("`mode: STRICT` in its mtls backend".to_owned());
