@@ -1,19 +1,38 @@
 #!/bin/sh
-# These are the files of `init`, `join` and this package. All others are the operator's, such as keys and cp.d.
+# Only what `init`, `join`, the node and this package created goes, as with `ikada-cp leave`. Keys and cp.d are the operator's.
+if [ -f /etc/ikada/cp.env ]; then
+  sed -i -E '/^IKADA_RAFT_(ADVERTISE|JOIN_TOKEN)=/d' /etc/ikada/cp.env
+fi
+# These would tie a new node to the old cluster, and may have the operator's settings.
+for file in /etc/ikada/cp.yaml /etc/ikada/cp.env; do
+  if [ -s "$file" ]; then
+    mv --backup=numbered "$file" "$file.saved"
+  fi
+done
 for file in cp.yaml cp.env zone-token.sha256 init-unfinished restored-from ikada-cp.enabled; do
   rm -f "/etc/ikada/$file"
 done
-# A directory that is a mount point is emptied, and stays.
-rm -rf /var/lib/ikada-cp /var/lib/private/ikada-cp || true
-rmdir /etc/ikada/cp.d 2> /dev/null || true
-rmdir /etc/ikada /var/backups/ikada /var/log/ikada-cp 2> /dev/null || true
+
+for data in /var/lib/ikada-cp /var/lib/private/ikada-cp; do
+  for name in IDENTITY LOCK MAKING kubernetes-keys.json log peer snapshots state tls; do
+    rm -rf "${data:?}/$name" "${data:?}/$name.tmp"
+  done
+  rm -rf "$data"/before-recovery-*
+done
+rmdir /etc/ikada/cp.d /var/lib/private/ikada-cp /var/log/private/ikada-cp 2> /dev/null || true
+# systemd may have linked these to the private directories.
+for link in /var/lib/ikada-cp /var/log/ikada-cp; do
+  if [ -L "$link" ] && [ ! -e "$link" ]; then
+    rm "$link"
+  fi
+done
+rmdir /etc/ikada /var/lib/ikada-cp /var/log/ikada-cp /var/backups/ikada 2> /dev/null || true
 
 if [ -d /var/backups/ikada ]; then
   echo "The backups in /var/backups/ikada stay. They hold the private keys of the meshes."
 fi
-if [ -d /var/log/ikada-cp ]; then
-  echo "The logs in /var/log/ikada-cp stay."
-fi
-if [ -d /etc/ikada ]; then
-  echo "Your own files in /etc/ikada stay, such as encryption keys."
-fi
+for kept in /etc/ikada /var/lib/ikada-cp /var/log/ikada-cp; do
+  if [ -d "$kept" ]; then
+    echo "$kept stays, because it may have your own data, such as encryption keys or the audit log."
+  fi
+done

@@ -1,13 +1,19 @@
 #!/bin/sh
 # Only the files of `join` go. `ikada-dp leave` recognizes them in the same way.
+own='^# .ikada-dp join. wrote this file'
+redirect=/etc/ikada/redirect.yaml
 for variables in /etc/ikada/dp/*.env; do
   proxy=${variables%.env}
   if grep -qsxF "KUMA_CONTROL_PLANE_CA_CERT_FILE=$proxy.ca.pem" "$variables" && grep -q '^IKADA_CONTROL_PLANE_FOLLOW_NODES=' "$variables"; then
+    # The exclusions of an earlier release's file, or of the operator's, must not reach the next join.
+    if grep -q '=/etc/ikada/redirect.yaml$' "$variables" && [ -f "$redirect" ] && ! grep -q "$own" "$redirect"; then
+      mv --backup=numbered "$redirect" "$redirect.saved"
+    fi
     rm -f "$proxy.token" "$proxy.redis" "$proxy.ca.pem" "$proxy.yaml.orig" "$proxy.yaml" "$variables"
   fi
 done
-for file in /etc/ikada/redirect.yaml /etc/systemd/system/*.d/ikada-dp-*.conf; do
-  if grep -qs '^# .ikada-dp join. wrote this file' "$file"; then
+for file in "$redirect" /etc/systemd/system/*.d/ikada-dp-*.conf; do
+  if grep -qs "$own" "$file"; then
     rm -f "$file"
     rmdir "${file%/*}" 2> /dev/null || true
   fi
@@ -23,7 +29,7 @@ if [ -L /var/log/ikada-dp ] && [ ! -e /var/log/ikada-dp ]; then
 fi
 rmdir /var/log/ikada-dp 2> /dev/null || true
 
-for kept in /etc/ikada/dp /etc/ikada/redirect.yaml /var/log/ikada-dp; do
+for kept in /etc/ikada/dp "$redirect" "$redirect.saved" /var/log/ikada-dp; do
   if [ -e "$kept" ]; then
     echo "$kept stays, because it may have your own data."
   fi
