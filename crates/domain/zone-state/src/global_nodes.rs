@@ -24,8 +24,8 @@ struct LearnedNodes {
     /// may be those of another global.
     configured: BTreeSet<String>,
     addresses: BTreeSet<String>,
-    /// The CAs that the global has ever announced. A zone may trust others too.
-    cas: CaIds,
+    /// The CAs that the global has ever announced, oldest first. A zone may trust others too.
+    cas: Vec<String>,
 }
 
 impl LearnedNodes {
@@ -84,19 +84,37 @@ pub fn learned_addresses(world: &World, configured: &[String]) -> BTreeSet<Strin
     }
 }
 
-/// Replaces the global's CAs in a bundle, and keeps all others. Returns `None` if nothing changes.
-/// A zone that trusts no CA of the global, such as one behind a proxy that ends TLS, gains none.
-fn replace_cas(bundle: &str, former: &CaIds, announced: &str) -> Option<String> {
+/// Adds the CAs of an announcement, which lists them oldest first, to those that are known.
+fn in_order_of_age(mut known: Vec<String>, announced: &str) -> Vec<String> {
+    let blocks = announced.split_inclusive("-----END CERTIFICATE-----");
+    let ids: Vec<String> = blocks.flat_map(|block| by_id(block).into_keys()).collect();
+
+    let mut position = known.len();
+    for id in ids.into_iter().rev() {
+        match known.iter().position(|other| *other == id) {
+            Some(found) => position = found,
+            None => known.insert(position, id),
+        }
+    }
+    known.drain(..known.len().saturating_sub(MAX_CAS));
+    known
+}
+
+/// Moves a bundle on to the announced CAs of the global, and keeps all others. Returns `None` if
+/// nothing changes. `known` has the global's CAs, oldest first.
+///
+/// It never goes back, because the announcement may come from a node that is behind. A zone that
+/// trusts no CA of the global, such as one behind a proxy that ends TLS, gains none.
+fn replace_cas(bundle: &str, known: &[String], announced: &str) -> Option<String> {
     let trusted = by_id(bundle);
     let announced = by_id(announced);
-    let is_of_global = |id: &String| former.contains(id) || announced.contains_key(id);
-    if announced.is_empty() || !trusted.keys().any(is_of_global) {
-        return None;
-    }
+    let oldest_trusted = known.iter().position(|id| trusted.contains_key(id))?;
+    let oldest_announced = known.iter().position(|id| announced.contains_key(id))?;
+    let withdrawn = &known[..oldest_trusted.max(oldest_announced)];
 
     let mut next = trusted.clone();
-    next.retain(|id, _| !is_of_global(id));
     next.extend(announced);
+    next.retain(|id, _| !withdrawn.contains(id));
 
     let is_changed = !next.keys().eq(trusted.keys());
     is_changed.then(|| next.into_values().collect())
@@ -113,20 +131,17 @@ pub fn learn(
     ca_pem: &str,
 ) -> Vec<Op> {
     let former = LearnedNodes::read(world);
+    let cas = in_order_of_age(former.cas.clone(), ca_pem);
     let mut ops = Vec::new();
 
     if let Some(Membership::Joined(access)) = zones::membership(world)
-        && let Some(ca_pem) = replace_cas(&access.ca_pem, &former.cas, ca_pem)
+        && let Some(ca_pem) = replace_cas(&access.ca_pem, &cas, ca_pem)
     {
         let membership = Membership::Joined(GlobalAccess { ca_pem, ..access });
         let put = put_record(world, zones::membership_key(), &membership);
         ops.push(Op::Put(put));
     }
 
-    let mut cas: CaIds = by_id(ca_pem).into_keys().collect();
-    if cas.union(&former.cas).count() <= MAX_CAS {
-        cas.extend(former.cas.iter().cloned());
-    }
     let learned = LearnedNodes {
         configured: configured.iter().cloned().collect(),
         addresses,
@@ -141,9 +156,8 @@ pub fn learn(
 /// The present and former CAs of the global that a zone has in this bundle.
 pub fn trusted_cas(world: &World, bundle: &str) -> CaIds {
     let trusted = by_id(bundle);
-    let mut cas = LearnedNodes::read(world).cas;
-    cas.retain(|id| trusted.contains_key(id));
-    cas
+    let known = LearnedNodes::read(world).cas.into_iter();
+    known.filter(|id| trusted.contains_key(id)).collect()
 }
 
 /// The last report of a zone. Kuma and 0.5.0 send none, so there is none either if one side of the
@@ -249,6 +263,23 @@ mod tests {
         assert_eq!(announce(&mut zone, ""), trusted);
         assert_eq!(announce(&mut zone, "no certificate"), trusted);
         assert_eq!(announce(&mut zone, &new), by_id(&format!("{new}{foreign}")));
+    }
+
+    #[test]
+    fn a_zone_does_not_follow_a_node_that_is_behind() {
+        let old = new_ca();
+        let new = new_ca();
+        let both = format!("{old}{new}");
+        let mut zone = joined_with(&old);
+        announce(&mut zone, &both);
+
+        assert_eq!(announce(&mut zone, &old), by_id(&both));
+        announce(&mut zone, &new);
+        assert_eq!(announce(&mut zone, &both), by_id(&new));
+
+        let mut joined_late = joined_with(&new);
+        announce(&mut joined_late, &new);
+        assert_eq!(announce(&mut joined_late, &both), by_id(&new));
     }
 
     #[test]
