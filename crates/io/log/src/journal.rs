@@ -31,7 +31,9 @@ fn prefix(line: &[u8]) -> &'static [u8] {
     };
 
     match level.unwrap_or_default() {
-        b"ERROR" | b"Error:" | b"error]" | b"critical]" => ERROR,
+        b"ERROR" | b"error]" | b"critical]" => ERROR,
+        // The programs give these to `print_error`.
+        b"Error:" | b"ikada-cp:" => ERROR,
         b"WARN" | b"warning]" => WARNING,
         b"DEBUG" | b"TRACE" | b"debug]" | b"trace]" => DEBUG,
         _ => b"",
@@ -95,6 +97,7 @@ mod tests {
             ("[2027-01-01 10:00:00.0][7][warning][main] text\n", "<4>"),
             ("[2027-01-01 10:00:00.0][7][info][main] [error]\n", ""),
             ("Error: cannot start\n", "<3>"),
+            ("ikada-cp: invalid settings\n", "<3>"),
             ("\n", ""),
         ] {
             assert_eq!(
