@@ -377,7 +377,8 @@ impl Node {
     async fn caught_up(&self, diagnostics: &Diagnostics) -> Result<()> {
         let mut ready = self.store.ready();
         let mut changes = self.store.watch_status();
-        let mut said = String::new();
+        let mut logged = tokio::time::Instant::now();
+        let mut pause = Duration::from_secs(1);
         loop {
             if *ready.borrow_and_update() {
                 return Ok(());
@@ -386,13 +387,13 @@ impl Node {
                 Some(bytes) => ikada_installer::SnapshotProgress::from_bytes(bytes).to_string(),
                 None => self.store.why_stale(),
             };
-            if why != said && !said.is_empty() {
+            // The wait may last for days.
+            if logged.elapsed() >= pause {
                 tracing::info!("not ready: {why}");
+                logged = tokio::time::Instant::now();
+                pause = (pause * 2).min(Duration::from_secs(60));
             }
-            diagnostics
-                .readiness
-                .send_replace(Readiness::waiting(why.clone()));
-            said = why;
+            diagnostics.readiness.send_replace(Readiness::waiting(why));
             tokio::select! {
                 changed = ready.changed() => changed.context("the store ended")?,
                 _ = changes.changed() => {}
