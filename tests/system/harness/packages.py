@@ -13,6 +13,7 @@ from .sandbox import require_sandbox
 PACKAGE_NAMES = ("ikadactl", "ikada-cp", "ikada-dp")
 # A mesh does not need this package, and the tarball does not have its program.
 CHAOS_PACKAGE = "ikada-chaos"
+ENVOY_PACKAGE = "ikada-envoy"
 
 
 def build_packages(programs: Path, out: Path, *options: object) -> None:

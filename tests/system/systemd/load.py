@@ -27,8 +27,6 @@ APPLICATION = """
 # These machines have no network manager that would start this target.
 Wants=network.target
 After=network.target
-# At shutdown the sidecar drains first, and the application stops after it.
-Before=ikada-dp@web.service
 [Service]
 ExecStart=/usr/bin/python3 /mnt/guest/app.py
 User=www-data
@@ -39,9 +37,9 @@ WantedBy=multi-user.target
 WRITE_TIMEOUT = 120
 
 
-def start_application(machine: SystemdMachine) -> None:
-    machine.write("/etc/systemd/system/web.service", APPLICATION)
-    machine.run("systemctl enable --now web; sync -f /")
+def start_application(machine: SystemdMachine, unit: str = "web") -> None:
+    machine.write(f"/etc/systemd/system/{unit}.service", APPLICATION)
+    machine.run(f"systemctl enable --now {unit}; sync -f /")
     machine.wait_for("curl -sf localhost:8080")
 
 
@@ -53,14 +51,16 @@ class Client:
 
     numbers = itertools.count()
 
-    def __init__(self, machine: SystemdMachine, target: str, is_denied: bool = False) -> None:
+    def __init__(
+        self, machine: SystemdMachine, target: str, is_denied: bool = False, posts: bool = False
+    ) -> None:
         self.machine = machine
         self.unit = f"client-{next(self.numbers)}"
         self.target = target
         self.reported = 0
         status = f"curl -s --max-time 10 -o /dev/null -w '%{{http_code}}' {target}"
         machine.wait_for(f"test $({status}) = {403 if is_denied else 200}")
-        arguments = f"{target} --denied" if is_denied else target
+        arguments = target + " --denied" * is_denied + " --post" * posts
         machine.run(
             f"systemd-run --unit {self.unit} --uid www-data "
             f"-p StandardOutput=file:/run/{self.unit} python3 /mnt/guest/client.py {arguments}"

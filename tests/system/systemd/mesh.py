@@ -34,11 +34,21 @@ def start_mesh(site: Site, packages: str = "packages") -> Mesh:
     *nodes, web, app = site.network.add("cp-1", "cp-2", "cp-3", "web-1", "app-1")
     site.install(nodes, [web, app], packages)
     start_application(web)
+    start_application(app, "app")
+    if packages == "released":
+        stop_application_after_drain(web)
     page = site.install_page(packages)
     site.follow(page, "Start the mesh")
     assert site.follow(page, "Verify") == "hello from web-1"
     wait_until_healthy(nodes)
     return Mesh(nodes, web, app)
+
+
+def stop_application_after_drain(machine: SystemdMachine) -> None:
+    """Orders the units as the manual did up to release 0.5.0."""
+    order = "[Unit]\nBefore=ikada-dp@web.service"
+    machine.write("/etc/systemd/system/web.service.d/order.conf", order)
+    machine.run("systemctl daemon-reload")
 
 
 def start_node_and_client(site: Site, *others: str) -> list[SystemdMachine]:
@@ -52,10 +62,13 @@ def start_node_and_client(site: Site, *others: str) -> list[SystemdMachine]:
     return machines
 
 
-def join(site: Site, node: SystemdMachine, service: str, *machines: SystemdMachine) -> None:
+def join(
+    site: Site, node: SystemdMachine, service: str, *machines: SystemdMachine, flags: str = ""
+) -> None:
     """Enrolls a service on a node, and starts its sidecar on the machines."""
     site.command(node, f"ikadactl enroll {service} --port 8080")
-    in_parallel(lambda one: site.command(one, "ikada-dp join TOKEN --transparent-proxy"), machines)
+    command = f"ikada-dp join TOKEN --transparent-proxy {flags}"
+    in_parallel(lambda one: site.command(one, command), machines)
 
 
 def add_web_instance(site: Site, node: SystemdMachine, packages: str = "packages") -> None:
@@ -63,7 +76,11 @@ def add_web_instance(site: Site, node: SystemdMachine, packages: str = "packages
     [second] = site.network.add("web-2")
     site.install([], [second], packages)
     start_application(second)
-    join(site, node, "web", second)
+    if packages == "released":
+        stop_application_after_drain(second)
+        join(site, node, "web", second)
+    else:
+        join(site, node, "web", second, flags="--application-unit web")
 
 
 def apply_policy(node: SystemdMachine, kind: str, service: str, spec: Json) -> None:

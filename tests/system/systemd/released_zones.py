@@ -38,7 +38,7 @@ class ReleasedZones:
             self.west.app: ["ikada-dp@app", *TRANSPARENT_PROXY_UNITS],
         }
         site.install(nodes, proxies, packages="released")
-        in_parallel(start_application, [self.east_web, self.west.app])
+        start_application(self.east_web)
         site.follow(site.install_page("released"), "Add a global and a second zone")
         self.start_west_zone_proxies()
         self.start_external_service()

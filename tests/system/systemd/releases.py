@@ -8,7 +8,7 @@ from tests.system.harness import (
     ROOT,
     run,
 )
-from tests.system.harness.packages import PACKAGE_NAMES
+from tests.system.harness.packages import ENVOY_PACKAGE, PACKAGE_NAMES
 from tests.system.harness.releases import LAST_RELEASE, build_release, last_release_programs
 from tests.system.harness.systemd import (
     SystemdMachine,
@@ -31,12 +31,18 @@ def package_last_release(current: Path, out: Path) -> None:
     programs = last_release_programs()
     out.mkdir()
     (out / "install.md").write_text(run("git", "show", f"{LAST_RELEASE}:{INSTALL}", cwd=ROOT))
+    # The Upgrade page installs it also on the way back.
+    shutil.copy(next(current.glob(f"{ENVOY_PACKAGE}_*.deb")), out)
+    units = run("git", "ls-tree", "--name-only", f"{LAST_RELEASE}:deploy/systemd", cwd=ROOT).split()
     for name in PACKAGE_NAMES:
         root = out / name
         run("dpkg-deb", "--raw-extract", next(current.glob(f"{name}_*.deb")), root)
         run("strip", "-o", root / "usr/bin" / name, programs / name)
         for unit in root.glob("lib/systemd/system/*"):
-            unit.write_text(unit_of(LAST_RELEASE, unit.name))
+            if unit.name in units:
+                unit.write_text(unit_of(LAST_RELEASE, unit.name))
+            else:
+                unit.unlink()
         (root / "DEBIAN/md5sums").unlink()
         control = (root / "DEBIAN/control").read_text()
         [version] = re.findall(r"^Version: (.+)", control, re.MULTILINE)

@@ -46,10 +46,14 @@ SCENARIOS = {
     "test_install.py": Scenario(
         ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")
     ),
+    "test_install_0_5.py": Scenario(),
     "test_main_path.py": Scenario(
         tuple(f"{TWO_ZONES}#{heading}" for heading in ("Create *", "Add *", "Turn *", "Test *"))
     ),
     "test_new_machines.py": Scenario(),
+    "test_ordering.py": Scenario(),
+    "test_ports.py": Scenario(),
+    "test_production.py": Scenario(),
     "test_profiles.py": Scenario(),
     "test_removal.py": Scenario(),
     "test_tarball_and_rpm.py": Scenario(("docs/operate/packages.md#*",), all_formats=True),

@@ -70,7 +70,10 @@ def run_tool(site: Site, *command: str) -> str:
 def play(site: Site, inventory: str, packages: str = "packages") -> int:
     """Runs the playbook, and returns the number of changes."""
     files = site.network.files
-    variables = f"ikada_install_packages={files}/{packages} ikada_install_envoy={files}/envoy"
+    variables = f"ikada_install_packages={files}/{packages}"
+    if inventory == "cluster.yml":
+        # This cluster begins with the last release, which has neither the package nor the profile.
+        variables += f" ikada_install_envoy={files}/envoy ikada_cluster_production=false"
     output = run_tool(
         site,
         "ansible-playbook",
@@ -183,3 +186,5 @@ def test_the_playbook_installs_a_global_and_two_zones(site: Site) -> None:
     start_application(stock)
     play(site, "zones.yml")
     shop.wait_for("curl -sf stock.svc.east.mesh.local:8080 | grep stock-1")
+    assert "ikada-envoy" in shop.run("readlink /proc/$(pidof envoy)/exe")
+    assert "rbac" in site.network["west-1"].run("cat /etc/ikada/cp.yaml")

@@ -16,7 +16,6 @@ from tests.system.harness.systemd import (
 )
 
 from . import manual
-from .load import start_application
 from .mesh import (
     WEB,
     Mesh,
@@ -36,8 +35,9 @@ APP_DENIES = f"test $(curl -s --max-time 10 -o /dev/null -w '%{{http_code}}' {AP
 REPLACED = "was replaced by the cluster"
 CLONES = ("renamed", "identical")
 STOP, _, RECOVER, ENROLL, JOIN = manual.steps(ROOT / BACKUP, "Recover from quorum loss")
-CRASHING_ENVOY = """#!/bin/sh
-case "$*" in *--version* | *validate*) exec /usr/local/bin/envoy.good "$@" ;; esac
+ENVOY = "/usr/libexec/ikada-envoy/envoy"
+CRASHING_ENVOY = f"""#!/bin/sh
+case "$*" in *--version* | *validate*) exec {ENVOY}.good "$@" ;; esac
 exit 1"""
 # Envoy rejects a listener with this filter, and keeps the one that it has.
 REJECTED_FILTER = {
@@ -68,11 +68,11 @@ class TestChanges:
         self, site: Site, mesh: Mesh, first_envoy: str
     ) -> None:
         with site.traffic(mesh.app, WEB):
-            mesh.web.run("mv /usr/local/bin/envoy{,.good}")
-            mesh.web.write("/usr/local/bin/envoy", CRASHING_ENVOY)
-            mesh.web.run("chmod 755 /usr/local/bin/envoy")
+            mesh.web.run(f"mv {ENVOY} {ENVOY}.good")
+            mesh.web.write(ENVOY, CRASHING_ENVOY)
+            mesh.web.run(f"chmod 755 {ENVOY}")
             assert_reload_fails_harmlessly(mesh.web, first_envoy)
-            mesh.web.run("mv /usr/local/bin/envoy{.good,}")
+            mesh.web.run(f"mv {ENVOY}.good {ENVOY}")
 
     def test_a_reload_fails_if_envoy_rejects_a_listener(
         self, site: Site, mesh: Mesh, first_envoy: str
@@ -134,7 +134,6 @@ class TestChanges:
         survivor, *lost = mesh.nodes
         deny = {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]}
         with site.traffic(mesh.app, WEB):
-            start_application(mesh.app)
             mesh.web.wait_for(f"curl -sf --max-time 10 {APP}")
             in_parallel(SystemdMachine.cut_power, lost)
             site.run_steps(survivor, STOP, RECOVER)

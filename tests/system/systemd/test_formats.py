@@ -13,7 +13,13 @@ from tests.system.harness import (
     request,
     run,
 )
-from tests.system.harness.packages import CHAOS_PACKAGE, PACKAGE_NAMES, UnpackedImage, skopeo
+from tests.system.harness.packages import (
+    CHAOS_PACKAGE,
+    ENVOY_PACKAGE,
+    PACKAGE_NAMES,
+    UnpackedImage,
+    skopeo,
+)
 from tests.system.harness.systemd import (
     GATEWAY,
 )
@@ -23,7 +29,7 @@ from .workspace import Workspace
 pytestmark = [pytest.mark.short, pytest.mark.sandbox]
 
 
-for_each_package = pytest.mark.parametrize("name", [*PACKAGE_NAMES, CHAOS_PACKAGE])
+for_each_package = pytest.mark.parametrize("name", [*PACKAGE_NAMES, CHAOS_PACKAGE, ENVOY_PACKAGE])
 for_each_in_tarball = pytest.mark.parametrize("name", PACKAGE_NAMES)
 
 
@@ -60,7 +66,7 @@ def test_every_file_has_its_checksum(packages: Path) -> None:
     assert len(listed) == len(list(packages.iterdir())) - 1
     # The image of the sidecar exists only if the packages were built with an Envoy.
     has_sidecar_image = any(packages.glob("ikada-dp-*.oci.tar"))
-    assert len(listed) == (13 if has_sidecar_image else 12)
+    assert len(listed) == (15 if has_sidecar_image else 14)
 
 
 def test_the_packaged_chart_is_that_of_the_source(packages: Path, folder: Path) -> None:
@@ -121,6 +127,19 @@ def test_chaos_is_only_in_its_own_package(packages: Path, share: Path, folder: P
     assert "hyper" in run("zcat", usr / f"share/doc/{CHAOS_PACKAGE}/THIRD-PARTY-NOTICES.gz")
     assert (usr / f"share/man/man1/{CHAOS_PACKAGE}.1.gz").is_file()
     assert not list(share.rglob(f"{CHAOS_PACKAGE}*"))
+
+
+def test_the_sidecar_recommends_an_envoy_with_its_licence(packages: Path) -> None:
+    deb = next(packages.glob("ikada-dp_*.deb"))
+    rpm = next(packages.glob("ikada-dp-*.rpm"))
+    envoy_deb = next(packages.glob(f"{ENVOY_PACKAGE}_*.deb"))
+    envoy_rpm = next(packages.glob(f"{ENVOY_PACKAGE}-*.rpm"))
+    read_copyright = f"dpkg-deb --fsys-tarfile {envoy_deb} | tar -xO --wildcards '*/copyright'"
+
+    assert ENVOY_PACKAGE in run("dpkg-deb", "--field", deb, "Recommends")
+    assert ENVOY_PACKAGE in run("rpm", "--query", "--recommends", "--package", rpm)
+    assert "The Envoy Project Authors" in run("sh", "-c", read_copyright)
+    assert "LICENSE" in run("rpm", "--query", "--licensefiles", "--package", envoy_rpm)
 
 
 def test_the_dashboards_and_alerts_are_shipped(share: Path) -> None:

@@ -7,7 +7,7 @@ import pytest
 from tests.system.harness import (
     run,
 )
-from tests.system.harness.packages import CHAOS_PACKAGE, PACKAGE_NAMES
+from tests.system.harness.packages import CHAOS_PACKAGE, ENVOY_PACKAGE, PACKAGE_NAMES
 from tests.system.harness.systemd import (
     SystemdMachine,
 )
@@ -42,7 +42,6 @@ def run_rpm(machine: SystemdMachine, *arguments: object) -> None:
 
 
 def assert_starts_with_the_installed_units(site: Site, machine: SystemdMachine) -> None:
-    machine.run("install /mnt/envoy /usr/local/bin/")
     site.command(machine, "ikada-cp init")
     join(site, machine, "web", machine)
     assert not machine.run("ls /etc/systemd/system | grep '^ikada.*service$' || true")
@@ -50,7 +49,7 @@ def assert_starts_with_the_installed_units(site: Site, machine: SystemdMachine) 
 
 def test_a_mesh_starts_from_the_tarball(site: Site) -> None:
     [machine] = site.network.add("cp-1")
-    machine.run("ln -s /mnt/packages/*.tar.gz .")
+    machine.run("ln -s /mnt/packages/*.tar.gz .", "install /mnt/envoy /usr/local/bin/")
     site.follow("docs/operate/packages.md", "Tarball")
     assert_starts_with_the_installed_units(site, machine)
 
@@ -70,7 +69,7 @@ class TestRpm:
         assert rpm_host.run("pidof ikada-cp envoy") == before
 
     def test_a_removal_stops_everything_and_keeps_the_data(self, rpm_host: SystemdMachine) -> None:
-        run_rpm(rpm_host, "--erase", *PACKAGE_NAMES, CHAOS_PACKAGE)
+        run_rpm(rpm_host, "--erase", *PACKAGE_NAMES, CHAOS_PACKAGE, ENVOY_PACKAGE)
         assert not rpm_host.run(
             "nft list tables",
             "systemctl list-units --state active --type service --no-legend 'ikada*'",

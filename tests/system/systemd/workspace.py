@@ -3,6 +3,7 @@
 import os
 import shutil
 import sys
+import tempfile
 from pathlib import Path
 
 from tests.system.harness import (
@@ -12,7 +13,7 @@ from tests.system.harness import (
     run,
 )
 from tests.system.harness.debian import build_image
-from tests.system.harness.packages import build_packages
+from tests.system.harness.packages import ENVOY_PACKAGE, build_packages
 from tests.system.harness.systemd import cgroup_root, remove_cgroups
 
 from .releases import copy_release_0_2, package_last_release
@@ -48,10 +49,12 @@ class Workspace:
         shutil.copy(ENVOY, self.files / "envoy")
         if built := os.environ.get("IKADA_PACKAGES_DIR"):
             shutil.copytree(built, self.packages)
+            if not any(self.packages.glob(f"{ENVOY_PACKAGE}*")):
+                add_envoy_packages(self.packages)
         elif any(one.all_formats for one in scenarios):
-            build_packages(PROGRAMS, self.packages)
+            build_packages(PROGRAMS, self.packages, f"--envoy={ENVOY}")
         else:
-            build_packages(PROGRAMS, self.packages, "--formats=deb")
+            build_packages(PROGRAMS, self.packages, f"--envoy={ENVOY}", "--formats=deb")
         if any(one.last_release for one in scenarios):
             package_last_release(self.packages, self.files / "released")
         if any(one.release_0_2 for one in scenarios):
@@ -65,6 +68,16 @@ class Workspace:
         """The logs stay until the next run."""
         remove_cgroups(self.cgroup)
         shutil.rmtree(self.files, ignore_errors=True)
+
+
+def add_envoy_packages(packages: Path) -> None:
+    """Adds the Envoy of the tests to packages that were built without one."""
+    with tempfile.TemporaryDirectory(dir=packages.parent) as folder:
+        build_packages(PROGRAMS, Path(folder), f"--envoy={ENVOY}", "--formats", "deb", "rpm")
+        for file in Path(folder).glob(f"{ENVOY_PACKAGE}*"):
+            shutil.move(file, packages)
+            with (packages / "SHA256SUMS").open("a") as checksums:
+                checksums.write(run("sha256sum", file.name, cwd=packages))
 
 
 def install_ansible() -> None:

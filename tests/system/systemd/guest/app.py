@@ -1,8 +1,9 @@
-"""The application on the machines. It answers on port 8080 with its host name. GET /slow/N sends
-one byte a second for N seconds.
+"""The application on the machines. It answers with its host name, on port 8080 or on the one that
+its argument names. GET /slow/N sends one byte a second for N seconds.
 """
 
 import socket
+import sys
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -22,8 +23,13 @@ class Handler(BaseHTTPRequestHandler):
             time.sleep(1)
         self.wfile.write(body)
 
+    def do_POST(self) -> None:
+        """It takes long enough for some to be in flight when the application stops."""
+        time.sleep(0.3)
+        self.do_GET()
+
     def log_message(self, format: str, *args: object) -> None:
         pass
 
 
-ThreadingHTTPServer(("", 8080), Handler).serve_forever()
+ThreadingHTTPServer(("", int(sys.argv[1]) if sys.argv[1:] else 8080), Handler).serve_forever()

@@ -1,5 +1,6 @@
 """Calls HOST:PORT several times a second, and prints `ok` or the error for each request. It never
-retries. With `--denied`, a request is `ok` only if the mesh denies it.
+retries. With `--denied`, a request is `ok` only if the mesh denies it. With `--post`, the
+mesh may not repeat it either.
 
 Requests alternate between a connection that stays open and a new one, which also needs a DNS query.
 """
@@ -10,11 +11,12 @@ import time
 from http.client import HTTPConnection, HTTPException
 
 status, text = (403, b"RBAC: access denied") if "--denied" in sys.argv else (200, b"hello")
+method = "POST" if "--post" in sys.argv else "GET"
 kept = HTTPConnection(sys.argv[1], timeout=60)
 for is_new in itertools.cycle((True, False)):
     connection = HTTPConnection(sys.argv[1], timeout=60) if is_new else kept
     try:
-        connection.request("GET", "/")
+        connection.request(method, "/")
         response = connection.getresponse()
         body = response.read()
         result = (
