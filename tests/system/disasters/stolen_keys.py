@@ -31,6 +31,7 @@ PROXY_PORT = 5678
 ZONE_PORT = 5685
 PEER_PORT = 5690
 ENVOY_ADMIN_PORT = 9901
+HANDSHAKES = 3
 PROBE = "/kuma.mesh.v1alpha1.KDSSyncService/IkadaProbe"
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 # No interface shows the CAs of the nodes, or the keys of enrolled ingresses.
@@ -213,15 +214,14 @@ def trusts_server(client: Host, port: int, identity: KeyPair) -> bool:
     context.load_cert_chain(identity.cert, identity.key)
     context.set_alpn_protocols(["h2"])
 
-    with diverted(client, port) as listener, listener.accept()[0] as plain:
-        plain.settimeout(TIMEOUT)
-        try:
-            context.wrap_socket(plain, server_side=True).close()
-        except ssl.SSLError as error:
-            if "UNKNOWN_CA" not in str(error):
-                raise
-            return False
-    return True
+    # A client that rejects the certificate may close the connection before its alert is sent.
+    with diverted(client, port) as listener:
+        for _ in range(HANDSHAKES):
+            with listener.accept()[0] as plain, contextlib.suppress(ssl.SSLError, ConnectionError):
+                plain.settimeout(TIMEOUT)
+                context.wrap_socket(plain, server_side=True).close()
+                return True
+    return False
 
 
 def keys_of_cluster(backup: Backup, nodes: list[Host], client: Host, port: int) -> Loot:
