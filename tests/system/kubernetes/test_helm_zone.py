@@ -20,9 +20,10 @@ from tests.system.harness import (
 from tests.system.harness.kubernetes import manifest
 
 from . import example
+from .chart import CHART
 from .helm_zone import NAME, Release, follow_manual
 from .images import EXAMPLE_IMAGE
-from .objects import SYSTEM, custom, pods_of
+from .objects import SYSTEM, custom, is_ready, pods_of
 from .traffic import lossless_traffic
 from .vm import Vm
 
@@ -207,7 +208,11 @@ class TestLifeOfAZone:
         release.kubectl("apply", "-f-", stdin=job.replace("ikada-cp:VERSION", image))
         release.kubectl("wait", "--for=condition=Complete", "--timeout=2m", "job/ikada-restore")
         release.kubectl("delete", "job/ikada-restore")
-        release.install("production=true")
+        release.helm("install", "ikada", CHART)
+        wait_until(lambda: "access.type" in release.kubectl("logs", f"{NAME}-0"), interval=1)
+        assert not any(map(is_ready, release.pods()))
+
+        release.upgrade("production=true")
         release.wait_for_three_voters()
         assert release.status()["cluster"] != cluster_id
         kubernetes.kubectl("-n", "shop", "delete", "pods", "-l", "app=web")

@@ -16,6 +16,8 @@ from .objects import CORE, add_namespace, pod, set_status
 pytestmark = pytest.mark.sandbox
 
 PODS = f"{CORE}/namespaces/shop/pods"
+# A rejected sidecar tries several times within this time.
+REJECTION_SECONDS = 6
 DATAPLANE = "/meshes/default/dataplanes/web.shop"
 
 
@@ -129,14 +131,24 @@ class TestTokens:
             wait_until(lambda: has_acked_listeners(node))
 
     def test_a_node_that_restarts_without_the_api_server_accepts_a_running_pod(self, node, tokens):
-        def connections() -> int:
-            return sidecar.log.read_text().count("connected to the control plane")
+        def stream_ids() -> set[str]:
+            return {stream["id"] for stream in open_streams(node)}
 
+        with running_sidecar(node, tokens["own"]):
+            before = wait_until(stream_ids)
+            node.kill_and_restart()
+            wait_until(lambda: stream_ids() - before, "the sidecar has a new stream")
+
+    def test_a_sidecar_does_not_log_a_connection_at_each_rejection(self, node, tokens):
         with running_sidecar(node, tokens["own"]) as sidecar:
             wait_until(lambda: has_acked_listeners(node))
-            before = connections()
+            (sidecar.home / "token").write_text(tokens["wrong-signature"])
+            earlier = len(sidecar.log.read_text())
             node.kill_and_restart()
-            wait_until(lambda: connections() > before, "the sidecar is connected again")
+            wait_until(lambda: "could not call" in sidecar.log.read_text()[earlier:])
+            time.sleep(REJECTION_SECONDS)
+
+            assert sidecar.log.read_text()[earlier:].count("connected to the control plane") <= 1
 
     @pytest.mark.parametrize("name", ["other-audience", "wrong-signature"])
     def test_a_wrong_token_is_rejected_without_the_api_server(self, kubernetes, node, tokens, name):

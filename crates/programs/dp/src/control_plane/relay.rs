@@ -139,11 +139,6 @@ impl Relay {
                 && frame.is_data()
                 && !connection.has_served.swap(true, Ordering::Relaxed)
             {
-                // Until its first response, the node may still reject the stream.
-                tracing::info!(
-                    node = connection.address.url(),
-                    "connected to the control plane"
-                );
                 connection.policies_received.notify_one();
             }
             frame

@@ -140,6 +140,7 @@ impl ControlPlaneLink {
         self.needed.notified().await;
         let mut reconnect = Reconnect::default();
         let mut current = reconnect.search(&Search::new(self, Goal::AnyNode)).await;
+        let mut has_worked = true;
 
         loop {
             self.switch_to(&current);
@@ -151,10 +152,13 @@ impl ControlPlaneLink {
                 () = current.closed() => None,
                 () = self.wait_for(|state| state.xds == XdsUse::Failed) => None,
                 never = self.poll_node(&current, &is_fit) => match never {},
+                never = announce(&current, has_worked) => match never {},
                 found = self.leave_when_unfit(&current, &is_fit, &mut reconnect) => Some(found),
             };
 
-            if current.has_served.swap(false, Ordering::Relaxed) || since.elapsed() > STABLE_AFTER {
+            has_worked =
+                current.has_served.swap(false, Ordering::Relaxed) || since.elapsed() > STABLE_AFTER;
+            if has_worked {
                 reconnect.reset();
             }
             current = match fit_node {
@@ -257,6 +261,17 @@ impl ControlPlaneLink {
             };
         }
     }
+}
+
+/// Logs a connection. After one that did not work, it must last first, because a node that rejects
+/// every stream still accepts every connection.
+async fn announce(connection: &NodeConnection, has_previous_worked: bool) -> Infallible {
+    if !has_previous_worked {
+        sleep(STABLE_AFTER).await;
+    }
+    let node = connection.address.url();
+    tracing::info!(node, "connected to the control plane");
+    std::future::pending().await
 }
 
 #[derive(Clone, Copy, PartialEq)]
