@@ -94,6 +94,31 @@ def test_clock_is_outside_the_validity_of_certificates(cluster, folder, monitor,
     node.restart()
 
 
+@row(
+    "peer-certificate-expired",
+    fix="Check its clock",
+    may_raise=f"{ABSENT} {DEGRADED} clock-offset server-certificate-expiring member-unfit "
+    "member-down member-unknown link-broken no-quorum state-unknown",
+)
+def test_clock_of_the_checked_node_jumps_by_years(cluster, folder, monitor, fault):
+    """A node whose clock is outvoted keeps its certificate."""
+    node = cluster.nodes[0]
+    usual = dict(node.env)
+    clock = folder / "clock"
+    clock.write_text("+0")
+    node.env |= faketime() | {"FAKETIME_TIMESTAMP_FILE": str(clock), "FAKETIME_CACHE_DURATION": "1"}
+    node.restart()
+    make_leader(cluster, cluster.nodes[1])
+    clock.write_text("+2y")
+
+    fault.wait_until_reported()
+
+    clock.write_text("+0")
+    fault.wait_until_cleared()
+    node.env = usual
+    node.restart()
+
+
 @row(f"member-down {DEGRADED}", fix="join another node and run", may_raise=ABSENT)
 def test_voter_is_gone_for_good(cluster, fault):
     first = cluster.nodes[0]

@@ -8,7 +8,7 @@ import pytest
 
 from tests.system.harness import Failure, Json, free_port, installed_mesh, resource, secret
 
-from .clocks import faketime, shifted
+from .clocks import shifted
 from .disks import allow_slow_disk, delay_syncs, fill_disk, write_entries
 from .matrix import row
 from .resources import external_service, gateway
@@ -146,27 +146,6 @@ def test_clock_of_the_client_is_wrong(node, monitor, fault):
     fault.wait_until_reported()
     monitor.check_env = {}
     fault.wait_until_cleared()
-
-
-@row(
-    "peer-certificate-expired",
-    fix="Check its clock",
-    may_raise="clock-offset server-certificate-expiring member-unfit IkadaNodeUnfit "
-    "IkadaClusterDegraded",
-)
-def test_clock_jumps_by_years(node, folder, fault):
-    """A node renews no certificate while it doubts its clock, as it does after a step."""
-    clock = folder / "clock"
-    usual = dict(node.env)
-    clock.write_text("+0")
-    node.env |= faketime() | {"FAKETIME_TIMESTAMP_FILE": str(clock), "FAKETIME_CACHE_DURATION": "1"}
-    node.restart()
-    clock.write_text("+2y")
-    fault.wait_until_reported()
-    clock.write_text("+0")
-    fault.wait_until_cleared()
-    node.env = usual
-    node.restart()
 
 
 @row("policy-no-effect", fix="or delete it")
