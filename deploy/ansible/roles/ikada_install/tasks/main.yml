@@ -5,12 +5,22 @@
     get_checksum: false
   register: ikada_install_apt
 
+- name: Find an Envoy of the machine's own
+  ansible.builtin.shell:
+    cmd: PATH=$PATH:/usr/local/bin command -v envoy || true
+  when: ikada_install_proxy
+  register: ikada_install_own_envoy
+  changed_when: false
+
 - name: Choose the packages
   vars:
+    ikada_install_envoy_package: >-
+      {{ ikada_install_proxy and ikada_install_envoy == '' and ikada_install_own_envoy.stdout == ''
+         and query('fileglob', ikada_install_packages ~ '/ikada-envoy*') != [] }}
     ikada_install_names: >-
       {{ (['ikadactl', 'ikada-cp'] if ikada_install_node else [])
          + (['ikada-dp'] if ikada_install_proxy else [])
-         + (['ikada-envoy'] if ikada_install_proxy and ikada_install_envoy_package | bool else []) }}
+         + (['ikada-envoy'] if ikada_install_envoy_package | bool else []) }}
     ikada_install_patterns: >-
       {{ ikada_install_names | map('regex_replace', '$', '_*.deb' if ikada_install_apt.stat.exists else '-*.rpm') }}
     ikada_install_found: >-
