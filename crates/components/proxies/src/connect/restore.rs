@@ -50,16 +50,13 @@ fn serving_instances(world: &World, since: u64) -> BTreeSet<String> {
 }
 
 impl Proxies {
-    /// Completes a restore whenever this node leads. It never returns.
+    /// Completes a restore once this node has led. It goes on after an election, because the next
+    /// leader would begin its wait anew. It never returns.
     pub(super) async fn complete_restore(&self, stop: &CancellationToken) {
         let mut leads = self.store.leadership();
-        while leads.wait_for(|leads| *leads).await.is_ok()
-            && let Some(since) = restore::pending_since(&self.store.world())
-        {
-            tokio::select! {
-                () = self.await_proxies(since, stop) => {}
-                _ = async { leads.wait_for(|leads| !*leads).await.is_ok() } => {}
-            }
+        let has_led = leads.wait_for(|leads| *leads).await.is_ok();
+        if has_led && let Some(since) = restore::pending_since(&self.store.world()) {
+            self.await_proxies(since, stop).await;
         }
         std::future::pending().await
     }
@@ -110,7 +107,11 @@ impl Proxies {
     }
 
     async fn end_restore(&self, since: u64) -> Result<(), ProposeError> {
-        let world = self.store.world();
+        let world = self.store.linearizable().await?;
+        if restore::pending_since(&world).is_none() {
+            return Ok(());
+        }
+
         let absent: BTreeSet<ProxyId> = insights(&world)
             .filter(|insight| !has_returned(insight, since))
             .filter_map(|insight| ProxyId::of(&insight.key))

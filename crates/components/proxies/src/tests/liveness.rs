@@ -378,14 +378,14 @@ async fn a_restore_waits_while_more_proxies_return() {
     cluster.restore().await;
 
     for machine in 0..10 {
-        assert_eq!(cluster.registered().len(), 10);
         cluster.connect(machine, address(machine)).await;
         sleep(DELAY).await;
+        assert!(!cluster.is_complete());
     }
-
-    assert!(!cluster.is_complete());
     sleep(3 * DELAY).await;
+
     assert!(cluster.is_complete());
+    assert_eq!(cluster.registered().len(), 10);
 }
 
 #[tokio::test(start_paused = true)]
