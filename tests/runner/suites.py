@@ -240,7 +240,7 @@ SUITES = {
     "disasters": Suite(
         (*FIREWALL, program("openssl"), program("curl"), program("git")),
         full=(
-            pytest("disasters", "-rP", "--sandboxes=2", seconds=720, alone=True, show_output=True),
+            pytest("disasters", "-rP", "--sandboxes=2", seconds=900, alone=True, show_output=True),
         ),
         short=(pytest("disasters", "-k", "TestThisRelease and replaced_node", seconds=60),),
     ),

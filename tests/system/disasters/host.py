@@ -16,6 +16,16 @@ from tests.system.harness.machine import enter_namespace
 from tests.system.harness.sandbox import require_sandbox
 
 GUEST = Path(__file__).with_name("guest")
+# All machines share a few cores, which must not cause elections. New clusters skip the wait that
+# grows with these timeouts.
+SLOW_RAFT = {
+    "IKADA_RAFT_PROFILE": "custom",
+    "IKADA_RAFT_HEARTBEAT": "500ms",
+    "IKADA_RAFT_ELECTION_MIN": "4s",
+    "IKADA_RAFT_ELECTION_MAX": "5s",
+    "IKADA_RAFT_PROPOSAL_DEADLINE": "15s",
+    "IKADA_RAFT_NEW_CLUSTER": "true",
+}
 # The logs are in the home folder, so that they outlast the machine.
 BOOT = """
 set -e
@@ -88,6 +98,7 @@ class Host(Process):
             "KUMA_DATAPLANE_RUNTIME_CONCURRENCY": 1,
             "KUMA_DATAPLANE_DRAIN_TIME": "5s",
         }
+        variables |= SLOW_RAFT
         enter = ["nsenter", "--net", "--uts", "--mount", f"--target={self.pid}"]
         env = ["env", "-i", f"--chdir={self.home}"]
         env += [f"{name}={value}" for name, value in variables.items()]
