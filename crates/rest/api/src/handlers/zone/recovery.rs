@@ -48,6 +48,9 @@ pub fn confirm(
     let release = zones::release(world).filter(|_| request.release);
     // Who releases and has seen no hold was not asked about one that the insight does not show yet.
     let was_asked = !request.release || request.held.is_some_and(|seen| !seen.is_null());
+    // Until then, nobody can have seen what a join would delete.
+    let is_before_first_sync = zones::Peer::read(world, zone)
+        .is_some_and(|peer| peer.keeps_own && peer.heard_by.is_empty() && peer.stranger.is_empty());
     let decision = match zone
         .zip(held["claimant"].as_str())
         .filter(|_| held["cause"] == NAME_CLAIMED)
@@ -59,6 +62,7 @@ pub fn confirm(
             ));
         }
         Some((zone, claimant)) => Some(zones::move_name(world, zone, claimant)),
+        None if is_before_first_sync => None,
         None => zones::confirm(world, zone),
     };
     let ops: Vec<Op> = release.into_iter().chain(decision).collect();
