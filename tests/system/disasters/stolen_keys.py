@@ -96,7 +96,8 @@ class Backup:
         def issued(token: str) -> int:
             return int(json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))["iat"])
 
-        return max((token.decode() for token in SIGNED_TOKEN.findall(self.archive)), key=issued)
+        tokens: list[str] = [token.decode() for token in SIGNED_TOKEN.findall(self.archive)]
+        return max(tokens, key=issued)
 
     def ca(self, name: str, cert: str, key: str) -> KeyPair:
         return KeyPair(self.write(f"{name}-ca.crt", cert), self.write(f"{name}-ca.key", key))

@@ -219,7 +219,7 @@ impl NodeLearner<'_> {
         })
     }
 
-    /// Whether this connection goes directly to a node. That may be one which has just been removed.
+    /// Whether this connection goes directly to a node, even one that has just been removed.
     async fn dials_node(&self, announced: &BTreeSet<String>) -> Result<bool, LinkError> {
         let world = self.node.options.store.world();
         let mut nodes = global_nodes::learned_addresses(&world, &self.access()?.addresses);
