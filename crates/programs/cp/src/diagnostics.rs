@@ -184,10 +184,6 @@ impl Diagnostics {
         )
     }
 
-    fn serves_proxies(&self) -> bool {
-        self.proxies.get().is_some() && !self.stopping.load(Ordering::Relaxed)
-    }
-
     /// Sets the gauges that are only computed when they are read, and encodes all metrics.
     pub fn read_metrics(&self, encode: fn(&Metrics) -> String) -> String {
         let _turn = self.reading_metrics.lock();
@@ -279,10 +275,6 @@ impl Diagnostics {
         let (request, _) = request.into_parts();
         match request.uri.path() {
             "/healthy" => reply(StatusCode::OK, TEXT, ""),
-            // A Service must also lead to a member that serves proxies from its stored state.
-            "/ready" if request.uri.query() == Some("stale") && self.serves_proxies() => {
-                reply(StatusCode::OK, TEXT, "")
-            }
             "/ready" => self.ready(),
             "/metrics" => {
                 if let Some(monitor) = self.monitor.get() {

@@ -106,8 +106,8 @@ spec:
         resources: {{ toJson $cp.resources }}
         ports:
         - {name: diagnostics, containerPort: 5680}
-        # A node gets traffic once it has caught up, or serves its stored state because no member can. It keeps it without a quorum, so that the webhooks still answer.
-        startupProbe: {httpGet: {path: "/ready?stale", port: 5680}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 43200}
+        # A node gets traffic once it has caught up, however long that takes. It keeps it without a quorum, so that the webhooks still answer.
+        startupProbe: {httpGet: {path: /ready, port: 5680}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 43200}
         readinessProbe: {httpGet: {path: /healthy, port: 5680}, periodSeconds: 5, timeoutSeconds: 5}
         livenessProbe: {httpGet: {path: /healthy, port: 5680}, periodSeconds: 10, timeoutSeconds: 10, failureThreshold: 6}
         env:
