@@ -40,7 +40,7 @@ async fn gets_a_write(zone: &Zone, node: &Global, name: &str) -> Result<()> {
 async fn grown_global(dir: &Path) -> Result<([Global; 3], Zone)> {
     let first = Global::start(dir, &[("IKADA_RAFT_NAME", "global-1")]).await?;
     let zone = first.zone(dir, "east", &[]).await?;
-    let second = first.add_node(dir, "global-2", 2).await?;
+    let second = first.add_node(dir, "global-2", 1).await?;
     let third = first.add_node(dir, "global-3", 3).await?;
 
     has_learned(&zone, &third).await?;
@@ -72,7 +72,7 @@ async fn a_zone_follows_a_global_whose_nodes_are_all_replaced() -> Result<()> {
 
     for number in 1..=3 {
         let name = format!("global-{}", number + 3);
-        let new = nodes[2].add_node(dir.path(), &name, 4).await?;
+        let new = nodes[2].add_node(dir.path(), &name, 3).await?;
         has_learned(&zone, &new).await?;
 
         let old = format!("global-{number}");

@@ -25,7 +25,8 @@ async fn a_joined_machine_keeps_the_new_keys_of_its_cluster_over_a_restart() -> 
     assert!(resumed.stdout.contains("ca rotate --mesh default"));
     assert!(!node.read(SERVER_CA).contains(&old_ca));
     let late = Host::new(dir.path(), "other-1")?;
-    let join = format!("ikada-dp join {unused_token} --address 127.0.0.1 --timeout 1s");
+    let join =
+        format!("ikada-dp join {unused_token} --address 127.0.0.1 --service-port 1 --timeout 1s");
     late.fails(&join, "its CA is not the one").await;
 
     // The rotation of the mesh's CA needs a stream of each proxy.

@@ -144,15 +144,13 @@ fn usable(addresses: Vec<String>) -> BTreeSet<String> {
     usable.take(MAX_ADDRESSES).collect()
 }
 
-async fn leads_to(address: &str, socket: SocketAddr) -> bool {
-    let Ok(address) = parse_address(address) else {
-        return false;
-    };
-
+/// It is `None` if the name cannot be resolved.
+async fn leads_to(address: &str, socket: SocketAddr) -> Option<bool> {
+    let address = parse_address(address).ok()?;
     let host = address.host.trim_matches(['[', ']']);
     match timeout(LOOKUP_TIMEOUT, lookup_host((host, address.port))).await {
-        Ok(Ok(mut found)) => found.any(|it| it == socket),
-        _ => false,
+        Ok(Ok(mut found)) => Some(found.any(|it| it == socket)),
+        _ => None,
     }
 }
 
@@ -223,13 +221,16 @@ impl NodeLearner<'_> {
     async fn dials_node(&self, announced: &BTreeSet<String>) -> Result<bool, LinkError> {
         let world = self.node.options.store.world();
         let mut nodes = global_nodes::learned_addresses(&world, &self.access()?.addresses);
+        let was_direct = !nodes.is_empty();
         nodes.extend(announced.iter().cloned());
         if nodes.contains(&*self.connection.address) {
             return Ok(true);
         }
 
         let lookups = nodes.iter().map(|it| leads_to(it, self.connection.peer));
-        Ok(futures::future::join_all(lookups).await.contains(&true))
+        let found = futures::future::join_all(lookups).await;
+        // A name server that fails must not make the zone forget the nodes.
+        Ok(found.contains(&Some(true)) || (was_direct && found.contains(&None)))
     }
 
     async fn store_and_ack(
