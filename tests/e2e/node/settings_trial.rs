@@ -45,6 +45,11 @@ fn a_trial_fails_where_a_start_would_and_writes_nothing() {
     for (file, env, code) in [
         ("{}", &[][..], 0),
         ("raft: {dataDir: cp.yaml}", &[], 1),
+        (
+            "defaults: {resources: [{type: Mesh, name: default, mtls: {enabledBackend: none}}]}",
+            &[],
+            1,
+        ),
         ("apiServr: {}", &[], 1),
         (
             "general: {tlsCertFile: cp.yaml, tlsKeyFile: cp.yaml}",

@@ -23,13 +23,16 @@ from .site import (
     shortened,
 )
 
-REPLACE_NODE = "docs/operate/cluster.md#Add, replace or remove a node"
-RECOVER = "docs/operate/backup.md#Recover from quorum loss"
-TAKE_BACKUP = "docs/operate/backup.md#Take a backup"
-TEST_BACKUP = "docs/operate/backup.md#Copy and test backups"
-RESTORE = "docs/operate/backup.md#Restore on new machines"
-STOLEN_WORKLOAD = "docs/security/compromise.md#A workload's machine"
-STOLEN_BACKUP = "docs/security/compromise.md#A node, a backup or an administrator's token"
+CLUSTER_PAGE = "docs/operate/cluster.md"
+BACKUP_PAGE = "docs/operate/backup.md"
+COMPROMISE_PAGE = "docs/security/compromise.md"
+REPLACE_NODE = f"{CLUSTER_PAGE}#Add, replace or remove a node"
+RECOVER = f"{BACKUP_PAGE}#Recover from quorum loss"
+TAKE_BACKUP = f"{BACKUP_PAGE}#Take a backup"
+TEST_BACKUP = f"{BACKUP_PAGE}#Copy and test backups"
+RESTORE = f"{BACKUP_PAGE}#Restore on new machines"
+STOLEN_WORKLOAD = f"{COMPROMISE_PAGE}#A workload's machine"
+STOLEN_BACKUP = f"{COMPROMISE_PAGE}#A node, a backup or an administrator's token"
 
 # The operator comes after sidecars have noticed the loss, and have reached their longest backoff.
 REACTION_SECONDS = 25

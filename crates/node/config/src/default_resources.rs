@@ -24,10 +24,6 @@ fn resource(item: &Value) -> Result<Resource> {
         Kind::MeshTrafficPermission => ensure!(mesh == MESH, "its mesh must be {MESH}"),
         _ => {}
     }
-    let violations = decode::validate(kind, mesh, name, &decoded.labels, decoded.spec.value());
-    if let Some(violation) = violations.first() {
-        bail!("{violation}");
-    }
 
     Ok(Resource::new(Key::new(kind, mesh, name), decoded.spec).with_labels(decoded.labels))
 }
@@ -55,15 +51,10 @@ mod tests {
 
     #[test]
     fn a_resource_that_could_not_be_created_is_rejected() {
-        let no_backend = json!({"enabledBackend": "ca-1"});
         for (item, error) in [
             (json!("Mesh"), "its type must be"),
             (json!({"type": "Secret", "name": "a"}), "its type must be"),
             (json!({"type": "Mesh", "name": "other"}), "must be default"),
-            (
-                json!({"type": "Mesh", "name": "default", "mtls": no_backend}),
-                "enabledBackend",
-            ),
         ] {
             let found = format!("{:#}", resource(&item).unwrap_err());
             assert!(found.contains(error), "{item}: {found}");

@@ -117,6 +117,7 @@ fn load_config(args: &RunArgs, env: Vec<(String, String)>) -> Result<(Config, Ve
              packages, or the default features"
         ));
     }
+    defaults::validate(&config.default_resources)?;
     if args.api_only {
         config.multizone.server = None;
     }

@@ -126,7 +126,7 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
             }
         }
         let folder = members[member].folder().join("src");
-        let guarded_files = ["tests.rs", "cluster/owner.rs", "worker/os.rs"];
+        let guarded_files = ["tests.rs", "owner.rs", "worker/os.rs"];
         for file in files(&folder)
             .into_iter()
             .filter(|file| !guarded_files.iter().any(|name| file.ends_with(name)))

@@ -783,6 +783,7 @@ impl Proxies {
         let mut next = tokio::time::Instant::now() + interval;
         loop {
             tokio::select! {
+                biased;
                 () = stop.cancelled() => break,
                 () = self.progress.insight_wake.notified() => tokio::time::sleep(GATHER_PER_PROXY.mul_f64(self.count() as f64).clamp(GATHER, BURST_PAUSE)).await,
                 () = tokio::time::sleep_until(next) => {}

@@ -24,7 +24,7 @@ fn added_files_merge_in_the_order_of_their_names() {
     let added = [
         (
             "20-b.yml",
-            "backup: {keep: 3}\ndefaults: {meshLabels: {b: y}}",
+            "backup: {keep: 3}\ndefaults: {meshLabels: {b: z}}",
         ),
         ("10-a.yaml", "backup: {keep: 2, interval: 1h}"),
         ("30-c.yaml", "# nothing yet"),
@@ -37,7 +37,7 @@ fn added_files_merge_in_the_order_of_their_names() {
     assert_eq!(backup.directory, Path::new("/b"));
     assert_eq!(backup.interval.as_secs(), 3600);
     assert_eq!(backup.keep, 3);
-    assert_eq!(json!(config.mesh_labels), json!({"a": "x", "b": "y"}));
+    assert_eq!(json!(config.mesh_labels), json!({"a": "x", "b": "z"}));
     assert_eq!(warnings, [""; 0]);
 }
 

@@ -2,8 +2,10 @@
 
 use super::Node;
 use anyhow::{Context, Result, anyhow, bail};
-use ikada_admission::{DefaultsOptions, Ensure, Settings, ensure_defaults, ensure_internal_keys};
-use ikada_model::{Mode, Timestamp, now};
+use ikada_admission::{
+    DefaultsOptions, Ensure, Origin, Settings, WriteRequest, ensure_defaults, ensure_internal_keys,
+};
+use ikada_model::{Mode, Resource, Timestamp, now};
 use ikada_pki::RENEWAL_CHECK_INTERVAL;
 use ikada_profiler::Tasks;
 use ikada_world::{Command, ProposeError, Reason, Replicator};
@@ -38,6 +40,17 @@ async fn reconcile_internal_keys(store: &dyn Replicator, now: Timestamp) -> Resu
     }
     let missing = ensure_internal_keys(&store.world(), now).map_err(|e| anyhow!("{e}"))?;
     create(store, missing).await
+}
+
+/// Checks `defaults.resources` by the rules that need no store.
+pub(super) fn validate(resources: &[Resource]) -> Result<()> {
+    for resource in resources {
+        let key = &resource.key;
+        let request = WriteRequest::new(Origin::File, key, &resource.labels, &resource.spec);
+        ikada_admission::admit_blocking(ikada_admission::Context::offline(), request)
+            .map_err(|error| anyhow!("defaults.resources: {key}: {error}"))?;
+    }
+    Ok(())
 }
 
 impl Node {

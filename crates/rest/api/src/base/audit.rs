@@ -11,8 +11,9 @@ use ikada_model::{Kind, kinds::access::Access};
 use ikada_world::World;
 
 /// The reads of administrators that monitoring and the GUI repeat every few seconds.
-const STATUS_PAGES: [&str; 5] = [
+const STATUS_PAGES: [&str; 6] = [
     "/cluster",
+    "/cluster/keys",
     "/cluster/members",
     "/cluster/storage",
     "/zone",
