@@ -58,9 +58,11 @@ async fn a_zone_outlives_the_only_node_that_it_was_told_of() -> Result<()> {
     first.cp.process.kill();
 
     gets_a_write(&zone, &second, "after-the-loss").await?;
-    let status = zone.cp.api.get("/zone").await?.json()?;
-    assert!(status["zoneInsight"]["sync"]["error"].is_null(), "{status}");
-    Ok(())
+    shows(&zone.cp, "/zone", |status| {
+        status["zoneInsight"]["sync"]["error"].is_null()
+    })
+    .await
+    .map(drop)
 }
 
 #[tokio::test]
