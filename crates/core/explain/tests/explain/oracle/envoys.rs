@@ -5,6 +5,7 @@ use super::{
     control::{Configurations, ProxyDelivery},
     machines::{SidecarMachines, has_machine},
     meshes::Mode,
+    retirement::retires_http_inbound,
     sidecar,
     traffic::ClientEntrance,
 };
@@ -222,7 +223,7 @@ impl Envoy {
         }
         let mut snapshot = builder.build().unwrap();
         if let Some(paged) = snapshot.with_pages(&interner, delivery.pages.clone()) {
-            snapshot = paged.snapshot;
+            snapshot = paged;
         }
 
         *self.feed.answer.lock().unwrap() = None;
@@ -230,8 +231,8 @@ impl Envoy {
         self.loaded = delivery.clone();
     }
 
-    /// An open connection keeps its certificates. With `ikada-dp`, it also treats the path of one
-    /// more request in the old way.
+    /// An open connection keeps its certificates. With `ikada-dp`, it also serves one more request
+    /// on a retired chain.
     fn is_missed_by_open_connections(&self, new: &Generated) -> bool {
         let replaced = self.loaded.resources.iter().find(|old| {
             old.type_url == new.type_url && old.name == new.name && old.version != new.version
@@ -239,9 +240,7 @@ impl Envoy {
 
         replaced.is_some_and(|old| match new.type_url {
             type_urls::SECRET => true,
-            type_urls::LISTENER if self.status_port.is_some() => {
-                sidecar::path_settings(old) != sidecar::path_settings(new)
-            }
+            type_urls::LISTENER if self.status_port.is_some() => retires_http_inbound(old, new),
             _ => false,
         })
     }

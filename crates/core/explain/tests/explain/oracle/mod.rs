@@ -20,6 +20,7 @@ mod machines;
 mod meshes;
 mod policies;
 mod protection;
+mod retirement;
 mod shrink;
 mod sidecar;
 mod traffic;

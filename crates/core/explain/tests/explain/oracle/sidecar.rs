@@ -6,18 +6,10 @@
 
 use axum::{Json, Router, routing::post, serve::Listener};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use envoy_types::pb::envoy::{
-    config::listener::v3::{self as listener, filter::ConfigType},
-    extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
-};
 use ikada_envoy::{Generated, type_urls};
 use ikada_pki::{certificates_der, private_key_der, self_signed_server};
-use prost::Message;
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeSet, io, net::SocketAddr, path::Path, process::Command, sync::Arc,
-    time::SystemTime,
-};
+use std::{io, net::SocketAddr, path::Path, process::Command, sync::Arc, time::SystemTime};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
@@ -128,29 +120,6 @@ pub fn redirected(resources: &[Generated], socket: &Path) -> Vec<Generated> {
             } else {
                 one.clone()
             }
-        })
-        .collect()
-}
-
-/// The ways in which the chains of a listener treat paths: whether each normalizes them, and
-/// whether it merges slashes.
-pub fn path_settings(resource: &Generated) -> BTreeSet<(bool, bool)> {
-    let listener = listener::Listener::decode(&resource.bytes[..]).unwrap();
-    let filters = listener
-        .filter_chains
-        .iter()
-        .flat_map(|chain| &chain.filters);
-
-    filters
-        .filter_map(|filter| match &filter.config_type {
-            Some(ConfigType::TypedConfig(any)) => Some(any),
-            _ => None,
-        })
-        .filter(|any| any.type_url.ends_with(".HttpConnectionManager"))
-        .map(|any| HttpConnectionManager::decode(&any.value[..]).unwrap())
-        .map(|manager| {
-            let normalizes = manager.normalize_path.is_some_and(|it| it.value);
-            (normalizes, manager.merge_slashes)
         })
         .collect()
 }
