@@ -15,7 +15,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::{
-        cluster::v3::{OutlierDetection, UpstreamConnectionOptions},
+        cluster::v3::{Cluster, OutlierDetection, UpstreamConnectionOptions},
         core::v3::{Http2ProtocolOptions, KeepaliveSettings, TcpKeepalive},
         route::v3::retry_policy::{RetryHostPredicate, retry_host_predicate::ConfigType},
     },
@@ -141,6 +141,16 @@ pub(crate) fn ejection() -> OutlierDetection {
         max_ejection_time: seconds(EJECTION_SECONDS),
         max_ejection_percent: u32v(100),
         ..Default::default()
+    }
+}
+
+/// Makes an [`ejection`] reach Envoy's workers at once. By default it waits for a second if the
+/// endpoints have just changed, as they do when an instance starts. A TCP proxy cannot avoid an
+/// endpoint that it has tried, so it may use up its attempts on that one meanwhile.
+pub(crate) fn apply_ejections_at_once(cluster: &mut Cluster) {
+    if cluster.outlier_detection == Some(ejection()) {
+        let config = cluster.common_lb_config.get_or_insert_default();
+        config.update_merge_window = seconds(0);
     }
 }
 

@@ -4,6 +4,7 @@
 use crate::{
     budget::keep,
     context::{GenerateError, Generated, type_urls},
+    destination::failover,
     wire::{
         encode::{TYPE_PREFIX, canonical, pack, version},
         inspectors, keepalive,
@@ -220,6 +221,7 @@ impl ClusterItem {
     }
     pub(crate) fn finish(mut self) -> Cluster {
         keepalive::probe_servers(&mut self.cluster);
+        failover::apply_ejections_at_once(&mut self.cluster);
         if let Some(mut http) = self.http {
             // Envoy refuses options without a protocol choice.
             http.upstream_protocol_options.get_or_insert_with(|| {

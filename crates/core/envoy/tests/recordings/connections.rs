@@ -151,6 +151,23 @@ fn an_installed_sidecar_skips_unreachable_instances_unless_a_policy_decides() {
 }
 
 #[test]
+fn the_default_ejection_is_not_merged_with_other_updates_of_the_endpoints() {
+    let merge_window = |xds: &Value| ledger(xds)["commonLbConfig"]["updateMergeWindow"].clone();
+    let own_detection = json!({"outlierDetection": {"interval": "1s"}});
+    let patch = json!({"operation": "Patch", "value": own_detection.to_string()});
+    let modifications = json!({"default": {"appendModifications": [{"cluster": patch}]}});
+
+    assert_eq!(merge_window(&of(&zone(), "shop", INSTALLED)), "0s");
+    for replaced in [
+        with_conf("MeshCircuitBreaker", own_detection),
+        with_conf("MeshHealthCheck", json!({"tcp": {}})),
+        with_policy("MeshProxyPatch", modifications),
+    ] {
+        assert_eq!(merge_window(&replaced), Value::Null);
+    }
+}
+
+#[test]
 fn in_an_older_mesh_only_a_sidecar_that_asks_retries_in_other_priorities() {
     let mut with_retry = zone();
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"numRetries": 5}}}]);

@@ -103,7 +103,11 @@ const ADDITIONS: &[Addition] = &[
         ..OF_CLUSTER
     },
     Addition {
-        fields: &[EJECTION, &["commonLbConfig", "healthyPanicThreshold"]],
+        fields: &[
+            EJECTION,
+            &["commonLbConfig", "healthyPanicThreshold"],
+            &["commonLbConfig", "updateMergeWindow"],
+        ],
         rivals: &[EJECTION],
         ..OF_CLUSTER
     },

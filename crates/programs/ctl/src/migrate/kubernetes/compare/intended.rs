@@ -21,13 +21,8 @@ pub fn explanation(field: &str, kumas: &Value, ikadas: &Value) -> Option<&'stati
         }
         "outlierDetection" if is_added && ejects_only_unreachable(ikadas) => Some(EJECTION),
         "healthyPanicThreshold" if is_added && ikadas["value"] == 1.0 => Some(EJECTION),
-        "commonLbConfig"
-            if is_added
-                && ikadas.entries().count() == 1
-                && ikadas["healthyPanicThreshold"]["value"] == 1.0 =>
-        {
-            Some(EJECTION)
-        }
+        "updateMergeWindow" if is_added && *ikadas == "0s" => Some(EJECTION),
+        "commonLbConfig" if is_added && has_only_ejection_settings(ikadas) => Some(EJECTION),
         "tlsParams" if is_added && *ikadas == json!({"tlsMaximumProtocolVersion": "TLSv1_3"}) => {
             Some("external services are offered TLS 1.3 as well as 1.2")
         }
@@ -50,6 +45,11 @@ const EJECTION: &str = "a client avoids a zone or an endpoint that it cannot rea
 
 fn ejects_only_unreachable(detection: &Value) -> bool {
     detection["splitExternalLocalOriginErrors"] == true && detection["enforcingConsecutive5xx"] == 0
+}
+
+fn has_only_ejection_settings(balancing: &Value) -> bool {
+    let mut fields = balancing.entries();
+    fields.all(|(field, value)| explanation(field, &Value::Null, value) == Some(EJECTION))
 }
 
 fn is_namespace_tag_added(kumas: &Value, ikadas: &Value) -> bool {

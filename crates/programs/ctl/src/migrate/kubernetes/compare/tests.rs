@@ -245,6 +245,18 @@ fn a_new_namespace_tag_counts_only_if_a_permission_names_it() {
 }
 
 #[test]
+fn only_the_load_balancer_settings_of_the_ejection_are_intended() {
+    let is_intended =
+        |ikadas: Value| intended::explanation("commonLbConfig", &Value::Null, &ikadas).is_some();
+    let across_zones = json!({"healthyPanicThreshold": {"value": 1}, "updateMergeWindow": "0s"});
+    let with_weights = json!({"localityWeightedLbConfig": {}, "updateMergeWindow": "0s"});
+
+    assert!(is_intended(json!({"updateMergeWindow": "0s"})));
+    assert!(is_intended(across_zones));
+    assert!(!is_intended(with_weights));
+}
+
+#[test]
 fn only_the_sni_of_the_same_local_service_is_intended() {
     let kumas = json!("a1.web.shop.80.default.ms");
     let explain = |ikadas: &str| intended::explanation("sni", &kumas, &ikadas.into());
