@@ -153,6 +153,7 @@ impl Program {
         }
         let is_denied = match &self.value(package, "deny", query)? {
             None | Some(Value::Bool(false)) => false,
+            Some(Value::Array(reasons)) => !reasons.is_empty(),
             Some(Value::Set(reasons)) => !reasons.is_empty(),
             Some(Value::Object(reasons)) => !reasons.is_empty(),
             Some(_) => true,

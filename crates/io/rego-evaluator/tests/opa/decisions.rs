@@ -70,7 +70,7 @@ const DENY_V1: &[Shape] = &[
     (r#"deny.reasons contains "why" if ON"#, DENIES, DENIES),
     (r#"deny := {"why" | ON}"#, DENIES, Passes),
     (r#"deny := {"why": 1 | ON}"#, DENIES, Passes),
-    (r#"deny := ["why" | ON]"#, DENIES, DENIES),
+    (r#"deny := ["why" | ON]"#, DENIES, Passes),
     (r#"deny := "why" if ON else := """#, DENIES, DENIES),
     ("deny := 0 if ON", DENIES, Passes),
     ("deny := null if ON", DENIES, Passes),
@@ -99,7 +99,7 @@ const DENY_V0: &[Shape] = &[
 ];
 
 /// The decision in Rego. It reads `allow` as OPA's Envoy plugin does. That has no rule `deny`,
-/// which holds as a condition does, except that an empty set or object has no reason to deny.
+/// which holds as a condition does, except that an empty collection has no reason to deny.
 const DECISION: &str = r#"package decision
 import rego.v1
 
@@ -110,7 +110,8 @@ says(value, allowed) if { is_object(value); value.allowed == allowed }
 
 status(value) := value.http_status if value.http_status else := 403
 
-holds(value) := count(value) > 0 if type_name(value) in {"set", "object"} else := value != false
+holds(value) := count(value) > 0 if type_name(value) in {"array", "set", "object"}
+else := value != false
 
 outcome := 403 if values("allow") == []
 else := status(value) if { some value in values("allow"); says(value, false) }
@@ -210,6 +211,22 @@ fn each_shape_of_allow_and_deny_gets_its_decision() {
         }));
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn a_module_that_counts_its_list_of_denials_allows_while_it_is_empty() {
+    let mut program = compile(
+        r#"package reasons
+deny := ["closed" | input.parsed_path[0] == "admin"]
+allow if count(deny) == 0"#,
+    );
+    let mut allows = |path| {
+        let decision = program.decide(&request("GET", path).0.into());
+        decision.unwrap().allowed
+    };
+
+    assert!(allows("/"));
+    assert!(!allows("/admin"));
 }
 
 #[test]
