@@ -33,7 +33,9 @@ struct ProxyOrZone {
 }
 
 pub fn request(revision: i64) -> Ask {
-    Ask::get(format!("/_rollout?revision={revision}&meshes=default"))
+    Ask::get(format!(
+        "/_rollout?revision={revision}&meshes=default&since={revision}"
+    ))
 }
 
 /// Returns `None` for an answer after which the command would keep waiting.

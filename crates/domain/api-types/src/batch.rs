@@ -3,7 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::{collections::BTreeMap, fmt};
+use sha2::{Digest, Sha256};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 /// Names one resource.
 #[derive(
@@ -233,6 +237,40 @@ pub struct ZoneRollout {
     pub reason: Option<String>,
 }
 
+/// Whether every proxy that some resources select has confirmed a revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum Confirmation {
+    /// Each is connected, has acknowledged it, and can enforce a denial at once.
+    Confirmed,
+    /// Some have not confirmed it, but still may.
+    Waiting,
+    /// Waiting does not help, for example because a proxy was deleted.
+    Impossible,
+}
+
+/// Stands for a Dataplane in the answers of nodes and zones, which may list tens of thousands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProxyDigest(u64);
+
+impl ProxyDigest {
+    /// The digest within the proxy's zone.
+    pub fn in_zone(mesh: &str, name: &str) -> ProxyDigest {
+        ProxyDigest::of(&[mesh, name])
+    }
+
+    /// The digest that a zone's Dataplane shares with its copy on the global.
+    pub fn on_global(proxy: &ikada_model::Resource) -> ProxyDigest {
+        ProxyDigest::of(&[proxy.mesh(), proxy.display_name(), proxy.namespace()])
+    }
+
+    fn of(parts: &[&str]) -> ProxyDigest {
+        let hash = Sha256::digest(parts.join("\0"));
+        let first = hash.iter().take(size_of::<u64>());
+        ProxyDigest(first.fold(0, |number, byte| (number << 8) | u64::from(*byte)))
+    }
+}
+
 /// How far a revision has reached the connected proxies of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -248,10 +286,19 @@ pub struct Rollout {
     /// On a global, the zones that the revision is sent to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<ZoneRollout>,
-    /// Once the rollout is complete, they name the selected proxies that are not connected, or that
-    /// cannot keep the promise of a denial.
+    /// Once the rollout is complete, they name the selected proxies that have not confirmed it, or
+    /// that cannot keep the promise of a denial.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The answer to the parameter `confirm`, once the rollout is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmation: Option<Confirmation>,
+    /// The connected Dataplanes that have acknowledged everything up to the revision. A global has
+    /// them by zone, and a zone has its own under the empty name. Only nodes and zones exchange
+    /// this, and releases up to 0.5.0 leave it out.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
+    pub confirmed: BTreeMap<String, BTreeSet<ProxyDigest>>,
 }
 
 impl Rollout {
@@ -272,6 +319,10 @@ impl Rollout {
         self.proxies.extend(other.proxies);
         self.proxies.sort();
         self.proxies.truncate(NAMED);
+
+        for (zone, proxies) in other.confirmed {
+            self.confirmed.entry(zone).or_default().extend(proxies);
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The recent past: what changed after a revision, for those who were away for a moment.
 
 use crate::change::{Change, ChangeSet};
-use ikada_model::{Key, Resource};
+use ikada_model::{Key, Kind, Resource};
 use std::{collections::VecDeque, sync::Arc};
 
 /// One change of the past.
@@ -15,6 +15,8 @@ pub struct Happened {
     pub key: Key,
     /// What became of it; `None` when it was deleted.
     pub after: Option<Arc<Resource>>,
+    /// The Dataplane that the change has deleted. Dataplanes have no version history.
+    pub deleted_proxy: Option<Arc<Resource>>,
 }
 
 /// How much a [`History`] keeps of each of policy and status state. What is older is forgotten, by
@@ -58,7 +60,15 @@ fn weight(h: &Happened) -> usize {
                 .map(|(k, v)| k.len() + v.len())
                 .sum::<usize>()
     };
-    FIXED + h.after.as_deref().map_or(0, text)
+    let kept = h.after.as_deref().or(h.deleted_proxy.as_deref());
+    FIXED + kept.map_or(0, text)
+}
+
+/// Returns a copy, which does not keep the parsed forms of the resource alive.
+fn deleted_proxy(change: &Change) -> Option<Arc<Resource>> {
+    let before = change.before.as_deref()?;
+    let is_deleted_proxy = change.after.is_none() && before.kind() == Kind::Dataplane;
+    is_deleted_proxy.then(|| Arc::new(before.clone()))
 }
 
 impl Ring {
@@ -71,6 +81,7 @@ impl Ring {
                     status,
                     key: c.key()?.clone(),
                     after: c.after.clone(),
+                    deleted_proxy: deleted_proxy(c),
                 })
             })
             .collect();

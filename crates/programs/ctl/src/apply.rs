@@ -44,6 +44,7 @@ With --watch, the exit code is 2 if the change did harm, and 3 if that is unknow
 Examples:
   ikadactl apply -f mesh.yaml
   ikadactl apply -f policies/ --atomic --wait
+  ikadactl apply -f denial.yaml --wait --require-all
   ikadactl apply -f policies/ --watch 2m --rollback-on-error
   ikadactl apply -f policies/ --prune repo=platform --dry-run
   ikadactl apply -f dataplane.yaml -v name=web-1,address=10.0.0.7
@@ -77,7 +78,7 @@ pub struct Apply {
     pub write: WriteFlags,
     /// After the proxies have acknowledged the change, compare the affected calls with the time
     /// before, for this long (up to 1h). The proxies get 2 minutes, unless you add --wait --timeout
-    #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with = "dry_run")]
+    #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with_all = ["dry_run", "require_all"])]
     pub watch: Option<Duration>,
     /// With --watch, undo the change if a proxy rejects it or clearly more calls fail
     #[arg(long, requires = "watch")]

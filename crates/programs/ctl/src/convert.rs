@@ -16,6 +16,7 @@ use crate::{
         fields::meta,
         inventory, output,
         preview::{hide_keys_of, impact_text, preview},
+        rollout::NotConfirmed,
     },
 };
 use anyhow::{Context, Result, anyhow, ensure};
@@ -29,6 +30,7 @@ use ikada_api_types::{
 use ikada_convert::Plan;
 use ikada_k8s_resources::{Zone, from_rest};
 use ikada_model::{Key, Kind, Mesh, Resource, decode, rest};
+use rights::Roles;
 use serde_json::Value;
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -46,7 +48,7 @@ With --steps, it prints ordered steps that move the whole mesh from mtls and tag
 
 Examples:
   ikadactl convert --mesh shop > policies.yaml
-  ikadactl convert --mesh shop --apply --wait
+  ikadactl convert --mesh shop --apply --wait --require-all
   ikadactl convert -f manifests/
   ikadactl convert --mesh shop --steps shop-steps
   ikadactl convert --steps shop-steps --step 1"
@@ -85,7 +87,7 @@ pub struct Convert {
     #[command(flatten)]
     consent: ConsentFlags,
     /// Plan the way to a MeshIdentity, labels and MeshServices, and keep its steps in this folder
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "apply"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "apply", "require_all"])]
     steps: Option<PathBuf>,
     /// Apply this step of the folder's plan, and wait until the next one is safe
     #[arg(long, value_name = "NUMBER", requires = "steps", conflicts_with_all = ["apply", "file"])]
@@ -291,7 +293,14 @@ async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
             kubernetes,
         });
     }
-    let (plan, impact) = compare(client, mesh, &all, args).await?;
+    let (mut plan, impact) = compare(client, mesh, &all, args).await?;
+    if !plan.deleted.is_empty() {
+        let notes = match Roles::read(client).await {
+            Ok(roles) => roles.conversion_notes(&plan, &all),
+            Err(error) => [rights::unknown_writers(&error)].into(),
+        };
+        plan.notes.extend(notes);
+    }
     Ok(Conversion {
         plan,
         impact: Some(impact),
@@ -343,6 +352,10 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         return Ok(());
     };
     if plan.deleted.is_empty() {
+        if args.write.require_all {
+            let error = anyhow!("nothing was converted, so there is no write to wait for");
+            return Err(error.context(NotConfirmed));
+        }
         return Ok(());
     }
     report(&impact_text(&impact, args.full)?);

@@ -24,6 +24,7 @@ const EXAMPLES: &str = "The resources of files are deleted together, or none of 
 Examples:
   ikadactl delete mesh demo
   ikadactl delete meshtimeout/slow -m demo
+  ikadactl delete meshtrafficpermission allow-batch --wait --require-all
   ikadactl delete -f policies/ --dry-run";
 
 /// `delete`.
@@ -92,6 +93,10 @@ impl Delete {
             let answer = client.get(&path).await?;
             if answer.is_absent() {
                 self.missing(client, &key, &meshes).await?;
+                // An earlier run may have deleted it without a confirmation.
+                if self.write.require_all {
+                    delete.push(ResourceId::from(&key));
+                }
             } else {
                 // A synced resource is stored under another name. Whoever may not read it can still
                 // delete it by that name.

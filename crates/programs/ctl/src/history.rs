@@ -60,6 +60,7 @@ With --all, policies that were created after the revision are deleted. Secrets a
 Examples:
   ikadactl rollback meshtimeout slow-backend
   ikadactl rollback meshtimeout slow-backend --revision 1204
+  ikadactl rollback meshtrafficpermission clients-of-db --wait --require-all
   ikadactl rollback --all --mesh shop --revision 1204 --dry-run
   ikadactl rollback --all --mesh shop --revision 1204 --wait"
 )]

@@ -37,7 +37,7 @@ mod why;
 mod why_send;
 mod zone;
 
-use base::output;
+use base::{exit, output, rollout::NotConfirmed};
 use clap::CommandFactory;
 use cli::{Cli, Command};
 #[cfg(feature = "opa")]
@@ -63,7 +63,11 @@ fn main() -> ExitCode {
                 "Error: {}\n",
                 output::shown(&format!("{e:#}"))
             ));
-            ExitCode::FAILURE
+            if e.is::<NotConfirmed>() {
+                ExitCode::from(exit::UNKNOWN)
+            } else {
+                ExitCode::FAILURE
+            }
         }
     }
 }

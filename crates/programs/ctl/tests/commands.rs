@@ -1,5 +1,6 @@
 //! `ikadactl` as a process against the real API over a store in memory.
 
+mod confirmation;
 mod conversion;
 mod corpus;
 mod everyday;

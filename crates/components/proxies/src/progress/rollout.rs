@@ -1,11 +1,12 @@
-//! Which proxies of this node still lack a revision, for `ikadactl apply --wait`.
+//! Which proxies of this node still lack a revision and which have it, for `ikadactl apply --wait`.
 
 use crate::{
     Proxies, Proxy,
     progress::{changes::HISTORY, sync::Waiting},
 };
-use ikada_api_types::batch::{PendingProxy, ProxyState, Rollout};
-use std::sync::Arc;
+use ikada_api_types::batch::{PendingProxy, ProxyDigest, ProxyState, Rollout};
+use ikada_model::ProxyKind;
+use std::{collections::BTreeSet, sync::Arc};
 
 impl Proxies {
     /// Reports on the proxies that a revision affects. `meshes` are those that the revision
@@ -14,10 +15,13 @@ impl Proxies {
         // Read first: a change is noted with its proxies before it counts as planned.
         let is_planned = self.progress.commits.settled() >= revision;
         let batches = self.await_batches(revision, false);
-        let pending = |proxy: &Arc<Proxy>| {
-            let may_be_affected = meshes.is_empty()
+        let is_in_meshes = |proxy: &Proxy| {
+            meshes.is_empty()
                 || proxy.id.mesh.is_empty()
-                || meshes.iter().any(|mesh| **mesh == *proxy.id.mesh);
+                || meshes.iter().any(|mesh| **mesh == *proxy.id.mesh)
+        };
+        let pending = |proxy: &Arc<Proxy>| {
+            let may_be_affected = is_in_meshes(proxy);
             let (waiting, rejection) = if is_planned {
                 let sync = proxy.sync.lock();
                 sync.lacks(revision, may_be_affected, &self.progress.commits)
@@ -46,7 +50,20 @@ impl Proxies {
                 reason,
             })
         };
-        let rollout = Rollout::from(self.all().iter().filter_map(pending).collect::<Vec<_>>());
+        let proxies = self.all();
+        let mut rollout = Rollout::from(proxies.iter().filter_map(pending).collect::<Vec<_>>());
+
+        // A proxy that has left is not pending either, so those with the revision are named.
+        if is_planned && rollout.pending == 0 {
+            let confirmed: BTreeSet<ProxyDigest> = proxies
+                .iter()
+                .filter(|proxy| proxy.id.kind == ProxyKind::Dataplane && is_in_meshes(proxy))
+                .filter(|proxy| proxy.sync.lock().confirms(revision, &self.progress.commits))
+                .map(|proxy| ProxyDigest::in_zone(&proxy.id.mesh, &proxy.id.name))
+                .collect();
+            rollout.confirmed.insert(String::new(), confirmed);
+        }
+
         let record = self
             .progress
             .changes

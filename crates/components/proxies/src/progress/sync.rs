@@ -311,6 +311,10 @@ impl State {
         }
         Some(commits.from(revision)?.planned.max(period.from))
     }
+    /// Whether it is connected, and has acknowledged everything up to a planned revision.
+    pub(super) fn confirms(&self, revision: u64, commits: &Commits) -> bool {
+        !self.left && self.at(revision, commits).is_some()
+    }
     fn waiting(&self, pending: &PendingChange) -> Waiting {
         match pending {
             PendingChange {

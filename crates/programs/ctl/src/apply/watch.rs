@@ -6,6 +6,7 @@ use crate::base::{
     client::Client,
     exit,
     output::{self, warn},
+    rollout::pending_list,
     table,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -94,7 +95,7 @@ fn conclude(end: &WatchedWrite) -> Result<ExitCode> {
     {
         output::line(&output::shown(&format!(
             "The change has not reached every proxy:{}",
-            batch::pending_list(rollout)
+            pending_list(rollout)
         )))?;
     }
     end.notes.iter().for_each(|note| warn(note));

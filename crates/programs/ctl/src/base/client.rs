@@ -40,6 +40,8 @@ pub struct Answer {
     pub lasting_warnings: Option<usize>,
     /// The version of a resource. Kuma does not send it.
     pub etag: Option<String>,
+    /// The `ikada-revision` header.
+    pub revision: Option<u64>,
     pub body: String,
 }
 
@@ -377,6 +379,10 @@ impl Client {
             .get("etag")
             .and_then(|v| v.to_str().ok())
             .map(str::to_owned);
+        let revision = response
+            .headers()
+            .get("ikada-revision")
+            .and_then(|v| v.to_str().ok()?.parse().ok());
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
             if bytes.len() + chunk.len() > MAX_ANSWER {
@@ -389,6 +395,7 @@ impl Client {
             warning,
             lasting_warnings,
             etag,
+            revision,
             body: String::from_utf8_lossy(&bytes).into_owned(),
         };
         match (status == StatusCode::UNAUTHORIZED)
@@ -454,6 +461,7 @@ mod tests {
             warning: None,
             lasting_warnings: None,
             etag: None,
+            revision: None,
             body: body.to_owned(),
         };
         answer.ok().err().map(|e| e.to_string()).unwrap()
@@ -479,6 +487,7 @@ mod tests {
                 warning: None,
                 lasting_warnings: None,
                 etag: None,
+                revision: None,
                 body: body.to_owned(),
             }
             .is_absent()

@@ -17,6 +17,7 @@ pub mod names;
 pub mod output;
 pub mod pages;
 pub mod preview;
+pub mod rollout;
 pub mod schema;
 pub mod selector;
 pub mod server_config;

@@ -4,7 +4,7 @@ use super::{
     Convert, compare,
     folder::{Folder, Move, SavedPlan},
     read_all, read_mesh,
-    rights::Roles,
+    rights::{Roles, unknown_writers},
     stepping::{place_of, unfit_zones},
 };
 use crate::base::{client::Client, consent::report_dry_run, output, server_config::ServerConfig};
@@ -107,8 +107,7 @@ async fn add_changed_rights(
     let changed = match Roles::read(client).await {
         Ok(roles) => roles.changes(&planned.steps, &options.home),
         Err(error) => {
-            let note = format!("It is unknown who may write the changed resources: {error:#}");
-            planned.notes.insert(note);
+            planned.notes.insert(unknown_writers(&error));
             return;
         }
     };

@@ -1,12 +1,13 @@
-//! Passes the steps of a plan through the roles, to find who gains or loses the right to write a
-//! resource.
+//! Passes the changes of a conversion through the roles, to find who gains or loses the right to
+//! write a resource.
 
 use super::read_all;
 use crate::base::client::Client;
 use anyhow::Result;
 use ikada_access::rbac::Rbac;
+use ikada_api_types::batch::ResourceId;
 use ikada_convert::{
-    Kept,
+    Kept, Plan,
     steps::{Change, Place, Step, Writer},
 };
 use ikada_model::{
@@ -16,7 +17,7 @@ use ikada_model::{
 };
 use ikada_world::World;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What the steps change about who may write what.
 #[derive(Default)]
@@ -38,6 +39,30 @@ fn user_and_groups(subject: &Subject) -> (&str, &[String]) {
         true => ("", std::slice::from_ref(&subject.name)),
         false => (&subject.name, &[]),
     }
+}
+
+fn describe(subject: &Subject) -> String {
+    let kind = if subject.is_group() { "group" } else { "user" };
+    format!("{kind} {:?}", subject.name)
+}
+
+/// Whether the roles in `world` let a subject update or delete a resource.
+fn may_write(world: &World, subject: &Subject, resource: &Resource) -> bool {
+    let (user, groups) = user_and_groups(subject);
+    let rights = Rbac::default().rights(world, user, groups);
+    let mut accesses = [Access::Update, Access::Delete].into_iter();
+    accesses.any(|access| rights.allows(access, resource))
+}
+
+fn resource_of(id: &ResourceId, body: Option<&Value>) -> Option<Resource> {
+    let key = id.key()?;
+    let decoded = decode(key.kind, body?).ok()?;
+    Some(Resource::new(key, decoded.spec).with_labels(decoded.labels))
+}
+
+/// The note for roles that cannot be read.
+pub fn unknown_writers(error: &anyhow::Error) -> String {
+    format!("It is unknown who may write the changed resources: {error:#}")
 }
 
 impl Roles {
@@ -67,29 +92,90 @@ impl Roles {
 
     /// The users and groups that may update or delete one side of a change.
     fn writers(&self, change: &Change, body: Option<&Value>) -> Option<BTreeSet<String>> {
-        let key = change.id.key()?;
-        let decoded = decode(key.kind, body?).ok()?;
-        let resource = Resource::new(key, decoded.spec).with_labels(decoded.labels);
+        let resource = resource_of(&change.id, body)?;
+        Some(self.writers_of(&resource).map(describe).collect())
+    }
 
-        let writer = |subject: &Subject| {
-            let name = &subject.name;
-            let kind = if subject.is_group() { "group" } else { "user" };
-            let (user, groups) = user_and_groups(subject);
-            let rights = Rbac::default().rights(&self.world, user, groups);
-            let mut accesses = [Access::Update, Access::Delete].into_iter();
-            let may_write = accesses.any(|access| rights.allows(access, &resource));
-            may_write.then(|| format!("{kind} {name:?}"))
+    fn writers_of(&self, resource: &Resource) -> impl Iterator<Item = &Subject> {
+        let subjects = self.subjects.iter();
+        subjects.filter(move |subject| may_write(&self.world, subject, resource))
+    }
+
+    /// The names of the roles that let a subject write a resource, in quotes.
+    fn granting_roles(&self, subject: &Subject, resource: &Resource) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for binding in self.world.list(Kind::AccessRoleBinding) {
+            let spec = binding.view::<AccessRoleBinding>();
+            let Some(spec) = spec.filter(|spec| spec.subjects.contains(subject)) else {
+                continue;
+            };
+
+            let roles = spec.roles.iter();
+            for role in roles.filter_map(|name| self.world.find(Kind::AccessRole, "", name)) {
+                let alone = World::empty()
+                    .with_resource(Resource::clone(binding))
+                    .with_resource(Resource::clone(role));
+                if may_write(&alone, subject, resource) {
+                    names.insert(format!("{:?}", role.name()));
+                }
+            }
+        }
+        names
+    }
+
+    /// Names the writers of a deleted resource, whose roles may not cover what replaces it.
+    fn deletion_notes(&self, resource: &Resource) -> Vec<String> {
+        let id = ResourceId::from(&resource.key);
+        let note = |subject: &Subject| {
+            let roles = Vec::from_iter(self.granting_roles(subject, resource)).join(", ");
+            format!(
+                "{id} is deleted, and {} could write it. Unless another note lets them write \
+                 what replaces it, extend their role {roles}.",
+                describe(subject)
+            )
         };
-        Some(self.subjects.iter().filter_map(writer).collect())
+        self.writers_of(resource).map(note).collect()
+    }
+
+    /// Who could write the legacy policies of a conversion, and who may write their successors.
+    pub fn conversion_notes(&self, plan: &Plan, stored: &[Resource]) -> BTreeSet<String> {
+        let mut changed = ChangedRights::default();
+        let deleted = BTreeSet::from_iter(&plan.deleted);
+        for resource in stored {
+            if deleted.contains(&ResourceId::from(&resource.key)) {
+                changed.notes.extend(self.deletion_notes(resource));
+            }
+        }
+
+        for body in &plan.created {
+            if let Ok(id) = serde_json::from_value(body.clone()) {
+                let change = Change {
+                    id,
+                    before: None,
+                    after: Some(body.clone()),
+                };
+                self.compare(&change, &mut changed);
+            }
+        }
+        changed.notes
     }
 
     /// These roles decide only about the steps on the control plane that is the `home`.
     pub fn changes(&self, steps: &[Step], home: &Place) -> ChangedRights {
         let mut changed = ChangedRights::default();
+        // Each resource as it is stored now. One that the steps create has no body.
+        let mut originals = BTreeMap::new();
         for step in steps.iter().filter(|step| step.writer == Writer::Api) {
             if step.place == *home {
                 for change in &step.changes {
-                    self.compare(change, &mut changed);
+                    let original = *originals
+                        .entry(&change.id)
+                        .or_insert(change.before.as_ref());
+                    if change.after.is_some() {
+                        self.compare(change, &mut changed);
+                    } else if let Some(resource) = resource_of(&change.id, original) {
+                        changed.notes.extend(self.deletion_notes(&resource));
+                    }
                 }
             } else {
                 changed.notes.insert(format!(
@@ -134,7 +220,6 @@ impl Roles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_api_types::batch::ResourceId;
     use ikada_model::Key;
     use serde_json::json;
 

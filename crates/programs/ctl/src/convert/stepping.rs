@@ -11,6 +11,7 @@ use crate::base::{
     consent::report_dry_run,
     output,
     pages::all_items,
+    rollout::pending_list,
     server_config::ServerConfig,
     typed::decode_items,
 };
@@ -286,7 +287,7 @@ impl Runner<'_> {
         );
         let pending = async || -> Result<String> {
             let rollout: Rollout = batch::call(self.client, Method::GET, &path, None).await?;
-            Ok(batch::pending_list(&rollout))
+            Ok(pending_list(&rollout))
         };
         self.wait("the proxies have every change", pending).await
     }

@@ -43,7 +43,7 @@ An Envoy knows only the calls since it started. Denials and permissions for sing
 Examples:
   ikadactl tune permissions
   ikadactl tune permissions --shadow
-  ikadactl tune permissions --enforce --min-observed 168h --wait
+  ikadactl tune permissions --enforce --min-observed 168h --wait --require-all
   ikadactl tune permissions --enforce --output-dir policies
   ikadactl tune permissions --rollback"
 )]
@@ -65,7 +65,7 @@ pub struct Permissions {
     #[arg(long, value_name = "NAME")]
     keep: Vec<String>,
     /// Write the step's permissions to this folder, one file each, instead of to the control plane
-    #[arg(long, value_name = "DIR", requires = "step", conflicts_with_all = ["wait", "message"])]
+    #[arg(long, value_name = "DIR", requires = "step", conflicts_with_all = ["wait", "require_all", "message"])]
     output_dir: Option<PathBuf>,
     #[command(flatten)]
     consent: ConsentFlags,

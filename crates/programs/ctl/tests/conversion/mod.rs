@@ -97,6 +97,77 @@ async fn a_plan_names_who_loses_a_policy() {
     assert!(printed.contains(loss), "{printed}");
 }
 
+/// A mesh with mTLS, a policy, and the role `web-team`, which has this rule and the user `ann`.
+async fn zone_of_a_team(policy: &str, rule: &str) -> Zone {
+    let resources = format!(
+        "
+type: Mesh
+name: default
+mtls: {{enabledBackend: ca, backends: [{{name: ca, type: builtin}}]}}
+---
+type: Dataplane
+mesh: default
+name: web-1
+labels: {{app: web}}
+networking: {{address: 192.0.2.1, inbound: [{{port: 80, tags: {{kuma.io/service: web}}}}]}}
+---
+{policy}
+---
+type: AccessRole
+name: web-team
+rules: [{{mesh: default, access: [CREATE, UPDATE, DELETE], {rule}}}]
+---
+{{type: AccessRole, name: other, rules: [{{types: [MeshRetry], access: [UPDATE]}}]}}
+---
+type: AccessRoleBinding
+name: ann
+roles: [other, web-team]
+subjects: [{{type: User, name: ann}}]
+"
+    );
+    Zone::with(&resources).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_names_the_role_of_a_permission_that_it_replaces() {
+    let permission = "
+type: MeshTrafficPermission
+mesh: default
+name: web
+spec:
+  targetRef: {kind: MeshService, name: web}
+  from: [{targetRef: {kind: Mesh}, default: {action: Allow}}]";
+    let rule =
+        "types: [MeshTrafficPermission], when: [{targetRef: {kind: MeshService, name: web}}]";
+    let zone = zone_of_a_team(permission, rule).await;
+
+    let (succeeded, printed) = zone.run(&PLAN).await;
+
+    assert!(succeeded, "{printed}");
+    let loss = "MeshTrafficPermission default/web is deleted, and user \"ann\" could write it";
+    assert!(printed.contains(loss), "{printed}");
+    assert!(printed.contains("their role \"web-team\"."), "{printed}");
+    assert!(!printed.contains("\"ann\" may write it"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conversion_names_the_role_of_a_legacy_policy() {
+    let permission = "
+type: TrafficPermission
+mesh: default
+name: web
+sources: [{match: {kuma.io/service: '*'}}]
+destinations: [{match: {kuma.io/service: web}}]";
+    let zone = zone_of_a_team(permission, "types: [TrafficPermission]").await;
+
+    let (succeeded, printed) = zone.run(&["convert"]).await;
+
+    assert!(succeeded, "{printed}");
+    let loss = "TrafficPermission default/web is deleted, and user \"ann\" could write it";
+    assert!(printed.contains(loss), "{printed}");
+    assert!(printed.contains("their role \"web-team\"."), "{printed}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_does_not_mention_a_role_that_it_leaves_as_it_is() {
     let zone = Zone::with_role_for("{kind: Dataplane, labels: {app: db}}").await;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::{fs, net::SocketAddr, path::Path, sync::Arc};
 
 /// Knows no configuration.
-struct NoInspector;
+pub struct NoInspector;
 
 #[async_trait]
 impl ConfigInspector for NoInspector {

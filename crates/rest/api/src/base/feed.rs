@@ -7,7 +7,7 @@ use ikada_model::Resource;
 use ikada_shares::{Full, Holder, Permit, Pool};
 use ikada_world::{ChangeSet, Happened, History, HistoryLimits, Replicator};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{Notify, broadcast},
     task::JoinHandle,
@@ -19,6 +19,10 @@ const PAST: HistoryLimits = HistoryLimits {
     changes: 16_384,
     bytes: 32 << 20,
 };
+
+/// How often and how long a reader waits for the feed to receive an entry that it has seen.
+const CATCH_UP_ATTEMPTS: usize = 1000;
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(5);
 
 struct Waiter {
     interest: Arc<Interest>,
@@ -166,6 +170,27 @@ impl Feed {
             Registered(&self.inner, id)
         };
         wake.notified().await;
+    }
+    /// The Dataplanes that were deleted after revision `after`, at least up to revision `up_to`.
+    /// `None` when they are not all known.
+    pub async fn deleted_proxies(&self, after: u64, up_to: u64) -> Option<Vec<Resource>> {
+        // The past begins at this node's start, which may be later than the last revision.
+        if after >= up_to {
+            return Some(Vec::new());
+        }
+
+        for _ in 0..CATCH_UP_ATTEMPTS {
+            {
+                let inner = self.inner.lock();
+                if inner.past.head() >= up_to {
+                    let changes = inner.past.after(after, true, false)?;
+                    let deleted = changes.filter_map(|h| h.deleted_proxy.as_deref());
+                    return Some(deleted.cloned().collect());
+                }
+            }
+            tokio::time::sleep(CATCH_UP_PAUSE).await;
+        }
+        None
     }
     /// What happened after entry `after`, whole entries, until there are `most`; and the entry up
     /// to which that is everything. `None` when it is not all known any more.

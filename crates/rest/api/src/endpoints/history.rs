@@ -125,6 +125,17 @@ pub(super) fn rows() -> Vec<Endpoint> {
                 "meshes",
                 "The meshes that the write changed, separated by commas. The default is all.",
             ),
+            Param::number(
+                "since",
+                "The revision at which the wait began. Selected proxies that were deleted after \
+                 it count as unconfirmed.",
+            ),
+            Param::text(
+                "confirm",
+                "Asks whether all proxies that these resources select have confirmed the \
+                 revision. Give up to 16 as TYPE/MESH/NAME, separated by commas, or * for all \
+                 proxies of the meshes.",
+            ),
         ])
         .doc(
             "getRollout",

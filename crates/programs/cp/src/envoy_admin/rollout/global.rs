@@ -218,6 +218,8 @@ fn add(
             own.proxies
                 .iter_mut()
                 .for_each(|proxy| name.clone_into(&mut proxy.zone));
+            let confirmed = own.confirmed.remove("").unwrap_or_default();
+            own.confirmed = [(name.to_owned(), confirmed)].into();
             rollout.merge(own);
             ZoneRollout {
                 name: name.to_owned(),
@@ -367,6 +369,7 @@ mod tests {
                 "pending": 1,
                 "proxies": [proxy],
                 "zones": [other],
+                "confirmed": {"": [1], "east": [2]},
             },
         });
         let mut rollout = Rollout {
@@ -387,6 +390,7 @@ mod tests {
             ),
             ("west", 1, usize::MAX)
         );
+        assert_eq!(json!(rollout.confirmed), json!({"west": [1]}));
     }
 
     #[test]

@@ -10,14 +10,18 @@ use crate::{
     events,
 };
 use ikada_api::{Checker, RolloutSource};
-use ikada_api_types::{batch::Rollout, propagation::PropagationReport};
+use ikada_api_types::{
+    batch::{ProxyDigest, Rollout},
+    propagation::PropagationReport,
+};
 use ikada_kds::Pipe;
-use ikada_world::Replicator;
+use ikada_model::Kind;
+use ikada_world::{Replicator, World};
 use ikada_zone_state::zones::Peer;
 use parking_lot::Mutex;
 use prost::Message;
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::{Arc, OnceLock, Weak},
 };
 use tokio::{sync::broadcast::error::RecvError, task::JoinSet};
@@ -26,6 +30,8 @@ use tokio::{sync::broadcast::error::RecvError, task::JoinSet};
 const BATCHES: usize = 256;
 /// The characters of Envoy's error that are sent to the global.
 const MAX_REASON: usize = 2000;
+/// The proxies that an answer confirms. More would exceed what the global reads of it.
+const MAX_CONFIRMED: usize = 40_000;
 /// The checks for the global that run or wait at a time.
 const OPEN_CHECKS: usize = 4;
 
@@ -205,8 +211,31 @@ impl ZoneRollouts {
         {
             *reason = reason.chars().take(MAX_REASON).collect();
         }
+
+        let confirmed = rollout.confirmed.remove("").unwrap_or_default();
+        if rollout.pending == 0 {
+            let confirmed = confirmed_for_global(&world, &confirmed);
+            rollout.confirmed.insert(String::new(), confirmed);
+        }
         Answer::Applied(rollout)
     }
+}
+
+/// Translates digests to those of the global's copies. If Dataplanes share one there, all of them
+/// must have confirmed.
+fn confirmed_for_global(world: &World, own: &BTreeSet<ProxyDigest>) -> BTreeSet<ProxyDigest> {
+    let mut confirmed = BTreeSet::new();
+    let mut unconfirmed = BTreeSet::new();
+    for proxy in world.list(Kind::Dataplane) {
+        if own.contains(&ProxyDigest::in_zone(proxy.mesh(), proxy.name())) {
+            confirmed.insert(ProxyDigest::on_global(proxy));
+        } else {
+            unconfirmed.insert(ProxyDigest::on_global(proxy));
+        }
+    }
+
+    let certain = confirmed.difference(&unconfirmed);
+    certain.take(MAX_CONFIRMED).copied().collect()
 }
 
 async fn own_checks(checker: Option<Arc<dyn Checker>>) -> Result<Vec<u8>, AdminError> {
@@ -218,6 +247,7 @@ async fn own_checks(checker: Option<Arc<dyn Checker>>) -> Result<Vec<u8>, AdminE
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_model::{Key, Labels, Resource, labels::DISPLAY_NAME};
 
     fn batches(all: impl IntoIterator<Item = (u64, Option<u64>)>) -> Batches {
         let mut batches = Batches::default();
@@ -241,6 +271,24 @@ mod tests {
                 Stored::NotYet
             ]
         );
+    }
+
+    #[test]
+    fn a_proxy_does_not_confirm_for_another_with_its_display_name() {
+        let proxy = |name: &str, shown: &str| {
+            let labels = Labels::from([(DISPLAY_NAME.to_owned(), shown.to_owned())]);
+            let key = Key::new(Kind::Dataplane, "default", name);
+            Resource::new(key, serde_json::json!({}).into()).with_labels(labels)
+        };
+        let world = [proxy("db", "db"), proxy("twin", "db"), proxy("web", "web")]
+            .into_iter()
+            .fold(World::empty(), World::with_resource);
+        let own = ["twin", "web"].map(|name| ProxyDigest::in_zone("default", name));
+
+        let confirmed = confirmed_for_global(&world, &own.into());
+
+        let copy = proxy("web-hash", "web");
+        assert_eq!(confirmed, BTreeSet::from([ProxyDigest::on_global(&copy)]));
     }
 
     #[test]

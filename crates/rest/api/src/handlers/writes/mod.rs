@@ -7,6 +7,7 @@ pub mod import;
 pub mod protection;
 pub mod rollback;
 pub mod rollout;
+mod selected_proxies;
 mod unconfirmed;
 pub mod watched;
 pub mod write;

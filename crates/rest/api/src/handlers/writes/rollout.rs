@@ -1,5 +1,9 @@
 //! `GET /_rollout`: which proxies of the whole cluster, or of all zones, still lack a revision.
 
+use super::{
+    selected_proxies::{ConfirmedResources, SelectedProxies},
+    unconfirmed::{self, DeletedProxies},
+};
 use crate::{
     base::{
         call::Call,
@@ -30,35 +34,64 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
              meshes"
         )));
     }
+    let meshes = meshes.split(',').filter(|mesh| !mesh.is_empty());
+    let meshes = Vec::from_iter(meshes.map(str::to_owned));
+    let confirm = call.query.get("confirm");
+    let confirm = confirm.map(ConfirmedResources::parse).transpose()?;
+    let since = revision_param(&call, "since")?.or(confirm.is_some().then_some(revision));
+
     let source = call
         .state
         .rollouts
         .as_ref()
         .ok_or_else(|| ApiError::not_implemented(title::GET, "the rollout"))?;
     let _turn = REQUESTS.acquire(call.caller.holder()).await;
-    let mut rollout = source
-        .rollout(
-            revision,
-            meshes
-                .split(',')
-                .filter(|mesh| !mesh.is_empty())
-                .map(str::to_owned)
-                .collect(),
-        )
-        .await;
+    let mut rollout = source.rollout(revision, meshes.clone()).await;
+    let confirmed = std::mem::take(&mut rollout.confirmed);
     hide_unreadable(&call.caller, &mut rollout);
-
-    if rollout.is_complete() {
-        let visibility = call.state.visibility().await;
-        let find = move || super::unconfirmed::warnings(&call, &visibility, revision);
-        let warnings = ikada_shares::spawn_blocking(find).await;
-        rollout.warnings = warnings.map_err(|error| ApiError::internal(title::GET, error))?;
+    if !rollout.is_complete() {
+        return Ok(Json(rollout));
     }
+
+    let world = call.world();
+    let visibility = call.state.visibility().await;
+    let deleted = match since {
+        Some(since) => DeletedProxies::read(&call.state.feed, &world, since).await,
+        None => DeletedProxies::Known(Vec::new()),
+    };
+    let is_confirming = confirm.is_some();
+    let find = move || {
+        let selected = match &confirm {
+            Some(resources) => {
+                SelectedProxies::of_resources(&world, &call.caller, resources, &meshes, revision)
+            }
+            None => SelectedProxies::of_revision(&world, revision),
+        };
+        let search = unconfirmed::ProxySearch {
+            world: &world,
+            caller: &call.caller,
+            visibility: &visibility,
+            selected: &selected,
+            confirmed: &confirmed,
+        };
+
+        let mut report = search.report(&deleted);
+        if is_confirming {
+            search.add_unknowns(revision, &meshes, &mut report);
+        }
+        report
+    };
+    let report = ikada_shares::spawn_blocking(find).await;
+    let report = report.map_err(|error| ApiError::internal(title::GET, error))?;
+
+    rollout.confirmation = is_confirming.then(|| report.confirmation());
+    rollout.warnings = report.warnings;
     Ok(Json(rollout))
 }
 
 /// Hides the names and errors of the proxies and zones that a caller may not read.
 pub(super) fn hide_unreadable(caller: &Caller, rollout: &mut Rollout) {
+    rollout.confirmed.clear();
     for proxy in &mut rollout.proxies {
         let kinds: &[Kind] = if proxy.mesh.is_empty() {
             &[Kind::ZoneIngress, Kind::ZoneEgress]

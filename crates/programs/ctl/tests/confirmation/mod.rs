@@ -1,0 +1,244 @@
+//! `--wait` and `--require-all` against the real API. Only the answers of the nodes are simulated.
+
+use crate::support::{ApiServer, App, NoInspector, bundle, ikadactl, serve, text};
+use async_trait::async_trait;
+use axum::{Router, routing::get};
+use ikada_api::{ApiOptions, ApiState, RolloutSource, handle};
+use ikada_api_types::batch::{ProxyDigest, Rollout, ZoneRollout, ZoneRolloutState};
+use ikada_fake_store::FakeStore;
+use ikada_model::{Key, Kind, Mode, kinds::mesh_traffic_permission::DENIAL_FEATURE};
+use ikada_world::{Expect, Op, Replicator};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::SeqCst},
+};
+
+const DENIAL: &str = "
+type: MeshTrafficPermission
+mesh: default
+name: denial
+spec:
+  targetRef: {kind: Dataplane, labels: {app: db}}
+  rules: [{default: {deny: [{spiffeID: {type: Exact, value: 'spiffe://default/web'}}]}}]
+";
+const APPLY: &str = "apply -f denial.yaml --wait";
+
+/// What happens to `db`, which the denial selects. The other proxy, `web`, has never connected.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    Confirms,
+    /// It returns while the command waits.
+    ConfirmsLate,
+    Offline,
+    /// No node names it, while its insight still shows an open stream.
+    JustDisconnected,
+    Deleted,
+    CannotCloseConnections,
+    ZoneOffline,
+}
+
+struct SimulatedNodes {
+    store: Arc<FakeStore>,
+    is_global: bool,
+    fate: Fate,
+    questions: AtomicUsize,
+}
+
+#[async_trait]
+impl RolloutSource for SimulatedNodes {
+    async fn rollout(&self, revision: u64, _: Vec<String>) -> Rollout {
+        let mut rollout = Rollout::default();
+        if revision == 0 {
+            return rollout;
+        }
+
+        let earlier = self.questions.fetch_add(1, SeqCst);
+        let key = Key::new(Kind::Dataplane, "default", "db");
+        if self.fate == Fate::Deleted && earlier == 0 {
+            let expect = Expect::Any;
+            self.store.apply(vec![Op::Delete { key, expect }]);
+            rollout.pending = 1;
+            return rollout;
+        }
+
+        if self.is_global {
+            rollout.zones.push(ZoneRollout {
+                name: "east".to_owned(),
+                state: match self.fate {
+                    Fate::ZoneOffline => ZoneRolloutState::Unreachable,
+                    _ => ZoneRolloutState::Applied,
+                },
+                acknowledged: 0,
+                pending: 0,
+                reason: None,
+            });
+        }
+
+        let has_acknowledged = match self.fate {
+            Fate::Confirms | Fate::CannotCloseConnections => true,
+            Fate::ConfirmsLate => earlier >= 2,
+            _ => false,
+        };
+        if has_acknowledged {
+            let world = self.store.world();
+            let (zone, digest) = match self.is_global {
+                true => ("east", ProxyDigest::on_global(world.get(&key).unwrap())),
+                false => ("", ProxyDigest::in_zone("default", "db")),
+            };
+            rollout.confirmed.insert(zone.to_owned(), [digest].into());
+        }
+        rollout
+    }
+}
+
+fn resources(is_global: bool, fate: Fate) -> String {
+    let stream = "id: a, connectTime: '2026-01-01T00:00:00Z'";
+    let end = match fate {
+        Fate::Offline => ", disconnectTime: '2026-01-02T00:00:00Z'",
+        _ => "",
+    };
+    let feature = match fate {
+        Fate::CannotCloseConnections => "",
+        _ => DENIAL_FEATURE,
+    };
+
+    let mut all = vec![
+        "{type: Mesh, name: default}".to_owned(),
+        format!(
+            "{{type: DataplaneInsight, mesh: default, name: db, \
+             subscriptions: [{{{stream}{end}}}], metadata: {{features: [{feature}]}}}}"
+        ),
+    ];
+    for name in ["db", "web"] {
+        all.push(format!(
+            "{{type: Dataplane, mesh: default, name: {name}, \
+             labels: {{app: {name}, kuma.io/zone: east, kuma.io/origin: zone}}, \
+             networking: {{address: 192.0.2.1, inbound: [{{port: 80, \
+             tags: {{kuma.io/service: {name}, kuma.io/protocol: http}}}}]}}}}"
+        ));
+    }
+    if is_global {
+        all.push("{type: Zone, name: east}".to_owned());
+        all.push(format!(
+            "{{type: ZoneInsight, name: east, subscriptions: [{{{stream}}}]}}"
+        ));
+    }
+    all.join("\n---\n")
+}
+
+async fn app(is_global: bool, fate: Fate) -> App {
+    let mut options = ApiOptions::default();
+    if is_global {
+        options.mode = Mode::Global;
+    }
+    let store = FakeStore::new();
+    let mut state = ApiState::new(store.clone(), Arc::new(NoInspector), options);
+    state.rollouts = Some(Arc::new(SimulatedNodes {
+        store: store.clone(),
+        is_global,
+        fate,
+        questions: AtomicUsize::new(0),
+    }));
+    store.preload(bundle(&resources(is_global, fate))).await;
+
+    let state = Arc::new(state);
+    let router = Router::new().fallback(move |request| handle(state.clone(), request));
+    App { store, router }
+}
+
+async fn zone(fate: Fate) -> ApiServer {
+    serve(app(false, fate).await).await
+}
+
+/// Runs a command, and checks its exit code and a part of its output.
+async fn expect(server: &ApiServer, command: &str, code: i32, part: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("denial.yaml"), DENIAL).unwrap();
+    let words = command.split(' ').chain(["--address", &server.url]);
+
+    let output = ikadactl(dir.path(), &Vec::from_iter(words.map(str::to_owned))).await;
+
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{command}: {printed}");
+    assert!(printed.contains(part), "{command}: {printed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unconfirmed_proxy_is_named_and_fails_only_a_wait_that_requires_all() {
+    let cases = [
+        (Fate::Offline, "until it is: db"),
+        (Fate::JustDisconnected, "0.5.0 or older: db"),
+        (Fate::Deleted, "may keep its earlier policies: db"),
+        (Fate::CannotCloseConnections, "until it sends a byte: db"),
+    ];
+    for (fate, warning) in cases {
+        // These end the wait by themselves.
+        let timeout = match fate {
+            Fate::Deleted | Fate::CannotCloseConnections => "10m",
+            _ => "1ms",
+        };
+        let strict = format!("{APPLY} --require-all --timeout {timeout}");
+
+        expect(&zone(fate).await, APPLY, 0, warning).await;
+        expect(&zone(fate).await, &strict, 3, warning).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wait_that_requires_all_ends_when_the_selected_proxies_have_confirmed() {
+    let server = zone(Fate::ConfirmsLate).await;
+    let confirmed = "Every selected proxy has confirmed it.";
+
+    for command in [
+        APPLY,
+        "delete -f denial.yaml --wait",
+        "rollback meshtrafficpermission denial --wait",
+    ] {
+        expect(&server, &format!("{command} --require-all"), 0, confirmed).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeating_an_unconfirmed_write_does_not_confirm_it() {
+    let server = zone(Fate::Offline).await;
+    let delete = "delete -f denial.yaml --ignore-not-found --wait";
+
+    for command in [APPLY, APPLY, delete, delete] {
+        let strict = format!("{command} --require-all --timeout 1ms");
+        expect(&server, &strict, 3, "until it is: db").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_global_confirms_only_what_its_zones_confirm() {
+    let global = async |fate| serve(app(true, fate).await).await;
+    let impatient = format!("{APPLY} --timeout 1ms");
+    let strict = format!("{impatient} --require-all");
+
+    expect(&global(Fate::Confirms).await, APPLY, 0, "a change).\n").await;
+    expect(
+        &global(Fate::JustDisconnected).await,
+        &strict,
+        3,
+        "older: db",
+    )
+    .await;
+    expect(&global(Fate::ZoneOffline).await, &strict, 3, "* zone east").await;
+    expect(
+        &global(Fate::ZoneOffline).await,
+        &impatient,
+        1,
+        "* zone east",
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_control_plane_confirms_nothing() {
+    let mut app = app(false, Fate::Confirms).await;
+    let complete = r#"{"acknowledged": 1, "pending": 0, "proxies": []}"#;
+    app.router = app.router.route("/_rollout", get(async move || complete));
+    let server = serve(app).await;
+
+    expect(&server, &format!("{APPLY} --require-all"), 3, "cannot say").await;
+}
