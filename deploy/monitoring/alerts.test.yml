@@ -47,6 +47,24 @@ tests:
           - {labels: '{alertname="IkadaMemberUnreachable", peer="2"}', value: 1}
           - {labels: '{alertname="IkadaMemberLagging", peer="3"}', value: 1}
 
+  - name: A short storm raises nothing, and a lasting overload is reported whatever its limit becomes.
+    interval: 1m
+    input_series:
+      - series: ikada_node_overload_proxies{instance="cp-1", job="kuma-control-plane", zone="east", limit="cpu"}
+        values: 0 0 800 0
+      - series: ikada_node_overload_proxies{instance="cp-2", job="kuma-control-plane", zone="east", limit="cpu"}
+        values: 0 900 900 0
+      - series: ikada_node_overload_proxies{instance="cp-2", job="kuma-control-plane", zone="east", limit="memory"}
+        values: 0 0 0 400
+    alert_rule_test:
+      - alertname: IkadaNodeOverloaded
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {instance: cp-2, zone: east, severity: warning}
+            exp_annotations:
+              summary: About 400 proxies wait for the node cp-2. It has reached its memory limit.
+              runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanodeoverloaded
+
   - name: Only a lasting gap is reported, and not a policy that waits for its first proxy.
     interval: 1m
     input_series:

@@ -29,6 +29,15 @@ groups:
           summary: The node {{ $labels.instance }} is behind, or has a hung disk or an outvoted clock.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanodeunfit
 
+      # A change of the limit must not restart the wait, so only the summary has it.
+      - alert: IkadaNodeOverloaded
+        expr: sum by (zone, instance) (ikada_node_overload_proxies{job="kuma-control-plane"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: About {{ $value }} proxies wait for the node {{ $labels.instance }}.{{ with printf "ikada_node_overload_proxies{instance=%q} > 0" $labels.instance | query }} It has reached its {{ . | first | label "limit" }} limit.{{ end }}
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanodeoverloaded
+
       - alert: IkadaClusterDegraded
         expr: min by (zone) (ikada_cluster_healthy{job="kuma-control-plane"}) == 0
         for: 2m

@@ -293,6 +293,20 @@ pub struct NodeReport {
     /// The last entry that the node knows to be committed.
     #[prost(message, optional, tag = "5")]
     pub committed: ::core::option::Option<LogId>,
+    /// A proxy waits to be admitted, however briefly. Releases up to 0.5.0 report neither this nor an overload.
+    #[prost(bool, tag = "6")]
+    pub has_waiting_proxies: bool,
+    #[prost(message, optional, tag = "7")]
+    pub overload: ::core::option::Option<Overload>,
+}
+/// The node admits proxies more slowly than they arrive.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Overload {
+    /// cpu, memory, rate
+    #[prost(string, tag = "1")]
+    pub limit: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub waiting_proxies: u32,
 }
 /// Generated client implementations.
 pub mod peer_client {

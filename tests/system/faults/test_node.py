@@ -4,9 +4,10 @@ import contextlib
 import resource as limits
 import shutil
 
+import grpc  # type: ignore[import-untyped]
 import pytest
 
-from tests.system.harness import Failure, Json, free_port, installed_mesh, resource, secret
+from tests.system.harness import Failure, Json, free_port, installed_mesh, request, resource, secret
 
 from .clocks import shifted
 from .disks import allow_slow_disk, delay_syncs, fill_disk, write_entries
@@ -14,6 +15,7 @@ from .matrix import row
 from .resources import external_service, gateway
 
 pytestmark = pytest.mark.sandbox(renew_after_failure=True)
+ADS = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 
 
 @row("api-unreachable IkadaNodeDown IkadaControlPlaneDown", fix="journalctl -u ikada-cp")
@@ -107,6 +109,30 @@ def test_open_file_limit_is_low(node, monitor, fault):
     fault.wait_until_reported()
     limits.prlimit(node.pid, limits.RLIMIT_NOFILE, (soft, hard))
     fault.wait_until_cleared()
+
+
+@row("node-overloaded IkadaNodeOverloaded", fix="raise dpServer.newStreamsPerSecond")
+def test_proxies_arrive_faster_than_the_rate_limit(node, fault):
+    """Streams stand for the proxies. They wait before the node reads a request."""
+    node.restart(DP_SERVER_NEW_STREAMS_PER_SECOND=1)
+    claims = {"mesh": "default", "name": "web", "validFor": "1h"}
+    token = node.fetch("/tokens/dataplane", "POST", claims)
+    trust = grpc.ssl_channel_credentials(node.ca.read_bytes())
+    own_connection = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+
+    with contextlib.ExitStack() as stack:
+        for _ in range(100):
+            channel = grpc.secure_channel(f"127.0.0.1:{node.dp_port}", trust, own_connection)
+            stack.callback(channel.close)
+            call = channel.stream_stream(ADS)(iter(()), metadata=[("authorization", token)])
+            stack.callback(call.cancel)
+        fault.wait_until_reported()
+
+        assert "proxies wait for it" in node.ctl("cluster", "status", "--check")
+        assert request(f"{node.diagnostics}/ready").ok
+
+    fault.wait_until_cleared()
+    node.restart(DP_SERVER_NEW_STREAMS_PER_SECOND="")
 
 
 @row("no-backups", fix="Set backup.directory")

@@ -194,6 +194,7 @@ mod tests {
         let lease = Duration::from_millis(600);
         let status = |lag: u64, ack: Option<u64>, wants_vote: bool| {
             status(vec![MemberStatus {
+                overload: None,
                 member: Member {
                     id: 2,
                     address: "a:1".into(),

@@ -11,6 +11,7 @@ mod clock;
 pub(crate) mod disk;
 mod freshness;
 mod leadership;
+pub(crate) mod overload;
 pub(crate) mod reports;
 
 use crate::{seam::Clock, settings::Settings, store::RaftStore};
@@ -22,6 +23,7 @@ use ikada_send_sync::SendSync;
 use ikada_world::{Fitness, Replicator, versions::Retention};
 use leadership::LeadershipCheck;
 use openraft::async_runtime::watch::WatchReceiver;
+use overload::WaitingProxies;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
@@ -44,6 +46,8 @@ pub(crate) struct FitnessState {
     pub disk: Arc<DiskWatch>,
     freshness: Mutex<ReadFreshness>,
     clock: Mutex<ClockCheck>,
+    /// It is only reported beside the verdict.
+    waiting_proxies: Mutex<WaitingProxies>,
 }
 
 impl FitnessState {
@@ -52,6 +56,7 @@ impl FitnessState {
             disk,
             freshness: Mutex::new(ReadFreshness::new(settings.derived().worst_failover)),
             clock: Mutex::new(ClockCheck::new(ClockReading::of(clock))),
+            waiting_proxies: Mutex::default(),
         }
     }
 

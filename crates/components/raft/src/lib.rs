@@ -56,6 +56,7 @@ pub use archive::{
 pub use archive::{Lineage, Predecessor, decrypt_backup, encrypt_backup, read_backup};
 pub use capabilities::Joining;
 pub use encryption::Encryption;
+pub use fitness::overload::WaitingProxies;
 pub use ikada_store::{ClusterId, Keyring, Keys, KeysError};
 pub use ikada_world::versions::Retention;
 pub use membership::{

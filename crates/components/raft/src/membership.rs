@@ -15,6 +15,7 @@ use crate::{
     timings::Timings,
     types::{NodeRecord, TypeConfig},
 };
+use ikada_api_types::cluster_status::NodeOverload;
 use ikada_send_sync::SendSync;
 use ikada_store::ClusterId;
 use ikada_world::{ProposeError, Replicator};
@@ -148,6 +149,8 @@ pub struct MemberStatus {
     pub voter: bool,
     /// On the leader only.
     pub progress: Option<Progress>,
+    /// What it has reported within the last few seconds.
+    pub overload: Option<NodeOverload>,
 }
 
 /// How a node sees the cluster.
@@ -298,6 +301,7 @@ impl RaftStore {
             member: Member::of(*id, node),
             voter: voters.contains(id),
             progress: change::progress(&metrics, *id),
+            overload: self.overload_of(*id),
         };
         let mut alarms = Vec::new();
         alarms.extend(self.fatal.borrow().as_ref().map(Fatal::to_string));

@@ -105,6 +105,7 @@ causes! {
         EgressUnreachable = "egress-unreachable",
     }
     Proxies {
+        NodeOverloaded = "node-overloaded",
         ProxiesOffline = "proxies-offline",
         ProxyOffline = "proxy-offline",
         ProxyRefused = "proxy-refused",

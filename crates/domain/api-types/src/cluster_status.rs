@@ -140,6 +140,75 @@ pub struct MemberInfo {
     pub counted: bool,
     /// What is wrong with it beside its alarms, the most basic cause first.
     pub problems: Vec<MemberProblem>,
+    /// Set while it leaves proxies waiting. It is still fit, and its cluster healthy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overload: Option<NodeOverload>,
+}
+
+/// A node admits proxies more slowly than they arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeOverload {
+    /// The limit that it has reached.
+    pub limit: OverloadLimit,
+    /// About how many proxies wait for it.
+    pub waiting_proxies: usize,
+}
+
+/// What keeps a node from admitting proxies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum OverloadLimit {
+    /// It is short of CPU.
+    Cpu,
+    /// It is short of memory.
+    Memory,
+    /// The setting `dpServer.newStreamsPerSecond`.
+    Rate,
+}
+
+impl OverloadLimit {
+    /// All limits, each as in JSON.
+    pub const ALL: [(OverloadLimit, &str); 3] = [
+        (OverloadLimit::Cpu, "cpu"),
+        (OverloadLimit::Memory, "memory"),
+        (OverloadLimit::Rate, "rate"),
+    ];
+
+    /// What the operator should do.
+    pub fn fix(self) -> &'static str {
+        match self {
+            OverloadLimit::Cpu => {
+                "Wait while that number falls, and restart nothing. Otherwise give the node more \
+                 CPU, or run more nodes."
+            }
+            OverloadLimit::Memory => "Give the node more memory, or run more nodes.",
+            OverloadLimit::Rate => {
+                "Wait while that number falls, or raise dpServer.newStreamsPerSecond."
+            }
+        }
+    }
+}
+
+impl NodeOverload {
+    /// Whether the node may also answer the other members late, and read their answers late.
+    pub fn delays_answers(self) -> bool {
+        self.limit == OverloadLimit::Cpu
+    }
+}
+
+impl std::fmt::Display for NodeOverload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let state = match self.limit {
+            OverloadLimit::Cpu => "short of CPU",
+            OverloadLimit::Memory => "short of memory",
+            OverloadLimit::Rate => "held back by dpServer.newStreamsPerSecond",
+        };
+        match self.waiting_proxies {
+            1 => write!(f, "it is {state}, and 1 proxy waits for it"),
+            count => write!(f, "it is {state}, and about {count} proxies wait for it"),
+        }
+    }
 }
 
 /// Something that keeps a member from doing its part.

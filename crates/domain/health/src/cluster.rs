@@ -3,7 +3,7 @@
 //! Raft's own state decides the first, so a slow answer to a status probe does not deny it. The
 //! second counts only what is known to work.
 
-use ikada_api_types::cluster_status::{Health, MemberInfo, MemberProblemKind};
+use ikada_api_types::cluster_status::{Health, MemberInfo, MemberProblemKind, NodeOverload};
 use ikada_world::{Contact, Replicator};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,24 @@ pub fn leader(contact: &Contact) -> Option<u64> {
 /// Whether a node has a leader, and gets its changes.
 pub fn is_current(store: &dyn Replicator) -> bool {
     leader(&store.contact()).is_some() && store.fitness().stale.is_none()
+}
+
+/// Whether a member leaves proxies waiting.
+pub fn is_overloaded(members: &[MemberInfo]) -> bool {
+    members.iter().any(|member| member.overload.is_some())
+}
+
+/// Whether an overload can explain late answers between the members.
+pub fn has_delaying_overload(members: &[MemberInfo]) -> bool {
+    let mut overloads = members.iter().filter_map(|member| member.overload);
+    overloads.any(NodeOverload::delays_answers)
+}
+
+/// Whether a quorum is known to run, and an overload can explain that it has no leader.
+pub fn is_quorum_overloaded(members: &[MemberInfo]) -> bool {
+    let voters = || members.iter().filter(|member| member.voter);
+    let running = voters().filter(|member| member.reachable || member.overload.is_some());
+    has_delaying_overload(members) && running.count() > voters().count() / 2
 }
 
 /// What Raft says about its ability to commit.
@@ -117,15 +135,17 @@ pub fn health(members: &[MemberInfo], commits: &Commits<'_>, warnings: usize) ->
         n => format!("; see {n} warnings"),
     };
     let votes = format!("{reachable_voters} of {count} voters answer");
+    let state = match healthy {
+        true if is_overloaded(members) => "overloaded",
+        true => "healthy",
+        false => "degraded",
+    };
     let summary = match refusal {
         _ if writable && counted_voters < reachable_voters => format!(
             "degraded: {votes}, but only {counted_voters} can be counted on, {tolerates} more may \
              fail{see}"
         ),
-        _ if writable => format!(
-            "{}: {votes}, {tolerates} more may fail{see}",
-            if healthy { "healthy" } else { "degraded" }
-        ),
+        _ if writable => format!("{state}: {votes}, {tolerates} more may fail{see}"),
         Some((leader, why)) => format!("writes are not accepted: node {leader}, the leader: {why}"),
         None if commits.leader.is_some() => {
             format!("writes are not accepted: only {taking} of {count} voters can take them{see}")

@@ -5,7 +5,7 @@ use super::{MOST_LABELS, OTHER, number};
 use ikada_api_types::{
     cause::Cause,
     check::Severity,
-    cluster_status::Health,
+    cluster_status::{Health, NodeOverload, OverloadLimit},
     health::{HealthState, ServiceHealth},
     incident::Incident,
     protection::Protection,
@@ -48,6 +48,7 @@ pub struct HealthMetrics {
     healthy: Gauge,
     counted_voters: Gauge,
     tolerated_failures: Gauge,
+    overload: Gauges<1>,
     proxies: Gauges<2>,
     proxy_problems: Gauges<2>,
     services: Gauges<2>,
@@ -97,6 +98,12 @@ impl HealthMetrics {
             "ikada_node_fit",
             "1 while this node is up to date, its disk syncs, and its clock agrees with its peers",
             m.fit.clone(),
+        );
+        registry.register(
+            "ikada_node_overload_proxies",
+            "Proxies that wait for this node while it is overloaded, by the limit that it has \
+             reached",
+            m.overload.clone(),
         );
         registry.register(
             "ikada_cluster_healthy",
@@ -181,6 +188,18 @@ impl HealthMetrics {
         self.healthy.set(health.healthy.into());
         self.counted_voters.set(number(health.counted_voters));
         self.tolerated_failures.set(number(health.tolerates));
+    }
+
+    /// Sets one series for each limit. Only that which this node has reached is above 0.
+    pub fn observe_overload(&self, overload: Option<NodeOverload>) {
+        for (limit, name) in OverloadLimit::ALL {
+            let waiting = overload
+                .filter(|overload| overload.limit == limit)
+                .map_or(0, |overload| overload.waiting_proxies);
+            self.overload
+                .get_or_create(&[("limit", name.to_owned())])
+                .set(number(waiting));
+        }
     }
 
     /// Sets the gauge of gaps. A mesh that was not examined in full has the cause `Unknown`.
@@ -394,6 +413,23 @@ mod tests {
             index: 1,
             meshes: [("m".to_owned(), mesh)].into(),
             zones: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn only_the_limit_that_the_node_has_reached_has_waiting_proxies() {
+        let metrics = Metrics::default();
+        for limit in [OverloadLimit::Cpu, OverloadLimit::Memory] {
+            metrics.health.observe_overload(Some(NodeOverload {
+                limit,
+                waiting_proxies: 900,
+            }));
+        }
+
+        let text = metrics.encode_text();
+        for series in [r#"limit="cpu"} 0"#, r#"limit="memory"} 900"#] {
+            let line = format!("ikada_node_overload_proxies{{zone=\"default\",{series}\n");
+            assert!(text.contains(&line), "{text}");
         }
     }
 

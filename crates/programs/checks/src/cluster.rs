@@ -4,6 +4,7 @@ use crate::{
     kubernetes::{KubernetesReport, unknown_kubernetes},
     members::{self, CLOCK_FIX, has_clock_problem},
     node::{NodeReport, TRUSTED_CERTIFICATE},
+    overload::LATE_FIX,
 };
 use ikada_api_types::{
     cause::Cause,
@@ -13,6 +14,7 @@ use ikada_api_types::{
     },
     cluster_status::{ClusterStatus, MemberInfo},
 };
+use ikada_health::cluster::{has_delaying_overload, is_quorum_overloaded};
 use ikada_model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,6 +73,8 @@ fn members(status: &ClusterStatus, now: Timestamp) -> Vec<Finding> {
             )
         } else if status.members.iter().any(has_clock_problem) {
             (Cause::NoQuorum, CLOCK_FIX)
+        } else if is_quorum_overloaded(&status.members) {
+            (Cause::NoQuorum, LATE_FIX)
         } else if health.reachable_voters > health.voters / 2 {
             (
                 Cause::NoQuorum,
@@ -228,12 +232,12 @@ fn reports(
             if member.reachable {
                 let message =
                     "it sent no report, so its disk, clock, ports and backups were not checked";
-                all.push(Cause::NodeUnknown.finding(
-                    Warning,
-                    label(member),
-                    message,
-                    "Run `ikadactl check` on that node. If it runs an earlier version, upgrade it.",
-                ));
+                let fix = if has_delaying_overload(&status.members) {
+                    LATE_FIX
+                } else {
+                    "Run `ikadactl check` on that node. If it runs an earlier version, upgrade it."
+                };
+                all.push(Cause::NodeUnknown.finding(Warning, label(member), message, fix));
             }
             continue;
         };

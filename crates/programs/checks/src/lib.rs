@@ -16,6 +16,7 @@ mod kubernetes;
 mod members;
 mod mesh_defaults;
 mod node;
+mod overload;
 mod policies;
 mod profile;
 mod protections;
@@ -40,6 +41,7 @@ pub use kubernetes::{
 };
 pub use mesh_defaults::notes_on_defaults;
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
+pub use overload::add_overloads;
 pub use profile::{ProfileSettings, note_on_profile};
 pub use proxies::are_many_absent;
 pub use rate_limits::{
@@ -67,13 +69,15 @@ pub fn of_settings(differences: Vec<String>) -> Vec<Finding> {
 }
 
 /// The findings about certificates, zones, proxies and policies. It reads every policy and every
-/// insight, so call it off the async runtime.
+/// insight, so call it off the async runtime. `is_overloaded` says that absent proxies may be
+/// waiting for a node.
 pub fn of_state(
     world: &World,
     mode: Mode,
     zone: &str,
     survey: &Survey,
     protection: &Protection,
+    is_overloaded: bool,
     now: Timestamp,
 ) -> Vec<Finding> {
     let all = [
@@ -81,7 +85,7 @@ pub fn of_state(
         signing_keys::findings(world),
         zones::findings(world, mode, zone, now),
         rejections::findings(world, &survey.visibility, now),
-        proxies::findings(world, survey, now),
+        proxies::findings(world, survey, is_overloaded, now),
         of_controllers(world, mode, now)
             .into_iter()
             .map(|(_, finding)| finding)

@@ -1,11 +1,12 @@
 //! The findings about a member that is down, unfit or cut off, each with the fix for its cause.
 
-use crate::cluster::label;
+use crate::{cluster::label, overload::LATE_FIX};
 use ikada_api_types::{
     cause::Cause,
     check::{Finding, Severity::Warning, Topic},
     cluster_status::{ClusterStatus, MemberInfo, MemberProblemKind as Kind},
 };
+use ikada_health::cluster::has_delaying_overload;
 
 pub(super) const CLOCK_FIX: &str = "Compare the clocks of all nodes, and correct the wrong one \
                                     with NTP; `timedatectl` shows its state.";
@@ -23,7 +24,7 @@ pub(super) fn findings(status: &ClusterStatus, member: &MemberInfo) -> Vec<Findi
     }
 
     for problem in &member.problems {
-        let (cause, fix) = cause_and_fix(problem.kind);
+        let (cause, fix) = cause_and_fix(status, problem.kind);
         let finding = cause.finding(Warning, label(member), &problem.message, fix);
         // The check of the clocks may not pass either. An overdue sync has an alarm of its own.
         if problem.kind == Kind::DoubtfulClock {
@@ -43,16 +44,23 @@ pub(super) fn has_clock_problem(member: &MemberInfo) -> bool {
 }
 
 fn fix_of_unreachable(status: &ClusterStatus, member: &MemberInfo) -> String {
-    const START: &str = "Start ikada-cp on it. If it runs, check its peer port and its CPU.";
-
     // Only a member that is known to run has problems.
     if let Some(problem) = member.problems.first() {
-        let (_, fix) = cause_and_fix(problem.kind);
+        let (_, fix) = cause_and_fix(status, problem.kind);
         return fix.to_owned();
     }
+    if member.overload.is_some() {
+        return "It runs, but is overloaded. Follow the fix for that first.".to_owned();
+    }
+
+    let start = if has_delaying_overload(&status.members) {
+        "If ikada-cp runs on it, it may be short of CPU too. Otherwise start it."
+    } else {
+        "Start ikada-cp on it. If it runs, check its peer port and its CPU."
+    };
     // A change of the membership is a write.
     if !status.health.writable {
-        return START.to_owned();
+        return start.to_owned();
     }
 
     let remove = format!("`ikadactl cluster remove {}`", member.id);
@@ -60,13 +68,25 @@ fn fix_of_unreachable(status: &ClusterStatus, member: &MemberInfo) -> String {
     match later.find(|other| other.address == member.address) {
         Some(other) => format!("Node {} has replaced it, so run {remove}.", other.id),
         None if member.voter && !status.health.voters.is_multiple_of(2) => {
-            format!("{START} If it is gone for good, join another node and run {remove}.")
+            format!("{start} If it is gone for good, join another node and run {remove}.")
         }
-        None => format!("{START} If it is gone for good, run {remove}."),
+        None => format!("{start} If it is gone for good, run {remove}."),
     }
 }
 
-fn cause_and_fix(kind: Kind) -> (Cause, &'static str) {
+fn cause_and_fix(status: &ClusterStatus, kind: Kind) -> (Cause, &'static str) {
+    let (cause, fix) = usual_cause_and_fix(kind);
+    let may_be_delay = matches!(
+        kind,
+        Kind::Stale | Kind::Behind | Kind::BrokenLink | Kind::Unknown
+    );
+    if may_be_delay && has_delaying_overload(&status.members) {
+        return (cause, LATE_FIX);
+    }
+    (cause, fix)
+}
+
+fn usual_cause_and_fix(kind: Kind) -> (Cause, &'static str) {
     match kind {
         Kind::OverdueSync => (
             Cause::MemberUnfit,

@@ -2,6 +2,7 @@
 
 use crate::{
     credentials::{Credential, Purpose},
+    overload::WAITING_FIX,
     validity::Validity,
 };
 use ikada_api_types::{
@@ -24,23 +25,28 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Finding> {
+pub(super) fn findings(
+    world: &World,
+    survey: &Survey,
+    is_overloaded: bool,
+    now: Timestamp,
+) -> Vec<Finding> {
     let mut all = Vec::from_iter(
         survey
             .zones
             .iter()
-            .filter_map(|(zone, proxies)| of_zone(zone, proxies)),
+            .filter_map(|(zone, proxies)| of_zone(zone, proxies, is_overloaded)),
     );
     for (name, mesh) in &survey.meshes {
         all.extend(
             mesh.services
                 .iter()
-                .filter_map(|service| of_service(world, name, service, survey)),
+                .filter_map(|service| of_service(world, name, service, survey, is_overloaded)),
         );
         all.extend(
             mesh.unhealthy
                 .iter()
-                .filter_map(|(proxy, health)| of_health(proxy, health)),
+                .filter_map(|(proxy, health)| of_health(proxy, health, is_overloaded)),
         );
     }
     let mut left_out = BTreeMap::<String, (String, usize)>::new();
@@ -77,7 +83,12 @@ pub fn are_many_absent(absent: usize, connected: usize) -> bool {
     absent >= 2 && absent * 4 >= absent + connected
 }
 
-fn of_zone(zone: &str, proxies: &ZoneProxies) -> Option<Finding> {
+/// The fix for proxies that are not connected.
+fn fix_of_absence(usual: &'static str, is_overloaded: bool) -> &'static str {
+    if is_overloaded { WAITING_FIX } else { usual }
+}
+
+fn of_zone(zone: &str, proxies: &ZoneProxies, is_overloaded: bool) -> Option<Finding> {
     let subject = format!("zone {zone:?}");
     let fix = match proxies.unknown_reason {
         // The report says so for all of the node's state.
@@ -93,6 +104,7 @@ fn of_zone(zone: &str, proxies: &ZoneProxies) -> Option<Finding> {
             let fix = "Read a sidecar's log, and remove what keeps it from connecting: a closed \
                        port, an untrusted certificate or an expired token. If it is connected, it \
                        follows another cluster at one of its addresses: stop that cluster.";
+            let fix = fix_of_absence(fix, is_overloaded);
             return (proxies.connected == 0 && proxies.lost > 0)
                 .then(|| Cause::ProxiesOffline.finding(Critical, subject, message, fix));
         }
@@ -113,6 +125,7 @@ fn of_service(
     mesh: &str,
     service: &ServiceHealth,
     survey: &Survey,
+    is_overloaded: bool,
 ) -> Option<Finding> {
     let subject = || match &service.mesh_service {
         Some(name) => Key::new(Kind::MeshService, mesh, name).to_string(),
@@ -154,19 +167,20 @@ fn of_service(
 
     match service.health.state {
         HealthState::Failing if is_offline && may_be_cut_off => {
+            let fix = "Many proxies are offline. Start them, or repair their path to the nodes, \
+                       such as a load balancer or a closed port.";
             Some(Cause::ProxiesUnknown.finding(
                 severity,
                 subject(),
                 format!("it is unknown whether it answers: {reason}"),
-                "Many proxies are offline. Start them, or repair their path to the nodes, such as \
-                 a load balancer or a closed port.",
+                fix_of_absence(fix, is_overloaded),
             ))
         }
         HealthState::Failing if is_offline => Some(Cause::ServiceDown.finding(
             severity,
             subject(),
             format!("it is down, unless it has only lost the control plane: {reason}"),
-            fix,
+            fix_of_absence(fix, is_overloaded),
         )),
         HealthState::Failing => Some(Cause::ServiceDown.finding(
             severity,
@@ -192,15 +206,15 @@ fn of_service(
     }
 }
 
-fn of_health(proxy: &Key, health: &ProxyHealth) -> Option<Finding> {
+fn of_health(proxy: &Key, health: &ProxyHealth, is_overloaded: bool) -> Option<Finding> {
     let (severity, fix) = match health {
         // Unknown proxies are counted by their zone.
         ProxyHealth::Healthy | ProxyHealth::Unknown(_) => return None,
-        ProxyHealth::NeverConnected | ProxyHealth::Disconnected | ProxyHealth::NodeLost => (
-            Warning,
-            "Start the proxy, or read its log. If its machine is gone for good, remove it with \
-             `ikadactl delete` in its zone.",
-        ),
+        ProxyHealth::NeverConnected | ProxyHealth::Disconnected | ProxyHealth::NodeLost => {
+            let fix = "Start the proxy, or read its log. If its machine is gone for good, remove \
+                       it with `ikadactl delete` in its zone.";
+            (Warning, fix_of_absence(fix, is_overloaded))
+        }
         ProxyHealth::StaleAddress(_) => (
             Critical,
             "Give its definition the machine's present networking.address, and restart the proxy.",

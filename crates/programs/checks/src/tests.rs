@@ -261,7 +261,7 @@ fn zones_that_are_offline_frozen_or_incomplete_are_found() {
 
 #[test]
 fn an_offline_proxy_is_reported_without_its_earlier_faults() {
-    let of = |subscription: Value| {
+    let of = |subscription: Value, is_overloaded| {
         let certificate = json!({
             "lastCertificateRegeneration": days_later(-2),
             "certificateExpirationTime": days_later(-1),
@@ -283,24 +283,37 @@ fn an_offline_proxy_is_reported_without_its_earlier_faults() {
             has_insights: true,
             instances: None,
         };
-        proxies::findings(&world, &Survey::of(&world, visibility), now())
+        proxies::findings(
+            &world,
+            &Survey::of(&world, visibility),
+            is_overloaded,
+            now(),
+        )
     };
     let expected = [
         (Severity::Critical, "none of its 1 proxies"),
         (Severity::Critical, "0 of 1"),
         (Severity::Warning, "not connected"),
     ];
-    assert_findings(
-        &of(json!({"connectTime": now(), "disconnectTime": now()})),
-        &expected.map(|(severity, text)| (Topic::Proxies, severity, text)),
-    );
+    let expected = expected.map(|(severity, text)| (Topic::Proxies, severity, text));
+    for is_overloaded in [false, true] {
+        let closed = json!({"connectTime": now(), "disconnectTime": now()});
+        let found = of(closed, is_overloaded);
+        assert_findings(&found, &expected);
+        for finding in found {
+            assert_eq!(finding.fix == overload::WAITING_FIX, is_overloaded);
+        }
+    }
     let expected = [
         (Topic::Proxies, Severity::Critical, "port in use"),
         (Topic::Versions, Severity::Warning, "2.9.0"),
         (Topic::Certificates, Severity::Critical, "expired"),
     ];
     assert_findings(
-        &of(json!({"connectTime": now(), "version": {"kumaDp": {"version": "2.9.0"}}})),
+        &of(
+            json!({"connectTime": now(), "version": {"kumaDp": {"version": "2.9.0"}}}),
+            false,
+        ),
         &expected,
     );
 }

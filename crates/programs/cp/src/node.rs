@@ -550,6 +550,12 @@ impl Node {
         if !services.is_open.swap(true, Ordering::Relaxed) {
             services.diagnostics.serving(services.proxies.clone());
             self.run_proxy_tasks(services.tasks(), &services.proxies);
+
+            let sharing =
+                cluster::share_waiting_proxies(self.store.clone(), services.proxies.clone());
+            let sharing = self.stop.clone().run_until_cancelled_owned(sharing);
+            self.tracker
+                .spawn(services.tasks().named("waiting proxies", sharing));
         }
     }
 

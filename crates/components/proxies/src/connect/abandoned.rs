@@ -268,6 +268,8 @@ impl Proxies {
             None
         } else if absence.fields.stopped && absence.age > self.return_timeout() {
             Some("it has stopped")
+        } else if self.may_absent_proxies_wait() {
+            None
         } else {
             (absence.replaced_for >= replacement_timeout?.max(MIN_INTERVAL))
                 .then_some("it has not returned, and other instances take its calls")

@@ -117,6 +117,13 @@ impl Proxies {
         !self.store.fitness().is_fit() || self.liveness.had_fault_within(time)
     }
 
+    /// Whether any absent proxy may be waiting for a node, or be about to try again. Members
+    /// tell each other only that proxies wait, and not which.
+    pub(super) fn may_absent_proxies_wait(&self) -> bool {
+        self.liveness
+            .had_waiting_proxies_within(self.return_timeout())
+    }
+
     /// Records that a proxy has left, and starts to deregister it if it has registered itself.
     pub(super) fn on_departure(self: Arc<Self>, proxy: &Proxy) {
         let id = proxy.id.clone();
@@ -239,7 +246,7 @@ impl Proxies {
                     return Ok(Some(timeout));
                 }
                 sleep(timeout).await;
-                if self.had_fault_within(timeout) {
+                if self.had_fault_within(timeout) || self.may_absent_proxies_wait() {
                     return Ok(Some(RETRY));
                 }
             }
@@ -278,6 +285,9 @@ impl Proxies {
         }
         if is_drained(world, id) {
             return Decision::Delete;
+        }
+        if self.may_absent_proxies_wait() {
+            return Decision::Keep("it may be waiting for a busy node");
         }
 
         let is_companion = |other: &ProxyId| {

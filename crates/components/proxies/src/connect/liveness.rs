@@ -46,6 +46,9 @@ struct State {
     pulse: Option<Instant>,
     /// When the node was last stalled or unfit.
     fault: Option<Instant>,
+    /// When proxies last waited to be admitted by any node. That is no fault: it can last for days,
+    /// and a fault also stops the cleanup age and the detection of hung sidecars.
+    waiting: Option<Instant>,
 }
 
 impl Liveness {
@@ -154,6 +157,17 @@ impl Liveness {
     /// Notes that this node may be the reason why proxies leave.
     pub(crate) fn note_fault(&self) {
         self.state.lock().fault = Some(Instant::now());
+    }
+
+    /// Notes that proxies wait at some node of the cluster. Call it every second while they do.
+    pub fn note_waiting_proxies(&self) {
+        self.state.lock().waiting = Some(Instant::now());
+    }
+
+    /// Whether proxies have waited at any node within this time, or still do.
+    pub(crate) fn had_waiting_proxies_within(&self, time: Duration) -> bool {
+        let waiting = self.state.lock().waiting;
+        waiting.is_some_and(|at| at.elapsed() <= time.max(PULSE))
     }
 
     /// Whether the node was paused, starved or unfit within this time.

@@ -3,7 +3,8 @@
 //! A backup has instances that were retired since, and lacks those that replaced them. So the store
 //! counts as incomplete until the proxies have had time to return: they keep
 //! their configuration, and the zone sends nothing to its global. Then each proxy that has stayed
-//! away is deleted, unless that would leave one of its services without an instance.
+//! away is deleted, unless that would leave one of its services without an instance, or it may
+//! still be waiting for a busy node.
 //!
 //! The time counts from the first proxy, because until then the nodes may be out of their reach.
 
@@ -100,7 +101,7 @@ impl Proxies {
         loop {
             let before = self.count_returned(since);
             sleep(QUIET_TIME).await;
-            if self.count_returned(since) <= before {
+            if self.count_returned(since) <= before && !self.may_absent_proxies_wait() {
                 return;
             }
         }
@@ -125,6 +126,7 @@ impl Proxies {
         for id in absent.iter().filter(|id| replicas.is_replaced(id)) {
             let insight = world.get(&id.insight());
             if insight.is_some_and(|insight| AbsenceFields::of(insight).self_registered)
+                && !self.may_absent_proxies_wait()
                 && let Some(ops) = deletion(&world, id)
                 && self.propose_unless_outdated(ops).await?
             {

@@ -121,6 +121,16 @@ impl Cluster {
             .unwrap();
     }
 
+    /// All nodes learn every second of this time that proxies wait at one of them.
+    async fn have_waiting_proxies_for(&self, time: Duration) {
+        for _ in 0..time.as_secs() {
+            for node in &self.nodes {
+                node.liveness().note_waiting_proxies();
+            }
+            sleep(MOMENT).await;
+        }
+    }
+
     async fn registered_after(&self, time: Duration) -> usize {
         sleep(time).await;
         let world = self.bench.store.world();
@@ -315,6 +325,47 @@ async fn a_node_that_was_paused_or_unfit_keeps_a_proxy_that_left_alone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replaced_proxy_stays_until_no_proxy_has_waited_for_a_minute() {
+    for version in [IKADA, STOCK] {
+        let cluster = Cluster::new(2, version, "a a a").await;
+        cluster.close(0..1).await;
+
+        cluster.have_waiting_proxies_for(3 * MINUTE).await;
+
+        assert_eq!(cluster.registered_after(MINUTE - 2 * MOMENT).await, 3);
+        assert_eq!(cluster.registered_after(2 * DELAY).await, 2);
+        cluster.stop.cancel();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_has_not_left_alone_if_others_have_just_waited() {
+    let cluster = Cluster::new(2, IKADA, "a a a").await;
+    cluster.have_waiting_proxies_for(MOMENT).await;
+    sleep(MINUTE / 2).await;
+
+    cluster.close(0..1).await;
+
+    assert_eq!(cluster.registered_after(2 * DELAY).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_proxies_delay_neither_an_announced_stop_nor_the_cleanup_age() {
+    let cluster = Cluster::new(1, IKADA, "a a a").await;
+    cluster.announce(0).await;
+    cluster.close(0..2).await;
+
+    cluster.have_waiting_proxies_for(DELAY + MOMENT).await;
+    assert_eq!(cluster.registered(), ["p1", "p2"]);
+
+    cluster.have_waiting_proxies_for(CLEANUP_AGE - MINUTE).await;
+    assert_eq!(cluster.registered(), ["p1", "p2"]);
+
+    cluster.have_waiting_proxies_for(2 * MINUTE).await;
+    assert_eq!(cluster.registered(), ["p2"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_times_of_a_node_with_a_wrong_clock_neither_age_a_proxy_nor_hide_its_move() {
     const PAST: &str = "2001-01-01T00:00:00Z";
     const FUTURE: &str = "2200-01-01T00:00:00Z";
@@ -386,6 +437,20 @@ async fn a_restore_waits_while_more_proxies_return() {
 
     assert!(cluster.is_complete());
     assert_eq!(cluster.registered().len(), 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_deletes_no_proxy_that_may_be_waiting() {
+    let mut cluster = Cluster::new(1, IKADA, "a a a").await;
+    cluster.restore().await;
+    cluster.connect(0, address(0)).await;
+
+    cluster.have_waiting_proxies_for(2 * MINUTE).await;
+    assert!(!cluster.is_complete());
+    cluster.have_waiting_proxies_for(MINUTE).await;
+
+    assert!(cluster.is_complete());
+    assert_eq!(cluster.registered(), ["p0", "p1", "p2"]);
 }
 
 #[tokio::test(start_paused = true)]

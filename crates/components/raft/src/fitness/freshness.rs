@@ -1,6 +1,7 @@
 //! Whether a linearizable read has succeeded recently.
 
 use crate::membership::RaftStatus;
+use ikada_api_types::cluster_status::NodeOverload;
 use ikada_world::Contact;
 use std::time::Duration;
 
@@ -63,6 +64,8 @@ impl ReadFreshness {
 
 /// Why reads fail, as far as this node can tell.
 pub(super) fn reason(s: &RaftStatus, contact: Contact) -> String {
+    let mut members = s.members.iter();
+    let short_of_cpu = members.find(|m| m.overload.is_some_and(NodeOverload::delays_answers));
     let voters = s.members.iter().filter(|m| m.voter).count();
     let silent = contact.since.filter(|_| !contact.is_recent());
     match s.leader {
@@ -96,7 +99,11 @@ pub(super) fn reason(s: &RaftStatus, contact: Contact) -> String {
             "this node leads, and waits for a quorum to confirm reads".to_owned()
         }
         Some(leader) if contact.is_recent() => {
-            format!("waiting for node {leader}, the leader, to confirm reads: check its peer port")
+            let hint = match short_of_cpu {
+                Some(busy) => format!("node {} is short of CPU", busy.member.id),
+                None => "check its peer port".to_owned(),
+            };
+            format!("waiting for node {leader}, the leader, to confirm reads: {hint}")
         }
         Some(leader) => format!("waiting for a heartbeat from the leader, node {leader}"),
     }
@@ -106,6 +113,7 @@ pub(super) fn reason(s: &RaftStatus, contact: Contact) -> String {
 mod tests {
     use super::*;
     use crate::{Member, MemberStatus, Role};
+    use ikada_api_types::cluster_status::OverloadLimit;
 
     fn status(voters: u64, leader: Option<u64>, applied: u64) -> RaftStatus {
         let member = |id| MemberStatus {
@@ -118,6 +126,7 @@ mod tests {
             },
             voter: true,
             progress: None,
+            overload: None,
         };
         RaftStatus {
             cluster: "00000000-0000-4000-8000-000000000000".parse().unwrap(),
@@ -163,6 +172,20 @@ mod tests {
         );
         assert!(
             reason(&status(3, Some(2), 10), silent).starts_with("no contact with a quorum for 7 s")
+        );
+    }
+
+    #[test]
+    fn the_peer_port_is_not_blamed_while_a_member_is_short_of_cpu() {
+        let mut status = status(3, Some(1), 10);
+        status.members[0].overload = Some(NodeOverload {
+            limit: OverloadLimit::Cpu,
+            waiting_proxies: 900,
+        });
+
+        assert_eq!(
+            reason(&status, Contact::ALONE),
+            "waiting for node 1, the leader, to confirm reads: node 1 is short of CPU"
         );
     }
 

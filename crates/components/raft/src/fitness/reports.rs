@@ -103,6 +103,13 @@ impl PeerReports {
             .collect()
     }
 
+    /// The report of a member, if it has responded recently.
+    pub(super) fn current_of(&self, node: u64) -> Option<NodeReport> {
+        let members = self.members.lock();
+        let peer = members.get(&node).filter(|peer| is_recent(peer.responded));
+        peer?.report.clone()
+    }
+
     /// Checks a candidate's log against what the members have reported as committed.
     ///
     /// Raft alone never elects a candidate that fails this, unless a voter has lost entries that it
@@ -197,6 +204,7 @@ impl RaftStore {
         let is_impaired = is_outvoted || self.health.disk.alarm().is_some();
         let is_unwritable = self.full_disk().is_some() || self.standstill.own_refusal().is_some();
         let linked_voters = self.voters_where(PeerState::is_linked);
+        let waiting = *self.health.waiting_proxies.lock();
 
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -210,6 +218,8 @@ impl RaftStore {
             can_lead: !is_impaired && !is_unwritable && !cannot_apply,
             linked_voters,
             committed,
+            has_waiting_proxies: waiting.has_any,
+            overload: waiting.overload.map(Into::into),
         }
     }
 
@@ -253,7 +263,7 @@ impl RaftStore {
 
     /// Whether a member has recently reported a fault of its disk, its clock or its state.
     pub fn is_impaired(&self, node: u64) -> bool {
-        let report = self.peers.reports.current().remove(&node).flatten();
+        let report = self.peers.reports.current_of(node);
         report.is_some_and(|report| !report.can_lead)
     }
 }

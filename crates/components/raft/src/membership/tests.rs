@@ -147,7 +147,8 @@ async fn what_would_break_the_cluster_is_refused() {
         [MemberStatus {
             member: other,
             voter: false,
-            progress: Some(Progress::default())
+            progress: Some(Progress::default()),
+            overload: None,
         }]
     );
 

@@ -4,7 +4,8 @@ use crate::{
     cluster::write,
     mesh::{Cluster, LONG},
 };
-use ikada_raft::{Clock, Role};
+use ikada_api_types::cluster_status::{NodeOverload, OverloadLimit};
+use ikada_raft::{Clock, Role, WaitingProxies};
 use ikada_world::Replicator;
 use std::time::Duration;
 use tokio::time::{Instant, advance, sleep, timeout};
@@ -69,6 +70,38 @@ async fn a_node_is_stale_while_it_is_cut_off() {
     cluster.mesh.heal();
     until_all_are_fit(&cluster).await;
     assert_eq!(cluster.leader().await.node_id(), a);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_member_learns_that_proxies_wait_at_a_node_which_stays_fit() {
+    let (cluster, [a, b, c]) = three().await;
+    let is_known_to_wait = |id| cluster.store(id).has_waiting_proxies();
+    assert!(![a, b, c].into_iter().any(is_known_to_wait));
+
+    cluster.store(c).report_waiting_proxies(WaitingProxies {
+        has_any: true,
+        overload: None,
+    });
+    until("all know", || [a, b, c].into_iter().all(is_known_to_wait)).await;
+    assert_eq!(cluster.store(b).overload_of(c), None);
+
+    for (limit, _) in OverloadLimit::ALL {
+        let overload = Some(NodeOverload {
+            limit,
+            waiting_proxies: 900,
+        });
+        cluster.store(c).report_waiting_proxies(WaitingProxies {
+            has_any: true,
+            overload,
+        });
+        let knows = |id| cluster.store(id).status().members[2].overload == overload;
+        until("all know the limit", || [a, b, c].into_iter().all(knows)).await;
+    }
+    assert!(all_are_fit(&cluster));
+
+    cluster.mesh.isolate(c);
+    until("the report expires", || !is_known_to_wait(a)).await;
+    assert_eq!(cluster.store(a).overload_of(c), None);
 }
 
 #[tokio::test(start_paused = true)]

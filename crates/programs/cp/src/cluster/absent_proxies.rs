@@ -56,9 +56,14 @@ impl AbsentProxies {
         is_reported.then_some(Self { absent, connected })
     }
 
-    pub(super) fn warning(&self) -> String {
+    pub(super) fn warning(&self, is_overloaded: bool) -> String {
+        let state = if is_overloaded {
+            "are not connected, and may be waiting for an overloaded node"
+        } else {
+            "have stopped or cannot reach the nodes: run `ikadactl check`"
+        };
         format!(
-            "{} of {} proxies have stopped or cannot reach the nodes: run `ikadactl check`",
+            "{} of {} proxies {state}",
             self.absent,
             self.absent + self.connected
         )

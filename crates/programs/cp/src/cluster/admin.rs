@@ -1,6 +1,6 @@
 //! The cluster behind the REST API's `/cluster…`.
 
-use super::{Agreement, Monitor, absent_proxies::AbsentProxies};
+use super::{Agreement, Monitor};
 use async_trait::async_trait;
 use bytes::Bytes;
 use ikada_api::cluster::{ClusterAdmin, ClusterError, Snapshot};
@@ -41,7 +41,9 @@ impl ClusterAdmin for Admin {
         let monitor = self.2.clone();
         let absent = tokio::task::spawn_blocking(move || monitor.absent_proxies()).await;
         let absent = absent.ok().flatten();
-        warnings.extend(absent.as_ref().map(AbsentProxies::warning));
+        let members = self.0.store().status().members;
+        let is_overloaded = members.iter().any(|member| member.overload.is_some());
+        warnings.extend(absent.as_ref().map(|absent| absent.warning(is_overloaded)));
 
         let mut status = self.0.status_with(warnings).await.map_err(error)?;
         if let Some(absent) = absent {

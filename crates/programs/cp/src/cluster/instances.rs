@@ -204,6 +204,7 @@ mod tests {
                 matched: Some(1),
                 last_ack: seconds.map(Duration::from_secs),
             }),
+            overload: None,
         };
         status
             .members

@@ -245,6 +245,8 @@ impl Monitor {
 
         let cluster = self.cluster.latest_status().health;
         health.observe_cluster(self.cluster.store().fitness().is_fit(), &cluster);
+        let store = self.cluster.store();
+        health.observe_overload(store.overload_of(store.node_id()));
         let is_writable =
             cluster.writable && self.leader_view().is_none_or(|view| view.is_writable);
         health.writable.set(is_writable.into());

@@ -3,6 +3,7 @@
 //! A proxy stays with its node for as long as that runs, so the node that was restarted last has
 //! none. Each node therefore asks the others for their numbers, and closes the connections of a few
 //! proxies while it has more than its share. Nothing is written to the store.
+//! No node does so while proxies wait at any node, because the released ones would join them.
 //! An unfit node has no share, and releases its proxies without asking.
 
 use super::{Agreement, Readiness};
@@ -104,6 +105,12 @@ impl Pace {
             };
         }
         changed
+    }
+
+    /// Skips a round in which proxies wait. What the nodes gain meanwhile says nothing about
+    /// whether releasing helps.
+    fn skip_round(&mut self) {
+        self.trial = None;
     }
 
     /// How many proxies to release in this round. It backs off when the emptier nodes gain nothing,
@@ -266,6 +273,12 @@ impl Rebalancer {
         }
         let mut pace = Pace::default();
         loop {
+            if self.store.has_waiting_proxies() {
+                pace.skip_round();
+                sleep(interval).await;
+                continue;
+            }
+
             let others = self.others().await;
             if pace.observe(others.iter().map(|share| share.instance.clone()).collect()) {
                 self.proxies.forget_releases();
@@ -290,6 +303,10 @@ impl Rebalancer {
             // arrive.
             let pause = interval.div_f64(2.0 * released.len().max(1) as f64);
             for client in released {
+                if self.store.has_waiting_proxies() {
+                    pace.skip_round();
+                    break;
+                }
                 self.connections.close(client);
                 sleep(pause).await;
             }
@@ -382,6 +399,16 @@ mod tests {
         assert_eq!(own, 810);
         assert_eq!(pace.round(own, &[40, 0]), 0);
         assert_eq!(pace.round(own, &[40, 40]), 81);
+    }
+
+    #[test]
+    fn rounds_that_waiting_proxies_interrupt_cause_no_backoff() {
+        let mut pace = Pace::default();
+
+        for _ in 0..3 * TRIAL_ROUNDS {
+            assert_eq!(pace.round(900, &[0, 0]), 90);
+            pace.skip_round();
+        }
     }
 
     #[test]

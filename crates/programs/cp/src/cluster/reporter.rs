@@ -417,8 +417,10 @@ impl ikada_api::Checker for Reporter {
         let mut readings = self.running.lock().await;
         let survey = self.survey().await;
         let mut of_kubernetes = Vec::new();
+        let mut members = Vec::new();
         let mut findings = match status {
             Ok(status) => {
+                members.clone_from(&status.members);
                 let others = answers
                     .iter()
                     .filter_map(|(id, answer)| Some((*id, member_report(answer)?)))
@@ -476,6 +478,7 @@ impl ikada_api::Checker for Reporter {
         };
         notes.extend(of_policies.await.unwrap_or_default());
         let protections = self.protections.clone();
+        let is_overloaded = ikada_health::cluster::is_overloaded(&members);
         let of_state = move || {
             survey.map(|survey| {
                 ikada_checks::of_state(
@@ -484,6 +487,7 @@ impl ikada_api::Checker for Reporter {
                     &config.zone,
                     &survey,
                     &protections.of(&world),
+                    is_overloaded,
                     now(),
                 )
             })
@@ -505,6 +509,7 @@ impl ikada_api::Checker for Reporter {
                 .unwrap_or_else(failed),
         );
         calls.correct(&mut findings);
+        ikada_checks::add_overloads(&mut findings, &members);
         notes.extend(calls.notes.iter().cloned());
         notes.extend(of_kubernetes);
 

@@ -86,6 +86,7 @@ pub fn members(items: &[MemberInfo]) -> String {
         if notes.is_empty() {
             notes.extend(m.problems.first().map(|problem| problem.message.clone()));
         }
+        notes.extend(m.overload.map(|overload| overload.to_string()));
         if !m.reachable {
             notes.insert(
                 0,
