@@ -4,7 +4,8 @@ use crate::{
     ClusterStatus, MemberInfo, NodeRole,
     autopilot::next_voters,
     context::{MAX_VOTERS, NodeContext, no_majority},
-    member_problems::{COMPARE_CLOCKS, MemberReports},
+    member_error::{MemberError, MemberErrorKind},
+    member_problems::MemberReports,
     proto::{Digest, NodeStatus, Percentiles, Progress, RoundTrip},
 };
 use futures::future::join_all;
@@ -23,9 +24,6 @@ use tokio::time::timeout;
 /// it, up to the maximum.
 const ANSWER: Duration = Duration::from_secs(1);
 const MAX_ANSWER: Duration = Duration::from_secs(10);
-/// The error of a member that may only be slow contains this, whether the connection or the call
-/// has timed out.
-const TIMED_OUT: &str = "no answer within";
 /// Calls of which a round trip is measured, so many that one that was late is not the 99th
 /// percentile; and the most time for them.
 const MEASURED_CALLS: usize = 200;
@@ -178,7 +176,7 @@ async fn round_trips(shared: &NodeContext) -> Vec<RoundTrip> {
 }
 
 /// What a member answered, and the round trip to it.
-pub(crate) type Answer = Result<(NodeStatus, Option<Duration>), String>;
+pub(crate) type Answer = Result<(NodeStatus, Option<Duration>), MemberError>;
 
 impl NodeContext {
     /// How long another member may take to answer a question about itself, with the connection.
@@ -197,38 +195,32 @@ pub(crate) async fn ask(
     let call = || async move {
         let connected = shared.call(&member.address, member.id).await;
         let mut peer = connected.map_err(|error| match error.get_ref() {
-            Some(cause) if cause.is::<tonic::transport::Error>() => closed_after_handshake(),
-            _ => error.to_string(),
+            Some(cause) if cause.is::<tonic::transport::Error>() => {
+                MemberError::closed_after_handshake()
+            }
+            _ => MemberError::of_connection(&error),
         })?;
 
         // Twice: the first call also settles the connection.
         let first = peer.status(false, 2 * within).await;
         first.map_err(|error| match std::error::Error::source(&error) {
-            Some(_) => closed_after_handshake(),
-            None => error.message().to_owned(),
+            Some(_) => MemberError::closed_after_handshake(),
+            None => MemberError::other(error.message()),
         })?;
         let second = peer.status(measure, 2 * within).await;
-        let (status, took) = second.map_err(|error| error.message().to_owned())?;
+        let (status, took) = second.map_err(|error| MemberError::other(error.message()))?;
         Answer::Ok((status, Some(took)))
     };
     let confirmed = async {
         match call().await {
             // A node that was killed during the call has closed the connection too.
-            Err(error) if error == closed_after_handshake() => call().await,
+            Err(error) if error.kind == MemberErrorKind::ClosedAfterHandshake => call().await,
             answer => answer,
         }
     };
     timeout(within, confirmed)
         .await
-        .unwrap_or_else(|_| Err(format!("{TIMED_OUT} {} s", within.as_secs())))
-}
-
-/// In TLS 1.3, a client learns only after the handshake that its certificate was rejected.
-fn closed_after_handshake() -> String {
-    format!(
-        "it closed the connection after the TLS handshake; unless it is stopping, \
-         {COMPARE_CLOCKS} of the two machines"
-    )
+        .unwrap_or_else(|_| Err(MemberError::timed_out(within)))
 }
 
 /// Asks every member, all at once.
@@ -312,7 +304,7 @@ fn replace_late_answers(
     // The leader's answer says who takes part.
     ids.sort_by_key(|id| *id != leader);
     for id in ids {
-        if matches!(answers.get(&id), Some(Err(error)) if error.contains(TIMED_OUT))
+        if matches!(answers.get(&id), Some(Err(error)) if error.is_timeout())
             && (id == leader || last_ack(answers, leader, id).is_some_and(|ago| ago <= lease))
             && let Some(answer @ Ok(_)) = probed(id)
         {
@@ -328,7 +320,7 @@ pub(crate) fn latest_status(shared: &NodeContext) -> ClusterStatus {
     for id in status.members.iter().map(|m| m.member.id) {
         answers.entry(id).or_insert_with(|| {
             let probed = shared.probes.answer(id);
-            probed.unwrap_or_else(|| Err("it has not been called yet".to_owned()))
+            probed.unwrap_or_else(|| Err(MemberError::other("it has not been called yet")))
         });
     }
 
@@ -378,8 +370,7 @@ fn is_quorum(status: &RaftStatus, counts: impl Fn(u64) -> bool) -> bool {
 
 /// Whether the leader has just failed to connect to a member, which is newer than any ACK.
 fn is_lost(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>, member: u64) -> bool {
-    leader == status.node
-        && matches!(answers.get(&member), Some(Err(error)) if !error.contains(TIMED_OUT))
+    leader == status.node && matches!(answers.get(&member), Some(Err(error)) if !error.is_timeout())
 }
 
 fn may_have_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>) -> bool {
@@ -433,12 +424,12 @@ fn summarize(
             let is_heard = leader.is_some_and(|leader| {
                 leader == id || last_ack(answers, leader, id).is_some_and(|ago| ago <= lease)
             });
-            let is_slow = |error: &&String| is_heard && error.contains(TIMED_OUT);
+            let is_slow = |error: &&MemberError| is_heard && error.is_timeout();
             let error = answers
                 .get(&id)
                 .and_then(|a| a.as_ref().err())
                 .filter(|error| !is_slow(error))
-                .cloned();
+                .map(MemberError::to_string);
             let progress = of_leader.and_then(|l| l.progress.iter().find(|p| p.node == id));
             let said = answer.and_then(|(s, _)| role(&s.role));
             let assumed = if leader == Some(id) {
@@ -494,7 +485,11 @@ fn summarize(
             .collect(),
     };
     for member in &mut members {
-        member.problems = reports.problems(member);
+        let error = match answers.get(&member.id) {
+            Some(Err(error)) if !member.reachable => Some(error),
+            _ => None,
+        };
+        member.problems = reports.problems(member, error);
     }
 
     let unwritable = answers

@@ -87,7 +87,10 @@ impl NodeContext {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::{Digest, NodeStatus};
+    use crate::{
+        member_error::MemberError,
+        proto::{Digest, NodeStatus},
+    };
 
     fn answers(all: &[(u64, &[(u64, u64)])]) -> BTreeMap<u64, Answer> {
         let digests = |marks: &[(u64, u64)]| {
@@ -149,7 +152,7 @@ mod tests {
         );
         // Programs without digests, and members that do not answer.
         let mut silent = answers(&[(1, same), (2, &[])]);
-        silent.insert(3, Err("no answer".to_owned()));
+        silent.insert(3, Err(MemberError::other("no answer")));
         assert_eq!(difference(&silent), None);
     }
 }

@@ -36,6 +36,7 @@ mod identity;
 mod join;
 mod limit;
 mod listen;
+mod member_error;
 mod member_problems;
 mod moved;
 mod node;

@@ -2,6 +2,7 @@
 
 use crate::{
     MemberInfo, NodeRole,
+    member_error::MemberError,
     proto::{NodeStatus, Verdict},
 };
 use ikada_api_types::cluster_status::{MemberProblem, MemberProblemKind as Kind};
@@ -12,10 +13,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-
-/// The error of a call contains this if one side may have found the other's certificate expired or
-/// not valid yet.
-pub(crate) const COMPARE_CLOCKS: &str = "compare the clocks";
 
 impl From<Fitness> for Verdict {
     fn from(fitness: Fitness) -> Verdict {
@@ -57,14 +54,19 @@ fn problem(kind: Kind, message: impl Into<String>) -> MemberProblem {
 }
 
 impl MemberReports<'_> {
-    pub(crate) fn problems(&self, member: &MemberInfo) -> Vec<MemberProblem> {
+    /// `error` is that of a member that is not reachable.
+    pub(crate) fn problems(
+        &self,
+        member: &MemberInfo,
+        error: Option<&MemberError>,
+    ) -> Vec<MemberProblem> {
         let mut all = Vec::new();
-        match &member.error {
+        match error {
             None => {
                 all.extend(self.of_verdict(member));
                 all.extend(self.of_position(member));
             }
-            Some(error) if error.contains(COMPARE_CLOCKS) => {
+            Some(error) if error.may_be_rejected_certificate() => {
                 let message = "it runs, but a certificate between the nodes is not accepted";
                 return vec![problem(Kind::Rejected, message)];
             }

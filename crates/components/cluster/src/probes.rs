@@ -94,7 +94,7 @@ impl ProbedMember {
                     self.link.record(None);
                 }
             }
-            Err(error) => self.link.record(Some(error.clone())),
+            Err(error) => self.link.record(Some(error.to_string())),
         }
         self.answer = Some(answer);
     }

@@ -5,6 +5,7 @@ use crate::{
     ca_rotation::TrustedCas,
     called::Called,
     identity::{Credentials, CredentialsError, NodeName},
+    member_error::MemberError,
     wire::Wire,
 };
 use arc_swap::ArcSwapOption;
@@ -23,8 +24,8 @@ use std::{
 use tokio_rustls::{
     TlsAcceptor, TlsConnector,
     rustls::{
-        self, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
-        SignatureScheme,
+        self, CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore,
+        ServerConfig, SignatureScheme,
         client::{
             Resumption,
             danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -243,6 +244,10 @@ fn other(text: impl fmt::Display) -> rustls::Error {
     rustls::Error::General(text.to_string())
 }
 
+fn outside_validity(text: &str) -> rustls::Error {
+    OtherError(Arc::new(MemberError::certificate_validity(text))).into()
+}
+
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
@@ -275,13 +280,13 @@ impl ServerCertVerifier for Verifier {
                 }
                 rustls::Error::InvalidCertificate(
                     CertificateError::ExpiredContext { .. } | CertificateError::Expired,
-                ) => other(
+                ) => outside_validity(
                     "its certificate has expired; if it runs, compare the clocks of the two \
                      machines",
                 ),
                 rustls::Error::InvalidCertificate(
                     CertificateError::NotValidYetContext { .. } | CertificateError::NotValidYet,
-                ) => other(
+                ) => outside_validity(
                     "its certificate is not valid yet; compare the clocks of the two machines",
                 ),
                 e => e,
@@ -334,6 +339,20 @@ pub(crate) struct Shown {
     pub ca: CertificateDer<'static>,
 }
 
+/// Replaces the error of a handshake by the reason of the [`Verifier`], if it has one.
+fn with_verifiers_reason(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::General(text)) => invalid(text),
+        Some(rustls::Error::Other(OtherError(cause))) => {
+            match cause.downcast_ref::<MemberError>() {
+                Some(reason) => io::Error::new(io::ErrorKind::InvalidData, reason.clone()),
+                None => error,
+            }
+        }
+        _ => error,
+    }
+}
+
 async fn handshake(
     wire: &dyn Wire,
     client: Arc<ClientConfig>,
@@ -346,13 +365,7 @@ async fn handshake(
         let stream = TlsConnector::from(client)
             .connect(name, io)
             .await
-            .map_err(|e| match e.get_ref() {
-                Some(inner) if inner.is::<rustls::Error>() => match inner.downcast_ref() {
-                    Some(rustls::Error::General(text)) => invalid(text),
-                    _ => e,
-                },
-                _ => e,
-            })?;
+            .map_err(with_verifiers_reason)?;
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let leaf = shown
             .first()
@@ -373,7 +386,7 @@ async fn handshake(
         Ok(done) => done,
         Err(_) => Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("no answer within {} s", CONNECT.as_secs()),
+            MemberError::timed_out(CONNECT),
         )),
     }
 }
@@ -431,8 +444,13 @@ impl TlsNet {
 #[async_trait]
 impl Net for TlsNet {
     async fn connect(&self, address: &str, node: u64) -> io::Result<Io> {
-        let failed =
-            |e: io::Error| io::Error::new(e.kind(), format!("node {node} at {address}: {e}"));
+        let failed = |e: io::Error| {
+            let error = MemberError {
+                message: format!("node {node} at {address}: {e}"),
+                ..MemberError::of_connection(&e)
+            };
+            io::Error::new(e.kind(), error)
+        };
         let material = self.material().map_err(failed)?;
         let called = Called::Node(NodeName {
             cluster: material.name.cluster,

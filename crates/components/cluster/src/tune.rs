@@ -212,7 +212,10 @@ pub(crate) async fn tune(
             round_trip_p99_ms: trips.iter().map(|p| p.p99).max().map(in_ms),
             fsync_p50_ms: sync.map(|p| in_ms(p.p50)),
             fsync_p99_ms: sync.map(|p| in_ms(p.p99)),
-            error: answers.get(&id).and_then(|a| a.as_ref().err()).cloned(),
+            error: answers
+                .get(&id)
+                .and_then(|a| a.as_ref().err())
+                .map(ToString::to_string),
         });
     }
     if slowest_sync == 0 {

@@ -1,5 +1,6 @@
 use super::*;
 use crate::proto::{FailedProbe, Verdict};
+use ikada_api_types::cluster_status::MemberProblemKind;
 use ikada_raft::{ClusterId, MemberStatus};
 
 fn status(voters: &[u64], learners: &[u64]) -> RaftStatus {
@@ -118,7 +119,7 @@ fn a_voter_that_answers_is_not_counted_unless_it_is_known_to_work() {
         |all| report(all, 1).progress[2].last_ack_ms = Some(45_000),
         |all| report(all, 3).role = "leader".into(),
         |all| report(all, 2).broken_links.push(failed_probe(3)),
-        |all| all.extend([(3, Err(TIMED_OUT.into()))]),
+        |all| all.extend([(3, Err(MemberError::timed_out(ANSWER)))]),
     ];
     for fault in faults {
         for (size, tolerates) in [(3, 0), (5, 1)] {
@@ -139,7 +140,7 @@ fn busy_members_and_those_without_a_verdict_are_counted() {
         |all| report(all, 1).progress[2].last_ack_ms = Some(2500),
         |all| {
             let probed = all.clone();
-            all.extend([1, 3].map(|id| (id, Err(TIMED_OUT.into()))));
+            all.extend([1, 3].map(|id| (id, Err(MemberError::timed_out(ANSWER)))));
             replace_late_answers(all, 1, ANSWER, |id| probed.get(&id).cloned());
         },
     ];
@@ -196,7 +197,7 @@ fn a_dead_voter_is_seen_and_counted() {
     let answers = BTreeMap::from([
         (1, answer(1, true)),
         (2, answer(2, false)),
-        (3, Err("refused".to_owned())),
+        (3, Err(MemberError::other("refused"))),
     ]);
     let s = summarize(
         &status(&[1, 2, 3], &[]),
@@ -227,8 +228,8 @@ fn a_dead_voter_is_seen_and_counted() {
     assert_eq!(s.warnings, ["node 3 (n3, h3:1) does not answer: refused"]);
     let answers = BTreeMap::from([
         (1, answer(1, false)),
-        (2, Err(String::new())),
-        (3, Err(String::new())),
+        (2, Err(MemberError::other(""))),
+        (3, Err(MemberError::other(""))),
     ]);
     let s = summarize(
         &status(&[1, 2, 3], &[]),
@@ -275,8 +276,22 @@ fn only_a_learner_that_would_make_the_voters_even_waits_for_another_node() {
 }
 
 #[test]
+fn the_kind_of_an_error_and_not_its_text_shows_a_rejected_certificate() {
+    let is_rejected = |error: MemberError| {
+        let error = MemberError::of_connection(&std::io::Error::other(error));
+        let status = status_after(3, |all| all.extend([(3, Err(error))]));
+        let mut problems = status.members[2].problems.iter();
+        problems.any(|problem| problem.kind == MemberProblemKind::Rejected)
+    };
+
+    assert!(is_rejected(MemberError::certificate_validity("expired")));
+    assert!(is_rejected(MemberError::closed_after_handshake()));
+    assert!(!is_rejected(MemberError::other("compare the clocks")));
+}
+
+#[test]
 fn raft_and_not_the_probe_decides_whether_there_is_a_quorum() {
-    let of = |error: &str, last_ack_ms| {
+    let of = |error: MemberError, last_ack_ms| {
         let (mut leader, _) = answer(1, true).unwrap();
         leader
             .progress
@@ -286,8 +301,8 @@ fn raft_and_not_the_probe_decides_whether_there_is_a_quorum() {
         let status = status(&[1, 2, 3], &[]);
         let answers = BTreeMap::from([
             (1, Ok((leader, None))),
-            (2, Err(error.into())),
-            (3, Err(error.into())),
+            (2, Err(error.clone())),
+            (3, Err(error)),
         ]);
         let leader = has_quorum(&status, 1, &answers, ANSWER).then_some(1);
         let health = summarize(
@@ -302,9 +317,9 @@ fn raft_and_not_the_probe_decides_whether_there_is_a_quorum() {
     };
     assert_eq!(
         [
-            of(&format!("node 2: {TIMED_OUT} 5 s"), 900),
-            of(TIMED_OUT, 1100),
-            of("refused", 900)
+            of(MemberError::timed_out(ANSWER), 900),
+            of(MemberError::timed_out(ANSWER), 1100),
+            of(MemberError::other("refused"), 900)
         ],
         [(true, false), (false, false), (false, false)]
     );
@@ -369,7 +384,7 @@ fn what_to_do_is_said() {
     let mut answers = BTreeMap::from([
         (1, answer(1, true)),
         (2, answer(2, false)),
-        (3, Err("x".to_owned())),
+        (3, Err(MemberError::other("x"))),
     ]);
     report(&mut answers, 1).progress[2].matched = None;
     let s = summarize(
@@ -395,7 +410,7 @@ fn what_to_do_is_said() {
     );
     let mut two = status(&[1, 2], &[]);
     two.members[0].member.address = "h2:1".to_owned();
-    let answers = BTreeMap::from([(1, Err("x".to_owned())), (2, answer(2, true))]);
+    let answers = BTreeMap::from([(1, Err(MemberError::other("x"))), (2, answer(2, true))]);
     let s = summarize(&two, (Some(2), ANSWER), &answers, Timestamp(0), Vec::new());
     assert!(
         s.warnings.iter().any(|w| w.contains("replaced by node 2")),
