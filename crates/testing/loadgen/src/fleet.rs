@@ -6,15 +6,17 @@ use crate::{
     installed,
     proxy::{self, Counters, FleetState, Proxy},
     report::{Report, Spread},
-    scenario::{MeshServices, Scenario, Tokens},
+    scenario::{ClientKind, MeshServices, Scenario, Tokens},
     topology::Topology,
-    transport::Transport,
+    transport::{DialHistory, Transport},
     usage::{self, Usage},
 };
 use anyhow::{Context, Result, bail};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
     ops::Range,
     sync::{
         Arc,
@@ -31,6 +33,8 @@ const STARTING: usize = 1000;
 /// In the installed mesh, at most this many proxies are connecting or not yet configured.
 /// With more, a generator that is short of CPU leaves connections unread until a node closes them.
 const STARTING_INSTALLED: usize = 100;
+/// The longest time for the proxy that reads the nodes' generator.
+const FIRST_MANIFEST: Duration = Duration::from_secs(300);
 /// A wait in the installed mesh logs its progress at this interval.
 const PROGRESS: Duration = Duration::from_secs(5);
 
@@ -116,6 +120,8 @@ impl Fleet {
             configured: tokio::sync::Notify::new(),
             installed: scenario.installed.clone(),
             starting: tokio::sync::Semaphore::new(STARTING_INSTALLED),
+            node_generator: Default::default(),
+            has_churn: true.into(),
             skips_churn: false.into(),
             churn_pause: Default::default(),
             extras: topology.stored().into(),
@@ -132,7 +138,7 @@ impl Fleet {
             let churn = installed::mesh::churn(shared.clone(), target.api.clone(), installed.churn);
             tasks.push(tokio::spawn(churn));
         }
-        Ok(Fleet {
+        let fleet = Fleet {
             api: target.api,
             topology,
             shared,
@@ -140,7 +146,16 @@ impl Fleet {
             tasks,
             pid: target.pid,
             values: AtomicUsize::new(0),
-        })
+        };
+
+        if let Some(installed) = &scenario.installed
+            && installed.adopt_generator
+        {
+            fleet.want(0, true, false);
+            fleet.configured(FIRST_MANIFEST).await?;
+            fleet.disconnect().await;
+        }
+        Ok(fleet)
     }
 
     /// The control plane was started again as another process.
@@ -199,6 +214,11 @@ impl Fleet {
 
     /// Tells a proxy to connect or to leave.
     pub(crate) fn want(&self, n: usize, is_wanted: bool, resume: bool) {
+        self.proxies[n].is_paced.store(!resume, Ordering::Release);
+        self.wake(n, is_wanted, resume);
+    }
+
+    fn wake(&self, n: usize, is_wanted: bool, resume: bool) {
         let p = &self.proxies[n];
         p.resume.store(resume, Ordering::Release);
         p.wanted.store(is_wanted, Ordering::Release);
@@ -207,7 +227,29 @@ impl Fleet {
 
     /// All sidecars connect; `resume` as those that lost their connection, else as new processes.
     pub fn connect(&self, resume: bool) {
-        self.sidecars().for_each(|n| self.want(n, true, resume));
+        self.connect_paced(resume, !resume);
+    }
+
+    /// The same. In the installed mesh, `is_paced` lets only [`STARTING_INSTALLED`] connect at a
+    /// time.
+    pub(crate) fn connect_paced(&self, resume: bool, is_paced: bool) {
+        for n in self.sidecars() {
+            self.proxies[n].is_paced.store(is_paced, Ordering::Release);
+            self.wake(n, true, resume);
+        }
+    }
+
+    /// Makes each sidecar's next dial go to its first node, without a delay.
+    pub(crate) fn forget_dials(&self) {
+        // A group that is locked is dialling already.
+        let groups = self.shared.groups.iter();
+        for mut group in groups.filter_map(|group| group.try_lock().ok()) {
+            group.history = DialHistory::default();
+        }
+
+        for proxy in &self.proxies[self.sidecars()] {
+            proxy.forgets_dials.store(true, Ordering::Release);
+        }
     }
 
     /// Starts more instances of each service, waits until all proxies have their endpoints, and
@@ -373,6 +415,33 @@ impl Fleet {
         )
     }
 
+    fn configured_by_node(&self) -> BTreeMap<SocketAddr, usize> {
+        let mut counts = BTreeMap::new();
+        for proxy in &self.proxies {
+            let node = *proxy.node.lock();
+            if let Some(node) = node
+                && proxy.configured.load(Ordering::Acquire)
+            {
+                *counts.entry(node).or_default() += 1;
+            }
+        }
+        counts
+    }
+
+    fn waiting(&self) -> BTreeMap<ClientKind, usize> {
+        let mut counts = BTreeMap::new();
+        let Some(installed) = &self.shared.installed else {
+            return counts;
+        };
+
+        for (n, proxy) in self.proxies.iter().enumerate() {
+            if proxy.wanted.load(Ordering::Acquire) && !proxy.configured.load(Ordering::Acquire) {
+                *counts.entry(installed.client_kind(n)).or_default() += 1;
+            }
+        }
+        counts
+    }
+
     /// Starts to measure a step.
     pub fn measure(&self) -> Measure {
         let usage = self.pid.and_then(|pid| {
@@ -398,12 +467,15 @@ impl Fleet {
             seconds,
             streams: c.streams.load(Ordering::Acquire),
             configured: c.configured.load(Ordering::Acquire),
+            configured_by_node: self.configured_by_node(),
+            waiting: self.waiting(),
             catalogues: self
                 .proxies
                 .iter()
                 .filter(|p| p.has_catalogue.load(Ordering::Relaxed))
                 .count(),
             lost: c.lost_by_node.lock().clone(),
+            lost_configured: c.lost_configured.lock().clone(),
             total_churn: c.churned.load(Ordering::Relaxed),
             total_bytes: sent.0,
             bytes: sent.0 - m.sent.0,

@@ -4,13 +4,13 @@
 use crate::{
     ads::{Client, Expected, Outcome, Response},
     changes::Pendings,
-    installed::{calls, sidecar::Sidecar},
+    installed::{calls, old_sidecar, sidecar::Sidecar, stock_envoy},
     messages::{Messages, Received, Skips, framed},
     names::{TYPES, Type},
     node::{Launcher, node},
-    scenario::{Installed, Variant},
+    scenario::{ClientKind, Installed, Variant},
     topology::Topology,
-    transport::{Channel, DialHistory, Group, Http2, Transport},
+    transport::{Channel, DialHistory, Group, Http2, Shared, Transport},
     wire,
 };
 use anyhow::{Result, anyhow, bail};
@@ -24,7 +24,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     task::Poll,
@@ -35,6 +35,8 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 /// Envoy's pause before a stream is opened again: random, up to this, doubled each time.
 const BASE_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The longest time for TCP and the handshakes outside the installed mesh.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Envoy's initial fetch timeout: how long clusters wait for endpoints.
 const WARMING: Duration = Duration::from_secs(15);
 
@@ -70,6 +72,10 @@ pub struct FleetState {
     pub installed: Option<Installed>,
     /// A proxy of the installed mesh holds a permit from its start until it is configured.
     pub starting: Semaphore,
+    /// The generator in the first manifest that any proxy has got.
+    pub node_generator: OnceLock<String>,
+    /// See [`crate::scenario::Step::BackgroundChurn`].
+    pub has_churn: AtomicBool,
     /// The churn of the installed mesh pauses while this is locked.
     pub churn_pause: tokio::sync::Mutex<()>,
     /// A step has made the next change of that churn.
@@ -107,6 +113,24 @@ impl FleetState {
         )
     }
 
+    /// Only the proxies of the installed mesh have one.
+    fn client_kind(&self, proxy: usize) -> Option<ClientKind> {
+        Some(self.installed.as_ref()?.client_kind(proxy))
+    }
+
+    /// The `ikada-dp` of a proxy that starts in the installed mesh.
+    fn new_sidecar(&self, proxy: usize) -> Option<Sidecar<'_>> {
+        let installed = self.installed.as_ref()?;
+        let generator = match self.node_generator.get() {
+            _ if installed.client_kind(proxy) == ClientKind::OldSidecar => old_sidecar::GENERATOR,
+            Some(generator) if installed.adopt_generator => generator.as_str(),
+            _ => installed.generator.as_str(),
+        };
+
+        let service = self.topology.service_of(proxy);
+        Some(Sidecar::new(&self.topology, service, generator))
+    }
+
     /// The way to the zone of a sidecar.
     fn transport(&self, sidecar: usize) -> &Transport {
         &self.transports[sidecar / self.topology.services() % self.transports.len()]
@@ -121,8 +145,12 @@ impl FleetState {
     ) -> Result<Http2> {
         let transport = self.transport(sidecar);
         if self.installed.is_none() {
-            history.attempts += 1;
-            return transport.connect(number, history.attempts - 1).await;
+            let attempt = history.next_attempt();
+            return transport.connect(number, attempt, CONNECT_TIMEOUT).await;
+        }
+        if self.client_kind(sidecar) == Some(ClientKind::OldSidecar) {
+            let reconnect = &mut history.old_reconnect;
+            return Ok(*reconnect.search(transport, number, &self.counters).await);
         }
 
         let dialer = calls::SidecarDialer {
@@ -180,6 +208,8 @@ pub struct Counters {
     reasons: Mutex<BTreeMap<String, usize>>,
     /// Those of them that had been open, by node.
     pub lost_by_node: Mutex<BTreeMap<SocketAddr, usize>>,
+    /// Those of the open ones whose proxies were configured.
+    pub lost_configured: Mutex<BTreeMap<SocketAddr, usize>>,
     /// Pings whose answer came later than `ikada-dp` waits.
     pub late_pings: AtomicU64,
     /// Instances that have come or gone in the background.
@@ -206,6 +236,10 @@ pub struct Proxy {
     pub wanted: AtomicBool,
     /// It keeps what it has when it connects again.
     pub resume: AtomicBool,
+    /// It needs a permit of [`FleetState::starting`], until it is configured.
+    pub is_paced: AtomicBool,
+    /// Its next dial is like its very first.
+    pub forgets_dials: AtomicBool,
     /// It does not read from its connection.
     pub paused: AtomicBool,
     /// It rejects one cluster of each response.
@@ -218,7 +252,9 @@ pub struct Proxy {
     pub has_catalogue: AtomicBool,
     /// It is configured.
     pub configured: AtomicBool,
-    /// When it was, the last time.
+    /// The node of its latest stream.
+    pub node: Mutex<Option<SocketAddr>>,
+    /// When it was configured, the last time.
     pub configured_at: Mutex<Option<Instant>>,
     /// When it last acknowledged something, or its stream opened.
     pub acknowledged_at: Mutex<Option<Instant>>,
@@ -253,29 +289,33 @@ struct Task<'a> {
     sidecar: Option<Sidecar<'a>>,
     starting: Option<SemaphorePermit<'a>>,
     history: DialHistory,
+    /// The connection that a stock Envoy keeps between its streams.
+    kept: Option<Shared>,
 }
 
 /// Runs proxy `n` for ever.
 pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
-    let topology = &shared.topology;
-    let sidecar = shared
-        .installed
-        .as_ref()
-        .map(|installed| Sidecar::new(topology, topology.service_of(n), &installed.generator));
     let mut task = Task {
         shared: &shared,
         proxy: &proxy,
         n,
         client: Client::new(shared.variant, shared.warming),
-        sidecar,
+        sidecar: shared.new_sidecar(n),
         starting: None,
         history: DialHistory::default(),
+        kept: None,
     };
     let mut backoff = Backoff::new(BASE_BACKOFF, MAX_BACKOFF).with_jitter(0.0..=1.0);
     loop {
         while !proxy.wanted.load(Ordering::Acquire) {
+            task.kept = None;
             proxy.wake.notified().await;
         }
+        if proxy.forgets_dials.swap(false, Ordering::AcqRel) {
+            task.history = DialHistory::default();
+            backoff.reset();
+        }
+
         let ended = task.session().await;
         task.starting = None;
         let was_configured = proxy.configured.load(Ordering::Acquire);
@@ -299,7 +339,7 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
             backoff.reset();
         }
         // The search for a node has its own backoff, but a shared connection may still be open.
-        if task.sidecar.is_some() && task.group().is_none() {
+        if task.sidecar.is_some() && !task.is_stock_envoy() && task.group().is_none() {
             continue;
         }
         tokio::select! {
@@ -319,6 +359,7 @@ struct Open<'a> {
 impl<'a> Open<'a> {
     fn new(counters: &'a Counters, proxy: &'a Proxy, node: SocketAddr) -> Self {
         counters.streams.fetch_add(1, Ordering::Relaxed);
+        *proxy.node.lock() = Some(node);
         Open {
             counters,
             proxy,
@@ -329,15 +370,18 @@ impl<'a> Open<'a> {
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
+        let counters = self.counters;
         if self.proxy.wanted.load(Ordering::Acquire) {
-            *self
-                .counters
-                .lost_by_node
-                .lock()
-                .entry(self.node)
-                .or_default() += 1;
+            *counters.lost_by_node.lock().entry(self.node).or_default() += 1;
+            if self.proxy.configured.load(Ordering::Acquire) {
+                *counters
+                    .lost_configured
+                    .lock()
+                    .entry(self.node)
+                    .or_default() += 1;
+            }
         }
-        self.counters.streams.fetch_sub(1, Ordering::Relaxed);
+        counters.streams.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -365,22 +409,29 @@ impl<'a> Task<'a> {
         self.shared.groups.get(self.n / self.shared.per_connection)
     }
 
+    fn is_stock_envoy(&self) -> bool {
+        self.shared.client_kind(self.n) == Some(ClientKind::StockEnvoy)
+    }
+
     fn reset_dial_backoff(&mut self) {
-        self.history.reconnect.reset();
+        self.history.reset_backoff();
         // A group that is locked is dialling already.
         if let Some(mut group) = self.group().and_then(|group| group.try_lock().ok()) {
-            group.history.reconnect.reset();
+            group.history.reset_backoff();
         }
     }
 
     /// One stream. Ends without an error only when the proxy is not wanted any more.
     async fn session(&mut self) -> Result<()> {
         let shared = self.shared;
-        if self.sidecar.is_some() && !self.proxy.resume.load(Ordering::Acquire) {
+        if self.sidecar.is_some() && self.proxy.is_paced.load(Ordering::Acquire) {
             self.starting = tokio::select! {
                 permit = shared.starting.acquire() => Some(permit?),
                 () = unwanted(self.proxy) => return Ok(()),
             };
+        }
+        if self.is_stock_envoy() {
+            return Box::pin(self.kept_connection()).await;
         }
         if let Some(group) = self.group() {
             let n = self.n;
@@ -401,6 +452,25 @@ impl<'a> Task<'a> {
             return self.use_channel(&connection.channel).await;
         }
         Box::pin(self.own_connection()).await
+    }
+
+    /// A stream of a stock Envoy, which makes no other calls.
+    async fn kept_connection(&mut self) -> Result<()> {
+        let proxy = self.proxy;
+        let transport = self.shared.transport(self.n);
+        let connection = match self.kept.take().filter(Shared::is_open) {
+            Some(kept) => kept,
+            None => tokio::select! {
+                opened = Box::pin(stock_envoy::connect(transport, self.n, &mut self.history)) => {
+                    opened?
+                }
+                () = unwanted(proxy) => return Ok(()),
+            },
+        };
+
+        let ended = self.stream(&connection.channel).await;
+        self.kept = ended.is_err().then_some(connection);
+        ended
     }
 
     async fn own_connection(&mut self) -> Result<()> {
@@ -461,10 +531,13 @@ impl<'a> Task<'a> {
         let (response, mut requests) = send.send_request(request.body(())?, false)?;
         let resume = self.proxy.resume.load(Ordering::Acquire);
         let mut messages = self.client.start(&self.shared.node(self.n), resume);
+        if !resume {
+            self.sidecar = self.shared.new_sidecar(self.n);
+        }
         if let Some(sidecar) = &mut self.sidecar
             && let Some(first) = messages.first_mut()
         {
-            sidecar.start(&self.client, first, resume);
+            sidecar.start(&self.client, first);
         }
         send_all(&mut requests, messages)?;
         Ok((response, requests))
@@ -589,6 +662,11 @@ impl<'a> Task<'a> {
                 .acknowledge_page(page, is_pinned, self.n);
         })?;
         send_all(requests, answers)?;
+        if let Some(generator) = sidecar.node_generator() {
+            self.shared
+                .node_generator
+                .get_or_init(|| generator.to_owned());
+        }
         self.proxy
             .has_catalogue
             .store(sidecar.has_catalogue(), Ordering::Relaxed);
@@ -632,6 +710,7 @@ impl<'a> Task<'a> {
             send_all(requests, [self.client.report_loaded(&services)])?;
         }
         self.starting = None;
+        self.proxy.is_paced.store(false, Ordering::Release);
         self.proxy.set(self.shared, true);
         Ok(())
     }

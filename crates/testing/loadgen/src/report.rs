@@ -1,6 +1,6 @@
 //! What a step brought.
 
-use crate::usage::Usage;
+use crate::{scenario::ClientKind, usage::Usage};
 use serde::Serialize;
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -62,10 +62,16 @@ pub struct Report {
     pub streams: usize,
     /// Proxies configured at its end.
     pub configured: usize,
+    /// The same for each node that has any.
+    pub configured_by_node: BTreeMap<SocketAddr, usize>,
+    /// The proxies of the installed mesh that should be configured at its end, and are not.
+    pub waiting: BTreeMap<ClientKind, usize>,
     /// Proxies that hold a catalogue at its end.
     pub catalogues: usize,
     /// The open streams that each node has lost, in all steps so far.
     pub lost: BTreeMap<SocketAddr, usize>,
+    /// Those of them whose proxies were configured, and no longer waited.
+    pub lost_configured: BTreeMap<SocketAddr, usize>,
     /// Instances that have come or gone in the background, in all steps so far.
     pub total_churn: u64,
     /// Bytes of responses, in and between all steps so far.

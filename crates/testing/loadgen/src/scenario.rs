@@ -2,7 +2,7 @@
 //! (docs/reference/loadgen.md).
 
 use anyhow::{Context, Result, bail};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use std::{path::Path, time::Duration};
 
@@ -55,7 +55,7 @@ pub struct Scenario {
 
 /// The mesh that Ikada installs. Each sidecar loads `reach.services` on first use.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Installed {
     /// Only this many of the sidecars exist.
     pub proxies: Option<usize>,
@@ -67,6 +67,24 @@ pub struct Installed {
     pub churn: f64,
     /// The fingerprint that the sidecars claim for their generator.
     pub generator: String,
+    /// They claim the nodes' generator instead, which one proxy reads before the first step.
+    pub adopt_generator: bool,
+    /// The share of the proxies that are a [`ClientKind::StockEnvoy`].
+    pub stock_envoys: f64,
+    /// The share of the proxies that are a [`ClientKind::OldSidecar`].
+    pub old_sidecars: f64,
+}
+
+/// How a proxy of the installed mesh reaches its node. All speak the ADS of `ikada-dp`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientKind {
+    /// With the code of this release's `ikada-dp`.
+    CurrentSidecar,
+    /// As Envoy does by itself.
+    StockEnvoy,
+    /// As `ikada-dp` 0.5.0 does. It also has another generator than the nodes.
+    OldSidecar,
 }
 
 impl Default for Installed {
@@ -77,11 +95,28 @@ impl Default for Installed {
             register: true,
             churn: 2.0,
             generator: ikada_envoy::catalogue::GENERATOR.to_owned(),
+            adopt_generator: false,
+            stock_envoys: 0.0,
+            old_sidecars: 0.0,
         }
     }
 }
 
 impl Installed {
+    /// Multiples of the golden ratio give each kind its share on each node, and of any first
+    /// proxies.
+    pub(crate) fn client_kind(&self, proxy: usize) -> ClientKind {
+        const STEP: f64 = 0.618_033_988_749_895;
+        let position = (proxy as f64 * STEP).fract();
+        if position < self.stock_envoys {
+            ClientKind::StockEnvoy
+        } else if position < self.stock_envoys + self.old_sidecars {
+            ClientKind::OldSidecar
+        } else {
+            ClientKind::CurrentSidecar
+        }
+    }
+
     fn check(&self, scenario: &Scenario) -> Result<()> {
         if scenario.variant != Variant::Delta
             || scenario.reach.services.is_none()
@@ -102,6 +137,14 @@ impl Installed {
         }
         if self.churn != 0.0 && !(0.001..=1000.0).contains(&self.churn) {
             bail!("installed.churn must be 0, or from 0.001 to 1000");
+        }
+
+        let others = self.stock_envoys + self.old_sidecars;
+        if !(self.stock_envoys >= 0.0 && self.old_sidecars >= 0.0 && others <= 1.0) {
+            bail!("installed.stockEnvoys and oldSidecars must be shares of at most 1 together");
+        }
+        if others > 0.0 && scenario.proxies_per_connection > 1 {
+            bail!("installed.stockEnvoys and oldSidecars need a connection for each proxy");
         }
         Ok(())
     }
@@ -242,6 +285,13 @@ impl<'de> Deserialize<'de> for Span {
 pub enum Step {
     /// All proxies that are not connected connect at once; it ends when all are configured.
     Connect(Connect),
+    /// All proxies dial their first node at the same instant, so they spread evenly. It ends at
+    /// once, and the reports of later steps show the progress.
+    Start(Start),
+    /// All proxies close their connections.
+    Stop(Stop),
+    /// Switches the churn of the installed mesh off or on.
+    BackgroundChurn(bool),
     /// Each service grows to a number of instances, and later steps use only those. It ends when
     /// all proxies have the new endpoints.
     Grow(Grow),
@@ -291,6 +341,23 @@ pub struct Connect {
     #[serde(default = "five_minutes")]
     pub timeout: Span,
 }
+
+/// See [`Step::Start`].
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Start {
+    /// The proxies keep the configuration that they had when they stopped.
+    #[serde(default)]
+    pub resume: bool,
+    /// In the installed mesh, only a limited number connect at a time.
+    #[serde(default)]
+    pub paced: bool,
+}
+
+/// See [`Step::Stop`].
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Stop {}
 
 /// See [`Step::Grow`].
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -365,6 +432,9 @@ pub struct Reconnect {
     /// processes.
     #[serde(default)]
     pub resume: bool,
+    /// In the installed mesh, only a limited number connect at a time. By default that applies to
+    /// new processes.
+    pub paced: Option<bool>,
     /// How long they stay away.
     #[serde(default = "half_a_second")]
     pub away: Span,
@@ -474,6 +544,10 @@ impl Scenario {
     }
 
     fn check_step(&self, step: &Step) -> Result<()> {
+        let stock_envoys = self
+            .installed
+            .as_ref()
+            .map_or(0.0, |installed| installed.stock_envoys);
         match step {
             Step::Churn(c) if !(c.rate > 0.0 && c.rate <= 10_000.0) => {
                 bail!("churn.rate must be from more than 0 to 10000")
@@ -489,6 +563,9 @@ impl Scenario {
             Step::SlowReaders(_) if self.proxies_per_connection > 1 => {
                 bail!("slowReaders needs a connection for each proxy")
             }
+            Step::SlowReaders(_) if stock_envoys > 0.0 => {
+                bail!("slowReaders is not available with installed.stockEnvoys")
+            }
             Step::Grow(g) if !(1..=self.instances).contains(&g.instances) => {
                 bail!("grow.instances must be from 1 to {}", self.instances)
             }
@@ -500,7 +577,10 @@ impl Scenario {
                     step.name()
                 )
             }
-            Step::UnusedInstances(_) | Step::UnusedPolicy(_) | Step::NewService(_)
+            Step::UnusedInstances(_)
+            | Step::UnusedPolicy(_)
+            | Step::NewService(_)
+            | Step::BackgroundChurn(_)
                 if self.installed.is_none() =>
             {
                 bail!("the step {} needs the field installed", step.name())
@@ -543,11 +623,58 @@ mod tests {
             "installed: {stored: 0}",
             "installed: {churn: -1}",
             "installed: {}, variant: sotw",
+            "installed: {stockEnvoys: -0.1, oldSidecars: 0.5}",
+            "installed: {stockEnvoys: 0.6, oldSidecars: 0.5}",
+            "installed: {oldSidecars: 0.1}, proxiesPerConnection: 2",
+            "steps: [{backgroundChurn: false}]",
             "steps: [{newService: {times: 1}}]",
         ] {
             let text = format!("{{name: t, services: 30, instances: 1, {fields}}}");
             let error = Scenario::parse(&text).unwrap_err().to_string();
             assert!(error.contains("installed"), "{fields}: {error}");
         }
+    }
+
+    #[test]
+    fn each_node_gets_the_share_of_each_kind_of_client() {
+        let mixed = Installed {
+            stock_envoys: 0.1,
+            old_sidecars: 0.2,
+            ..Installed::default()
+        };
+
+        for node in 0..3 {
+            let count = |installed: &Installed, kind| {
+                let proxies = (node..3000).step_by(3);
+                proxies
+                    .filter(|n| installed.client_kind(*n) == kind)
+                    .count()
+            };
+            assert!((95..=105).contains(&count(&mixed, ClientKind::StockEnvoy)));
+            assert!((195..=205).contains(&count(&mixed, ClientKind::OldSidecar)));
+            assert_eq!(
+                count(&Installed::default(), ClientKind::CurrentSidecar),
+                1000
+            );
+        }
+    }
+
+    #[test]
+    fn the_steps_of_a_storm_are_read_from_json() {
+        let scenario = Scenario::parse(include_str!("../scenarios/installed.yaml")).unwrap();
+        let step = |text| scenario.parse_step(text).unwrap();
+
+        assert!(matches!(step(r#"{"stop": {}}"#), Step::Stop(_)));
+        assert!(matches!(
+            step(r#"{"start": {"resume": true}}"#),
+            Step::Start(Start {
+                resume: true,
+                paced: false
+            })
+        ));
+        assert!(matches!(
+            step(r#"{"backgroundChurn": false}"#),
+            Step::BackgroundChurn(false)
+        ));
     }
 }

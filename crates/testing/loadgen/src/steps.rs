@@ -34,6 +34,9 @@ impl Step {
     pub fn name(&self) -> &'static str {
         match self {
             Step::Connect(_) => "connect",
+            Step::Start(_) => "start",
+            Step::Stop(_) => "stop",
+            Step::BackgroundChurn(_) => "backgroundChurn",
             Step::Grow(_) => "grow",
             Step::FirstUse(_) => "firstUse",
             Step::UsedEndpoints(_) => "usedEndpoints",
@@ -112,6 +115,19 @@ impl Fleet {
         let measure = self.measure();
         let done = match step {
             Step::Connect(c) => self.connect_all(false, c.timeout.0).await,
+            Step::Start(start) => {
+                self.forget_dials();
+                self.connect_paced(start.resume, start.paced);
+                Ok(self.measured(step.name(), &measure))
+            }
+            Step::Stop(_) => {
+                self.disconnect().await;
+                Ok(self.measured(step.name(), &measure))
+            }
+            Step::BackgroundChurn(is_on) => {
+                self.shared.has_churn.store(*is_on, Ordering::Relaxed);
+                Ok(self.measured(step.name(), &measure))
+            }
             Step::Settle(time) => {
                 self.quiet(SILENCE, time.0).await;
                 Ok(self.measured(step.name(), &measure))
@@ -184,8 +200,17 @@ impl Fleet {
     /// # Errors
     /// They are not in time.
     pub async fn connect_all(&self, resume: bool, limit: Duration) -> Result<Report> {
+        self.connect_all_paced(resume, !resume, limit).await
+    }
+
+    async fn connect_all_paced(
+        &self,
+        resume: bool,
+        is_paced: bool,
+        limit: Duration,
+    ) -> Result<Report> {
         let measure = self.measure();
-        self.connect(resume);
+        self.connect_paced(resume, is_paced);
         self.configured(limit).await?;
         if resume {
             // Nobody says that there is nothing more to be sent.
@@ -223,7 +248,9 @@ impl Fleet {
     async fn reconnect(&self, r: &Reconnect) -> Result<Report> {
         self.disconnect().await;
         sleep(r.away.0).await;
-        self.connect_all(r.resume, r.timeout.0).await
+        let is_paced = r.paced.unwrap_or(!r.resume);
+        self.connect_all_paced(r.resume, is_paced, r.timeout.0)
+            .await
     }
 
     /// Waits for a change, and returns the proxies that have not acknowledged it.

@@ -1,5 +1,6 @@
 //! Connections: TCP from many source addresses, TLS, HTTP/2.
 
+use crate::installed::old_sidecar::OldReconnect;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use ikada_net::reconnect::Reconnect;
@@ -19,8 +20,6 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// Source addresses that connections to this machine come from: each has ports of its own.
 const SOURCES: usize = 32;
-/// Longest time of connection and handshake.
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// rustls reads 4 KiB at a time, which would take hundreds of system calls for one catalogue.
 const READ_BUFFER: usize = 32 << 10;
 /// As Envoy has them: room is only taken by what is there.
@@ -41,11 +40,23 @@ pub type Http2 = (
     h2::client::Connection<TlsStream<BufReader<TcpStream>>, Bytes>,
 );
 
-/// A connection that several proxies use. It closes when the last of them drops it.
+/// A connection for several streams, which a task of its own drives. It closes when it is dropped.
 pub struct Shared {
     /// Opens streams.
     pub channel: Channel,
     driver: JoinHandle<()>,
+}
+
+impl Shared {
+    /// The connection is open until `driver` ends.
+    pub(crate) fn new(channel: Channel, driver: impl Future<Output = ()> + Send + 'static) -> Self {
+        let driver = tokio::spawn(driver);
+        Shared { channel, driver }
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        !self.driver.is_finished()
+    }
 }
 
 impl Drop for Shared {
@@ -58,9 +69,24 @@ impl Drop for Shared {
 #[derive(Default)]
 pub struct DialHistory {
     /// The attempts of an Envoy that dials by itself.
-    pub attempts: usize,
+    attempts: usize,
     /// The backoff of `ikada-dp`.
     pub reconnect: Reconnect,
+    /// The backoff of `ikada-dp` 0.5.0.
+    pub(crate) old_reconnect: OldReconnect,
+}
+
+impl DialHistory {
+    /// Counts an attempt of Envoy, and returns its number.
+    pub(crate) fn next_attempt(&mut self) -> usize {
+        self.attempts += 1;
+        self.attempts - 1
+    }
+
+    pub(crate) fn reset_backoff(&mut self) {
+        self.reconnect.reset();
+        self.old_reconnect.reset();
+    }
 }
 
 /// The proxies that share a connection.
@@ -74,18 +100,15 @@ pub struct Group {
 impl Group {
     /// Their connection, while it is open.
     pub fn connection(&self) -> Option<Arc<Shared>> {
-        self.open
-            .upgrade()
-            .filter(|open| !open.driver.is_finished())
+        self.open.upgrade().filter(|open| open.is_open())
     }
 
     /// Makes this their connection.
     pub fn share(&mut self, (channel, connection): Http2) -> Arc<Shared> {
         // Its streams learn of an error by themselves.
-        let driver = tokio::spawn(async move {
+        let open = Arc::new(Shared::new(channel, async move {
             connection.await.ok();
-        });
-        let open = Arc::new(Shared { channel, driver });
+        }));
         self.open = Arc::downgrade(&open);
         open
     }
@@ -146,9 +169,9 @@ impl Transport {
     /// proxies of one node go to all the others, as with `ikada-dp`.
     ///
     /// # Errors
-    /// Nobody answers, or not with TLS and HTTP/2.
-    pub async fn connect(&self, n: usize, attempt: usize) -> Result<Http2> {
-        tokio::time::timeout(TIMEOUT, self.open(n, self.address(n, attempt)))
+    /// Nobody answers, or not with TLS and HTTP/2 within `limit`.
+    pub async fn connect(&self, n: usize, attempt: usize, limit: Duration) -> Result<Http2> {
+        tokio::time::timeout(limit, self.open(n, self.address(n, attempt)))
             .await
             .context("no connection in time")?
     }

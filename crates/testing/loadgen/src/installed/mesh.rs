@@ -131,7 +131,9 @@ pub async fn churn(shared: Arc<FleetState>, api: Api, rate: f64) {
     loop {
         ticks.tick().await;
         drop(shared.churn_pause.lock().await);
-        if shared.skips_churn.swap(false, Ordering::Relaxed) {
+        if shared.skips_churn.swap(false, Ordering::Relaxed)
+            || !shared.has_churn.load(Ordering::Relaxed)
+        {
             continue;
         }
         let written = if running.len() >= CHURNING

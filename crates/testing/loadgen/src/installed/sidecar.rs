@@ -45,8 +45,8 @@ pub struct Sidecar<'a> {
     generator: &'a str,
     /// The versions of the pages and the manifest, sorted by name.
     versions: Vec<(Name, u64)>,
-    /// The node has another generator, so it generates the services in use itself.
-    is_pinned: bool,
+    /// The generator in the manifest.
+    node_generator: Option<Name>,
     takes_reports: bool,
     /// The proxy has used its services, on this stream or an earlier one.
     has_loaded: bool,
@@ -80,7 +80,7 @@ impl<'a> Sidecar<'a> {
             service,
             generator,
             versions: Vec::new(),
-            is_pinned: false,
+            node_generator: None,
             takes_reports: false,
             has_loaded: false,
             phase: Phase::Starting,
@@ -88,10 +88,7 @@ impl<'a> Sidecar<'a> {
     }
 
     /// Adds the report that asks for the catalogue to the first request of a stream.
-    pub fn start(&mut self, client: &Client, first: &mut Vec<u8>, resume: bool) {
-        if !resume {
-            *self = Sidecar::new(self.topology, self.service, self.generator);
-        }
+    pub fn start(&mut self, client: &Client, first: &mut Vec<u8>) {
         self.phase = Phase::Starting;
         prost::encoding::message::encode(REPORT_FIELD, &self.report(client), first);
     }
@@ -126,8 +123,14 @@ impl<'a> Sidecar<'a> {
         self.position(MANIFEST).is_ok()
     }
 
+    pub fn node_generator(&self) -> Option<&str> {
+        self.node_generator.as_deref()
+    }
+
+    /// Whether the node has another generator, so that it generates the services in use itself.
     pub fn is_pinned(&self) -> bool {
-        self.is_pinned
+        self.node_generator()
+            .is_some_and(|theirs| theirs != self.generator)
     }
 
     /// Whether the node has sent all that the services in use need.
@@ -172,7 +175,7 @@ impl<'a> Sidecar<'a> {
             let held = position.ok().map(|at| self.versions[at].1);
             if name == MANIFEST {
                 let manifest = Manifest::decode(body)?;
-                self.is_pinned = manifest.generator != self.generator;
+                self.node_generator = Some(intern(&manifest.generator));
                 let secrets = Vec::from_iter(manifest.secrets.iter().map(|name| intern(name)));
                 requests.extend(client.subscribe(Type::Secret, &secrets, &[]));
             } else if base_version(body).is_some_and(|base| Some(base) != held) {
@@ -207,7 +210,7 @@ impl<'a> Sidecar<'a> {
     pub fn expected(&self) -> Expected {
         let reach = if !self.has_catalogue() {
             self.topology.services()
-        } else if self.is_pinned && self.is_current() {
+        } else if self.is_pinned() && self.is_current() {
             self.topology.reach()
         } else {
             0

@@ -43,7 +43,7 @@ fn a_sidecar_subscribes_reports_and_resumes() {
     let mut client = Client::new(Variant::Delta, true);
     let mut sidecar = Sidecar::new(&topology, 0, "ours");
     let mut first = Vec::new();
-    sidecar.start(&client, &mut first, false);
+    sidecar.start(&client, &mut first);
     assert_eq!(report_in(&first).generator, "ours");
     assert!(report_in(&first).services.is_empty());
     let both = headers(&[ikada_first_use::HEADER, catalogue::HEADER]);
@@ -79,13 +79,13 @@ fn a_sidecar_subscribes_reports_and_resumes() {
         "the node has another generator"
     );
 
-    sidecar.start(&client, &mut first, true);
+    sidecar.start(&client, &mut first);
     assert_eq!(report_in(&first).services, ["svc-1"]);
     let claimed = decode(&sidecar.on_headers(&client, &both)[0]).initial_resource_versions;
     assert_eq!(claimed.len(), 3);
     assert_eq!(claimed[MANIFEST], "0000000000000001");
 
-    sidecar.start(&client, &mut first, true);
+    sidecar.start(&client, &mut first);
     assert!(
         sidecar
             .on_headers(&client, &headers(&[ikada_first_use::HEADER]))
