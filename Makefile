@@ -276,7 +276,7 @@ sim-mutants: ## Break the replicated store in one way at a time, and show which 
 	@$(PYTHON) crates/components/raft/tests/sim/mutants.py $(ARGS)
 
 # The benchmarks measure the programs of the packages, and are compiled like them.
-$(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale answers kubernetes ca planner): setup gui-if-possible
+$(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale storms answers kubernetes ca planner): setup gui-if-possible
 PREPARE = $(PYTHON) -m tests.runner.targets --fetch $@ && $(COMPILE)
 
 .PHONY: bench-store
@@ -338,6 +338,11 @@ bench-top: ## Measure how long ikadactl top takes for a service with 1,000 proxi
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
 	$(PREPARE) ikada-loadgen
 	@$(PYTHON) -m tests.benchmarks.scale --programs $(DIST) --json $(TARGET)/bench/scale.json $(ARGS)
+
+.PHONY: bench-storms
+bench-storms: ## Cause five storms of reconnects among three nodes with a CPU quota each; writes target/bench/storms.json. Needs root. Options in ARGS, e.g. ARGS="--only leader".
+	$(PREPARE) ikada-loadgen
+	@$(PYTHON) -m tests.benchmarks.storms --programs $(DIST) --json $(TARGET)/bench/storms.json $(ARGS)
 
 .PHONY: bench-answers
 bench-answers: ## Measure diff, why, check and other answers among 1,000 and 10,000 services. Options in ARGS, e.g. ARGS="--sizes 1000 --zones".

@@ -4,7 +4,8 @@ size.
 The rows "each proxy" divide the cost for all nodes by the number of proxies. `--only costs`
 measures just those, and `--nodes 1 --sizes 1000` does so for one node. `--only mesh-wide`
 waits for no batch, and so cannot subtract the background. `--only capacity` measures what the size
-of a node follows from: the steady CPU and memory, and the loss of the leader.
+of a node follows from: the steady CPU and memory, and the loss of the leader. Storms of
+reconnects need root, and are in `tests.benchmarks.storms`.
 
 A step that fails is reported, and the run goes on. A size that would not fit into the memory or the
 time is reduced, and the run ends at once if it reaches either limit. The exit code is 1 if a step

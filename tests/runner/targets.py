@@ -106,6 +106,7 @@ def table() -> dict[str, Target]:
         "bench-opa": (*NAMESPACES, h2load),
         "bench-envoy": (*FIREWALL, program("openssl")),
         "bench-sidecar-start": FIREWALL,
+        "bench-storms": FIREWALL,
     }
     return {
         **dict.fromkeys(("build", "programs", "docs", "proto", "sim"), Target(RUST)),
