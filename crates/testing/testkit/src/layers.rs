@@ -4,7 +4,7 @@
 use crate::workspace;
 use serde::Deserialize;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -43,12 +43,12 @@ const LAYERS: [(&str, &[&str]); 9] = [
 const LAYERS_WITHOUT_IO: [&str; 3] = ["util", "domain", "core"];
 
 /// The third-party crates that those layers may use. Of `tokio`, they use tasks, timers and
-/// channels. Of `envoy-types`, they use the messages.
+/// channels. Of `envoy-types`, they use the messages. With `tracing`, the program does the writing.
 const CRATES_WITHOUT_IO: &str = "
     async-trait aws-lc-rs base64 bytes envoy-types foldhash http imbl ipnet itoa json-patch
     jsonwebtoken k8s-openapi memchr parking_lot proc-macro2 prometheus-client prost prost-reflect
     quote rand rcgen regex regex-syntax rustls schemars serde serde-saphyr serde_json
-    serde_path_to_error sha2 smallvec strsim syn thiserror time tokio uuid x509-parser zstd";
+    serde_path_to_error sha2 smallvec strsim syn thiserror time tokio tracing uuid x509-parser zstd";
 
 /// The names through which code reaches sockets and the standard streams. `std::net` and `std::io`
 /// cannot be forbidden whole, because they also have addresses and errors.
@@ -68,6 +68,13 @@ const FOLDERS: [(&str, &[&str]); 3] = [
     ("rest/api/src/handlers", &["base", "handlers"]),
     ("programs/ctl/src/base", &["base"]),
 ];
+
+/// The sources whose top-level modules must not import each other in a cycle.
+const WITHOUT_CYCLES: [&str; 1] = ["programs/dp/src"];
+
+/// The state machines that a seeded simulation drives, and what would make a run unrepeatable.
+const DETERMINISTIC: [&str; 1] = ["core/relay/src"];
+const NONDETERMINISM: [&str; 4] = ["::now(", ".elapsed()", "RandomState", "tokio"];
 
 #[derive(Deserialize)]
 struct Metadata {
@@ -314,6 +321,110 @@ fn imports_are_found_in_groups_and_in_expressions() {
     assert_eq!(imported_modules(code, "crate::"), ["a", "d", "e"]);
 }
 
+fn without_comments(source: &str) -> String {
+    let lines = source.lines();
+    Vec::from_iter(lines.filter(|line| !line.trim_start().starts_with("//"))).join("\n")
+}
+
+/// The top-level modules that a file imports. Its `path` is relative to the crate's `src`.
+fn top_level_imports(path: &Path, source: &str) -> Vec<String> {
+    let code = without_comments(source);
+    let depth = path.components().count() - usize::from(path.ends_with("mod.rs"));
+    ["crate::".to_owned(), "super::".repeat(depth)]
+        .map(|root| imported_modules(&code, &root))
+        .concat()
+}
+
+/// The imports that lie on a cycle between top-level modules, each with one of its files.
+fn cyclic_imports(sources: &[(PathBuf, String)]) -> Vec<String> {
+    let mut imports: BTreeMap<String, BTreeMap<String, &Path>> = BTreeMap::new();
+    for (path, source) in sources {
+        let top = Path::new(path.iter().next().unwrap()).file_stem().unwrap();
+        let top = top.to_str().unwrap();
+        for module in top_level_imports(path, source) {
+            if module != top {
+                let of_top = imports.entry(top.to_owned()).or_default();
+                of_top.insert(module, path);
+            }
+        }
+    }
+
+    let reaches = |from: &str, to: &str| {
+        let mut seen = BTreeSet::new();
+        let mut open = vec![from.to_owned()];
+        while let Some(module) = open.pop() {
+            if let Some(next) = imports.get(&module)
+                && seen.insert(module)
+            {
+                open.extend(next.keys().cloned());
+            }
+        }
+        seen.contains(to)
+    };
+    let mut cyclic = Vec::new();
+    for (top, imported) in &imports {
+        for (module, path) in imported.iter().filter(|(module, _)| reaches(module, top)) {
+            cyclic.push(format!("{} imports {module}", path.display()));
+        }
+    }
+    cyclic
+}
+
+/// Each Rust file below a folder of `crates/`, with its path from there.
+fn sources(folder: &str) -> Vec<(PathBuf, String)> {
+    let dir = workspace().join("crates").join(folder);
+    let mut all = Vec::new();
+    for file in files(&dir) {
+        if file.extension().is_some_and(|extension| extension == "rs") {
+            let path = file.strip_prefix(&dir).unwrap().to_owned();
+            all.push((path, fs::read_to_string(&file).unwrap()));
+        }
+    }
+    all
+}
+
+#[test]
+fn a_cycle_is_found_through_any_form_of_import() {
+    let cycle_with = |last: &str| {
+        let sources = [
+            ("main.rs", "use crate::a;"),
+            ("a/mod.rs", "use crate::{a::x, b::Y};"),
+            ("b.rs", "fn f() { super::c::g() }"),
+            ("c/deep/mod.rs", last),
+        ];
+        cyclic_imports(&sources.map(|(path, source)| (path.into(), source.to_owned())))
+    };
+    let cycle = [
+        "a/mod.rs imports b",
+        "b.rs imports c",
+        "c/deep/mod.rs imports a",
+    ];
+
+    assert_eq!(cycle_with("use crate::a::X;"), cycle);
+    assert_eq!(cycle_with("use super::super::a;"), cycle);
+    assert!(cycle_with("use super::a; \n// crate::a").is_empty());
+}
+
+#[test]
+fn the_sidecars_folders_import_each_other_in_no_cycle() {
+    for folder in WITHOUT_CYCLES {
+        let cyclic = cyclic_imports(&sources(folder));
+        assert!(cyclic.is_empty(), "{folder}: {cyclic:#?}");
+    }
+}
+
+#[test]
+fn the_relay_reads_no_clock_and_no_random_source() {
+    let mut violations = Vec::new();
+    for (path, source) in DETERMINISTIC.into_iter().flat_map(sources) {
+        let code = without_comments(&source);
+        for name in NONDETERMINISM.iter().filter(|name| code.contains(*name)) {
+            violations.push(format!("{} has {name}", path.display()));
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
 #[test]
 fn bases_import_nothing_above_them() {
     let mut violations = Vec::new();
@@ -321,16 +432,8 @@ fn bases_import_nothing_above_them() {
         let dir = workspace().join("crates").join(folder);
         for file in files(&dir) {
             let text = fs::read_to_string(&file).unwrap();
-            let code = text
-                .lines()
-                .filter(|line| !line.trim_start().starts_with("//"))
-                .collect::<Vec<_>>()
-                .join("\n");
-            let depth = file.strip_prefix(&dir).unwrap().components().count()
-                + usize::from(!file.ends_with("mod.rs"));
-            let modules = ["crate::".to_owned(), "super::".repeat(depth)]
-                .map(|root| imported_modules(&code, &root))
-                .concat();
+            let path = file.strip_prefix(dir.parent().unwrap()).unwrap();
+            let modules = top_level_imports(path, &text);
             let foreign = modules
                 .iter()
                 .filter(|module| !allowed.contains(&module.as_str()));

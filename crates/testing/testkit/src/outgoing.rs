@@ -27,12 +27,12 @@ const BYPASSES: [(&str, &[&str]); 13] = [
         &[
             // These call the control plane. They try its other nodes, or report to the user.
             "programs/ctl/src/base/client.rs",
-            "programs/dp/src/bootstrap.rs",
             "programs/dp/src/control_plane/call.rs",
-            "programs/dp/src/login/mod.rs",
+            "programs/dp/src/control_plane/login/mod.rs",
+            "programs/dp/src/plan/bootstrap.rs",
             "programs/installer/src/local_api.rs",
             // The next scrape is the retry.
-            "programs/dp/src/metrics/scrape.rs",
+            "programs/dp/src/services/metrics/scrape.rs",
         ],
     ),
 ];

@@ -1,8 +1,7 @@
 //! Asks the control plane for its nodes, for a renewed token when one is due, and for what a
 //! rotation of its keys has changed. Tells it when the proxy stops.
 
-use super::{Relay, relay};
-use crate::token::Lifetime;
+use super::{Relay, relay, token::Lifetime};
 use anyhow::ensure;
 use http::{Request, StatusCode};
 use ikada_dp_common::{

@@ -1,7 +1,6 @@
 //! One HTTP/2 connection to a node, which carries all streams of a proxy.
 
-use super::{incarnations::Incarnations, nodes::NodeAddress, relay::body};
-use crate::token::Token;
+use super::{incarnations::Incarnations, nodes::NodeAddress, relay::body, token::Token};
 use anyhow::{Context, ensure};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::AUTHORIZATION};
 use hyper::{body::Incoming, client::conn::http2};

@@ -1,7 +1,7 @@
 //! Keeps a proxy away from clusters that a recovery or a restore has replaced. Their nodes have the
 //! same keys, but older policies.
 
-use crate::workdir::write_secret;
+use crate::host::workdir::write_secret;
 use anyhow::bail;
 use ikada_api_types::incarnation::Incarnation;
 use ikada_dp_common::input::read_file;

@@ -1,8 +1,8 @@
 //! The addresses of the control plane: those that were configured, and those that its nodes have
 //! reported.
 
-use super::{FollowedCas, incarnations::Incarnations};
-use crate::{cli::Run, workdir::write_secret};
+use super::{ControlPlaneSettings, FollowedCas, incarnations::Incarnations};
+use crate::host::workdir::write_secret;
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream::FuturesUnordered};
 use ikada_dp_common::input::read_file;
@@ -96,13 +96,14 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    pub fn new(args: &Run) -> Nodes {
-        let file = args
+    pub fn new(settings: &ControlPlaneSettings) -> Nodes {
+        let file = settings
             .state_dir
             .as_ref()
-            .filter(|_| args.follow_nodes)
+            .filter(|_| settings.follow_nodes)
             .map(|dir| dir.join("nodes.json"));
-        Nodes::with(addresses(&args.cp_address), args.follow_nodes, file).remembering(args)
+        Nodes::with(addresses(&settings.addresses), settings.follow_nodes, file)
+            .remembering(settings)
     }
 
     /// Exactly these addresses.
@@ -112,12 +113,10 @@ impl Nodes {
 
     /// Saves which cluster the proxy has reached in its state directory, or else in its work
     /// directory. New CAs are saved only in the former.
-    pub fn remembering(self, args: &Run) -> Nodes {
+    pub fn remembering(self, settings: &ControlPlaneSettings) -> Nodes {
         Nodes {
-            incarnations: Incarnations::load(
-                args.state_dir.as_deref().or(args.work_dir.as_deref()),
-            ),
-            cas: FollowedCas::load(args),
+            incarnations: Incarnations::load(settings.lasting_dir()),
+            cas: FollowedCas::load(settings),
             ..self
         }
     }

@@ -1,8 +1,7 @@
 //! Forwards Envoy's gRPC streams to one node of the control plane at a time. It does not read the
 //! messages.
 
-use super::{Nodes, ReceivedRevision, upstream::ControlPlaneLink};
-use crate::token::Token;
+use super::{Nodes, ReceivedRevision, token::Token, upstream::ControlPlaneLink};
 use anyhow::ensure;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};

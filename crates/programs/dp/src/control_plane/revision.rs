@@ -1,10 +1,10 @@
 //! Remembers how new the proxy's configuration is, so that no stale node replaces it.
 
-use crate::{cli::Run, delta_relay::ServiceLoader};
+use super::ControlPlaneSettings;
 use ikada_dp_common::input::read_file;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::{path::PathBuf, sync::Arc};
+use std::path::PathBuf;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Position {
@@ -18,17 +18,17 @@ struct Position {
 pub struct ReceivedRevision {
     position: Mutex<Position>,
     file: Option<PathBuf>,
-    loader: Arc<ServiceLoader>,
+    has_lasting_certificate: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 impl ReceivedRevision {
     /// The revision of the previous process counts only if its configuration can still be used.
     pub fn load(
-        args: &Run,
+        settings: &ControlPlaneSettings,
         has_configuration: bool,
-        loader: Arc<ServiceLoader>,
+        has_lasting_certificate: impl Fn() -> bool + Send + Sync + 'static,
     ) -> ReceivedRevision {
-        let directory = args.state_dir.as_ref().or(args.work_dir.as_ref());
+        let directory = settings.lasting_dir();
         let file = directory.map(|directory| directory.join("revision.json"));
 
         let mut position = Position::default();
@@ -41,14 +41,14 @@ impl ReceivedRevision {
         ReceivedRevision {
             position: Mutex::new(position),
             file,
-            loader,
+            has_lasting_certificate: Some(Box::new(has_lasting_certificate)),
         }
     }
 
     /// Whether the proxy may need a certificate so much that it takes older policies with it. A
     /// node that has been down for long cannot tell, because it knows only an earlier certificate.
     pub(super) fn may_go_back(&self) -> bool {
-        !self.loader.has_lasting_certificate()
+        !self.has_lasting_certificate.iter().any(|has| has())
     }
 
     pub(super) fn of(&self, cluster: &str) -> u64 {
@@ -72,6 +72,7 @@ impl ReceivedRevision {
             return Ok(());
         };
         let content = serde_json::to_vec(&*self.position.lock())?;
-        tokio::task::spawn_blocking(move || crate::workdir::write_secret(&file, &content)).await?
+        tokio::task::spawn_blocking(move || crate::host::workdir::write_secret(&file, &content))
+            .await?
     }
 }

@@ -3,7 +3,8 @@
 //! What the nodes have said is saved in the state directory, and edits the configured CA at every
 //! start. It applies only while that CA is unchanged, so a new file of the user wins.
 
-use crate::{cli::Run, plan, workdir::write_secret};
+use super::ControlPlaneSettings;
+use crate::host::workdir::write_secret;
 use anyhow::Context;
 use ikada_dp_common::input::read_file;
 use ikada_enroll::fingerprint;
@@ -48,10 +49,16 @@ pub struct FollowedCas {
 }
 
 impl FollowedCas {
-    pub fn load(args: &Run) -> FollowedCas {
-        let configured = plan::configured_ca(args).ok().flatten();
-        let file = args.state_dir.as_ref().map(|dir| dir.join(SERVER_CAS_FILE));
-        FollowedCas::with(configured.unwrap_or_else(|| args.cp_address.clone()), file)
+    pub fn load(settings: &ControlPlaneSettings) -> FollowedCas {
+        let configured = settings.configured_ca().ok().flatten();
+        let file = settings
+            .state_dir
+            .as_ref()
+            .map(|dir| dir.join(SERVER_CAS_FILE));
+        FollowedCas::with(
+            configured.unwrap_or_else(|| settings.addresses.clone()),
+            file,
+        )
     }
 
     fn with(configured: String, file: Option<PathBuf>) -> FollowedCas {

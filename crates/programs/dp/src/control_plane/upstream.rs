@@ -3,8 +3,9 @@
 //! Only [`ControlPlaneLink::run`] dials, so all streams share its backoff, and a caller that
 //! gives up ends no handshake. A connection that works is closed only when the next one does.
 
-use super::{Nodes, ReceivedRevision, check_in, connection::NodeConnection, nodes::NodeAddress};
-use crate::token::Token;
+use super::{
+    Nodes, ReceivedRevision, check_in, connection::NodeConnection, nodes::NodeAddress, token::Token,
+};
 use anyhow::{Context, bail, ensure};
 use http::StatusCode;
 use ikada_dp_common::logging::ThrottledWarning;

@@ -1,6 +1,6 @@
 //! The flags of `join` and `leave`.
 
-use crate::login::Auth;
+use crate::control_plane::login::Auth;
 use clap::Args;
 use ikada_enroll::MachineArgs;
 use serde_json::{Value, json};

@@ -2,8 +2,8 @@
 //! is, and no token is stored.
 
 use super::{args::Join, aws};
-use crate::{
-    control_plane::addresses,
+use crate::control_plane::{
+    addresses,
     login::{Auth, AuthType, Login},
 };
 use anyhow::{Context, ensure};

@@ -1,8 +1,8 @@
 //! Gets the control plane's CA and the proxy's own token. What an earlier join has stored is kept
 //! only if the control plane still accepts it.
 
-use crate::{
-    control_plane::call::{self, Rejected},
+use crate::control_plane::{
+    call::{self, Rejected},
     token,
 };
 use anyhow::{Context, bail, ensure};
@@ -116,7 +116,7 @@ impl<'a> Candidates<'a> {
         }
         outcome.map_err(|e| {
             if format!("{e:#}").contains("not valid for name") {
-                e.context(crate::bootstrap::WRONG_NAME)
+                e.context(crate::plan::bootstrap::WRONG_NAME)
             } else {
                 e
             }

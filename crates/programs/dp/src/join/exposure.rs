@@ -1,6 +1,6 @@
 //! Says where the calls of other machines would bypass a proxy, or be dropped before it.
 
-use crate::application::accept_queue;
+use crate::services::application::accept_queue;
 use ikada_dp_common::host::{self, Family};
 use ikada_dp_firewall::{
     config::{Config, FamilyMode},

@@ -1,5 +1,8 @@
 //! `ikada-dp join` and `leave`. Everything that can be checked is checked before the first file is
 //! written.
+//!
+//! It has flags of its own. It may ask a node, write a proxy's files and units, and run systemd's
+//! and the firewall's commands. A running proxy uses none of it but two defaults.
 
 pub mod args;
 mod aws;
@@ -12,11 +15,9 @@ mod outbounds;
 mod transparent;
 
 use crate::{
-    clone,
-    control_plane::{SERVER_CAS_FILE, with_saved_cas},
+    control_plane::{SERVER_CAS_FILE, token, with_saved_cas},
     envoy,
-    own_address::address_towards,
-    token,
+    plan::{clone, own_address::address_towards},
 };
 use anyhow::{Context, bail, ensure};
 use args::{Join, Leave};
@@ -442,7 +443,7 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     let redis_url = args
         .redis_url_file
         .as_deref()
-        .map(crate::rate_limit::read_redis_url)
+        .map(crate::services::rate_limit::read_redis_url)
         .transpose()?
         .map(|(url, _)| url);
     let redis_file = redis_url.as_ref().map(|_| real(&instance.file("redis")));

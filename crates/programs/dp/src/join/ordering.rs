@@ -1,5 +1,5 @@
 //! Orders an application's unit with its sidecar: it starts after the sidecar is ready, and stops
-//! between the sidecar's [drain](crate::drain) and its exit.
+//! between the sidecar's [drain](crate::run::drain) and its exit.
 
 use super::{Instance, PROGRAM, UNIT};
 use anyhow::ensure;

@@ -1,0 +1,146 @@
+//! Delays the ACK of new permissions until nothing can bring the old ones back: neither the old
+//! Envoy of a reload, nor a start from the saved configuration.
+//!
+//! The stage of the own Envoy counts each change of permissions, and keeps its ACK until that
+//! revision is confirmed. A newer change confirms the earlier ones too. If the disk or the old
+//! Envoy is too slow, the ACK becomes a NACK that says so.
+
+use crate::{
+    EnvoySession, FLUSH_TIMEOUT,
+    events::Effects,
+    saving::{SaveNumber, SaveSchedule},
+};
+use std::time::Duration;
+
+/// An Envoy that has lost its stream opens the next within 10 s.
+pub const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How far the permissions are on their way to the disk, or to the old Envoy.
+#[derive(Clone, Copy, PartialEq)]
+enum DeliveryState {
+    Awaited { deadline: Duration },
+    Done,
+    TimedOut,
+}
+
+impl DeliveryState {
+    fn deadline(self) -> Option<Duration> {
+        match self {
+            DeliveryState::Awaited { deadline } => Some(deadline),
+            DeliveryState::Done | DeliveryState::TimedOut => None,
+        }
+    }
+
+    fn update(&mut self, now: Duration, is_done: impl FnOnce() -> bool) {
+        let Some(deadline) = self.deadline() else {
+            return;
+        };
+        if is_done() {
+            *self = DeliveryState::Done;
+        } else if now >= deadline {
+            *self = DeliveryState::TimedOut;
+        }
+    }
+}
+
+/// A revision of the permissions that is not confirmed yet.
+struct UnconfirmedRevision {
+    revision: u64,
+    /// It is `None` if no configuration is saved.
+    save: Option<SaveNumber>,
+    to_disk: DeliveryState,
+    to_old_envoy: DeliveryState,
+}
+
+impl UnconfirmedRevision {
+    /// Says what lacks the permissions, if anything does.
+    fn error(&self) -> Option<String> {
+        if self.to_old_envoy == DeliveryState::TimedOut {
+            Some(format!(
+                "the previous Envoy has not taken the permissions within {PREDECESSOR_TIMEOUT:?}; \
+                 restart the proxy to end its connections"
+            ))
+        } else if self.to_disk == DeliveryState::TimedOut {
+            let error = "Envoy has the permissions, but the disk has not taken them in time, so a \
+                         start without a control plane may bring back the earlier ones";
+            Some(error.to_owned())
+        } else {
+            None
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Confirmer {
+    /// The last revision whose delivery has begun.
+    begun: Option<u64>,
+    unconfirmed: Option<UnconfirmedRevision>,
+}
+
+pub fn give_permissions(own: &EnvoySession, old: &mut EnvoySession, effects: &mut Effects) {
+    let inbounds = own.stage.newest_inbounds();
+    old.step_stage(effects, |stage| stage.follow(inbounds));
+}
+
+impl Confirmer {
+    /// Sends the permissions to the disk and to the `old` Envoy, if they have changed.
+    pub fn deliver(
+        &mut self,
+        own: &EnvoySession,
+        old: Option<&mut EnvoySession>,
+        saves: &mut SaveSchedule,
+        effects: &mut Effects,
+    ) {
+        let revision = own.stage.permissions_revision();
+        if self.begun.replace(revision) == Some(revision) {
+            return;
+        }
+
+        if let Some(old) = old {
+            give_permissions(own, old, effects);
+        }
+        let now = effects.now.elapsed;
+        self.unconfirmed = Some(UnconfirmedRevision {
+            revision,
+            save: saves.request(),
+            to_disk: DeliveryState::Awaited {
+                deadline: now + FLUSH_TIMEOUT,
+            },
+            to_old_envoy: DeliveryState::Awaited {
+                deadline: now + PREDECESSOR_TIMEOUT,
+            },
+        });
+    }
+
+    /// Lets the ACKs pass if both deliveries have ended, and returns true then.
+    pub fn confirm(
+        &mut self,
+        own: &mut EnvoySession,
+        old: Option<&EnvoySession>,
+        saves: &SaveSchedule,
+        effects: &mut Effects,
+    ) -> bool {
+        let Some(unconfirmed) = &mut self.unconfirmed else {
+            return false;
+        };
+        let now = effects.now.elapsed;
+        let is_saved = unconfirmed.save.is_none_or(|it| saves.has_finished(it));
+        unconfirmed.to_disk.update(now, || is_saved);
+        let has_followed = || old.is_none_or(|old| old.stage.has_followed());
+        unconfirmed.to_old_envoy.update(now, has_followed);
+
+        if self.next_deadline().is_some() {
+            return false;
+        }
+        if let Some(ended) = self.unconfirmed.take() {
+            own.confirm_permissions(ended.revision, ended.error().as_deref(), effects);
+        }
+        true
+    }
+
+    pub fn next_deadline(&self) -> Option<Duration> {
+        let unconfirmed = self.unconfirmed.as_ref()?;
+        let deliveries = [unconfirmed.to_disk, unconfirmed.to_old_envoy];
+        deliveries.into_iter().filter_map(|it| it.deadline()).min()
+    }
+}

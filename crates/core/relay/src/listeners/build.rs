@@ -1,0 +1,87 @@
+//! What an Envoy says about its own build in its first request.
+
+use ikada_listeners::{EXTENSIONS, Support, closed_port};
+use prost::Message;
+
+const LOG_TARGET: &str = "ikada_dp::listeners::build";
+
+/// Without one of these, a TCP inbound decides at the client's first byte.
+const DECISION_EXTENSIONS: [&str; 2] = [
+    "envoy.filters.network.set_filter_state",
+    "envoy.formatter.cel",
+];
+const REPORT_EXTENSION: &str = "envoy.access_loggers.file";
+
+/// The fields of a `Node` that say how Envoy was built.
+#[derive(Message)]
+pub(super) struct Node {
+    #[prost(message, optional, tag = "8")]
+    pub version: Option<BuildVersion>,
+    #[prost(message, repeated, tag = "9")]
+    pub extensions: Vec<Extension>,
+}
+
+#[derive(Message)]
+pub(super) struct BuildVersion {
+    #[prost(message, required, tag = "1")]
+    pub number: SemanticVersion,
+}
+
+#[derive(Message)]
+pub(super) struct SemanticVersion {
+    #[prost(uint32, tag = "2")]
+    pub minor: u32,
+}
+
+#[derive(Message)]
+pub(super) struct Extension {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(bool, tag = "5")]
+    pub disabled: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct Build {
+    minor_version: u32,
+    /// It lacks one of the [`EXTENSIONS`], so its listeners keep Kuma's form.
+    pub lacks_extension: bool,
+    can_decide: bool,
+    can_report: bool,
+    can_refuse: bool,
+}
+
+impl Build {
+    /// An Envoy that lists no extensions is taken to have all.
+    pub fn of(node: &[u8]) -> Build {
+        let node = Node::decode(node).unwrap_or_default();
+        let has = |name: &&str| {
+            let mut listed = node.extensions.iter();
+            node.extensions.is_empty() || listed.any(|it| it.name == *name && !it.disabled)
+        };
+
+        let missing = EXTENSIONS.iter().find(|name| !has(name));
+        if let Some(extension) = missing {
+            tracing::warn!(
+                target: LOG_TARGET,
+                extension,
+                "Envoy lacks an extension, so each change drains its listener"
+            );
+        }
+        Build {
+            minor_version: node.version.as_ref().map_or(0, |it| it.number.minor),
+            lacks_extension: missing.is_some(),
+            can_decide: DECISION_EXTENSIONS.iter().all(has),
+            can_report: has(&REPORT_EXTENSION),
+            can_refuse: has(&closed_port::EXTENSION),
+        }
+    }
+
+    pub fn support(self, stream_reports: &str) -> Support {
+        let stream_reports = if self.can_report { stream_reports } else { "" };
+        let mut support = Support::of_envoy(self.minor_version, stream_reports.to_owned());
+        support.decides_before_connecting &= self.can_decide;
+        support.follows_closed_ports &= self.can_refuse;
+        support
+    }
+}

@@ -1,0 +1,54 @@
+//! The addresses that decide which connections are held.
+
+use super::{
+    RelayState,
+    held::{Held, Name},
+};
+use crate::holding::chains::has_detour;
+use std::net::SocketAddr;
+
+impl RelayState {
+    /// An Envoy without a stream keeps its listeners, but the relay does not know them.
+    pub(crate) fn knows_addresses(&self) -> bool {
+        self.listeners.envoy.is_some() && self.listeners.is_complete && !self.is_generating()
+    }
+
+    /// Counts the changes that may affect the known addresses or the passthrough listeners.
+    pub fn address_revision(&self) -> u64 {
+        self.address_revision
+    }
+
+    /// The addresses that can wait for their first use. Some are repeated.
+    pub fn known_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        let generated = self.by_address.keys().copied();
+        generated.chain(self.catalogue.ports())
+    }
+
+    /// The known addresses whose listeners Envoy has.
+    pub fn loaded_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.by_address
+            .iter()
+            .filter(|(_, name)| self.listeners.slot(name).is_some_and(|slot| slot.is_active))
+            .map(|(address, _)| *address)
+    }
+
+    fn passthrough(&self) -> impl Iterator<Item = (&Name, &Held)> {
+        let all = self.listeners.held.iter();
+        all.filter(|(_, held)| held.needs.is_none() && has_detour(&held.body))
+    }
+
+    pub fn passthrough_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.passthrough().filter_map(|(_, held)| held.socket)
+    }
+
+    /// Sends Envoy the passthrough listeners again.
+    pub(crate) fn repeat_passthrough(&mut self) {
+        let names: Vec<Name> = self.passthrough().map(|(name, _)| name.clone()).collect();
+        names.iter().for_each(|name| self.listeners.repeat(name));
+    }
+
+    pub fn has_current_passthrough(&self) -> bool {
+        self.passthrough()
+            .all(|(name, _)| self.listeners.is_answered(name))
+    }
+}

@@ -1,0 +1,8 @@
+//! This process's own files and descriptors, which all other folders use.
+//!
+//! It may create files, sockets and FIFOs where its caller says. It opens no connection and starts
+//! no process.
+
+pub mod descriptors;
+pub mod sockets;
+pub mod workdir;

@@ -1,0 +1,68 @@
+//! Drains the inbounds of a machine's sidecar, while its outbounds keep working.
+//!
+//! systemd stops units in the reverse order of their start, so one unit cannot both start and drain
+//! before the application. At a shutdown the unit `ikada-dp-drain@` therefore asks for the drain.
+//! The application stops next, and the sidecar last.
+
+use super::supervise;
+use crate::{
+    host::{sockets::listen_privately, workdir::WorkDir},
+    services::readiness::Readiness,
+};
+use anyhow::Context;
+use ikada_dp_common::{admin::AdminAddress, net::within};
+use std::{io::ErrorKind, path::Path, time::Duration};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::UnixStream,
+};
+
+const LOG_TARGET: &str = "ikada_dp::drain";
+
+const SOCKET: &str = "ikada-drain";
+/// How long the proxy may take to answer, and to finish after its drain time.
+const MARGIN: Duration = Duration::from_secs(10);
+
+/// Returns when a [`request`] has come, and the drain time has passed. The requester is told that
+/// time in seconds, and learns of its end from the end of the connection.
+pub async fn serve(
+    dir: &WorkDir,
+    readiness: &Readiness,
+    admin: Option<&AdminAddress>,
+    drain_time: Duration,
+) -> anyhow::Result<()> {
+    let listener = listen_privately(&dir.socket(SOCKET))?;
+    let (mut requester, _) = listener.accept().await?;
+    // The drain does not depend on a requester that waits for it.
+    let _ = requester.write_u64(drain_time.as_secs()).await;
+
+    tracing::info!(
+        target: LOG_TARGET,
+        seconds = drain_time.as_secs_f64(),
+        "draining the inbounds before the application stops"
+    );
+    readiness.terminate();
+    supervise::order(admin, "/healthcheck/fail").await;
+    tokio::time::sleep(drain_time).await;
+    Ok(())
+}
+
+/// `ikada-dp drain --work-dir`. It returns when the proxy has drained, or if none runs.
+pub async fn request(work_dir: &Path) -> anyhow::Result<()> {
+    let socket = WorkDir::socket_in(work_dir, SOCKET);
+    let mut proxy = match UnixStream::connect(&socket).await {
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+            tracing::info!(target: LOG_TARGET, "no proxy waits for a drain");
+            return Ok(());
+        }
+        connected => connected.with_context(|| format!("cannot use {}", socket.display()))?,
+    };
+
+    let seconds = within(MARGIN, async { Ok(proxy.read_u64().await?) })
+        .await
+        .context("the proxy has not begun to drain")?;
+    let limit = Duration::from_secs(seconds).saturating_add(MARGIN);
+    within(limit, async { Ok(proxy.read(&mut [0]).await.map(drop)?) })
+        .await
+        .context("the proxy has not finished its drain")
+}

@@ -1,0 +1,225 @@
+//! Tells Envoy the health of its instance, and which TCP ports are closed.
+
+use super::{
+    ADMIN_TIMEOUT,
+    port::{ApplicationPort, PortProtocol},
+};
+use crate::{host::workdir::WorkDir, services::readiness::Readiness};
+use http::Method;
+use ikada_dp_common::{
+    admin::{self, AdminAddress},
+    logging::ThrottledWarning,
+};
+use ikada_instance_health::InstanceHealth;
+use ikada_listeners::closed_port;
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, fs};
+
+const LOG_TARGET: &str = "ikada_dp::application::envoy";
+
+/// This file exists while Envoy may be out of service, so that a reload does not forget it.
+const MARKER: &str = "application-stopped";
+
+/// Returns the bootstrap configuration with the layer that [`ClosedPorts`] writes to.
+pub fn add_runtime_layer(config: &str) -> anyhow::Result<String> {
+    let mut config: Value = serde_json::from_str(config)?;
+    let layer = json!({"name": "ikada-watch", "adminLayer": {}});
+    match config.pointer_mut("/layeredRuntime/layers") {
+        // Envoy allows only one.
+        Some(Value::Array(layers)) if layers.iter().any(is_admin_layer) => {}
+        Some(Value::Array(layers)) => layers.push(layer),
+        _ => config["layeredRuntime"] = json!({"layers": [layer]}),
+    }
+    Ok(config.to_string())
+}
+
+fn is_admin_layer(layer: &Value) -> bool {
+    layer
+        .get("adminLayer")
+        .or(layer.get("admin_layer"))
+        .is_some()
+}
+
+/// The switches of [`closed_port`] in Envoy's runtime.
+pub struct ClosedPorts<'a> {
+    admin: &'a AdminAddress,
+    /// Which ports Envoy takes for closed. It is empty while that is unknown.
+    applied: Vec<bool>,
+}
+
+impl<'a> ClosedPorts<'a> {
+    pub fn new(admin: &'a AdminAddress) -> ClosedPorts<'a> {
+        ClosedPorts {
+            admin,
+            applied: Vec::new(),
+        }
+    }
+
+    pub async fn apply(&mut self, ports: &[ApplicationPort], are_closed: &[bool]) {
+        if self.applied == are_closed {
+            return;
+        }
+
+        if let Some(path) = runtime_path(ports, are_closed) {
+            self.applied.clear();
+            match admin::call(self.admin, Method::POST, &path, ADMIN_TIMEOUT).await {
+                // An Envoy without the layer has no such filters either.
+                Ok(status) => tracing::debug!(
+                    target: LOG_TARGET,
+                    path,
+                    %status,
+                    "told Envoy of the closed ports"
+                ),
+                Err(error) => {
+                    return tracing::debug!(
+                        target: LOG_TARGET,
+                        %error,
+                        "cannot tell Envoy of closed ports"
+                    );
+                }
+            }
+        }
+        self.applied = are_closed.to_vec();
+    }
+}
+
+/// It is `None` without a TCP port.
+fn runtime_path(ports: &[ApplicationPort], are_closed: &[bool]) -> Option<String> {
+    // Two addresses with one port number share a cluster.
+    let mut keys = BTreeMap::new();
+    for (port, is_closed) in ports.iter().zip(are_closed) {
+        if port.protocol == PortProtocol::Tcp {
+            for cluster in &port.clusters {
+                *keys
+                    .entry(closed_port::runtime_key(cluster))
+                    .or_insert(true) &= is_closed;
+            }
+        }
+    }
+
+    let pairs: Vec<_> = keys
+        .iter()
+        .map(|(key, is_closed)| format!("{key}={is_closed}"))
+        .collect();
+    (!pairs.is_empty()).then(|| format!("/runtime_modify?{}", pairs.join("&")))
+}
+
+/// Envoy's own health check.
+pub struct EnvoyHealth<'a> {
+    admin: &'a AdminAddress,
+    readiness: &'a Readiness,
+    dir: &'a WorkDir,
+    /// Whether the watch has left it passing. It is `None` while that is unknown.
+    is_ready: Option<bool>,
+    warning: ThrottledWarning,
+}
+
+impl<'a> EnvoyHealth<'a> {
+    /// Continues from where the watch before a reload has ended.
+    pub fn resume(
+        admin: &'a AdminAddress,
+        readiness: &'a Readiness,
+        dir: &'a WorkDir,
+    ) -> EnvoyHealth<'a> {
+        let was_failed = dir.path().join(MARKER).exists();
+        if was_failed {
+            readiness.set_watched_health(InstanceHealth::Stopped);
+        }
+        EnvoyHealth {
+            admin,
+            readiness,
+            dir,
+            is_ready: (!was_failed).then_some(true),
+            warning: ThrottledWarning::default(),
+        }
+    }
+
+    pub fn may_be_failed(&self) -> bool {
+        self.is_ready != Some(true)
+    }
+
+    pub async fn apply(&mut self, health: InstanceHealth) {
+        let is_ready = health.encode().is_envoy_ready;
+        if self.is_ready == Some(is_ready) {
+            return self.readiness.set_watched_health(health);
+        }
+        // The watch must neither take over its owner's drain nor end it.
+        if !self.may_be_failed() && self.readiness.health().await == InstanceHealth::Drained {
+            return;
+        }
+
+        // While Envoy may fail its check, `Readiness` has to know that the watch is the cause.
+        if !is_ready {
+            self.readiness.set_watched_health(health);
+            if let Err(error) = self.dir.write_secret(MARKER, &[]) {
+                self.warning.log(format_args!(
+                    "a reload would forget that the application has stopped: {error:#}"
+                ));
+            }
+        }
+        if let Err(error) = self.set_ready(is_ready).await {
+            self.is_ready = None;
+            return self.warning.log(format_args!(
+                "Envoy has not learned the application's state: {error:#}"
+            ));
+        }
+
+        self.is_ready = Some(is_ready);
+        self.readiness.set_watched_health(health);
+        if is_ready {
+            fs::remove_file(self.dir.path().join(MARKER)).ok();
+            tracing::info!(target: LOG_TARGET, "the application gets traffic again");
+        } else if health == InstanceHealth::Stopped {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the application has stopped listening, so it gets no traffic"
+            );
+        } else {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the application hangs or fails every call, so calls avoid it"
+            );
+        }
+    }
+
+    async fn set_ready(&self, is_ready: bool) -> anyhow::Result<()> {
+        let path = if is_ready {
+            "/healthcheck/ok"
+        } else {
+            "/healthcheck/fail"
+        };
+        let status = admin::call(self.admin, Method::POST, path, ADMIN_TIMEOUT).await?;
+        anyhow::ensure!(status.is_success(), "{path} returned {status}");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_is_closed_if_all_its_tcp_ports_are() {
+        let ports = [
+            ApplicationPort::local(80, PortProtocol::Http),
+            ApplicationPort::local(81, PortProtocol::Tcp),
+            ApplicationPort::local(82, PortProtocol::Tcp),
+            ApplicationPort::local(82, PortProtocol::Tcp),
+        ];
+
+        assert_eq!(runtime_path(&ports[..1], &[true]), None);
+        assert_eq!(
+            runtime_path(&ports, &[true, true, true, false]).unwrap(),
+            "/runtime_modify?ikada.closed_port.localhost_81=true\
+             &ikada.closed_port.localhost_82=false"
+        );
+    }
+
+    #[test]
+    fn a_bootstrap_gets_one_admin_layer() {
+        let once = add_runtime_layer("{}").unwrap();
+
+        assert_eq!(once.matches("adminLayer").count(), 1);
+        assert_eq!(add_runtime_layer(&once).unwrap(), once);
+    }
+}

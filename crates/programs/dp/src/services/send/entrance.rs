@@ -1,0 +1,75 @@
+//! What Envoy needs for orders: a cluster that leads to this program, and a way to the listeners of
+//! a transparent proxy.
+//!
+//! The firewall does not redirect the proxy's own user. So this program connects to a Unix socket
+//! of Envoy and names the destination in a PROXY protocol header. Envoy then hands the connection
+//! to that destination's listener, as it does with a redirected one.
+
+use super::ORDER_SOCKET;
+use crate::{
+    envoy::static_resources::{add_static, pipe_cluster},
+    host::workdir::WorkDir,
+};
+use anyhow::{Result, anyhow};
+use ikada_envoy::SEND_CLUSTER;
+use serde_json::json;
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::Path,
+};
+use tokio::{io::AsyncWriteExt, net::UnixStream};
+
+/// Envoy's socket.
+pub(super) const SOCKET: &str = "entrance";
+
+/// Returns the bootstrap configuration with the cluster and the listener. They have no statistics.
+pub fn add_to_bootstrap(config: &str, dir: &WorkDir) -> Result<String> {
+    let mut config = ikada_cli::parse_yaml(config)
+        .map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
+    let header = json!({
+        "@type": "type.googleapis.com/envoy.extensions.filters.listener.proxy_protocol.v3.\
+                  ProxyProtocol",
+        "statPrefix": SEND_CLUSTER,
+    });
+    // Whoever can connect to it calls with the proxy's identity.
+    let listener = json!({
+        "name": SEND_CLUSTER,
+        "statPrefix": SEND_CLUSTER,
+        "address": {"pipe": {"path": dir.socket(SOCKET), "mode": 0o600}},
+        "useOriginalDst": true,
+        "listenerFilters": [{
+            "name": "envoy.filters.listener.proxy_protocol",
+            "typedConfig": header,
+        }],
+        "filterChains": [{}],
+    });
+    let cluster = pipe_cluster(SEND_CLUSTER, &dir.socket(ORDER_SOCKET), false);
+    let hidden = ["cluster", "listener", "proxy_proto"].map(|of| format!("{of}.{SEND_CLUSTER}."));
+    if let Some(root) = config.as_object_mut() {
+        root.entry("staticResources").or_insert_with(|| json!({}));
+    }
+    add_static(&mut config, vec![cluster], vec![listener], hidden)?;
+    Ok(config.to_string())
+}
+
+/// Connects to the listener of `destination`, as if from the proxy's own address.
+pub(super) async fn connect(
+    socket: &Path,
+    own: Option<IpAddr>,
+    destination: SocketAddr,
+) -> Result<UnixStream> {
+    let (family, loopback) = match destination {
+        SocketAddr::V4(_) => ("TCP4", IpAddr::from(Ipv4Addr::LOCALHOST)),
+        SocketAddr::V6(_) => ("TCP6", IpAddr::from(Ipv6Addr::LOCALHOST)),
+    };
+    let source = own.filter(|own| own.is_ipv4() == destination.is_ipv4());
+    let source = source.unwrap_or(loopback);
+    let header = format!(
+        "PROXY {family} {source} {} 1 {}\r\n",
+        destination.ip(),
+        destination.port()
+    );
+    let mut stream = UnixStream::connect(socket).await?;
+    stream.write_all(header.as_bytes()).await?;
+    Ok(stream)
+}
