@@ -430,6 +430,8 @@ fn summarize(
                 .and_then(|a| a.as_ref().err())
                 .filter(|error| !is_slow(error))
                 .map(MemberError::to_string);
+            // A node that has just died refuses connections, while its last report is still recent.
+            let may_run = !matches!(answers.get(&id), Some(Err(error)) if !error.is_timeout());
             let progress = of_leader.and_then(|l| l.progress.iter().find(|p| p.node == id));
             let said = answer.and_then(|(s, _)| role(&s.role));
             let assumed = if leader == Some(id) {
@@ -471,6 +473,7 @@ fn summarize(
                     .map(|(s, _)| s.fitness().is_fit()),
                 counted: false,
                 problems: Vec::new(),
+                overload: m.overload.filter(|_| may_run),
             }
         })
         .collect();
@@ -516,6 +519,8 @@ fn summarize(
              can connect to the address it advertises"
                 .to_owned(),
         );
+    } else if leader.is_none() && cluster::is_quorum_overloaded(&members) {
+        warnings.push("there is no leader: a quorum runs, but may answer too late".to_owned());
     } else if leader.is_none() {
         warnings.push(no_majority(status));
     }
@@ -532,6 +537,14 @@ fn summarize(
         name => format!("node {} ({name}, {})", m.id, m.address),
     };
     for m in &members {
+        if let Some(overload) = m.overload {
+            warnings.push(format!(
+                "{}: {overload}. {}",
+                label(m),
+                overload.limit.fix()
+            ));
+        }
+
         let never = of_leader.is_some_and(|l| {
             l.progress
                 .iter()

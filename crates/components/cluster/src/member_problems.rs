@@ -150,10 +150,12 @@ impl MemberReports<'_> {
                     message: format!("calls from node {peer} fail or are late: {}", link.error),
                 });
             }
-            if let Some(port) = status
-                .closed_ports
-                .iter()
-                .find(|port| port.node == member.id)
+            // At an overloaded node, a probe waits behind the proxies.
+            if member.overload.is_none()
+                && let Some(port) = status
+                    .closed_ports
+                    .iter()
+                    .find(|port| port.node == member.id)
             {
                 all.push(MemberProblem {
                     kind: Kind::ClosedPort,

@@ -1,7 +1,7 @@
 //! Serves the proxies that are connected to this node.
 //!
 //! - [`authentication`] decides whether a stream may act as a proxy.
-//! - [`connect`] opens a stream, registers its Dataplane, and cleans up when it closes.
+//! - [`connect`] admits a stream, registers its Dataplane, and cleans up when it closes.
 //! - [`configure`] regenerates the proxies that a change affects and publishes their snapshots. It
 //!   also resolves DNS names.
 //! - [`certificates`] issues and renews their certificates.
@@ -23,6 +23,7 @@ pub use authentication::{
     RejectionObserver, RenewalRejection, Required, SigningError, Verified,
 };
 pub use certificates::{ExternalCaState, PlannedCertificate};
+pub use connect::arrivals::ArrivalLimits;
 pub use connect::evacuation::OtherNodes;
 pub use connect::{liveness::Liveness, open::ProxySource};
 
@@ -168,14 +169,25 @@ struct State {
     omissions: Vec<ikada_policy::writer::Omission>,
     /// Another proxy that connects with the same name.
     name_conflict: Option<connect::name_conflict::NameConflict>,
-    /// It is held while the proxy's first configuration is generated.
-    first_generation: Option<tokio::sync::OwnedSemaphorePermit>,
+    /// It is held until the proxy's first configuration is generated.
+    permit: Option<ikada_xds::StreamPermit>,
 }
 
 impl Proxy {
     /// The node metadata that it has sent.
     fn metadata(&self) -> &ikada_envoy::ProxyMetadata {
         &self.shared_metadata.metadata
+    }
+
+    /// Lets the next stream in, after a generation or when this stream closes.
+    fn return_permit(&self) {
+        let permit = self.state.lock().permit.take();
+        drop(permit);
+    }
+
+    /// Whether it waits for its first generation.
+    fn is_arriving(&self) -> bool {
+        self.state.lock().took.is_none()
     }
 }
 

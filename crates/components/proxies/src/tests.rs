@@ -195,6 +195,7 @@ impl Bench {
             peer: None,
             revision: None,
             handle: StreamHandle::default(),
+            permit: None,
         }
     }
     fn proxy(&self, name: &str) -> Arc<Proxy> {

@@ -10,6 +10,9 @@ pub const CA_PATH: &str = "/ikada/ca";
 /// The response header of [`CA_PATH`] with a [`NodeState`]. A connected sidecar polls it with
 /// `HEAD`. Nodes of 0.4.0 do not send it.
 pub const STATE_HEADER: &str = "ikada-node-state";
+/// A sidecar that chooses a node sends this header if it can come again later. A node that has no
+/// room answers with the same header, which then has the seconds to wait.
+pub const RETURN_HEADER: &str = "ikada-return-after";
 /// The response header of a poll with an opaque value. A sidecar checks in with [`HeldKeys`] when
 /// it changes. It is absent in a cluster that has never replaced a key.
 pub const KEYS_HEADER: &str = "ikada-keys";
@@ -47,6 +50,12 @@ pub struct HeldKeys {
     pub proxy: ProxyName,
     /// The id of the [`ServerCas`] that it has saved.
     pub server_cas: Option<String>,
+}
+
+/// Reads a node's value of [`RETURN_HEADER`].
+pub fn return_after(value: &[u8]) -> Option<std::time::Duration> {
+    let seconds = std::str::from_utf8(value).ok()?.parse().ok()?;
+    Some(std::time::Duration::from_secs(seconds))
 }
 
 /// What a sidecar chooses its node by.

@@ -21,6 +21,10 @@ const HEAD_START: Duration = Duration::from_secs(1);
 /// Each unfinished attempt delays the next one to its address by this long. Behind a load balancer,
 /// that may reach another node.
 const SAME_ADDRESS_DELAY: Duration = Duration::from_secs(8);
+/// No address gets a further attempt while this many are unfinished, so each of three nodes has one.
+const MAX_ATTEMPTS: usize = 3;
+/// The longest pause that a node can ask for.
+const MAX_POSTPONEMENT: Duration = Duration::from_secs(60);
 /// The delay between two dials once every address has had one. It ends at 12 a minute or fewer.
 const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(500), Duration::from_secs(5)).with_jitter(1.05..=1.35);
@@ -40,7 +44,7 @@ pub fn poll_interval() -> Duration {
     PING.mul_f64(0.8 + 0.18 * fastrand::f64())
 }
 
-/// A connection that works.
+/// What a node answers.
 pub enum Offer<C> {
     Fit(C),
     /// If no node is fit, the one with the highest revision is chosen.
@@ -48,6 +52,8 @@ pub enum Offer<C> {
         connection: C,
         revision: u64,
     },
+    /// The node has no room, and asks the sidecar to return after this long.
+    Later(Duration),
 }
 
 /// Opens connections to the nodes of one control plane.
@@ -145,6 +151,7 @@ impl Reconnect {
                 biased;
                 Some((address, outcome)) = attempts.next() => {
                     addresses.end_attempt(&address);
+                    let has_failed = matches!(outcome, Ok(Offer::Later(_)) | Err(_));
                     match outcome {
                         Ok(Offer::Fit(connection)) => return connection,
                         Ok(Offer::Unfit { connection, revision }) => {
@@ -154,12 +161,13 @@ impl Reconnect {
                             fallback_at.get_or_insert(Instant::now() + FALLBACK_DELAY);
                             quick_dials = quick_dials.max(BALANCER_DIALS);
                         }
+                        Ok(Offer::Later(pause)) => addresses.postpone(&address, pause),
                         Err(error) => {
                             addresses.errors.insert(address.to_string(), format!("{error:#}"));
-                            if report_at.is_none() || addresses.have_all_failed() {
-                                dialer.report(addresses.reasons());
-                            }
                         }
+                    }
+                    if has_failed && (report_at.is_none() || addresses.have_all_failed()) {
+                        dialer.report(addresses.reasons());
                     }
                     if self.dials < quick_dials {
                         self.next_dial = None;
@@ -205,6 +213,8 @@ struct Addresses<A> {
     round: VecDeque<A>,
     /// The unfinished attempts with their starts, oldest first.
     running: Vec<(A, Instant)>,
+    /// Those that are not to be dialled before these times.
+    postponed: Vec<(A, Instant)>,
     /// The last error of each address.
     errors: BTreeMap<String, String>,
 }
@@ -215,6 +225,7 @@ impl<A: Clone + PartialEq + Display> Addresses<A> {
             all: Vec::new(),
             round: VecDeque::new(),
             running: Vec::new(),
+            postponed: Vec::new(),
             errors: BTreeMap::new(),
         }
     }
@@ -226,14 +237,29 @@ impl<A: Clone + PartialEq + Display> Addresses<A> {
         self.all = all;
     }
 
-    /// Takes the next address of the round that has no recent unfinished attempt.
+    fn postpone(&mut self, address: &A, pause: Duration) {
+        let pause = pause.min(MAX_POSTPONEMENT);
+        let reason = format!(
+            "the node has no room, and asks to be dialled again in {} s",
+            pause.as_secs()
+        );
+        self.errors.insert(address.to_string(), reason);
+        self.postponed
+            .push((address.clone(), Instant::now() + pause));
+    }
+
+    /// Takes the next address of the round that is not postponed, and has no recent unfinished
+    /// attempt.
     fn begin_attempt(&mut self) -> Option<A> {
+        self.postponed.retain(|(_, due)| Instant::now() < *due);
+        let may_repeat = self.running.len() < MAX_ATTEMPTS;
+
         while let Some(address) = self.round.pop_front() {
             let own = self.running.iter().filter(|(other, _)| *other == address);
-            let is_due = own
-                .zip(1_u32..)
-                .all(|((_, start), count)| start.elapsed() >= SAME_ADDRESS_DELAY * count);
-            if is_due {
+            let is_due = own.zip(1_u32..).all(|((_, start), count)| {
+                may_repeat && start.elapsed() >= SAME_ADDRESS_DELAY * count
+            });
+            if is_due && self.postponed.iter().all(|(other, _)| *other != address) {
                 self.running.push((address.clone(), Instant::now()));
                 return Some(address);
             }

@@ -34,7 +34,8 @@ pub use grpc::ResponseBody;
 pub use options::Options;
 pub use resource::{Encoded, Interner, Resource, content_hash};
 pub use service::{Ads, PATH, PeerAddr, PeerRevision, service};
-pub use snapshot::{MissingEndpoints, Paged, Snapshot, SnapshotBuilder, Typed};
+pub use snapshot::{MissingEndpoints, Snapshot, SnapshotBuilder, Typed};
 pub use source::{
-    CloseReason, Nack, Sent, Session, Source, StreamHandle, StreamOpen, Unacknowledged,
+    CloseReason, Nack, Sent, Session, Source, StreamHandle, StreamOpen, StreamPermit,
+    Unacknowledged,
 };

@@ -111,14 +111,6 @@ pub struct Snapshot {
     digest: u64,
 }
 
-/// The result of [`Snapshot::with_pages`].
-#[derive(Debug)]
-pub struct Paged {
-    pub snapshot: Snapshot,
-    /// The bytes that a client with the earlier snapshot is sent.
-    pub bytes: usize,
-}
-
 impl Snapshot {
     /// Resources of a type; `None` when there are none.
     pub fn typed(&self, type_url: &str) -> Option<&Arc<Typed>> {
@@ -171,14 +163,13 @@ impl Snapshot {
 
     /// The same with these pages in place of its own, or `None` if it has no manifest. The result
     /// serves only one stream, which releases the pages when its client has them.
-    pub fn with_pages(&self, interner: &Interner, mut pages: Vec<Arc<Page>>) -> Option<Paged> {
+    pub fn with_pages(&self, interner: &Interner, mut pages: Vec<Arc<Page>>) -> Option<Snapshot> {
         let before = self.typed(CATALOGUE)?;
         let manifest = before.get(MANIFEST)?;
         pages.retain(|page| !page.is_empty());
         pages.sort_by(|a, b| a.name().cmp(b.name()));
         let mut earlier = before.iter().peekable();
         let mut entries = Vec::with_capacity(pages.len() + 1);
-        let mut bytes = 0;
         for page in &pages {
             while earlier
                 .next_if(|e| by_name(e.name(), page.name()).is_lt())
@@ -189,8 +180,6 @@ impl Snapshot {
                 entries.push(same.clone());
                 continue;
             }
-            let changes = known.and_then(|known| page.length_since(known.version()));
-            bytes += changes.unwrap_or(page.whole().len());
             let entry = Resource {
                 name: page.name().clone(),
                 type_url: CATALOGUE,
@@ -205,8 +194,7 @@ impl Snapshot {
             pages: Mutex::new(pages.into()),
             ..Typed::new(entries.into())
         };
-        let snapshot = self.with_type(CATALOGUE, &Arc::new(typed));
-        Some(Paged { snapshot, bytes })
+        Some(self.with_type(CATALOGUE, &Arc::new(typed)))
     }
 
     fn with_type(&self, type_url: &str, typed: &Arc<Typed>) -> Snapshot {

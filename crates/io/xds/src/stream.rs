@@ -175,6 +175,10 @@ where
             Ok(credential) => source.check_credential(credential.as_deref()).await,
             Err(status) => Err(status.clone()),
         };
+        let permit = match checked {
+            Ok(()) => Some(source.wait_for_turn(peer).await.map_err(Some)?),
+            Err(_) => None,
+        };
         let first = match timeout(
             options.first_request_timeout,
             requests.first_message(checked),
@@ -239,6 +243,7 @@ where
             peer,
             revision,
             handle: handle.clone(),
+            permit,
         };
         let session = tokio::select! {
             session = source.open(open) => session.map_err(Some)?,

@@ -80,6 +80,8 @@ pub struct DpServer {
     pub read_header_timeout: Duration,
     /// How many connections one address may have; `None` = nearly all.
     pub connections_per_address: Option<usize>,
+    /// How many proxies the node admits each second; `None` = as many as it can.
+    pub new_streams_per_second: Option<std::num::NonZeroUsize>,
     /// The length of a round of rebalancing. Zero turns it off.
     pub rebalance_interval: Duration,
     /// How long open connections may take to end at shutdown.
@@ -255,7 +257,7 @@ fn anonymous_access(v: &Values) -> Result<AnonymousAccess> {
     Ok(access)
 }
 
-fn per_address(v: &Values, key: &str) -> Result<Option<usize>> {
+fn optional_limit(v: &Values, key: &str) -> Result<Option<usize>> {
     match v.optional_number(key)? {
         Some(0) => bail!("{key}{}: must be at least 1, or left out", v.origin(key)),
         n => Ok(n.map(|n| usize::try_from(n).unwrap_or(usize::MAX))),
@@ -347,7 +349,7 @@ impl ApiServer {
             read_timeout: timeout(v, "apiServer.readTimeout")?,
             write_timeout: timeout(v, "apiServer.writeTimeout")?,
             idle_timeout: timeout(v, "apiServer.idleTimeout")?,
-            connections_per_address: per_address(v, "apiServer.connectionsPerAddress")?,
+            connections_per_address: optional_limit(v, "apiServer.connectionsPerAddress")?,
             localhost_is_admin: v.flag("apiServer.authn.localhostIsAdmin"),
             anonymous_access: anonymous_access(v)?,
             bootstrap_admin_token: v.flag("apiServer.authn.tokens.bootstrapAdminToken"),
@@ -370,7 +372,9 @@ impl DpServer {
             tls_rules: TlsRules::read(v, "dpServer")?,
             token_keys: TokenKeys::read(v, "dpServer.authn.dpProxy.dpToken", true)?,
             read_header_timeout: v.duration("dpServer.readHeaderTimeout")?,
-            connections_per_address: per_address(v, "dpServer.connectionsPerAddress")?,
+            connections_per_address: optional_limit(v, "dpServer.connectionsPerAddress")?,
+            new_streams_per_second: optional_limit(v, "dpServer.newStreamsPerSecond")?
+                .and_then(std::num::NonZeroUsize::new),
             rebalance_interval: rebalance_interval(v)?,
             graceful_shutdown_timeout: v.duration("dpServer.gracefulShutdownTimeout")?,
             nack_backoff: v.duration("xdsServer.nackBackoff")?,

@@ -256,6 +256,8 @@ pub static SETTINGS: &[Setting] = &[
         "How often a node with more than its share of proxies releases up to a tenth of them. With 0s it never does."),
     local("dpServer.connectionsPerAddress", "DP_SERVER_CONNECTIONS_PER_ADDRESS", Int, "",
         "Maximum number of proxy connections from one IP address or IPv6 /64. If empty, it is 90% of all that the open-file limit allows."),
+    local("dpServer.newStreamsPerSecond", "DP_SERVER_NEW_STREAMS_PER_SECOND", Int, "",
+        "Maximum number of proxies that this node admits each second. If empty, it admits as many as its CPU allows."),
     local("dpServer.gracefulShutdownTimeout", "DP_SERVER_GRACEFUL_SHUTDOWN_TIMEOUT", Duration, "10s",
         "Time that open proxy connections get to close at shutdown."),
     shared("dpServer.authn.dpProxy.type", "DP_SERVER_AUTHN_DP_PROXY_TYPE", Text, "",

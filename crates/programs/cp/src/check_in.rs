@@ -25,9 +25,9 @@ pub fn probe(
     identity: &Identity,
     proxies: &Proxies,
     store: &dyn Replicator,
-    method: &Method,
+    request: &Request<Incoming>,
 ) -> Reply {
-    let is_poll = method == Method::HEAD;
+    let is_poll = request.method() == Method::HEAD;
     let mut response = if is_poll {
         reply(StatusCode::OK, TEXT, "")
     } else {
@@ -43,6 +43,15 @@ pub fn probe(
         // HPACK would keep dozens of past revisions for each connection.
         value.set_sensitive(true);
         response.headers_mut().insert(check_in::STATE_HEADER, value);
+    }
+
+    if request.headers().contains_key(check_in::RETURN_HEADER)
+        && let Some(peer) = request.extensions().get::<Peer>()
+        && let Some(pause) = proxies.postpone_arrival(peer.address)
+    {
+        response
+            .headers_mut()
+            .insert(check_in::RETURN_HEADER, pause.as_secs().into());
     }
 
     let cas = changed_cas(identity).map(|cas| cas.id());

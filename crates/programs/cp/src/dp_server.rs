@@ -121,12 +121,7 @@ impl DpServer {
         match request.uri().path() {
             "/bootstrap" => {}
             ikada_enroll::check_in::CA_PATH => {
-                return check_in::probe(
-                    &self.identity,
-                    &self.proxies,
-                    &*self.store,
-                    request.method(),
-                );
+                return check_in::probe(&self.identity, &self.proxies, &*self.store, &request);
             }
             ikada_enroll::check_in::PATH => {
                 return check_in::answer(&self.proxies, &self.agreement, &self.identity, request)

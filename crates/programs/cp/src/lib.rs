@@ -23,6 +23,7 @@ mod inspector;
 pub mod listen;
 mod logging;
 mod login;
+mod memory;
 mod node;
 mod socket;
 mod telemetry;

@@ -16,14 +16,13 @@ const NODE: [&str; 8] = [
 ];
 
 /// The files that may create a plain semaphore, because no user's request holds it.
-const PLAIN_SEMAPHORES: [&str; 16] = [
+const PLAIN_SEMAPHORES: [&str; 14] = [
     // The caller is not known yet. Connections have a limit for each address.
     "io/net/src/connection_limiter.rs",
     "io/request-budget/src/load.rs",
     "components/k8s/src/authentication.rs",
     "components/proxies/src/authentication/mod.rs",
     "programs/cp/src/dp_server.rs",
-    "programs/cp/src/listen/handshakes.rs",
     // The port has no users.
     "components/mads/src/server.rs",
     // Only administrators, members and nodes that join get here.
@@ -33,9 +32,8 @@ const PLAIN_SEMAPHORES: [&str; 16] = [
     // Only a zone's global sends these requests, and it gives each of its users a share.
     "programs/cp/src/envoy_admin/send.rs",
     "programs/cp/src/envoy_admin/zone.rs",
-    // The node takes these for its own work, once for each export, proxy, revision or mesh.
+    // The node takes these for its own work, once for each export, revision or mesh.
     "io/otlp-client/src/client.rs",
-    "components/proxies/src/connect/first_generation.rs",
     "components/proxies/src/progress/traces.rs",
     "rest/api/src/handlers/inspection/service_map/collection.rs",
 ];

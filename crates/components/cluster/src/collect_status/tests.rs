@@ -1,6 +1,6 @@
 use super::*;
 use crate::proto::{FailedProbe, Verdict};
-use ikada_api_types::cluster_status::MemberProblemKind;
+use ikada_api_types::cluster_status::{MemberProblemKind, NodeOverload, OverloadLimit};
 use ikada_raft::{ClusterId, MemberStatus};
 
 fn status(voters: &[u64], learners: &[u64]) -> RaftStatus {
@@ -14,6 +14,7 @@ fn status(voters: &[u64], learners: &[u64]) -> RaftStatus {
         },
         voter,
         progress: None,
+        overload: None,
     };
     RaftStatus {
         cluster: ClusterId([1; 16]),
@@ -424,4 +425,55 @@ fn what_to_do_is_said() {
         "{:?}",
         s.warnings
     );
+}
+
+/// The status of three voters, of which node 3 has reported that it is short of CPU.
+fn status_with_overload(leader: Option<u64>, answers: [Answer; 3]) -> ClusterStatus {
+    let mut status = status(&[1, 2, 3], &[]);
+    status.members[2].overload = Some(NodeOverload {
+        limit: OverloadLimit::Cpu,
+        waiting_proxies: 900,
+    });
+
+    let answers = (1..).zip(answers).collect();
+    summarize(
+        &status,
+        (leader, ANSWER),
+        &answers,
+        Timestamp(0),
+        Vec::new(),
+    )
+}
+
+#[test]
+fn an_overloaded_member_is_named_and_leaves_the_cluster_healthy() {
+    let (mut prober, _) = answer(2, false).unwrap();
+    prober.closed_ports.push(failed_probe(3));
+
+    let answers = [answer(1, true), Ok((prober, None)), answer(3, false)];
+    let status = status_with_overload(Some(1), answers);
+
+    assert!(status.health.healthy, "{status:#?}");
+    assert_eq!(
+        status.health.summary,
+        "overloaded: 3 of 3 voters answer, 1 more may fail; see the warning"
+    );
+    let expected = "node 3 (n3, h3:1): it is short of CPU, and about 900 proxies wait for it. Wait";
+    assert!(status.warnings[0].starts_with(expected), "{status:#?}");
+}
+
+#[test]
+fn an_overloaded_member_is_to_be_started_only_once_it_refuses_connections() {
+    let status_after_error = |error| {
+        let stopped = Err(MemberError::other("refused"));
+        status_with_overload(None, [answer(1, false), stopped, Err(error)])
+    };
+
+    let late = status_after_error(MemberError::timed_out(ANSWER));
+    assert!(late.members[2].overload.is_some());
+    assert!(!late.warnings.concat().contains("Start"), "{late:#?}");
+
+    let dead = status_after_error(MemberError::other("refused"));
+    assert_eq!(dead.members[2].overload, None);
+    assert!(dead.warnings[0].contains("Start the others"), "{dead:#?}");
 }

@@ -8,7 +8,6 @@ mod completeness;
 pub(crate) mod deferred;
 pub(crate) mod hosts;
 pub(crate) mod inspect;
-pub(crate) mod pace;
 pub(crate) mod plan;
 pub(crate) mod queue;
 pub(crate) mod reconcile;
@@ -19,8 +18,12 @@ use ikada_envoy::{GenerateError, Memo, Settings};
 use ikada_shares::Pool;
 use ikada_xds::{Interner, MissingEndpoints};
 use parking_lot::Mutex;
-use std::sync::{Arc, atomic::AtomicUsize};
+use std::sync::{Arc, LazyLock, atomic::AtomicUsize};
 use tokio::sync::Notify;
+
+/// The call reads files of the cgroup.
+pub(crate) static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(2, |n| n.get()));
 
 /// Why a proxy gets no new configuration. Users see the text as `lastError` in its insight.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +55,6 @@ pub(crate) struct Configure {
     pub(super) deferred: deferred::Deferred,
     /// The revisions that have changed a catalogue.
     pub(super) deferred_pages: deferred::Deferred,
-    pub(super) pace: pace::Pace,
     completeness: completeness::CompletenessGuard,
     /// The size of all catalogues.
     pub(super) catalogue_bytes: AtomicUsize,
@@ -79,7 +81,6 @@ impl Configure {
             inbox: Mutex::default(),
             deferred: deferred::Deferred::default(),
             deferred_pages: deferred::Deferred::default(),
-            pace: pace::Pace::default(),
             completeness: completeness::CompletenessGuard::default(),
             catalogue_bytes: AtomicUsize::new(0),
             #[cfg(test)]

@@ -12,17 +12,13 @@ use std::{
 pub(crate) enum Priority {
     /// A change affects it and few others.
     Few,
-    /// It has just connected and has no configuration.
-    New,
     /// A change affects it and many others.
     Many,
+    /// It has just connected and has no configuration.
+    New,
 }
 
-/// The share of a round that new proxies can take while a large change waits, so that a storm of
-/// connections does not stall that change.
-const NEW: (usize, usize) = (3, 4);
-/// One in this many proxies of a round is not from a small change. Otherwise many small changes
-/// would starve new proxies.
+/// Each priority leaves one in this many places of a round to the lower ones, so that none starves.
 const OTHERS: usize = 4;
 
 /// What may have changed for a proxy since its last generation.
@@ -187,8 +183,8 @@ impl Queue {
     fn line(&mut self, priority: Priority) -> &mut VecDeque<ProxyId> {
         match priority {
             Priority::Few => &mut self.lines[0],
-            Priority::New => &mut self.lines[1],
-            Priority::Many => &mut self.lines[2],
+            Priority::Many => &mut self.lines[1],
+            Priority::New => &mut self.lines[2],
         }
     }
 
@@ -219,31 +215,25 @@ impl Queue {
         {
             self.add(id, Priority::Few, what);
         }
+
+        let all = [Priority::Few, Priority::Many, Priority::New];
+        let lines = all
+            .into_iter()
+            .filter(|line| many || *line != Priority::Many);
         let mut out = Vec::new();
-        let others =
-            !self.line(Priority::New).is_empty() || many && !self.line(Priority::Many).is_empty();
-        self.take(
-            Priority::Few,
-            if others { most - most / OTHERS } else { most },
-            &mut out,
-        );
-        let room = most - out.len();
-        let new = if many && !self.line(Priority::Many).is_empty() {
-            (room * NEW.0).div_ceil(NEW.1)
-        } else {
-            room
-        };
-        self.take(Priority::New, new, &mut out);
-        if many {
-            self.take(Priority::Many, most - out.len(), &mut out);
+        for priority in lines.clone() {
+            let room = most - out.len();
+            self.take(priority, room - room / OTHERS, &mut out);
         }
-        self.take(Priority::Few, most - out.len(), &mut out);
+        for priority in lines {
+            self.take(priority, most - out.len(), &mut out);
+        }
         out
     }
 
     /// Whether a large change waits.
     fn has_many(&self) -> bool {
-        self.lines[2].iter().any(|id| {
+        self.lines[1].iter().any(|id| {
             self.waiting
                 .get(id)
                 .is_some_and(|(priority, _)| *priority == Priority::Many)
@@ -299,10 +289,10 @@ mod tests {
         queue.add(id("c"), Priority::Few, Changed::Others);
         queue.add(id("c"), Priority::Many, Changed::Others);
         queue.add(id("n"), Priority::New, Changed::Others);
-        assert_eq!(names(&queue.next(now, 3, true)), ["c", "n", "a"]);
-        assert_eq!(names(&queue.next(now, 9, false)), [""; 0]);
+        assert_eq!(names(&queue.next(now, 3, true)), ["c", "a", "b"]);
+        assert_eq!(names(&queue.next(now, 9, false)), ["n"]);
         assert!(queue.has_many());
-        assert_eq!(names(&queue.next(now, 9, true)), ["b", "d"]);
+        assert_eq!(names(&queue.next(now, 9, true)), ["d"]);
         assert!(queue.waiting.is_empty() && queue.later.is_empty() && !queue.has_many());
     }
 
@@ -334,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_storm_of_new_ones_leaves_room() {
+    fn a_large_change_goes_before_new_proxies_and_leaves_them_room() {
         let mut queue = Queue::default();
         let now = Instant::now();
         for n in 0..10 {
@@ -347,7 +337,7 @@ mod tests {
                 .iter()
                 .filter(|(i, _)| i.name.starts_with("new"))
                 .count(),
-            6
+            2
         );
         assert_eq!(first.len(), 8);
     }

@@ -7,10 +7,9 @@ use crate::{
     Proxies, Proxy,
     certificates::CertificateError,
     configure::{
-        GenerationError,
+        CORES, GenerationError,
         assemble::wire,
         catalogues::{MeshCatalogues, Turn},
-        pace::CORES,
         plan::{Plan, Round},
         queue::Changed,
     },
@@ -36,8 +35,8 @@ use tokio_util::sync::CancellationToken;
 
 /// After a large change, further large changes within this time are merged into one.
 const MERGE: Duration = Duration::from_millis(100);
-/// During a storm, new instances wait until this long after a proxy's last push.
-const STORM_MERGE: Duration = Duration::from_secs(2);
+/// While many proxies arrive, new instances wait until this long after a proxy's last push.
+const ADDITIONS_MERGE: Duration = Duration::from_secs(2);
 /// The most proxies that are generated before the planner looks at changes again.
 const ROUND: usize = 64;
 /// A thread takes up to this many consecutive proxies of a round. Those are mostly instances of one
@@ -51,9 +50,9 @@ const INLINE: usize = 2;
 const INLINE_TIME: Duration = Duration::from_micros(500);
 /// After this long the other meshes continue without one whose round is still running.
 const SLOW_ROUND: Duration = Duration::from_millis(50);
-/// The same during an influx, in which most rounds are slow. Once the planner has continued, the
-/// new proxies of a round have to be generated a second time.
-const SLOW_INFLUX_ROUND: Duration = Duration::from_millis(250);
+/// The same while many proxies arrive. Once the planner has continued, the new proxies of a round
+/// have to be generated a second time.
+const SLOW_CROWDED_ROUND: Duration = Duration::from_millis(250);
 /// The longest sleep between two checks of the certificates.
 const LONGEST_SLEEP: Duration = ikada_pki::RENEWAL_CHECK_INTERVAL;
 
@@ -163,7 +162,7 @@ impl Proxies {
 
     /// Takes the next proxies. One that got a snapshot within the refresh interval is postponed.
     fn next_round(&self, plan: &mut Plan, now: Instant, many: bool) -> Vec<(Arc<Proxy>, Changed)> {
-        let is_storm = self.configure.pace.is_storm(now);
+        let is_crowded = self.connect.arrivals.is_crowded();
         let mut round = Vec::new();
         while round.is_empty() {
             let ids = plan.queue.next(now, ROUND, many);
@@ -176,12 +175,12 @@ impl Proxies {
                 };
                 let mut interval = self.options.refresh_interval;
                 // A push of pages would overtake what is postponed, and count as having it.
-                if is_storm
+                if is_crowded
                     && what == Changed::Additions
                     && !proxy.has_pages()
                     && !proxy.awaits_turn()
                 {
-                    interval = interval.max(STORM_MERGE);
+                    interval = interval.max(ADDITIONS_MERGE);
                 }
                 let pushed = if interval.is_zero() {
                     None
@@ -239,9 +238,8 @@ impl Proxies {
         for (mesh, proxies) in meshes {
             self.begin_round(inputs, mesh, proxies, plan, running);
         }
-        let is_influx = self.configure.pace.is_influx(start);
-        let slow_round = tokio::time::sleep(if is_influx {
-            SLOW_INFLUX_ROUND
+        let slow_round = tokio::time::sleep(if self.connect.arrivals.is_crowded() {
+            SLOW_CROWDED_ROUND
         } else {
             SLOW_ROUND
         });
@@ -276,6 +274,7 @@ impl Proxies {
         let workers = proxies.len().min(*CORES);
         let neighbours = (proxies.len() / (2 * *CORES)).clamp(1, MAX_NEIGHBOURS);
         let work = Arc::new((proxies, AtomicUsize::new(0)));
+        let began = Instant::now();
         let tasks: Vec<_> = (0..workers)
             .map(|_| {
                 let me = self.clone();
@@ -289,6 +288,10 @@ impl Proxies {
                         .nth(work.1.fetch_add(1, Ordering::Relaxed))
                     {
                         for (proxy, what) in chunk {
+                            if proxy.is_arriving() {
+                                // A change that comes now waits for the whole round.
+                                me.connect.arrivals.note_delay(began.elapsed());
+                            }
                             outcomes.push((proxy.id.clone(), me.regenerate(&inputs, proxy, *what)));
                         }
                     }
@@ -390,14 +393,11 @@ impl Proxies {
         }))
         .unwrap_or(Err(GenerationError::Panicked));
         let took = start.elapsed();
-        self.end_first_generation(proxy);
+        proxy.return_permit();
         if self.certificates.end_generation(&proxy.certificates) {
             self.insight_changed(proxy);
         }
-        let is_first = proxy.state.lock().took.replace(took).is_none();
-        if is_first {
-            self.configure.pace.arrived(Instant::now());
-        }
+        proxy.state.lock().took = Some(took);
         if !matches!(result, Ok(Some(_))) {
             // Newer pages may not fit the resources that it keeps.
             proxy.outdate();

@@ -31,6 +31,7 @@ impl Proxies {
         proxy.state.lock().subscription.disconnect();
         self.certificates.detach(&proxy.certificates);
         self.left(&proxy);
+        proxy.return_permit();
         {
             let mut table = self.table.lock();
             if table
@@ -39,8 +40,7 @@ impl Proxies {
             {
                 // A newer stream has taken over, and its insight closes this one's subscription.
                 drop(table);
-                self.leave_catalogue(&proxy);
-                return self.end_first_generation(&proxy);
+                return self.leave_catalogue(&proxy);
             }
             table.remove(&proxy.id);
             self.metrics.streams(table.len());
@@ -49,7 +49,6 @@ impl Proxies {
                 .lock()
                 .insert(proxy.id.clone(), proxy.clone());
         }
-        self.end_first_generation(&proxy);
         self.leave_catalogue(&proxy);
         self.gone(proxy.id.clone());
         self.progress.insight_wake.notify_one();

@@ -138,6 +138,11 @@ impl Proxies {
         Err(unfit())
     }
 
+    /// Has the connection of a rejected stream closed, so that its Envoy dials again.
+    pub(super) fn close_rejected(&self, peer: Option<SocketAddr>) {
+        self.connect.evacuation.lock().rejected.extend(peer);
+    }
+
     /// Returns true once this node has all that any node has sent to a proxy.
     async fn catch_up(&self) -> bool {
         self.store.fitness().stale.is_none()

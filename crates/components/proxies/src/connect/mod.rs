@@ -1,11 +1,11 @@
 //! Opens and closes the streams of proxies.
 
 pub(crate) mod abandoned;
+pub(crate) mod arrivals;
 mod departures;
 pub(crate) mod deregistration;
 pub(crate) mod disconnect;
 pub(crate) mod evacuation;
-pub(crate) mod first_generation;
 pub(crate) mod liveness;
 pub(crate) mod metadata;
 pub(crate) mod name_conflict;
@@ -27,7 +27,7 @@ pub(crate) struct Connect {
     pub(super) metadata: metadata::MetadataTable,
     pub(super) registrations: Arc<registration::Registrations>,
     pub(super) no_effect: registration::NoEffectLog,
-    pub(super) first_generations: first_generation::FirstGenerations,
+    pub(super) arrivals: Arc<arrivals::Arrivals>,
     /// The closed streams whose last insight is not written yet.
     pub(super) disconnected: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
     /// The latest pending deregistration of each proxy. Earlier ones find that they are not here,

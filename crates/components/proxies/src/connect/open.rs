@@ -24,10 +24,11 @@ use ikada_model::{
     now,
 };
 use ikada_world::{Command, Op, ProposeError, Put, Reason, World};
-use ikada_xds::{Source, StreamOpen};
+use ikada_xds::{Source, StreamOpen, StreamPermit};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::{
+    net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -68,6 +69,10 @@ impl Source for ProxySource {
 
     async fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
         self.0.check_credential(credential).await
+    }
+
+    async fn wait_for_turn(&self, peer: Option<SocketAddr>) -> Result<StreamPermit, Status> {
+        Ok(Box::new(self.0.wait_for_turn(peer).await?))
     }
 
     async fn open(&self, open: StreamOpen) -> Result<ProxySession, Status> {
@@ -416,7 +421,7 @@ impl Proxies {
             warnings: Vec::new(),
             omissions: Vec::new(),
             name_conflict: None,
-            first_generation: None,
+            permit: open.permit,
         };
         let proxy = Arc::new_cyclic(|me| Proxy {
             me: me.clone(),
@@ -453,8 +458,6 @@ impl Proxies {
         if let Some(report) = report {
             self.reported(&proxy, report);
         }
-        // A proxy that had a configuration on its older stream does not wait for a permit again.
-        let known;
         let old = {
             let mut table = self.table.lock();
             let old = table.insert(id.clone(), proxy.clone());
@@ -463,9 +466,6 @@ impl Proxies {
                 old.as_ref().map(|old| &*old.certificates),
             );
             self.metrics.streams(table.len());
-            known = old
-                .as_ref()
-                .is_some_and(|old| old.snapshot.borrow().is_some());
             old
         };
         if self.stopping.load(Ordering::Relaxed) {
@@ -478,11 +478,7 @@ impl Proxies {
                 .end(Status::aborted("another stream of this proxy took over"));
         }
         tracing::debug!(proxy = %id, delta = open.delta, "connected");
-        if known {
-            self.mark([id]);
-        } else {
-            self.queue_first_generation(&proxy);
-        }
+        self.mark([id]);
         self.progress.insight_wake.notify_one();
         ProxySession::new(self.clone(), proxy, drains_routes)
     }

@@ -564,11 +564,8 @@ impl Proxies {
     /// is in sync, unless it comes from another node.
     pub(crate) fn take_dirty_insights(&self) -> (Vec<Vec<Arc<Proxy>>>, usize) {
         let table = self.table.lock();
-        let is_burst = table
-            .values()
-            .filter(|p| p.state.lock().insight_dirty)
-            .nth(BURST)
-            .is_some();
+        let mut dirty = table.values().filter(|p| p.state.lock().insight_dirty);
+        let is_burst = self.connect.arrivals.is_crowded() || dirty.nth(BURST).is_some();
         let now = now();
         let world = self.store.world();
         let mut later = 0;
@@ -793,7 +790,8 @@ impl Proxies {
             if due {
                 next = now + interval;
             }
-            if self.flush(if due { COUNTED } else { 0 }).await > BURST {
+            let written = self.flush(if due { COUNTED } else { 0 }).await;
+            if written > BURST || self.connect.arrivals.is_crowded() {
                 // Without a pause, thousands of connecting proxies would each be written at every
                 // step.
                 tokio::select! {

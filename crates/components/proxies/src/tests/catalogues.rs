@@ -4,9 +4,8 @@ use super::{
     batches::{NEVER, ack, cluster, has, put},
     *,
 };
-use configure::pace::STORM_ARRIVALS;
 use envoy_types::pb::google::protobuf::{ListValue, Value as Pb, value::Kind as PbKind};
-use ikada_api_types::batch::ProxyState;
+use ikada_api_types::batch::{ProxyDigest, ProxyState};
 use ikada_envoy::catalogue::GENERATOR;
 use ikada_first_use::{
     FEATURE, Report,
@@ -121,6 +120,22 @@ impl Bench {
         ))])
         .await;
         self.store.world().index()
+    }
+
+    /// Adds an instance to the service `by-tag`, and returns the revision.
+    async fn add_instance(&self, address: &str) -> u64 {
+        let mut instance = json!({"networking": resource("by-tag")["networking"]});
+        instance["networking"]["address"] = address.into();
+        let name = address.replace('.', "-");
+        self.apply(vec![Op::Put(put(Kind::Dataplane, &name, &[], &instance))])
+            .await;
+        self.store.world().index()
+    }
+
+    /// Streams that take all permits, and others that wait, until the result is dropped.
+    fn crowd(&self) -> Vec<impl Sized + use<>> {
+        let client = ([192, 0, 2, 1], 40_000).into();
+        Vec::from_iter((0..300).map(|_| self.proxies.connect.arrivals.enter(client)))
     }
 
     fn pending_states(&self, revision: u64) -> Vec<ProxyState> {
@@ -265,24 +280,62 @@ async fn a_rollout_waits_for_the_ack_of_pages_and_shows_their_rejection() {
 }
 
 #[tokio::test]
-async fn changes_merge_while_pushes_wait_and_new_proxies_do_not_wait() {
+async fn a_proxy_that_leaves_without_an_ack_has_not_confirmed_a_revision() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let staying = b.sidecar("staying", &["by-tag"]).await;
+    let leaving = b.sidecar("leaving", &["by-tag"]).await;
+    let conf = json!({"connectionTimeout": "47s"});
+    let revision = b
+        .outbound_policy(Kind::MeshTimeout, Some("by-tag"), conf)
+        .await;
+    eventually("both pushes", LIMIT, || {
+        knows(&staying, "47s") && knows(&leaving, "47s")
+    })
+    .await;
+    let rollout = || b.proxies.rollout(revision, &[], "here");
+    assert!(rollout().confirmed.is_empty());
+
+    leaving.closed(&client_left());
+    eventually("the confirmation", LIMIT, || {
+        ack(&staying);
+        rollout().confirmed.get("").is_some_and(|it| !it.is_empty())
+    })
+    .await;
+
+    let confirmed = Vec::from_iter(rollout().confirmed.into_values().flatten());
+    assert_eq!(confirmed, [ProxyDigest::in_zone("default", "staying")]);
+}
+
+#[tokio::test]
+async fn in_a_storm_urgent_changes_go_first_then_new_proxies_and_then_new_instances() {
     let (b, _running) = Bench::with_services(NEVER).await;
     let user = b.sidecar("user", &["by-tag"]).await;
-    let pace = &b.proxies.configure.pace;
-    pace.pushed(0, Instant::now() + NEVER);
-    let mut revision = 0;
+    let crowd = b.crowd();
+    b.add_instance("10.5.0.1").await;
+    eventually("the push before the pause", LIMIT, || {
+        knows(&user, "10.5.0.1")
+    })
+    .await;
+    ack(&user);
+
     for n in 10..30 {
-        revision = b.move_instance("by-tag", &format!("10.2.0.{n}")).await;
+        let revision = b.add_instance(&format!("10.2.0.{n}")).await;
         b.until_followed(revision).await;
     }
+    assert!(knows(&b.sidecar("new", &["by-name"]).await, "10.2.0.29"));
     assert!(!knows(&user, "10.2.0."));
-    assert_eq!(b.proxy("user").sync.lock().waits().count(), 1);
-    assert_eq!(b.pending_states(revision), [ProxyState::Generating]);
-    assert!(knows(&b.sidecar("new", &["by-tag"]).await, "10.2.0.29"));
 
-    pace.reset();
-    b.proxies.configure.wake.notify_one();
-    eventually("the push", LIMIT, || knows(&user, "10.2.0.29")).await;
+    b.move_instance("by-tag", "10.3.0.1").await;
+    eventually("the removal", LIMIT, || knows(&user, "10.3.0.1")).await;
+
+    let digest = snapshot(&user).digest();
+    let conf = json!({"connectionTimeout": "7s"});
+    b.outbound_policy(Kind::MeshTimeout, None, conf).await;
+    eventually("the policy", LIMIT, || snapshot(&user).digest() != digest).await;
+
+    b.add_instance("10.6.0.1").await;
+    drop(crowd);
+    eventually("the end of the pause", LIMIT, || knows(&user, "10.6.0.1")).await;
 }
 
 #[tokio::test]
@@ -296,18 +349,9 @@ async fn a_storm_postpones_new_instances_but_no_other_change_of_endpoints() {
     .await;
     // This proxy is generated in a later round, so the other one's has ended.
     let later = b.client("first", None).await;
-    let future = Instant::now() + NEVER;
-    (0..STORM_ARRIVALS).for_each(|_| b.proxies.configure.pace.arrived(future));
-    b.proxy("all").state.lock().pushed = Some(future);
-    let mut instance = json!({"networking": resource("by-tag")["networking"]});
-    instance["networking"]["address"] = "10.2.0.2".into();
-    b.apply(vec![Op::Put(put(
-        Kind::Dataplane,
-        "second",
-        &[],
-        &instance,
-    ))])
-    .await;
+    let _crowd = b.crowd();
+    b.proxy("all").state.lock().pushed = Some(Instant::now() + NEVER);
+    b.add_instance("10.2.0.2").await;
     eventually("the end of a delay", LIMIT, || {
         has(&later, "by-tag", "10.2.0.2")
     })

@@ -75,6 +75,7 @@ pub(super) async fn connect(
         revision: None,
         peer: None,
         handle: StreamHandle::default(),
+        permit: None,
     };
     ProxySource(b.proxies.clone()).open(open).await
 }

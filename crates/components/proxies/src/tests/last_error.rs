@@ -133,6 +133,7 @@ async fn the_insight_warns_while_a_policy_needs_a_newer_envoy() {
         revision: None,
         peer: None,
         handle,
+        permit: None,
     };
     let _session = ProxySource(b.proxies.clone()).open(open).await.unwrap();
     let written = async |count: usize| {

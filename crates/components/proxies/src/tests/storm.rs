@@ -78,24 +78,61 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn first_generations_are_limited_and_all_proxies_get_one() {
+async fn a_change_reaches_a_connected_proxy_while_others_wait_and_all_get_their_turn() {
     let b = Arc::new(Bench::new(Duration::from_secs(3600)).await);
     b.mesh(json!({})).await;
-    let sessions = all_connect(&b).await;
-    let marked = b.proxies.configure.inbox.lock().marked.len();
-    assert!(marked > 0 && marked < MANY / 2, "{marked} marked at once");
-    // Some leave while they wait.
-    let (gone, here): (Vec<_>, Vec<_>) = sessions
-        .into_iter()
-        .enumerate()
-        .partition(|(n, _)| n % 3 == 0);
-    gone.iter().for_each(|(_, s)| s.closed(&client_left()));
     let stop = CancellationToken::new();
     let reconcile = tokio::spawn(b.proxies.clone().run_reconcile(stop.clone()));
+    let connected = b.connect("connected").await;
+    let digest = || {
+        connected
+            .snapshots()
+            .borrow()
+            .as_ref()
+            .map(|it| it.digest())
+    };
+    eventually("its configuration", LIMIT, || digest().is_some()).await;
+    let before = digest();
+
+    // The admitted streams send no request until then, so they keep their permits.
+    let may_send = CancellationToken::new();
+    let arrive = |n: usize| {
+        let b = b.clone();
+        let may_send = may_send.clone();
+        async move {
+            let source = ProxySource(b.proxies.clone());
+            let permit = source.wait_for_turn(None).await.unwrap();
+            may_send.cancelled().await;
+
+            let name = format!("web-{n}");
+            let metadata = json!({"dataplane.resource": resource(&name).to_string()});
+            let mut open = b.opening(&name, &metadata, false);
+            open.permit = Some(permit);
+            source.open(open).await.unwrap()
+        }
+    };
+    let streams = Vec::from_iter((0..MANY).map(|n| tokio::spawn(arrive(n))));
+    eventually("a line", LIMIT, || b.proxies.has_waiting_proxies()).await;
+
+    let spec = json!({"rules": [{"default": {"idleTimeout": "7s"}}]});
+    let policy = super::batches::put(Kind::MeshTimeout, "inbound", &[], &spec);
+    b.apply(vec![Op::Put(policy)]).await;
+    eventually("the change", LIMIT, || digest() != before).await;
+    assert_eq!(b.proxies.count(), 1);
+
+    // Some leave while they wait.
+    streams.iter().step_by(3).for_each(|stream| stream.abort());
+    may_send.cancel();
+    let mut sessions = Vec::new();
+    for stream in streams {
+        sessions.extend(stream.await);
+    }
+    assert!(sessions.len() >= MANY * 2 / 3);
     eventually("all have a configuration", LIMIT, || {
-        here.iter().all(|(_, s)| s.snapshots().borrow().is_some())
+        sessions.iter().all(|s| s.snapshots().borrow().is_some())
     })
     .await;
+    assert!(!b.proxies.has_waiting_proxies());
     stop.cancel();
     reconcile.await.unwrap();
 }

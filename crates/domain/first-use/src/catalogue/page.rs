@@ -195,12 +195,6 @@ impl Page {
         Some(log.encode_from(position, version))
     }
 
-    /// An upper bound for the length of [`Page::since`].
-    pub fn length_since(&self, version: u64) -> Option<usize> {
-        let (log, position) = self.shortest_log(version)?;
-        Some(log.length_from(position))
-    }
-
     fn shortest_log(&self, version: u64) -> Option<(&ChangeLog, usize)> {
         [&self.single_changes, &self.merged_changes]
             .into_iter()

@@ -144,7 +144,6 @@ proptest! {
             let body = page.since(old.version()).unwrap();
             replica.apply("page", page.version(), &body).unwrap();
 
-            prop_assert!(Some(body.len()) <= page.length_since(old.version()));
             prop_assert_eq!(&replica.content("page").unwrap(), &expected);
         }
     }

@@ -14,6 +14,8 @@ enum Node {
     Fit(u32),
     /// It has this revision.
     Unfit(u64),
+    /// It asks the sidecar to return after this many seconds.
+    Full(u32),
 }
 
 /// With one address, a load balancer takes the nodes in turn.
@@ -67,6 +69,7 @@ impl Dialer for Network {
         match node {
             Node::Refusing => anyhow::bail!("refused"),
             Node::Silent => std::future::pending().await,
+            Node::Full(seconds) => Ok(Offer::Later(seconds * SECOND)),
             Node::Unfit(revision) => Ok(Offer::Unfit {
                 connection: node,
                 revision,
@@ -90,6 +93,28 @@ async fn the_first_attempt_reaches_a_slow_node() {
 
         assert!(network.search_for(seconds + 1).await.is_some());
         assert_eq!(network.dials.lock().len(), dials);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_of_three_slow_nodes_gets_one_connection() {
+    let network = Network::new(&[Node::Fit(50); 3], 3);
+
+    assert!(network.search_for(51).await.is_some());
+    assert_eq!(network.dials.lock().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_room_is_left_alone_for_as_long_as_it_asks_within_a_limit() {
+    let one_free = Network::new(&[Node::Full(30), Node::Full(30), Node::Fit(0)], 3);
+    assert!(one_free.search_for(1).await.is_some());
+
+    for (asked, dials) in [(30, 9), (u32::MAX, 6)] {
+        let network = Network::new(&[Node::Full(asked); 3], 3);
+
+        assert_eq!(network.search_for(85).await, None);
+        assert_eq!(network.dials.lock().len(), dials);
+        assert!(network.report.lock().contains("has no room"));
     }
 }
 

@@ -68,7 +68,7 @@ impl Sidecar {
         let snapshot = builder.build().unwrap();
         let paged = snapshot.with_pages(&interner, page.into_iter().cloned().collect());
         self.machine
-            .on_snapshot(Arc::new(paged.map_or(snapshot, |paged| paged.snapshot)));
+            .on_snapshot(Arc::new(paged.unwrap_or(snapshot)));
     }
 
     fn subscribe(&mut self, type_url: &str, name: &str) {

@@ -2,25 +2,13 @@
 //! from all members to the part of this node that deletes absent proxies.
 
 use ikada_api_types::cluster_status::{NodeOverload, OverloadLimit};
-use ikada_proxies::{Proxies, ProxyBacklog, Shortage};
+use ikada_proxies::Proxies;
 use ikada_raft::{RaftStore, WaitingProxies};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// The other members ask this often.
 const INTERVAL: Duration = Duration::from_secs(1);
-
-fn overload(backlog: ProxyBacklog) -> NodeOverload {
-    NodeOverload {
-        limit: match backlog.shortage {
-            Shortage::Cpu => OverloadLimit::Cpu,
-            Shortage::Memory => OverloadLimit::Memory,
-            Shortage::RateLimit => OverloadLimit::Rate,
-        },
-        // The number is an estimate, and the alert needs it to be above 0.
-        waiting_proxies: backlog.waiting.max(1),
-    }
-}
 
 /// What the log has said about the present overload.
 #[derive(Default)]
@@ -59,7 +47,7 @@ impl OverloadLog {
 pub async fn share_waiting_proxies(store: Arc<RaftStore>, proxies: Arc<Proxies>) {
     let mut log = OverloadLog::default();
     loop {
-        let overload = proxies.backlog().map(overload);
+        let overload = proxies.overload();
         log.record(overload);
         store.report_waiting_proxies(WaitingProxies {
             has_any: overload.is_some() || proxies.has_waiting_proxies(),

@@ -2,7 +2,6 @@
 //! end.
 
 mod batched;
-mod handshakes;
 mod heads;
 mod local_client;
 mod rejections;
@@ -19,7 +18,6 @@ pub use timeouts::Timeouts;
 use crate::allocator::with_sparse_buffers;
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
-use handshakes::HandshakeQueue;
 use heads::{Answer, Heads};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
@@ -71,8 +69,6 @@ pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Byt
 
 /// Longest TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// After this long a handshake no longer counts, so that a slow client delays no other.
-const HANDSHAKE_SLOT: Duration = Duration::from_millis(250);
 /// The shortest time between two warnings about the per-address limit of one listener.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of one connection that wait to be encrypted or sent.
@@ -183,7 +179,6 @@ async fn accept(
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
-    let handshakes = Arc::new(HandshakeQueue::new());
     let forced = CancellationToken::new();
     let mut warned_at = None::<Instant>;
     while let Some(reservation) = stop.run_until_cancelled(options.limiter.reserve()).await {
@@ -215,14 +210,16 @@ async fn accept(
                 let handler = handler.clone();
                 let stop = stop.clone();
                 let forced = forced.clone();
-                let handshakes = handshakes.clone();
                 let task = tasks.spawn(async move {
                     tokio::select! {
                         () = forced.cancelled() => {}
-                        () = connection(stream, address, permit, &options, handler, handshakes, stop) => {}
+                        () = connection(stream, address, permit, &options, handler, stop) => {}
                     }
                 });
                 served.set_task(task.abort_handle());
+
+                // Open connections go first, and further clients wait in the kernel's queue.
+                tokio::task::yield_now().await;
             }
             Err(e) => {
                 // Out of descriptors or memory: existing connections go on; new ones wait.
@@ -252,7 +249,6 @@ async fn connection(
     permit: Arc<Permit>,
     options: &Options,
     handler: Handler,
-    handshakes: Arc<HandshakeQueue>,
     stop: CancellationToken,
 ) {
     stream.set_nodelay(true).ok();
@@ -307,8 +303,7 @@ async fn connection(
         ));
         return Box::pin(http1(io, service(false, false), idle, stop)).await;
     };
-    let Some(stream) = Box::pin(handshake(stream, address, options, tls.clone(), handshakes)).await
-    else {
+    let Some(stream) = Box::pin(handshake(stream, address, options, tls.clone())).await else {
         return;
     };
     if !options.is_grpc && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
@@ -405,26 +400,14 @@ async fn handshake(
     address: SocketAddr,
     options: &Options,
     tls: Arc<ServerConfig>,
-    handshakes: Arc<HandshakeQueue>,
 ) -> Option<Box<TlsStream<Watched>>> {
-    // A client that sends nothing takes no place in the queue.
-    timeout(HANDSHAKE, stream.readable()).await.ok()?.ok()?;
-    let Some(permit) = handshakes.wait_for_turn(address.ip()).await else {
-        tracing::debug!(listener = options.name, peer = %address, "too many handshakes wait");
-        return None;
-    };
+    // A client may have given up in the kernel's queue.
     if stream.is_closed() {
         return None;
     }
 
-    let mut accept = TlsAcceptor::from(tls).accept(stream);
-    let accepted = match timeout(HANDSHAKE_SLOT, &mut accept).await {
-        Ok(accepted) => accepted,
-        Err(_) => {
-            drop(permit);
-            timeout(HANDSHAKE, accept).await.ok()?
-        }
-    };
+    let accept = TlsAcceptor::from(tls).accept(stream);
+    let accepted = timeout(HANDSHAKE, accept).await.ok()?;
     match accepted {
         Ok(mut stream) => {
             stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER));

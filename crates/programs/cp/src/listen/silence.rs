@@ -154,10 +154,6 @@ impl Watched {
         Watched { stream, watch }
     }
 
-    pub async fn readable(&self) -> io::Result<()> {
-        self.stream.readable().await
-    }
-
     /// Whether the client has left, even if what it sent before is still unread.
     pub fn is_closed(&self) -> bool {
         answers(&self.stream).is_some_and(|answers| answers.is_closed)

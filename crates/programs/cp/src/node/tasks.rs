@@ -57,6 +57,24 @@ impl Node {
         });
         // It shares the threads of the streams, so it publishes no faster than they send.
         self.tracker.spawn_on(task, &self.proxy_runtime);
+
+        let limits = ikada_proxies::ArrivalLimits {
+            per_second: self
+                .config
+                .dp
+                .as_ref()
+                .and_then(|dp| dp.new_streams_per_second),
+            is_memory_short: Box::new(crate::memory::is_short),
+        };
+        let arrivals = proxies
+            .clone()
+            .run_arrivals(limits, tokio::runtime::Handle::current());
+        let stop = self.stop.clone();
+        let task = tasks.named("arrivals", async move {
+            stop.run_until_cancelled(arrivals).await;
+        });
+        self.tracker.spawn_on(task, &self.proxy_runtime);
+
         if has_proxies {
             self.tracker.spawn(
                 tasks.named(

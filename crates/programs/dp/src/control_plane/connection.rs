@@ -7,7 +7,9 @@ use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use ikada_api_types::incarnation::{self, Incarnation};
 use ikada_dp_common::{grpc::Body, net::within};
-use ikada_enroll::check_in::{CA_PATH, KEYS_HEADER, NodeState, STATE_HEADER};
+use ikada_enroll::check_in::{
+    CA_PATH, KEYS_HEADER, NodeState, RETURN_HEADER, STATE_HEADER, return_after,
+};
 use ikada_net::reconnect::PING;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
@@ -15,6 +17,7 @@ use std::{
     net::Shutdown,
     os::fd::AsFd,
     sync::{Arc, atomic::AtomicBool},
+    time::Duration,
 };
 use tokio::{
     net::TcpStream,
@@ -36,6 +39,8 @@ pub struct NodeConnection {
     pub cluster: String,
     /// What the node said when the connection was opened. Kuma and 0.4.0 say nothing.
     pub first_state: Option<NodeState>,
+    /// The node had no room then, and asked the proxy to return after this long.
+    pub return_after: Option<Duration>,
     /// The latest xDS stream has brought configuration.
     pub has_served: AtomicBool,
     /// Signals configuration that may have a denial.
@@ -86,6 +91,7 @@ impl NodeConnection {
             address,
             cluster: String::new(),
             first_state: None,
+            return_after: None,
             has_served: AtomicBool::new(false),
             policies_received: Notify::new(),
             knows_of_stop: AtomicBool::new(false),
@@ -96,13 +102,17 @@ impl NodeConnection {
         };
 
         // A node that has not caught up answers every request with 503. Kuma answers this with 404.
-        let probe = Request::get(CA_PATH).body(body(Vec::new()))?;
+        let probe = Request::get(CA_PATH)
+            .header(RETURN_HEADER, "1")
+            .body(body(Vec::new()))?;
         let answer = connection.send(probe, None).await?;
         ensure!(
             answer.status() != StatusCode::SERVICE_UNAVAILABLE,
             "the node is not ready"
         );
         connection.first_state = state_in(answer.headers());
+        let pause = answer.headers().get(RETURN_HEADER);
+        connection.return_after = pause.and_then(|value| return_after(value.as_bytes()));
         if let Some(value) = answer.headers().get(incarnation::HEADER)
             && let Some(offered) = Incarnation::from_header(value.as_bytes())
         {

@@ -328,6 +328,9 @@ impl Dialer for Search<'_> {
         tracing::debug!(%address, "dialling the control plane");
         let tls = connector(&upstream.nodes.cas.apply_to(&upstream.ca_pem))?;
         let connection = NodeConnection::open(address, &tls, &upstream.nodes.incarnations).await?;
+        if let Some(pause) = connection.return_after {
+            return Ok(Offer::Later(pause));
+        }
 
         let revision = upstream.revision.of(&connection.cluster);
         if let Some(state) = connection.first_state

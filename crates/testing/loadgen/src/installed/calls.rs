@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 const CHECK_IN: Duration = Duration::from_secs(60);
 
-async fn call(channel: &Channel, request: Builder, body: Bytes) -> Result<Response<()>> {
+pub async fn call(channel: &Channel, request: Builder, body: Bytes) -> Result<Response<()>> {
     let mut send = channel.send.clone().ready().await?;
     let (response, mut stream) = send.send_request(request.body(())?, body.is_empty())?;
     if !body.is_empty() {
@@ -50,14 +50,20 @@ impl Dialer for SidecarDialer<'_> {
             self.transport.authority(),
             check_in::CA_PATH
         );
+        let probe = Request::get(url).header(check_in::RETURN_HEADER, "1");
         let answer = tokio::select! {
-            answer = call(&channel, Request::get(url), Bytes::new()) => answer?,
+            answer = call(&channel, probe, Bytes::new()) => answer?,
             _ = &mut driver => bail!("the connection was closed"),
         };
         ensure!(
             answer.status() != StatusCode::SERVICE_UNAVAILABLE,
             "the node is not ready"
         );
+
+        let pause = answer.headers().get(check_in::RETURN_HEADER);
+        if let Some(pause) = pause.and_then(|value| check_in::return_after(value.as_bytes())) {
+            return Ok(Offer::Later(pause));
+        }
 
         let connection = Box::new((channel, driver));
         let state = answer.headers().get(check_in::STATE_HEADER);

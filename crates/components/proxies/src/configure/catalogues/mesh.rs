@@ -7,6 +7,7 @@ use super::{
 use crate::{
     Proxies, Proxy, ProxyId,
     configure::{deferred::Schedule, reconcile::Inputs},
+    connect::arrivals::MAX_DELAY,
 };
 use ikada_envoy::{
     Settings,
@@ -25,6 +26,9 @@ const RETRY: Duration = Duration::from_secs(5);
 const KEEP_UNUSED: Duration = Duration::from_secs(300);
 /// The most catalogues without members in a mesh. Proxies choose their editions.
 const MAX_UNUSED: usize = 4;
+/// While many proxies arrive, the pushes that can wait reach every proxy once in this time. Each new
+/// proxy is a new instance, so without a pause they would leave no time for those that still wait.
+const CROWDED_CIRCLE: Duration = Duration::from_secs(60);
 
 enum Build {
     Current(Box<Builder>),
@@ -261,12 +265,13 @@ impl MeshCatalogues {
             .due(self.proxies.configure.deferred_pages.awaited(&self.mesh))
     }
 
-    /// No push pauses while somebody waits for a revision that it may bring.
+    /// Pushes pause only while many proxies arrive, and nobody waits for a revision that they bring.
     fn deferrable_due(&self, now: Instant) -> Instant {
-        if self.proxies.configure.deferred_pages.awaited(&self.mesh) > self.delivered {
+        let is_awaited = self.proxies.configure.deferred_pages.awaited(&self.mesh) > self.delivered;
+        if is_awaited || !self.proxies.connect.arrivals.is_crowded() {
             now
         } else {
-            self.deferrable_at.max(now)
+            self.deferrable_at.clamp(now, now + MAX_DELAY)
         }
     }
 
@@ -286,12 +291,8 @@ impl MeshCatalogues {
             let share = if has_prompt { count.div_ceil(2) } else { count };
             taken = self.members.take(PushUrgency::Deferrable, share);
 
-            let pause = self
-                .proxies
-                .configure
-                .pace
-                .deferrable_pause(self.members.count(), now);
-            self.deferrable_at = now + pause.mul_f64(taken.len() as f64);
+            let share_of_circle = taken.len() as f64 / self.members.count().max(1) as f64;
+            self.deferrable_at = now + CROWDED_CIRCLE.mul_f64(share_of_circle.min(1.0));
         }
         if !self.members.is_in_batch() {
             self.delivered = self.delivered.max(self.schedule.covered);

@@ -3,7 +3,7 @@
 //! The catalogues of a mesh follow the world at the start of that mesh's round, on a blocking
 //! thread. A slow one therefore delays no other mesh, and a proxy's own resources and its pages are
 //! always of one world. The proxies that a change affects wait in [`members`], from where they
-//! enter the planner's queue at the [pace](super::pace) that the node can send.
+//! enter the planner's queue a round at a time.
 
 mod members;
 mod mesh;
@@ -91,9 +91,6 @@ impl Plan {
     /// Queues the next proxies that wait for pages, in equal shares from the idle meshes.
     pub(super) fn queue_pushes(&mut self) {
         let now = Instant::now();
-        if self.proxies.configure.pace.next_push(now) > now {
-            return;
-        }
         let waiting: Vec<_> = self
             .idle_catalogues()
             .filter(|(_, catalogues)| {
@@ -115,11 +112,10 @@ impl Plan {
     /// When a catalogue has work next. A mesh that is busy wakes the planner when its round ends.
     pub(super) fn catalogue_due(&self) -> Option<Instant> {
         let now = Instant::now();
-        let next_push = self.proxies.configure.pace.next_push(now);
         let times = self.idle_catalogues().flat_map(|(_, catalogues)| {
             let catalogues = catalogues.lock();
             [
-                catalogues.push_due(now).map(|due| due.max(next_push)),
+                catalogues.push_due(now),
                 catalogues.retry_at(),
                 catalogues.expires_at(),
             ]

@@ -12,12 +12,11 @@ use ikada_envoy::{
 };
 use ikada_model::Resource;
 use ikada_world::World;
-use ikada_xds::{Paged, Snapshot};
+use ikada_xds::Snapshot;
 use std::{
     collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
-    time::Instant,
 };
 
 /// The resources that the node has generated for a proxy.
@@ -82,7 +81,7 @@ impl Proxies {
         catalogue: &Catalogue,
         world: &World,
         dataplane: &Resource,
-    ) -> Option<Paged> {
+    ) -> Option<Snapshot> {
         let own = catalogue.policy_pages(world, dataplane);
         let pages = catalogue.pages().iter().cloned().chain(own).collect();
         snapshot.with_pages(&self.configure.interner, pages)
@@ -102,7 +101,7 @@ impl Proxies {
         if let Some(loaded) = &mut proxy.state.lock().loaded {
             loaded.assignments = None;
         }
-        paged.snapshot
+        paged
     }
 
     /// Replaces the pages of a proxy's snapshot, and its own endpoints if those may have changed.
@@ -126,11 +125,7 @@ impl Proxies {
         if let Some(first_use) = &mut proxy.state.lock().first_use {
             first_use.listeners = catalogue.outbounds();
         }
-        let has_changed = self.publish(inputs, proxy, paged.snapshot);
-        // The other pushes do not wait for the pace, so they could use up all of it.
-        if has_changed && what == Changed::Pages && turn.waiter.is_none() {
-            self.configure.pace.pushed(paged.bytes, Instant::now());
-        }
+        self.publish(inputs, proxy, paged);
         Some(())
     }
 }

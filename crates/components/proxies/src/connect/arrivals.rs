@@ -1,0 +1,310 @@
+//! The one place that admits proxies, so that a node finishes work before it accepts more.
+//!
+//! A stream waits here after its credential is checked, and before its first request is read. It
+//! stays open meanwhile, so no client has a reason to dial again. It then holds a permit until its
+//! first configuration is generated.
+//!
+//! The number of permits follows one measurement: how long other work has to wait, in the queues of
+//! both runtimes and behind a round of first generations. It halves when that exceeds
+//! [`MAX_DELAY`], and otherwise grows with each permit that is returned. It is never zero.
+
+mod line;
+#[cfg(test)]
+mod tests;
+
+use crate::{Proxies, configure::CORES};
+use ikada_api_types::cluster_status::{NodeOverload, OverloadLimit};
+use ikada_net::connection_limiter::origin;
+use line::WaitingLine;
+use parking_lot::Mutex;
+use std::{
+    collections::HashMap,
+    net::{Ipv4Addr, SocketAddr},
+    num::NonZeroUsize,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, oneshot},
+    time::{Instant, sleep},
+};
+use tonic::Status;
+
+/// How long Raft, the API and the connected proxies may have to wait because of arrivals. The delay
+/// is also measured at this interval.
+pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
+/// This many arrivals at a time are no burden on any node.
+const FEW: usize = 4;
+/// The most permits. Their registrations fit into one entry of the log.
+const MAX_PERMITS: usize = 256;
+/// A permit ends after this long, so that a silent client or a late Pod holds up no other.
+const PERMIT_LIFE: Duration = Duration::from_secs(1);
+/// When a stream has waited this long, the node reports an overload and sends sidecars away.
+const LONG_WAIT: Duration = Duration::from_secs(10);
+
+/// What limits arrivals besides the delay that they cause.
+pub struct ArrivalLimits {
+    pub per_second: Option<NonZeroUsize>,
+    /// Whether the process is close to the limit of its memory. It is asked for each arrival.
+    pub is_memory_short: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+#[derive(Default)]
+pub(crate) struct Arrivals {
+    state: Mutex<State>,
+    limits: OnceLock<ArrivalLimits>,
+    entered: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    line: WaitingLine,
+    /// When each permit was given, by the number of its stream.
+    permits: HashMap<u64, Instant>,
+    /// How many permits there are beyond the minimum.
+    extra_permits: usize,
+    /// When the delay was last too long.
+    delayed_at: Option<Instant>,
+    /// When a permit was last returned within its life.
+    finished_at: Option<Instant>,
+    /// The rate limit allows the next permit from then on.
+    next_permit_at: Option<Instant>,
+    is_rate_limited: bool,
+    /// How many proxies the node had when it last had memory to spare.
+    fitting: usize,
+    /// When the proxies that were sent away are due, and why they were.
+    sent_away: HashMap<SocketAddr, (Instant, OverloadLimit)>,
+}
+
+/// A stream's place in the line, and then its permit. Dropping it lets the next stream in.
+pub(crate) struct Arrival {
+    arrivals: Arc<Arrivals>,
+    number: u64,
+}
+
+impl Drop for Arrival {
+    fn drop(&mut self) {
+        let state = &mut *self.arrivals.state.lock();
+        if state.line.remove(self.number) {
+            return;
+        }
+
+        if state.permits.remove(&self.number).is_some() {
+            state.finished_at = Some(Instant::now());
+        }
+        if state.line.len() > 0 && !state.is_rate_limited && !is_within(state.delayed_at, MAX_DELAY)
+        {
+            state.extra_permits = (state.extra_permits + 1).min(MAX_PERMITS);
+        }
+        state.give_permits(self.arrivals.per_second());
+    }
+}
+
+fn is_within(event: Option<Instant>, time: Duration) -> bool {
+    event.is_some_and(|at| at.elapsed() < time)
+}
+
+impl State {
+    fn give_permits(&mut self, per_second: Option<NonZeroUsize>) {
+        let now = Instant::now();
+        let most = (FEW.max(*CORES) + self.extra_permits).min(MAX_PERMITS);
+        self.is_rate_limited = false;
+
+        while self.permits.len() < most && self.line.len() > 0 {
+            if let Some(rate) = per_second {
+                // Permits are given at least this often, so the rate is reached.
+                let earliest = now.checked_sub(2 * MAX_DELAY).unwrap_or(now);
+                let due = self.next_permit_at.map_or(now, |at| at.max(earliest));
+                if due > now {
+                    self.is_rate_limited = true;
+                    return;
+                }
+                self.next_permit_at = Some(due + Duration::from_secs(1).div_f64(rate.get() as f64));
+            }
+            self.permits
+                .extend(self.line.wake_next().map(|number| (number, now)));
+        }
+    }
+
+    /// Why the line is slow. It is `None` if the permits wait for something else, such as a leader.
+    fn shortage_of_line(&self) -> Option<OverloadLimit> {
+        if self.line.longest_wait() < LONG_WAIT {
+            None
+        } else if self.is_rate_limited {
+            Some(OverloadLimit::Rate)
+        } else {
+            is_within(self.delayed_at.max(self.finished_at), LONG_WAIT)
+                .then_some(OverloadLimit::Cpu)
+        }
+    }
+
+    /// Records that a proxy is sent away, and returns when it should come again. A sidecar that is
+    /// sent away from a slow line returns before that has run empty.
+    fn send_away(&mut self, client: SocketAddr, shortage: OverloadLimit) -> Duration {
+        /// Anybody can connect, so further proxies are not counted.
+        const MAX_COUNTED: usize = 65_536;
+
+        let longest = match shortage {
+            OverloadLimit::Memory => 3 * LONG_WAIT,
+            OverloadLimit::Cpu | OverloadLimit::Rate => self.line.longest_wait().min(3 * LONG_WAIT),
+        };
+        let pause = longest.mul_f64(0.5 + fastrand::f64() / 2.0);
+        if self.sent_away.len() < MAX_COUNTED {
+            self.sent_away
+                .insert(client, (Instant::now() + pause, shortage));
+        }
+        pause
+    }
+}
+
+impl Arrivals {
+    fn per_second(&self) -> Option<NonZeroUsize> {
+        self.limits.get()?.per_second
+    }
+
+    /// Lines a stream up. The receiver fails if the stream is sent away.
+    pub(crate) fn enter(self: &Arc<Self>, client: SocketAddr) -> (Arrival, oneshot::Receiver<()>) {
+        let mut state = self.state.lock();
+        let (number, turn) = state.line.push(origin(client.ip()));
+        state.give_permits(self.per_second());
+        drop(state);
+        self.entered.notify_one();
+
+        let arrivals = self.clone();
+        (Arrival { arrivals, number }, turn)
+    }
+
+    /// Takes a measurement of how long other work has had to wait.
+    pub(crate) fn note_delay(&self, delay: Duration) {
+        if delay <= MAX_DELAY {
+            return;
+        }
+
+        let state = &mut *self.state.lock();
+        if !is_within(state.delayed_at, MAX_DELAY) {
+            state.extra_permits /= 2;
+            state.delayed_at = Some(Instant::now());
+        }
+    }
+
+    /// Whether so many proxies arrive that pushes which can wait should leave the CPU to them.
+    pub(crate) fn is_crowded(&self) -> bool {
+        let state = self.state.lock();
+        state.permits.len() > FEW || state.line.len() > 0 && !state.is_rate_limited
+    }
+
+    /// Whether a node with this many proxies has no memory for another. It can always replace one
+    /// that has left, and it takes one round of permits even if its store alone fills the memory.
+    fn is_full(&self, connected: usize) -> bool {
+        let is_short = self.limits.get().is_some_and(|it| (it.is_memory_short)());
+        let state = &mut *self.state.lock();
+        if !is_short {
+            state.fitting = connected + 1;
+        }
+        is_short && connected >= state.fitting.max(MAX_PERMITS)
+    }
+
+    /// Ends old permits and gives new ones. Returns false once there is nothing left to watch.
+    fn advance(&self, is_full: bool) -> bool {
+        let now = Instant::now();
+        let state = &mut *self.state.lock();
+        if is_full {
+            state.line.clear();
+        }
+        state.permits.retain(|_, given| now < *given + PERMIT_LIFE);
+        state.sent_away.retain(|_, (due, _)| now < *due);
+        state.give_permits(self.per_second());
+
+        let is_idle = state.permits.is_empty() && state.line.len() == 0;
+        if is_idle {
+            state.extra_permits = 0;
+        }
+        !is_idle || !state.sent_away.is_empty()
+    }
+}
+
+impl Proxies {
+    /// Measures the delay while proxies arrive. It must run on the runtime of their streams, and
+    /// `main` is that of Raft and the API.
+    pub async fn run_arrivals(self: Arc<Self>, limits: ArrivalLimits, main: Handle) {
+        let arrivals = &self.connect.arrivals;
+        arrivals.limits.get_or_init(|| limits);
+
+        loop {
+            arrivals.entered.notified().await;
+            loop {
+                let due = Instant::now() + MAX_DELAY;
+                sleep(MAX_DELAY).await;
+                // The answer passes through the queues of both runtimes.
+                main.spawn(async {}).await.ok();
+                arrivals.note_delay(due.elapsed());
+
+                if !arrivals.advance(arrivals.is_full(self.count())) {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Waits until the node has room for the stream of an authenticated proxy.
+    pub(crate) async fn wait_for_turn(&self, peer: Option<SocketAddr>) -> Result<Arrival, Status> {
+        let arrivals = &self.connect.arrivals;
+        let client = peer.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
+        if !arrivals.is_full(self.count()) {
+            let (arrival, turn) = arrivals.enter(client);
+            if turn.await.is_ok() {
+                return Ok(arrival);
+            }
+        }
+
+        // It returns by its own backoff, and from another port, so only its address is counted.
+        let address = SocketAddr::new(client.ip(), 0);
+        arrivals
+            .state
+            .lock()
+            .send_away(address, OverloadLimit::Memory);
+        arrivals.entered.notify_one();
+        self.close_rejected(peer);
+        Err(Status::unavailable(
+            "this node has no memory for further proxies",
+        ))
+    }
+
+    /// When a sidecar that is choosing a node should return, unless it may open its stream now.
+    pub fn postpone_arrival(&self, client: SocketAddr) -> Option<Duration> {
+        let arrivals = &self.connect.arrivals;
+        let is_full = arrivals.is_full(self.count());
+        let state = &mut *arrivals.state.lock();
+        let shortage = if is_full {
+            OverloadLimit::Memory
+        } else {
+            let has_share = state.line.has_its_share(origin(client.ip()));
+            state.shortage_of_line().filter(|_| has_share)?
+        };
+
+        arrivals.entered.notify_one();
+        Some(state.send_away(client, shortage))
+    }
+
+    /// The proxies that have long been waiting for this node, and those that it has sent away,
+    /// although they may have found another.
+    pub fn overload(&self) -> Option<NodeOverload> {
+        let state = self.connect.arrivals.state.lock();
+        let latest = state.sent_away.values().max_by_key(|(due, _)| *due);
+        let shortage = state
+            .shortage_of_line()
+            .or(latest.map(|(_, shortage)| *shortage))?;
+
+        Some(NodeOverload {
+            limit: shortage,
+            waiting_proxies: state.line.len() + state.sent_away.len(),
+        })
+    }
+
+    /// Whether any proxy waits for this node, however briefly.
+    pub fn has_waiting_proxies(&self) -> bool {
+        let state = self.connect.arrivals.state.lock();
+        state.line.len() > 0 || !state.sent_away.is_empty()
+    }
+}
