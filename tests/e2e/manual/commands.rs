@@ -20,9 +20,10 @@ use std::{
 
 const MESH: &[&str] = &[
     "start/quick-start",
-    "mesh/workload",
-    "mesh/policies",
     "mesh/meshes",
+    // Its `--require-all` would fail for the proxy that leaves at the end of the next page.
+    "mesh/policies",
+    "mesh/workload",
     "mesh/explain",
     "operate/send",
     "mesh/rate-limits",

@@ -8,20 +8,37 @@ use ikada_api_types::batch::{PendingProxy, ProxyDigest, ProxyState, Rollout};
 use ikada_model::ProxyKind;
 use std::{collections::BTreeSet, sync::Arc};
 
+fn is_in_meshes(proxy: &Proxy, meshes: &[String]) -> bool {
+    meshes.is_empty()
+        || proxy.id.mesh.is_empty()
+        || meshes.iter().any(|mesh| **mesh == *proxy.id.mesh)
+}
+
 impl Proxies {
+    /// The connected Dataplanes of `meshes` that have acknowledged everything up to a revision. A
+    /// proxy that has left is not pending either, so only this shows that it lacks the revision.
+    pub fn confirmed(&self, revision: u64, meshes: &[String]) -> BTreeSet<ProxyDigest> {
+        let commits = &self.progress.commits;
+        if commits.settled() < revision {
+            return BTreeSet::new();
+        }
+
+        self.all()
+            .iter()
+            .filter(|proxy| proxy.id.kind == ProxyKind::Dataplane && is_in_meshes(proxy, meshes))
+            .filter(|proxy| proxy.sync.lock().confirms(revision, commits))
+            .map(|proxy| ProxyDigest::in_zone(&proxy.id.mesh, &proxy.id.name))
+            .collect()
+    }
+
     /// Reports on the proxies that a revision affects. `meshes` are those that the revision
     /// changed; if it is empty, any may be. `node` is this node's name.
     pub fn rollout(&self, revision: u64, meshes: &[String], node: &str) -> Rollout {
         // Read first: a change is noted with its proxies before it counts as planned.
         let is_planned = self.progress.commits.settled() >= revision;
         let batches = self.await_batches(revision, false);
-        let is_in_meshes = |proxy: &Proxy| {
-            meshes.is_empty()
-                || proxy.id.mesh.is_empty()
-                || meshes.iter().any(|mesh| **mesh == *proxy.id.mesh)
-        };
         let pending = |proxy: &Arc<Proxy>| {
-            let may_be_affected = is_in_meshes(proxy);
+            let may_be_affected = is_in_meshes(proxy, meshes);
             let (waiting, rejection) = if is_planned {
                 let sync = proxy.sync.lock();
                 sync.lacks(revision, may_be_affected, &self.progress.commits)
@@ -50,19 +67,7 @@ impl Proxies {
                 reason,
             })
         };
-        let proxies = self.all();
-        let mut rollout = Rollout::from(proxies.iter().filter_map(pending).collect::<Vec<_>>());
-
-        // A proxy that has left is not pending either, so those with the revision are named.
-        if is_planned && rollout.pending == 0 {
-            let confirmed: BTreeSet<ProxyDigest> = proxies
-                .iter()
-                .filter(|proxy| proxy.id.kind == ProxyKind::Dataplane && is_in_meshes(proxy))
-                .filter(|proxy| proxy.sync.lock().confirms(revision, &self.progress.commits))
-                .map(|proxy| ProxyDigest::in_zone(&proxy.id.mesh, &proxy.id.name))
-                .collect();
-            rollout.confirmed.insert(String::new(), confirmed);
-        }
+        let rollout = Rollout::from(self.all().iter().filter_map(pending).collect::<Vec<_>>());
 
         let record = self
             .progress

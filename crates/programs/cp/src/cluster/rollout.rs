@@ -27,6 +27,9 @@ const ANSWER: Duration = Duration::from_secs(2);
 struct Question {
     revision: u64,
     meshes: Vec<String>,
+    /// It asks for the field `confirmed`. Releases up to 0.5.0 ignore this.
+    #[serde(default)]
+    with_confirmed: bool,
 }
 
 /// Answers `GET /_rollout`, and the same question from other nodes.
@@ -69,8 +72,15 @@ impl Rollouts {
             .find(|m| m.member.id == status.node)
             .map(|m| name_of(&m.member))
             .unwrap_or_default();
-        self.proxies
-            .rollout(question.revision, &question.meshes, &node)
+        let mut rollout = self
+            .proxies
+            .rollout(question.revision, &question.meshes, &node);
+
+        if question.with_confirmed && rollout.pending == 0 {
+            let confirmed = self.proxies.confirmed(question.revision, &question.meshes);
+            rollout.confirmed.insert(String::new(), confirmed);
+        }
+        rollout
     }
 }
 
@@ -131,8 +141,28 @@ impl Relay for Rollouts {
 #[async_trait]
 impl ikada_api::RolloutSource for Rollouts {
     async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout {
+        self.ask_nodes(revision, meshes, false).await
+    }
+
+    async fn rollout_with_confirmed(&self, revision: u64, meshes: Vec<String>) -> Rollout {
+        self.ask_nodes(revision, meshes, true).await
+    }
+}
+
+impl Rollouts {
+    /// Merges the answers of all nodes.
+    pub async fn ask_nodes(
+        &self,
+        revision: u64,
+        meshes: Vec<String>,
+        with_confirmed: bool,
+    ) -> Rollout {
         let _turn = self.turn.lock().await;
-        let question = Question { revision, meshes };
+        let question = Question {
+            revision,
+            meshes,
+            with_confirmed,
+        };
         let encoded = [PREFIX, &serde_json::to_vec(&question).unwrap_or_default()].concat();
         let answers = self.cluster.ask_each(&encoded, ANSWER).await;
         let store = self.cluster.store();

@@ -127,7 +127,11 @@ fn resources(is_global: bool, fate: Fate) -> String {
 }
 
 async fn app(is_global: bool, fate: Fate) -> App {
-    let mut options = ApiOptions::default();
+    // A zone's policy selects only the proxies of that zone.
+    let mut options = ApiOptions {
+        zone: "east".to_owned(),
+        ..ApiOptions::default()
+    };
     if is_global {
         options.mode = Mode::Global;
     }

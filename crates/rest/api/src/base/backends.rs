@@ -208,6 +208,10 @@ pub enum PropagationError {
 pub trait RolloutSource: Send + Sync + 'static {
     /// `meshes` are those that the revision changed. If it is empty, any may be.
     async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout;
+    /// The same with the field `confirmed`, whose size grows with the meshes.
+    async fn rollout_with_confirmed(&self, revision: u64, meshes: Vec<String>) -> Rollout {
+        self.rollout(revision, meshes).await
+    }
     /// On a global, the propagation report of a zone's leader.
     async fn propagation(
         &self,

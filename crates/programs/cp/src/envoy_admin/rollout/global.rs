@@ -233,11 +233,16 @@ fn add(
     rollout.zones.push(zone);
 }
 
-#[async_trait]
-impl RolloutSource for GlobalRollouts {
-    async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout {
+impl GlobalRollouts {
+    /// Merges the answers of all zones that the revision is sent to.
+    async fn ask_zones(&self, revision: u64, meshes: Vec<String>, with_confirmed: bool) -> Rollout {
         let is_sent = self.may_sync(revision).await;
-        let question = serde_json::to_vec(&Question { revision, meshes }).unwrap_or_default();
+        let question = Question {
+            revision,
+            meshes,
+            with_confirmed,
+        };
+        let question = serde_json::to_vec(&question).unwrap_or_default();
         let world = self.store.world();
         let mut rollout = Rollout::default();
         let mut calls = JoinSet::new();
@@ -282,6 +287,17 @@ impl RolloutSource for GlobalRollouts {
         }
         rollout.zones.sort_by(|a, b| a.name.cmp(&b.name));
         rollout
+    }
+}
+
+#[async_trait]
+impl RolloutSource for GlobalRollouts {
+    async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout {
+        self.ask_zones(revision, meshes, false).await
+    }
+
+    async fn rollout_with_confirmed(&self, revision: u64, meshes: Vec<String>) -> Rollout {
+        self.ask_zones(revision, meshes, true).await
     }
 
     /// It takes no turn, so that a slow check delays no rollout.

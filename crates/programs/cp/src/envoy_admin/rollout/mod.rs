@@ -18,6 +18,9 @@ struct Question {
     /// A revision of the global.
     revision: u64,
     meshes: Vec<String>,
+    /// It asks for the field `confirmed`. Releases up to 0.5.0 ignore this.
+    #[serde(default)]
+    with_confirmed: bool,
 }
 
 #[derive(Serialize, Deserialize)]

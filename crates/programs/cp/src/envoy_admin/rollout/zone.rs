@@ -9,7 +9,7 @@ use crate::{
     },
     events,
 };
-use ikada_api::{Checker, RolloutSource};
+use ikada_api::Checker;
 use ikada_api_types::{
     batch::{ProxyDigest, Rollout},
     propagation::PropagationReport,
@@ -186,7 +186,12 @@ impl ZoneRollouts {
         report
     }
 
-    async fn answer(&self, Question { revision, meshes }: Question) -> Answer {
+    async fn answer(&self, question: Question) -> Answer {
+        let Question {
+            revision,
+            meshes,
+            with_confirmed,
+        } = question;
         let stored = self.batches.lock().find(revision);
         let world = self.store.world();
         if Peer::read(&world, None)
@@ -197,11 +202,14 @@ impl ZoneRollouts {
         }
         let mut rollout = match stored {
             Stored::NotYet => return Answer::Syncing,
-            Stored::At(local) => self.local.rollout(local, meshes).await,
+            Stored::At(local) => self.local.ask_nodes(local, meshes, with_confirmed).await,
             // A proxy that has the latest revision has this one too.
             Stored::Earlier => Rollout {
                 acknowledged: 0,
-                ..self.local.rollout(world.revision(), meshes).await
+                ..self
+                    .local
+                    .ask_nodes(world.revision(), meshes, with_confirmed)
+                    .await
             },
         };
         for reason in rollout
@@ -213,7 +221,7 @@ impl ZoneRollouts {
         }
 
         let confirmed = rollout.confirmed.remove("").unwrap_or_default();
-        if rollout.pending == 0 {
+        if with_confirmed && rollout.pending == 0 {
             let confirmed = confirmed_for_global(&world, &confirmed);
             rollout.confirmed.insert(String::new(), confirmed);
         }

@@ -14,7 +14,7 @@ use crate::{
     handlers::reads::versions::revision_param,
 };
 use ikada_api_types::batch::Rollout;
-use ikada_model::{Key, Kind};
+use ikada_model::{Key, Kind, Mode};
 use ikada_shares::Pool;
 
 /// The limit of the parameter `meshes`, in bytes.
@@ -47,9 +47,18 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
         .ok_or_else(|| ApiError::not_implemented(title::GET, "the rollout"))?;
     let _turn = REQUESTS.acquire(call.caller.holder()).await;
     let mut rollout = source.rollout(revision, meshes.clone()).await;
+
+    // No proxy can confirm what a global does not send, and no write has revision 0.
+    let is_unsent = call.state.options.mode == Mode::Global && rollout.zones.is_empty();
+    let is_for_proxies = revision > 0 && !is_unsent;
+    if is_for_proxies && rollout.is_complete() {
+        let named = source.rollout_with_confirmed(revision, meshes.clone());
+        rollout = named.await;
+    }
+
     let confirmed = std::mem::take(&mut rollout.confirmed);
     hide_unreadable(&call.caller, &mut rollout);
-    if !rollout.is_complete() {
+    if !rollout.is_complete() || (!is_for_proxies && confirm.is_none()) {
         return Ok(Json(rollout));
     }
 
