@@ -26,6 +26,10 @@ ENVOY_OVERRIDES = """\
 # Envoy's copyright notice has no year.
 {name}: copyright-without-copyright-notice
 """
+LIBRARY_OVERRIDES = """\
+# The library names no C library, so that it uses the one that Envoy has.
+{name}: shared-library-lacks-prerequisites [usr/lib/{name}/libikada_hold.so]
+"""
 SERVICE_OVERRIDES = """\
 # The programs enable their units with systemctl, so deb-systemd-helper does not know the links
 # that must be removed.
@@ -51,6 +55,8 @@ def documents(release: Release, package: Package) -> Files:
         f"{LICENCE}THIRD-PARTY-NOTICES.gz has the licences of the libraries in the program.\n"
     )
     overrides = OVERRIDES + SERVICE_OVERRIDES * package.has_service
+    if payload.ENVOY_LIBRARY in package.files:
+        overrides += LIBRARY_OVERRIDES
     if name == ENVOY:
         copyright = (
             "Envoy, https://www.envoyproxy.io\n\nCopyright The Envoy Project Authors\n\n"

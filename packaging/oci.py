@@ -17,7 +17,7 @@ from typing import Any
 
 import archives
 import base_image
-from payload import Files, Package
+from payload import ENVOY_LIBRARY, Files, Package
 from release import MAINTAINER, ROOT, PackagingError, Release, output
 
 DATA = "var/lib/ikada-cp"
@@ -201,7 +201,7 @@ def write(release: Release, packages: list[Package]) -> list[Path]:
             path: content
             for package in wanted
             for path, content in package.files.items()
-            if re.match("usr/bin/|.*NOTICES", path)
+            if re.match("usr/bin/|.*NOTICES", path) or path == ENVOY_LIBRARY
         }
 
     written = [write_image(release, CONTROL_PLANE, files("ikada-cp", "ikadactl"))]

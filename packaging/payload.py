@@ -15,6 +15,8 @@ from release import CHAOS, ROOT, Release
 Files = dict[str, Path | bytes]
 
 UNITS = "usr/lib/systemd/system"
+# ikada-dp looks for it in ../lib/ikada-dp, so the tarball works in any directory.
+ENVOY_LIBRARY = "usr/lib/ikada-dp/libikada_hold.so"
 
 
 @dataclass(frozen=True)
@@ -84,6 +86,11 @@ def completions(release: Release, name: str) -> Files:
     return {path: release.run(name, "completion", shell).encode() for shell, path in paths.items()}
 
 
+def envoy_library(release: Release) -> Files:
+    """It comes from the program, which uses the file only if that has the same bytes."""
+    return {ENVOY_LIBRARY: release.run_for_bytes("ikada-dp", "print-library")}
+
+
 def collect(release: Release, crates: dict[str, dependencies.Crate]) -> list[Package]:
     packages = []
     for name in release.names:
@@ -112,6 +119,8 @@ def collect(release: Release, crates: dict[str, dependencies.Crate]) -> list[Pac
                         f"usr/share/doc/{name}/examples/{file.name}": file
                         for file in source.iterdir()
                     }
+        if name == "ikada-dp":
+            files |= envoy_library(release)
         if name == "ikada-cp":
             monitoring = [
                 file for file in sorted((ROOT / "deploy/monitoring").rglob("*")) if file.is_file()

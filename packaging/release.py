@@ -182,6 +182,9 @@ class Release:
         }
 
     def run(self, program: str, *arguments: str) -> str:
+        return self.run_for_bytes(program, *arguments).decode()
+
+    def run_for_bytes(self, program: str, *arguments: str) -> bytes:
         """Runs a program without the caller's variables, because the help shows their values."""
         machine = self.architecture.machine
         emulator = (
@@ -189,9 +192,13 @@ class Release:
             if self.architecture.is_native
             else [f"qemu-{machine}", "-L", f"/usr/{machine}-linux-gnu"]
         )
-        return output(
-            *emulator, self.programs / program, *arguments, env={"PATH": os.environ["PATH"]}
+        command = [*emulator, str(self.programs / program), *arguments]
+        done = subprocess.run(
+            command, cwd=ROOT, env={"PATH": os.environ["PATH"]}, check=False, capture_output=True
         )
+        if done.returncode != 0:
+            raise PackagingError(f"{program} failed:\n{done.stderr.decode(errors='replace')}")
+        return done.stdout
 
     def glibc_version(self, program: str | Path) -> str:
         """Returns the oldest glibc that can run a program."""

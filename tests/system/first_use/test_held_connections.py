@@ -283,6 +283,43 @@ def test_deleted_lists_are_written_again(node: Node, lazy: Machine) -> None:
         assert stream.recv(100) == GREETING
 
 
+def envoy_maps(proxy: Machine) -> str:
+    return Path(f"/proc/{proxy.envoy_pid()}/maps").read_text()
+
+
+def test_a_work_directory_with_noexec_leaves_the_library_in_the_state(lazy: Machine) -> None:
+    assert f"{lazy.home}/state/libikada_hold.so\n" in envoy_maps(lazy)
+
+
+def test_a_sidecar_serves_with_the_library_turned_off(node: Node, lazy: Machine) -> None:
+    address = unused_service(node, lazy)
+    off = Machine(node, "off", "--envoy-library=false", "--hot-restart")
+    off.load_services(LOAD_ON_FIRST_USE)
+    off.start()
+
+    assert "libikada_hold" not in envoy_maps(off)
+    assert "DELTA_GRPC" in off.admin("/config_dump")
+    assert counts(off)["mode"] == "all"
+    with off.connect(address, PORT) as stream:
+        assert stream.recv(100) == GREETING
+
+    cost = "run with --envoy-library=false, so they load all services"
+    wait_until(lambda: cost in node.fetch("/_check"), "check has the note")
+    assert "--envoy-library" not in json.dumps(node.findings())
+
+    deny = {"targetRef": {"kind": "MeshService", "name": "nobody"}, "default": {"action": "Deny"}}
+    permission = resource("MeshTrafficPermission", "deny-nobody", {"from": [deny]})
+    file = node.write_resources(permission)
+    try:
+        assert cost in node.ctl_exiting(3, "apply", "-f", file, "--wait", "--require-all")
+    finally:
+        node.delete_batch(permission)
+
+    off.reload()
+    assert counts(off)["mode"] == "all"
+    off.stop()
+
+
 def test_an_envoy_without_the_library_loads_all(node: Node, lazy: Machine) -> None:
     address = unused_service(node, lazy)
     plain = Machine(node, "plain")

@@ -7,9 +7,10 @@ import sys
 from pathlib import Path
 
 import oci
+import payload
 from release import ARCHITECTURES, Release
 
-from tests.system.harness import ENVOY, PROGRAMS, run
+from tests.system.harness import ENVOY, PROGRAMS, attempt, run
 
 from .images import version
 
@@ -31,13 +32,17 @@ def write_image(name: str, work: Path) -> Path:
         base_image=None,
         envoy=ENVOY.resolve(),
     )
+    files: payload.Files = {f"usr/bin/{name}": stripped(name)}
     if name == oci.PROXY.name:
         image = oci.PROXY
-        others = {"usr/bin/envoy": ENVOY.resolve()}
+        files["usr/bin/envoy"] = ENVOY.resolve()
+        # The images of 0.5.0 and earlier have no library.
+        if attempt(PROGRAMS / name, "print-library", "--help").returncode == 0:
+            files |= payload.envoy_library(release)
     else:
         image = oci.CONTROL_PLANE
-        others = {"usr/bin/ikadactl": stripped("ikadactl")}
-    return oci.write_image(release, image, {f"usr/bin/{name}": stripped(name), **others})
+        files["usr/bin/ikadactl"] = stripped("ikadactl")
+    return oci.write_image(release, image, files)
 
 
 if __name__ == "__main__":

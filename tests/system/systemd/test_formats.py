@@ -1,12 +1,15 @@
 """Reads the packages of every format, and runs the container image."""
 
+import hashlib
 import json
 import re
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.system.harness import (
+    PROGRAMS,
     ROOT,
     Json,
     ip,
@@ -28,6 +31,7 @@ from .workspace import Workspace
 
 pytestmark = [pytest.mark.short, pytest.mark.sandbox]
 
+LIBRARY = "lib/ikada-dp/libikada_hold.so"
 
 for_each_package = pytest.mark.parametrize("name", [*PACKAGE_NAMES, CHAOS_PACKAGE, ENVOY_PACKAGE])
 for_each_in_tarball = pytest.mark.parametrize("name", PACKAGE_NAMES)
@@ -140,6 +144,33 @@ def test_the_sidecar_recommends_an_envoy_with_its_licence(packages: Path) -> Non
     assert ENVOY_PACKAGE in run("rpm", "--query", "--recommends", "--package", rpm)
     assert "The Envoy Project Authors" in run("sh", "-c", read_copyright)
     assert "LICENSE" in run("rpm", "--query", "--licensefiles", "--package", envoy_rpm)
+
+
+def test_every_format_has_the_library_of_the_sidecar(packages: Path, share: Path) -> None:
+    library = subprocess.check_output([PROGRAMS / "ikada-dp", "print-library"])
+    deb = next(packages.glob("ikada-dp_*.deb"))
+    rpm = next(packages.glob("ikada-dp-*.rpm"))
+
+    in_deb = run("dpkg-deb", "--info", deb, "md5sums")
+    in_rpm = run("rpm", "--query", "--queryformat=[%{FILEDIGESTS} %{FILENAMES}\n]", "-p", rpm)
+
+    assert library.startswith(b"\x7fELF")
+    assert f"{hashlib.md5(library).hexdigest()}  usr/{LIBRARY}" in in_deb
+    assert f"{hashlib.sha256(library).hexdigest()} /usr/{LIBRARY}" in in_rpm
+    assert (share.parent / LIBRARY).read_bytes() == library
+
+
+def test_the_image_of_the_sidecar_has_its_library(
+    packages: Path, share: Path, folder: Path
+) -> None:
+    archive = next(packages.glob("ikada-dp-*.oci.tar"), None)
+    if archive is None:
+        pytest.skip("the packages were built without an Envoy")
+    (home := folder / "sidecar-image").mkdir()
+
+    image = UnpackedImage(archive, home)
+
+    assert (image.root / "usr" / LIBRARY).read_bytes() == (share.parent / LIBRARY).read_bytes()
 
 
 def test_the_dashboards_and_alerts_are_shipped(share: Path) -> None:

@@ -45,6 +45,9 @@ def assert_starts_with_the_installed_units(site: Site, machine: SystemdMachine) 
     site.command(machine, "ikada-cp init")
     join(site, machine, "web", machine)
     assert not machine.run("ls /etc/systemd/system | grep '^ikada.*service$' || true")
+    assert machine.succeeds(
+        "grep -q ' /usr/lib/ikada-dp/libikada_hold.so$' /proc/$(pidof envoy)/maps"
+    )
 
 
 def test_a_mesh_starts_from_the_tarball(site: Site) -> None:

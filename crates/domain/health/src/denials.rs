@@ -8,11 +8,16 @@ use ikada_model::{
 use ikada_world::World;
 use std::fmt;
 
+/// The feature of an `ikada-dp` that runs with `--envoy-library=false`.
+pub const LIBRARY_OFF_FEATURE: &str = "feature-without-envoy-library";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DenialLimit {
     NotConnected,
     /// It runs `kuma-dp`, an older `ikada-dp`, or one without delta xDS or its library in Envoy.
     OlderProgram,
+    /// Its operator has turned the library in Envoy off.
+    LibraryOff,
     /// It has a TCP inbound, and an Envoy that decides only at the client's first byte.
     OlderEnvoy,
 }
@@ -29,6 +34,12 @@ impl DenialLimit {
             .as_array()
             .into_iter()
             .flatten();
+        if features
+            .clone()
+            .any(|feature| feature == LIBRARY_OFF_FEATURE)
+        {
+            return Some(DenialLimit::LibraryOff);
+        }
         if !features.any(|feature| feature == DENIAL_FEATURE) {
             return Some(DenialLimit::OlderProgram);
         }
@@ -52,6 +63,11 @@ impl fmt::Display for DenialLimit {
                 "run kuma-dp, or an ikada-dp that is older or lacks delta xDS or its library in \
                  Envoy. There a denial drains all connections of an inbound, and a denied TCP \
                  client may reach the application until it sends a byte",
+            ),
+            DenialLimit::LibraryOff => f.write_str(
+                "run with --envoy-library=false, so they load all services, which takes more \
+                 memory in a large mesh. There a denial drains all connections of an inbound, and \
+                 a denied TCP client may reach the application until it sends a byte",
             ),
             DenialLimit::OlderEnvoy => write!(
                 f,

@@ -384,6 +384,36 @@ fn http(port: u16, path: &str) -> String {
 }
 
 #[test]
+fn a_sidecar_without_the_library_keeps_delta_xds_and_says_what_it_lacks() {
+    let scratch = tempfile::tempdir().unwrap();
+    let envoy = fake_envoy(scratch.path(), true).display().to_string();
+    let cp = control_plane(free(), vec![Box::new(ok)]);
+    let port = free_port().to_string();
+    let args = [
+        "--binary-path",
+        &envoy,
+        "--readiness-port",
+        &port,
+        "--transparent-proxy",
+        "--dns-enabled=false",
+        "--load-services=on-first-use",
+        "--envoy-library=false",
+    ];
+
+    let _dp = Launcher::start(scratch.path(), &cp, &args);
+    started(scratch.path());
+
+    let request = cp.requests.lock().unwrap()[0].clone();
+    let features = request["features"].as_array().unwrap();
+    assert!(features.contains(&json!("feature-delta-grpc")));
+    assert!(features.contains(&json!("feature-without-envoy-library")));
+    assert!(!features.contains(&json!(ikada_listeners::DENIAL_FEATURE)));
+    assert!(!features.contains(&json!(ikada_first_use::FEATURE)));
+    // `check` would warn of an obstacle.
+    assert!(request["dynamicMetadata"][ikada_first_use::OBSTACLE_KEY].is_null());
+}
+
+#[test]
 fn envoys_end_is_a_failure() {
     let scratch = tempfile::tempdir().unwrap();
     let envoy = fake_envoy(scratch.path(), false).display().to_string();

@@ -1,7 +1,8 @@
 //! The Envoy process, and the library that is preloaded into it.
 //!
 //! It may start, signal and stop Envoys, read their output and their admin API, and write the
-//! library's files in the work directory. It never calls a node, and sends the relay no event.
+//! library's files in the work or state directory. It never calls a node, and sends the relay no
+//! event.
 
 pub mod library;
 mod output;

@@ -1,7 +1,7 @@
 //! Finds, starts and stops the Envoy process.
 
 use super::{
-    library::{Library, check_library},
+    library::{Library, LibrarySettings, check_library},
     output,
 };
 use crate::host::descriptors;
@@ -92,14 +92,16 @@ impl EnvoyVersion {
 /// An Envoy on disk. Each question about it needs a run of it, so the answers are cached.
 pub struct EnvoyBinary<'a> {
     pub path: &'a Path,
+    library: &'a LibrarySettings,
     version: OnceCell<EnvoyVersion>,
     library_error: OnceCell<Option<String>>,
 }
 
 impl<'a> EnvoyBinary<'a> {
-    pub fn new(path: &'a Path) -> Self {
+    pub fn new(path: &'a Path, library: &'a LibrarySettings) -> Self {
         EnvoyBinary {
             path,
+            library,
             version: OnceCell::new(),
             library_error: OnceCell::new(),
         }
@@ -112,7 +114,7 @@ impl<'a> EnvoyBinary<'a> {
     /// Says why the library cannot hold connections in this Envoy.
     pub async fn library_error(&self, work_dir: &Path) -> Option<&str> {
         let trial = || async {
-            let outcome = check_library(self.path, work_dir).await;
+            let outcome = check_library(self.path, self.library, work_dir).await;
             outcome.err().map(|error| format!("{error:#}"))
         };
         self.library_error.get_or_init(trial).await.as_deref()

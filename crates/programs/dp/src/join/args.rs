@@ -2,6 +2,7 @@
 
 use crate::control_plane::login::Auth;
 use clap::Args;
+use ikada_dp_common::flags::Switch;
 use ikada_enroll::MachineArgs;
 use serde_json::{Value, json};
 use std::{net::IpAddr, path::PathBuf};
@@ -103,6 +104,10 @@ pub struct Join {
     /// earlier join, or 2 for a sidecar and 0 for other proxies]
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", value_name = "COUNT")]
     pub concurrency: Option<u32>,
+    /// Preload libikada_hold.so into a sidecar's Envoy. Without it the sidecar loads all services,
+    /// and a denial drains the connections of all clients [default: as in an earlier join, or true]
+    #[arg(long, env = "IKADA_DP_ENVOY_LIBRARY", switch = None)]
+    pub envoy_library: Option<bool>,
     /// Accept an Envoy that is older than the tested versions
     #[arg(long)]
     pub allow_old_envoy: bool,

@@ -63,6 +63,7 @@ const CA_FILE: &str = "KUMA_CONTROL_PLANE_CA_CERT_FILE";
 const FOLLOW_NODES: &str = "IKADA_CONTROL_PLANE_FOLLOW_NODES";
 const READINESS_PORT: &str = "KUMA_READINESS_PORT";
 const LOAD_SERVICES: &str = "IKADA_DP_LOAD_SERVICES";
+const ENVOY_LIBRARY: &str = "IKADA_DP_ENVOY_LIBRARY";
 const RATE_LIMIT_SERVICE: &str = "IKADA_DP_RATE_LIMIT_SERVICE";
 const REDIS_URL_FILE: &str = "IKADA_DP_REDIS_URL_FILE";
 const REDIRECT: &str = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG";
@@ -468,6 +469,9 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     }
     if previous.is_none() && environment.get(LOAD_SERVICES).is_none() {
         environment.set(LOAD_SERVICES, "on-first-use")?;
+    }
+    if let Some(is_enabled) = args.envoy_library {
+        environment.set(ENVOY_LIBRARY, &is_enabled.to_string())?;
     }
     // At the level `info`, Envoy's start alone has more than 100 lines.
     if previous.is_none() {

@@ -47,6 +47,8 @@ pub struct BootstrapSettings {
     /// Envoy is to use delta xDS.
     pub is_delta: bool,
     pub load_services: LoadServices,
+    /// Envoy may be given the library.
+    pub allows_library: bool,
     /// The proxy learns of a new CA of the control plane, and saves it.
     pub follows_cas: bool,
     pub readiness_port: u16,
@@ -238,8 +240,12 @@ fn features(settings: &BootstrapSettings, proxy: &Proxy) -> Vec<&'static str> {
         (settings.is_delta, "feature-delta-grpc"),
         (settings.is_delta, ikada_listeners::FEATURE),
         (
-            settings.is_delta && proxy.kind == ProxyKind::Dataplane,
+            settings.is_delta && settings.allows_library && proxy.kind == ProxyKind::Dataplane,
             ikada_listeners::DENIAL_FEATURE,
+        ),
+        (
+            !settings.allows_library,
+            ikada_health::denials::LIBRARY_OFF_FEATURE,
         ),
         (
             proxy.kind == ProxyKind::Dataplane,

@@ -20,7 +20,10 @@ pub use envoy_plan::Plan;
 pub use proxy::{Proxy, ProxySettings};
 pub use resource::DefinitionSettings;
 
-use crate::control_plane::{ControlPlaneSettings, login::Auth, token::TokenSettings};
+use crate::{
+    control_plane::{ControlPlaneSettings, login::Auth, token::TokenSettings},
+    envoy::library::LibrarySettings,
+};
 use ikada_model::ProxyKind;
 use std::{
     path::{Path, PathBuf},
@@ -34,6 +37,7 @@ pub struct PlanSettings {
     pub auth: Auth,
     pub proxy: ProxySettings,
     pub bootstrap: BootstrapSettings,
+    pub library: LibrarySettings,
     pub machine_id_file: PathBuf,
     pub save_configuration: bool,
 }

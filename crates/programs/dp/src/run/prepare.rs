@@ -85,7 +85,7 @@ pub async fn check_reload(
     dir: &WorkDir,
     state: &handover::State,
 ) -> anyhow::Result<()> {
-    let installed = EnvoyBinary::new(binary);
+    let installed = EnvoyBinary::new(binary, &settings.plan.library);
     // An Envoy that loads a large mesh beside the running one could exhaust the memory.
     if let Some(serving) = state.serving()
         && xds::has_first_use(&serving.bootstrap()?.yaml)
@@ -240,9 +240,15 @@ fn start_relays(
 }
 
 /// Returns the library that passes the connections of this epoch's Envoy to the holder.
-fn start_holder(dir: &WorkDir, epoch: u32, services: &mut Services) -> anyhow::Result<Library> {
+fn start_holder(
+    settings: &RunSettings,
+    dir: &WorkDir,
+    epoch: u32,
+    services: &mut Services,
+) -> anyhow::Result<Library> {
     let holder = ConnectionHolder::new(listen_for_questions(dir, LIBRARY_SOCKET)?)?;
     let library = Library::new(
+        &settings.plan.library,
         holder.queues(),
         &dir.socket(LIBRARY_SOCKET),
         dir.path(),
@@ -279,7 +285,7 @@ pub async fn prepare(
     give_hint();
     let mut services = Services::start(&settings.services, &proxy, dir);
     let start = Instant::now();
-    let installed = EnvoyBinary::new(binary);
+    let installed = EnvoyBinary::new(binary, &settings.plan.library);
     let (plan, fallback) = match plan {
         Some(plan) => (plan, Some(FallbackSource::Predecessor)),
         None => outage::first_plan(&settings.plan, &proxy, &installed, dir, last)
@@ -358,7 +364,7 @@ pub async fn prepare(
         .keep_lists(dir.path(), epoch, has_library)
         .context("cannot write to the work directory")?;
     let mut library = has_library
-        .then(|| start_holder(dir, epoch, &mut services))
+        .then(|| start_holder(settings, dir, epoch, &mut services))
         .transpose()
         .context("cannot hold connections until their services are loaded")?;
     if services.driver.is(SidecarRelay::is_sidecar) {
@@ -369,7 +375,7 @@ pub async fn prepare(
         services.tasks.spawn(denials::serve_sink(sink));
 
         if plan.has_library || plan.closes_connections {
-            library = Closer::open(dir.path(), epoch)?.add_to(library);
+            library = Closer::open(dir.path(), epoch)?.add_to(library, &settings.plan.library);
         }
     }
     let address = bootstrap

@@ -105,7 +105,7 @@ impl Supervision<'_> {
             is_outage,
             "Envoy is not ready, so it cannot hand over its listeners"
         );
-        let installed = EnvoyBinary::new(self.binary);
+        let installed = EnvoyBinary::new(self.binary, &self.settings.plan.library);
         let plan = Plan::make_next(
             &self.settings.plan,
             &installed,

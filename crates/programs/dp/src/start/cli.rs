@@ -69,6 +69,9 @@ pub enum Command {
     /// Copy the files of `run` into the runtime directory of a systemd unit
     #[command(hide = true)]
     CopyInputs(Box<Run>),
+    /// Write the library for Envoy to standard output, from where the packages take it
+    #[command(hide = true)]
+    PrintLibrary,
     /// Print a completion script for a shell
     #[command(
         after_help = "Example:\n  ikada-dp completion bash > /etc/bash_completion.d/ikada-dp"
@@ -158,6 +161,10 @@ pub struct Run {
         value_name = "WHEN"
     )]
     pub load_services: LoadServices,
+    /// Preload libikada_hold.so into a sidecar's Envoy. Without it the sidecar loads all services,
+    /// and a denial drains the connections of all clients
+    #[arg(long, env = "IKADA_DP_ENVOY_LIBRARY", switch = true)]
+    pub envoy_library: bool,
     #[arg(long, hide = true, default_value = "/etc/machine-id")]
     pub machine_id_file: PathBuf,
     #[arg(long, hide = true, value_enum)]

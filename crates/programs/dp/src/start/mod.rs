@@ -62,6 +62,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
                 dns::fallback(args.dns_proxy_port, args.dns_upstream).await
             }
             Command::CopyInputs(args) => input::copy_all(args.input_files()),
+            Command::PrintLibrary => print_library(),
             Command::Completion { shell } => completion(shell),
             Command::Drain { work_dir } => match work_dir {
                 Some(work_dir) => drain::request(&work_dir).await,
@@ -92,6 +93,13 @@ fn completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "ikada-dp", &mut script);
     Ok(std::io::stdout().write_all(&script)?)
+}
+
+fn print_library() -> anyhow::Result<()> {
+    use std::io::Write;
+    let mut stdout = std::io::stdout();
+    stdout.write_all(ikada_dp_hold::LIBRARY)?;
+    Ok(stdout.flush()?)
 }
 
 fn version() -> anyhow::Result<()> {

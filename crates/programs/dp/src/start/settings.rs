@@ -3,10 +3,12 @@
 use super::cli::Run;
 use crate::{
     control_plane::{ControlPlaneSettings, token::TokenSettings},
+    envoy::library::LibrarySettings,
     join,
     plan::{BootstrapSettings, DefinitionSettings, PlanSettings, ProxySettings},
     run::{EnvoySettings, PodSettings, RunSettings, ServiceSettings},
     services::rate_limit::RateLimitSettings,
+    xds::LoadServices,
 };
 use ikada_log::LogLevel;
 
@@ -100,6 +102,10 @@ impl Run {
             auth: self.auth.clone(),
             proxy: self.proxy_settings(),
             bootstrap: self.bootstrap_settings(),
+            library: LibrarySettings {
+                is_enabled: self.envoy_library,
+                state_dir: self.state_dir.clone(),
+            },
             machine_id_file: self.machine_id_file.clone(),
             save_configuration: self.save_configuration,
         }
@@ -144,7 +150,12 @@ impl Run {
         let is_delta = self.xds_variant == "DELTA_GRPC";
         BootstrapSettings {
             is_delta,
-            load_services: self.load_services,
+            load_services: if self.envoy_library {
+                self.load_services
+            } else {
+                LoadServices::All
+            },
+            allows_library: self.envoy_library,
             // Only the relay learns of a new CA.
             follows_cas: self.state_dir.is_some() && (is_delta || self.hot_restart),
             readiness_port: self.readiness_port,

@@ -1,29 +1,26 @@
-//! Starts Envoy with [`ikada_dp_hold`]. The library is a sealed file in memory, because the work
-//! directory may be mounted `noexec` and all others read-only.
+//! Starts Envoy with [`ikada_dp_hold`]. It is preloaded from an ordinary `file`.
 //!
 //! The library reads in the `lists` which connections must wait, and gets them back from a `queue`.
 //! The `closer` tells it which connections to close. A `trial` shows whether an Envoy works with
 //! it.
 
 mod closer;
+mod file;
 mod lists;
 mod queue;
 mod trial;
 
-pub use closer::Closer;
+pub use closer::{CloseOrder, Closer};
+pub use file::LibrarySettings;
 pub use lists::Lists;
 pub use queue::{HandedConnection, ReleaseQueue};
 pub use trial::check_library;
 
 use ikada_dp_hold::protocol::{self, Family, List};
-use nix::{
-    fcntl::{FcntlArg, FdFlag, SealFlag, fcntl},
-    sys::memfd::{MFdFlags, memfd_create},
-};
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use std::{
     ffi::{CStr, OsStr, OsString},
-    fs::File,
-    io::{self, Write},
+    io,
     os::{
         fd::{AsRawFd, OwnedFd},
         unix::{ffi::OsStrExt, process::CommandExt},
@@ -43,32 +40,31 @@ pub struct Library {
 impl Library {
     /// `socket` is the path of the holder's listener.
     pub fn new(
+        settings: &LibrarySettings,
         queues: [(Family, &ReleaseQueue); 2],
         socket: &Path,
         work_dir: &Path,
         epoch: u32,
     ) -> io::Result<Library> {
-        let mut library = Library::without_queues(socket, work_dir, epoch)?;
+        let mut library = Library::unconfigured(settings, work_dir)?;
+        library.add_holder(socket, work_dir, epoch);
         for (family, queue) in queues {
             library.add_queue(family, queue)?;
         }
         Ok(library)
     }
 
-    fn for_trial(queue: &ReleaseQueue, socket: &Path, dir: &Path) -> io::Result<Library> {
-        let mut library = Library::without_queues(socket, dir, 0)?;
-        library.add_queue(Family::Ipv4, queue)?;
-        library.set(protocol::TRIAL, "1");
-        Ok(library)
+    fn add_trial(&mut self, queue: &ReleaseQueue, socket: &Path, dir: &Path) -> io::Result<()> {
+        self.add_holder(socket, dir, 0);
+        self.set(protocol::TRIAL, "1");
+        self.add_queue(Family::Ipv4, queue)
     }
 
-    fn without_queues(socket: &Path, work_dir: &Path, epoch: u32) -> io::Result<Library> {
-        let mut library = Library::unconfigured()?;
-        library.set(protocol::SOCKET, socket);
+    fn add_holder(&mut self, socket: &Path, work_dir: &Path, epoch: u32) {
+        self.set(protocol::SOCKET, socket);
         for list in List::ALL {
-            library.set(list.variable(), Lists::path(work_dir, epoch, list));
+            self.set(list.variable(), Lists::path(work_dir, epoch, list));
         }
-        Ok(library)
     }
 
     fn add_queue(&mut self, family: Family, queue: &ReleaseQueue) -> io::Result<()> {
@@ -79,17 +75,16 @@ impl Library {
     }
 
     /// It holds no connection.
-    pub fn unconfigured() -> io::Result<Library> {
-        let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
-        let mut file = File::from(memfd_create("libikada_hold.so", flags)?);
-        file.write_all(ikada_dp_hold::LIBRARY)?;
-        let seals = SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW;
-        fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;
+    pub fn unconfigured(settings: &LibrarySettings, work_dir: &Path) -> io::Result<Library> {
         // It comes last, because it calls the kernel and not the next library.
         let mut preloaded = std::env::var_os("LD_PRELOAD").unwrap_or_default();
-        preloaded.push(format!(" /proc/self/fd/{}", file.as_raw_fd()));
+        if !preloaded.is_empty() {
+            preloaded.push(" ");
+        }
+        preloaded.push(settings.file(work_dir)?);
+
         Ok(Library {
-            descriptors: vec![Arc::new(file.into())],
+            descriptors: Vec::new(),
             variables: vec![(c"LD_PRELOAD", preloaded)],
         })
     }

@@ -1,7 +1,7 @@
 //! Tests whether an Envoy works with the library. A separate Envoy listens on loopback. The library
 //! must pass one connection to this program, and Envoy must accept it after its release.
 
-use super::{HandedConnection, Library, Lists, ReleaseQueue};
+use super::{HandedConnection, Library, LibrarySettings, Lists, ReleaseQueue};
 use crate::envoy::{Envoy, Launch};
 use anyhow::{Context, anyhow, bail};
 use ikada_dp_common::net::{listen_at, within};
@@ -37,8 +37,13 @@ impl Drop for TrialEnvoy {
 }
 
 /// Fails unless the library can hold and release a connection in this Envoy.
-pub async fn check_library(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
-    run_trial(binary, work_dir).await.with_context(|| {
+pub async fn check_library(
+    binary: &Path,
+    settings: &LibrarySettings,
+    work_dir: &Path,
+) -> anyhow::Result<()> {
+    let library = Library::unconfigured(settings, work_dir)?;
+    run_trial(binary, library, work_dir).await.with_context(|| {
         format!(
             "{} does not work with ikada-dp's library in LD_PRELOAD",
             binary.display()
@@ -46,7 +51,7 @@ pub async fn check_library(binary: &Path, work_dir: &Path) -> anyhow::Result<()>
     })
 }
 
-async fn run_trial(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
+async fn run_trial(binary: &Path, mut library: Library, work_dir: &Path) -> anyhow::Result<()> {
     let dir = tempfile::Builder::new()
         .prefix("t")
         .permissions(PermissionsExt::from_mode(0o700))
@@ -60,8 +65,7 @@ async fn run_trial(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
     let (sender, receiver) = UnixDatagram::pair()?;
     let receiver = receiver.into_std()?.into();
     let queue = ReleaseQueue { sender, receiver };
-    let library = Library::for_trial(&queue, &socket, dir.path())
-        .context("cannot put the library into memory with memfd_create")?;
+    library.add_trial(&queue, &socket, dir.path())?;
 
     let launch = Launch {
         binary,
@@ -150,13 +154,21 @@ mod tests {
         fs::write(&wrapper, script).unwrap();
         fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).unwrap();
 
-        check_library(&envoy, dir.path()).await.unwrap();
+        let settings = LibrarySettings {
+            is_enabled: true,
+            state_dir: None,
+        };
 
-        let error = check_library(&wrapper, dir.path()).await.unwrap_err();
+        check_library(&envoy, &settings, dir.path()).await.unwrap();
+
+        let error = check_library(&wrapper, &settings, dir.path())
+            .await
+            .unwrap_err();
         assert_eq!(
             error.root_cause().to_string(),
             "it has accepted a connection without the library"
         );
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        // The wrapper and the copy of the library are left.
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 }
