@@ -16,7 +16,7 @@ from tests.system.harness import (
 )
 from tests.system.harness.hub import start_mtls_node
 
-from .streams import answer_or_echo, http_stream, tcp_stream, wait_for_drains
+from .streams import answer_or_echo, handed_over, http_stream, tcp_stream, wait_for_drains
 
 PORTS = {"web": 8000, "canary": 8001, "db": 8002, "replica": 8003}
 OUTBOUNDS = {"web": 10000, "db": 10002}
@@ -68,6 +68,8 @@ class Mesh:
         self.node = start_mtls_node(folder, "Disabled", mtls=mtls)
         # This is the database's own tally.
         self.accepted = 0
+        # The database leaves new connections to the test.
+        self.hands_over = False
         inbounds = [
             apps.served_inbound("web", PORTS["web"], answer_or_echo),
             apps.served_inbound("canary", PORTS["canary"], answer_or_echo),
@@ -86,7 +88,10 @@ class Mesh:
 
     def _count_and_echo(self, service: str, stream: socket.socket) -> None:
         self.accepted += 1
-        apps.greet_and_echo(service, stream)
+        if self.hands_over:
+            handed_over.put(stream.dup())
+        else:
+            apps.greet_and_echo(service, stream)
 
     def apply(self, *resources: Json) -> str:
         output = self.node.apply_and_wait(*resources)

@@ -1,10 +1,16 @@
 """Connections that stay open, and the wait after which a drain would have closed them."""
 
+import contextlib
+import queue
 import socket
 
 from tests.system.harness import HubSidecar, apps, wait_until_equal
 
 ENDLESS = b"content-length: 1000000000\r\n\r\n"
+TCP_CLOSE = 7
+
+# The application's ends of the connections that it leaves to the test.
+handed_over: queue.Queue[socket.socket] = queue.Queue()
 
 
 def answer_or_echo(service: str, stream: socket.socket) -> None:
@@ -12,7 +18,9 @@ def answer_or_echo(service: str, stream: socket.socket) -> None:
     while (head := read_head(stream)).startswith(b"GET"):
         response = f"HTTP/1.1 200 OK\r\ncontent-length: {len(service)}\r\n\r\n{service}"
         stream.sendall(response.encode())
-    if head:
+    if head.startswith(b"POST /hand-over"):
+        handed_over.put(stream.dup())
+    elif head:
         stream.sendall(b"HTTP/1.1 200 OK\r\n" + ENDLESS)
         while received := stream.recv(4096):
             stream.sendall(received)
@@ -25,8 +33,12 @@ def read_head(stream: socket.socket) -> bytes:
     return head
 
 
-def http_stream(stream: socket.socket) -> socket.socket:
-    stream.sendall(b"POST /echo HTTP/1.1\r\nhost: service.test\r\n" + ENDLESS)
+def begin_post(stream: socket.socket, path: str) -> None:
+    stream.sendall(f"POST {path} HTTP/1.1\r\nhost: service.test\r\n".encode() + ENDLESS)
+
+
+def http_stream(stream: socket.socket, path: str = "/echo") -> socket.socket:
+    begin_post(stream, path)
     assert read_head(stream).startswith(b"HTTP/1.1 200")
     return stream
 
@@ -43,6 +55,19 @@ def is_open(stream: socket.socket) -> bool:
         return stream.recv(1) == b"?"
     except ConnectionError:
         return False
+
+
+def fill(stream: socket.socket) -> None:
+    """Sends until the buffers on the way are full."""
+    stream.settimeout(1)
+    with contextlib.suppress(TimeoutError):
+        while True:
+            stream.send(bytes(1 << 16))
+
+
+def is_reset(stream: socket.socket) -> bool:
+    """It reads nothing, so back pressure lasts."""
+    return stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == TCP_CLOSE
 
 
 def statistic(proxy: HubSidecar, pattern: str) -> int:

@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import re
+import signal
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +14,7 @@ import pytest
 from tests.system.harness import HUB, apps, wait_until, wait_until_equal
 
 from .mesh import PORTS, Client, Mesh, at_server, permission
-from .streams import is_open, tcp_stream
+from .streams import begin_post, fill, handed_over, http_stream, is_open, is_reset, tcp_stream
 
 pytestmark = [pytest.mark.sandbox, pytest.mark.short]
 
@@ -105,6 +106,49 @@ def test_only_the_denied_client_loses_its_connections_of_every_age(
     assert_cannot_connect(mesh, reports)
     wait_until_closed(lost)
     assert all(map(is_open, kept))
+
+
+def test_the_application_loses_half_closed_connections_and_those_that_it_does_not_read(
+    mesh: Mesh, reports: Client
+) -> None:
+    kept = mesh.client.streams()
+    mesh.hands_over = True
+    try:
+        half_closed, unread, upload = map(reports.dial, ["db", "db", "web"])
+        begin_post(upload, "/hand-over")
+        at_application = [handed_over.get(timeout=60) for _ in range(3)]
+    finally:
+        mesh.hands_over = False
+    half_closed.shutdown(socket.SHUT_WR)
+    fill(unread)
+    fill(upload)
+    assert not any(map(is_reset, at_application))
+
+    mesh.apply(DENIAL)
+
+    # After a reset, nothing more reaches the application's socket.
+    wait_until(lambda: all(map(is_reset, at_application)), "the application's side is reset")
+    assert all(map(is_open, kept))
+    for stream in [half_closed, unread, upload, *at_application]:
+        stream.close()
+
+
+def test_a_denied_path_ends_a_long_url_even_after_the_loss_of_the_fifo(
+    mesh: Mesh, reports: Client
+) -> None:
+    path = "/echo?token=" + "x" * 4200
+    kept = http_stream(mesh.client.dial("web"), path)
+    lost = http_stream(reports.dial("web"), path)
+    fifos = list(mesh.server.work_dir.glob("streams-*.reports"))
+    assert fifos
+    for fifo in fifos:
+        fifo.unlink()
+    mesh.server.signal_envoy(signal.SIGUSR1)
+
+    mesh.apply(permission("deny", "reports", path={"type": "PathPrefix", "value": "/echo"}))
+
+    wait_until_closed([lost])
+    assert is_open(kept)
 
 
 def test_a_denial_reaches_a_listener_that_envoy_rejects(mesh: Mesh, reports: Client) -> None:

@@ -16,11 +16,25 @@ use std::sync::LazyLock;
 const NOT_NORMAL: &str =
     r"/\.\.?(?:/|$)|\\|%(?:2[DEde]|3[0-9]|[46][1-9A-Fa-f]|[57][0-9Aa]|5[Ff]|7[Ee])";
 
-pub fn is_not_normal(path_and_query: &str) -> bool {
+pub fn is_not_normal(path: &str) -> bool {
     static PATTERN: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(NOT_NORMAL).ok());
 
-    let path = path_and_query.split('?').next().unwrap_or_default();
     PATTERN.as_ref().is_some_and(|it| it.is_match(path))
+}
+
+/// Whether a pattern for `:path` has the form of a policy's, which accepts any query. A report has
+/// no query, so it cannot be compared with a patch's pattern that reads one.
+pub fn ignores_query(pattern: &str) -> bool {
+    const ENDINGS: [&str; 3] = [r"(?:\?\C*)?", r"(?:[/?]\C*)?", r"\C*"];
+
+    let mut rest = pattern.replace(r"\\", "").replace(r"\.", "");
+    let has_ending = ENDINGS.iter().any(|it| rest.ends_with(it));
+    for ending in ENDINGS {
+        rest = rest
+            .trim_end_matches(ending)
+            .replace(&format!("{ending}|"), "|");
+    }
+    has_ending && ![".", r"\C", r"\?"].iter().any(|it| rest.contains(it))
 }
 
 /// The rules that deny such a path to every client.

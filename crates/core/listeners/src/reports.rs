@@ -21,8 +21,11 @@ use std::{net::SocketAddr, time::Duration};
 
 /// A stream is first reported at this age, and then at this interval.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Envoy cuts a path to this length.
-pub(crate) const MAX_PATH_BYTES: usize = 4096;
+/// A report cuts a path to this length. By default, Envoy accepts none that is so long.
+const MAX_PATH_BYTES: usize = 64 << 10;
+/// The chains of release 0.5.0 cut a path and its query to this length.
+const FORMER_MAX_PATH_BYTES: usize = 4096;
+const MAX_METHOD_BYTES: usize = 64;
 
 // These are fields of `AccessLog`.
 const NAME: u32 = 1;
@@ -46,8 +49,24 @@ pub struct StreamReport {
     pub peer: SocketAddr,
     /// The socket's own address, which a firewall may have changed from the one that was dialled.
     pub local: SocketAddr,
+    /// The ends of the connection to the application. That may be a Unix socket.
+    upstream_peer: Option<String>,
+    upstream_local: Option<String>,
     #[serde(flatten)]
     pub call: Call,
+}
+
+impl StreamReport {
+    /// Whether Envoy has connected the stream to the application.
+    pub fn has_upstream(&self) -> bool {
+        self.upstream_local.is_some()
+    }
+
+    /// The application's address and Envoy's own, if they are connected by TCP.
+    pub fn upstream(&self) -> Option<[SocketAddr; 2]> {
+        let parse = |address: &Option<String>| address.as_ref()?.parse().ok();
+        Some([parse(&self.upstream_peer)?, parse(&self.upstream_local)?])
+    }
 }
 
 /// What permissions can ask about.
@@ -59,6 +78,31 @@ pub struct Call {
     pub sni: Option<String>,
     pub method: Option<String>,
     pub path: Option<String>,
+}
+
+impl Call {
+    /// It is false for a TCP connection, and until Envoy has all headers.
+    pub fn is_request(&self) -> bool {
+        self.method.is_some() || self.path.is_some()
+    }
+
+    /// It is `None` if the report may have cut it.
+    pub(crate) fn whole_method(&self) -> Option<&str> {
+        let method = self.method.as_deref();
+        method.filter(|it| it.len() < MAX_METHOD_BYTES)
+    }
+
+    /// The path without a query. It is `None` if the report may have cut it, or escaped a byte.
+    pub(crate) fn whole_path(&self) -> Option<&str> {
+        let reported = self.path.as_deref()?;
+        let may_be_cut = matches!(reported.len(), FORMER_MAX_PATH_BYTES | MAX_PATH_BYTES..);
+        let path = match reported.split_once('?') {
+            Some((path, _)) => path,
+            None if may_be_cut => return None,
+            None => reported,
+        };
+        path.is_ascii().then_some(path)
+    }
 }
 
 /// Where a filter has its access logs.
@@ -109,16 +153,19 @@ impl LogFields {
     }
 
     fn report_log(&self, chain: &str, file: &str) -> Vec<u8> {
-        let path = format!("%REQ(:PATH):{MAX_PATH_BYTES}%");
+        let path = format!("%PATH(NQ:PATH):{MAX_PATH_BYTES}%");
+        let method = format!("%REQ(:METHOD):{MAX_METHOD_BYTES}%");
         let mut entries = vec![
             ("chain", chain),
             ("peer", "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS%"),
             ("local", "%DOWNSTREAM_DIRECT_LOCAL_ADDRESS%"),
+            ("upstream_peer", "%UPSTREAM_REMOTE_ADDRESS%"),
+            ("upstream_local", "%UPSTREAM_LOCAL_ADDRESS%"),
             ("names", "%DOWNSTREAM_PEER_URI_SAN%"),
             ("sni", "%REQUESTED_SERVER_NAME%"),
         ];
         if self.is_http {
-            entries.extend([("method", "%REQ(:METHOD):64%"), ("path", &*path)]);
+            entries.extend([("method", &*method), ("path", &*path)]);
         }
 
         // A map with several entries would be encoded in a random order.

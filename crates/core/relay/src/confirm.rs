@@ -3,17 +3,21 @@
 //!
 //! The stage of the own Envoy counts each change of permissions, and keeps its ACK until that
 //! revision is confirmed. A newer change confirms the earlier ones too. If the disk or the old
-//! Envoy is too slow, the ACK becomes a NACK that says so.
+//! Envoy is too slow, the ACK becomes a NACK that says so. So it does during a [`StreamFault`].
 
 use crate::{
-    EnvoySession, FLUSH_TIMEOUT,
+    EnvoySession, FLUSH_TIMEOUT, ListenerStart, StreamFault,
     events::Effects,
     saving::{SaveNumber, SaveSchedule},
 };
+use ikada_listeners::REPORT_INTERVAL;
 use std::time::Duration;
 
 /// An Envoy that has lost its stream opens the next within 10 s.
 pub const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A fault that has not recurred for this long is over.
+const STREAM_FAULT_LIFETIME: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// How far the permissions are on their way to the disk, or to the old Envoy.
 #[derive(Clone, Copy, PartialEq)]
@@ -75,6 +79,8 @@ pub struct Confirmer {
     /// The last revision whose delivery has begun.
     begun: Option<u64>,
     unconfirmed: Option<UnconfirmedRevision>,
+    /// The last one, and when it occurred.
+    stream_fault: Option<(StreamFault, Duration)>,
 }
 
 pub fn give_permissions(own: &EnvoySession, old: &mut EnvoySession, effects: &mut Effects) {
@@ -83,6 +89,19 @@ pub fn give_permissions(own: &EnvoySession, old: &mut EnvoySession, effects: &mu
 }
 
 impl Confirmer {
+    pub fn note_stream_fault(&mut self, fault: StreamFault, now: Duration) {
+        self.stream_fault = Some((fault, now));
+    }
+
+    /// A NACK of the first listeners would fail a start or a reload.
+    fn stream_error(&self, own: &EnvoySession, now: Duration) -> Option<String> {
+        let (fault, at) = self.stream_fault?;
+        let applies = own.stage.start() == ListenerStart::Accepted;
+        (applies && now < at + STREAM_FAULT_LIFETIME).then(|| {
+            format!("Envoy has the permissions, but a denied client's streams may go on: {fault}")
+        })
+    }
+
     /// Sends the permissions to the disk and to the `old` Envoy, if they have changed.
     pub fn deliver(
         &mut self,
@@ -132,8 +151,15 @@ impl Confirmer {
         if self.next_deadline().is_some() {
             return false;
         }
+        let error = self.unconfirmed.as_ref().and_then(|it| it.error());
+        let error = error.or_else(|| self.stream_error(own, now));
+        // Only an answer that Envoy has already given can become a NACK.
+        if error.is_some() && !own.stage.is_answered() {
+            return false;
+        }
+
         if let Some(ended) = self.unconfirmed.take() {
-            own.confirm_permissions(ended.revision, ended.error().as_deref(), effects);
+            own.confirm_permissions(ended.revision, error.as_deref(), effects);
         }
         true
     }

@@ -1,7 +1,7 @@
 //! What the relay is told, and what it asks for.
 
 use crate::{
-    CatalogueError, SavedConfiguration,
+    CatalogueError, SavedConfiguration, StreamFault,
     wire::{Request, Response},
 };
 use bytes::Bytes;
@@ -51,6 +51,8 @@ pub enum RelayEvent {
     /// The own Envoy alone accepts connections. After a reload, the old one lingers from now on.
     TookOver,
     LingeringExited,
+    /// It must be repeated at each [`ikada_listeners::REPORT_INTERVAL`] while it lasts.
+    StreamsUnchecked(StreamFault),
     /// From now on the configuration is kept on disk.
     SavingStarted,
     SavingStopped,

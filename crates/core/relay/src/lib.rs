@@ -49,7 +49,7 @@ pub use saved::SavedConfiguration;
 pub use saving::FLUSH_TIMEOUT;
 pub use session::EnvoySession;
 pub use state::{CatalogueError, LoadProgress, RelayState, WARMING_TICK};
-pub use streams::StreamDecisions;
+pub use streams::{StreamDecisions, StreamFault, StreamVerdict};
 pub use takeover::{ActiveConfig, RELOAD_GATE};
 
 /// The target of the lines about a first use, which `ikada-dp` also writes.

@@ -1,40 +1,84 @@
 //! Decides which of the open streams that Envoy reports are denied by now.
 
-use crate::SidecarRelay;
-use ikada_listeners::{Call, Permissions};
+use crate::{ListenerStart, SidecarRelay};
+use ikada_listeners::{Call, Permissions, StreamReport};
 use std::collections::HashMap;
 
 const MAX_CACHED_DECISIONS: usize = 1024;
+/// The decision about a longer path is not cached.
+const MAX_CACHED_PATH_BYTES: usize = 1024;
+
+/// Why a denial may leave a stream open. No denial is confirmed while one of these recurs.
+#[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
+pub enum StreamFault {
+    #[error("Envoy's reports of open streams do not arrive")]
+    ReportsLost,
+    #[error("a report of an open stream cannot be read")]
+    UnreadableReport,
+    #[error("a removed inbound still drains, and has no permissions for its open streams")]
+    UnknownChain,
+    #[error("a denied connection cannot be closed")]
+    NotClosed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum StreamVerdict {
+    /// No denial concerns it, or one that does drains its chain.
+    Kept,
+    Denied,
+    /// It cannot be judged yet, and will be reported again.
+    Postponed,
+    Unchecked(StreamFault),
+}
 
 /// A cache of the relay's newest permissions, and of what they have decided.
 #[derive(Default)]
 pub struct StreamDecisions {
     revision: Option<u64>,
+    has_listeners: bool,
     permissions: HashMap<String, Permissions>,
     is_denied: HashMap<(String, Call), bool>,
 }
 
 impl StreamDecisions {
-    /// Whether a stream of this filter chain is to be closed. The permissions of the own Envoy also
-    /// apply to the streams of the old one.
-    pub fn denies(&mut self, relay: &SidecarRelay, chain: String, call: Call) -> bool {
+    /// Takes the permissions of the own Envoy, which also apply to the streams of the old one.
+    pub fn follow(&mut self, relay: &SidecarRelay) {
         let stage = relay.own().stage();
-        let revision = Some(stage.permissions_revision());
-        if self.revision != revision {
-            *self = StreamDecisions {
-                revision,
-                permissions: stage.permissions().collect(),
-                is_denied: HashMap::new(),
-            };
+        self.has_listeners = stage.start() == ListenerStart::Accepted;
+        let revision = stage.permissions_revision();
+        if self.revision.replace(revision) != Some(revision) {
+            self.permissions = stage.permissions().collect();
+            self.is_denied.clear();
         }
+    }
 
+    pub fn judge(&mut self, report: &StreamReport) -> StreamVerdict {
+        // During a TLS handshake, nothing has reached the application.
+        if report.call.names.is_none() && !report.has_upstream() {
+            return StreamVerdict::Postponed;
+        }
+        let Some(permissions) = self.permissions.get(&report.chain) else {
+            return match self.has_listeners {
+                true => StreamVerdict::Unchecked(StreamFault::UnknownChain),
+                false => StreamVerdict::Postponed,
+            };
+        };
+
+        let mut call = report.call.clone();
+        call.names.get_or_insert_default();
         if self.is_denied.len() >= MAX_CACHED_DECISIONS {
             self.is_denied.clear();
         }
-        let entry = self.is_denied.entry((chain, call));
-        *entry.or_insert_with_key(|(chain, call)| {
-            let permissions = self.permissions.get(chain);
-            call.names.is_some() && permissions.is_some_and(|it| it.deny(call))
-        })
+        let is_denied = if call.path.as_ref().map_or(0, String::len) > MAX_CACHED_PATH_BYTES {
+            permissions.deny(&call)
+        } else {
+            let entry = self.is_denied.entry((report.chain.clone(), call));
+            *entry.or_insert_with_key(|(_, call)| permissions.deny(call))
+        };
+
+        match is_denied {
+            true => StreamVerdict::Denied,
+            false => StreamVerdict::Kept,
+        }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! `ikada-dp` writes a list of [`Connection`]s, and sends [`protocol::CLOSE_SIGNAL`] to the process
 //! that has locked the file [`protocol::CLOSER_LOCK`]. Envoy then sees each of them reset.
+//!
+//! Envoy delivers what it has buffered even after a reset of the other side, and its TCP proxy does
+//! not notice the reset of a socket that it is not reading. So the lists name both sides.
 
 use crate::{
     protocol::{self, Connection},
@@ -12,11 +15,11 @@ use core::{
     sync::atomic::{AtomicBool, AtomicI32, Ordering::Relaxed},
 };
 
-/// No accepted connection has had a higher descriptor.
+/// No connection has had a higher descriptor.
 static HIGHEST_FD: AtomicI32 = AtomicI32::new(-1);
 
-pub fn note_accepted(connection: &Fd) {
-    HIGHEST_FD.fetch_max(connection.0, Relaxed);
+pub fn note_descriptor(fd: c_int) {
+    HIGHEST_FD.fetch_max(fd, Relaxed);
 }
 
 /// Only the first call does anything. The lock lasts as long as the process.
@@ -34,13 +37,17 @@ pub fn install() {
 /// It makes only system calls, so it may interrupt any thread.
 extern "C" fn on_signal(_: c_int) {
     let errno = Errno::last();
+    // This comes first, because a worker may close one side as soon as the other is reset.
+    if let Some(Ok(list)) = sys::variable(protocol::DISCARD_LIST).map(Fd::open) {
+        for_each_listed(&list, Fd::discard_on_close);
+    }
     if let Some(Ok(list)) = sys::variable(protocol::CLOSE_LIST).map(Fd::open) {
-        close_listed(&list);
+        for_each_listed(&list, Fd::reset);
     }
     errno.report();
 }
 
-pub fn close_listed(list: &Fd) {
+pub fn for_each_listed(list: &Fd, action: fn(&Fd)) {
     let count = list.record_count().unwrap_or(0) / 2;
     let read = |at: usize| Ok([list.read_after(2 * at)?, list.read_after(2 * at + 1)?]);
     let is_listed = |fd: c_int| {
@@ -54,7 +61,7 @@ pub fn close_listed(list: &Fd) {
         if let Ok(socket) = Fd::duplicate(fd)
             && is_listed(socket.0)
         {
-            socket.reset();
+            action(&socket);
         }
     }
 }

@@ -24,6 +24,7 @@ pub extern "C" fn epoll_ctl(
 ) -> c_int {
     // Envoy calls this before it asks for listeners, and a script that starts Envoy never does.
     closing::install();
+    closing::note_descriptor(fd);
 
     if operation == EPOLL_CTL_DEL
         && let Some(queue) = listeners::remove(fd)
@@ -80,9 +81,7 @@ pub unsafe extern "C" fn accept4(
         Some(queue) => next_connection(listener, || Fd::receive(queue).filter(has_peer), accept),
         None => accept(),
     };
-    connection
-        .inspect(closing::note_accepted)
-        .map_or_else(Errno::report, Fd::into_raw)
+    connection.map_or_else(Errno::report, Fd::into_raw)
 }
 
 /// `EAGAIN` ends the worker's turn. A listener is level-triggered, so the worker comes back for the

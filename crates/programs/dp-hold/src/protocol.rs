@@ -19,6 +19,9 @@ pub const TRIAL: &CStr = c"IKADA_HOLD_TRIAL";
 pub const CLOSER_LOCK: &CStr = c"IKADA_CLOSER_LOCK";
 /// The variable with the path of a file of sorted [`Connection`]s, which the library is to close.
 pub const CLOSE_LIST: &CStr = c"IKADA_CLOSE_LIST";
+/// The same for those that the library leaves open. When Envoy closes one, the kernel is to reset
+/// it, and to discard what is unsent.
+pub const DISCARD_LIST: &CStr = c"IKADA_DISCARD_LIST";
 /// This is `SIGWINCH`. A process without the library ignores it.
 pub const CLOSE_SIGNAL: c_int = 28;
 

@@ -27,6 +27,8 @@ const SEEK_END: c_int = 2;
 const SOL_IP: c_int = 0;
 const SOL_SOCKET: c_int = 1;
 const SOL_IPV6: c_int = 41;
+const SO_ERROR: c_int = 4;
+const SO_LINGER: c_int = 13;
 const SO_ACCEPTCONN: c_int = 30;
 const SO_ORIGINAL_DST: c_int = 80;
 const SCM_RIGHTS: c_int = 1;
@@ -58,6 +60,7 @@ unsafe extern "C" {
     fn getsockname(fd: c_int, address: *mut IpAddress, length: *mut u32) -> c_int;
     pub fn getpeername(fd: c_int, address: *mut c_void, length: *mut u32) -> c_int;
     fn getsockopt(fd: c_int, level: c_int, name: c_int, to: *mut c_void, size: *mut u32) -> c_int;
+    fn setsockopt(fd: c_int, level: c_int, name: c_int, from: *const c_void, size: u32) -> c_int;
     fn sendmsg(fd: c_int, message: *const Message, flags: c_int) -> isize;
     fn recvmsg(fd: c_int, message: *mut Message, flags: c_int) -> isize;
 }
@@ -221,11 +224,20 @@ impl Fd {
             path: [0; _],
         };
         // SAFETY: the address has this length.
-        let result = unsafe { connect(self.0, &unspecified, size_of::<UnixAddress>() as u32) };
-        // Not every kernel can disconnect a socket in that way.
-        if result != 0 {
-            shutdown(self.0, SHUT_RDWR);
-        }
+        unsafe { connect(self.0, &unspecified, size_of::<UnixAddress>() as u32) };
+
+        // While Envoy does not read, it notices only a hang-up without a pending error. This also
+        // ends the connection on a kernel that cannot disconnect a socket.
+        integer_option(self.0, SO_ERROR);
+        shutdown(self.0, SHUT_RDWR);
+    }
+
+    /// Makes the last `close` reset the connection, so that what is unsent never arrives.
+    pub fn discard_on_close(&self) {
+        let linger: [c_int; 2] = [1, 0];
+        let size = size_of_val(&linger) as u32;
+        // SAFETY: the buffer has this size, and the layout of `linger`.
+        unsafe { setsockopt(self.0, SOL_SOCKET, SO_LINGER, linger.as_ptr().cast(), size) };
     }
 
     pub fn record_count(&self) -> Result<usize, Errno> {
@@ -313,12 +325,17 @@ pub fn handle_signal(number: c_int, handler: extern "C" fn(c_int)) -> bool {
 }
 
 pub fn is_listening(fd: c_int) -> bool {
+    integer_option(fd, SO_ACCEPTCONN) != 0
+}
+
+/// It is 0 if the option cannot be read.
+fn integer_option(fd: c_int, name: c_int) -> c_int {
     let mut value: c_int = 0;
     let mut size = size_of::<c_int>() as u32;
     let buffer = (&raw mut value).cast();
     // SAFETY: the buffer has this size.
-    unsafe { getsockopt(fd, SOL_SOCKET, SO_ACCEPTCONN, buffer, &raw mut size) };
-    value != 0
+    unsafe { getsockopt(fd, SOL_SOCKET, name, buffer, &raw mut size) };
+    value
 }
 
 pub fn variable(name: &CStr) -> Option<&'static CStr> {

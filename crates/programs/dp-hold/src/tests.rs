@@ -48,12 +48,16 @@ fn only_the_listed_connection_is_reset() {
     let [mut denied, mut allowed] = [address; 2].map(|it| TcpStream::connect(it).unwrap());
     // SAFETY: there is no buffer for the peer.
     let accept = |()| Fd(unsafe { accept4(listener.as_raw_fd(), null_mut(), null_mut(), 0) });
-    let _accepted = [(); 2].map(accept);
+    let accepted = [(); 2].map(accept);
+    for connection in &accepted {
+        closing::note_descriptor(connection.0);
+    }
     let path = env::temp_dir().join(format!("ikada-close-{}", process::id()));
     let connection = [denied.local_addr().unwrap(), address].map(encode);
     fs::write(&path, connection.as_flattened()).unwrap();
 
-    closing::close_listed(&Fd(fs::File::open(&path).unwrap().into_raw_fd()));
+    let list = Fd(fs::File::open(&path).unwrap().into_raw_fd());
+    closing::for_each_listed(&list, Fd::reset);
 
     let error = denied.read(&mut [0]).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);

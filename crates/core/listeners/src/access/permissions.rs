@@ -4,11 +4,7 @@ use super::{
     fact::{Comparison, Fact, Subject},
     formula::{Formula, Node, Term},
 };
-use crate::{
-    fields::decode_known,
-    paths,
-    reports::{Call, MAX_PATH_BYTES},
-};
+use crate::{fields::decode_known, paths, reports::Call};
 use envoy_types::pb::{
     envoy::{
         config::rbac::v3::principal::Authenticated,
@@ -66,33 +62,29 @@ impl Permissions {
         nodes.all(|(node, condition)| matches!(node, Node::All(_)) || condition.is_some())
     }
 
-    /// It is true if Envoy would deny the call, whatever is unknown about it. A chain that is older
-    /// than the first rule about paths reports them as they came, so it is also true if the
-    /// decision depends on a path that is not normal.
+    /// It is true if Envoy would deny the call, or may deny a request whose report lacks what
+    /// decides. That includes a path that is not normal, which a chain that is older than the first
+    /// rule about paths reports as it came.
+    ///
+    /// A change of permissions that are not understood drains, so they end only what they surely
+    /// deny.
     pub fn deny(&self, call: &Call) -> bool {
-        let reads_path = |condition: &Condition| matches!(condition, Condition::Path(_));
-        if call.path.as_deref().is_some_and(paths::is_not_normal)
-            && self.conditions.iter().flatten().any(reads_path)
-            && self.are_understood()
-        {
-            let without_path = Call {
-                path: None,
-                ..call.clone()
-            };
-            return self.allow(&without_path) != Some(true);
+        let path = call.whole_path();
+        if call.is_request() && self.are_understood() {
+            return self.allow(call, path.filter(|it| !paths::is_not_normal(it))) != Some(true);
         }
-        self.allow(call) == Some(false)
+        self.allow(call, path) == Some(false)
     }
 
     /// It is `None` if the answer depends on something unknown.
-    fn allow(&self, call: &Call) -> Option<bool> {
+    fn allow(&self, call: &Call, path: Option<&str>) -> Option<bool> {
         let mut values: Vec<Option<bool>> = Vec::with_capacity(self.conditions.len());
         let value_of = |values: &[Option<bool>], term: &Term| {
             values[term.node].map(|value| value == term.holds)
         };
         for (node, condition) in self.formula.nodes().iter().zip(&self.conditions) {
             values.push(match node {
-                Node::Fact(_) => condition.as_ref().and_then(|it| it.holds(call)),
+                Node::Fact(_) => condition.as_ref().and_then(|it| it.holds(call, path)),
                 Node::All(terms) => {
                     let any_is = |value| terms.iter().any(|it| value_of(&values, it) == value);
                     if any_is(Some(false)) {
@@ -151,7 +143,9 @@ impl Condition {
         let header: HttpRequestHeaderMatchInput = decode_known(&input.value)?;
         match &*header.header_name {
             ":method" => compile(&pattern.regex).map(Condition::Method),
-            ":path" => compile(&pattern.regex).map(Condition::Path),
+            ":path" if paths::ignores_query(&pattern.regex) => {
+                compile(&pattern.regex).map(Condition::Path)
+            }
             _ => None,
         }
     }
@@ -163,13 +157,13 @@ impl Condition {
         )
     }
 
-    fn holds(&self, call: &Call) -> Option<bool> {
+    fn holds(&self, call: &Call, path: Option<&str>) -> Option<bool> {
         Some(match self {
             Condition::Text(subject, comparison, text) => {
                 let value = match subject {
                     Subject::CertificateNames => call.names.as_deref()?,
                     Subject::ServerName => call.sni.as_deref().unwrap_or_default(),
-                    Subject::Method { .. } => call.method.as_deref()?,
+                    Subject::Method { .. } => call.whole_method()?,
                 };
                 match comparison {
                     Comparison::Exact => value == text,
@@ -183,12 +177,8 @@ impl Condition {
                 let mut names = call.names.as_ref()?.split(',');
                 names.any(|name| name.starts_with(start))
             }
-            Condition::Method(regex) => regex.is_match(call.method.as_ref()?),
-            Condition::Path(regex) => {
-                // A report cuts a long path, and escapes bytes that are not UTF-8.
-                let is_exact = |path: &&String| path.is_ascii() && path.len() < MAX_PATH_BYTES;
-                regex.is_match(call.path.as_ref().filter(is_exact)?)
-            }
+            Condition::Method(regex) => regex.is_match(call.whole_method()?),
+            Condition::Path(regex) => regex.is_match(path?),
         })
     }
 }

@@ -16,12 +16,14 @@ impl Layout {
         Listener::parse(&self.source).is_some_and(|it| it.role() == Some(Role::Inbound))
     }
 
-    /// The permissions of each chain, by the key that its reports have.
+    /// The permissions of each chain, by the key that its reports have. Of several with one key,
+    /// the last counts.
     pub fn permissions(&self) -> Vec<(String, Permissions)> {
         let listener = Listener::parse(&self.source).unwrap_or_default();
-        let chains = self.inbound_chains(&self.source).into_values();
+        let mut chains = Vec::from_iter(self.inbound_chains(&self.source).into_values());
+        chains.sort_by_key(Chain::has_permissions);
         chains
-            .filter(Chain::has_permissions)
+            .iter()
             .map(|chain| (chain.report_key(listener.name()), chain.permissions()))
             .collect()
     }

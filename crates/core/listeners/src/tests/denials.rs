@@ -93,12 +93,11 @@ fn the_permissions_deny_only_the_client_that_they_lack() {
     assert!(!permissions.deny(&Call::default()));
 }
 
-#[test]
-fn a_path_is_denied_only_if_the_report_has_all_of_it() {
+fn denying_path(regex: &str) -> Bytes {
     let input = "type.googleapis.com/envoy.type.matcher.v3.HttpRequestHeaderMatchInput";
     let predicate = json!({"singlePredicate": {
         "input": {"name": "i", "typedConfig": {"@type": input, "headerName": ":path"}},
-        "valueMatch": {"safeRegex": {"regex": r"/admin(?:[/?]\C*)?"}},
+        "valueMatch": {"safeRegex": {"regex": regex}},
     }});
     let action = |action| {
         let named = "type.googleapis.com/envoy.config.rbac.v3.Action";
@@ -107,7 +106,22 @@ fn a_path_is_denied_only_if_the_report_has_all_of_it() {
     let rule = json!({"predicate": predicate, "onMatch": action("DENY")});
     let matcher = json!({"matcherList": {"matchers": [rule]}, "onNoMatch": action("ALLOW")});
     let rbac = filter("http.rbac.v3.RBAC", json!({"matcher": matcher}));
-    let proxy = sidecar(&with_tls(&[manager(&[rbac], json!({}))]));
+    with_tls(&[manager(&[rbac], json!({}))])
+}
+
+#[test]
+fn a_pattern_that_reads_the_query_drains() {
+    let reason = |regex| sidecar(&web([1], json!({}))).update(&denying_path(regex));
+
+    assert_eq!(reason(r"/a\.b(?:\?\C*)?|[^?]*(?://|/\.\.?;)\C*"), None);
+    for regex in [r"/a\?debug\C*", r".*debug\C*", "/a"] {
+        assert_eq!(reason(regex), Some(DrainReason::Denial), "{regex}");
+    }
+}
+
+#[test]
+fn a_long_url_is_denied_if_its_path_may_be() {
+    let proxy = sidecar(&denying_path(r"/admin(?:[/?]\C*)?"));
     let (_, permissions) = proxy.layout.permissions().remove(0);
     let denies = |path: &str| {
         permissions.deny(&Call {
@@ -120,7 +134,20 @@ fn a_path_is_denied_only_if_the_report_has_all_of_it() {
     assert!(!denies("/administration"));
     assert!(denies("/x/../admin") && denies("/%61dmin"));
     assert!(!denies("/a.b/..c/%20?back=/../%61"));
-    assert!(!denies(&format!("/admin/{}", "x".repeat(4089))));
+    assert!(denies(&format!("{:x<5000}", "/admin/")));
+    assert!(!denies(&format!("{:x<5000}", "/public/")));
+    // The chains of release 0.5.0 report the query too, and cut both.
+    assert!(denies(&format!("{:x<4096}", "/admin?token=")));
+    assert!(!denies(&format!("{:x<4096}", "/public?token=")));
+
+    let (_, by_name) = sidecar(&web([1], json!({}))).layout.permissions().remove(0);
+    for unknown in ["/".repeat(4096), "/".repeat(64 << 10), "/\u{ff}".to_owned()] {
+        assert!(denies(&unknown));
+        assert!(!by_name.deny(&Call {
+            path: Some(unknown),
+            ..call_of(1)
+        }));
+    }
 }
 
 #[test]

@@ -103,6 +103,11 @@ impl ListenerStage {
         inbounds.collect()
     }
 
+    /// Whether Envoy is connected, and has answered the last listeners.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.stream.is_answered()
+    }
+
     /// From now on, the ACK of new permissions waits for [`ListenerStage::on_confirmed`].
     pub(crate) fn require_confirmations(&mut self) {
         self.confirmations.confirmed = Some(self.confirmations.revision);

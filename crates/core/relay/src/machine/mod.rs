@@ -169,6 +169,11 @@ impl SidecarRelay {
             }
             RelayEvent::TookOver => self.on_took_over(effects),
             RelayEvent::LingeringExited => self.on_lingering_exited(effects),
+            RelayEvent::StreamsUnchecked(fault) => {
+                if let Some(confirmer) = &mut self.confirmer {
+                    confirmer.note_stream_fault(fault, effects.now.elapsed);
+                }
+            }
             RelayEvent::SavingStarted => self.saves.start(effects.now.elapsed),
             RelayEvent::SavingStopped => self.saves.stop(),
             RelayEvent::FlushRequested => self.flush = self.saves.request(),

@@ -197,6 +197,43 @@ impl TestProxy {
 }
 
 #[test]
+fn no_denial_is_acked_while_streams_are_unchecked() {
+    let mut proxy = TestProxy::start(0, None);
+
+    proxy.handle(RelayEvent::StreamsUnchecked(StreamFault::ReportsLost));
+    proxy.allow_only("second");
+    assert!(proxy.take_nack().contains("do not arrive"));
+
+    proxy.pass(Duration::from_secs(10));
+    proxy.allow_only("third");
+    assert_eq!(proxy.take_answers(), [("third".to_owned(), None)]);
+}
+
+#[test]
+fn a_stream_without_a_known_chain_or_names_does_not_count_as_allowed() {
+    let mut proxy = TestProxy::start(0, None);
+    proxy.allow_only("spiffe://m/a");
+    let (chain, _) = proxy.relay.own().stage().permissions().next().unwrap();
+    let mut decisions = StreamDecisions::default();
+    decisions.follow(&proxy.relay);
+    let mut judge = |chain: &str, names: Option<&str>, upstream: Option<&str>| {
+        let report = json!({
+            "chain": chain, "peer": "10.0.0.1:1", "local": "10.0.0.2:2",
+            "names": names, "upstream_local": upstream,
+        });
+        decisions.judge(&serde_json::from_value(report).unwrap())
+    };
+    let allowed = Some("spiffe://m/a");
+    let upstream = Some("127.0.0.1:3");
+
+    assert_eq!(judge(&chain, allowed, upstream), StreamVerdict::Kept);
+    assert_eq!(judge(&chain, None, upstream), StreamVerdict::Denied);
+    assert_eq!(judge(&chain, None, None), StreamVerdict::Postponed);
+    let unchecked = StreamVerdict::Unchecked(StreamFault::UnknownChain);
+    assert_eq!(judge("removed", allowed, upstream), unchecked);
+}
+
+#[test]
 fn a_denial_is_acked_when_the_disk_has_it() {
     let mut proxy = TestProxy::saving();
 

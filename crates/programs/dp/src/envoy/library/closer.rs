@@ -1,6 +1,6 @@
 //! Has the library in one Envoy close single connections.
 
-use super::Library;
+use super::{Library, LibrarySettings};
 use crate::host::descriptors;
 use ikada_dp_hold::protocol::{self, Connection};
 use nix::{
@@ -31,6 +31,14 @@ pub struct Closer {
     /// The library in Envoy locks it. It stays open, because a cleaner of temporary files may
     /// delete it.
     lock: Arc<File>,
+}
+
+/// What the library is to do with Envoy's sockets.
+#[derive(Default)]
+pub struct CloseOrder {
+    pub reset: BTreeSet<Connection>,
+    /// These lose what is unsent when Envoy closes them.
+    pub discarded: BTreeSet<Connection>,
 }
 
 fn path(work_dir: &Path, epoch: u32, extension: &str) -> PathBuf {
@@ -77,7 +85,7 @@ impl Closer {
     }
 
     /// Returns the library that closes connections too. Without a `library` it does nothing else.
-    pub fn add_to(&self, library: Option<Library>) -> Option<Library> {
+    pub fn add_to(&self, library: Option<Library>, settings: &LibrarySettings) -> Option<Library> {
         if ikada_dp_hold::LIBRARY.is_empty() {
             return library;
         }
@@ -89,9 +97,14 @@ impl Closer {
                 "cannot close single connections"
             )
         };
-        let mut library = library.or_else(|| Library::unconfigured().inspect_err(warn).ok())?;
+        let mut library = library.or_else(|| {
+            Library::unconfigured(settings, &self.work_dir)
+                .inspect_err(warn)
+                .ok()
+        })?;
         library.set(protocol::CLOSER_LOCK, self.path("lock"));
         library.set(protocol::CLOSE_LIST, self.path("close"));
+        library.set(protocol::DISCARD_LIST, self.path("discard"));
         Some(library)
     }
 
@@ -110,15 +123,17 @@ impl Closer {
     }
 
     /// An Envoy that has exited has no connections.
-    pub fn close(&self, connections: &BTreeSet<Connection>) -> io::Result<()> {
+    pub fn close(&self, order: &CloseOrder) -> io::Result<()> {
         let Some(envoy) = self.envoy() else {
             return Ok(());
         };
 
-        let bytes = Vec::from_iter(connections.iter().flatten().flatten().copied());
-        let mut list = tempfile::NamedTempFile::new_in(&self.work_dir)?;
-        list.write_all(&bytes)?;
-        list.persist(self.path("close"))?;
+        for (extension, connections) in [("discard", &order.discarded), ("close", &order.reset)] {
+            let bytes = Vec::from_iter(connections.iter().flatten().flatten().copied());
+            let mut list = tempfile::NamedTempFile::new_in(&self.work_dir)?;
+            list.write_all(&bytes)?;
+            list.persist(self.path(extension))?;
+        }
 
         Ok(kill(envoy, Signal::try_from(protocol::CLOSE_SIGNAL)?)?)
     }

@@ -1,9 +1,11 @@
 //! Ends the open connections of a denied client. `ikada-relay` takes the permissions to Envoy, and
 //! decides when the control plane gets their ACK.
 //!
-//! - `reports` reads which streams are open, and has the library close those that are denied.
+//! - `fifo` reads which streams are open.
+//! - `reports` has the library close those that are denied, and tells the relay of what it cannot.
 //! - `sink` takes the TCP connections that Envoy keeps from the application.
 
+mod fifo;
 mod reports;
 mod sink;
 
