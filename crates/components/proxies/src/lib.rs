@@ -232,6 +232,7 @@ impl Proxies {
     pub fn begin_stop(&self) {
         self.stopping
             .store(true, std::sync::atomic::Ordering::Relaxed);
+        self.connect.arrivals.send_line_away();
         for proxy in self.all() {
             proxy.handle.end(stopping());
         }

@@ -253,13 +253,20 @@ impl<A: Clone + PartialEq + Display> Addresses<A> {
     fn begin_attempt(&mut self) -> Option<A> {
         self.postponed.retain(|(_, due)| Instant::now() < *due);
         let may_repeat = self.running.len() < MAX_ATTEMPTS;
+        // A single address may be a load balancer.
+        let nodes_per_address = if self.all.len() == 1 {
+            BALANCER_DIALS
+        } else {
+            1
+        };
 
         while let Some(address) = self.round.pop_front() {
             let own = self.running.iter().filter(|(other, _)| *other == address);
             let is_due = own.zip(1_u32..).all(|((_, start), count)| {
                 may_repeat && start.elapsed() >= SAME_ADDRESS_DELAY * count
             });
-            if is_due && self.postponed.iter().all(|(other, _)| *other != address) {
+            let postponements = self.postponed.iter().filter(|(other, _)| *other == address);
+            if is_due && postponements.count() < nodes_per_address {
                 self.running.push((address.clone(), Instant::now()));
                 return Some(address);
             }

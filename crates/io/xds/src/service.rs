@@ -75,7 +75,7 @@ impl<S: Source> Ads<S> {
         B::Error: Into<tonic::codegen::StdError>,
     {
         let id = self.0.streams.fetch_add(1, Ordering::Relaxed) + 1;
-        let (parts, requests) = request.into_parts();
+        let (mut parts, requests) = request.into_parts();
         let peer = parts.extensions.get::<PeerAddr>().map(|p| p.0);
         let incoming = Incoming {
             id,
@@ -83,6 +83,7 @@ impl<S: Source> Ads<S> {
             credential: credential(&parts.headers),
             peer,
             revision: parts.extensions.get::<PeerRevision>().map(|r| r.0),
+            permit: parts.extensions.remove::<crate::StreamPermit>(),
         };
         self.0.options.counts(P::VARIANT).started();
         let (responses, body) = pipe();

@@ -39,12 +39,12 @@ pub struct StreamOpen {
     /// Ends the stream from outside, e.g. when a newer stream of the same proxy took over. Keep a
     /// clone.
     pub handle: StreamHandle,
-    /// The result of [`Source::wait_for_turn`].
+    /// What has admitted the stream, if its request had that extension.
     pub permit: Option<StreamPermit>,
 }
 
-/// Lets a stream proceed. The source drops it when it has room for the next one.
-pub type StreamPermit = Box<dyn std::any::Any + Send + Sync>;
+/// Request extension that the source drops when it has room for the next stream.
+pub type StreamPermit = Arc<dyn std::any::Any + Send + Sync>;
 
 /// Ends a stream from outside. Clones end the same stream; the first status given is the one the
 /// client sees.
@@ -95,16 +95,6 @@ pub trait Source: Send + Sync + 'static {
     async fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
         let _ = credential;
         Ok(())
-    }
-
-    /// Waits until the source has room for a stream whose credential is valid. No request is read
-    /// meanwhile. It is cancelled when the client disconnects.
-    ///
-    /// # Errors
-    /// The stream ends with this status.
-    async fn wait_for_turn(&self, peer: Option<SocketAddr>) -> Result<StreamPermit, Status> {
-        let _ = peer;
-        Ok(Box::new(()))
     }
 
     /// First request of a stream: authenticate the proxy, register it. `Err` ends the stream with

@@ -102,6 +102,7 @@ pub(crate) struct Incoming<B> {
     pub credential: Result<Option<String>, Status>,
     pub peer: Option<SocketAddr>,
     pub revision: Option<u64>,
+    pub permit: Option<crate::StreamPermit>,
 }
 
 /// The task of a stream.
@@ -170,14 +171,11 @@ where
             credential,
             peer,
             revision,
+            permit,
         } = incoming;
         let checked = match &credential {
             Ok(credential) => source.check_credential(credential.as_deref()).await,
             Err(status) => Err(status.clone()),
-        };
-        let permit = match checked {
-            Ok(()) => Some(source.wait_for_turn(peer).await.map_err(Some)?),
-            Err(_) => None,
         };
         let first = match timeout(
             options.first_request_timeout,
@@ -708,6 +706,7 @@ mod tests {
             credential: Ok(None),
             peer: None,
             revision: None,
+            permit: None,
         };
         let (responses, mut body) = pipe();
         let options = Arc::new(Options {
@@ -754,6 +753,7 @@ mod tests {
             credential: Ok(None),
             peer: None,
             revision: None,
+            permit: None,
         };
         let task = run::<Delta, Nowhere, _>(Arc::new(Nowhere), Arc::default(), incoming, pipe().0);
         let size = std::mem::size_of_val(&task);

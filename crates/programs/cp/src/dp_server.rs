@@ -115,7 +115,7 @@ impl DpServer {
                 Some(hds) if request.uri().path().starts_with(health::PATH) => {
                     self.health_discovery(hds.clone(), request).await
                 }
-                _ => infallible(self.ads.clone().oneshot(request).await),
+                _ => self.aggregated_discovery(request).await,
             };
         }
         match request.uri().path() {
@@ -186,20 +186,38 @@ impl DpServer {
         }
     }
 
+    async fn check_credential(&self, headers: &HeaderMap) -> Result<(), tonic::Status> {
+        let token = headers.get(header::AUTHORIZATION);
+        let token = token.and_then(|token| token.to_str().ok());
+        self.proxies.check_credential(token).await
+    }
+
+    /// A stream with an invalid credential takes no place in the line. ADS says what is wrong.
+    async fn aggregated_discovery(&self, mut request: Request<Incoming>) -> Reply {
+        if request.uri().path().starts_with(ikada_xds::PATH)
+            && self.check_credential(request.headers()).await.is_ok()
+        {
+            let peer = request.extensions().get::<Peer>().map(|peer| peer.address);
+            match self.proxies.wait_for_turn(peer).await {
+                Ok(permit) => request.extensions_mut().insert(permit),
+                Err(status) => {
+                    let http_status = StatusCode::OK;
+                    return rejected(Rejection {
+                        status,
+                        http_status,
+                    });
+                }
+            };
+        }
+        infallible(self.ads.clone().oneshot(request).await)
+    }
+
     async fn health_discovery(
         &self,
         service: HealthDiscoveryServiceServer<Hds>,
         request: Request<Incoming>,
     ) -> Reply {
-        let credential = self
-            .proxies
-            .check_credential(
-                request
-                    .headers()
-                    .get(header::AUTHORIZATION)
-                    .and_then(|token| token.to_str().ok()),
-            )
-            .await;
+        let credential = self.check_credential(request.headers()).await;
         match Intake::new(self.load.clone(), health::MAX_REQUEST).accept(request) {
             Ok(request) => infallible(
                 service

@@ -1,27 +1,28 @@
 //! The one place that admits proxies, so that a node finishes work before it accepts more.
 //!
 //! A stream waits here after its credential is checked, and before its first request is read. It
-//! stays open meanwhile, so no client has a reason to dial again. It then holds a permit until its
-//! first configuration is generated.
+//! stays open without a response, so its client neither dials again nor counts itself as connected.
+//! It then holds a permit until its first configuration is generated.
 //!
 //! The number of permits follows one measurement: how long other work has to wait, in the queues of
 //! both runtimes and behind a round of first generations. It halves when that exceeds
-//! [`MAX_DELAY`], and otherwise grows with each permit that is returned. It is never zero.
+//! [`MAX_DELAY`], and otherwise grows with each permit that is returned in time. It is never zero.
 
 mod line;
 #[cfg(test)]
 mod tests;
 
-use crate::{Proxies, configure::CORES};
+use crate::{Proxies, configure::CORES, stopping};
 use ikada_api_types::cluster_status::{NodeOverload, OverloadLimit};
 use ikada_net::connection_limiter::origin;
+use ikada_xds::StreamPermit;
 use line::WaitingLine;
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
     net::{Ipv4Addr, SocketAddr},
     num::NonZeroUsize,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 use tokio::{
@@ -86,13 +87,11 @@ pub(crate) struct Arrival {
 impl Drop for Arrival {
     fn drop(&mut self) {
         let state = &mut *self.arrivals.state.lock();
-        if state.line.remove(self.number) {
+        if state.line.remove(self.number) || state.permits.remove(&self.number).is_none() {
             return;
         }
 
-        if state.permits.remove(&self.number).is_some() {
-            state.finished_at = Some(Instant::now());
-        }
+        state.finished_at = Some(Instant::now());
         if state.line.len() > 0 && !state.is_rate_limited && !is_within(state.delayed_at, MAX_DELAY)
         {
             state.extra_permits = (state.extra_permits + 1).min(MAX_PERMITS);
@@ -163,6 +162,14 @@ impl Arrivals {
         self.limits.get()?.per_second
     }
 
+    fn is_memory_short(&self) -> bool {
+        self.limits.get().is_some_and(|it| (it.is_memory_short)())
+    }
+
+    pub(crate) fn send_line_away(&self) {
+        self.state.lock().line.clear();
+    }
+
     /// Lines a stream up. The receiver fails if the stream is sent away.
     pub(crate) fn enter(self: &Arc<Self>, client: SocketAddr) -> (Arrival, oneshot::Receiver<()>) {
         let mut state = self.state.lock();
@@ -197,7 +204,7 @@ impl Arrivals {
     /// Whether a node with this many proxies has no memory for another. It can always replace one
     /// that has left, and it takes one round of permits even if its store alone fills the memory.
     fn is_full(&self, connected: usize) -> bool {
-        let is_short = self.limits.get().is_some_and(|it| (it.is_memory_short)());
+        let is_short = self.is_memory_short();
         let state = &mut *self.state.lock();
         if !is_short {
             state.fitting = connected + 1;
@@ -206,12 +213,14 @@ impl Arrivals {
     }
 
     /// Ends old permits and gives new ones. Returns false once there is nothing left to watch.
-    fn advance(&self, is_full: bool) -> bool {
+    fn advance(&self) -> bool {
+        // A waiting stream takes memory too, with its unread requests.
+        if self.is_memory_short() {
+            self.send_line_away();
+        }
+
         let now = Instant::now();
         let state = &mut *self.state.lock();
-        if is_full {
-            state.line.clear();
-        }
         state.permits.retain(|_, given| now < *given + PERMIT_LIFE);
         state.sent_away.retain(|_, (due, _)| now < *due);
         state.give_permits(self.per_second());
@@ -240,7 +249,7 @@ impl Proxies {
                 main.spawn(async {}).await.ok();
                 arrivals.note_delay(due.elapsed());
 
-                if !arrivals.advance(arrivals.is_full(self.count())) {
+                if !arrivals.advance() {
                     break;
                 }
             }
@@ -248,14 +257,20 @@ impl Proxies {
     }
 
     /// Waits until the node has room for the stream of an authenticated proxy.
-    pub(crate) async fn wait_for_turn(&self, peer: Option<SocketAddr>) -> Result<Arrival, Status> {
+    ///
+    /// # Errors
+    /// The node is short of memory, or stops.
+    pub async fn wait_for_turn(&self, peer: Option<SocketAddr>) -> Result<StreamPermit, Status> {
         let arrivals = &self.connect.arrivals;
         let client = peer.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
-        if !arrivals.is_full(self.count()) {
+        if !self.stopping.load(Relaxed) && !self.is_full() {
             let (arrival, turn) = arrivals.enter(client);
             if turn.await.is_ok() {
-                return Ok(arrival);
+                return Ok(Arc::new(arrival));
             }
+        }
+        if self.stopping.load(Relaxed) {
+            return Err(stopping());
         }
 
         // It returns by its own backoff, and from another port, so only its address is counted.
@@ -271,10 +286,15 @@ impl Proxies {
         ))
     }
 
+    /// Whether the node has no memory for another proxy.
+    pub fn is_full(&self) -> bool {
+        self.connect.arrivals.is_full(self.count())
+    }
+
     /// When a sidecar that is choosing a node should return, unless it may open its stream now.
     pub fn postpone_arrival(&self, client: SocketAddr) -> Option<Duration> {
         let arrivals = &self.connect.arrivals;
-        let is_full = arrivals.is_full(self.count());
+        let is_full = self.is_full();
         let state = &mut *arrivals.state.lock();
         let shortage = if is_full {
             OverloadLimit::Memory
@@ -302,9 +322,9 @@ impl Proxies {
         })
     }
 
-    /// Whether any proxy waits for this node, however briefly.
+    /// Whether any proxy waits for this node, for longer than a short burst takes.
     pub fn has_waiting_proxies(&self) -> bool {
         let state = self.connect.arrivals.state.lock();
-        state.line.len() > 0 || !state.sent_away.is_empty()
+        state.line.longest_wait() > PERMIT_LIFE || !state.sent_away.is_empty()
     }
 }

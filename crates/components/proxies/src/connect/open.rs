@@ -24,11 +24,10 @@ use ikada_model::{
     now,
 };
 use ikada_world::{Command, Op, ProposeError, Put, Reason, World};
-use ikada_xds::{Source, StreamOpen, StreamPermit};
+use ikada_xds::{Source, StreamOpen};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::{
-    net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -69,10 +68,6 @@ impl Source for ProxySource {
 
     async fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
         self.0.check_credential(credential).await
-    }
-
-    async fn wait_for_turn(&self, peer: Option<SocketAddr>) -> Result<StreamPermit, Status> {
-        Ok(Box::new(self.0.wait_for_turn(peer).await?))
     }
 
     async fn open(&self, open: StreamOpen) -> Result<ProxySession, Status> {

@@ -101,7 +101,7 @@ async fn a_change_reaches_a_connected_proxy_while_others_wait_and_all_get_their_
         let may_send = may_send.clone();
         async move {
             let source = ProxySource(b.proxies.clone());
-            let permit = source.wait_for_turn(None).await.unwrap();
+            let permit = b.proxies.wait_for_turn(None).await.unwrap();
             may_send.cancelled().await;
 
             let name = format!("web-{n}");
@@ -112,7 +112,8 @@ async fn a_change_reaches_a_connected_proxy_while_others_wait_and_all_get_their_
         }
     };
     let streams = Vec::from_iter((0..MANY).map(|n| tokio::spawn(arrive(n))));
-    eventually("a line", LIMIT, || b.proxies.has_waiting_proxies()).await;
+    let arrivals = &b.proxies.connect.arrivals;
+    eventually("a line", LIMIT, || arrivals.is_crowded()).await;
 
     let spec = json!({"rules": [{"default": {"idleTimeout": "7s"}}]});
     let policy = super::batches::put(Kind::MeshTimeout, "inbound", &[], &spec);
@@ -132,7 +133,7 @@ async fn a_change_reaches_a_connected_proxy_while_others_wait_and_all_get_their_
         sessions.iter().all(|s| s.snapshots().borrow().is_some())
     })
     .await;
-    assert!(!b.proxies.has_waiting_proxies());
+    assert!(!arrivals.is_crowded());
     stop.cancel();
     reconcile.await.unwrap();
 }

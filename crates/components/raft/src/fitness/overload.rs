@@ -1,7 +1,7 @@
 //! Tells the other members whether proxies wait at this node, in the responses to their pings.
 //!
 //! Pings use an open connection, so this arrives even while a member is too busy for a new one.
-//! Raft does not act on it, and it is no part of the verdict: a busy node is fit.
+//! Raft does not act on it. It only delays the verdict that a node is stale.
 
 use crate::{peer::proto, store::RaftStore};
 use ikada_api_types::cluster_status::{NodeOverload, OverloadLimit};
@@ -9,7 +9,7 @@ use ikada_api_types::cluster_status::{NodeOverload, OverloadLimit};
 /// The proxies that a node has not admitted yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WaitingProxies {
-    /// At least one waits, however briefly.
+    /// At least one has waited for a second.
     pub has_any: bool,
     /// Set once they wait for long.
     pub overload: Option<NodeOverload>,

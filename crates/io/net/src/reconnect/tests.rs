@@ -106,8 +106,10 @@ async fn each_of_three_slow_nodes_gets_one_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_without_room_is_left_alone_for_as_long_as_it_asks_within_a_limit() {
-    let one_free = Network::new(&[Node::Full(30), Node::Full(30), Node::Fit(0)], 3);
-    assert!(one_free.search_for(1).await.is_some());
+    for addresses in [1, 3] {
+        let one_free = Network::new(&[Node::Full(30), Node::Full(30), Node::Fit(0)], addresses);
+        assert!(one_free.search_for(3).await.is_some());
+    }
 
     for (asked, dials) in [(30, 9), (u32::MAX, 6)] {
         let network = Network::new(&[Node::Full(asked); 3], 3);

@@ -322,7 +322,7 @@ impl Relay for Rebalancer {
         if question == STALE_QUESTION {
             return self.store.fitness().stale.map(|_| STALE_QUESTION.to_vec());
         }
-        if question != QUESTION || !self.is_ready() {
+        if question != QUESTION || !self.is_ready() || self.proxies.is_full() {
             return None;
         }
         serde_json::to_vec(&Share {

@@ -62,7 +62,7 @@ async fn a_client_with_many_silent_streams_locks_nobody_out() {
     assert_eq!(finish_round(&mut other), 0);
 
     advance(PERMIT_LIFE).await;
-    arrivals.advance(false);
+    arrivals.advance();
 
     assert_eq!(finish_round(&mut other), 1);
     let line = &arrivals.state.lock().line;
@@ -77,7 +77,7 @@ async fn streams_that_leave_the_line_leave_nothing_behind() {
 
     drop(streams);
 
-    assert!(!arrivals.is_crowded() && !arrivals.advance(false));
+    assert!(!arrivals.is_crowded() && !arrivals.advance());
     assert_eq!(arrivals.state.lock().line.wake_next(), None);
 }
 
@@ -89,7 +89,7 @@ async fn the_setting_caps_the_rate_and_is_named() {
     let mut admitted = 0;
     for _ in 0..100 {
         advance(MAX_DELAY).await;
-        arrivals.advance(false);
+        arrivals.advance();
         admitted += finish_round(&mut streams);
     }
 
@@ -124,7 +124,7 @@ async fn a_node_that_is_short_of_memory_only_replaces_proxies() {
     assert!(arrivals.is_full(1000) && !arrivals.is_full(999));
 
     let mut streams = enter_all(&arrivals, 1, MAX_PERMITS + 1);
-    arrivals.advance(true);
+    arrivals.advance();
     let (_, last) = streams.last_mut().unwrap();
     assert_eq!(last.try_recv(), Err(TryRecvError::Closed));
 }
