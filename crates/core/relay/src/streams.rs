@@ -15,8 +15,6 @@ pub enum StreamFault {
     ReportsLost,
     #[error("a report of an open stream cannot be read")]
     UnreadableReport,
-    #[error("a removed inbound still drains, and has no permissions for its open streams")]
-    UnknownChain,
     #[error("a denied connection cannot be closed")]
     NotClosed,
 }
@@ -28,7 +26,9 @@ pub enum StreamVerdict {
     Denied,
     /// It cannot be judged yet, and will be reported again.
     Postponed,
-    Unchecked(StreamFault),
+    /// Its chain has been removed, so it has no permissions, and ends with the drain. That is
+    /// ordinary, and no [`StreamFault`].
+    Draining,
 }
 
 /// A cache of the relay's newest permissions, and of what they have decided.
@@ -59,7 +59,7 @@ impl StreamDecisions {
         }
         let Some(permissions) = self.permissions.get(&report.chain) else {
             return match self.has_listeners {
-                true => StreamVerdict::Unchecked(StreamFault::UnknownChain),
+                true => StreamVerdict::Draining,
                 false => StreamVerdict::Postponed,
             };
         };

@@ -117,6 +117,7 @@ impl TestProxy {
     /// Its first configuration is on disk.
     fn saving() -> TestProxy {
         let mut proxy = TestProxy::start(0, None);
+        proxy.handle(RelayEvent::DiskAttached);
         proxy.handle(RelayEvent::SavingStarted);
         proxy.pass(Duration::from_secs(1));
         proxy.pass(Duration::from_secs(3));
@@ -229,8 +230,7 @@ fn a_stream_without_a_known_chain_or_names_does_not_count_as_allowed() {
     assert_eq!(judge(&chain, allowed, upstream), StreamVerdict::Kept);
     assert_eq!(judge(&chain, None, upstream), StreamVerdict::Denied);
     assert_eq!(judge(&chain, None, None), StreamVerdict::Postponed);
-    let unchecked = StreamVerdict::Unchecked(StreamFault::UnknownChain);
-    assert_eq!(judge("removed", allowed, upstream), unchecked);
+    assert_eq!(judge("removed", allowed, upstream), StreamVerdict::Draining);
 }
 
 #[test]

@@ -38,6 +38,7 @@ pub struct Reports {
     /// The last one since the previous check.
     fault: Option<StreamFault>,
     warning: ThrottledWarning,
+    drain_warning: ThrottledWarning,
 }
 
 impl Reports {
@@ -53,6 +54,7 @@ impl Reports {
             denied: HashMap::new(),
             fault: None,
             warning: ThrottledWarning::default(),
+            drain_warning: ThrottledWarning::default(),
         })
     }
 
@@ -83,7 +85,13 @@ impl Reports {
         driver.read(|relay| self.decisions.follow(relay));
         match self.decisions.judge(report) {
             StreamVerdict::Kept | StreamVerdict::Postponed => {}
-            StreamVerdict::Unchecked(fault) => self.fault = Some(fault),
+            StreamVerdict::Draining => {
+                self.drain_warning.log(format_args!(
+                    "no denial reaches the open streams of the removed inbound {}, which end with \
+                     its drain",
+                    report.local
+                ));
+            }
             StreamVerdict::Denied if self.order.discarded.len() >= MAX_CLOSED_AT_ONCE => {}
             StreamVerdict::Denied => self.on_denied(report),
         }
