@@ -3,10 +3,9 @@
 //! reload.
 
 use super::{
-    Blame, StagedRequest,
+    StagedRequest,
     stage::{Entry, ListenerStage},
 };
-use crate::wire::Status;
 use bytes::Bytes;
 use ikada_listeners::{Layout, Permissions};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +17,8 @@ pub(super) struct Confirmations {
     pub revision: u64,
     /// It is `None` if no ACK waits for a confirmation.
     pub confirmed: Option<u64>,
+    /// What lacked the permissions at the last confirmation.
+    pub error: Option<String>,
 }
 
 /// What the stage of an old Envoy knows of its successor.
@@ -120,20 +121,8 @@ impl ListenerStage {
         revision: u64,
         error: Option<&str>,
     ) -> Vec<StagedRequest> {
-        let before = self.confirmations.confirmed.replace(revision);
-        let waiting = self.stream.pending.iter_mut();
-        let mut waiting =
-            waiting.filter(|it| before < it.revision && it.revision <= Some(revision));
-        if let Some(message) = error
-            && let Some(pending) = waiting.next_back()
-            && pending.error.is_none()
-        {
-            pending.blame = Blame::Named(BTreeSet::new());
-            pending.error = Some(Status {
-                code: Status::APPLIED_BY_ENVOY,
-                message: message.to_owned(),
-            });
-        }
+        self.confirmations.confirmed = Some(revision);
+        self.confirmations.error = error.map(str::to_owned);
 
         let mut requests = Vec::new();
         self.answer(&mut requests);

@@ -106,10 +106,23 @@ struct Unanswered {
 pub(super) struct Pending {
     nonce: String,
     names: BTreeSet<String>,
-    pub error: Option<Status>,
-    pub blame: Blame,
+    error: Option<Status>,
+    blame: Blame,
     /// It also waits for the confirmation of the permissions with this revision.
-    pub revision: Option<u64>,
+    revision: Option<u64>,
+}
+
+impl Pending {
+    /// Makes an ACK of new permissions a NACK of listeners that Envoy has applied.
+    fn refuse_permissions(&mut self, message: &str) {
+        if self.revision.is_some() && self.error.is_none() {
+            self.blame = Blame::Named(BTreeSet::new());
+            self.error = Some(Status {
+                code: Status::APPLIED_BY_ENVOY,
+                message: message.to_owned(),
+            });
+        }
+    }
 }
 
 /// What ends with Envoy's stream.
@@ -375,9 +388,15 @@ impl ListenerStage {
                 self.stream.pending.push(pending);
                 continue;
             }
-            self.start = match pending.error {
-                Some(_) => self.start.max(ListenerStart::Rejected),
-                None => ListenerStart::Accepted,
+
+            if let Some(message) = &self.confirmations.error {
+                pending.refuse_permissions(message);
+            }
+            self.start = match &pending.error {
+                Some(error) if error.code != Status::APPLIED_BY_ENVOY => {
+                    self.start.max(ListenerStart::Rejected)
+                }
+                _ => ListenerStart::Accepted,
             };
             let request = Request {
                 type_url: LISTENER.to_owned(),

@@ -374,7 +374,9 @@ impl Resources {
         let Some(names) = envoy.unanswered.remove(&nonce) else {
             return;
         };
-        envoy.needs_whole_sets &= error.is_some();
+        // Envoy serves listeners whose permissions could not be confirmed.
+        let is_unconfirmed = matches!(blame, Blame::Named(names) if names.is_empty());
+        envoy.needs_whole_sets &= error.is_some() && !is_unconfirmed;
         let blamed: BTreeSet<&Name> = names
             .iter()
             .filter(|name| {
@@ -419,7 +421,10 @@ impl Resources {
                     drop(envoy.slots.remove(name))
                 }
                 Outcome::Accepted => slot.is_active = true,
-                Outcome::Rejected(_) => rejected.push(name.clone()),
+                Outcome::Rejected(_) => {
+                    slot.is_active |= is_unconfirmed && slot.version.is_some();
+                    rejected.push(name.clone());
+                }
                 _ if envoy.needs_whole_sets => slot.is_active = true,
                 _ => drop(envoy.due.insert(name.clone())),
             }
