@@ -62,7 +62,8 @@ impl RouteServer {
     }
 
     /// Also serves the chains that Envoy drains, for as long as it is subscribed to their routes.
-    pub fn update(&mut self, listener: &str, all: Vec<Routes>) {
+    pub fn update(&mut self, listener: &str, mut all: Vec<Routes>) {
+        all.retain(|routes| !self.served.contains_key(&routes.name));
         self.add(listener, all, User::DrainingChain);
     }
 
@@ -121,6 +122,18 @@ impl RouteServer {
     pub fn is_answered(&self, listener: &str) -> bool {
         self.required(listener).all(|(routes, subscription)| {
             subscription.is_some_and(|it| it.has_answered(&routes.version))
+        })
+    }
+
+    /// Whether a chain of the listener may serve with other routes than its newest.
+    pub fn keeps_earlier_routes(&self, listener: &str) -> bool {
+        let mut names = self.by_listener.get(listener).into_iter().flatten();
+        names.any(|name| {
+            let both = self.served.get(name).zip(self.subscriptions.get(name));
+            both.is_some_and(|(served, subscription)| {
+                let mut versions = subscription.accepted.iter().chain(&subscription.unanswered);
+                versions.any(|version| *version != served.routes.version)
+            })
         })
     }
 

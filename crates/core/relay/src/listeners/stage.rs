@@ -11,6 +11,8 @@
 //!   listener in Kuma's form, and its answer to that counts.
 //! - On a new stream, Envoy also claims a listener that still waits for its first routes. The
 //!   relay must not take that one for loaded.
+//! - A node takes a claimed version for an ACK, so an inbound with unconfirmed permissions is
+//!   claimed with none.
 //! - A listener keeps the control plane's version, so that a program without this stage can serve
 //!   the same Envoy.
 
@@ -64,6 +66,9 @@ pub(super) struct Entry {
     /// Envoy has rejected a response with this listener, and has ACKed none since.
     #[prost(bool, tag = "5")]
     pub is_rejected: bool,
+    /// The revision of its permissions, until their ACK is passed on.
+    #[prost(uint64, optional, tag = "6")]
+    pub unconfirmed: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -167,7 +172,12 @@ pub struct ListenerStage {
 
 impl ListenerStage {
     /// The `ids` must be new to Envoy, which an earlier program may have served.
-    pub(crate) fn new(saved: SavedListeners, ids: Ids) -> ListenerStage {
+    pub(crate) fn new(mut saved: SavedListeners, ids: Ids) -> ListenerStage {
+        // No answer of this stage has the revision 0.
+        for entry in saved.by_name.values_mut() {
+            entry.unconfirmed = entry.unconfirmed.and(Some(0));
+        }
+
         ListenerStage {
             entries: saved.by_name,
             routes: RouteServer::default(),
@@ -263,9 +273,9 @@ impl ListenerStage {
     fn resume(&mut self, claimed: &mut BTreeMap<String, String>) {
         let mut known = take(&mut self.entries);
         for (name, version) in claimed {
+            // While an update is in doubt, Envoy may also have one that was sent before it.
             let fits = |entry: &Entry| {
-                let mut forms = entry.accepted.iter().chain(&entry.sent);
-                forms.any(|form| form.version == *version)
+                entry.sent.is_some() || entry.accepted.iter().any(|form| form.version == *version)
             };
             let entry = known.remove(name).filter(fits).unwrap_or_else(|| Entry {
                 accepted: Some(Form {
@@ -276,7 +286,7 @@ impl ListenerStage {
             });
             if entry.is_warming {
                 WARMING_VERSION.clone_into(version);
-            } else if entry.sent.is_some() {
+            } else if entry.sent.is_some() || entry.unconfirmed.is_some() {
                 UNKNOWN_VERSION.clone_into(version);
             }
             self.entries.insert(name.clone(), entry);
@@ -380,6 +390,12 @@ impl ListenerStage {
                     && let Some(entry) = self.entries.get_mut(&name)
                 {
                     entry.is_warming = entry.accepted.is_none();
+                    if entry.unconfirmed.is_some() && self.routes.keeps_earlier_routes(&name) {
+                        pending.refuse_permissions(&format!(
+                            "Envoy has rejected the routes of an earlier filter chain of {name}, \
+                             which keeps its permissions until its connections end"
+                        ));
+                    }
                 }
             }
             let confirmed = self.confirmations.confirmed;
@@ -391,6 +407,12 @@ impl ListenerStage {
 
             if let Some(message) = &self.confirmations.error {
                 pending.refuse_permissions(message);
+            }
+            if pending.revision.is_some() && pending.error.is_none() {
+                let entries = self.entries.values_mut();
+                for entry in entries.filter(|it| it.unconfirmed == pending.revision) {
+                    entry.unconfirmed = None;
+                }
             }
             self.start = match &pending.error {
                 Some(error) if error.code != Status::APPLIED_BY_ENVOY => {
@@ -452,7 +474,7 @@ impl ListenerStage {
         let mut forms = BTreeMap::new();
         let mut drained: BTreeMap<DrainReason, Vec<String>> = BTreeMap::new();
         let mut may_end = 0..MAX_ENDED_AT_ONCE;
-        let revision = self.permissions_revision();
+        let mut unconfirmed = Vec::new();
         for Resource {
             name,
             version,
@@ -462,7 +484,10 @@ impl ListenerStage {
             let source = resource.unwrap_or_default().value;
             let (mut layout, reason) = self.layout(&name, &version, source);
             if layout.is_inbound() {
-                self.note_inbound(&name, &layout);
+                self.successor.inbounds.remove(&name);
+                if self.needs_confirmation(&name, &layout) {
+                    unconfirmed.push(name.clone());
+                }
             }
             layout.end_keep_alive(|_| may_end.next().is_some());
             if let Some(reason) = reason {
@@ -483,23 +508,34 @@ impl ListenerStage {
         let purpose = Purpose::Forward(take(&mut response.nonce));
         self.stream.template = response;
         let response = self.send(forms, purpose);
-        if let Some(unanswered) = &mut self.stream.unanswered {
-            unanswered.revision = Some(self.confirmations.revision).filter(|it| *it != revision);
-        }
+        self.await_confirmation(unconfirmed);
         Response {
             removed,
             ..response
         }
     }
 
-    /// Notes an inbound that Envoy is about to be sent.
-    fn note_inbound(&mut self, name: &str, layout: &Layout) {
-        self.successor.inbounds.remove(name);
-        let known = self.entries.get(name).and_then(Entry::newest);
-        // A repetition must wait for a confirmation again, which may have failed.
-        let is_repeated = known.is_some_and(|known| known.source() == layout.source());
-        if is_repeated || known.is_none_or(|known| known.has_other_guards(layout.source())) {
-            self.note_other_permissions();
+    /// Whether an inbound that Envoy is about to be sent has permissions that are not confirmed.
+    fn needs_confirmation(&self, name: &str, layout: &Layout) -> bool {
+        self.entries.get(name).is_none_or(|entry| {
+            let has_other_guards = |known: &Layout| known.has_other_guards(layout.source());
+            entry.unconfirmed.is_some() || entry.newest().is_none_or(has_other_guards)
+        })
+    }
+
+    /// Makes the answer to the last update wait for the confirmation of these `inbounds`.
+    fn await_confirmation(&mut self, inbounds: Vec<String>) {
+        if inbounds.is_empty() {
+            return;
+        }
+        self.note_other_permissions();
+
+        let revision = Some(self.permissions_revision());
+        if let Some(unanswered) = &mut self.stream.unanswered {
+            unanswered.revision = revision;
+        }
+        for name in inbounds {
+            self.entries.entry(name).or_default().unconfirmed = revision;
         }
     }
 
@@ -599,6 +635,13 @@ impl ListenerStage {
             });
             let entry = self.entries.entry(name).or_default();
             entry.is_warming |= entry.accepted.is_none();
+            // Envoy may have applied the update that this one replaces.
+            if let Some(replaced) = &entry.sent
+                && entry.draining.len() < MAX_DRAINING
+            {
+                let drained = replaced.layout.drained_by(&form.layout);
+                entry.draining.extend(drained);
+            }
             entry.sent = Some(form);
         }
         response
