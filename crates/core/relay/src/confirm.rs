@@ -4,9 +4,12 @@
 //! The stage of the own Envoy counts each change of permissions, and keeps its ACK until that
 //! revision is confirmed. A newer change confirms the earlier ones too. If the disk or the old
 //! Envoy is too slow, the ACK becomes a NACK that says so. So it does during a [`StreamFault`].
+//!
+//! Only the own Envoy's stream confirms. What a node sends the predecessor reaches neither the disk
+//! nor the own Envoy.
 
 use crate::{
-    EnvoySession, FLUSH_TIMEOUT, ListenerStart, StreamFault,
+    EnvoyRole, EnvoySession, FLUSH_TIMEOUT, ListenerStart, StreamFault,
     events::Effects,
     saving::{SaveNumber, SaveSchedule},
 };
@@ -15,6 +18,9 @@ use std::time::Duration;
 
 /// An Envoy that has lost its stream opens the next within 10 s.
 pub const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(20);
+/// A node sends no further listeners while it waits for an answer, so the predecessor's stream
+/// waits only this long for the own Envoy's to replace it.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A fault that has not recurred for this long is over.
 const STREAM_FAULT_LIFETIME: Duration = REPORT_INTERVAL.saturating_mul(2);
@@ -57,6 +63,11 @@ struct UnconfirmedRevision {
 }
 
 impl UnconfirmedRevision {
+    fn next_deadline(&self) -> Option<Duration> {
+        let deliveries = [self.to_disk, self.to_old_envoy];
+        deliveries.into_iter().filter_map(|it| it.deadline()).min()
+    }
+
     /// Says what lacks the permissions, if anything does.
     fn error(&self) -> Option<String> {
         if self.to_old_envoy == DeliveryState::TimedOut {
@@ -79,6 +90,8 @@ pub struct Confirmer {
     /// The last revision whose delivery has begun.
     begun: Option<u64>,
     unconfirmed: Option<UnconfirmedRevision>,
+    /// When the predecessor's answer to new permissions becomes a NACK.
+    predecessor_deadline: Option<Duration>,
     /// The last one, and when it occurred.
     stream_fault: Option<(StreamFault, Duration)>,
 }
@@ -148,7 +161,7 @@ impl Confirmer {
         let has_followed = || old.is_none_or(|old| old.stage.has_followed());
         unconfirmed.to_old_envoy.update(now, has_followed);
 
-        if self.next_deadline().is_some() {
+        if unconfirmed.next_deadline().is_some() {
             return false;
         }
         let error = self.unconfirmed.as_ref().and_then(|it| it.error());
@@ -164,9 +177,32 @@ impl Confirmer {
         true
     }
 
+    /// NACKs the permissions that a node has sent the predecessor, once they have waited too long.
+    pub fn expire_for_predecessor(
+        &mut self,
+        old: Option<&mut EnvoySession>,
+        effects: &mut Effects,
+    ) {
+        let predecessor = old.filter(|old| old.role() == EnvoyRole::Predecessor);
+        let Some(predecessor) = predecessor.filter(|it| it.stage.awaits_confirmation()) else {
+            self.predecessor_deadline = None;
+            return;
+        };
+
+        let now = effects.now.elapsed;
+        let deadline = self.predecessor_deadline.take();
+        let deadline = deadline.unwrap_or(now + SUCCESSOR_TIMEOUT);
+        if now < deadline {
+            self.predecessor_deadline = Some(deadline);
+            return;
+        }
+        let error = "the proxy is being reloaded, and only its previous Envoy has the permissions";
+        let revision = predecessor.stage.permissions_revision();
+        predecessor.confirm_permissions(revision, Some(error), effects);
+    }
+
     pub fn next_deadline(&self) -> Option<Duration> {
-        let unconfirmed = self.unconfirmed.as_ref()?;
-        let deliveries = [unconfirmed.to_disk, unconfirmed.to_old_envoy];
-        deliveries.into_iter().filter_map(|it| it.deadline()).min()
+        let of_own = self.unconfirmed.iter().filter_map(|it| it.next_deadline());
+        of_own.chain(self.predecessor_deadline).min()
     }
 }

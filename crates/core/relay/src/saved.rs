@@ -2,8 +2,9 @@
 
 use crate::{
     listeners::SavedListeners,
-    wire::{Resource, Response},
+    wire::{LISTENER, Resource, Response, UNKNOWN_VERSION},
 };
+use bytes::Bytes;
 use ikada_first_use::catalogue::Manifest;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -42,6 +43,30 @@ pub struct SavedConfiguration {
     /// The key is the name of an assignment.
     #[prost(btree_map = "string, message", tag = "40")]
     pub(crate) last_known: BTreeMap<String, KnownInstances>,
+}
+
+impl SavedConfiguration {
+    /// Makes its inbounds also deny whom the `newer` ones of the same names deny. Returns true if
+    /// that has changed one.
+    pub fn restrict(&mut self, newer: &BTreeMap<String, Bytes>) -> bool {
+        let mut is_changed = false;
+        for listener in self.listeners_mut() {
+            if let Some((old, newer)) = listener.resource.as_mut().zip(newer.get(&listener.name))
+                && let Some(restricted) = ikada_listeners::with_permissions_of(&old.value, newer)
+            {
+                old.value = restricted;
+                UNKNOWN_VERSION.clone_into(&mut listener.version);
+                is_changed = true;
+            }
+        }
+        is_changed
+    }
+
+    pub(crate) fn listeners_mut(&mut self) -> impl Iterator<Item = &mut Resource> {
+        let responses = self.responses.iter_mut();
+        let listeners = responses.filter(|response| response.type_url == LISTENER);
+        listeners.flat_map(|response| &mut response.resources)
+    }
 }
 
 /// The instances that an assignment has, or has had last.

@@ -14,7 +14,7 @@ use crate::{
     listeners::StagedRequest,
     modules::ModuleAckGate,
     state::{Output, WARMING_LIMIT},
-    wire::{Request, Response, SECRET},
+    wire::{LISTENER, Request, Response, SECRET},
 };
 use ikada_first_use::{REPORT_TYPE, Report};
 use std::time::SystemTime;
@@ -107,6 +107,10 @@ impl EnvoySession {
 
     pub fn stage(&self) -> &ListenerStage {
         &self.stage
+    }
+
+    pub(crate) fn has_node_stream(&self) -> bool {
+        self.node.is_some()
     }
 
     /// Whether a node has accepted the present stream.
@@ -363,6 +367,9 @@ impl EnvoySession {
             }
         }
 
+        if response.type_url == LISTENER {
+            self.stage.on_node_listeners(&response.resources);
+        }
         self.step(effects, |state| state.on_response(response));
 
         if let Some(error) = self.state.take_catalogue_error() {

@@ -6,8 +6,9 @@ use super::{
     StagedRequest,
     stage::{Entry, ListenerStage},
 };
+use crate::wire::Resource;
 use bytes::Bytes;
-use ikada_listeners::{Layout, Permissions};
+use ikada_listeners::{Layout, Permissions, Routes};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether the ACK of new permissions may be passed on.
@@ -24,8 +25,6 @@ pub(super) struct Confirmations {
 /// What the stage of an old Envoy knows of its successor.
 #[derive(Default)]
 pub(super) struct Successor {
-    /// Its inbounds, where they have other permissions.
-    pub inbounds: BTreeMap<String, Bytes>,
     /// It has taken over, so this Envoy accepts no connections.
     pub has_taken_over: bool,
     /// The listeners that this Envoy is to drain, because they cannot follow.
@@ -40,24 +39,36 @@ impl Entry {
         let form = self.sent.as_ref().or(self.accepted.as_ref())?;
         Some(&form.layout)
     }
+
+    /// The routes of one of its layouts, with the permissions that it follows.
+    pub(super) fn routes_of(&self, layout: &Layout) -> Vec<Routes> {
+        match &self.followed {
+            Some(followed) => layout.routes_following(followed),
+            None => layout.routes(),
+        }
+    }
+
+    /// Whether Envoy may have other permissions than its newest layout.
+    pub(super) fn may_lack_permissions(&self) -> bool {
+        self.followed.is_some() || self.unconfirmed.is_some()
+    }
 }
 
 impl ListenerStage {
     /// Serves the routes of a listener's accepted and draining chains, with the newest permissions.
     pub(super) fn serve_routes(&mut self, name: &str) {
-        let Some(entry) = self.entries.get_mut(name) else {
-            return;
-        };
-        let Some(accepted) = &entry.accepted else {
+        let Some(entry) = self.entries.get(name) else {
             return;
         };
 
+        let accepted = entry.accepted.as_ref().map(|form| &form.layout);
         let rejected = entry.sent.as_ref().filter(|_| entry.is_rejected);
-        let newer = self.successor.inbounds.get(name);
-        let newer = newer.or(rejected.map(|form| form.layout.source()));
-        let required = match newer {
-            Some(newer) => accepted.layout.routes_following(newer),
-            None => accepted.layout.routes(),
+        let rejected = rejected.map(|form| form.layout.source());
+        let newer = entry.followed.as_ref().or(rejected);
+        let required = match (accepted, newer) {
+            (Some(accepted), Some(newer)) => accepted.routes_following(newer),
+            (Some(accepted), None) => accepted.routes(),
+            (None, _) => Vec::new(),
         };
         if self.successor.removed.contains(name) {
             self.routes.require(name, Vec::new());
@@ -66,19 +77,45 @@ impl ListenerStage {
             self.routes.require(name, required);
         }
 
-        let newest = newer.unwrap_or(accepted.layout.source());
-        for draining in &entry.draining {
-            self.routes.update(name, draining.routes_following(newest));
+        if let Some(newest) = newer.or(accepted.map(Layout::source)) {
+            for draining in &entry.draining {
+                self.routes.update(name, draining.routes_following(newest));
+            }
         }
         if let Some(sent) = &entry.sent {
-            self.routes.offer(name, sent.layout.routes());
+            self.routes.offer(name, entry.routes_of(&sent.layout));
         }
     }
 
     /// Whether the routes of a listener have other permissions than its accepted layout.
     pub(super) fn is_following(&self, name: &str) -> bool {
-        let is_rejected = self.entries.get(name).is_some_and(|it| it.is_rejected);
-        is_rejected || self.successor.inbounds.contains_key(name)
+        let entry = self.entries.get(name);
+        entry.is_some_and(|it| it.is_rejected || it.followed.is_some())
+    }
+
+    /// The inbounds whose permissions this Envoy has from its successor.
+    pub(crate) fn followed_inbounds(&self) -> BTreeMap<String, Bytes> {
+        let entries = self.entries.iter();
+        let followed = entries.filter_map(|(name, it)| Some((name.clone(), it.followed.clone()?)));
+        followed.collect()
+    }
+
+    /// Takes the listeners that a node has just sent. They are newer than those that are followed.
+    pub(crate) fn on_node_listeners(&mut self, listeners: &[Resource]) {
+        for Resource { name, resource, .. } in listeners {
+            if let Some(entry) = self.entries.get_mut(name)
+                && let Some((followed, listener)) = entry.followed.as_mut().zip(resource.as_ref())
+            {
+                *followed = Bytes::copy_from_slice(&listener.value);
+                self.serve_routes(name);
+            }
+        }
+    }
+
+    /// Whether permissions have changed since the last confirmation.
+    pub(crate) fn awaits_confirmation(&self) -> bool {
+        let confirmed = self.confirmations.confirmed;
+        confirmed.is_some_and(|it| it < self.confirmations.revision)
     }
 
     pub fn permissions_revision(&self) -> u64 {
@@ -99,7 +136,8 @@ impl ListenerStage {
     pub fn newest_inbounds(&self) -> BTreeMap<String, Bytes> {
         let inbounds = self.entries.iter().filter_map(|(name, entry)| {
             let layout = entry.newest().filter(|layout| layout.is_inbound())?;
-            Some((name.clone(), layout.source().clone()))
+            let newest = entry.followed.as_ref().unwrap_or(layout.source());
+            Some((name.clone(), newest.clone()))
         });
         inbounds.collect()
     }
@@ -145,20 +183,22 @@ impl ListenerStage {
         }
 
         for (name, newest) in inbounds {
-            let Some(accepted) = self.entries.get(&name).and_then(|it| it.accepted.as_ref()) else {
+            let Some(entry) = self.entries.get_mut(&name) else {
                 continue;
             };
+            let accepted = entry.accepted.as_ref().map(|form| &form.layout);
             // A removal would close the port while this Envoy still serves it.
             if self.successor.has_taken_over
                 && !self.successor.removed.contains(&name)
-                && accepted.layout.cannot_follow(&newest)
+                && accepted.is_some_and(|it| it.cannot_follow(&newest))
             {
                 self.successor.removals.insert(name.clone());
             }
 
-            let is_known = self.successor.inbounds.contains_key(&name);
-            if is_known || accepted.layout.has_other_guards(&newest) {
-                self.successor.inbounds.insert(name.clone(), newest);
+            if entry.may_lack_permissions()
+                || accepted.is_some_and(|it| it.has_other_guards(&newest))
+            {
+                entry.followed = Some(newest);
                 self.serve_routes(&name);
             }
         }
@@ -166,15 +206,16 @@ impl ListenerStage {
 
     /// Whether Envoy has all that [`ListenerStage::follow`] has given it.
     pub(crate) fn has_followed(&self) -> bool {
-        let Successor {
-            inbounds,
-            removals,
-            removed,
-            ..
-        } = &self.successor;
-        let was_given_nothing = inbounds.is_empty() && removed.is_empty();
-        removals.is_empty()
+        let entries = self.entries.iter();
+        let mut given = entries
+            .filter(|(_, it)| it.may_lack_permissions())
+            .peekable();
+        let was_given_nothing = given.peek().is_none() && self.successor.removed.is_empty();
+        let has_routes =
+            |name| self.routes.is_answered(name) && !self.routes.keeps_earlier_routes(name);
+
+        self.successor.removals.is_empty()
             && (was_given_nothing || self.stream.is_answered())
-            && inbounds.keys().all(|name| self.routes.is_answered(name))
+            && given.all(|(name, _)| has_routes(name))
     }
 }

@@ -69,6 +69,10 @@ pub(super) struct Entry {
     /// The revision of its permissions, until their ACK is passed on.
     #[prost(uint64, optional, tag = "6")]
     pub unconfirmed: Option<u64>,
+    /// The inbound whose permissions count in place of its own. A successor has given it, so it
+    /// lasts until Envoy has accepted one that a node has sent since.
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub followed: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -321,6 +325,7 @@ impl ListenerStage {
         entry.draining.drain(..surplus);
 
         self.revision += u64::from(!is_sweep && form.layout.has_leftovers());
+        entry.followed.take_if(|it| it == form.layout.source());
         entry.accepted = Some(form);
         entry.is_rejected = false;
         self.stream.failed.remove(name);
@@ -483,11 +488,8 @@ impl ListenerStage {
         {
             let source = resource.unwrap_or_default().value;
             let (mut layout, reason) = self.layout(&name, &version, source);
-            if layout.is_inbound() {
-                self.successor.inbounds.remove(&name);
-                if self.needs_confirmation(&name, &layout) {
-                    unconfirmed.push(name.clone());
-                }
+            if layout.is_inbound() && self.needs_confirmation(&name, &layout) {
+                unconfirmed.push(name.clone());
             }
             layout.end_keep_alive(|_| may_end.next().is_some());
             if let Some(reason) = reason {
@@ -519,7 +521,7 @@ impl ListenerStage {
     fn needs_confirmation(&self, name: &str, layout: &Layout) -> bool {
         self.entries.get(name).is_none_or(|entry| {
             let has_other_guards = |known: &Layout| known.has_other_guards(layout.source());
-            entry.unconfirmed.is_some() || entry.newest().is_none_or(has_other_guards)
+            entry.may_lack_permissions() || entry.newest().is_none_or(has_other_guards)
         })
     }
 
@@ -624,7 +626,6 @@ impl ListenerStage {
             revision: None,
         });
         for (name, form) in forms {
-            self.routes.offer(&name, form.layout.routes());
             response.resources.push(Resource {
                 name: name.clone(),
                 version: form.version.clone(),
@@ -633,7 +634,8 @@ impl ListenerStage {
                     value: form.layout.listener(),
                 }),
             });
-            let entry = self.entries.entry(name).or_default();
+            let entry = self.entries.entry(name.clone()).or_default();
+            self.routes.offer(&name, entry.routes_of(&form.layout));
             entry.is_warming |= entry.accepted.is_none();
             // Envoy may have applied the update that this one replaces.
             if let Some(replaced) = &entry.sent

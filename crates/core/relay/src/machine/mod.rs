@@ -16,7 +16,7 @@ mod tests;
 
 use crate::{
     EnvoyRole, EnvoySession, FallbackSource, ListenerStage, RelayAction, RelayEvent, RelayState,
-    RelayTime, SavedConfiguration,
+    RelayTime, SavedConfiguration, SessionEvent,
     certificate::CertificateWatch,
     confirm::{Confirmer, give_permissions},
     events::Effects,
@@ -24,6 +24,7 @@ use crate::{
     names::FormerNames,
     saving::{SaveNumber, SaveSchedule},
     session::drop_expired_certificates,
+    wire::LISTENER,
 };
 use ikada_listeners::Ids;
 use std::{
@@ -109,7 +110,9 @@ impl SidecarRelay {
 
         let mut effects = Effects::at(now);
         if start.is_sidecar {
-            relay.own.stage.require_confirmations();
+            for session in relay.accepting_mut() {
+                session.stage.require_confirmations();
+            }
         }
         let own = &mut relay.own;
         own.step(&mut effects, |it| drop_expired_certificates(it, now.wall));
@@ -138,7 +141,12 @@ impl SidecarRelay {
 
     fn apply(&mut self, event: RelayEvent, effects: &mut Effects) {
         match event {
-            RelayEvent::Session(EnvoyRole::Own, event) => self.own.handle(event, effects),
+            RelayEvent::Session(EnvoyRole::Own, event) => {
+                if matches!(&event, SessionEvent::NodeResponse(it) if it.type_url == LISTENER) {
+                    self.end_stream_of_predecessor(effects);
+                }
+                self.own.handle(event, effects);
+            }
             RelayEvent::Session(role, event) => {
                 if let Some(old) = self.old.as_mut().filter(|old| old.role() == role) {
                     old.handle(event, effects);
@@ -192,6 +200,10 @@ impl SidecarRelay {
 
     /// Does what has become due after any event.
     fn settle(&mut self, effects: &mut Effects) {
+        if let Some(confirmer) = &mut self.confirmer {
+            confirmer.expire_for_predecessor(self.old.as_deref_mut(), effects);
+        }
+
         // A confirmation can release listeners with other permissions.
         loop {
             if let Some(confirmer) = &mut self.confirmer {
@@ -210,6 +222,13 @@ impl SidecarRelay {
         let sessions = self.accepting_mut();
         let dropped = sessions.fold(None, |names, it| it.state.take_former_names().or(names));
         self.former_names.update(dropped, effects.now.elapsed);
+    }
+
+    /// Its node may be behind that of the own Envoy, and would then take a denial back.
+    fn end_stream_of_predecessor(&mut self, effects: &mut Effects) {
+        if let Some(old) = self.old.as_mut().filter(|old| old.has_node_stream()) {
+            old.reopen_node_stream(effects);
+        }
     }
 
     fn accepting_mut(&mut self) -> impl Iterator<Item = &mut EnvoySession> {

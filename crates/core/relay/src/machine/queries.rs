@@ -1,7 +1,10 @@
 //! What can be read of the relay between two events.
 
 use super::SidecarRelay;
-use crate::{CertificateStatus, EnvoyRole, EnvoySession, LoadProgress, SavedConfiguration};
+use crate::{
+    CertificateStatus, EnvoyRole, EnvoySession, LoadProgress, SavedConfiguration,
+    wire::UNKNOWN_VERSION,
+};
 use std::net::IpAddr;
 
 impl SidecarRelay {
@@ -76,11 +79,21 @@ impl SidecarRelay {
         self.save(&self.own, 0)
     }
 
-    /// Returns what the predecessor has been given until now. It may have followed a node during a
-    /// reload that fails, so what was saved before that would roll it back.
+    /// Returns what the predecessor has been given until now. It may have followed a node or its
+    /// successor during a reload that fails, so what was saved before that would roll it back.
     pub fn save_predecessor(&self) -> Option<SavedConfiguration> {
         let predecessor = self.session(EnvoyRole::Predecessor)?;
-        self.save(predecessor, self.epoch.saturating_sub(1))
+        let mut saved = self.save(predecessor, self.epoch.saturating_sub(1))?;
+
+        let followed = predecessor.stage.followed_inbounds();
+        saved.restrict(&followed);
+        // Only a node's listener ends the following, so the node has to send it again.
+        for listener in saved.listeners_mut() {
+            if followed.contains_key(&listener.name) {
+                UNKNOWN_VERSION.clone_into(&mut listener.version);
+            }
+        }
+        Some(saved)
     }
 
     fn save(&self, session: &EnvoySession, epoch: u32) -> Option<SavedConfiguration> {
