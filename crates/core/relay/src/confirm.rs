@@ -134,7 +134,7 @@ impl Confirmer {
         let now = effects.now.elapsed;
         self.unconfirmed = Some(UnconfirmedRevision {
             revision,
-            save: saves.request(),
+            save: saves.request_for_permissions(),
             to_disk: DeliveryState::Awaited {
                 deadline: now + FLUSH_TIMEOUT,
             },
@@ -156,7 +156,7 @@ impl Confirmer {
             return false;
         };
         let now = effects.now.elapsed;
-        let is_saved = unconfirmed.save.is_none_or(|it| saves.has_finished(it));
+        let is_saved = unconfirmed.save.is_none_or(|it| saves.has_secured(it));
         unconfirmed.to_disk.update(now, || is_saved);
         let has_followed = || old.is_none_or(|old| old.stage.has_followed());
         unconfirmed.to_old_envoy.update(now, has_followed);

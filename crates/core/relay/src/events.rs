@@ -53,7 +53,9 @@ pub enum RelayEvent {
     LingeringExited,
     /// It must be repeated at each [`ikada_listeners::REPORT_INTERVAL`] while it lasts.
     StreamsUnchecked(StreamFault),
-    /// From now on the configuration is kept on disk.
+    /// The proxy may have a saved configuration, so from now on new permissions have to reach it.
+    DiskAttached,
+    /// From now on the own Envoy's configuration replaces that.
     SavingStarted,
     SavingStopped,
     /// The proxy stops, so what is unsaved is written now. See
@@ -164,11 +166,17 @@ pub enum FallbackSource {
 #[derive(Clone, Debug)]
 pub enum DiskOutcome {
     /// The file was replaced and synced.
-    Written { bytes: u64 },
+    Written {
+        bytes: u64,
+    },
+    /// There is no file that a start would use, or it needs no restriction.
+    Unchanged,
     /// The earlier file may still be there.
-    WriteFailed { error: String },
-    /// The removal was tried.
+    WriteFailed {
+        error: String,
+    },
     Removed,
+    RemovalFailed,
 }
 
 // Nearly all are messages, and a box would cost each one an allocation.
@@ -213,6 +221,8 @@ pub enum DiskOrder {
         /// After a failure, the next attempt comes only after a pause.
         is_last_attempt: bool,
     },
+    /// The file is to get [`SavedConfiguration::restrict`] with these inbounds.
+    Restrict(BTreeMap<String, Bytes>),
     Remove(RemovalReason),
 }
 

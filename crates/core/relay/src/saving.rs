@@ -3,9 +3,13 @@
 //! There is one save at a time. It takes what is unsaved when it begins, so a save that is asked
 //! for during another one follows that. A file that may allow what is denied now is removed if it
 //! cannot be replaced.
+//!
+//! During a start or a reload, the own Envoy has no configuration that may replace the file. New
+//! permissions are then added to the inbounds that the file has.
 
 use crate::{
-    DiskOrder, DiskOutcome, RelayAction, RelayState, RemovalReason, events::Effects, state::Unsaved,
+    DiskOrder, DiskOutcome, EnvoySession, RelayAction, RelayState, RemovalReason, events::Effects,
+    state::Unsaved,
 };
 use std::time::Duration;
 
@@ -41,24 +45,37 @@ enum DiskStep {
     Writes(Unsaved),
     /// New policies could not be written. The old file's space may be what is missing.
     RemovesOutdated,
-    WritesAgain,
+    WritesAgain {
+        is_removed: bool,
+    },
+    Restricts,
     /// Envoy has no configuration that could replace the file.
     RemovesUnreplaceable(Unsaved),
-    RemovesRejected,
+    /// The proxy is rejected, or the file could not be restricted.
+    RemovesUnusable,
 }
 
 #[derive(Default)]
 pub struct SaveSchedule {
-    /// It is `None` while no configuration is saved.
+    is_attached: bool,
+    /// It is `None` while the own Envoy's configuration is not saved.
     routine: Option<RoutineStep>,
     running: Option<DiskStep>,
     requested: SaveNumber,
     finished: SaveNumber,
+    /// The last save that new permissions wait for.
+    for_permissions: SaveNumber,
+    /// The last save after which no file had older permissions.
+    secured: SaveNumber,
     /// How long the routine pauses after the last save.
     pause: Duration,
 }
 
 impl SaveSchedule {
+    pub fn attach(&mut self) {
+        self.is_attached = true;
+    }
+
     pub fn start(&mut self, now: Duration) {
         self.routine = Some(RoutineStep::AwaitsPolicies {
             until: now + INSTANCE_INTERVAL,
@@ -72,8 +89,26 @@ impl SaveSchedule {
     /// Asks for a save that begins after this call. Returns `None` if nothing is saved.
     pub fn request(&mut self) -> Option<SaveNumber> {
         self.routine?;
+        Some(self.request_next())
+    }
+
+    /// The same for new permissions. Returns `None` if the proxy can have no file.
+    pub fn request_for_permissions(&mut self) -> Option<SaveNumber> {
+        if !self.is_attached {
+            return None;
+        }
+        self.for_permissions = self.request_next();
+        Some(self.for_permissions)
+    }
+
+    fn request_next(&mut self) -> SaveNumber {
         self.requested = SaveNumber(self.finished.0 + 1 + u64::from(self.running.is_some()));
-        Some(self.requested)
+        self.requested
+    }
+
+    /// Whether no start can bring back permissions from before this save.
+    pub fn has_secured(&self, save: SaveNumber) -> bool {
+        self.secured >= save
     }
 
     pub fn has_finished(&self, save: SaveNumber) -> bool {
@@ -91,17 +126,20 @@ impl SaveSchedule {
     }
 
     /// Begins the saves that are due.
-    pub fn advance(&mut self, state: &mut RelayState, effects: &mut Effects) {
+    pub fn advance(&mut self, own: &mut EnvoySession, effects: &mut Effects) {
         loop {
-            while let Some(next) = self.next_routine_step(state, effects.now.elapsed) {
+            while let Some(next) = self.next_routine_step(&own.state, effects.now.elapsed) {
                 self.routine = Some(next);
             }
 
-            let is_free = self.routine.is_some() && self.running.is_none();
-            if !is_free || self.has_finished(self.requested) {
+            if self.running.is_some() || self.has_finished(self.requested) {
                 return;
             }
-            self.begin(state, effects);
+            if self.routine.is_some() && own.state.can_save() {
+                self.begin(&mut own.state, effects);
+            } else {
+                self.restrict(own, effects);
+            }
         }
     }
 
@@ -136,12 +174,23 @@ impl SaveSchedule {
         }
     }
 
+    fn restrict(&mut self, own: &EnvoySession, effects: &mut Effects) {
+        if self.has_finished(self.for_permissions) {
+            return self.finish(Duration::ZERO);
+        }
+        let inbounds = own.stage.newest_inbounds();
+        if inbounds.is_empty() {
+            return self.secure(Duration::ZERO);
+        }
+        self.order(DiskOrder::Restrict(inbounds), DiskStep::Restricts, effects);
+    }
+
     fn begin(&mut self, state: &mut RelayState, effects: &mut Effects) {
         match state.take_unsaved() {
-            Unsaved::Nothing => self.finish(Duration::ZERO),
+            Unsaved::Nothing => self.secure(Duration::ZERO),
             Unsaved::Rejection => {
                 let order = DiskOrder::Remove(RemovalReason::ProxyRejected);
-                self.order(order, DiskStep::RemovesRejected, effects);
+                self.order(order, DiskStep::RemovesUnusable, effects);
             }
             unsaved if state.has_last_good() => {
                 let order = DiskOrder::Write {
@@ -169,35 +218,54 @@ impl SaveSchedule {
         effects: &mut Effects,
     ) {
         let Some(step) = self.running else { return };
+        let is_removed = matches!(outcome, DiskOutcome::Removed);
         match (step, outcome) {
             (_, DiskOutcome::Written { bytes }) => {
-                self.finish(Duration::from_secs(1 + (bytes >> 20)).min(LONGEST_PAUSE));
+                self.secure(Duration::from_secs(1 + (bytes >> 20)).min(LONGEST_PAUSE));
             }
             (DiskStep::Writes(Unsaved::Policies), DiskOutcome::WriteFailed { error }) => {
                 let order = DiskOrder::Remove(RemovalReason::WriteFailed(error));
                 self.order(order, DiskStep::RemovesOutdated, effects);
+            }
+            (DiskStep::Restricts, DiskOutcome::WriteFailed { error }) => {
+                let order = DiskOrder::Remove(RemovalReason::WriteFailed(error));
+                self.order(order, DiskStep::RemovesUnusable, effects);
             }
             (DiskStep::RemovesOutdated, _) if state.has_last_good() => {
                 let order = DiskOrder::Write {
                     configuration: Box::new(state.last_good()),
                     is_last_attempt: true,
                 };
-                self.order(order, DiskStep::WritesAgain, effects);
+                self.order(order, DiskStep::WritesAgain { is_removed }, effects);
             }
-            (DiskStep::RemovesOutdated | DiskStep::WritesAgain, _) => {
-                self.give_up(Unsaved::Policies, state);
+            (DiskStep::RemovesOutdated, _) => self.give_up(Unsaved::Policies, is_removed, state),
+            (DiskStep::WritesAgain { is_removed }, _) => {
+                self.give_up(Unsaved::Policies, is_removed, state);
             }
-            (DiskStep::Writes(unsaved) | DiskStep::RemovesUnreplaceable(unsaved), _) => {
-                self.give_up(unsaved, state);
+            // The file lacks only instances.
+            (DiskStep::Writes(unsaved), _) => self.give_up(unsaved, true, state),
+            (DiskStep::RemovesUnreplaceable(unsaved), _) => {
+                self.give_up(unsaved, is_removed, state);
             }
-            (DiskStep::RemovesRejected, _) => self.finish(Duration::ZERO),
+            (DiskStep::RemovesUnusable, DiskOutcome::RemovalFailed) => self.finish(Duration::ZERO),
+            (DiskStep::Restricts | DiskStep::RemovesUnusable, _) => self.secure(Duration::ZERO),
         }
     }
 
     /// Leaves what is `unsaved` to the next save.
-    fn give_up(&mut self, unsaved: Unsaved, state: &mut RelayState) {
+    fn give_up(&mut self, unsaved: Unsaved, is_secured: bool, state: &mut RelayState) {
         state.note_unsaved(unsaved);
-        self.finish(LONGEST_PAUSE);
+        if is_secured {
+            self.secure(LONGEST_PAUSE);
+        } else {
+            self.finish(LONGEST_PAUSE);
+        }
+    }
+
+    /// Finishes a save that has left no file with older permissions.
+    fn secure(&mut self, pause: Duration) {
+        self.finish(pause);
+        self.secured = self.finished;
     }
 
     fn finish(&mut self, pause: Duration) {

@@ -182,6 +182,7 @@ impl SidecarRelay {
                     confirmer.note_stream_fault(fault, effects.now.elapsed);
                 }
             }
+            RelayEvent::DiskAttached => self.saves.attach(),
             RelayEvent::SavingStarted => self.saves.start(effects.now.elapsed),
             RelayEvent::SavingStopped => self.saves.stop(),
             RelayEvent::FlushRequested => self.flush = self.saves.request(),
@@ -209,7 +210,7 @@ impl SidecarRelay {
             if let Some(confirmer) = &mut self.confirmer {
                 confirmer.deliver(&self.own, self.old.as_deref_mut(), &mut self.saves, effects);
             }
-            self.saves.advance(&mut self.own.state, effects);
+            self.saves.advance(&mut self.own, effects);
 
             let has_confirmed = self.confirmer.as_mut().is_some_and(|confirmer| {
                 confirmer.confirm(&mut self.own, self.old.as_deref(), &self.saves, effects)

@@ -111,15 +111,17 @@ impl RelayState {
         !self.node.is_empty() && !is_served
     }
 
+    /// Whether a node and Envoy have said enough to replace or remove the saved configuration.
+    pub(crate) fn can_save(&self) -> bool {
+        let has_answered =
+            || self.listeners.has_accepted_set() || self.listeners.rejected().next().is_some();
+        self.freshness.unsaved == Unsaved::Rejection
+            || (self.freshness.is_confirmed && self.is_complete() && has_answered())
+    }
+
     /// Whether something of at least this urgency can be saved now.
     pub(crate) fn has_unsaved(&self, least: Unsaved) -> bool {
-        let can_save = || {
-            self.freshness.is_confirmed
-                && self.is_complete()
-                && (self.listeners.has_accepted_set() || self.listeners.rejected().next().is_some())
-        };
-        let unsaved = self.freshness.unsaved;
-        unsaved >= least && (unsaved == Unsaved::Rejection || can_save())
+        self.freshness.unsaved >= least && self.can_save()
     }
 
     /// Whether Envoy has accepted its listeners, and [`Self::last_good`] has each that it uses.

@@ -286,6 +286,8 @@ impl Handover {
             .await
             .context("Envoy does not yet hold connections as the new program expects")?
         };
+        // The next program replaces the file only after its takeover.
+        driver.flush().await;
         if let Some(saved) = driver.read(SidecarRelay::save_for_reload).flatten() {
             pass_on_configuration(&saved)
                 .context("cannot pass the configuration on to the new program")?;

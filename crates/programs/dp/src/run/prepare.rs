@@ -348,6 +348,13 @@ pub async fn prepare(
         )?,
         false => bootstrap.yaml.clone(),
     };
+    let driver = services.driver.clone();
+    if let Some(writer) = outage::start_writer(&settings.plan, &plan, token.clone(), driver) {
+        services.tasks.spawn(async move {
+            let _writer = writer;
+            std::future::pending::<()>().await;
+        });
+    }
     match (plan.reuse, fallback) {
         (Reuse::AtOnce, Some(fallback)) => {
             services.driver.handle(RelayEvent::FallbackDue(fallback))

@@ -180,9 +180,7 @@ impl Runner<'_> {
                 .tasks
                 .spawn(report_ready(prepared.readiness.clone(), Instant::now()));
             let driver = prepared.services.driver.clone();
-            let token = prepared.token.clone();
-            let saving =
-                outage::start_saving(&self.settings.plan, &prepared.plan, token, driver.clone());
+            let saving = outage::start_saving(&self.settings.plan, &prepared.plan, &driver);
             let mut while_serving = TaskSet::default();
             while_serving.spawn(report_warnings(driver.clone()));
             if driver.has_relay() {

@@ -82,6 +82,14 @@ pub struct SavingGuard(Arc<RelayDriver>);
 impl Drop for SavingGuard {
     fn drop(&mut self) {
         self.0.handle(RelayEvent::SavingStopped);
+    }
+}
+
+/// The relay's orders for the disk end when this is dropped.
+pub struct DiskGuard(Arc<RelayDriver>);
+
+impl Drop for DiskGuard {
+    fn drop(&mut self) {
         self.0.parts.lock().disk = None;
     }
 }
@@ -267,11 +275,17 @@ impl RelayDriver {
     }
 
     /// Returns the relay's orders for the disk. Each needs a [`RelayEvent::Disk`].
-    pub fn start_saving(self: &Arc<Self>) -> (SavingGuard, mpsc::UnboundedReceiver<DiskOrder>) {
+    pub fn attach_disk(self: &Arc<Self>) -> (DiskGuard, mpsc::UnboundedReceiver<DiskOrder>) {
         let (disk, orders) = mpsc::unbounded_channel();
         self.parts.lock().disk = Some(disk);
+        self.handle(RelayEvent::DiskAttached);
+        (DiskGuard(self.clone()), orders)
+    }
+
+    /// The disk must be attached.
+    pub fn start_saving(self: &Arc<Self>) -> SavingGuard {
         self.handle(RelayEvent::SavingStarted);
-        (SavingGuard(self.clone()), orders)
+        SavingGuard(self.clone())
     }
 
     /// Saves what has not been saved, unless the disk takes too long.

@@ -29,7 +29,7 @@ mod sweep;
 mod warming;
 
 pub use detour::{HOLD_SOCKET, serve_detour, with_detour};
-pub use driver::{RelayDriver, SavingGuard};
+pub use driver::{DiskGuard, RelayDriver, SavingGuard};
 pub use hold::ConnectionHolder;
 pub use streams::{serve, serve_lingering};
 pub use sweep::sweep;

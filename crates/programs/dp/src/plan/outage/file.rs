@@ -8,6 +8,7 @@ use ikada_relay::SavedConfiguration;
 use nix::{libc, unistd::geteuid};
 use prost::Message;
 use std::{
+    collections::BTreeMap,
     fmt, fs,
     io::{self, Read, Write},
     net::IpAddr,
@@ -149,19 +150,44 @@ impl StateFile {
         Ok(())
     }
 
+    /// Makes the file also deny whom these inbounds deny. Returns its size if it was replaced.
+    pub fn restrict(
+        &mut self,
+        inbounds: &BTreeMap<String, Bytes>,
+    ) -> Result<Option<u64>, FileError> {
+        let mut content = match self.read_content() {
+            Ok((content, _)) => content,
+            // No start uses such a file.
+            Err(FileError::Foreign | FileError::TooLarge | FileError::Damaged) => return Ok(None),
+            Err(FileError::Io(e)) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(e) => return Err(e),
+        };
+        let configuration = content.configuration.as_mut();
+        if !configuration.is_some_and(|it| it.restrict(inbounds)) {
+            return Ok(None);
+        }
+
+        let body = content.encode_to_vec();
+        self.write(&body)?;
+        Ok(Some(body.len() as u64))
+    }
+
     fn sync_directory(&self) -> io::Result<()> {
         fs::File::open(&self.dir)?.sync_all()
     }
 
-    /// Removes the file if there is one, and logs the `reason`.
-    pub fn remove(&mut self, reason: &str) {
+    /// Removes the file if there is one, and logs the `reason`. Returns false if it may stay.
+    pub fn remove(&mut self, reason: &str) -> bool {
         self.written = None;
         let _ = fs::remove_file(self.dir.join(UNFINISHED));
         let path = self.dir.join(NAME);
-        if fs::symlink_metadata(&path).is_err() {
-            return;
+        if let Err(e) = fs::symlink_metadata(&path) {
+            // Only a failing disk may show the next start a file that this process cannot see.
+            return e.raw_os_error() != Some(libc::EIO);
         }
-        match fs::remove_file(path).and_then(|()| self.sync_directory()) {
+
+        let removed = fs::remove_file(path).and_then(|()| self.sync_directory());
+        match &removed {
             Ok(()) => tracing::warn!(
                 target: LOG_TARGET,
                 file = %self,
@@ -176,6 +202,7 @@ impl StateFile {
                 );
             }
         }
+        removed.is_ok()
     }
 }
 

@@ -10,7 +10,7 @@ mod writer;
 
 pub use file::LastGood;
 pub use inputs::Inputs;
-pub use writer::start_saving;
+pub use writer::{start_saving, start_writer};
 
 use crate::{
     control_plane::{call, login},
@@ -89,7 +89,9 @@ pub async fn first_plan(
     if let Some(difference) = inputs.difference(&last.plan) {
         match difference {
             // A clone must not keep the keys of its original.
-            Difference::Machine => file.remove(&difference.to_string()),
+            Difference::Machine => {
+                file.remove(&difference.to_string());
+            }
             _ => tracing::info!(
                 target: LOG_TARGET,
                 %file,

@@ -4,8 +4,9 @@ use super::file::{Content, StateFile};
 use crate::{
     control_plane::token::Token,
     plan::{Plan, PlanSettings, clone},
-    xds::{RelayDriver, SavingGuard},
+    xds::{DiskGuard, RelayDriver, SavingGuard},
 };
+use anyhow::Context;
 use ikada_dp_common::{host, logging::ThrottledWarning};
 use ikada_relay::{DiskOrder, DiskOutcome, RelayEvent, SavedConfiguration};
 use parking_lot::Mutex;
@@ -13,12 +14,24 @@ use prost::Message;
 use std::{net::IpAddr, sync::Arc};
 use tokio::task::spawn_blocking;
 
+/// A reload has one relay after another, and a slow order of one must not overtake the next one's.
+static FILE_ACCESS: Mutex<()> = Mutex::new(());
+
 struct Writer {
     file: Arc<Mutex<StateFile>>,
-    plan: Plan,
+    /// It is `None` if this Envoy's configuration cannot be saved.
+    plan: Option<Plan>,
     token: Option<Token>,
     own_address: Option<IpAddr>,
     warning: ThrottledWarning,
+}
+
+fn state_file(settings: &PlanSettings) -> Option<StateFile> {
+    StateFile::of(settings).filter(|_| settings.save_configuration)
+}
+
+fn plan_to_save(plan: &Plan) -> Option<Plan> {
+    plan.without_token().ok().filter(|it| it.inputs.is_some())
 }
 
 /// Keeps the configuration of the serving Envoy on disk, until the result is dropped. Returns
@@ -26,15 +39,25 @@ struct Writer {
 pub fn start_saving(
     settings: &PlanSettings,
     plan: &Plan,
-    token: Option<Token>,
-    driver: Arc<RelayDriver>,
+    driver: &Arc<RelayDriver>,
 ) -> Option<SavingGuard> {
-    let mut file = StateFile::of(settings).filter(|_| settings.save_configuration)?;
-    let plan = plan.without_token().ok();
-    let Some(plan) = plan.filter(|plan| driver.has_relay() && plan.inputs.is_some()) else {
+    let mut file = state_file(settings)?;
+    if !driver.has_relay() || plan_to_save(plan).is_none() {
+        let _access = FILE_ACCESS.lock();
         file.remove("it cannot be kept up to date for this Envoy");
         return None;
-    };
+    }
+    Some(driver.start_saving())
+}
+
+/// Carries out the orders of a relay that has just started, until the result is dropped.
+pub fn start_writer(
+    settings: &PlanSettings,
+    plan: &Plan,
+    token: Option<Token>,
+    driver: Arc<RelayDriver>,
+) -> Option<DiskGuard> {
+    let file = state_file(settings).filter(|_| driver.has_relay())?;
     // Behind NAT, only the recorded address tells this machine from its clones.
     let mut addresses = plan
         .address()
@@ -43,13 +66,13 @@ pub fn start_saving(
     let writer = Writer {
         file: Arc::new(Mutex::new(file)),
         own_address: addresses.find(|ip| host::has_address(*ip)),
-        plan,
+        plan: plan_to_save(plan),
         token,
         warning: ThrottledWarning::default(),
     };
 
     // The relay waits for the outcome of each order, so this task is never aborted.
-    let (guard, mut orders) = driver.start_saving();
+    let (guard, mut orders) = driver.attach_disk();
     tokio::spawn(async move {
         while let Some(order) = orders.recv().await {
             let outcome = writer.carry_out(order).await;
@@ -60,12 +83,36 @@ pub fn start_saving(
 }
 
 impl Writer {
+    async fn with_file<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut StateFile) -> T + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let file = self.file.clone();
+        let changed = spawn_blocking(move || {
+            let _access = FILE_ACCESS.lock();
+            change(&mut file.lock())
+        });
+        Ok(changed.await?)
+    }
+
     async fn carry_out(&self, order: DiskOrder) -> DiskOutcome {
         match order {
             DiskOrder::Remove(reason) => {
-                let file = self.file.clone();
-                let _ = spawn_blocking(move || file.lock().remove(&reason.to_string())).await;
-                DiskOutcome::Removed
+                let removal = self.with_file(move |file| file.remove(&reason.to_string()));
+                match removal.await {
+                    Ok(true) => DiskOutcome::Removed,
+                    Ok(false) | Err(_) => DiskOutcome::RemovalFailed,
+                }
+            }
+            DiskOrder::Restrict(inbounds) => {
+                let restricted = self.with_file(move |file| file.restrict(&inbounds)).await;
+                match restricted.and_then(|outcome| Ok(outcome?)) {
+                    Ok(Some(bytes)) => DiskOutcome::Written { bytes },
+                    Ok(None) => DiskOutcome::Unchanged,
+                    Err(e) => DiskOutcome::WriteFailed {
+                        error: e.to_string(),
+                    },
+                }
             }
             DiskOrder::Write {
                 configuration,
@@ -91,8 +138,8 @@ impl Writer {
         ));
     }
 
-    fn encode(&self, configuration: SavedConfiguration) -> serde_json::Result<Vec<u8>> {
-        let mut plan = self.plan.clone();
+    fn encode(&self, configuration: SavedConfiguration) -> anyhow::Result<Vec<u8>> {
+        let mut plan = self.plan.clone().context("its plan cannot be saved")?;
         // The token's file may have been replaced since the start.
         plan.inputs = plan
             .inputs
@@ -109,8 +156,7 @@ impl Writer {
     async fn write(&self, configuration: SavedConfiguration) -> anyhow::Result<u64> {
         let body = self.encode(configuration)?;
         let bytes = body.len() as u64;
-        let file = self.file.clone();
-        spawn_blocking(move || file.lock().write(&body)).await??;
+        self.with_file(move |file| file.write(&body)).await??;
         Ok(bytes)
     }
 }
