@@ -157,17 +157,19 @@ impl History {
         [current].into_iter().chain(retired).collect()
     }
 
-    /// A retired TCP chain gets no new connection, so it keeps its permissions.
+    /// A retired TCP chain follows too. It gets new connections until its successor is warm, and
+    /// when it becomes current again.
     fn tcp_configs(
         &self,
         chain: &Chain,
         newest: Option<&Chain>,
         parse: impl Fn(&Bytes) -> Option<Chain>,
     ) -> Vec<Routes> {
-        let mut all = chain.tcp_configs(&self.current.routes_name, newest.unwrap_or(chain));
+        let newest = newest.unwrap_or(chain);
+        let mut all = chain.tcp_configs(&self.current.routes_name, newest);
         for retired in &self.retired {
             if let Some(own) = parse(&retired.source) {
-                all.extend(own.tcp_configs(&retired.routes_name, &own));
+                all.extend(own.tcp_configs(&retired.routes_name, newest));
             }
         }
         all

@@ -162,14 +162,17 @@ impl Chain {
         let slots = tcp::Slots { routes_name };
         let is_usable = newest.manager.is_none() && newest.has_permissions();
         let newest = if is_usable { newest } else { self };
-        let fits = newest.rbac_filters().count() == self.rbac_filters().count();
-        let filters = if fits { newest } else { self }.rbac_filters().enumerate();
+        let decides = self.abilities.decides_before_connecting;
+        let decision = decides.then(|| newest.permissions().connection_filter());
+
+        // Spare slots repeat a filter. Filters without a slot are left to the decision.
+        let count = self.rbac_filters().count();
+        let fits = newest.rbac_filters().count() <= count || matches!(decision, Some(Some(_)));
+        let filters = Vec::from_iter(if fits { newest } else { self }.rbac_filters());
+        let filters = filters.iter().cycle().take(count).enumerate();
         let mut configs = Vec::from_iter(filters.map(|(at, filter)| slots.rbac(at, filter)));
-        if self.abilities.decides_before_connecting {
-            // Without a translation, the RBAC filter decides at the first byte.
-            let config = newest.permissions().connection_filter();
-            configs.push(slots.decision(&config.unwrap_or_default()));
-        }
+        // Without a translation, the RBAC filter decides at the first byte.
+        configs.extend(decision.map(|config| slots.decision(&config.unwrap_or_default())));
         configs
     }
 
