@@ -296,6 +296,13 @@ impl ListenerStage {
             self.entries.insert(name.clone(), entry);
             self.serve_routes(name);
         }
+        // Envoy claims nothing of a response that it has rejected, but may serve a part of it.
+        for (name, entry) in known {
+            if entry.accepted.is_none() && entry.newest().is_some_and(Layout::is_inbound) {
+                self.entries.insert(name.clone(), entry);
+                self.serve_routes(&name);
+            }
+        }
         self.note_other_permissions();
         // The answer may have been lost with the stream, and the relay has nothing to repeat.
         let is_certain = |entry: &Entry| entry.sent.is_none() && !entry.is_warming;
@@ -585,7 +592,12 @@ impl ListenerStage {
             layout: Layout::unchanged(accepted.layout.source().clone()),
         };
         if self.routes.has_chain_without_routes(&name) {
-            self.forget(&name);
+            // Its chains drain, and its permissions stay unconfirmed.
+            let drained = accepted.layout.drained_by(&form.layout);
+            let entry = self.entries.entry(name.clone()).or_default();
+            entry.draining.extend(drained);
+            entry.accepted = None;
+            self.serve_routes(&name);
             responses.push(Response {
                 removed: vec![name.clone()],
                 ..self.empty_response()
