@@ -273,7 +273,11 @@ endif
 
 .PHONY: sim-mutants
 sim-mutants: ## Break the replicated store in one way at a time, and show which seed of the simulation notices.
-	@$(PYTHON) crates/components/raft/tests/sim/mutants.py $(ARGS)
+	@$(PYTHON) -m crates.components.raft.tests.sim.mutants $(ARGS)
+
+.PHONY: relay-mutants
+relay-mutants: ## Break the sidecar's relay in one way at a time, and show which seed of its simulation notices.
+	@$(PYTHON) -m crates.core.relay.tests.sim.mutants $(ARGS)
 
 # The benchmarks measure the programs of the packages, and are compiled like them.
 $(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale storms answers kubernetes ca planner): setup gui-if-possible

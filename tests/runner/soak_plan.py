@@ -27,6 +27,7 @@ RUST_TESTS: dict[str, tuple[int, dict[str, str]]] = {
     "no_call_is_cut_off_in_thousands_of_meshes": (60, COUNT),
     # The seed selects one of four namings.
     "a_tenant_harms_no_other_in_thousands_of_writes": (4, COUNT),
+    "an_acknowledged_denial_holds_in_thousands_of_runs": (200, COUNT),
     "many_seeds_of_diffs": (4, COUNT),
     "many_seeds_of_the_catalogue": (6, COUNT),
     "many_seeds_with_automatic_services": (6, COUNT),

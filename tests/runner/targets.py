@@ -115,7 +115,7 @@ def table() -> dict[str, Target]:
             name: Target((*demo, READELF, *needs), installs=True)
             for name, needs in benchmarks.items()
         },
-        **dict.fromkeys(("sim-mutants", "bench-compare"), Target((*RUST, GIT))),
+        **dict.fromkeys(("sim-mutants", "relay-mutants", "bench-compare"), Target((*RUST, GIT))),
         **dict.fromkeys(("gui", "gui-preview"), Target((NODE,))),
         **dict.fromkeys(("lint", "check"), linters),
         "setup": Target(VENV),

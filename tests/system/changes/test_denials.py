@@ -168,20 +168,6 @@ def test_a_denial_reaches_a_listener_that_envoy_rejects(mesh: Mesh, reports: Cli
     mesh.delete(rejected)
 
 
-def test_a_denial_holds_after_a_start_from_the_saved_configuration(
-    mesh: Mesh, reports: Client
-) -> None:
-    mesh.apply(DENIAL)
-    mesh.node.kill()
-    mesh.server.kill()
-    try:
-        mesh.server.start()
-        wait_until_equal(mesh.client.call, "200 web")
-        assert_cannot_connect(mesh, reports)
-    finally:
-        mesh.node.start()
-
-
 def test_the_command_names_a_proxy_that_is_off(mesh: Mesh) -> None:
     mesh.server.stop()
     denials = (permission("deny", f"stranger-{number}") for number in itertools.count())
