@@ -163,19 +163,17 @@ pub enum FallbackSource {
     Predecessor,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub enum DiskOutcome {
     /// The file was replaced and synced.
     Written {
         bytes: u64,
     },
-    /// There is no file that a start would use, or it needs no restriction.
+    /// There is no file that a start would use, it needs no restriction, or it lacks only
+    /// instances.
     Unchanged,
-    /// The earlier file may still be there.
-    WriteFailed {
-        error: String,
-    },
     Removed,
+    /// The earlier file may still be there.
     RemovalFailed,
 }
 
@@ -218,10 +216,12 @@ pub enum SessionWarning {
 pub enum DiskOrder {
     Write {
         configuration: Box<SavedConfiguration>,
-        /// After a failure, the next attempt comes only after a pause.
-        is_last_attempt: bool,
+        /// The earlier file may allow a denied client. If the write fails, that file is removed as
+        /// a part of this order, and the write is tried again in its space.
+        has_new_policies: bool,
     },
-    /// The file is to get [`SavedConfiguration::restrict`] with these inbounds.
+    /// The file is to get [`SavedConfiguration::restrict`] with these inbounds, or is removed if
+    /// that fails.
     Restrict(BTreeMap<String, Bytes>),
     Remove(RemovalReason),
 }

@@ -23,6 +23,7 @@
 mod certificate;
 mod confirm;
 mod events;
+mod features;
 mod holding;
 mod listeners;
 mod machine;

@@ -33,8 +33,7 @@ pub struct SaveNumber(u64);
 enum RoutineStep {
     AwaitsPolicies { until: Duration },
     AwaitsInstances,
-    Gathers { until: Duration },
-    AwaitsSubscribed { until: Duration },
+    Gathers { until: Duration, latest: Duration },
     Saves(SaveNumber),
     Pauses { until: Duration },
 }
@@ -42,17 +41,10 @@ enum RoutineStep {
 /// What the disk is doing for the present save.
 #[derive(Clone, Copy)]
 enum DiskStep {
-    Writes(Unsaved),
-    /// New policies could not be written. The old file's space may be what is missing.
-    RemovesOutdated,
-    WritesAgain {
-        is_removed: bool,
-    },
+    /// It writes the file, or removes it because Envoy has no configuration that could replace it.
+    Replaces(Unsaved),
+    /// It restricts the file, or removes that of a rejected proxy.
     Restricts,
-    /// Envoy has no configuration that could replace the file.
-    RemovesUnreplaceable(Unsaved),
-    /// The proxy is rejected, or the file could not be restricted.
-    RemovesUnusable,
 }
 
 #[derive(Default)]
@@ -118,8 +110,7 @@ impl SaveSchedule {
     pub fn next_deadline(&self) -> Option<Duration> {
         match self.routine? {
             RoutineStep::AwaitsPolicies { until }
-            | RoutineStep::Gathers { until }
-            | RoutineStep::AwaitsSubscribed { until }
+            | RoutineStep::Gathers { until, .. }
             | RoutineStep::Pauses { until } => Some(until),
             RoutineStep::AwaitsInstances | RoutineStep::Saves(_) => None,
         }
@@ -153,15 +144,17 @@ impl SaveSchedule {
             }
             RoutineStep::AwaitsInstances if state.has_unsaved(Unsaved::Instances) => {
                 let until = now + GATHERING;
-                Some(RoutineStep::Gathers { until })
+                let latest = until + SUBSCRIPTION_TIMEOUT;
+                Some(RoutineStep::Gathers { until, latest })
             }
-            RoutineStep::Gathers { .. } if is_over => {
-                let until = now + SUBSCRIPTION_TIMEOUT;
-                Some(RoutineStep::AwaitsSubscribed { until })
+            // The search is too slow to follow each event.
+            RoutineStep::Gathers { latest, .. }
+                if is_over && now < latest && state.lacks_subscribed() =>
+            {
+                let until = latest.min(now + GATHERING);
+                Some(RoutineStep::Gathers { until, latest })
             }
-            RoutineStep::AwaitsSubscribed { .. } if is_over || !state.lacks_subscribed() => {
-                self.request().map(RoutineStep::Saves)
-            }
+            RoutineStep::Gathers { .. } if is_over => self.request().map(RoutineStep::Saves),
             RoutineStep::Saves(save) if self.has_finished(save) => {
                 let until = now + self.pause;
                 Some(RoutineStep::Pauses { until })
@@ -190,18 +183,18 @@ impl SaveSchedule {
             Unsaved::Nothing => self.secure(Duration::ZERO),
             Unsaved::Rejection => {
                 let order = DiskOrder::Remove(RemovalReason::ProxyRejected);
-                self.order(order, DiskStep::RemovesUnusable, effects);
+                self.order(order, DiskStep::Restricts, effects);
             }
             unsaved if state.has_last_good() => {
                 let order = DiskOrder::Write {
                     configuration: Box::new(state.last_good()),
-                    is_last_attempt: unsaved != Unsaved::Policies,
+                    has_new_policies: unsaved == Unsaved::Policies,
                 };
-                self.order(order, DiskStep::Writes(unsaved), effects);
+                self.order(order, DiskStep::Replaces(unsaved), effects);
             }
             unsaved => {
                 let order = DiskOrder::Remove(RemovalReason::ListenersRejected);
-                self.order(order, DiskStep::RemovesUnreplaceable(unsaved), effects);
+                self.order(order, DiskStep::Replaces(unsaved), effects);
             }
         }
     }
@@ -211,54 +204,24 @@ impl SaveSchedule {
         effects.actions.push(RelayAction::Disk(order));
     }
 
-    pub fn on_outcome(
-        &mut self,
-        outcome: DiskOutcome,
-        state: &mut RelayState,
-        effects: &mut Effects,
-    ) {
+    pub fn on_outcome(&mut self, outcome: DiskOutcome, state: &mut RelayState) {
         let Some(step) = self.running else { return };
-        let is_removed = matches!(outcome, DiskOutcome::Removed);
-        match (step, outcome) {
+        let pause = match (step, outcome) {
             (_, DiskOutcome::Written { bytes }) => {
-                self.secure(Duration::from_secs(1 + (bytes >> 20)).min(LONGEST_PAUSE));
+                Duration::from_secs(1 + (bytes >> 20)).min(LONGEST_PAUSE)
             }
-            (DiskStep::Writes(Unsaved::Policies), DiskOutcome::WriteFailed { error }) => {
-                let order = DiskOrder::Remove(RemovalReason::WriteFailed(error));
-                self.order(order, DiskStep::RemovesOutdated, effects);
+            (DiskStep::Replaces(unsaved), _) => {
+                // The next save tries again.
+                state.note_unsaved(unsaved);
+                LONGEST_PAUSE
             }
-            (DiskStep::Restricts, DiskOutcome::WriteFailed { error }) => {
-                let order = DiskOrder::Remove(RemovalReason::WriteFailed(error));
-                self.order(order, DiskStep::RemovesUnusable, effects);
-            }
-            (DiskStep::RemovesOutdated, _) if state.has_last_good() => {
-                let order = DiskOrder::Write {
-                    configuration: Box::new(state.last_good()),
-                    is_last_attempt: true,
-                };
-                self.order(order, DiskStep::WritesAgain { is_removed }, effects);
-            }
-            (DiskStep::RemovesOutdated, _) => self.give_up(Unsaved::Policies, is_removed, state),
-            (DiskStep::WritesAgain { is_removed }, _) => {
-                self.give_up(Unsaved::Policies, is_removed, state);
-            }
-            // The file lacks only instances.
-            (DiskStep::Writes(unsaved), _) => self.give_up(unsaved, true, state),
-            (DiskStep::RemovesUnreplaceable(unsaved), _) => {
-                self.give_up(unsaved, is_removed, state);
-            }
-            (DiskStep::RemovesUnusable, DiskOutcome::RemovalFailed) => self.finish(Duration::ZERO),
-            (DiskStep::Restricts | DiskStep::RemovesUnusable, _) => self.secure(Duration::ZERO),
-        }
-    }
+            (DiskStep::Restricts, _) => Duration::ZERO,
+        };
 
-    /// Leaves what is `unsaved` to the next save.
-    fn give_up(&mut self, unsaved: Unsaved, is_secured: bool, state: &mut RelayState) {
-        state.note_unsaved(unsaved);
-        if is_secured {
-            self.secure(LONGEST_PAUSE);
+        if matches!(outcome, DiskOutcome::RemovalFailed) {
+            self.finish(pause);
         } else {
-            self.finish(LONGEST_PAUSE);
+            self.secure(pause);
         }
     }
 

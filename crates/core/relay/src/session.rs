@@ -10,6 +10,7 @@ use crate::{
     ConnectionClosing, EnvoyRole, HoldEvent, ListenerStage, ModulesOutcome, NodeFeatures,
     RelayAction, RelayState, SessionAction, SessionEvent, SessionWarning,
     events::Effects,
+    features::without_feature,
     holding::ConnectionHolding,
     listeners::StagedRequest,
     modules::ModuleAckGate,
@@ -17,6 +18,7 @@ use crate::{
     wire::{LISTENER, Request, Response, SECRET},
 };
 use ikada_first_use::{REPORT_TYPE, Report};
+use ikada_listeners::DENIAL_FEATURE;
 use std::time::SystemTime;
 
 const CERTIFICATE_LOG_TARGET: &str = "ikada_dp::first_use::last_good";
@@ -44,6 +46,8 @@ pub struct EnvoySession {
     /// These messages wait until the library's lists are written.
     unsent: Option<Output>,
     has_envoy: bool,
+    /// Envoy is a sidecar that has not loaded the library, whatever its features say.
+    lacks_library: bool,
     node: Option<NodeStream>,
     is_on_first_use: bool,
     asks_for_catalogue: bool,
@@ -89,6 +93,7 @@ impl EnvoySession {
             modules: None,
             unsent: None,
             has_envoy: false,
+            lacks_library: false,
             node: None,
             is_on_first_use,
             asks_for_catalogue: is_on_first_use,
@@ -268,6 +273,7 @@ impl EnvoySession {
 
     fn on_envoy_connected(&mut self, closing: ConnectionClosing) {
         self.has_envoy = true;
+        self.lacks_library = matches!(closing, ConnectionClosing::Drain);
         match closing {
             ConnectionClosing::Unused => {}
             ConnectionClosing::Drain => self.stage.set_sidecar(String::new()),
@@ -275,7 +281,11 @@ impl EnvoySession {
         }
     }
 
-    fn on_envoy_request(&mut self, request: Request, effects: &mut Effects) {
+    fn on_envoy_request(&mut self, mut request: Request, effects: &mut Effects) {
+        if self.lacks_library {
+            request.node = without_feature(request.node, DENIAL_FEATURE);
+        }
+
         // A saved certificate may expire before Envoy asks for it.
         if self.state.is_stale() && request.type_url == SECRET && !request.subscribe.is_empty() {
             drop_expired_certificates(&mut self.state, effects.now.wall);

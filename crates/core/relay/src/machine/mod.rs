@@ -187,7 +187,7 @@ impl SidecarRelay {
             RelayEvent::SavingStopped => self.saves.stop(),
             RelayEvent::FlushRequested => self.flush = self.saves.request(),
             RelayEvent::Disk(outcome) => {
-                self.saves.on_outcome(outcome, &mut self.own.state, effects);
+                self.saves.on_outcome(outcome, &mut self.own.state);
             }
             RelayEvent::CertificateCheckDue => {
                 let certificate = self.own.state.own_certificate();

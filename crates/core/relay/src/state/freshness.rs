@@ -113,8 +113,7 @@ impl RelayState {
 
     /// Whether a node and Envoy have said enough to replace or remove the saved configuration.
     pub(crate) fn can_save(&self) -> bool {
-        let has_answered =
-            || self.listeners.has_accepted_set() || self.listeners.rejected().next().is_some();
+        let has_answered = || self.listeners.has_accepted_set() || self.listeners.has_rejected();
         self.freshness.unsaved == Unsaved::Rejection
             || (self.freshness.is_confirmed && self.is_complete() && has_answered())
     }

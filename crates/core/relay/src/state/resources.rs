@@ -69,6 +69,8 @@ pub struct Downstream {
     /// A new Envoy counts as ready once it has ACKed listeners. Until then it must get no set that
     /// is valid only because it is not complete.
     needs_whole_sets: bool,
+    /// Envoy has rejected some response of this stream.
+    has_nacked: bool,
 }
 
 impl Downstream {
@@ -376,6 +378,7 @@ impl Resources {
         };
         // Envoy serves listeners whose permissions could not be confirmed.
         let is_unconfirmed = matches!(blame, Blame::Named(names) if names.is_empty());
+        envoy.has_nacked |= error.is_some();
         envoy.needs_whole_sets &= error.is_some() && !is_unconfirmed;
         let blamed: BTreeSet<&Name> = names
             .iter()

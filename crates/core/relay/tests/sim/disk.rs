@@ -46,31 +46,39 @@ impl DiskModel {
 
     pub fn carry_out(&mut self, order: DiskOrder) -> DiskOutcome {
         match order {
-            DiskOrder::Write { configuration, .. } => self.write(&configuration),
+            DiskOrder::Write {
+                configuration,
+                has_new_policies,
+            } => match self.write(&configuration) {
+                Some(written) => written,
+                None if has_new_policies => self.remove(),
+                None => DiskOutcome::Unchanged,
+            },
             DiskOrder::Restrict(inbounds) => {
                 let Some(mut saved) = self.read() else {
                     return DiskOutcome::Unchanged;
                 };
                 match saved.restrict(&inbounds) {
-                    true => self.write(&saved),
+                    true => self.write(&saved).unwrap_or_else(|| self.remove()),
                     false => DiskOutcome::Unchanged,
                 }
             }
-            DiskOrder::Remove(_) if self.health == DiskHealth::ReadOnly && self.file.is_some() => {
-                DiskOutcome::RemovalFailed
-            }
-            DiskOrder::Remove(_) => {
-                self.file = None;
-                self.allowed.clear();
-                DiskOutcome::Removed
-            }
+            DiskOrder::Remove(_) => self.remove(),
         }
     }
 
-    fn write(&mut self, saved: &SavedConfiguration) -> DiskOutcome {
+    fn remove(&mut self) -> DiskOutcome {
+        if self.health == DiskHealth::ReadOnly && self.file.is_some() {
+            return DiskOutcome::RemovalFailed;
+        }
+        self.file = None;
+        self.allowed.clear();
+        DiskOutcome::Removed
+    }
+
+    fn write(&mut self, saved: &SavedConfiguration) -> Option<DiskOutcome> {
         if matches!(self.health, DiskHealth::Full | DiskHealth::ReadOnly) {
-            let error = format!("{:?}", self.health);
-            return DiskOutcome::WriteFailed { error };
+            return None;
         }
         let file = Bytes::from(saved.encode_to_vec());
 
@@ -90,6 +98,6 @@ impl DiskModel {
 
         let bytes = file.len() as u64;
         self.file = Some(file);
-        DiskOutcome::Written { bytes }
+        Some(DiskOutcome::Written { bytes })
     }
 }

@@ -1,4 +1,4 @@
-//! A single check-in on a connection of its own, for when there is no relay.
+//! A single check-in on a connection of its own, for when there is no forwarder.
 
 use super::check_in::MAX_RESPONSE;
 use anyhow::bail;

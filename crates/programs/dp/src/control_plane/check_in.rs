@@ -1,7 +1,7 @@
 //! Asks the control plane for its nodes, for a renewed token when one is due, and for what a
 //! rotation of its keys has changed. Tells it when the proxy stops.
 
-use super::{Relay, relay, token::Lifetime};
+use super::{StreamForwarder, forwarder, token::Lifetime};
 use anyhow::ensure;
 use http::{Request, StatusCode};
 use ikada_dp_common::{
@@ -23,18 +23,18 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MAX_RESPONSE: usize = 256 << 10;
 
 /// Checks in once a minute, after each new connection and when there are new keys, until dropped.
-pub async fn run(relay: Arc<Relay>, proxy: ProxyName) {
+pub async fn run(forwarder: Arc<StreamForwarder>, proxy: ProxyName) {
     let warning = ThrottledWarning::default();
     loop {
         let lifetime = || {
-            relay
+            forwarder
                 .token()
                 .and_then(|token| Lifetime::of_renewable(&token.current()))
         };
         let pause = lifetime().map_or(INTERVAL, |lifetime| {
             (lifetime.length() / 10).clamp(SHORTEST_INTERVAL, INTERVAL)
         });
-        let _ = tokio::time::timeout(pause, relay.upstream.needs_check_in.notified()).await;
+        let _ = tokio::time::timeout(pause, forwarder.upstream.needs_check_in.notified()).await;
         let renew_as = lifetime()
             .is_some_and(|lifetime| lifetime.is_due(SystemTime::now()))
             .then(|| proxy.name.clone());
@@ -43,12 +43,12 @@ pub async fn run(relay: Arc<Relay>, proxy: ProxyName) {
         } else {
             "update the list of nodes"
         };
-        if (renew_as.is_some() || relay.upstream.nodes.follows())
-            && let Err(e) = within(TIMEOUT, call(&relay, renew_as, None)).await
+        if (renew_as.is_some() || forwarder.upstream.nodes.follows())
+            && let Err(e) = within(TIMEOUT, call(&forwarder, renew_as, None)).await
         {
             warning.log(format_args!("cannot {task}, trying again: {e:#}"));
         }
-        if let Err(e) = within(TIMEOUT, follow_keys(&relay, &proxy)).await {
+        if let Err(e) = within(TIMEOUT, follow_keys(&forwarder, &proxy)).await {
             warning.log(format_args!(
                 "cannot follow the new keys, trying again: {e:#}"
             ));
@@ -58,12 +58,12 @@ pub async fn run(relay: Arc<Relay>, proxy: ProxyName) {
 }
 
 pub(super) fn request(content: &check_in::Request) -> anyhow::Result<Request<Body>> {
-    Ok(Request::post(check_in::PATH).body(relay::body(serde_json::to_vec(content)?))?)
+    Ok(Request::post(check_in::PATH).body(forwarder::body(serde_json::to_vec(content)?))?)
 }
 
 /// Tells the proxy's node that the end of its xDS stream is final. Each node is told once.
-pub async fn announce_stop(relay: &Relay, proxy: ProxyName) {
-    let Some(connection) = relay.upstream.current() else {
+pub async fn announce_stop(forwarder: &StreamForwarder, proxy: ProxyName) {
+    let Some(connection) = forwarder.upstream.current() else {
         return;
     };
     if connection.knows_of_stop.swap(true, Ordering::Relaxed) {
@@ -75,7 +75,7 @@ pub async fn announce_stop(relay: &Relay, proxy: ProxyName) {
             stopping: Some(proxy),
             ..Default::default()
         })?;
-        Ok(connection.send(request, relay.token()).await?.status())
+        Ok(connection.send(request, forwarder.token()).await?.status())
     };
     match within(STOP_TIMEOUT, send).await {
         Ok(status) => tracing::debug!(%status, "told the control plane that the proxy stops"),
@@ -84,8 +84,8 @@ pub async fn announce_stop(relay: &Relay, proxy: ProxyName) {
 }
 
 /// Answers the node's notice of new keys, if there is one. The node repeats it at each poll.
-async fn follow_keys(relay: &Relay, proxy: &ProxyName) -> anyhow::Result<()> {
-    let upstream = &relay.upstream;
+async fn follow_keys(forwarder: &StreamForwarder, proxy: &ProxyName) -> anyhow::Result<()> {
+    let upstream = &forwarder.upstream;
     let Some(connection) = upstream.current() else {
         return Ok(());
     };
@@ -97,7 +97,7 @@ async fn follow_keys(relay: &Relay, proxy: &ProxyName) -> anyhow::Result<()> {
         proxy: proxy.clone(),
         server_cas: upstream.nodes.cas.saved_id(),
     };
-    let response = call(relay, None, Some(held)).await?;
+    let response = call(forwarder, None, Some(held)).await?;
     let has_new_cas = match &response.server_cas {
         Some(told) => upstream.nodes.cas.update(told)?,
         None => false,
@@ -108,7 +108,7 @@ async fn follow_keys(relay: &Relay, proxy: &ProxyName) -> anyhow::Result<()> {
         upstream.needs_check_in.notify_one();
     } else if response.has_old_key {
         // Only a login or the user can provide another token, which a later check-in then shows.
-        relay
+        forwarder
             .token()
             .inspect(|token| token.login_request.notify_one());
     } else if response.is_recorded {
@@ -119,7 +119,7 @@ async fn follow_keys(relay: &Relay, proxy: &ProxyName) -> anyhow::Result<()> {
 
 /// Checks in, and takes the list of nodes and the token of the response.
 async fn call(
-    relay: &Relay,
+    forwarder: &StreamForwarder,
     renew_as: Option<String>,
     keys: Option<HeldKeys>,
 ) -> anyhow::Result<Response> {
@@ -129,7 +129,7 @@ async fn call(
         keys,
         ..Default::default()
     })?;
-    let (head, body) = relay.open(request).await?.into_parts();
+    let (head, body) = forwarder.open(request).await?.into_parts();
     let body = collect(body, MAX_RESPONSE).await?.to_bytes();
     if head.status == StatusCode::NOT_FOUND && !wants_token {
         // Kuma and earlier versions report no nodes.
@@ -143,8 +143,8 @@ async fn call(
     );
 
     let response: Response = serde_json::from_slice(&body)?;
-    let saved = relay.upstream.nodes.update(response.nodes.clone());
-    if let Some((token, renewed)) = relay.token().zip(response.token.clone()) {
+    let saved = forwarder.upstream.nodes.update(response.nodes.clone());
+    if let Some((token, renewed)) = forwarder.token().zip(response.token.clone()) {
         token.renew(renewed)?;
     }
     saved.map(|()| response)

@@ -1,6 +1,6 @@
 //! One HTTP/2 connection to a node, which carries all streams of a proxy.
 
-use super::{incarnations::Incarnations, nodes::NodeAddress, relay::body, token::Token};
+use super::{forwarder::body, incarnations::Incarnations, nodes::NodeAddress, token::Token};
 use anyhow::{Context, ensure};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::AUTHORIZATION};
 use hyper::{body::Incoming, client::conn::http2};

@@ -1,9 +1,9 @@
 //! Keeps a proxy connected to some node of its control plane, with a valid token.
 //!
 //! Envoy's bootstrap configuration names one address and one token for the life of the process. So
-//! Envoy instead connects to a Unix socket, and `relay` forwards each stream to a node that works,
-//! with the current token. `upstream` chooses that node. `check_in` learns of new nodes and CAs,
-//! renews the token, and says when the proxy stops. `token` and `login` provide the token.
+//! Envoy instead connects to a Unix socket, and the `forwarder` takes each stream to a node that
+//! works, with the current token. `upstream` chooses that node. `check_in` learns of new nodes and
+//! CAs, renews the token, and says when the proxy stops. `token` and `login` provide the token.
 //!
 //! It may connect to nodes and to the cloud's identity services, read the token and the CA, and
 //! keep what it learns in the state directory. It reads no xDS message.
@@ -11,11 +11,11 @@
 pub mod call;
 pub mod check_in;
 mod connection;
+mod forwarder;
 mod identity;
 mod incarnations;
 pub mod login;
 mod nodes;
-mod relay;
 mod reroute;
 mod revision;
 mod server_cas;
@@ -23,9 +23,9 @@ mod settings;
 pub mod token;
 mod upstream;
 
+pub use forwarder::{StreamForwarder, park};
 pub use identity::Identity;
 pub use nodes::{Nodes, addresses};
-pub use relay::{Relay, park};
 pub use reroute::{reroute, without_token};
 pub use revision::ReceivedRevision;
 pub use server_cas::{FollowedCas, SERVER_CAS_FILE, with_saved_cas};

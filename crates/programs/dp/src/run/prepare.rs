@@ -3,7 +3,7 @@
 use super::{RunSettings, handover, pod, services::Services, takeover::NEXT_ADMIN_SOCKET};
 use crate::{
     control_plane::{
-        self, Nodes, ReceivedRevision, Relay, check_in,
+        self, Nodes, ReceivedRevision, StreamForwarder, check_in,
         login::Login,
         token::{Lifetime, Token},
     },
@@ -67,13 +67,13 @@ pub struct Prepared {
 impl Prepared {
     /// Tells the control plane that no other Envoy follows this one under its name.
     pub async fn announce_stop(&self, kind: ProxyKind) {
-        if let Some(relay) = &self.services.relay {
+        if let Some(forwarder) = &self.services.forwarder {
             let proxy = ProxyName {
                 proxy_type: kind.as_str().to_owned(),
                 mesh: self.plan.identity.mesh.clone(),
                 name: self.plan.identity.name.clone(),
             };
-            check_in::announce_stop(relay, proxy).await;
+            check_in::announce_stop(forwarder, proxy).await;
         }
     }
 }
@@ -122,14 +122,14 @@ pub fn checked_plan(dir: &WorkDir) -> anyhow::Result<Plan> {
 /// until it has exited.
 async fn serve_old_envoy(
     listener: UnixListener,
-    relay: Arc<Relay>,
+    forwarder: Arc<StreamForwarder>,
     driver: Arc<RelayDriver>,
     replaced: oneshot::Receiver<Vec<i32>>,
 ) {
     let earlier_envoys = tokio::select! {
         biased;
         pids = replaced => pids.unwrap_or_default(),
-        () = xds::serve(&listener, relay, &driver, EnvoyRole::Predecessor) => Vec::new(),
+        () = xds::serve(&listener, forwarder, &driver, EnvoyRole::Predecessor) => Vec::new(),
     };
 
     if driver.on_took_over() {
@@ -172,9 +172,10 @@ fn start_relays(
             Nodes::fixed(vec![rerouted.server.clone()]).remembering(&settings.plan.control_plane)
         }
     };
-    let new_relay = || Relay::new(nodes(), token.clone(), revision.clone(), &rerouted.ca_pem);
-    let relay = Arc::new(new_relay()?);
-    services.relay = Some(relay.clone());
+    let new_forwarder =
+        || StreamForwarder::new(nodes(), token.clone(), revision.clone(), &rerouted.ca_pem);
+    let forwarder = Arc::new(new_forwarder()?);
+    services.forwarder = Some(forwarder.clone());
     let earlier = |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch));
     if xds::has_session(&bootstrap.yaml) {
         let is_sidecar = settings.plan.kind() == ProxyKind::Dataplane;
@@ -213,14 +214,14 @@ fn start_relays(
         ));
     }
     let listener = listen_privately(&relay_socket(dir, epoch))?;
-    let own = relay.clone();
+    let own = forwarder.clone();
     let driver = services.driver.clone();
     services
         .tasks
         .spawn(async move { xds::serve(&listener, own, &driver, EnvoyRole::Own).await });
     if let Some(socket) = earlier(1) {
         let listener = listen_privately(&socket)?;
-        let previous = Arc::new(new_relay()?.yielding_to(relay.clone()));
+        let previous = Arc::new(new_forwarder()?.yielding_to(forwarder.clone()));
         let driver = services.driver.clone();
         services
             .tasks
@@ -235,7 +236,7 @@ fn start_relays(
     if let Some(socket) = earlier(3) {
         let _ = std::fs::remove_file(socket);
     }
-    services.tasks.spawn(check_in::run(relay, proxy));
+    services.tasks.spawn(check_in::run(forwarder, proxy));
     with_detour(rerouted.config, dir)
 }
 
@@ -313,14 +314,14 @@ pub async fn prepare(
         nodes.follow_nodes || control_plane::addresses(&nodes.addresses).len() > 1;
     // The kubelet replaces a Pod's token, which Envoy itself would send until it has expired.
     let is_in_pod = settings.pod.is_some();
-    let needs_relay = is_renewable
+    let needs_forwarder = is_renewable
         || is_in_pod
         || settings.hot_restart
         || has_several_nodes
         || xds::has_session(&bootstrap.yaml);
     if let Some(token) = token
         .clone()
-        .filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata"))
+        .filter(|_| needs_forwarder || bootstrap.yaml.contains("file_based_metadata"))
     {
         services.tasks.spawn(token.follow());
     }
@@ -336,7 +337,7 @@ pub async fn prepare(
         mesh: identity.mesh.clone(),
         name: identity.name.clone(),
     };
-    let mut config = match needs_relay {
+    let mut config = match needs_forwarder {
         true => start_relays(
             settings,
             (proxy_name, token.clone()),

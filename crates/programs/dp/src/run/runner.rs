@@ -357,7 +357,7 @@ impl Runner<'_> {
             driver: &prepared.services.driver,
             timeout,
             hang_timeout: self.settings.envoy.hang_timeout,
-            relay: prepared.services.relay.as_deref(),
+            forwarder: prepared.services.forwarder.as_deref(),
             kind,
         };
         takeover.run(self.signals.exit.received()).await

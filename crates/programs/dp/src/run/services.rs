@@ -1,7 +1,7 @@
 //! What runs beside Envoy, and how the parts are joined.
 
 use crate::{
-    control_plane::Relay,
+    control_plane::StreamForwarder,
     host::workdir::WorkDir,
     plan::{Proxy, bootstrap::Bootstrap},
     services::{
@@ -53,7 +53,7 @@ pub struct Services {
     pub needed_records: Option<Latest<Records>>,
     pub driver: Arc<RelayDriver>,
     /// It is `None` if Envoy connects to the control plane itself.
-    pub relay: Option<Arc<Relay>>,
+    pub forwarder: Option<Arc<StreamForwarder>>,
     source: Source,
     pub dns_counters: Arc<dns::Counters>,
 }
@@ -70,7 +70,7 @@ impl Services {
             tasks: TaskSet::default(),
             needed_records: None,
             driver: Arc::default(),
-            relay: None,
+            forwarder: None,
             source,
             dns_counters: Arc::default(),
         };

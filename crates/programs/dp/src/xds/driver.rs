@@ -154,8 +154,12 @@ impl RelayDriver {
     pub fn handle(&self, event: RelayEvent) {
         let parts = &mut *self.parts.lock();
         if let Some(relay) = &mut parts.relay {
+            let is_check = matches!(event, RelayEvent::CertificateCheckDue);
             let actions = relay.handle(event, self.now());
-            self.carry_out(actions, parts);
+            // Nobody waits for the result of that check, so it wakes no task of an idle sidecar.
+            if !is_check || !actions.is_empty() {
+                self.carry_out(actions, parts);
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 //! Envoy's stream stays open while the other is down.
 
 use super::RelayDriver;
-use crate::control_plane::Relay;
+use crate::control_plane::StreamForwarder;
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
 use http::{Request, header::CONTENT_TYPE};
@@ -77,27 +77,30 @@ fn release_memory() {
 }
 
 /// Serves an Envoy until dropped. Its session takes its delta ADS stream if it has one, and the
-/// `relay` all others.
+/// `forwarder` all others.
 pub async fn serve(
     listener: &UnixListener,
-    relay: Arc<Relay>,
+    forwarder: Arc<StreamForwarder>,
     driver: &RelayDriver,
     role: EnvoyRole,
 ) {
     if !driver.has_session(role) {
-        tokio::join!(relay.keep_connected(), relay.clone().serve(listener));
+        tokio::join!(
+            forwarder.keep_connected(),
+            forwarder.clone().serve(listener)
+        );
         return;
     }
 
     let session = SessionStreams { driver, role };
     let (opened, mut streams) = mpsc::unbounded();
-    let forwarder = relay.clone();
+    let for_handler = forwarder.clone();
     let handler = move |request: grpc::Request| {
-        let relay = forwarder.clone();
+        let forwarder = for_handler.clone();
         let opened = opened.clone();
         async move {
             if request.uri().path() != PATH {
-                return relay.forward(request).await;
+                return forwarder.forward(request).await;
             }
             let (outbox, body) = Outbox::new();
             let _ = opened.unbounded_send((request.into_body(), outbox));
@@ -115,7 +118,7 @@ pub async fn serve(
                     tracing::debug!(target: LOG_TARGET, "Envoy's xDS stream is closed: {e}");
                     None
                 }
-                () = session.follow_control_plane(&relay) => None,
+                () = session.follow_control_plane(&forwarder) => None,
                 () = session.apply_modules() => None,
             };
             session.close_streams();
@@ -128,7 +131,7 @@ pub async fn serve(
     };
     tokio::join!(
         grpc::Server::default().serve(listener, handler),
-        relay.keep_connected(),
+        forwarder.keep_connected(),
         follow,
         session.follow_outages(),
         session.generate()
@@ -285,24 +288,24 @@ impl SessionStreams<'_> {
     }
 
     /// Keeps a stream to the control plane open, until dropped.
-    async fn follow_control_plane(&self, relay: &Relay) {
+    async fn follow_control_plane(&self, forwarder: &StreamForwarder) {
         let mut last_status = String::new();
         let mut warning = ThrottledWarning::default();
         let mut reopen = self
             .driver
             .with_links(self.role, |it| it.reopen.subscribe());
         loop {
-            relay.turn().await;
+            forwarder.turn().await;
             reopen.mark_unchanged();
             let end = tokio::select! {
                 biased;
                 _ = reopen.changed() => continue,
-                end = self.stream(relay) => end,
+                end = self.stream(forwarder) => end,
             };
             self.close_node_stream();
             if let Err(e) = end {
                 // The token of a login expires in an outage, and the next login decides.
-                let needs_login = relay.token().is_some_and(|token| token.needs_login());
+                let needs_login = forwarder.token().is_some_and(|token| token.needs_login());
                 if !needs_login && e.downcast_ref().is_some_and(is_rejection) {
                     self.handle(SessionEvent::ProxyRejected);
                 }
@@ -319,24 +322,24 @@ impl SessionStreams<'_> {
                 ));
             }
 
-            let awaits_login = relay.token().is_some_and(|token| token.is_missing());
+            let awaits_login = forwarder.token().is_some_and(|token| token.is_missing());
             sleep(if awaits_login {
                 LOGIN_INTERVAL
             } else {
                 STREAM_PAUSE
             })
             .await;
-            let _ = timeout(OUTAGE_INTERVAL, relay.until_reachable()).await;
+            let _ = timeout(OUTAGE_INTERVAL, forwarder.until_reachable()).await;
         }
     }
 
-    async fn stream(&self, relay: &Relay) -> anyhow::Result<()> {
+    async fn stream(&self, forwarder: &StreamForwarder) -> anyhow::Result<()> {
         let (outbox, body) = Outbox::new();
         self.driver
             .with_links(self.role, |links| links.node = Some(outbox));
         // Kuma sends no headers before it has the first request.
         self.handle(SessionEvent::NodeStreamOpened);
-        let (head, body) = relay
+        let (head, body) = forwarder
             .open(
                 Request::post(PATH)
                     .header(CONTENT_TYPE, grpc::MEDIA_TYPE)
@@ -363,7 +366,7 @@ impl SessionStreams<'_> {
                 () = &mut report, if is_on_first_use => return Ok(()),
             };
             if response.type_url == wire::LISTENER {
-                relay.note_policies();
+                forwarder.note_policies();
             }
 
             let size = response.resources.len() + response.removed.len();
@@ -375,7 +378,7 @@ impl SessionStreams<'_> {
             let driver = self.driver;
             if let Some(error) = driver.with_links(self.role, |it| it.catalogue_error.take()) {
                 // The next stream may bring the same page, so the backoff has to grow.
-                relay.note_unusable_response();
+                forwarder.note_unusable_response();
                 return Err(error.into());
             }
         }

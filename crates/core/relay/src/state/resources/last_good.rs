@@ -47,6 +47,11 @@ impl Resources {
         self.held.iter().filter(|(name, _)| self.is_rejected(name))
     }
 
+    /// It is asked after each event of a start, so it searches only after a NACK.
+    pub fn has_rejected(&self) -> bool {
+        self.envoy.iter().any(|envoy| envoy.has_nacked) && self.rejected().next().is_some()
+    }
+
     /// The rejected resources of which Envoy keeps a version that is not known here.
     pub fn without_last_good(&self) -> impl Iterator<Item = &Held> {
         self.rejected()

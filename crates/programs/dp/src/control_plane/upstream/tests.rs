@@ -1,7 +1,7 @@
-//! A relay before TLS servers whose state the test sets.
+//! A forwarder before TLS servers whose state the test sets.
 
 use super::*;
-use crate::control_plane::{Relay, relay::body};
+use crate::control_plane::{StreamForwarder, forwarder::body};
 use futures::{StreamExt, stream};
 use http::{Request, Response};
 use http_body_util::{BodyExt, StreamBody};
@@ -43,7 +43,7 @@ fn answer(node: usize, state: NodeState, request: &Request<Incoming>) -> Respons
     response.body(Body::new(StreamBody::new(frames))).unwrap()
 }
 
-async fn start(states: [(bool, u64); 2]) -> (Arc<Relay>, Arc<Mutex<Cluster>>) {
+async fn start(states: [(bool, u64); 2]) -> (Arc<StreamForwarder>, Arc<Mutex<Cluster>>) {
     let states = states.map(|(is_fit, revision)| NodeState { is_fit, revision });
     let cluster = Arc::new(Mutex::new(Cluster { states, dials: 0 }));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -67,10 +67,11 @@ async fn start(states: [(bool, u64); 2]) -> (Arc<Relay>, Arc<Mutex<Cluster>>) {
     ));
 
     let nodes = Nodes::fixed(vec![format!("https://{address}")]);
-    let relay = Arc::new(Relay::new(nodes, None, Arc::default(), &pair.cert_pem).unwrap());
-    let running = relay.clone();
+    let forwarder =
+        Arc::new(StreamForwarder::new(nodes, None, Arc::default(), &pair.cert_pem).unwrap());
+    let running = forwarder.clone();
     tokio::spawn(async move { running.keep_connected().await });
-    (relay, cluster)
+    (forwarder, cluster)
 }
 
 async fn balance(listener: TcpListener, tls: TlsAcceptor, cluster: Arc<Mutex<Cluster>>) {
@@ -89,28 +90,28 @@ async fn balance(listener: TcpListener, tls: TlsAcceptor, cluster: Arc<Mutex<Clu
     }
 }
 
-async fn open(relay: &Relay, path: &str) -> Response<Body> {
+async fn open(forwarder: &StreamForwarder, path: &str) -> Response<Body> {
     let request = Request::post(path).body(body(Vec::new())).unwrap();
-    let mut response = relay.open(request).await.unwrap();
+    let mut response = forwarder.open(request).await.unwrap();
     response.body_mut().frame().await.unwrap().unwrap();
     response
 }
 
 #[tokio::test]
 async fn a_sidecar_starts_on_the_fit_node_behind_a_balancer() {
-    let (relay, _) = start([(false, 7), (true, 7)]).await;
+    let (forwarder, _) = start([(false, 7), (true, 7)]).await;
 
-    assert_eq!(open(&relay, XDS).await.headers()["node"], "1");
+    assert_eq!(open(&forwarder, XDS).await.headers()["node"], "1");
 }
 
 #[tokio::test]
 async fn all_streams_stay_on_an_unfit_node_until_a_fit_one_has_caught_up() {
-    let (relay, cluster) = start([(true, 7), (true, 6)]).await;
-    let streams = [open(&relay, XDS).await, open(&relay, HEALTH).await];
-    let first = relay.upstream.current().unwrap();
+    let (forwarder, cluster) = start([(true, 7), (true, 6)]).await;
+    let streams = [open(&forwarder, XDS).await, open(&forwarder, HEALTH).await];
+    let first = forwarder.upstream.current().unwrap();
 
     cluster.lock().states[0].is_fit = false;
-    relay.note_policies();
+    forwarder.note_policies();
     let has_searched = async {
         while cluster.lock().dials < 3 {
             sleep(Duration::from_millis(20)).await;
@@ -123,8 +124,8 @@ async fn all_streams_stay_on_an_unfit_node_until_a_fit_one_has_caught_up() {
     for stream in streams {
         assert!(timeout(LIMIT, stream.into_body().collect()).await.is_ok());
     }
-    let xds = open(&relay, XDS).await;
+    let xds = open(&forwarder, XDS).await;
     assert_eq!(xds.headers()["node"], "1");
     assert_eq!(xds.headers()[REVISION_HEADER], "7");
-    assert_eq!(open(&relay, HEALTH).await.headers()["node"], "1");
+    assert_eq!(open(&forwarder, HEALTH).await.headers()["node"], "1");
 }

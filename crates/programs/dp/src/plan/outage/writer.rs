@@ -6,9 +6,9 @@ use crate::{
     plan::{Plan, PlanSettings, clone},
     xds::{DiskGuard, RelayDriver, SavingGuard},
 };
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use ikada_dp_common::{host, logging::ThrottledWarning};
-use ikada_relay::{DiskOrder, DiskOutcome, RelayEvent, SavedConfiguration};
+use ikada_relay::{DiskOrder, DiskOutcome, RelayEvent, RemovalReason, SavedConfiguration};
 use parking_lot::Mutex;
 use prost::Message;
 use std::{net::IpAddr, sync::Arc};
@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 static FILE_ACCESS: Mutex<()> = Mutex::new(());
 
 struct Writer {
-    file: Arc<Mutex<StateFile>>,
+    file: StateFile,
     /// It is `None` if this Envoy's configuration cannot be saved.
     plan: Option<Plan>,
     token: Option<Token>,
@@ -64,7 +64,7 @@ pub fn start_writer(
         .into_iter()
         .chain(clone::recorded_address(settings));
     let writer = Writer {
-        file: Arc::new(Mutex::new(file)),
+        file,
         own_address: addresses.find(|ip| host::has_address(*ip)),
         plan: plan_to_save(plan),
         token,
@@ -73,9 +73,12 @@ pub fn start_writer(
 
     // The relay waits for the outcome of each order, so this task is never aborted.
     let (guard, mut orders) = driver.attach_disk();
+    let writer = Arc::new(Mutex::new(writer));
     tokio::spawn(async move {
         while let Some(order) = orders.recv().await {
-            let outcome = writer.carry_out(order).await;
+            let writer = writer.clone();
+            let outcome = spawn_blocking(move || writer.lock().carry_out(order)).await;
+            let outcome = outcome.unwrap_or(DiskOutcome::RemovalFailed);
             driver.handle(RelayEvent::Disk(outcome));
         }
     });
@@ -83,55 +86,63 @@ pub fn start_writer(
 }
 
 impl Writer {
-    async fn with_file<T: Send + 'static>(
-        &self,
-        change: impl FnOnce(&mut StateFile) -> T + Send + 'static,
-    ) -> anyhow::Result<T> {
-        let file = self.file.clone();
-        let changed = spawn_blocking(move || {
-            let _access = FILE_ACCESS.lock();
-            change(&mut file.lock())
-        });
-        Ok(changed.await?)
-    }
-
-    async fn carry_out(&self, order: DiskOrder) -> DiskOutcome {
+    /// It blocks. A stop or a reload may end the orders after any one, so each is complete.
+    fn carry_out(&mut self, order: DiskOrder) -> DiskOutcome {
+        let _access = FILE_ACCESS.lock();
         match order {
-            DiskOrder::Remove(reason) => {
-                let removal = self.with_file(move |file| file.remove(&reason.to_string()));
-                match removal.await {
-                    Ok(true) => DiskOutcome::Removed,
-                    Ok(false) | Err(_) => DiskOutcome::RemovalFailed,
-                }
-            }
-            DiskOrder::Restrict(inbounds) => {
-                let restricted = self.with_file(move |file| file.restrict(&inbounds)).await;
-                match restricted.and_then(|outcome| Ok(outcome?)) {
-                    Ok(Some(bytes)) => DiskOutcome::Written { bytes },
-                    Ok(None) => DiskOutcome::Unchanged,
-                    Err(e) => DiskOutcome::WriteFailed {
-                        error: e.to_string(),
-                    },
-                }
-            }
+            DiskOrder::Remove(reason) => self.remove(&reason),
+            DiskOrder::Restrict(inbounds) => match self.file.restrict(&inbounds) {
+                Ok(Some(bytes)) => DiskOutcome::Written { bytes },
+                Ok(None) => DiskOutcome::Unchanged,
+                Err(e) => self.remove(&RemovalReason::WriteFailed(e.to_string())),
+            },
             DiskOrder::Write {
                 configuration,
-                is_last_attempt,
-            } => match self.write(*configuration).await {
-                Ok(bytes) => DiskOutcome::Written { bytes },
-                Err(e) => {
-                    if is_last_attempt {
-                        self.warn(&e);
-                    }
-                    let error = e.to_string();
-                    DiskOutcome::WriteFailed { error }
-                }
-            },
+                has_new_policies,
+            } => self.replace(*configuration, has_new_policies),
         }
     }
 
+    fn remove(&mut self, reason: &RemovalReason) -> DiskOutcome {
+        if self.file.remove(&reason.to_string()) {
+            DiskOutcome::Removed
+        } else {
+            DiskOutcome::RemovalFailed
+        }
+    }
+
+    fn replace(
+        &mut self,
+        configuration: SavedConfiguration,
+        has_new_policies: bool,
+    ) -> DiskOutcome {
+        let body = self.encode(configuration);
+        let write = |file: &mut StateFile| -> anyhow::Result<DiskOutcome> {
+            let body = body.as_ref().map_err(|e| anyhow!("{e:#}"))?;
+            file.write(body)?;
+            let bytes = body.len() as u64;
+            Ok(DiskOutcome::Written { bytes })
+        };
+
+        let error = match write(&mut self.file) {
+            Ok(written) => return written,
+            Err(error) => error,
+        };
+        if !has_new_policies {
+            self.warn(&error);
+            return DiskOutcome::Unchanged;
+        }
+
+        // The old file's space may be what is missing.
+        let removal = self.remove(&RemovalReason::WriteFailed(error.to_string()));
+        write(&mut self.file).unwrap_or_else(|error| {
+            self.warn(&error);
+            removal
+        })
+    }
+
     fn warn(&self, error: &anyhow::Error) {
-        let path = self.file.lock().to_string();
+        let path = &self.file;
         self.warning.log(format_args!(
             "cannot save the configuration in {path}, so the proxy may need the control plane for \
              its next start: {error:#}"
@@ -150,13 +161,5 @@ impl Writer {
             configuration: Some(configuration),
         };
         Ok(content.encode_to_vec())
-    }
-
-    /// Returns the number of bytes.
-    async fn write(&self, configuration: SavedConfiguration) -> anyhow::Result<u64> {
-        let body = self.encode(configuration)?;
-        let bytes = body.len() as u64;
-        self.with_file(move |file| file.write(&body)).await??;
-        Ok(bytes)
     }
 }

@@ -16,7 +16,7 @@ mod channel;
 mod gate;
 
 use crate::{
-    control_plane::Relay,
+    control_plane::StreamForwarder,
     envoy::{Envoy, HotRestart, Launch, watchdog},
     host::workdir::WorkDir,
     xds::RelayDriver,
@@ -81,7 +81,7 @@ pub struct Takeover<'a> {
     pub timeout: Duration,
     pub hang_timeout: Duration,
     /// The new Envoy's link to the control plane.
-    pub relay: Option<&'a Relay>,
+    pub forwarder: Option<&'a StreamForwarder>,
     pub kind: TakeoverKind,
 }
 
@@ -119,8 +119,10 @@ impl Takeover<'_> {
 
         let pid = envoy.pid();
         let is_trial = self.kind == TakeoverKind::Trial;
-        let relay = self.relay.filter(|_| self.kind != TakeoverKind::AfterCrash);
-        let refusal = OptionFuture::from(relay.map(Relay::until_refused));
+        let forwarder = self
+            .forwarder
+            .filter(|_| self.kind != TakeoverKind::AfterCrash);
+        let refusal = OptionFuture::from(forwarder.map(StreamForwarder::until_refused));
         let awaited = Cell::new("its admin API".to_owned());
         let verify = async {
             if let Some(admin) = &admin {

@@ -25,14 +25,14 @@ pub fn body(bytes: Vec<u8>) -> Body {
     Full::from(bytes).map_err(|never| match never {}).boxed()
 }
 
-pub struct Relay {
+pub struct StreamForwarder {
     pub(super) upstream: ControlPlaneLink,
     /// Each open xDS stream holds a receiver.
     xds_streams: watch::Sender<()>,
     /// Why the control plane has refused an xDS stream, if it has.
     refusal: watch::Sender<Option<String>>,
-    /// The relay of the next Envoy, and the end of its head start.
-    successor: Option<(Arc<Relay>, Instant)>,
+    /// The forwarder of the next Envoy, and the end of its head start.
+    successor: Option<(Arc<StreamForwarder>, Instant)>,
     warning: ThrottledWarning,
 }
 
@@ -64,14 +64,14 @@ pub async fn park(listener: UnixListener) {
     grpc::Server::default().serve(&listener, never_answer).await;
 }
 
-impl Relay {
+impl StreamForwarder {
     pub fn new(
         nodes: Nodes,
         token: Option<Token>,
         revision: Arc<ReceivedRevision>,
         ca_pem: &str,
-    ) -> anyhow::Result<Relay> {
-        Ok(Relay {
+    ) -> anyhow::Result<StreamForwarder> {
+        Ok(StreamForwarder {
             upstream: ControlPlaneLink::new(nodes, token, revision, ca_pem)?,
             xds_streams: watch::channel(()).0,
             refusal: watch::Sender::default(),
@@ -80,17 +80,17 @@ impl Relay {
         })
     }
 
-    /// Makes this the relay of the previous Envoy of a hot restart. The control plane would
+    /// Makes this the forwarder of the previous Envoy of a hot restart. The control plane would
     /// deregister a proxy without a stream, but it keeps only one. So this Envoy may open one only
     /// while its `successor` has none.
-    pub fn yielding_to(self, successor: Arc<Relay>) -> Relay {
-        Relay {
+    pub fn yielding_to(self, successor: Arc<StreamForwarder>) -> StreamForwarder {
+        StreamForwarder {
             successor: Some((successor, Instant::now() + HEAD_START)),
             ..self
         }
     }
 
-    /// Waits until this relay's Envoy may open a stream.
+    /// Waits until this forwarder's Envoy may open a stream.
     pub async fn turn(&self) {
         if let Some((successor, from)) = &self.successor {
             tokio::time::sleep_until(*from).await;
