@@ -3,12 +3,16 @@
 use crate::base::{
     batch::{call, counted},
     client::{Client, encode},
+    names::locate,
     output::{self, warn},
 };
 use anyhow::{Error, Result, anyhow, bail};
-use ikada_api_types::batch::{
-    BatchItem, BatchResult, Confirmation, ItemOutcome, PendingProxy, ProxyState, Rollout,
-    ZoneRollout, ZoneRolloutState,
+use ikada_api_types::{
+    batch::{
+        BatchItem, BatchResult, Confirmation, ItemOutcome, PendingProxy, ProxyState, Rollout,
+        ZoneRollout, ZoneRolloutState,
+    },
+    inspection::SelectedDataplanes,
 };
 use ikada_model::Kind;
 use ikada_net::backoff::Backoff;
@@ -209,7 +213,8 @@ impl RolloutWait<'_> {
                 Ok(rollout) if rollout.is_complete() => {
                     let age = first_complete.get_or_insert_with(Instant::now).elapsed();
                     if let Some(outcome) = self.conclude(rollout, age, is_late) {
-                        return outcome;
+                        outcome?;
+                        return self.report_success(rollout).await;
                     }
                 }
                 Ok(rollout) if has_rejection(rollout) => bail!(self.rejection(rollout)),
@@ -238,13 +243,13 @@ impl RolloutWait<'_> {
     /// Decides about a rollout that has been complete for `age`. Returns `None` to keep waiting.
     fn conclude(&self, rollout: &Rollout, age: Duration, is_late: bool) -> Option<Result<()>> {
         if !self.requires_all {
-            return Some(self.report_success(rollout));
+            return Some(Ok(()));
         }
 
         let reason = match rollout.confirmation {
             Some(Confirmation::Confirmed) => {
                 let is_final = rollout.zones.is_empty() || age >= REFUSAL_DELAY;
-                return is_final.then(|| self.report_success(rollout));
+                return is_final.then_some(Ok(()));
             }
             Some(Confirmation::Waiting) if !is_late => return None,
             Some(_) => "the warnings name what has not confirmed it",
@@ -257,9 +262,40 @@ impl RolloutWait<'_> {
         Some(Err(self.unconfirmed(error)))
     }
 
-    fn report_success(&self, rollout: &Rollout) -> Result<()> {
+    /// Whether the write has only policies, and none selects a proxy. In doubt it is false.
+    async fn selects_no_proxy(&self) -> bool {
+        let items = &self.result.items;
+        if items.is_empty() || items.len() > MAX_RESOURCES {
+            return false;
+        }
+
+        for item in items {
+            if self.count_selected(item).await != Some(0) {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn count_selected(&self, item: &BatchItem) -> Option<usize> {
+        let id = &item.id;
+        let kind = Kind::by_name(&id.kind)?;
+        let has_selectors = kind.is_target_ref_policy() || kind == Kind::TrafficPermission;
+        if !has_selectors || item.outcome == ItemOutcome::Deleted {
+            return None;
+        }
+
+        let policy = locate(self.client, kind, &id.mesh, &id.name).await.ok()?;
+        let path = format!("{policy}/_resources/dataplanes?size=1");
+        let selected = call::<SelectedDataplanes>(self.client, Method::GET, &path, None).await;
+        Some(selected.ok()?.total)
+    }
+
+    async fn report_success(&self, rollout: &Rollout) -> Result<()> {
         warn_of_exceptions(rollout);
-        let ending = if self.requires_all {
+        let ending = if self.requires_all && self.selects_no_proxy().await {
+            " The change selects no proxy."
+        } else if self.requires_all {
             " Every selected proxy has confirmed it."
         } else if rollout.warnings.is_empty() {
             ""

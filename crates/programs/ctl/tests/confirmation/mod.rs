@@ -203,6 +203,19 @@ async fn a_wait_that_requires_all_ends_when_the_selected_proxies_have_confirmed(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wait_that_requires_all_says_that_a_policy_selects_no_proxy() {
+    let app = app(false, Fate::Offline).await;
+    app.store.apply(vec![Op::Delete {
+        key: Key::new(Kind::Dataplane, "default", "db"),
+        expect: Expect::Any,
+    }]);
+    let server = serve(app).await;
+
+    let strict = format!("{APPLY} --require-all");
+    expect(&server, &strict, 0, "The change selects no proxy.").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeating_an_unconfirmed_write_does_not_confirm_it() {
     let server = zone(Fate::Offline).await;
     let delete = "delete -f denial.yaml --ignore-not-found --wait";
