@@ -39,6 +39,10 @@ type Answer = Rpc<AppendResult<TypeConfig>>;
 
 /// Requests of a heartbeat stream that wait to be sent; openraft has one under way at a time.
 const HEARTBEATS: usize = 4;
+/// A heartbeat may take this many times its budget, and so may a new stream for it. A late answer
+/// still counts, while a new connection would add to the work of a busy node. Both waits together
+/// end within the leader's lease.
+const HEARTBEAT_PATIENCE: u32 = 3;
 
 /// Last entries of the snapshots that are on their way to other nodes: what follows them has to
 /// stay in the log, or they were sent in vain.
@@ -183,6 +187,7 @@ impl Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
     ) -> Answer {
+        let limit = limit.saturating_mul(HEARTBEAT_PATIENCE);
         let prev = rpc.prev_log_id;
         let last = rpc.last_log_id();
         let request =
