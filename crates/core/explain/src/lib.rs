@@ -61,6 +61,8 @@ pub struct Explainer {
     pub skip_prefixes: Vec<String>,
     /// After this time an answer is returned as incomplete.
     pub time_limit: Duration,
+    /// Is called between the steps of a search for gaps in protections, and may block.
+    pub between_steps: Option<Arc<dyn Fn() + Send + Sync>>,
     /// What the node knows about proxies and zones. Without it, the stored insights are taken as
     /// current.
     pub visibility: Option<Visibility>,
@@ -81,6 +83,7 @@ impl Default for Explainer {
             is_global: false,
             skip_prefixes: Vec::new(),
             time_limit: Duration::from_secs(20),
+            between_steps: None,
             visibility: None,
             cache: Arc::default(),
             max_listed_pairs: 2500,

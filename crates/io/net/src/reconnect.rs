@@ -21,7 +21,7 @@ const HEAD_START: Duration = Duration::from_secs(1);
 /// Each unfinished attempt delays the next one to its address by this long. Behind a load balancer,
 /// that may reach another node.
 const SAME_ADDRESS_DELAY: Duration = Duration::from_secs(8);
-/// No address gets a further attempt while this many are unfinished, so each of three nodes has one.
+/// No address gets a second attempt while this many are unfinished.
 const MAX_ATTEMPTS: usize = 3;
 /// The longest pause that a node can ask for.
 const MAX_POSTPONEMENT: Duration = Duration::from_secs(60);

@@ -11,8 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a limit that was read is used for arriving proxies.
-const LIMIT_LIFE: Duration = Duration::from_secs(1);
+/// How long one reading is used for arriving proxies.
+const READING_LIFE: Duration = Duration::from_millis(100);
 
 /// The lowest limit in bytes, or `None` if none can be read.
 pub fn limit() -> Option<u64> {
@@ -30,16 +30,18 @@ pub fn limit() -> Option<u64> {
 /// Whether the memory that the kernel cannot reclaim has reached nine tenths of the limit. The rest
 /// is left to sockets, to the program's own pages and to the next writes.
 pub fn is_short() -> bool {
-    static LIMIT: Mutex<Option<(Instant, Option<u64>)>> = Mutex::new(None);
+    static LATEST: Mutex<Option<(Instant, bool)>> = Mutex::new(None);
 
-    let mut known = LIMIT.lock();
-    known.take_if(|(read_at, _)| read_at.elapsed() > LIMIT_LIFE);
-    let (_, limit) = *known.get_or_insert_with(|| (Instant::now(), limit()));
-    drop(known);
-
-    let used = proc_field(&read("/proc/self/status"), "RssAnon:");
-    used.zip(limit)
-        .is_some_and(|(used, limit)| used >= limit / 10 * 9)
+    let mut latest = LATEST.lock();
+    latest.take_if(|(read_at, _)| read_at.elapsed() > READING_LIFE);
+    let (_, is_short) = *latest.get_or_insert_with(|| {
+        let used = proc_field(&read("/proc/self/status"), "RssAnon:");
+        let is_short = used
+            .zip(limit())
+            .is_some_and(|(used, limit)| used >= limit / 10 * 9);
+        (Instant::now(), is_short)
+    });
+    is_short
 }
 
 fn read(path: impl AsRef<Path>) -> String {

@@ -4,9 +4,13 @@
 //! stays open without a response, so its client neither dials again nor counts itself as connected.
 //! It then holds a permit until its first configuration is generated.
 //!
-//! The number of permits follows one measurement: how long other work has to wait, in the queues of
-//! both runtimes and behind a round of first generations. It halves when that exceeds
-//! [`MAX_DELAY`], and otherwise grows with each permit that is returned in time. It is never zero.
+//! Admission follows one measurement, which is how long other work has to wait:
+//!
+//! - No connection is accepted and no permit is given while a timer is late, on its way through the
+//!   queues of both runtimes. The CPU is then taken, or a quota has stopped all threads, Raft's
+//!   too. Such a pause ends after [`LONGEST_WAIT`], so that some proxies are always admitted.
+//! - The number of permits halves when that delay, or a round of first generations, exceeds
+//!   [`MAX_DELAY`]. Otherwise it grows with each permit that is returned in time.
 
 mod line;
 #[cfg(test)]
@@ -28,21 +32,23 @@ use std::{
 use tokio::{
     runtime::Handle,
     sync::{Notify, oneshot},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tonic::Status;
 
-/// How long Raft, the API and the connected proxies may have to wait because of arrivals. The delay
-/// is also measured at this interval.
+/// How long the connected proxies may have to wait because of arrivals.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
+/// The interval of the timer. It is late if it takes half as long again.
+const TICK: Duration = Duration::from_millis(10);
 /// This many arrivals at a time are no burden on any node.
 const FEW: usize = 4;
 /// The most permits. Their registrations fit into one entry of the log.
 const MAX_PERMITS: usize = 256;
-/// A permit ends after this long, so that a silent client or a late Pod holds up no other.
-const PERMIT_LIFE: Duration = Duration::from_secs(1);
+/// The longest pause. A permit also ends after this long, so that a silent client or a late Pod
+/// holds up no other.
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// When a stream has waited this long, the node reports an overload and sends sidecars away.
-const LONG_WAIT: Duration = Duration::from_secs(10);
+const OVERLOAD_WAIT: Duration = Duration::from_secs(10);
 
 /// What limits arrivals besides the delay that they cause.
 pub struct ArrivalLimits {
@@ -56,6 +62,7 @@ pub(crate) struct Arrivals {
     state: Mutex<State>,
     limits: OnceLock<ArrivalLimits>,
     entered: Notify,
+    resumed: Notify,
 }
 
 #[derive(Default)]
@@ -63,8 +70,13 @@ struct State {
     line: WaitingLine,
     /// When each permit was given, by the number of its stream.
     permits: HashMap<u64, Instant>,
-    /// How many permits there are beyond the minimum.
-    extra_permits: usize,
+    /// How many permits there may be, once that has changed from the first number.
+    most_permits: Option<usize>,
+    /// The connections and streams since the node was last idle. A few never pause.
+    begun: usize,
+    /// The value of `begun` at the last tick.
+    begun_before: usize,
+    paused_since: Option<Instant>,
     /// When the delay was last too long.
     delayed_at: Option<Instant>,
     /// When a permit was last returned within its life.
@@ -92,9 +104,9 @@ impl Drop for Arrival {
         }
 
         state.finished_at = Some(Instant::now());
-        if state.line.len() > 0 && !state.is_rate_limited && !is_within(state.delayed_at, MAX_DELAY)
-        {
-            state.extra_permits = (state.extra_permits + 1).min(MAX_PERMITS);
+        let is_held_back = state.is_rate_limited || state.paused_since.is_some();
+        if state.line.len() > 0 && !is_held_back && !is_within(state.delayed_at, MAX_DELAY) {
+            state.most_permits = Some((state.most_permits() + 1).min(MAX_PERMITS));
         }
         state.give_permits(self.arrivals.per_second());
     }
@@ -105,15 +117,21 @@ fn is_within(event: Option<Instant>, time: Duration) -> bool {
 }
 
 impl State {
+    fn most_permits(&self) -> usize {
+        self.most_permits.unwrap_or(FEW.max(*CORES))
+    }
+
     fn give_permits(&mut self, per_second: Option<NonZeroUsize>) {
         let now = Instant::now();
-        let most = (FEW.max(*CORES) + self.extra_permits).min(MAX_PERMITS);
+        if self.paused_since.is_some() {
+            return;
+        }
         self.is_rate_limited = false;
 
-        while self.permits.len() < most && self.line.len() > 0 {
+        while self.permits.len() < self.most_permits() && self.line.len() > 0 {
             if let Some(rate) = per_second {
-                // Permits are given at least this often, so the rate is reached.
-                let earliest = now.checked_sub(2 * MAX_DELAY).unwrap_or(now);
+                // The rate is reached although permits are given only now and then.
+                let earliest = now.checked_sub(MAX_DELAY).unwrap_or(now);
                 let due = self.next_permit_at.map_or(now, |at| at.max(earliest));
                 if due > now {
                     self.is_rate_limited = true;
@@ -128,12 +146,12 @@ impl State {
 
     /// Why the line is slow. It is `None` if the permits wait for something else, such as a leader.
     fn shortage_of_line(&self) -> Option<OverloadLimit> {
-        if self.line.longest_wait() < LONG_WAIT {
+        if self.line.longest_wait() < OVERLOAD_WAIT {
             None
         } else if self.is_rate_limited {
             Some(OverloadLimit::Rate)
         } else {
-            is_within(self.delayed_at.max(self.finished_at), LONG_WAIT)
+            is_within(self.delayed_at.max(self.finished_at), OVERLOAD_WAIT)
                 .then_some(OverloadLimit::Cpu)
         }
     }
@@ -145,8 +163,10 @@ impl State {
         const MAX_COUNTED: usize = 65_536;
 
         let longest = match shortage {
-            OverloadLimit::Memory => 3 * LONG_WAIT,
-            OverloadLimit::Cpu | OverloadLimit::Rate => self.line.longest_wait().min(3 * LONG_WAIT),
+            OverloadLimit::Memory => 3 * OVERLOAD_WAIT,
+            OverloadLimit::Cpu | OverloadLimit::Rate => {
+                self.line.longest_wait().min(3 * OVERLOAD_WAIT)
+            }
         };
         let pause = longest.mul_f64(0.5 + fastrand::f64() / 2.0);
         if self.sent_away.len() < MAX_COUNTED {
@@ -170,9 +190,25 @@ impl Arrivals {
         self.state.lock().line.clear();
     }
 
+    /// Waits for the end of a pause, before other work that arrivals cause.
+    pub(crate) async fn until_resumed(&self) {
+        let resumed = self.resumed.notified();
+        let is_paused = {
+            let mut state = self.state.lock();
+            state.begun += 1;
+            state.paused_since.is_some()
+        };
+        self.entered.notify_one();
+
+        if is_paused {
+            timeout(LONGEST_WAIT, resumed).await.ok();
+        }
+    }
+
     /// Lines a stream up. The receiver fails if the stream is sent away.
     pub(crate) fn enter(self: &Arc<Self>, client: SocketAddr) -> (Arrival, oneshot::Receiver<()>) {
         let mut state = self.state.lock();
+        state.begun += 1;
         let (number, turn) = state.line.push(origin(client.ip()));
         state.give_permits(self.per_second());
         drop(state);
@@ -190,7 +226,7 @@ impl Arrivals {
 
         let state = &mut *self.state.lock();
         if !is_within(state.delayed_at, MAX_DELAY) {
-            state.extra_permits /= 2;
+            state.most_permits = Some((state.most_permits() / 2).max(*CORES));
             state.delayed_at = Some(Instant::now());
         }
     }
@@ -212,8 +248,10 @@ impl Arrivals {
         is_short && connected >= state.fitting.max(MAX_PERMITS)
     }
 
-    /// Ends old permits and gives new ones. Returns false once there is nothing left to watch.
-    fn advance(&self) -> bool {
+    /// Takes the delay of a tick, ends old permits and gives new ones. Returns false once there is
+    /// nothing left to watch.
+    fn advance(&self, delay: Duration) -> bool {
+        self.note_delay(delay);
         // A waiting stream takes memory too, with its unread requests.
         if self.is_memory_short() {
             self.send_line_away();
@@ -221,15 +259,24 @@ impl Arrivals {
 
         let now = Instant::now();
         let state = &mut *self.state.lock();
-        state.permits.retain(|_, given| now < *given + PERMIT_LIFE);
-        state.sent_away.retain(|_, (due, _)| now < *due);
+        state.permits.retain(|_, given| now < *given + LONGEST_WAIT);
+        let was_paused = state.paused_since.is_some();
+        let since = state.paused_since.unwrap_or(now);
+        let pauses = delay > TICK / 2 && state.begun > FEW * FEW && now < since + LONGEST_WAIT;
+        state.paused_since = pauses.then_some(since);
+        if !pauses {
+            self.resumed.notify_waiters();
+        }
         state.give_permits(self.per_second());
 
-        let is_idle = state.permits.is_empty() && state.line.len() == 0;
-        if is_idle {
-            state.extra_permits = 0;
+        let has_begun = std::mem::replace(&mut state.begun_before, state.begun) != state.begun;
+        let has_work = state.line.len() > 0 || !state.permits.is_empty();
+        let is_busy = has_begun || has_work || was_paused || pauses;
+        if !is_busy {
+            (state.begun, state.begun_before) = (0, 0);
+            state.most_permits = None;
         }
-        !is_idle || !state.sent_away.is_empty()
+        is_busy
     }
 }
 
@@ -243,17 +290,20 @@ impl Proxies {
         loop {
             arrivals.entered.notified().await;
             loop {
-                let due = Instant::now() + MAX_DELAY;
-                sleep(MAX_DELAY).await;
+                let due = Instant::now() + TICK;
+                sleep(TICK).await;
                 // The answer passes through the queues of both runtimes.
                 main.spawn(async {}).await.ok();
-                arrivals.note_delay(due.elapsed());
-
-                if !arrivals.advance() {
+                if !arrivals.advance(due.elapsed()) {
                     break;
                 }
             }
         }
+    }
+
+    /// Waits until the node has time for another connection. Clients wait in the kernel meanwhile.
+    pub async fn wait_before_accepting(&self) {
+        self.connect.arrivals.until_resumed().await;
     }
 
     /// Waits until the node has room for the stream of an authenticated proxy.
@@ -279,7 +329,6 @@ impl Proxies {
             .state
             .lock()
             .send_away(address, OverloadLimit::Memory);
-        arrivals.entered.notify_one();
         self.close_rejected(peer);
         Err(Status::unavailable(
             "this node has no memory for further proxies",
@@ -303,14 +352,15 @@ impl Proxies {
             state.shortage_of_line().filter(|_| has_share)?
         };
 
-        arrivals.entered.notify_one();
         Some(state.send_away(client, shortage))
     }
 
     /// The proxies that have long been waiting for this node, and those that it has sent away,
     /// although they may have found another.
     pub fn overload(&self) -> Option<NodeOverload> {
-        let state = self.connect.arrivals.state.lock();
+        let mut state = self.connect.arrivals.state.lock();
+        state.sent_away.retain(|_, (due, _)| Instant::now() < *due);
+
         let latest = state.sent_away.values().max_by_key(|(due, _)| *due);
         let shortage = state
             .shortage_of_line()
@@ -325,6 +375,7 @@ impl Proxies {
     /// Whether any proxy waits for this node, for longer than a short burst takes.
     pub fn has_waiting_proxies(&self) -> bool {
         let state = self.connect.arrivals.state.lock();
-        state.line.longest_wait() > PERMIT_LIFE || !state.sent_away.is_empty()
+        let is_away = |(due, _): &(Instant, OverloadLimit)| Instant::now() < *due;
+        state.line.longest_wait() > LONGEST_WAIT || state.sent_away.values().any(is_away)
     }
 }

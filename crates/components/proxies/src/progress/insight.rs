@@ -25,8 +25,8 @@ use tokio_util::sync::CancellationToken;
 /// The shortest time after which the subscriptions of a stopped control plane are closed.
 const SHORTEST_IDLE: Duration = Duration::from_millis(100);
 /// The most insights in one command, and the most bytes of their specs. An entry may have 2 MiB,
-/// including keys and framing.
-const BATCH: usize = 1000;
+/// including keys and framing. A larger one would keep a slow node from its heartbeats.
+const BATCH: usize = 128;
 const BATCH_BYTES: usize = 3 << 19;
 /// The number of insights that are built before the task yields.
 const AT_ONCE: usize = 32;
@@ -629,6 +629,9 @@ impl Proxies {
             if !unwritten.is_empty() {
                 unwritten.extend_from_slice(batch);
                 continue;
+            }
+            if dirty.len() > BATCH && !self.stopping.load(Ordering::Relaxed) {
+                self.connect.arrivals.until_resumed().await;
             }
             let world = self.store.world();
             // The insight of a deleted Dataplane would never be removed.

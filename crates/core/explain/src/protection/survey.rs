@@ -195,6 +195,10 @@ impl<'w> Survey<'w> {
 
     /// Whether more work may begin. If not, the answer is marked as incomplete.
     pub(super) fn has_time(&self) -> bool {
+        if let Some(between_steps) = &self.explainer.between_steps {
+            between_steps();
+        }
+
         let has_time = Instant::now() < self.deadline.get();
         if !has_time {
             self.note(Obstacle::Deadline);

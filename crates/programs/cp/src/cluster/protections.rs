@@ -9,6 +9,10 @@ use ikada_explain::Explainer;
 use ikada_model::Kind;
 use ikada_proxies::Proxies;
 use ikada_world::World;
+use nix::sys::{
+    resource::{UsageWho, getrusage},
+    time::TimeValLike,
+};
 use parking_lot::Mutex;
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -85,6 +89,52 @@ impl Round {
     }
 }
 
+/// Slows a round in the background down while the node is short of CPU. Under a quota, one busy
+/// thread stops all others, including those of Raft.
+struct Throttle {
+    /// The wall clock and the thread's CPU time after the last pause.
+    resumed: (Instant, Duration),
+    paused: Duration,
+}
+
+impl Throttle {
+    /// The thread pauses for this many times as long as it has had to wait for the CPU.
+    const FACTOR: u32 = 4;
+    /// Shorter waits are no shortage, and a longer one is a pause of the process.
+    const WAITS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+
+    fn clocks() -> (Instant, Duration) {
+        let usage = getrusage(UsageWho::RUSAGE_THREAD);
+        let micros = usage.map_or(0, |it| {
+            (it.user_time() + it.system_time()).num_microseconds()
+        });
+        (Instant::now(), Duration::from_micros(micros.unsigned_abs()))
+    }
+
+    fn pause(&mut self) {
+        let (wall, cpu) = Throttle::clocks();
+        let waited = (wall - self.resumed.0).saturating_sub(cpu.saturating_sub(self.resumed.1));
+        if waited >= Throttle::WAITS.0 {
+            thread::sleep(waited.min(Throttle::WAITS.1) * Throttle::FACTOR);
+            self.paused += wall.elapsed();
+        }
+        self.resumed = (Instant::now(), cpu);
+    }
+
+    fn run(mut explainer: Explainer, world: &World) -> Round {
+        let throttle = Arc::new(Mutex::new(Throttle {
+            resumed: Throttle::clocks(),
+            paused: Duration::ZERO,
+        }));
+        let steps = throttle.clone();
+        explainer.between_steps = Some(Arc::new(move || steps.lock().pause()));
+
+        let mut round = Round::run(explainer, world);
+        round.took = round.took.saturating_sub(throttle.lock().paused);
+        round
+    }
+}
+
 /// Stores a round, unless one that started later has ended first.
 fn keep(latest: &Mutex<Option<Round>>, round: Round) {
     let mut latest = latest.lock();
@@ -151,7 +201,7 @@ impl Protections {
             // A node that stops would wait for a task of the blocking pool.
             *background = thread::Builder::new()
                 .name("protections".to_owned())
-                .spawn(move || keep(&latest, Round::run(explainer, &world)))
+                .spawn(move || keep(&latest, Throttle::run(explainer, &world)))
                 .inspect_err(|error| tracing::warn!(%error, "protections were not examined"))
                 .ok();
         }

@@ -24,7 +24,7 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use ikada_net::connection_limiter::{AddressLimitReached, Permit, Stage};
-use ikada_proxies::Liveness;
+use ikada_proxies::Proxies;
 use silence::Watched;
 use small_frames::SmallFrames;
 use std::{
@@ -154,8 +154,8 @@ pub struct Options {
     pub limit_setting: &'static str,
     /// How long open requests may take to end at shutdown.
     pub grace: Duration,
-    /// Where a listener for proxies reports which machines answer.
-    pub liveness: Option<Arc<Liveness>>,
+    /// They pace a listener for proxies, and learn from it which machines answer.
+    pub proxies: Option<Arc<Proxies>>,
 }
 
 /// Accepts and serves until `stop`, then lets open requests end for `options.grace`.
@@ -179,6 +179,7 @@ async fn accept(
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
+    let proxies = options.proxies.clone();
     let forced = CancellationToken::new();
     let mut warned_at = None::<Instant>;
     while let Some(reservation) = stop.run_until_cancelled(options.limiter.reserve()).await {
@@ -220,6 +221,9 @@ async fn accept(
 
                 // Open connections go first, and further clients wait in the kernel's queue.
                 tokio::task::yield_now().await;
+                if let Some(proxies) = &proxies {
+                    proxies.wait_before_accepting().await;
+                }
             }
             Err(e) => {
                 // Out of descriptors or memory: existing connections go on; new ones wait.
@@ -286,7 +290,8 @@ async fn connection(
             }
         })
     };
-    let stream = Watched::new(stream, address, options.liveness.as_ref());
+    let liveness = options.proxies.as_ref().map(|proxies| proxies.liveness());
+    let stream = Watched::new(stream, address, liveness);
     let Some(tls) = &options.tls else {
         if options.is_grpc {
             return unless_silent(

@@ -22,7 +22,7 @@ async fn listener(connections: usize, head: Duration) -> (SocketAddr, Cancellati
         limiter: ConnectionLimiter::new(connections, None),
         limit_setting: "nothing",
         grace: Duration::ZERO,
-        liveness: None,
+        proxies: None,
     };
     let handler = |_: Request<Incoming>| async { reply(StatusCode::OK, "text/plain", "here") };
     tokio::spawn(serve(listener, options, handler, stop.clone()));

@@ -55,7 +55,7 @@ impl Node {
             limiter: limiter.clone(),
             limit_setting: "apiServer.connectionsPerAddress",
             grace: API_GRACE,
-            liveness: None,
+            proxies: None,
         };
         if let Some(listener) = listeners.http {
             self.tracker.spawn(tasks.named(

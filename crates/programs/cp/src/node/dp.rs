@@ -100,7 +100,7 @@ impl Node {
             ),
             limit_setting: "dpServer.connectionsPerAddress",
             grace: dp.graceful_shutdown_timeout,
-            liveness: Some(services.proxies.liveness().clone()),
+            proxies: Some(services.proxies.clone()),
         };
         self.run_rebalancing(
             services.diagnostics,

@@ -307,7 +307,7 @@ impl Node {
             limiter: ConnectionLimiter::new(connections, Some(connections / 4)),
             limit_setting: "no setting: the API server needs few",
             grace: API_GRACE,
-            liveness: None,
+            proxies: None,
         };
         let server = Arc::new(WebhookServer {
             runtime,

@@ -85,7 +85,7 @@ impl Node {
             limiter,
             limit_setting,
             grace: API_GRACE,
-            liveness: None,
+            proxies: None,
         };
         let limits = Options {
             refresh_interval: mads.refresh_interval,

@@ -253,7 +253,7 @@ impl Outside {
             limiter,
             limit_setting,
             grace: API_GRACE,
-            liveness: None,
+            proxies: None,
         };
         let own = diagnostics.clone();
         let handler = move |request: Request<Incoming>| diagnostics.clone().handle(request);

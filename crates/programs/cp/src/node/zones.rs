@@ -371,7 +371,7 @@ impl Node {
             limiter,
             limit_setting,
             grace: GRACE,
-            liveness: None,
+            proxies: None,
         };
         let served = listen::serve(listener, options, handler, self.stop.clone());
         self.tracker

@@ -26,8 +26,8 @@ const RETRY: Duration = Duration::from_secs(5);
 const KEEP_UNUSED: Duration = Duration::from_secs(300);
 /// The most catalogues without members in a mesh. Proxies choose their editions.
 const MAX_UNUSED: usize = 4;
-/// While many proxies arrive, the pushes that can wait reach every proxy once in this time. Each new
-/// proxy is a new instance, so without a pause they would leave no time for those that still wait.
+/// While many proxies arrive, the pushes that can wait reach every proxy once in this time. Each
+/// new proxy is a new instance, so without a pause they would leave no time for the others.
 const CROWDED_CIRCLE: Duration = Duration::from_secs(60);
 
 enum Build {
@@ -265,7 +265,7 @@ impl MeshCatalogues {
             .due(self.proxies.configure.deferred_pages.awaited(&self.mesh))
     }
 
-    /// Pushes pause only while many proxies arrive, and nobody waits for a revision that they bring.
+    /// Pushes pause only while many proxies arrive, and nobody waits for their revision.
     fn deferrable_due(&self, now: Instant) -> Instant {
         let is_awaited = self.proxies.configure.deferred_pages.awaited(&self.mesh) > self.delivered;
         if is_awaited || !self.proxies.connect.arrivals.is_crowded() {

@@ -51,7 +51,33 @@ async fn permits_double_without_a_delay_and_shrink_with_one_but_never_to_nothing
         arrivals.note_delay(2 * MAX_DELAY);
         finish_round(&mut streams);
     }
+    assert_eq!(finish_round(&mut streams), *CORES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_begins_while_the_timer_is_late_but_a_pause_ends() {
+    let arrivals = Arc::new(Arrivals::default());
+    let mut streams = enter_all(&arrivals, 1, 1000);
+
+    arrivals.advance(TICK);
     assert_eq!(finish_round(&mut streams), minimum());
+    assert_eq!(finish_round(&mut streams), 0);
+    assert!(timeout(TICK, arrivals.until_resumed()).await.is_err());
+
+    advance(LONGEST_WAIT).await;
+    arrivals.advance(TICK);
+    assert!(timeout(TICK, arrivals.until_resumed()).await.is_ok());
+    assert_eq!(finish_round(&mut streams), minimum());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_few_arrivals_never_pause() {
+    let arrivals = Arc::new(Arrivals::default());
+    let _streams = enter_all(&arrivals, 1, FEW);
+
+    arrivals.advance(LONGEST_WAIT);
+
+    assert!(timeout(TICK, arrivals.until_resumed()).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -61,8 +87,8 @@ async fn a_client_with_many_silent_streams_locks_nobody_out() {
     let mut other = enter_all(&arrivals, 2, 1);
     assert_eq!(finish_round(&mut other), 0);
 
-    advance(PERMIT_LIFE).await;
-    arrivals.advance();
+    advance(LONGEST_WAIT).await;
+    arrivals.advance(Duration::ZERO);
 
     assert_eq!(finish_round(&mut other), 1);
     let line = &arrivals.state.lock().line;
@@ -77,7 +103,11 @@ async fn streams_that_leave_the_line_leave_nothing_behind() {
 
     drop(streams);
 
-    assert!(!arrivals.is_crowded() && !arrivals.advance());
+    assert_eq!(
+        [(); 2].map(|()| arrivals.advance(Duration::ZERO)),
+        [true, false]
+    );
+    assert!(!arrivals.is_crowded());
     assert_eq!(arrivals.state.lock().line.wake_next(), None);
 }
 
@@ -89,7 +119,7 @@ async fn the_setting_caps_the_rate_and_is_named() {
     let mut admitted = 0;
     for _ in 0..100 {
         advance(MAX_DELAY).await;
-        arrivals.advance();
+        arrivals.advance(Duration::ZERO);
         admitted += finish_round(&mut streams);
     }
 
@@ -104,7 +134,7 @@ async fn a_slow_line_blames_the_cpu_only_if_the_node_works() {
     let arrivals = Arc::new(Arrivals::default());
     let mut streams = enter_all(&arrivals, 1, 1000);
 
-    advance(LONG_WAIT).await;
+    advance(OVERLOAD_WAIT).await;
     assert_eq!(arrivals.state.lock().shortage_of_line(), None);
 
     finish_round(&mut streams);
@@ -124,7 +154,7 @@ async fn a_node_that_is_short_of_memory_only_replaces_proxies() {
     assert!(arrivals.is_full(1000) && !arrivals.is_full(999));
 
     let mut streams = enter_all(&arrivals, 1, MAX_PERMITS + 1);
-    arrivals.advance();
+    arrivals.advance(Duration::ZERO);
     let (_, last) = streams.last_mut().unwrap();
     assert_eq!(last.try_recv(), Err(TryRecvError::Closed));
 }
