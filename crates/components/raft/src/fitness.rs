@@ -182,7 +182,7 @@ impl SingleTask {
     }
 }
 
-/// While proxies wait in a cluster that keeps its leader, reads may take this many times as long
+/// While proxies wait for CPU and the leader is heard, reads may take this many times as long
 /// before the node is stale. Its proxies would otherwise leave it, and wait too.
 const PATIENCE_WHILE_BUSY: u32 = 6;
 
@@ -212,9 +212,9 @@ async fn run_checks(store: Weak<RaftStore>, failover: Duration) {
         } else {
             interval = CHECK_INTERVAL;
         }
-        let is_busy = store.has_waiting_proxies() && store.contact().is_recent();
+        let is_busy = store.do_proxies_wait_for_cpu() && store.contact().is_recent();
         let waited = counted / if is_busy { PATIENCE_WHILE_BUSY } else { 1 };
-        let needs_read = store.health.freshness.lock().advance(waited);
+        let needs_read = store.health.freshness.lock().advance(waited) || is_busy;
         if needs_read {
             let store = store.clone();
             read.spawn_if_idle(async move {

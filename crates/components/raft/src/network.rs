@@ -40,8 +40,8 @@ type Answer = Rpc<AppendResult<TypeConfig>>;
 /// Requests of a heartbeat stream that wait to be sent; openraft has one under way at a time.
 const HEARTBEATS: usize = 4;
 /// A heartbeat may take this many times its budget, and so may a new stream for it. A late answer
-/// still counts, while a new connection would add to the work of a busy node. Both waits together
-/// end within the leader's lease.
+/// still counts, while a new connection would add to the work of a busy node. With both profiles,
+/// the two waits together end within the leader's lease.
 const HEARTBEAT_PATIENCE: u32 = 3;
 
 /// Last entries of the snapshots that are on their way to other nodes: what follows them has to

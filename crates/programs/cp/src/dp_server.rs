@@ -194,8 +194,11 @@ impl DpServer {
 
     /// A stream with an invalid credential takes no place in the line. ADS says what is wrong.
     async fn aggregated_discovery(&self, mut request: Request<Incoming>) -> Reply {
+        let may_be_valid = |checked: Result<(), tonic::Status>| {
+            checked.is_ok() || checked.is_err_and(|it| it.code() == tonic::Code::Unavailable)
+        };
         if request.uri().path().starts_with(ikada_xds::PATH)
-            && self.check_credential(request.headers()).await.is_ok()
+            && may_be_valid(self.check_credential(request.headers()).await)
         {
             let peer = request.extensions().get::<Peer>().map(|peer| peer.address);
             match self.proxies.wait_for_turn(peer).await {

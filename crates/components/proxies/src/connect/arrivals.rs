@@ -77,6 +77,9 @@ struct State {
     /// The value of `begun` at the last tick.
     begun_before: usize,
     paused_since: Option<Instant>,
+    /// The connections in the kernel's queue, and since when that has not been empty.
+    unaccepted: usize,
+    unaccepted_since: Option<Instant>,
     /// When the delay was last too long.
     delayed_at: Option<Instant>,
     /// When a permit was last returned within its life.
@@ -114,6 +117,10 @@ impl Drop for Arrival {
 
 fn is_within(event: Option<Instant>, time: Duration) -> bool {
     event.is_some_and(|at| at.elapsed() < time)
+}
+
+fn has_lasted(since: Option<Instant>, time: Duration) -> bool {
+    since.is_some_and(|at| at.elapsed() >= time)
 }
 
 impl State {
@@ -260,7 +267,15 @@ impl Arrivals {
         let now = Instant::now();
         let state = &mut *self.state.lock();
         state.permits.retain(|_, given| now < *given + LONGEST_WAIT);
-        let was_paused = state.paused_since.is_some();
+        let has_begun = std::mem::replace(&mut state.begun_before, state.begun) != state.begun;
+        let has_work = state.line.len() > 0 || !state.permits.is_empty();
+        let is_busy = has_begun || has_work || state.paused_since.is_some();
+        if !is_busy {
+            state.begun = 0;
+            state.begun_before = 0;
+            state.most_permits = None;
+        }
+
         let since = state.paused_since.unwrap_or(now);
         let pauses = delay > TICK / 2 && state.begun > FEW * FEW && now < since + LONGEST_WAIT;
         state.paused_since = pauses.then_some(since);
@@ -268,14 +283,6 @@ impl Arrivals {
             self.resumed.notify_waiters();
         }
         state.give_permits(self.per_second());
-
-        let has_begun = std::mem::replace(&mut state.begun_before, state.begun) != state.begun;
-        let has_work = state.line.len() > 0 || !state.permits.is_empty();
-        let is_busy = has_begun || has_work || was_paused || pauses;
-        if !is_busy {
-            (state.begun, state.begun_before) = (0, 0);
-            state.most_permits = None;
-        }
         is_busy
     }
 }
@@ -301,6 +308,14 @@ impl Proxies {
         }
     }
 
+    /// Records how many connections wait in the kernel's queue.
+    pub fn note_unaccepted(&self, count: usize) {
+        let state = &mut *self.connect.arrivals.state.lock();
+        let since = state.unaccepted_since.unwrap_or_else(Instant::now);
+        state.unaccepted = count;
+        state.unaccepted_since = (count > 0).then_some(since);
+    }
+
     /// Waits until the node has time for another connection. Clients wait in the kernel meanwhile.
     pub async fn wait_before_accepting(&self) {
         self.connect.arrivals.until_resumed().await;
@@ -313,9 +328,9 @@ impl Proxies {
     pub async fn wait_for_turn(&self, peer: Option<SocketAddr>) -> Result<StreamPermit, Status> {
         let arrivals = &self.connect.arrivals;
         let client = peer.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
-        if !self.stopping.load(Relaxed) && !self.is_full() {
+        if !self.is_full() {
             let (arrival, turn) = arrivals.enter(client);
-            if turn.await.is_ok() {
+            if !self.stopping.load(Relaxed) && turn.await.is_ok() {
                 return Ok(Arc::new(arrival));
             }
         }
@@ -362,13 +377,15 @@ impl Proxies {
         state.sent_away.retain(|_, (due, _)| Instant::now() < *due);
 
         let latest = state.sent_away.values().max_by_key(|(due, _)| *due);
+        let accepts_slowly = has_lasted(state.unaccepted_since, OVERLOAD_WAIT);
         let shortage = state
             .shortage_of_line()
+            .or(accepts_slowly.then_some(OverloadLimit::Cpu))
             .or(latest.map(|(_, shortage)| *shortage))?;
 
         Some(NodeOverload {
             limit: shortage,
-            waiting_proxies: state.line.len() + state.sent_away.len(),
+            waiting_proxies: state.line.len() + state.unaccepted + state.sent_away.len(),
         })
     }
 
@@ -376,6 +393,8 @@ impl Proxies {
     pub fn has_waiting_proxies(&self) -> bool {
         let state = self.connect.arrivals.state.lock();
         let is_away = |(due, _): &(Instant, OverloadLimit)| Instant::now() < *due;
-        state.line.longest_wait() > LONGEST_WAIT || state.sent_away.values().any(is_away)
+        state.line.longest_wait() > LONGEST_WAIT
+            || has_lasted(state.unaccepted_since, LONGEST_WAIT)
+            || state.sent_away.values().any(is_away)
     }
 }

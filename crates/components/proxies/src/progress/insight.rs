@@ -625,12 +625,14 @@ impl Proxies {
             self.progress.insight_wake.notify_one();
         }
         let mut unwritten = Vec::new();
-        for batch in dirty.chunks(BATCH) {
+        // A node that stops has no heartbeats to keep, and little time.
+        let is_stopping = self.stopping.load(Ordering::Relaxed);
+        for batch in dirty.chunks(if is_stopping { 8 * BATCH } else { BATCH }) {
             if !unwritten.is_empty() {
                 unwritten.extend_from_slice(batch);
                 continue;
             }
-            if dirty.len() > BATCH && !self.stopping.load(Ordering::Relaxed) {
+            if dirty.len() > BATCH && !is_stopping {
                 self.connect.arrivals.until_resumed().await;
             }
             let world = self.store.world();

@@ -51,6 +51,19 @@ impl RaftStore {
             || reports.any(|report| report.has_waiting_proxies)
     }
 
+    /// The same, unless the memory or a setting is known to hold them back.
+    pub(super) fn do_proxies_wait_for_cpu(&self) -> bool {
+        let own = *self.health.waiting_proxies.lock();
+        let others = self.peers.reports.current().into_values().flatten();
+        let others = others.map(|report| WaitingProxies {
+            has_any: report.has_waiting_proxies,
+            overload: report.overload.and_then(|overload| overload.parse()),
+        });
+        others
+            .chain([own])
+            .any(|it| it.has_any && it.overload.is_none_or(NodeOverload::delays_answers))
+    }
+
     /// The overload of this node, or that which a member has reported recently.
     pub fn overload_of(&self, node: u64) -> Option<NodeOverload> {
         if node == self.identity.node {

@@ -187,7 +187,12 @@ async fn accept(
             () = stop.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
+        if let Some(proxies) = &proxies {
+            proxies.note_unaccepted(silence::unaccepted(&listener));
+        }
         match accepted {
+            // A client may have given up in the kernel's queue.
+            Ok((stream, _)) if options.tls.is_some() && silence::is_closed(&stream) => {}
             Ok((stream, address)) => {
                 // IPv4 clients of an IPv6 socket are IPv4 clients.
                 let address = SocketAddr::new(address.ip().to_canonical(), address.port());
@@ -209,12 +214,12 @@ async fn accept(
                 let served = permit.clone();
                 let options = options.clone();
                 let handler = handler.clone();
-                let stop = stop.clone();
+                let stopped = stop.clone();
                 let forced = forced.clone();
                 let task = tasks.spawn(async move {
                     tokio::select! {
                         () = forced.cancelled() => {}
-                        () = connection(stream, address, permit, &options, handler, stop) => {}
+                        () = connection(stream, address, permit, &options, handler, stopped) => {}
                     }
                 });
                 served.set_task(task.abort_handle());
@@ -222,7 +227,8 @@ async fn accept(
                 // Open connections go first, and further clients wait in the kernel's queue.
                 tokio::task::yield_now().await;
                 if let Some(proxies) = &proxies {
-                    proxies.wait_before_accepting().await;
+                    stop.run_until_cancelled(proxies.wait_before_accepting())
+                        .await;
                 }
             }
             Err(e) => {
@@ -406,11 +412,6 @@ async fn handshake(
     options: &Options,
     tls: Arc<ServerConfig>,
 ) -> Option<Box<TlsStream<Watched>>> {
-    // A client may have given up in the kernel's queue.
-    if stream.is_closed() {
-        return None;
-    }
-
     let accept = TlsAcceptor::from(tls).accept(stream);
     let accepted = timeout(HANDSHAKE, accept).await.ok()?;
     match accepted {

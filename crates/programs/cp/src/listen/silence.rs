@@ -25,7 +25,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     time::{Instant, Sleep, sleep},
 };
 
@@ -77,41 +77,50 @@ struct Answers {
     has_all: bool,
     /// Its last packet was the answer to a probe.
     is_probed: bool,
-    is_closed: bool,
 }
 
 #[expect(unsafe_code, reason = "nix has no wrapper for TCP_INFO")]
-fn answers(stream: &TcpStream) -> Option<Answers> {
+fn tcp_info(socket: &impl AsRawFd) -> Option<libc::tcp_info> {
     let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
-    let socket = stream.as_raw_fd();
-    let mut queued: libc::c_int = 0;
     // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length`
-    // bytes and one `int`, and the stream keeps the socket open.
-    let (results, info) = unsafe {
+    // bytes, and the reference keeps the socket open.
+    unsafe {
         let mut info: libc::tcp_info = std::mem::zeroed();
-        let of_info = libc::getsockopt(
-            socket,
+        let result = libc::getsockopt(
+            socket.as_raw_fd(),
             libc::IPPROTO_TCP,
             libc::TCP_INFO,
             (&raw mut info).cast(),
             &raw mut length,
         );
-        (
-            [
-                of_info,
-                libc::ioctl(socket, libc::TIOCOUTQ, &raw mut queued),
-            ],
-            info,
-        )
-    };
+        (result == 0).then_some(info)
+    }
+}
+
+/// Whether the client has left, even if what it sent before is still unread.
+pub fn is_closed(stream: &TcpStream) -> bool {
+    tcp_info(stream).is_some_and(|info| info.tcpi_state != TCP_ESTABLISHED)
+}
+
+/// The connections that wait in the kernel's queue of a listener.
+pub fn unaccepted(listener: &TcpListener) -> usize {
+    tcp_info(listener).map_or(0, |info| info.tcpi_unacked as usize)
+}
+
+#[expect(unsafe_code, reason = "nix has no wrapper for TIOCOUTQ")]
+fn answers(stream: &TcpStream) -> Option<Answers> {
+    let info = tcp_info(stream)?;
+    let mut queued: libc::c_int = 0;
+    // SAFETY: the kernel writes one `int`, and the stream keeps the socket open.
+    let result = unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut queued) };
+
     let [ack, data] = [info.tcpi_last_ack_recv, info.tcpi_last_data_recv]
         .map(|millis| Duration::from_millis(millis.into()));
-    (results == [0, 0]).then(|| Answers {
+    (result == 0).then(|| Answers {
         silence: ack.min(data),
         unanswered: u16::from(info.tcpi_probes) + u16::from(info.tcpi_retransmits),
         has_all: queued == 0,
         is_probed: ack + RECHECK < data,
-        is_closed: info.tcpi_state != TCP_ESTABLISHED,
     })
 }
 
@@ -153,11 +162,6 @@ impl Watched {
             });
         Watched { stream, watch }
     }
-
-    /// Whether the client has left, even if what it sent before is still unread.
-    pub fn is_closed(&self) -> bool {
-        answers(&self.stream).is_some_and(|answers| answers.is_closed)
-    }
 }
 
 /// The silence after which the kernel probes.
@@ -197,7 +201,6 @@ impl Watch {
             unanswered,
             has_all,
             is_probed,
-            ..
         } = answers(stream).unwrap_or_default();
         let last = now.checked_sub(silence).unwrap_or(now);
         if let Some(at) = self
@@ -375,14 +378,14 @@ mod tests {
             .await
             .unwrap();
         client.write_all(b"hello").await.unwrap();
-        let (stream, peer) = listener.accept().await.unwrap();
-        let stream = Watched::new(stream, peer, None);
-        assert!(!stream.is_closed());
+        let (stream, _) = listener.accept().await.unwrap();
+        assert!(!is_closed(&stream));
+        assert_eq!(unaccepted(&listener), 0);
 
         drop(client);
 
         let closed = async {
-            while !stream.is_closed() {
+            while !is_closed(&stream) {
                 sleep(Duration::from_millis(5)).await;
             }
         };
