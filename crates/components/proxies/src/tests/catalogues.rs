@@ -292,17 +292,17 @@ async fn a_proxy_that_leaves_without_an_ack_has_not_confirmed_a_revision() {
         knows(&staying, "47s") && knows(&leaving, "47s")
     })
     .await;
-    let rollout = || b.proxies.rollout(revision, &[], "here");
-    assert!(rollout().confirmed.is_empty());
+    let confirmed = || b.proxies.confirmed(revision, &[]);
+    assert!(confirmed().is_empty());
 
     leaving.closed(&client_left());
     eventually("the confirmation", LIMIT, || {
         ack(&staying);
-        rollout().confirmed.get("").is_some_and(|it| !it.is_empty())
+        !confirmed().is_empty()
     })
     .await;
 
-    let confirmed = Vec::from_iter(rollout().confirmed.into_values().flatten());
+    let confirmed = Vec::from_iter(confirmed());
     assert_eq!(confirmed, [ProxyDigest::in_zone("default", "staying")]);
 }
 

@@ -115,8 +115,9 @@ async fn a_change_reaches_a_connected_proxy_while_others_wait_and_all_get_their_
     let arrivals = &b.proxies.connect.arrivals;
     eventually("a line", LIMIT, || arrivals.is_crowded()).await;
 
-    let spec = json!({"rules": [{"default": {"idleTimeout": "7s"}}]});
-    let policy = super::batches::put(Kind::MeshTimeout, "inbound", &[], &spec);
+    let log = json!({"backends": [{"type": "File", "file": {"path": "/dev/stdout"}}]});
+    let spec = json!({"targetRef": {"kind": "Mesh"}, "rules": [{"default": log}]});
+    let policy = super::batches::put(Kind::MeshAccessLog, "inbound", &[], &spec);
     b.apply(vec![Op::Put(policy)]).await;
     eventually("the change", LIMIT, || digest() != before).await;
     assert_eq!(b.proxies.count(), 1);
