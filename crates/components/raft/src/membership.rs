@@ -181,7 +181,7 @@ pub struct RaftStatus {
     /// The membership is between two configurations; writes need a majority of both.
     pub joint: bool,
     /// On the leader: how long ago the requests were sent which a majority has answered. Above the
-    /// lease it no longer leads.
+    /// lease it takes no writes.
     pub last_quorum_ack: Option<Duration>,
     /// Why this node takes no entries, or as the leader gets none committed.
     pub unwritable: Option<String>,

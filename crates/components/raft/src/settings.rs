@@ -19,7 +19,6 @@ pub use ikada_config_types::raft::{Derived, Profile, Settings, SettingsError};
 pub(crate) fn config(settings: &Settings) -> Result<Config, SettingsError> {
     settings.validate()?;
     let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-    let derived = settings.derived();
     // A peer that does not answer is tried again soon, then less and less often, at least every two
     // leases.
     let first = millis(settings.heartbeat);
@@ -45,9 +44,10 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, SettingsError> {
         removed_leader_step_down: StepDownPolicy::After(millis(
             settings.heartbeat.saturating_mul(5),
         )),
-        // Without it a leader that is heard and hears nobody would keep the others from electing
-        // for ever.
-        quorum_loss_probe_interval: Some(millis(derived.silence)),
+        // A leader whose lease has lapsed goes on with its heartbeats. Otherwise two answers that
+        // each take half a lease would cost an election. `fitness::leadership` moves the leadership
+        // from a node that reaches too few voters.
+        quorum_loss_probe_interval: None,
         enable_pre_vote: Some(true),
         // A restarted leader asks for votes like everybody else.
         enable_leader_restore: Some(false),

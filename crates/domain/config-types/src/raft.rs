@@ -80,8 +80,7 @@ pub struct Derived {
     pub vote_budget: Duration,
     /// The longest stall in the transfer of a snapshot.
     pub snapshot_budget: Duration,
-    /// A leader that a majority does not answer falls silent for so long, so that those which can
-    /// reach each other elect.
+    /// A member that does not answer, or an entry that is not committed, is reported after this.
     pub silence: Duration,
 }
 
@@ -99,7 +98,7 @@ impl fmt::Display for Derived {
         write!(
             f,
             "lease {}, worst failover {}, append budget {}, vote budget {}, snapshot budget {}, \
-             tick {}, step-down after losing the quorum {}",
+             tick {}, alarm after losing the quorum {}",
             Text(lease),
             Text(worst_failover),
             Text(append_budget),

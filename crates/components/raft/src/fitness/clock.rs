@@ -2,6 +2,11 @@
 //!
 //! A reading of any node's wall clock is carried forward with this node's monotonic clock. So a
 //! step of the own clock shows at once, and also if it has broken TLS to all peers.
+//!
+//! A silent voter's last reading counts until it responds or is removed, or this node restarts.
+//! An outvoted node still issues its first serving certificate, and without a quorum its
+//! certificate for peers, so that it cannot lock itself out. A leader that most voters contradict
+//! gives its writes their time.
 
 use crate::seam::Clock;
 use ikada_model::Timestamp;

@@ -3,6 +3,10 @@
 //! A leader hands over only to a voter that is strictly better, so a lasting fault moves the
 //! leadership once. If a transfer fails, or a hung disk blocks openraft's task, the leader sends no
 //! more heartbeats, and the others elect.
+//!
+//! Voters rank by whether they can lead, then by their working links to voters, then by fitness.
+//! In an election, a voter that knows a better one waits for one failover. It does campaign then,
+//! because it may be the only one that has every entry. A learner that cannot lead is not promoted.
 
 use super::{LONGEST_INTERVAL, SingleTask};
 use crate::{peer::proto::NodeReport, store::RaftStore};

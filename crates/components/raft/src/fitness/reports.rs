@@ -1,6 +1,11 @@
 //! Every member pings every other each second, and learns its clock, verdict and links.
 //!
 //! Members up to release 0.4.0 ping and respond, but report nothing.
+//!
+//! A voter that returns from a snapshot of its disk has forgotten entries that it acknowledged. So
+//! a node votes only once it has tried to ask every voter what is committed, and never for a
+//! candidate that lacks such an entry, itself included. It may still vote twice in one term, and
+//! one that resumes with its memory can vote before its next ping.
 
 use super::{SingleTask, clock::ClockReading};
 use crate::{

@@ -2,10 +2,10 @@
 
 use crate::{
     cluster::write,
-    mesh::{Cluster, LONG},
+    mesh::{Cluster, LONG, settings},
 };
 use ikada_api_types::cluster_status::{NodeOverload, OverloadLimit};
-use ikada_raft::{Clock, Role, WaitingProxies};
+use ikada_raft::{Clock, Role, Settings, WaitingProxies};
 use ikada_world::Replicator;
 use std::time::Duration;
 use tokio::time::{Instant, advance, sleep, timeout};
@@ -185,6 +185,50 @@ async fn one_broken_link_moves_the_leadership_once() {
 
     assert_stays_fit_without_an_election(&cluster).await;
     assert_eq!(cluster.store(a).unlinked_voters(), [c]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lapsed_lease_alone_costs_no_election() {
+    let lease = Duration::from_secs(4);
+    let settings = Settings {
+        election: (Duration::from_secs(3), lease),
+        proposal_deadline: Duration::from_secs(30),
+        segment_bytes: 16 << 10,
+        ..settings()
+    };
+    let cluster = Cluster::simulated_with(3, settings).await;
+    let leader = cluster.leader().await;
+    write(&leader, "t", 1).await.unwrap();
+    let term = leader.status().term;
+
+    cluster.mesh.isolate(leader.node_id());
+    sleep(lease + Duration::from_millis(200)).await;
+    assert!(!leader.contact().is_recent());
+    cluster.mesh.heal();
+    sleep(5 * lease).await;
+
+    write(&leader, "t", 2).await.unwrap();
+    assert_eq!(cluster.leader().await.status().term, term);
+}
+
+/// The one follower that still hears the leader votes for nobody else, and every quorum needs it.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_reaches_one_of_four_voters_hands_over() {
+    let cluster = Cluster::simulated(5).await;
+    sleep(Duration::from_secs(3)).await;
+    let [a, b, c, d, e] = cluster.ids().try_into().unwrap();
+
+    cluster.mesh.isolate(e);
+    for other in [c, d] {
+        cluster.mesh.block_calls(a, other);
+        cluster.mesh.block_calls(other, a);
+    }
+    until("another leads", || {
+        cluster.store(b).status().leader.is_some_and(|id| id != a)
+    })
+    .await;
+
+    write(&cluster.store(b), "t", 1).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Whole nodes of the replicated store, simulated: the real store, log, snapshots, recovery,
 //! forwarding and membership on a simulated network, disk and clock, in one thread, so that a run
-//! is repeated by its seed. See docs/contribute/randomized-tests.md.
+//! is repeated by its seed. See docs/contribute/testing.md.
 //!
 //! Each run is its own process, because tokio keeps counters in statics. Simulated TCP never
 //! retransmits, so every call needs a deadline.

@@ -26,7 +26,7 @@ fn what_follows_is_printed() {
     assert_eq!(
         text,
         "lease 600 ms, worst failover 1.42 s, append budget 100 ms, vote budget 400 ms, snapshot \
-         budget 30 s, tick 20.3 ms, step-down after losing the quorum 1.8 s"
+         budget 30 s, tick 20.3 ms, alarm after losing the quorum 1.8 s"
     );
     assert_eq!(Text(Duration::from_micros(215)).to_string(), "0.21 ms");
     assert_eq!(Text(Duration::from_secs(300)).to_string(), "300 s");
