@@ -26,6 +26,8 @@ class LoadGenerator(Process):
         api = nodes[-1 if "installed" in scenario else 0].api
         flags = ["--stdin", "--skip-verify", "--api", api, "--cp-address", addresses]
         super().__init__(nodes[0].folder, "loadgen", program, "run", "scenario.yaml", *flags)
+        # A backtrace for each of thousands of failed connections would make it miss its pings.
+        self.env["RUST_LIB_BACKTRACE"] = "0"
         (self.home / "scenario.yaml").write_text(json.dumps(scenario))
         # Its latest notes, which count lost streams and late endpoints since its start.
         self.notes: list[str] = []
