@@ -2,6 +2,7 @@
 
 import contextlib
 import threading
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from email.message import Message
@@ -23,6 +24,8 @@ class Server(ThreadingHTTPServer):
     """Listens on 127.0.0.1. `respond` returns the status and the body for a request."""
 
     request_queue_size = 128
+    # The response for this path ends before the length that it declares.
+    cut_path = ""
 
     def __init__(self, respond: Callable[[Request], tuple[int, str]], port: int = 0) -> None:
         self.respond = respond
@@ -43,12 +46,15 @@ class _Handler(BaseHTTPRequestHandler):
         received = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         status, text = self.server.respond(Request(self.command, self.path, self.headers, received))
         body = text.encode()
+        missing = 1 if self.path == self.server.cut_path else 0
         # The client may have given up.
         with contextlib.suppress(OSError):
             self.send_response_only(status)
-            self.send_header("Content-Length", str(len(body)))
+            self.send_header("Content-Length", str(len(body) + missing))
             self.end_headers()
             self.wfile.write(body)
+        # A proxy drops the headers that it has not sent when the connection ends.
+        time.sleep(missing)
 
     do_POST = do_GET
     do_PUT = do_GET

@@ -4,7 +4,7 @@ import contextlib
 import json
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from tests.system.harness import (
@@ -41,8 +41,11 @@ class App:
         self.status = 200
         self.delay = 0.0
         self.padding = 0
+        self.dependency: Callable[[], object] | None = None
         self.requests: list[Request] = []
-        self.port = Server(self.respond).port
+        server = Server(self.respond)
+        server.cut_path = "/cut"
+        self.port = server.port
 
     def respond(self, request: Request) -> tuple[int, str]:
         self.requests.append(request)
@@ -51,11 +54,24 @@ class App:
             return 503, "no healthy upstream"
         if request.path == "/crash":
             raise ConnectionAbortedError
+        if self.dependency:
+            try:
+                self.dependency()
+            except (OSError, Failure):
+                return 500, SECRET
         return self.status, SECRET + " " * self.padding
 
 
-def wait_for_bytes(_: str, stream: socket.socket) -> None:
-    stream.recv(1)
+class Database:
+    """Answers a `?`, unless it hangs. It closes the connection after any other byte."""
+
+    def __init__(self) -> None:
+        self.hangs = False
+
+    def serve(self, _: str, stream: socket.socket) -> None:
+        while stream.recv(1) == b"?":
+            if not self.hangs:
+                stream.sendall(b"!")
 
 
 def served(service: str, port: int, protocol: str = "http") -> Json:
@@ -121,7 +137,8 @@ def dropped(port: int) -> Iterator[None]:
 
 
 class Mesh:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, has_chain: bool = False) -> None:
+        """With `has_chain`, `near` can call `web`, and `web` can call `db`."""
         self.global_cp = Node(folder, "global", DEFAULTS_SKIP_MESH_CREATION="true")
         self.zones = Zones(self.global_cp)
         self.zones.start_global()
@@ -133,7 +150,10 @@ class Mesh:
         self.east = self.add_zone("east")
         self.west = self.add_zone("west")
         self.apps = {name: App() for name in ("web-1", "web-2", "near")}
-        db = served("db", apps.serve("db", wait_for_bytes), "tcp")
+        self.database = Database()
+        db = served("db", apps.serve("db", self.database.serve), "tcp")
+        callees = {"near-1": "web", "web-1": "db", "web-2": "db"} if has_chain else {}
+        self.links = {name: outbound(service, "west") for name, service in callees.items()}
         zone_of = {"web": "west", "db": "west", "near": "east"}
         outbounds = [outbound(service, zone) for service, zone in zone_of.items()]
         self.tag_port = free_port()
@@ -142,9 +162,11 @@ class Mesh:
         advertised = {"advertisedAddress": INGRESS, "advertisedPort": self.ingress_port}
         self.ingress = self.zone_proxy("Ingress", INGRESS, self.ingress_port, advertised)
         proxies = [
-            sidecar(self.west, "web-1", "127.0.0.5", [served("web", self.apps["web-1"].port), db]),
-            sidecar(self.west, "web-2", "127.0.0.6", [served("web", self.apps["web-2"].port)]),
-            sidecar(self.east, "near-1", "127.0.0.7", [served("near", self.apps["near"].port)]),
+            self.server(
+                self.west, "web-1", "127.0.0.5", [served("web", self.apps["web-1"].port), db]
+            ),
+            self.server(self.west, "web-2", "127.0.0.6", [served("web", self.apps["web-2"].port)]),
+            self.server(self.east, "near-1", "127.0.0.7", [served("near", self.apps["near"].port)]),
             sidecar(self.east, "client", CLIENT, [inbound("client", 80)], outbound=outbounds),
             self.ingress,
         ]
@@ -152,6 +174,10 @@ class Mesh:
             proxy.launch()
         for proxy in proxies:
             proxy.wait_until_ready()
+
+    def server(self, node: Node, name: str, address: str, inbounds: list[Json]) -> Sidecar:
+        more = {"outbound": [self.links[name]]} if name in self.links else {}
+        return sidecar(node, name, address, inbounds, **more)
 
     def add_zone(self, name: str) -> Node:
         node = self.zones.add(

@@ -25,6 +25,13 @@ def mesh(running_mesh: Mesh) -> Mesh:
     return running_mesh
 
 
+def test_a_response_that_is_cut_has_not_reached_its_client(mesh):
+    answer = ends(mesh.global_cp, "near", "--path=/cut", outcome="failed", name="near-1")
+
+    assert answer["status"] == 200
+    assert "cut its response short" in answer["summary"]
+
+
 @pytest.mark.short
 def test_every_node_sends_one_request_without_a_body(mesh):
     ends(mesh.east, "near", outcome="reached", name="near-1")

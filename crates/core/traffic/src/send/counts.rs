@@ -41,6 +41,8 @@ pub struct Counts {
     pub retries: u64,
     /// Responses with a 5xx status.
     pub server_errors: u64,
+    /// Requests and connections that the other side has ended during a call.
+    pub resets: u64,
     /// Bytes sent to the clusters.
     pub sent_bytes: u64,
     /// Handshakes in which a certificate was missing or rejected.
@@ -96,6 +98,9 @@ impl Counts {
             "upstream_rq_total" => &mut self.requests,
             "upstream_rq_retry" => &mut self.retries,
             "upstream_rq_5xx" => &mut self.server_errors,
+            "upstream_rq_rx_reset" | "upstream_cx_destroy_remote_with_active_rq" => {
+                &mut self.resets
+            }
             "upstream_cx_tx_bytes_total" => &mut self.sent_bytes,
             "upstream_rq_pending_active" => &mut self.pending,
             "membership_total" => &mut self.members,
@@ -172,6 +177,7 @@ impl Counts {
             requests: rise(|counts| counts.requests),
             retries: rise(|counts| counts.retries),
             server_errors: rise(|counts| counts.server_errors),
+            resets: rise(|counts| counts.resets),
             sent_bytes: rise(|counts| counts.sent_bytes),
             rejected_certificates: rise(|counts| counts.rejected_certificates),
             allowed: rise(|counts| counts.allowed),

@@ -3,7 +3,9 @@
 //! Envoy's answer is about this call alone, while counters include other traffic. So a counter that
 //! stood still rules a hop out, and one that rose names a hop only if no other failure rose too.
 
-use super::{Answer, Counts, EndpointCounts, EnvoyReply, Observation, Station, Way, wording};
+use super::{
+    Answer, BodyEnd, Counts, EndpointCounts, EnvoyReply, Observation, Station, Way, wording,
+};
 use ikada_api_types::{
     explain::{CallPath, Verdict},
     send::{
@@ -26,6 +28,8 @@ enum End {
     Failed(Hop, FailureCause),
     /// It failed, and the sentence says what is known about the place.
     FailedSomewhere(FailureCause, &'static str),
+    /// The application has ended its connection within a response.
+    Cut(Hop),
     Unknown(&'static str),
 }
 
@@ -102,7 +106,7 @@ pub fn diagnose(way: &Way, call: &CallPath, seen: &Observation) -> Diagnosis {
         knows_endpoints: used.len() == seen.counts.endpoints.len(),
         stations: way.stations.iter().filter(is_on_way).collect(),
     };
-    let (outcome, hop, cause, summary) = match case.end() {
+    let (outcome, hop, cause, summary) = match case.with_body(case.end()) {
         End::Reached(hop) => {
             let summary = format!("The call reached {}.", wording::name(&hop));
             (SendOutcome::Reached, Some(hop), None, summary)
@@ -110,6 +114,15 @@ pub fn diagnose(way: &Way, call: &CallPath, seen: &Observation) -> Diagnosis {
         End::Failed(hop, cause) => {
             let summary = wording::failure(&hop, cause, call);
             (SendOutcome::Failed, Some(hop), Some(cause), summary)
+        }
+        End::Cut(hop) => {
+            let summary = format!("{} cut its response short.", wording::subject(&hop));
+            (
+                SendOutcome::Failed,
+                Some(hop),
+                Some(ConnectionClosed),
+                summary,
+            )
         }
         End::FailedSomewhere(cause, text) => (SendOutcome::Failed, None, Some(cause), text.into()),
         End::Unknown(text) => (SendOutcome::Unknown, None, None, text.into()),
@@ -164,6 +177,32 @@ impl Case<'_> {
             None if self.is_answered_locally() => client(ProxyAnswer),
             // A policy has removed Envoy's mark.
             None => self.forwarded(status, None),
+        }
+    }
+
+    /// A response whose body does not arrive has not reached its client, whatever its status.
+    fn with_body(&self, end: End) -> End {
+        match (end, self.seen.body) {
+            (End::Reached(_), Some(BodyEnd::Cut)) => self.cut(),
+            (End::Reached(_), Some(BodyEnd::Stalled)) => {
+                End::Unknown("The response began, but the rest of its body did not come in time.")
+            }
+            (end, _) => end,
+        }
+    }
+
+    fn cut(&self) -> End {
+        let closing = match self.last_role() {
+            Application => self.first_hop().filter(|_| self.seen.counts.resets > 0),
+            last => self.counting(last, |counts| counts.resets > 0),
+        };
+
+        match closing {
+            Some(hop) => End::Cut(application(&hop)),
+            None => End::FailedSomewhere(
+                ConnectionClosed,
+                "The response was cut before its end, and no counter says by whom.",
+            ),
         }
     }
 
@@ -589,6 +628,9 @@ impl Case<'_> {
             _ => None,
         };
         all.extend(doubt.map(str::to_owned));
+        if self.seen.body == Some(BodyEnd::Unread) {
+            all.push("The response is large or a stream, so its end was not read.".to_owned());
+        }
         if self.seen.is_transparent {
             let text = "The call entered Envoy directly, so it has not tested the client's DNS \
                         and firewall rules.";

@@ -13,7 +13,7 @@ mod wording;
 
 pub use counts::{Counts, EndpointCounts};
 pub use diagnosis::diagnose;
-pub use observation::{Answer, EnvoyReply, Observation};
+pub use observation::{Answer, BodyEnd, EnvoyReply, Observation};
 pub use order::{
     DEFAULT_SECONDS, InvalidOrder, MAX_DURATION, Order, SIDECAR_BUSY, ZONE_BUSY, is_busy,
 };

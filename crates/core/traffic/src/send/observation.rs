@@ -21,7 +21,10 @@ pub struct Observation {
     pub is_transparent: bool,
     /// What came back.
     pub answer: Answer,
-    /// How long that took.
+    /// What became of the body of a response. Sidecars up to 0.5.0 do not read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body: Option<BodyEnd>,
+    /// How long the answer took, without its body.
     pub milliseconds: u64,
     /// What the sidecar's Envoy counted for the order's clusters meanwhile.
     pub counts: Counts,
@@ -46,6 +49,20 @@ pub enum Answer {
     Open,
     /// Nothing came within the time of the order.
     Nothing,
+}
+
+/// How the reading of a response's body has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum BodyEnd {
+    Complete,
+    /// The connection ended before the body did.
+    Cut,
+    /// It has a length, and its rest did not come within the time of the order.
+    Stalled,
+    /// It is large, or may be a stream, so the sidecar has stopped reading.
+    #[serde(other)]
+    Unread,
 }
 
 /// The replies that Envoy gives in place of an application.

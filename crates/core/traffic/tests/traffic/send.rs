@@ -7,7 +7,7 @@ use ikada_api_types::{
     send::{Diagnosis, FailureCause, HopRole, SendOutcome},
 };
 use ikada_traffic::send::{
-    Answer, Counts, EnvoyReply, InvalidOrder, Observation, Order, Way, diagnose,
+    Answer, BodyEnd, Counts, EnvoyReply, InvalidOrder, Observation, Order, Way, diagnose,
 };
 use serde_json::json;
 
@@ -19,6 +19,14 @@ const SERVED: &str = "cluster.localhost_80.upstream_rq_total: 1";
 /// Diagnoses a call from `east` through an ingress to `web-1` or `web-2`. `pages` has the
 /// statistics that rose in these three, or `None` for one that was not read.
 fn diagnosis(answer: Answer, pages: [Option<&str>; 3]) -> Diagnosis {
+    diagnosis_with_body(answer, None, pages)
+}
+
+fn diagnosis_with_body(
+    answer: Answer,
+    body: Option<BodyEnd>,
+    pages: [Option<&str>; 3],
+) -> Diagnosis {
     let server = |name: &str, address: &str| {
         let inbound = json!([{"port": 80, "tags": {"kuma.io/service": "web"}}]);
         let networking = json!({"address": address, "inbound": inbound});
@@ -63,6 +71,7 @@ fn diagnosis(answer: Answer, pages: [Option<&str>; 3]) -> Diagnosis {
         is_http: true,
         is_transparent: false,
         answer,
+        body,
         milliseconds: 3000,
         counts: Counts::parse("cluster.web.upstream_rq_total: 1", &clusters, |_| true),
     };
@@ -105,6 +114,26 @@ fn a_closed_connection_is_a_denial_only_if_a_counter_says_so() {
 }
 
 #[test]
+fn a_response_has_reached_its_client_only_with_its_body() {
+    let closed = format!("{SERVED}\ncluster.localhost_80.upstream_rq_rx_reset: 1");
+    let application = Some((HopRole::Application, Some("web-1")));
+
+    for (body, server, outcome, hop) in [
+        (BodyEnd::Complete, SERVED, SendOutcome::Reached, application),
+        (BodyEnd::Unread, SERVED, SendOutcome::Reached, application),
+        (BodyEnd::Stalled, SERVED, SendOutcome::Unknown, None),
+        (BodyEnd::Cut, SERVED, SendOutcome::Failed, None),
+        (BodyEnd::Cut, &closed, SendOutcome::Failed, application),
+    ] {
+        let pages = [Some(PASSED), Some(server), Some("")];
+        let found = diagnosis_with_body(response(200, true, ""), Some(body), pages);
+
+        assert_eq!(found.outcome, outcome, "{body:?}");
+        assert_eq!(place(&found), hop, "{body:?}");
+    }
+}
+
+#[test]
 fn no_denial_is_suggested_for_a_call_that_the_configuration_allows() {
     for pages in [[None; 3], [Some(PASSED), Some(SERVED), Some("")]] {
         let summary = diagnosis(reset(), pages).summary;
@@ -133,6 +162,7 @@ fn an_external_endpoint_with_a_dns_name_is_named_by_the_dialled_address() {
         is_http: false,
         is_transparent: false,
         answer: Answer::Closed,
+        body: None,
         milliseconds: 1,
         counts: Counts::parse(
             "cluster.pay.upstream_cx_connect_fail: 1",

@@ -1,56 +1,90 @@
-//! The request or the connection itself. Of a response, only its status and the kind of Envoy's
-//! reply leave this module.
+//! The request or the connection itself. Of a response, only its status, the kind of Envoy's
+//! reply and the way in which its body has ended leave this module.
 
 use anyhow::Result;
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Request, response::Parts};
 use http_body_util::{BodyExt, Empty};
-use hyper::body::Incoming;
+use hyper::body::Body;
 use ikada_dp_common::net::{HttpConnection, Stream};
-use ikada_traffic::send::{Answer, EnvoyReply, Order};
+use ikada_traffic::send::{Answer, BodyEnd, EnvoyReply, Order};
 use percent_encoding::percent_decode;
 use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 
 /// Envoy's own replies are shorter than this, in bytes.
 const MAX_TEXT: usize = 1024;
-/// How long the text of an error may take after its headers.
-const TEXT_TIMEOUT: Duration = Duration::from_secs(1);
+/// No more of a body is read, in bytes.
+const MAX_BODY: usize = 4 << 20;
+/// A body that pauses for this long has stalled, or is a stream.
+const BODY_PAUSE: Duration = Duration::from_secs(1);
 /// A connection that stays open for this long after Envoy has connected counts as accepted.
 const QUIET: Duration = Duration::from_millis(500);
 
-async fn reply(response: Response<Incoming>) -> Option<EnvoyReply> {
-    let (head, mut body) = response.into_parts();
+/// The beginning of a response's body, and how its reading has ended.
+struct ReadBody {
+    text: Vec<u8>,
+    end: BodyEnd,
+}
+
+/// A body with a length has time until the deadline. One without may never end.
+async fn read_body(mut body: impl Body<Data = Bytes> + Unpin, deadline: Instant) -> ReadBody {
+    let has_length = body.size_hint().exact().is_some();
+    let mut last_data = Instant::now();
+    let deadline = if has_length {
+        deadline.max(last_data + BODY_PAUSE)
+    } else {
+        last_data + BODY_PAUSE
+    };
+
+    let mut text = Vec::new();
+    let mut size = 0;
+    let end = loop {
+        let data = match timeout_at(deadline, body.frame()).await {
+            Ok(None) => break BodyEnd::Complete,
+            Ok(Some(Err(_))) => break BodyEnd::Cut,
+            Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+            Err(_) if has_length && last_data.elapsed() >= BODY_PAUSE => break BodyEnd::Stalled,
+            Err(_) => break BodyEnd::Unread,
+        };
+
+        last_data = Instant::now();
+        text.extend(data.iter().take(MAX_TEXT - text.len()));
+        size += data.len();
+        if size > MAX_BODY {
+            break BodyEnd::Unread;
+        }
+    };
+    ReadBody { text, end }
+}
+
+fn reply(head: &Parts, text: &[u8]) -> Option<EnvoyReply> {
     if head.headers.contains_key("x-envoy-ratelimited") {
         return Some(EnvoyReply::RateLimited);
     }
     if let Some(message) = head.headers.get("grpc-message") {
         return EnvoyReply::of(&Vec::from_iter(percent_decode(message.as_bytes())));
     }
-    if head.status.as_u16() < 400 {
-        return None;
-    }
-    let mut text = Vec::new();
-    let read = async {
-        while text.len() < MAX_TEXT
-            && let Some(Ok(frame)) = body.frame().await
-        {
-            text.extend(frame.into_data().unwrap_or_default().iter().take(MAX_TEXT));
-        }
-    };
-    let _ = timeout(TEXT_TIMEOUT, read).await;
-    EnvoyReply::of(&text)
+    EnvoyReply::of(text).filter(|_| head.status.as_u16() >= 400)
 }
 
-/// Sends the request of an order, and returns the answer with the time until its headers.
+/// What the application would have seen of a call.
+pub(super) struct CallResult {
+    pub(super) answer: Answer,
+    pub(super) body: Option<BodyEnd>,
+    /// The time until the answer began.
+    pub(super) duration: Duration,
+}
+
+/// Sends the request of an order, and reads its response.
 pub(super) async fn request(
     stream: Box<dyn Stream>,
     order: &Order,
     limit: Duration,
-) -> Result<(Answer, Duration)> {
+) -> Result<CallResult> {
     let mut request = Request::builder().method(&*order.method).uri(&order.path);
     for (name, value) in &order.headers {
         request = request.header(name, value);
@@ -63,18 +97,26 @@ pub(super) async fn request(
     let mut connection = HttpConnection::open(stream).await?;
     let response = timeout(limit, connection.sender.send_request(request)).await;
     let duration = start.elapsed();
-    let answer = match response {
-        Err(_) => Answer::Nothing,
-        Ok(Err(_)) => Answer::Closed,
-        Ok(Ok(response)) => Answer::Response {
-            status: response.status().as_u16(),
-            is_forwarded: response
-                .headers()
-                .contains_key("x-envoy-upstream-service-time"),
-            reply: reply(response).await,
-        },
+
+    let (answer, body) = match response {
+        Err(_) => (Answer::Nothing, None),
+        Ok(Err(_)) => (Answer::Closed, None),
+        Ok(Ok(response)) => {
+            let (head, body) = response.into_parts();
+            let body = read_body(body, start + limit).await;
+            let answer = Answer::Response {
+                status: head.status.as_u16(),
+                is_forwarded: head.headers.contains_key("x-envoy-upstream-service-time"),
+                reply: reply(&head, &body.text),
+            };
+            (answer, Some(body.end))
+        }
     };
-    Ok((answer, duration))
+    Ok(CallResult {
+        answer,
+        body,
+        duration,
+    })
 }
 
 /// Keeps a TCP connection open until Envoy has connected to an endpoint, and sends no byte.
@@ -82,7 +124,7 @@ pub(super) async fn connection<F: Future<Output = bool>>(
     mut stream: Box<dyn Stream>,
     limit: Duration,
     is_connecting: impl Fn() -> F,
-) -> (Answer, Duration) {
+) -> CallResult {
     let start = Instant::now();
     let mut is_connected = false;
     let answer = loop {
@@ -101,5 +143,9 @@ pub(super) async fn connection<F: Future<Output = bool>>(
     if answer == Answer::Open && stream.shutdown().await.is_ok() {
         let _ = timeout(QUIET, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
     }
-    (answer, duration)
+    CallResult {
+        answer,
+        body: None,
+        duration,
+    }
 }

@@ -140,7 +140,7 @@ impl Sender {
         let limit = Duration::from_secs(order.seconds);
         let stream = self.connect(&outbound, order.listener).await;
         let stream = stream.context("cannot connect to Envoy's listener")?;
-        let (answer, duration) = if outbound.is_http {
+        let result = if outbound.is_http {
             call::request(stream, order, limit).await?
         } else {
             let is_connecting = || async {
@@ -158,8 +158,9 @@ impl Sender {
             endpoints: Vec::new(),
             is_http: outbound.is_http,
             is_transparent: !outbound.is_bound,
-            answer,
-            milliseconds: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
+            answer: result.answer,
+            body: result.body,
+            milliseconds: u64::try_from(result.duration.as_millis()).unwrap_or(u64::MAX),
             counts: after.since(&before),
         })
     }
