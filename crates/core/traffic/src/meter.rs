@@ -17,9 +17,6 @@ use std::{
 /// Rates are averages over the latest intervals that fit into this time, or over the last one if it
 /// is longer.
 const WINDOW_SECONDS: f64 = 17.0;
-/// After a hot restart, Envoy adds its parent's counters at its next flush. Intervals that begin
-/// sooner than this would show that as traffic.
-const HOT_RESTART_SECONDS: f64 = 10.0;
 
 /// What happened between two readings.
 struct Interval {
@@ -112,6 +109,14 @@ impl<'a> MeterWindow<'a> {
             .filter_map(|it| it.rejections.get(rejection));
         counts.fold(0, |sum, count| sum.saturating_add(*count))
     }
+
+    /// The requests that filters have rejected in the name of any cluster.
+    pub(crate) fn rejected_in_clusters(self) -> u64 {
+        let changes = self.intervals().flat_map(|it| it.clusters.values());
+        changes.fold(0, |sum, change| {
+            sum.saturating_add(change.counters.rejected_by_filters())
+        })
+    }
 }
 
 /// The recent traffic of one proxy.
@@ -124,7 +129,6 @@ pub struct Meter {
     /// The last reading lacks some clusters, so one that is missing there may have been called
     /// before.
     is_truncated: bool,
-    hot_restart_at: Option<Instant>,
     intervals: VecDeque<Arc<Interval>>,
     /// For the clusters whose calls have no answer: when they had one, and their counters then.
     silences: BTreeMap<String, (Instant, Counters)>,
@@ -160,7 +164,6 @@ impl Meter {
             waited: BTreeSet::new(),
             read_at,
             is_truncated,
-            hot_restart_at: None,
             intervals: VecDeque::new(),
             silences: BTreeMap::new(),
             failures: BTreeMap::new(),
@@ -170,17 +173,13 @@ impl Meter {
     /// Adds a later reading.
     pub fn add(&mut self, mut stats: ProxyStats, read_at: Instant, max_clusters: usize) {
         let is_truncated = truncate(&mut stats, max_clusters);
-        if stats.epoch > self.last.epoch {
-            self.hot_restart_at = Some(read_at);
-        }
-        let is_settled = self.hot_restart_at.is_none_or(|at| {
-            self.read_at.saturating_duration_since(at).as_secs_f64() >= HOT_RESTART_SECONDS
-        });
         let seconds = read_at
             .saturating_duration_since(self.read_at)
             .as_secs_f64();
-        if is_settled && seconds > 0.0 {
-            let has_restarted = stats.uptime_seconds < self.last.uptime_seconds;
+        if seconds > 0.0 {
+            // The Envoy of a hot restart inherits the uptime, but counts from zero too.
+            let has_restarted =
+                stats.uptime_seconds < self.last.uptime_seconds || stats.epoch != self.last.epoch;
             let clusters = self.compare_clusters(&stats, has_restarted, read_at);
             let rejections = stats.rejections.iter().map(|(rejection, now)| {
                 let before = self.last.rejections.get(rejection);
@@ -189,7 +188,7 @@ impl Meter {
                     .and_then(|before| now.checked_sub(*before));
                 (rejection.clone(), change.unwrap_or(*now))
             });
-            let rejections = rejections.collect();
+            let rejections = rejections.filter(|(_, count)| *count > 0).collect();
             self.intervals.push_back(Arc::new(Interval {
                 seconds,
                 clusters,
@@ -230,8 +229,8 @@ impl Meter {
             let change = Recent::between(before, now);
             let counted = &change.counters;
 
-            let has_answer =
-                counted.received_bytes > 0 && (!now.is_http || counted.requests > counted.timeouts);
+            let has_answer = counted.received_bytes > 0
+                && (!now.is_http || counted.forwarded() > counted.timeouts);
             let earlier = earlier_silences.remove(name).filter(|_| !has_restarted);
             let has_calls = counted.attempts > 0 || now.open_requests > 0 || now.waiting > 0;
             let had_calls = earlier.is_some() && self.window().recent(name).counters.attempts > 0;

@@ -3,6 +3,7 @@
 use crate::{
     destinations::stat_name,
     latency::Quantiles,
+    rejection::RejectionReason,
     report::{self, ProxyReport},
 };
 use std::collections::BTreeMap;
@@ -17,8 +18,11 @@ pub const FILTER: &str = concat!(
     r"(pending|active)_overflow|pending_(active|failure_eject))|health_check\.network_failure|",
     r"upstream_cx_(total|active|connect_(fail|timeout)|none_healthy|http[123]_total|overflow|",
     r"destroy_(local|remote)_with_active_rq|[rt]x_bytes_total))$|",
-    r"^http\.[^.]*\.(downstream_rq_(total|completed|active|5xx|[rt]x_reset)|no_(route|cluster)|",
-    r"rq_(direct_response|redirect)|fault\.(aborts|delays)_injected)$|",
+    r"^http\.[^.]*\.(downstream_rq_(total|completed|active|[145]xx|[rt]x_reset|header_timeout|",
+    r"ws_on_non_ws_route|failed_path_normalization|overload_close)|no_(route|cluster)|",
+    r"downstream_cx_(protocol_error|upgrades_total)|ext_authz\.error|",
+    r"rq_(total|direct_response|redirect)|fault\.(aborts|delays)_injected)$|",
+    r"^listener\..*\.(no_filter_chain_match|downstream_(global_)?cx_over(flow|load_reject))$|",
     r"^tcp\.[^.]*\.downstream_cx_(total|no_route)$|^listener\..*\.ssl\.fail_verify_(error|san)$|",
     r"\.(rbac|ext_authz)\.denied$|local_rate_limit\.(enforced|tcp_rate_limit\.rate_limited)$|",
     r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$|^cluster\..*\.ratelimit\.(ok|over_limit|error)$"
@@ -29,15 +33,19 @@ const MAX_NAME_BYTES: usize = 1024;
 /// Further clusters of one proxy are ignored.
 const MAX_CLUSTERS: usize = 50_000;
 /// So are further counters of rejections.
-const MAX_REJECTIONS: usize = 100;
+const MAX_REJECTIONS: usize = 500;
 /// So are further statuses of one cluster.
 const MAX_STATUSES: usize = 32;
+/// The connections that match no chain of outbound passthrough count as a listener of this name.
+const UNMATCHED_PASSTHROUGH: &str = "outbound_passthrough_unmatched";
 
 /// What Envoy has counted for one cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// HTTP requests that have their final answer. A retried request counts once.
     pub requests: u64,
+    /// Responses such as `100 Continue`, which Envoy counts as completed requests too.
+    pub interim_responses: u64,
     /// Answers with a 5xx status, including Envoy's own for a timeout or a failed connection.
     pub server_errors: u64,
     /// gRPC answers whose status is a fault of the server.
@@ -62,6 +70,8 @@ pub struct Counters {
     pub too_many_requests: u64,
     /// Requests that a rate limit service has rejected.
     pub over_limit: u64,
+    /// Requests that OPA has denied. Envoy counts both kinds as answers of the cluster.
+    pub authz_denials: u64,
     /// Requests and single attempts that were not answered in time.
     pub timeouts: u64,
     /// Connection attempts that got no answer in time. They also count as failed.
@@ -94,10 +104,18 @@ pub struct Counters {
     pub entered_streams: u64,
     /// Requests that have entered an HTTP listener of that name. The rest are of that listener.
     pub entered: u64,
-    /// Requests for which the listener has begun an answer.
+    /// Those that have passed its filters, and reached the router.
+    pub routed: u64,
+    /// Requests for which the listener has begun a final answer.
     pub answered: u64,
     /// Those with a 5xx status.
     pub answered_errors: u64,
+    /// Those with a 4xx status.
+    pub answered_client_errors: u64,
+    /// The interim responses that it has sent.
+    pub interim_answers: u64,
+    /// The upgrades that it has accepted. Their status 101 is a final answer.
+    pub upgrades: u64,
     /// Requests whose client has left before their end.
     pub client_resets: u64,
     /// Answers that the proxy could not complete.
@@ -110,6 +128,12 @@ pub struct Counters {
     pub injected_aborts: u64,
     /// Requests that it has delayed.
     pub injected_delays: u64,
+}
+
+/// Interim and final responses together, as Envoy counts them.
+struct CompletedResponses {
+    in_cluster: u64,
+    at_listener: u64,
 }
 
 /// What a proxy has rejected before it chose a cluster.
@@ -127,6 +151,24 @@ pub enum Rejection {
     Certificate,
     /// This name has not resolved.
     Lookup(String),
+    /// The HTTP listener of this name has rejected a request for another reason.
+    Request(String, RejectionReason),
+    /// A listener has closed a connection before its filters.
+    Connection(RejectionReason),
+}
+
+/// The name of a listener, which can be its address, and that of its counter.
+fn split_listener_stat(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix("listener.")?.rsplit_once('.')
+}
+
+/// With legacy names, only its default port tells the listener of outbound passthrough.
+fn is_unmatched_passthrough(name: &str) -> bool {
+    split_listener_stat(name).is_some_and(|(listener, stat)| {
+        stat == "no_filter_chain_match"
+            && (matches!(listener, "0.0.0.0_15001" | "[__]_15001")
+                || listener.starts_with("self_transparentproxy_passthrough_outbound_"))
+    })
 }
 
 impl Rejection {
@@ -138,9 +180,20 @@ impl Rejection {
             _ => {}
         }
 
+        if let Some((listener, stat)) = split_listener_stat(name) {
+            return RejectionReason::of_connection(stat)
+                .filter(|_| listener != "admin")
+                .map(Self::Connection);
+        }
+        if let Some((scope, stat)) = name.strip_prefix("http.").and_then(|it| it.split_once('.'))
+            && let Some(reason) = RejectionReason::of_request(stat)
+        {
+            return (scope.len() <= MAX_NAME_BYTES)
+                .then(|| Self::Request(stat_name(scope), reason));
+        }
+
         let scope = name
             .strip_suffix(".rbac.denied")
-            .or(name.strip_suffix(".ext_authz.denied"))
             .filter(|scope| scope.len() <= MAX_NAME_BYTES)?;
         Some(match scope.strip_prefix("http.") {
             Some(cluster) => Self::DeniedRequest(stat_name(cluster)),
@@ -159,6 +212,7 @@ impl Counters {
     ) -> Option<Counters> {
         Some(Counters {
             requests: with(self.requests, other.requests)?,
+            interim_responses: with(self.interim_responses, other.interim_responses)?,
             server_errors: with(self.server_errors, other.server_errors)?,
             grpc_errors: with(self.grpc_errors, other.grpc_errors)?,
             client_errors: with(self.client_errors, other.client_errors)?,
@@ -171,6 +225,7 @@ impl Counters {
             received_bytes: with(self.received_bytes, other.received_bytes)?,
             too_many_requests: with(self.too_many_requests, other.too_many_requests)?,
             over_limit: with(self.over_limit, other.over_limit)?,
+            authz_denials: with(self.authz_denials, other.authz_denials)?,
             timeouts: with(self.timeouts, other.timeouts)?,
             connect_timeouts: with(self.connect_timeouts, other.connect_timeouts)?,
             resets: with(self.resets, other.resets)?,
@@ -187,6 +242,13 @@ impl Counters {
             entered: with(self.entered, other.entered)?,
             answered: with(self.answered, other.answered)?,
             answered_errors: with(self.answered_errors, other.answered_errors)?,
+            answered_client_errors: with(
+                self.answered_client_errors,
+                other.answered_client_errors,
+            )?,
+            interim_answers: with(self.interim_answers, other.interim_answers)?,
+            upgrades: with(self.upgrades, other.upgrades)?,
+            routed: with(self.routed, other.routed)?,
             client_resets: with(self.client_resets, other.client_resets)?,
             cut_answers: with(self.cut_answers, other.cut_answers)?,
             no_route: with(self.no_route, other.no_route)?,
@@ -206,7 +268,39 @@ impl Counters {
     /// different times, so one that falls says nothing about the others.
     pub fn since(&self, earlier: &Counters) -> Counters {
         let rise = |now: u64, before| now.checked_sub(before).or(Some(now));
-        self.combine(earlier, rise).unwrap_or(*self)
+        let mut change = self.combine(earlier, rise).unwrap_or(*self);
+
+        // A page is no snapshot, so the difference of two counters can fall without a reset.
+        let [now, before] = [self, earlier].map(Counters::completed);
+        if now.in_cluster >= before.in_cluster {
+            change.requests = self.requests.saturating_sub(earlier.requests);
+        }
+        if now.at_listener >= before.at_listener {
+            change.answered = self.answered.saturating_sub(earlier.answered);
+        }
+        change
+    }
+
+    fn completed(&self) -> CompletedResponses {
+        CompletedResponses {
+            in_cluster: self.requests.saturating_add(self.interim_responses),
+            at_listener: self.answered.saturating_add(self.interim_answers),
+        }
+    }
+
+    /// The requests that OPA or a rate limit service has kept from the cluster.
+    pub(crate) fn rejected_by_filters(&self) -> u64 {
+        self.authz_denials.saturating_add(self.over_limit)
+    }
+
+    /// The completed requests that were passed on to the cluster.
+    pub(crate) fn forwarded(&self) -> u64 {
+        self.requests.saturating_sub(self.rejected_by_filters())
+    }
+
+    /// Whether the listener has ever ended a call without its cluster.
+    pub(crate) fn may_have_rejected(&self) -> bool {
+        self.entered > self.routed || self.unrouted() > 0
     }
 
     /// The requests that the proxy has ended for their client. It resets an HTTP/2 request, and
@@ -263,13 +357,27 @@ impl ClusterStats {
     pub(crate) fn is_called(&self) -> bool {
         self.counters.calls() > 0 || self.open_connections > 0
     }
+
+    /// Takes the interim responses out of the counters that Envoy has added them to.
+    fn separate_interim_responses(&mut self) {
+        let counters = &mut self.counters;
+
+        counters.interim_responses = counters.interim_responses.min(counters.requests);
+        counters.requests -= counters.interim_responses;
+
+        counters.interim_answers = counters
+            .interim_answers
+            .saturating_sub(counters.upgrades)
+            .min(counters.answered);
+        counters.answered -= counters.interim_answers;
+    }
 }
 
 /// One reading of one proxy.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProxyStats {
-    /// For how long Envoy has counted. A hot restart keeps this, and the counters of the clusters
-    /// that the new Envoy has too.
+    /// For how long Envoy has counted. A hot restart keeps this, but of the counters only what
+    /// the old Envoy adds after its last flush.
     pub uptime_seconds: u64,
     /// The number of hot restarts.
     pub epoch: u64,
@@ -312,6 +420,9 @@ impl ProxyStats {
                 "cluster_manager.cds.update_time" => stats.clusters_updated_at = value.parse().ok(),
                 "server.live" => stats.has_causes = true,
                 report::LINE_NAME => stats.report = ProxyReport::parse(value),
+                _ if is_unmatched_passthrough(name) => {
+                    stats.read_unmatched_passthrough(value).unwrap_or_default()
+                }
                 _ if name.starts_with("cluster.") => {
                     stats.read_cluster(name, value).unwrap_or_default()
                 }
@@ -320,6 +431,10 @@ impl ProxyStats {
                     .or_else(|| stats.read_listener(name, value))
                     .unwrap_or_default(),
             }
+        }
+
+        for cluster in stats.clusters.values_mut() {
+            cluster.separate_interim_responses();
         }
         (stats.clusters, stats.listeners) = std::mem::take(&mut stats.clusters)
             .into_iter()
@@ -352,6 +467,10 @@ impl ProxyStats {
                 |c| &mut c.counters.no_route
             }
             ("http", "downstream_rq_completed") => |c| &mut c.counters.answered,
+            ("http", "rq_total") => |c| &mut c.counters.routed,
+            ("http", "downstream_rq_1xx") => |c| &mut c.counters.interim_answers,
+            ("http", "downstream_cx_upgrades_total") => |c| &mut c.counters.upgrades,
+            ("http", "downstream_rq_4xx") => |c| &mut c.counters.answered_client_errors,
             ("http", "downstream_rq_5xx") => |c| &mut c.counters.answered_errors,
             ("http", "downstream_rq_rx_reset") => |c| &mut c.counters.client_resets,
             ("http", "downstream_rq_tx_reset") => |c| &mut c.counters.cut_answers,
@@ -369,7 +488,19 @@ impl ProxyStats {
     }
 
     fn read_rejection(&mut self, name: &str, value: &str) -> Option<()> {
-        let rejection = Rejection::parse(name)?;
+        self.add_rejection(Rejection::parse(name)?, value)
+    }
+
+    fn read_unmatched_passthrough(&mut self, value: &str) -> Option<()> {
+        let count = value.parse().ok()?;
+        let counters = &mut self.cluster(UNMATCHED_PASSTHROUGH)?.counters;
+
+        add(&mut counters.entered_streams, count);
+        add(&mut counters.no_route, count);
+        Some(())
+    }
+
+    fn add_rejection(&mut self, rejection: Rejection, value: &str) -> Option<()> {
         let count = value.parse::<u64>().ok().filter(|count| *count > 0)?;
         if self.rejections.len() < MAX_REJECTIONS {
             add(self.rejections.entry(rejection).or_default(), count);
@@ -384,6 +515,12 @@ impl ProxyStats {
             cluster.latency = Quantiles::parse(value);
             cluster.usual_millis = Quantiles::parse_usual(value).unwrap_or_default();
             return Some(());
+        }
+        if let ("error", Some(cluster)) = (stat, scope.strip_suffix(".ratelimit"))
+            && cluster.len() <= MAX_NAME_BYTES
+        {
+            let reason = RejectionReason::NoRateLimitService;
+            return self.add_rejection(Rejection::Request(stat_name(cluster), reason), value);
         }
         let value = value.parse::<u64>().ok().filter(|value| *value > 0)?;
         // The statuses are UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and
@@ -404,6 +541,10 @@ impl ProxyStats {
             self.cluster(cluster)?.counters.over_limit = value;
             return Some(());
         }
+        if let ("denied", Some(cluster)) = (stat, scope.strip_suffix(".ext_authz")) {
+            self.cluster(cluster)?.counters.authz_denials = value;
+            return Some(());
+        }
         if let ("network_failure", Some(cluster)) = (stat, scope.strip_suffix(".health_check")) {
             self.cluster(cluster)?.counters.unanswered_health_checks = value;
             return Some(());
@@ -418,9 +559,12 @@ impl ProxyStats {
             return Some(());
         }
         if let Some(Ok(status @ 100..600)) = stat.strip_prefix("upstream_rq_").map(str::parse) {
-            let statuses = &mut self.cluster(scope)?.statuses;
-            if statuses.len() < MAX_STATUSES {
-                statuses.push((status, value));
+            let cluster = self.cluster(scope)?;
+            // 101 ends an upgrade's request.
+            if status < 200 && status != 101 {
+                add(&mut cluster.counters.interim_responses, value);
+            } else if cluster.statuses.len() < MAX_STATUSES {
+                cluster.statuses.push((status, value));
             }
         }
 

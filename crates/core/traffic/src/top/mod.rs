@@ -10,6 +10,7 @@ use crate::{
     directory::{Directory, Proxy},
     graph::{Route, inbound_clusters, is_passthrough, nodes_of},
     meter::{Meter, MeterWindow},
+    rejection::RejectionReason,
     stats::Rejection,
 };
 use ikada_api_types::{
@@ -62,7 +63,8 @@ pub fn name_in_zone(resource: &Resource) -> ResourceId {
     }
 }
 
-pub(crate) fn service_ref(directory: &Directory, node: usize) -> ServiceRef {
+/// A node of the directory, as the API names it.
+pub fn service_ref(directory: &Directory, node: usize) -> ServiceRef {
     let node = &directory.nodes[node];
     ServiceRef {
         id: node.id.clone(),
@@ -83,10 +85,19 @@ pub(crate) fn received(
     let inbounds = inbound_clusters(proxy);
     let is_gateway = directory.nodes[proxy.node].kind == NodeKind::Gateway;
     let unread = Tally::default();
+    let gateway_listener = match proxy.resource.view::<Dataplane>() {
+        Some(dataplane) if is_gateway => stat_name(&dataplane.identifying_service()),
+        _ => String::new(),
+    };
 
     for cluster in window.meter.clusters() {
         let (node, upstream) = match inbounds.get(&stat_name(cluster.0)) {
             Some(position) => (proxy.inbound_nodes[*position], Upstream::Application),
+            None if *cluster.0 == gateway_listener && !cluster.1.is_called() => {
+                let tally = Tally::of_gateway_listener(window, cluster);
+                all.entry(proxy.node).or_default().add(&tally, 1.0);
+                continue;
+            }
             None if is_gateway && !directory.destinations(cluster.0).is_empty() => {
                 (proxy.node, Upstream::Instances(&unread))
             }
@@ -95,13 +106,23 @@ pub(crate) fn received(
         let tally = Tally::of(window, cluster, upstream);
         all.entry(node).or_default().add(&tally, 1.0);
     }
+
+    for reason in [
+        RejectionReason::NoFilterChain,
+        RejectionReason::ConnectionLimit,
+        RejectionReason::Overload,
+    ] {
+        let rate = window.rejected(&Rejection::Connection(reason)) as f64 / window.seconds();
+        all.entry(proxy.node).or_default().reject_for(reason, rate);
+    }
+
     let mut reject = |node: usize, rejection: Rejection| {
         let (status, cause) = match rejection {
             Rejection::DeniedRequest(_) => (Status::Forbidden, Symptom::Denied),
             Rejection::DeniedConnection(_) => (Status::Closed, Symptom::Denied),
             Rejection::LimitedRequest => (Status::TooManyRequests, Symptom::RateLimit),
             Rejection::LimitedConnection => (Status::Closed, Symptom::RateLimit),
-            Rejection::Certificate | Rejection::Lookup(_) => return,
+            _ => return,
         };
         let rate = window.rejected(&rejection) as f64 / window.seconds();
         all.entry(node).or_default().reject(status, cause, rate);

@@ -5,8 +5,10 @@
 //! is left was answered by the other side, and is split as the service's instances have seen it.
 
 use crate::{
+    graph::is_passthrough,
     latency::Quantiles,
     meter::{MeterWindow, Recent, latency_of, rounded},
+    rejection::{RejectionReason, rejected_requests},
     stats::{ClusterStats, Counters, Rejection},
 };
 use ikada_api_types::{
@@ -28,6 +30,7 @@ pub(crate) enum Symptom {
     Application,
     InjectedFault,
     NoRoute,
+    Rejected(RejectionReason),
     Unanswered,
     Unknown,
 }
@@ -45,6 +48,7 @@ impl Symptom {
             Symptom::Application => (FailureCause::Application, None),
             Symptom::InjectedFault => (FailureCause::Unknown, Some(FailureSymptom::InjectedFault)),
             Symptom::NoRoute => (FailureCause::Unknown, Some(FailureSymptom::NoRoute)),
+            Symptom::Rejected(_) => (FailureCause::Unknown, Some(FailureSymptom::Rejected)),
             Symptom::Unanswered => (FailureCause::Unknown, Some(FailureSymptom::Unanswered)),
             Symptom::Unknown => (FailureCause::Unknown, None),
         };
@@ -70,6 +74,8 @@ pub(crate) enum Status {
     Closed,
     /// The call waits, or its client has left.
     Unanswered,
+    /// The sidecar of a client does not get this status, or does not count it as a failure.
+    Other,
 }
 
 /// The sum of some clusters. Counts are per second.
@@ -132,14 +138,35 @@ pub(crate) fn abandoned(cluster: &ClusterStats, recent: &Recent, upstream: Upstr
     }
 
     let ended = counted.attempts as f64 + counted.cancelled as f64 - recent.opened_in_cluster;
-    let unanswered = ended - counted.requests as f64 - counted.retries as f64;
+    let unanswered = ended - counted.forwarded() as f64 - counted.retries as f64;
     let limit = counted.given_up().min(
         total
             .attempts
             .saturating_add(total.cancelled)
-            .saturating_sub(total.requests),
+            .saturating_sub(total.forwarded()),
     );
     unanswered.clamp(0.0, limit as f64)
+}
+
+/// Takes what OPA and rate limit services have rejected out of a cluster's statuses. A policy can
+/// replace the usual status of either.
+fn without_rejections_by_filters(counters: &Counters) -> Counters {
+    let denied = counters.authz_denials.min(counters.forbidden);
+    let limited = counters.over_limit.min(counters.too_many_requests);
+    let beyond_4xx = counters
+        .rejected_by_filters()
+        .saturating_sub(counters.client_errors.max(denied.saturating_add(limited)));
+
+    Counters {
+        requests: counters.forwarded(),
+        forbidden: counters.forbidden - denied,
+        too_many_requests: counters.too_many_requests - limited,
+        server_errors: counters.server_errors.saturating_sub(beyond_4xx),
+        // A rejected gRPC call gets PERMISSION_DENIED from OPA, and UNAVAILABLE from a rate limit.
+        grpc_denials: counters.grpc_denials.saturating_sub(counters.authz_denials),
+        grpc_errors: counters.grpc_errors.saturating_sub(counters.over_limit),
+        ..*counters
+    }
 }
 
 impl Tally {
@@ -186,7 +213,10 @@ impl Tally {
                 abandoned(cluster, &recent, upstream),
             );
         }
-        counts.count_own_answers(counters);
+        counts.count_own_answers(counters, is_passthrough(name));
+        for (reason, count) in rejected_requests(window, (name, cluster), &recent) {
+            counts.reject_for(reason, count as f64);
+        }
 
         if is_cut_off && waiting > 0 {
             counts
@@ -231,14 +261,32 @@ impl Tally {
         rates
     }
 
+    /// The requests that the listeners of a gateway have rejected. Its clusters count the others.
+    pub(crate) fn of_gateway_listener(
+        window: MeterWindow<'_>,
+        listener: (&String, &ClusterStats),
+    ) -> Tally {
+        let recent = window.recent(listener.0);
+        let mut counts = rejected_requests(window, listener, &recent);
+        counts.push((RejectionReason::NoRoute, recent.counters.no_route));
+
+        let mut rates = Tally::default();
+        for (reason, count) in counts {
+            rates.reject_for(reason, count as f64 / window.seconds());
+        }
+        rates
+    }
+
     /// Adds the calls that the listener has answered without the cluster.
-    fn count_own_answers(&mut self, counters: &Counters) {
+    fn count_own_answers(&mut self, counters: &Counters, is_passthrough: bool) {
+        let symptom = if is_passthrough {
+            Symptom::Rejected(RejectionReason::Passthrough)
+        } else {
+            Symptom::NoRoute
+        };
+
         self.calls += counters.no_route as f64 + counters.direct_answers as f64;
-        self.fail(
-            Status::ServerError,
-            Symptom::NoRoute,
-            counters.unrouted() as f64,
-        );
+        self.fail(Status::ServerError, symptom, counters.unrouted() as f64);
         self.reject(
             Status::ServerError,
             Symptom::InjectedFault,
@@ -305,6 +353,18 @@ impl Tally {
         upstream: Upstream<'_>,
     ) {
         self.calls = counters.requests as f64;
+        self.fail(
+            Status::Forbidden,
+            Symptom::Denied,
+            counters.authz_denials as f64,
+        );
+        self.fail(
+            Status::TooManyRequests,
+            Symptom::RateLimit,
+            counters.over_limit as f64,
+        );
+        let counters = &without_rejections_by_filters(counters);
+
         // Envoy counts its own answer to a failed gRPC call in both ways.
         let errors = counters.server_errors.max(counters.grpc_errors);
         let mut left = errors.min(counters.requests);
@@ -344,9 +404,7 @@ impl Tally {
             () => Symptom::Application,
         };
         let forbidden = counters.forbidden.saturating_add(counters.grpc_denials);
-        let limited = counters.over_limit.min(counters.too_many_requests);
-        self.fail(Status::TooManyRequests, Symptom::RateLimit, limited as f64);
-        let too_many = counters.too_many_requests - limited;
+        let too_many = counters.too_many_requests;
         let answers = [
             (Status::Closed, Symptom::Closed, resets),
             (Status::ServerError, rest, left as f64),
@@ -413,6 +471,17 @@ impl Tally {
         self.fail(status, symptom, rate);
     }
 
+    /// The same for a reason other than a permission or a rate limit.
+    pub(crate) fn reject_for(&mut self, reason: RejectionReason, rate: f64) {
+        let status = match reason {
+            RejectionReason::Upgrade | RejectionReason::NoAuthorization => Status::Forbidden,
+            RejectionReason::Overload | RejectionReason::NoRateLimitService => Status::ServerError,
+            RejectionReason::ConnectionLimit => Status::Closed,
+            _ => Status::Other,
+        };
+        self.reject(status, Symptom::Rejected(reason), rate);
+    }
+
     /// Adds what stands for `scale` times as much.
     pub(crate) fn add(&mut self, other: &Tally, scale: f64) {
         self.calls += other.calls * scale;
@@ -435,11 +504,17 @@ impl Tally {
         self.failures.values().fold(0.0, |sum, rate| sum + rate)
     }
 
-    /// The rate of each symptom, the highest first. An application's own 403 or 429 is no fault.
+    /// The rate of each symptom, the highest first. An application's own 403 or 429 is no fault,
+    /// and [`Tally::rejections`] has the symptoms that are their own cause.
     pub(crate) fn symptoms(&self) -> Vec<(Symptom, f64)> {
         let mut sums = BTreeMap::<Symptom, f64>::new();
         for ((status, symptom), rate) in &self.failures {
-            if *symptom != Symptom::Application || *status == Status::ServerError {
+            let needs_cause = match symptom {
+                Symptom::Application => *status == Status::ServerError,
+                Symptom::Rejected(_) => false,
+                _ => true,
+            };
+            if needs_cause {
                 *sums.entry(*symptom).or_default() += rate;
             }
         }
@@ -447,6 +522,17 @@ impl Tally {
         let mut all = Vec::from_iter(sums);
         all.sort_by(|a, b| b.1.total_cmp(&a.1));
         all
+    }
+
+    /// The rates of the calls that proxies have rejected by themselves.
+    pub(crate) fn rejections(&self) -> BTreeMap<RejectionReason, f64> {
+        let mut sums = BTreeMap::new();
+        for ((_, symptom), rate) in &self.failures {
+            if let Symptom::Rejected(reason) = symptom {
+                *sums.entry(*reason).or_default() += rate;
+            }
+        }
+        sums
     }
 
     pub(crate) fn keep_symptoms_of(&mut self, other: &Tally) {
@@ -485,7 +571,12 @@ impl Tally {
     pub(crate) fn rates(&self) -> Rates {
         let mut by_symptom: BTreeMap<Symptom, f64> = BTreeMap::new();
         for ((_, symptom), rate) in &self.failures {
-            *by_symptom.entry(*symptom).or_default() += rate;
+            // A row has one entry for all reasons, which the incidents tell apart.
+            let symptom = match symptom {
+                Symptom::Rejected(_) => Symptom::Rejected(RejectionReason::Other),
+                other => *other,
+            };
+            *by_symptom.entry(symptom).or_default() += rate;
         }
         let failure = |(symptom, rate): (Symptom, f64)| symptom.failure(rate);
         let mut failures: Vec<Failure> = by_symptom.into_iter().map(failure).collect();

@@ -106,9 +106,9 @@ fn rates_survive_resets_of_counters() {
         "Envoy has restarted, and counted more than before"
     );
     assert_eq!(
-        rate(&[(100, 0, 9000), (105, 0, 9050), (110, 1, 5), (115, 1, 9150)]),
+        rate(&[(100, 0, 9000), (105, 0, 9050), (110, 1, 50), (115, 1, 100)]),
         10.0,
-        "a hot restart adds the parent's counters late"
+        "a hot restart counts from zero, and keeps the uptime"
     );
     assert_eq!(
         rate(&[

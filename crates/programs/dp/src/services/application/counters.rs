@@ -55,11 +55,15 @@ impl InboundCounters {
         }
 
         let grpc_errors = GRPC_ERRORS.map(|status| added(&format!("grpc.{status}")));
-        let failed = added("upstream_rq_5xx").max(grpc_errors.iter().sum());
+        let limited = added("ratelimit.over_limit");
+        let rejected = added("ext_authz.denied") + limited;
+        // A policy can give its rejections a 5xx status, and a limited gRPC call gets UNAVAILABLE.
+        let own_5xx = rejected.saturating_sub(added("upstream_rq_3xx") + added("upstream_rq_4xx"));
+        let failed = added("upstream_rq_5xx")
+            .saturating_sub(own_5xx)
+            .max(grpc_errors.iter().sum::<u64>().saturating_sub(limited));
         // These count as completed calls too, although they are no final answer of the application.
-        let others = added("upstream_rq_1xx").saturating_sub(added("upstream_rq_101"))
-            + added("ext_authz.denied")
-            + added("ratelimit.over_limit");
+        let others = added("upstream_rq_1xx").saturating_sub(added("upstream_rq_101")) + rejected;
         let completed = added("upstream_rq_completed").saturating_sub(others);
         // Envoy counts its own answers for limits and timeouts as the cluster's.
         let answered_by_envoy = added("upstream_rq_pending_overflow")
@@ -133,6 +137,21 @@ mod tests {
                 "{all:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_rejection_with_a_5xx_status_is_no_error_of_the_application() {
+        let port = ApplicationPort::local(80, PortProtocol::Http);
+        let counters = InboundCounters::parse(
+            "cluster.localhost_80.upstream_rq_completed: 12\n\
+             cluster.localhost_80.upstream_rq_5xx: 9\n\
+             cluster.localhost_80.ratelimit.over_limit: 9",
+        );
+
+        let calls = counters.calls_since(&InboundCounters::default(), &port);
+
+        assert_eq!(calls.errors, 0);
+        assert!(calls.has_success);
     }
 
     #[test]
