@@ -1,6 +1,9 @@
 //! What generation needs and what it gives.
 
-use crate::extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions};
+use crate::{
+    extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions},
+    host_names::ResolvedHosts,
+};
 use bytes::Bytes;
 use ikada_config_types::envoy::KNOWN_INTERNAL_CIDRS;
 use ikada_model::{JsonExt, ProxyKind, Resource, proxy::UnknownProxyKind, release::Release};
@@ -58,9 +61,9 @@ pub struct Settings {
     /// Fallback for the readiness port when the proxy sent none
     /// (`bootstrapServer.params.readinessPort`); 0 = no fallback, which is an error of generation.
     pub readiness_port: u32,
-    /// DNS names in addresses of dataplanes → IP, as the control plane resolved them. A name that
+    /// DNS names in addresses of proxies, as the control plane resolved them. A name that
     /// is not here is unresolvable: such an instance is left out of endpoints.
-    pub hosts: Arc<BTreeMap<String, String>>,
+    pub hosts: Arc<ResolvedHosts>,
     /// `dnsServer.domain`: suffix of the names of legacy services.
     pub dns_domain: String,
     /// `dnsServer.serviceVipPort`: port of the outbounds of legacy services under transparent

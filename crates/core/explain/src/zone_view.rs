@@ -2,6 +2,7 @@
 //! again. No controller derives a service or an address from those.
 
 use crate::{Explainer, host_names};
+use ikada_envoy::host_names::ResolvedHosts;
 use ikada_model::{Key, Kind, Resource, release::Release};
 use ikada_world::{Change, ChangeSet, Command, EntryMeta, Expect, Op, World};
 use ikada_zone_state::sync::{forms::MeshFacts, reader::Reader, view::ZoneView};
@@ -18,7 +19,7 @@ pub(crate) struct SettledView {
     pub(crate) notes: Arc<BTreeMap<Key, String>>,
     pub(crate) release: Release,
     /// See [`host_names::placeholders`].
-    pub(crate) hosts: Arc<BTreeMap<String, String>>,
+    pub(crate) hosts: Arc<ResolvedHosts>,
 }
 
 impl Explainer {

@@ -1,4 +1,4 @@
-//! DNS names in addresses of dataplanes, resolved by the control plane.
+//! DNS names in addresses of dataplanes and zone proxies, resolved by the control plane.
 //!
 //! Nothing runs while no dataplane has a name for an address. Otherwise names are resolved when a
 //! dataplane changes, and again after `general.dnsCacheTTL`; only a changed answer regenerates
@@ -7,7 +7,7 @@
 use crate::Proxies;
 use ikada_envoy::{
     Settings,
-    host_names::{WITH_ADDRESSES, names},
+    host_names::{HostAddresses, ResolvedHosts, WITH_ADDRESSES, names},
 };
 use ikada_model::Resource;
 use ikada_world::{ChangeSet, World};
@@ -16,13 +16,20 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{sync::broadcast::error::RecvError, task::JoinSet, time::timeout};
+use tokio::{
+    sync::broadcast::error::RecvError,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 /// The timeout for one name.
 const LOOKUP: Duration = Duration::from_secs(5);
 /// The most lookups at a time.
 const PARALLEL: usize = 32;
+/// How long a name keeps its IPv4 addresses when answers have only IPv6. The system's resolver also
+/// gives such an answer if only the query for IPv4 has failed.
+const IPV4_GRACE: Duration = Duration::from_secs(60);
 
 /// Counts the addresses that use each name. It follows the changes, so that one change does not
 /// cost a scan of all Dataplanes.
@@ -74,18 +81,50 @@ impl Names {
     }
 }
 
-/// Of several addresses the smallest text is used, IPv4 first, so that all nodes choose the same.
-async fn lookup(name: String) -> (String, Option<String>) {
+/// The result of each lookup, which is `None` if it has failed or found no address.
+type Answers = BTreeMap<String, Option<HostAddresses>>;
+
+/// The addresses in use. The latest answer replaces them, because an address that has left a
+/// record may be about to stop.
+#[derive(Default)]
+struct KnownHosts {
+    addresses: ResolvedHosts,
+    /// When each name last had an answer with IPv4.
+    had_ipv4_at: BTreeMap<String, Instant>,
+}
+
+impl KnownHosts {
+    /// A name that did not resolve keeps its last addresses, because a failing resolver must not
+    /// remove endpoints.
+    fn update(&mut self, wanted: &BTreeSet<String>, answers: Answers, now: Instant) {
+        for (name, answer) in answers {
+            let Some(answer) = answer else {
+                continue;
+            };
+            if answer.is_ipv4() {
+                self.had_ipv4_at.insert(name.clone(), now);
+            } else if let Some(at) = self.had_ipv4_at.get(&name)
+                && now < *at + IPV4_GRACE
+            {
+                continue;
+            }
+            self.addresses.insert(name, answer);
+        }
+
+        self.addresses.retain(|name, _| wanted.contains(name));
+        self.had_ipv4_at.retain(|name, _| wanted.contains(name));
+    }
+}
+
+async fn lookup(name: String) -> (String, Option<HostAddresses>) {
     let found = match timeout(LOOKUP, tokio::net::lookup_host((name.as_str(), 0))).await {
-        Ok(Ok(addresses)) => addresses
-            .map(|a| a.ip().to_canonical().to_string())
-            .min_by_key(|ip| (ip.contains(':'), ip.clone())),
+        Ok(Ok(addresses)) => HostAddresses::of(addresses.map(|address| address.ip())),
         _ => None,
     };
     (name, found)
 }
 
-async fn resolve(names: BTreeSet<String>) -> BTreeMap<String, Option<String>> {
+async fn resolve(names: BTreeSet<String>) -> Answers {
     let mut out = BTreeMap::new();
     let mut tasks = JoinSet::new();
     for name in names {
@@ -123,24 +162,29 @@ impl Proxies {
         let mut counted = world.index();
         drop(world);
         let mut due = true;
+        let mut refresh_at = Instant::now();
+        let mut known = KnownHosts::default();
         let mut reported = BTreeSet::new();
         loop {
             let wanted: BTreeSet<String> = names.0.keys().cloned().collect();
-            let known = self.configure.settings.load_full();
-            let idle = wanted.is_empty() && known.hosts.is_empty();
+            let idle = wanted.is_empty() && known.addresses.is_empty();
             if !idle {
                 // After a change only new names are looked up, so that a storm of registrations
                 // asks for each name once.
                 let ask = wanted
                     .iter()
-                    .filter(|n| due || !known.hosts.contains_key(*n))
+                    .filter(|n| due || !known.addresses.contains_key(*n))
                     .cloned()
                     .collect();
                 let found = tokio::select! {
                     () = stop.cancelled() => return,
                     found = resolve(ask) => found,
                 };
-                let unresolved = self.take_hosts(wanted, &found);
+                known.update(&wanted, found, Instant::now());
+                self.publish_hosts(&known.addresses);
+
+                let mut unresolved = wanted;
+                unresolved.retain(|name| !known.addresses.contains_key(name));
                 for name in unresolved.difference(&reported) {
                     tracing::warn!(
                         name,
@@ -151,11 +195,15 @@ impl Proxies {
                 reported = unresolved;
             }
             self.configure.looked_up.notify_one();
-            let again = async {
+            // A stream of new names must not postpone the lookups of the known ones.
+            if due {
+                refresh_at = Instant::now() + ttl.max(Duration::from_millis(100));
+            }
+            let again = async move {
                 if idle {
                     std::future::pending::<()>().await;
                 }
-                tokio::time::sleep(ttl.max(Duration::from_millis(100))).await;
+                tokio::time::sleep_until(refresh_at).await;
             };
             tokio::pin!(again);
             loop {
@@ -185,41 +233,81 @@ impl Proxies {
         }
     }
 
-    /// Applies the results of lookups, and returns the names without an address. A name that did
-    /// not resolve keeps its last address, because a failing resolver must not remove endpoints.
-    fn take_hosts(
-        &self,
-        wanted: BTreeSet<String>,
-        found: &BTreeMap<String, Option<String>>,
-    ) -> BTreeSet<String> {
+    /// Regenerates the proxies that depend on a name whose addresses have changed.
+    fn publish_hosts(&self, hosts: &ResolvedHosts) {
         let before = self.configure.settings.load_full();
-        let mut hosts = BTreeMap::new();
-        let mut unresolved = BTreeSet::new();
-        for name in wanted {
-            match found
-                .get(&name)
-                .cloned()
-                .flatten()
-                .or_else(|| before.hosts.get(&name).cloned())
-            {
-                Some(ip) => drop(hosts.insert(name, ip)),
-                None => drop(unresolved.insert(name)),
-            }
+        let names = hosts.keys().chain(before.hosts.keys());
+        let changed: BTreeSet<String> = names
+            .filter(|n| hosts.get(*n) != before.hosts.get(*n))
+            .cloned()
+            .collect();
+        if changed.is_empty() {
+            return;
         }
-        if hosts != *before.hosts {
-            let names = hosts.keys().chain(before.hosts.keys());
-            let changed: BTreeSet<String> = names
-                .filter(|n| hosts.get(*n) != before.hosts.get(*n))
-                .cloned()
-                .collect();
-            let hosts = Arc::new(hosts);
-            self.configure.settings.rcu(|now| Settings {
-                hosts: hosts.clone(),
-                ..Settings::clone(now)
-            });
-            self.resolved(changed);
-            self.health.wake_all();
+        for name in &changed {
+            tracing::debug!(name, addresses = ?hosts.get(name), "a name's addresses have changed");
         }
-        unresolved
+
+        let hosts = Arc::new(hosts.clone());
+        self.configure.settings.rcu(|now| Settings {
+            hosts: hosts.clone(),
+            ..Settings::clone(now)
+        });
+        self.resolved(changed);
+        self.health.wake_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: &str = "cloud.example.org";
+
+    fn addresses(text: &str) -> Option<HostAddresses> {
+        HostAddresses::of(text.split_whitespace().map(|ip| ip.parse().unwrap()))
+    }
+
+    /// The addresses in use after these answers, each with the second at which it arrives.
+    fn after(answers: &[(u64, &str)]) -> Option<HostAddresses> {
+        let start = Instant::now();
+        let wanted = BTreeSet::from([NAME.to_owned()]);
+        let mut known = KnownHosts::default();
+        for (second, answer) in answers {
+            let now = start + Duration::from_secs(*second);
+            known.update(&wanted, [(NAME.to_owned(), addresses(answer))].into(), now);
+        }
+        known.addresses.remove(NAME)
+    }
+
+    #[test]
+    fn an_answer_replaces_all_addresses_and_a_failed_lookup_none() {
+        let answers = [
+            (0, "192.0.2.1 192.0.2.2"),
+            (10, "192.0.2.2 192.0.2.3"),
+            (9000, ""),
+        ];
+        assert_eq!(after(&answers), addresses("192.0.2.2 192.0.2.3"));
+    }
+
+    #[test]
+    fn a_name_moves_to_ipv6_only_after_a_minute_without_ipv4() {
+        let moved = |second| after(&[(0, "192.0.2.1 2001:db8::1"), (second, "2001:db8::1")]);
+
+        assert_eq!(moved(10), addresses("192.0.2.1"));
+        assert_eq!(moved(60), addresses("2001:db8::1"));
+        assert_eq!(after(&[(0, "2001:db8::1")]), addresses("2001:db8::1"));
+    }
+
+    #[test]
+    fn a_name_that_nothing_uses_is_forgotten() {
+        let mut known = KnownHosts::default();
+        let answers = [(NAME.to_owned(), addresses("192.0.2.1"))].into();
+        known.update(&[NAME.to_owned()].into(), answers, Instant::now());
+
+        known.update(&BTreeSet::new(), Answers::new(), Instant::now());
+
+        assert!(known.addresses.is_empty());
+        assert!(known.had_ipv4_at.is_empty());
     }
 }

@@ -16,7 +16,7 @@ use envoy_types::pb::{
     google::protobuf::{self, UInt32Value},
 };
 use ikada_config::Health;
-use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE};
+use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE, host_names::ResolvedHosts};
 use ikada_model::{
     Dataplane, GoDuration,
     dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, State},
@@ -50,7 +50,7 @@ pub(super) struct Subject<'a> {
     /// Whether all nodes of the cluster know last resorts.
     pub(super) keeps_last_resorts: bool,
     /// The IP address of each resolved DNS name.
-    pub(super) hosts: &'a BTreeMap<String, String>,
+    pub(super) hosts: &'a ResolvedHosts,
 }
 
 /// One cluster for Envoy itself, so that a draining one takes its inbounds out, and one per
@@ -320,8 +320,10 @@ fn check(probe: Option<&Value>, health: &Health, checker: HealthChecker) -> Heal
     }
 }
 
-fn resolve(hosts: &BTreeMap<String, String>, name: &str) -> Option<IpAddr> {
-    name.parse().ok().or_else(|| hosts.get(name)?.parse().ok())
+fn resolve(hosts: &ResolvedHosts, name: &str) -> Option<IpAddr> {
+    name.parse()
+        .ok()
+        .or_else(|| hosts.get(name)?.first().parse().ok())
 }
 
 fn socket(address: String, port: u32) -> SocketAddress {
@@ -342,13 +344,15 @@ fn duration(d: Duration) -> Option<protobuf::Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_envoy::host_names::HostAddresses;
     use serde_json::json;
 
     fn of(networking: Value, metadata: Value, exclusive: bool) -> HealthCheckSpecifier {
         let dataplane: Dataplane =
             serde_json::from_value(json!({ "networking": networking })).unwrap();
         let metadata = ProxyMetadata::from_json(&metadata);
-        let hosts = BTreeMap::from([("app.internal".to_owned(), "10.1.1.1".to_owned())]);
+        let addresses = HostAddresses::of([IpAddr::from([10, 1, 1, 1])]).unwrap();
+        let hosts = BTreeMap::from([("app.internal".to_owned(), addresses)]);
         let (config, _) =
             ikada_config::Config::load(None, [], &ikada_config::Flags::default()).unwrap();
         specifier(

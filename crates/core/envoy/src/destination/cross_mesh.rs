@@ -5,6 +5,7 @@ use crate::{
     destination::{
         Destination, Target,
         endpoints::{Localities, add_gate},
+        gates::Gate,
     },
     memo::{inputs::Input, reach::Read},
     view::MeshView,
@@ -93,7 +94,7 @@ pub(crate) fn add_listeners(
             add_gate(
                 out,
                 mesh_view,
-                (address, listener.spec.port),
+                Gate::at(address, listener.spec.port),
                 &listener.tags,
                 share,
             );

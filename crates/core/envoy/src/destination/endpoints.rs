@@ -7,6 +7,7 @@ use crate::{
         gates::{self, Gate},
         kubernetes,
         last_resorts::{self, LastResortUse},
+        multi_address::{self, MultiAddressEndpoint},
         resource::{is_called_here, is_remote, members},
         zone_shares::{self, CountsByZone, INSTANCE_WEIGHT},
     },
@@ -42,10 +43,10 @@ pub(crate) const PLACEHOLDER_PORT: u32 = 49151;
 
 /// Another zone says how many instances it has. Envoy refuses weights whose sum has more than 32
 /// bits.
-const MAX_WEIGHT: u32 = 65_535;
+pub(super) const MAX_WEIGHT: u32 = 65_535;
 
 /// (zone, priority) → endpoints.
-pub(crate) type Localities = BTreeMap<(String, u32), Vec<LbEndpoint>>;
+pub(crate) type Localities = BTreeMap<(String, u32), Vec<MultiAddressEndpoint>>;
 
 impl Destination {
     /// Its endpoints in all zones, under the name of its cluster. Those whose address cannot be
@@ -71,7 +72,13 @@ impl Destination {
             Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => {
                 match self.mesh_egresses(mesh_view) {
                     Some(own) => own.listeners.iter().for_each(|(ip, port)| {
-                        add_gate(&mut out, mesh_view, (ip, *port), &resource.labels, 1)
+                        add_gate(
+                            &mut out,
+                            mesh_view,
+                            Gate::at(ip, *port),
+                            &resource.labels,
+                            1,
+                        )
                     }),
                     None => add_egresses(&mut out, mesh_view, &resource.labels),
                 }
@@ -193,9 +200,9 @@ fn add_remote_members(
             ready => zone_shares::gate_weight(ready, ingresses.len()),
         };
         for gate in ingresses {
-            let mut endpoint = lb_endpoint(gate, &tags, &Tags::new(), share);
+            let mut endpoint = MultiAddressEndpoint::of(gate, &tags, share);
             if !zone.is_available {
-                last_resorts::mark(&mut endpoint, LastResortUse::IfNoneIsReady);
+                last_resorts::mark(&mut endpoint.first, LastResortUse::IfNoneIsReady);
             }
             out.entry((name.to_owned(), 1)).or_default().push(endpoint);
         }
@@ -449,9 +456,9 @@ pub(crate) fn add_offer(
     tags: &Tags,
     share: u32,
 ) {
-    let mut endpoint = lb_endpoint(gate, tags, &Tags::new(), share);
+    let mut endpoint = MultiAddressEndpoint::of(gate, tags, share);
     if offer.is_last_resort {
-        last_resorts::mark(&mut endpoint, LastResortUse::IfNoneIsReady);
+        last_resorts::mark(&mut endpoint.first, LastResortUse::IfNoneIsReady);
     }
     let zone = tags.get(labels::ZONE).map_or("", String::as_str);
     out.entry(place(mesh_view, zone))
@@ -491,7 +498,7 @@ pub(crate) fn add_gate(
     let zone = tags.get(labels::ZONE).map_or("", String::as_str);
     out.entry(place(mesh_view, zone))
         .or_default()
-        .push(lb_endpoint(gate, tags, &Tags::new(), share));
+        .push(MultiAddressEndpoint::of(gate, tags, share));
 }
 
 /// The local ready inbounds and last resorts that have all these tags.
@@ -564,7 +571,7 @@ fn push(
     }
     out.entry(place(mesh_view, zone))
         .or_default()
-        .push(endpoint);
+        .push(endpoint.into());
 }
 
 /// The locality and priority of the endpoints in a zone.
@@ -620,13 +627,15 @@ pub(crate) fn assignment(cluster: &str, localities: Localities) -> ClusterLoadAs
             ..Default::default()
         })
     };
+    let factor = multi_address::weight_factor(localities.values().flatten());
+
     let mut assignment = ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
         endpoints: localities
             .into_iter()
-            .map(|((zone, priority), lb_endpoints)| LocalityLbEndpoints {
+            .map(|((zone, priority), endpoints)| LocalityLbEndpoints {
                 locality: locality(zone),
-                lb_endpoints,
+                lb_endpoints: multi_address::expand(endpoints, factor),
                 priority,
                 ..Default::default()
             })

@@ -27,7 +27,6 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::Percent,
 };
-use std::collections::BTreeSet;
 
 /// Seconds between two probes of an open connection, and the time for the answer.
 const PROBE: u32 = 5;
@@ -51,8 +50,8 @@ pub(crate) enum Paths {
 }
 
 impl Paths {
-    fn of(zone_proxies: usize, has_other_path: bool) -> Paths {
-        match zone_proxies {
+    fn of(addresses: usize, has_other_path: bool) -> Paths {
+        match addresses {
             0 => Paths::Direct,
             1 if !has_other_path => Paths::Single,
             _ => Paths::Several,
@@ -83,7 +82,8 @@ impl Destination {
 
     pub(crate) fn paths(&self, mesh_view: &MeshView<'_>) -> Paths {
         if let Some(zone) = self.bound_elsewhere(mesh_view) {
-            return Paths::of(gates::zone_ingresses(mesh_view, zone).len(), false);
+            let ingresses = gates::zone_ingresses(mesh_view, zone);
+            return Paths::of(gates::count_addresses(ingresses), false);
         }
         if self.is_external(mesh_view) {
             let egresses = self.mesh_egresses(mesh_view).map_or_else(
@@ -97,23 +97,20 @@ impl Destination {
                 let (remote, local): (Vec<_>, Vec<_>) = resource::members(mesh_view, resource)
                     .into_iter()
                     .partition(|(r, _)| resource::is_remote(r));
-                let gates: BTreeSet<_> = remote
+                let ingresses = remote
                     .iter()
-                    .flat_map(|(r, _)| gates::ingresses(mesh_view, r.zone()))
-                    .collect();
-                Paths::of(gates.len(), !local.is_empty())
+                    .flat_map(|(r, _)| gates::ingresses(mesh_view, r.zone()));
+                Paths::of(gates::count_addresses(ingresses), !local.is_empty())
             }
             Target::Legacy { .. } => {
-                let gates: BTreeSet<_> = gates::offers(mesh_view, self.label())
-                    .into_iter()
-                    .map(|(gate, _)| gate)
-                    .collect();
+                let offers = gates::offers(mesh_view, self.label());
+                let addresses = gates::count_addresses(offers.into_iter().map(|(gate, _)| gate));
                 let egresses =
                     || gates::by_egress(mesh_view) && gates::egresses(mesh_view).len() > 1;
                 // A destination without a zone proxy must not read more, or it would depend on it.
                 let has_other_path =
-                    gates.len() == 1 && (egresses() || gates::lives_here(mesh_view, self.label()));
-                Paths::of(gates.len(), has_other_path)
+                    addresses == 1 && (egresses() || gates::lives_here(mesh_view, self.label()));
+                Paths::of(addresses, has_other_path)
             }
         }
     }

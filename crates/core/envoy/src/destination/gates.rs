@@ -17,8 +17,43 @@ use ikada_model::{
 };
 use std::collections::BTreeSet;
 
-/// IP address and port of a zone proxy.
-pub(crate) type Gate<'a> = (&'a str, u32);
+/// Where a zone proxy is dialled. It counts as one, however many addresses its name has.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Gate<'a> {
+    pub(super) ip: &'a str,
+    pub(super) port: u32,
+    pub(super) other_ips: &'a [String],
+}
+
+impl<'a> Gate<'a> {
+    pub(super) fn at(ip: &'a str, port: u32) -> Self {
+        Gate {
+            ip,
+            port,
+            other_ips: &[],
+        }
+    }
+
+    /// An ingress of another zone, at all addresses of the host that it advertises.
+    pub(super) fn advertised(mesh_view: &MeshView<'a>, host: &'a str, port: u32) -> Option<Self> {
+        let (ip, other_ips) = mesh_view.world.resolve_all(host)?;
+        Some(Gate {
+            ip,
+            port,
+            other_ips,
+        })
+    }
+}
+
+/// The number of different addresses at which a client can dial these.
+pub(crate) fn count_addresses<'a>(gates: impl IntoIterator<Item = Gate<'a>>) -> usize {
+    let mut addresses = BTreeSet::new();
+    for gate in gates {
+        addresses.insert((gate.ip, gate.port));
+        addresses.extend(gate.other_ips.iter().map(|ip| (ip.as_str(), gate.port)));
+    }
+    addresses.len()
+}
 
 fn note_gates(mesh_view: &MeshView<'_>) {
     mesh_view.world.note(Input::ZoneProxies);
@@ -35,7 +70,7 @@ pub(crate) fn remote_ingresses<'a>(mesh_view: &MeshView<'a>) -> Vec<(Gate<'a>, &
         .filter_map(|r| r.view::<ZoneIngress>());
     let dialled = |ingress: &'a ZoneIngress| {
         let (_, address, port) = ingress.advertised()?;
-        Some(((world.resolve(address)?, port), ingress))
+        Some((Gate::advertised(mesh_view, address, port)?, ingress))
     };
     all.filter(|ingress| ingress.is_remote(&world.settings().zone))
         .filter_map(dialled)
@@ -101,7 +136,7 @@ fn egresses_where<'a>(
             && (egress.zone.is_empty() || egress.zone == world.settings().zone)
     });
     own.filter_map(|egress| {
-        Some((
+        Some(Gate::at(
             world.resolve(&egress.networking.address)?,
             egress.networking.port,
         ))

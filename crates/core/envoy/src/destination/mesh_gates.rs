@@ -2,7 +2,7 @@
 //! ZoneIngresses and ZoneEgresses, zone by zone.
 
 use crate::{
-    destination::{Destination, Target},
+    destination::{Destination, Target, gates::Gate},
     memo::{Remembered, inputs::Input, reach::Read, weight},
     view::MeshView,
 };
@@ -14,14 +14,14 @@ use ikada_policy::identity::{Selected, names_of, selected_identity};
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 /// IP addresses and ports of the MeshZoneAddresses of a zone.
-pub(crate) fn addresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<(&'a str, u32)> {
+pub(crate) fn addresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<Gate<'a>> {
     let world = &mesh_view.world;
     world.reader.read(Read::MeshGates);
     let all = world
         .list_in(Kind::MeshZoneAddress, mesh_view.mesh_name)
         .filter(|r| r.zone() == zone);
     all.filter_map(|r| r.view::<MeshZoneAddress>())
-        .filter_map(|a| Some((world.resolve(&a.address)?, a.port)))
+        .filter_map(|a| Gate::advertised(mesh_view, &a.address, a.port))
         .collect()
 }
 

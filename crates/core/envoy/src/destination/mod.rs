@@ -10,6 +10,7 @@ pub(crate) mod gates;
 pub(crate) mod kubernetes;
 pub(crate) mod last_resorts;
 pub(crate) mod mesh_gates;
+mod multi_address;
 pub(crate) mod renewal;
 pub(crate) mod resource;
 pub(crate) mod security;

@@ -410,7 +410,7 @@ fn threshold_percent(conf: &CrossZone) -> Option<f64> {
 mod tests {
     use super::*;
     use crate::{
-        destination::endpoints::assignment,
+        destination::{endpoints::assignment, multi_address::MultiAddressEndpoint},
         wire::proto::{socket, string_struct},
     };
     use envoy_types::pb::envoy::config::endpoint::v3::{Endpoint, lb_endpoint::HostIdentifier};
@@ -442,7 +442,10 @@ mod tests {
 
     /// Zone, sub-zone, priority, weight and number of endpoints.
     fn arranged(spread: &Spread) -> Vec<(String, String, u32, u32, usize)> {
-        let of = |zone: &str, all: Vec<LbEndpoint>| ((zone.to_owned(), 0), all);
+        let of = |zone: &str, all: Vec<LbEndpoint>| {
+            let endpoints = all.into_iter().map(MultiAddressEndpoint::from);
+            ((zone.to_owned(), 0), Vec::from_iter(endpoints))
+        };
         let local = vec![
             endpoint(1, "east", ("node", "n1"), &[("app", "a")]),
             endpoint(2, "east", ("node", "n2"), &[("az", "a"), ("app", "a")]),

@@ -113,7 +113,7 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
         let share = weights.get(gate).copied().unwrap_or(offer.instances);
         endpoints::add_offer(&mut localities, proxy, (*gate, *offer), &tags, share);
     }
-    let has_several = offers.windows(2).any(|pair| pair[0].0 != pair[1].0);
+    let has_several = gates::count_addresses(offers.iter().map(|(gate, _)| *gate)) > 1;
     let paths = if has_several {
         Paths::Several
     } else {

@@ -480,20 +480,24 @@ impl<'a> Tracked<'a> {
         }
         backend
     }
-    /// An address as an IP: itself, or what the control plane resolved it to.
+    /// An address as an IP: itself, or the first that the control plane resolved it to.
     pub(crate) fn resolve<'b>(&self, address: &'b str) -> Option<&'b str>
     where
         'a: 'b,
     {
+        self.resolve_all(address).map(|(first, _)| first)
+    }
+    /// The same, with the other IP addresses of a name.
+    pub(crate) fn resolve_all<'b>(&self, address: &'b str) -> Option<(&'b str, &'b [String])>
+    where
+        'a: 'b,
+    {
         if address.parse::<IpAddr>().is_ok() {
-            return Some(address);
+            return Some((address, &[]));
         }
         self.note(Input::Host(address.into()));
-        self.settings
-            .hosts
-            .get(address)
-            .map(String::as_str)
-            .filter(|ip| ip.parse::<IpAddr>().is_ok())
+        let found = self.settings.hosts.get(address)?;
+        Some((found.first(), found.others()))
     }
 }
 

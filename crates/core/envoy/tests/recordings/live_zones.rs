@@ -78,6 +78,19 @@ fn zone_at(talk: &Path, until: u64) -> (World, BTreeMap<String, ProxyMetadata>) 
 
 /// What a proxy of any type gets, by type and name.
 pub fn configuration(world: &World, zone: &str, name: &str, metadata: &ProxyMetadata) -> Value {
+    let settings = Settings {
+        zone: zone.to_owned(),
+        ..Settings::default()
+    };
+    configuration_with(world, &settings, name, metadata)
+}
+
+pub fn configuration_with(
+    world: &World,
+    settings: &Settings,
+    name: &str,
+    metadata: &ProxyMetadata,
+) -> Value {
     let dataplane = ProxyKind::ALL
         .into_iter()
         .flat_map(|kind| world.list(kind.resource()))
@@ -87,10 +100,6 @@ pub fn configuration(world: &World, zone: &str, name: &str, metadata: &ProxyMeta
         .list(Kind::Mesh)
         .map(|mesh| (mesh.name().to_owned(), ProxySecrets::dummy()))
         .collect();
-    let settings = Settings {
-        zone: zone.to_owned(),
-        ..Settings::default()
-    };
     let secrets = ProxySecrets {
         meshes,
         ..ProxySecrets::dummy()
@@ -99,7 +108,7 @@ pub fn configuration(world: &World, zone: &str, name: &str, metadata: &ProxyMeta
         world,
         dataplane,
         metadata,
-        settings: &settings,
+        settings,
         secrets: &secrets,
         include_shadow: false,
     };

@@ -11,6 +11,7 @@ mod first_use;
 mod forwarding;
 mod gateways;
 mod golden;
+mod ingress_names;
 mod instances;
 mod limits;
 mod live;

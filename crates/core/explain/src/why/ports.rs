@@ -138,13 +138,21 @@ impl PortIndex {
 
     fn add(&mut self, site: &MeshSite, host: &str, advertised: u32, port: ProxyPort) {
         let resolved = site.zone.settings.hosts.get(host);
-        let address = host_and_port(resolved.map_or(host, String::as_str), advertised);
-
-        if port.role == PortRole::Ingress && port.other_zone(site.zone.name()).is_none() {
-            self.ingresses.insert(address.clone(), port.clone());
+        let mut ips = vec![resolved.map_or(host, |it| it.first())];
+        if let Some(resolved) = resolved
+            && port.role == PortRole::Ingress
+        {
+            ips.extend(resolved.others().iter().map(String::as_str));
         }
+
         self.has_egress |= port.role == PortRole::Egress;
-        self.by_address.insert(address, port);
+        for ip in ips {
+            let address = host_and_port(ip, advertised);
+            if port.role == PortRole::Ingress && port.other_zone(site.zone.name()).is_none() {
+                self.ingresses.insert(address.clone(), port.clone());
+            }
+            self.by_address.insert(address, port.clone());
+        }
     }
 
     /// The zone's ingress with this address, or else its first one.

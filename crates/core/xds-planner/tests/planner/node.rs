@@ -341,12 +341,13 @@ impl Node {
         woken.into_iter().map(one).collect()
     }
 
-    /// New addresses of names.
+    /// Gives a name new addresses, which are separated by spaces.
     pub fn resolve(&mut self, name: &str, ip: Option<&str>) -> Vec<(ProxyId, bool)> {
         self.settle();
-        match ip {
-            Some(ip) => {
-                drop(Arc::make_mut(&mut self.settings.hosts).insert(name.to_owned(), ip.to_owned()))
+        let answer = ip.into_iter().flat_map(str::split_whitespace);
+        match ikada_envoy::host_names::HostAddresses::of(answer.flat_map(str::parse)) {
+            Some(found) => {
+                drop(Arc::make_mut(&mut self.settings.hosts).insert(name.to_owned(), found))
             }
             None => drop(Arc::make_mut(&mut self.settings.hosts).remove(name)),
         }

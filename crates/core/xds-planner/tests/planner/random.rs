@@ -861,8 +861,10 @@ impl Random<'_> {
         let name = self.one(&HOSTS);
         (
             name,
-            self.chance(80)
-                .then(|| format!("172.16.0.{}", self.number(3))),
+            self.chance(80).then(|| {
+                let answers = ["172.16.0.0", "172.16.0.1", "172.16.0.1 172.16.0.2"];
+                self.one(&answers).to_owned()
+            }),
         )
     }
 

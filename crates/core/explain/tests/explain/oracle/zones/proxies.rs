@@ -9,6 +9,7 @@ use ikada_ca::identity_ca;
 use ikada_envoy::{
     EGRESS_SERVICE, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
     generate_shared,
+    host_names::{HostAddresses, ResolvedHosts},
 };
 use ikada_model::{
     Dataplane, Key, Kind, Kri, Mesh, ProxyId, Resource,
@@ -184,11 +185,11 @@ impl Generator {
 }
 
 /// What the zones' name servers say. The global has none.
-fn resolved() -> BTreeMap<String, String> {
+fn resolved() -> ResolvedHosts {
     let ingresses = SLOTS
         .into_iter()
         .filter(|slot| zone_and_name(slot).1 == "ingress-1");
-    let addresses = ingresses.map(address_of);
+    let addresses = ingresses.map(|slot| HostAddresses::of(address_of(slot).parse()).unwrap());
     INGRESS_NAMES
         .into_iter()
         .map(str::to_owned)
