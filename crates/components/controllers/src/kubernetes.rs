@@ -6,14 +6,18 @@ use ikada_model::{
     dataplane::Inbound,
     kinds::status::{Address, AddressOrigin},
     labels,
+    mesh::installed,
     mesh_service::LabelSelector,
 };
 use ikada_world::{NamespacedTag, World};
 use std::net::IpAddr;
 
-/// The default HostnameGenerator of Universal. Its names have no namespace, so the Services of two
-/// namespaces would compete for them.
-pub const UNIVERSAL_GENERATOR: &str = "local-universal-mesh-service";
+/// The default HostnameGenerators of Universal. Their names have no namespace, so the Services of
+/// two namespaces would compete for them.
+pub const UNIVERSAL_GENERATORS: [&str; 2] = [
+    "local-universal-mesh-service",
+    installed::UNIVERSAL_GENERATOR,
+];
 
 /// The name by which a VM, which cannot ask the cluster's DNS, calls a Service.
 pub fn address(service: &Resource, spec: &MeshService) -> Option<Address> {
@@ -194,6 +198,60 @@ mod tests {
     }
 
     #[test]
+    fn the_installed_generators_add_the_own_zone_to_names_and_keep_virtual_ips() {
+        let service = |name: &str, ip: &str, more: &[(&str, &str)]| {
+            let status = json!({"vips": [{"ip": ip}]});
+            let Op::Put(mut put) = derived(Kind::MeshService, name, json!({}), status) else {
+                unreachable!()
+            };
+            let common = [(labels::ORIGIN, "zone"), (labels::ZONE, "default")];
+            for (key, value) in common.iter().chain(more) {
+                put.labels.insert((*key).to_owned(), (*value).to_owned());
+            }
+            Op::Put(put)
+        };
+        let of_service = [
+            (labels::ENV, "kubernetes"),
+            ("k8s.kuma.io/is-headless-service", "false"),
+        ];
+        let of_pod = [
+            (labels::ENV, "kubernetes"),
+            ("k8s.kuma.io/is-headless-service", "true"),
+            ("statefulset.kubernetes.io/pod-name", "db-0"),
+        ];
+        let mode = json!({"meshServices": {"mode": "Exclusive"}});
+        let all = vec![
+            put(Kind::Mesh, "", "m", mode),
+            service("web", "10.96.0.7", &of_service),
+            service("db", "10.1.0.5", &of_pod),
+            // It pretends to be the service of the machine.
+            service("pay", "10.96.0.8", &[(labels::ENV, "universal")]),
+            dataplane("vm", "pay", 80),
+        ];
+        let mut memory = Memory::new(&ServiceOptions::default(), &mut Vec::new());
+        let before = planned(&apply(&World::empty(), all), &mut memory, &Work::WHOLE);
+
+        let generators = super::installed::hostname_generators().map(|it| {
+            let name = it["name"].as_str().unwrap();
+            put(Kind::HostnameGenerator, "", name, it["spec"].clone())
+        });
+        let after = apply(&before, generators.into());
+        let after = planned(&after, &mut memory, &Work::WHOLE);
+
+        for (name, host) in [
+            ("web.shop", "web.shop.svc.default.mesh.local"),
+            ("db.shop", "db-0.db.shop.svc.default.mesh.local"),
+            ("pay.shop", "pay.shop.svc.mesh.local"),
+            ("pay", "pay.svc.default.mesh.local"),
+        ] {
+            let [old, new] = [&before, &after]
+                .map(|world| world.status_of(world.find(Kind::MeshService, "m", name).unwrap()));
+            assert_eq!(new["addresses"][0]["hostname"], host);
+            assert_eq!(new["vips"], old["vips"]);
+        }
+    }
+
+    #[test]
     fn services_keep_their_cluster_ips_and_vms_get_generated_services() {
         let selector = json!({"dataplaneTags": {"app": "web", labels::NAMESPACE: "shop"}});
         let spec = json!({"selector": selector, "ports": [{"port": 80, "targetPort": 8080}]});
@@ -211,7 +269,7 @@ mod tests {
             put(
                 Kind::HostnameGenerator,
                 "",
-                super::UNIVERSAL_GENERATOR,
+                super::UNIVERSAL_GENERATORS[0],
                 generator,
             ),
             derived(

@@ -693,7 +693,7 @@ fn write(
     let for_kubernetes: Vec<_> = generators
         .iter()
         .copied()
-        .filter(|g| g.display_name() != kubernetes::UNIVERSAL_GENERATOR)
+        .filter(|g| !kubernetes::UNIVERSAL_GENERATORS.contains(&g.display_name()))
         .collect();
     let mut names = Names::default();
     if has_names {

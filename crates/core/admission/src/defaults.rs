@@ -69,15 +69,10 @@ pub async fn ensure_defaults(
     let missing = |kind: Kind, name: &str| world.find(kind, "", name).is_none();
     if !federated && missing(Kind::Config, CLUSTER_ID) {
         let spec = Json::from_value(&json!({"config": uuid::Uuid::new_v4().to_string()}));
-        add(
-            "cluster id",
-            vec![create(
-                Key::new(Kind::Config, "", CLUSTER_ID),
-                Labels::new(),
-                spec,
-                None,
-            )],
-        );
+        let key = Key::new(Kind::Config, "", CLUSTER_ID);
+        let mut ops = vec![create(key, Labels::new(), spec, None)];
+        ops.extend(given_generators(o, world));
+        add("cluster id", ops);
     }
     if !o.skip_tenant_resources {
         if zone {
@@ -135,6 +130,19 @@ fn creation(settings: &Settings, world: &World, wanted: &Resource) -> Put {
             complete.spec.clone(),
         )
     }
+}
+
+/// These are created only with the cluster's id, so an upgrade gives no service another name, and
+/// one that was deleted does not come back.
+fn given_generators(o: &DefaultsOptions, world: &World) -> Vec<Op> {
+    if o.skip_tenant_resources || o.skip_hostname_generators {
+        return Vec::new();
+    }
+    o.resources
+        .iter()
+        .filter(|it| it.kind() == Kind::HostnameGenerator && world.get(&it.key).is_none())
+        .map(|generator| Op::Put(creation(&o.settings, world, generator)))
+        .collect()
 }
 
 /// A permission is created only with the mesh, so one that was deleted does not come back.
@@ -519,6 +527,44 @@ mod tests {
         let mut o = options(Mode::Zone { federated: true });
         o.skip_tenant_resources = true;
         assert_eq!(ensure_defaults(&o, &World::empty(), NOW).await.unwrap(), []);
+    }
+
+    #[tokio::test]
+    async fn the_given_generators_are_created_only_in_a_new_cluster() {
+        let key = Key::new(Kind::HostnameGenerator, "", "given");
+        let spec = json!({"selector": {"meshService": {}}, "template": "{{ .Name }}.example"});
+        let mut o = options(Mode::Global);
+        o.skip_mesh_creation = true;
+        o.user_tokens = false;
+        let missing = ensure_defaults(&o, &World::empty(), NOW).await.unwrap();
+        let existing = run(World::empty(), missing);
+
+        o.resources = vec![Resource::new(key.clone(), spec.into())];
+        let missing = ensure_defaults(&o, &World::empty(), NOW).await.unwrap();
+
+        assert!(run(World::empty(), missing).get(&key).is_some());
+        assert_eq!(ensure_defaults(&o, &existing, NOW).await.unwrap(), []);
+    }
+
+    #[test]
+    fn each_name_with_a_zone_has_an_installed_generator_for_the_own_zone() {
+        let mut expected = Vec::new();
+        for op in hostname_generators(false, &World::empty()) {
+            if let Op::Put(put) = op
+                && put.spec.text().contains(".Zone")
+            {
+                let mut spec = put.spec.parsed();
+                spec["selector"]["meshService"]["matchLabels"][labels::ORIGIN] = "zone".into();
+                expected.push(spec);
+            }
+        }
+
+        let installed = ikada_model::mesh::installed::hostname_generators();
+
+        assert_eq!(installed.len(), expected.len());
+        for generator in installed {
+            assert!(expected.contains(&generator["spec"]), "{generator}");
+        }
     }
 
     #[test]

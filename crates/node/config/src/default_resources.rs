@@ -11,8 +11,15 @@ const KEY: &str = "defaults.resources";
 
 fn resource(item: &Value) -> Result<Resource> {
     let kind = match Kind::by_name(item["type"].text()) {
-        Some(kind @ (Kind::Mesh | Kind::MeshTrafficPermission | Kind::AccessAudit)) => kind,
-        _ => bail!("its type must be Mesh, MeshTrafficPermission or AccessAudit"),
+        Some(
+            kind @ (Kind::Mesh
+            | Kind::MeshTrafficPermission
+            | Kind::AccessAudit
+            | Kind::HostnameGenerator),
+        ) => kind,
+        _ => {
+            bail!("its type must be Mesh, MeshTrafficPermission, AccessAudit or HostnameGenerator")
+        }
     };
     let decoded = decode::decode(kind, item)?;
     let name = &decoded.name;

@@ -530,7 +530,7 @@ pub static SETTINGS: &[Setting] = &[
     local("defaults.skipMeshCreation", "DEFAULTS_SKIP_MESH_CREATION", Bool, "false",
         "Does not create the mesh `default` in a new cluster."),
     local("defaults.resources", "", List, "",
-        "Resources that the leader creates: the Mesh `default` in place of an empty one, MeshTrafficPermissions together with that mesh, and AccessAudits if the cluster has none at its start. It changes none that exists."),
+        "Resources that the leader creates: the Mesh `default` in place of an empty one, MeshTrafficPermissions together with that mesh, HostnameGenerators in a new cluster, and AccessAudits if the cluster has none at its start. It changes none that exists."),
     shared("defaults.skipTenantResources", "DEFAULTS_SKIP_TENANT_RESOURCES", Bool, "false",
         "Does not create default resources, such as signing keys and the mesh `default`, in a new cluster."),
     shared("defaults.createMeshRoutingResources", "DEFAULTS_CREATE_MESH_ROUTING_RESOURCES", Bool, "false",

@@ -5,7 +5,7 @@ use crate::{Node, local_api::LocalApi};
 use anyhow::Result;
 use http::Method;
 use ikada_config::{AUDIT_LOG, shared::AUDIT_BACKENDS};
-use ikada_model::mesh::installed;
+use ikada_model::{JsonExt, mesh::installed};
 use serde_json::{Value, json};
 
 const BACKUPS: &str = "/var/backups/ikada";
@@ -99,6 +99,22 @@ impl Node {
 
         api.call(Method::PUT, "/meshes/default", Some(mesh)).await?;
         self.machine.changed("Created the mesh default, with mTLS");
+        Ok(())
+    }
+
+    pub(crate) async fn create_hostname_generators(&self, api: &LocalApi) -> Result<()> {
+        if self.config()?.skip_hostname_generators {
+            return Ok(());
+        }
+
+        for generator in installed::hostname_generators() {
+            let path = format!("/hostnamegenerators/{}", generator["name"].text());
+            api.call(Method::PUT, &path, Some(&generator)).await?;
+        }
+        self.machine.changed(
+            "Created HostnameGenerators, with which a service's name with its zone also works in \
+             that zone",
+        );
         Ok(())
     }
 

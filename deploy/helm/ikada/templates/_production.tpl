@@ -28,6 +28,24 @@ defaults:
     name: allow-mesh
     spec:
       rules: [{default: {allow: [{spiffeID: {type: Prefix, value: "spiffe://default"} }]} }]
+{{- if eq .Values.controlPlane.mode "global" }}
+{{- $open := "{{" }}
+  - type: HostnameGenerator
+    name: own-zone-universal-mesh-service
+    spec:
+      selector: {meshService: {matchLabels: {kuma.io/origin: zone, kuma.io/env: universal} } }
+      template: '{{ $open }} .DisplayName }}.svc.{{ $open }} .Zone }}.mesh.local'
+  - type: HostnameGenerator
+    name: own-zone-kube-mesh-service
+    spec:
+      selector: {meshService: {matchLabels: {kuma.io/origin: zone, kuma.io/env: kubernetes, k8s.kuma.io/is-headless-service: "false"} } }
+      template: '{{ $open }} .DisplayName }}.{{ $open }} .Namespace }}.svc.{{ $open }} .Zone }}.mesh.local'
+  - type: HostnameGenerator
+    name: own-zone-headless-kube-mesh-service
+    spec:
+      selector: {meshService: {matchLabels: {kuma.io/origin: zone, kuma.io/env: kubernetes, k8s.kuma.io/is-headless-service: "true"} } }
+      template: '{{ $open }} label "statefulset.kubernetes.io/pod-name" }}.{{ $open }} label "k8s.kuma.io/service-name" }}.{{ $open }} .Namespace }}.svc.{{ $open }} .Zone }}.mesh.local'
+{{- end }}
 {{- end -}}
 
 {{/* The members' configuration file, as JSON. What controlPlane.config sets wins. */}}

@@ -202,6 +202,17 @@ mod tests {
     }
 
     #[test]
+    fn the_production_profile_of_a_global_has_the_hostname_generators_of_init() {
+        let config = config("production=true,controlPlane.mode=global");
+
+        for generator in installed::hostname_generators() {
+            let mut resources = config.default_resources.iter();
+            let found = resources.find(|it| generator["name"] == it.name());
+            assert_eq!(found.unwrap().spec.parsed(), generator["spec"]);
+        }
+    }
+
+    #[test]
     fn the_manifest_for_an_existing_release_has_the_mesh_of_the_profile() {
         let text = include_str!("../../../../../deploy/kubernetes/production-mesh.yaml");
         let objects = yaml::parse_documents(text).unwrap();

@@ -12,6 +12,8 @@ pub const MESH: &str = "default";
 pub const PERMISSION: &str = "allow-mesh";
 /// The name of the AccessAudit.
 pub const AUDIT: &str = "all";
+/// The name of the one of [`hostname_generators`] that selects the services of machines.
+pub const UNIVERSAL_GENERATOR: &str = "own-zone-universal-mesh-service";
 
 #[derive(Deserialize)]
 struct InstalledMesh {
@@ -66,6 +68,39 @@ pub fn production_mesh_spec() -> Value {
 /// The AccessAudit in its REST form.
 pub fn audit() -> Value {
     json!({"type": "AccessAudit", "name": AUDIT, "rules": [{"accessAll": true}]})
+}
+
+/// The HostnameGenerators of a global, in their REST form. Kuma's give a service a name with its
+/// zone only in other zones. These give it the same name in its own.
+pub fn hostname_generators() -> [Value; 3] {
+    let generator = |name: &str, mut match_labels: Value, prefix: &str| {
+        match_labels[crate::labels::ORIGIN] = "zone".into();
+        let spec = json!({
+            "selector": {"meshService": {"matchLabels": match_labels}},
+            "template": prefix.to_owned() + ".svc.{{ .Zone }}.mesh.local",
+        });
+        json!({"type": "HostnameGenerator", "name": name, "spec": spec})
+    };
+    let kubernetes = |is_headless: &str| json!({crate::labels::ENV: "kubernetes", "k8s.kuma.io/is-headless-service": is_headless});
+
+    [
+        generator(
+            UNIVERSAL_GENERATOR,
+            json!({crate::labels::ENV: "universal"}),
+            "{{ .DisplayName }}",
+        ),
+        generator(
+            "own-zone-kube-mesh-service",
+            kubernetes("false"),
+            "{{ .DisplayName }}.{{ .Namespace }}",
+        ),
+        generator(
+            "own-zone-headless-kube-mesh-service",
+            kubernetes("true"),
+            "{{ label \"statefulset.kubernetes.io/pod-name\" }}.{{ label \
+             \"k8s.kuma.io/service-name\" }}.{{ .Namespace }}",
+        ),
+    ]
 }
 
 /// The canonical spec of the permission.
