@@ -256,9 +256,11 @@ SUITES = {
             program("nginx"),
             program("redis-server"),
             program("mariadbd", "mariadb-server"),
+            program("dnsmasq", "dnsmasq-base"),
+            program("tinyproxy", "tinyproxy-bin"),
         ),
         full=(
-            pytest("reactions", "-k", "not test_real_servers.py", seconds=500),
+            pytest("reactions", "-k", "not test_real_servers.py", seconds=640),
             pytest("reactions/test_real_servers.py", "-rP", seconds=130, show_output=True),
         ),
         short=(pytest("reactions", "-m", "short", seconds=45),),
