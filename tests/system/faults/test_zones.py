@@ -1,12 +1,13 @@
 """Faults of a global and its zone `west`. `ikadactl check` runs on both."""
 
 import os
+import re
 import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Cluster, Node, Zones, secret, wait_for_success
+from tests.system.harness import Cluster, Node, Zones, run, secret, wait_for_success, wait_until
 
 from .clocks import expiring_token
 from .matrix import row
@@ -57,6 +58,26 @@ def test_zone_is_cut_off(relay, west, fault):
     fault.wait_until_reported()
     fault.run_printed_fix(west)
     relay.restore()
+    fault.wait_until_cleared()
+
+
+@row(DISCONNECTED, fix="clamp the TCP MSS", may_raise="proxies-unknown zone-unknown")
+def test_link_loses_large_packets(zones, fault):
+    """The zone connects again and again, and never gets the Secret."""
+    large = ["-m", "length", "--length", "4000:65535"]
+    rule = ["INPUT", "-p", "tcp", "--sport", zones.kds_port, *large, "-j", "DROP"]
+    run("iptables", "-A", *rule)
+    zones.global_cp.apply(secret("certificate", os.urandom(10_000).hex()))
+
+    def names_the_link() -> bool:
+        return "loses large packets" in zones.global_cp.ctl("check", check=False)
+
+    wait_until(names_the_link, "check on the global names the link")
+    fault.wait_until_reported()
+    assert re.search(r"^ikada_zone_connected\{.*\} 0$", zones.global_cp.metrics(), re.MULTILINE)
+    zones.global_cp.ctl_exiting(3, "inspect", "zones", "--check")
+
+    run("iptables", "-D", *rule)
     fault.wait_until_cleared()
 
 

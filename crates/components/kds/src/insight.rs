@@ -6,6 +6,8 @@ use crate::{
     proto::ikada::Held,
     rules::Direction,
 };
+use ikada_api_types::insights::PendingSync;
+use ikada_health::zone::ZoneConnection;
 use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, Timestamp, release::Release};
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::{holds::NAME_CLAIMED, zones::Peer};
@@ -456,6 +458,45 @@ impl Insight {
         self.subscriptions.push(subscription);
         self.subscriptions
             .drain(..self.subscriptions.len().saturating_sub(limit.max(1)));
+    }
+
+    fn pending(&self) -> Option<PendingSync> {
+        ZoneConnection::of_stored(self.subscriptions.last()?, self.fields.get("sync")?).pending
+    }
+
+    /// Notes that the next subscription has not synced yet. It continues the record of the newest
+    /// one, if that has never synced.
+    pub(crate) fn begin_first_sync(&mut self, id: &str, now: Timestamp) {
+        let mut next = PendingSync {
+            subscription: id.to_owned(),
+            ..PendingSync::default()
+        };
+        if let Some(earlier) = self.pending() {
+            next.since = earlier.since;
+            if earlier.stalled {
+                next.stalled_before = earlier.stalled_before.saturating_add(1);
+            }
+        } else {
+            let last = self.subscriptions.last();
+            let ended = last.and_then(|last| last["disconnectTime"].as_str());
+            next.since = ended.map_or_else(|| now.to_string(), str::to_owned);
+        }
+
+        self.note("pending", json!(next));
+    }
+
+    /// Notes whether a large message of a subscription's first sync waits for its answer.
+    pub(crate) fn note_stall(&mut self, id: &str, stalled: bool) {
+        if let Some(pending) = self.pending().filter(|it| it.subscription == id) {
+            self.note("pending", json!(PendingSync { stalled, ..pending }));
+        }
+    }
+
+    /// Notes that a subscription has synced, unless a newer one has replaced it.
+    pub(crate) fn end_first_sync(&mut self, id: &str) {
+        if self.pending().is_some_and(|it| it.subscription == id) {
+            self.note("pending", "");
+        }
     }
 
     fn open(&mut self, id: &str) -> Option<&mut Value> {

@@ -146,6 +146,8 @@ pub struct Report {
 /// How far a sender is.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Progress {
+    /// The receiver has answered all that this stream had for it at the start.
+    pub has_synced: bool,
     /// Resources that are not acknowledged.
     pub behind: usize,
     /// The oldest message without an answer: its number, and what is in it.

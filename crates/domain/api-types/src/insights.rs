@@ -169,6 +169,10 @@ pub struct ZoneSync {
     /// none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<String>,
+    /// Present while a connection has not completed its first sync. The zone does not count as
+    /// connected then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pending: Option<PendingSync>,
     /// The number of resources that the other side has not acknowledged.
     #[serde(skip_serializing_if = "is_zero")]
     pub behind: u64,
@@ -218,6 +222,21 @@ pub struct ZoneSync {
     /// Since when it has failed for that reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_since: Option<String>,
+}
+
+/// The first sync of a connection, until it is complete.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PendingSync {
+    /// The id of the connection's subscription. This record applies only while that is the newest,
+    /// because earlier releases do not remove it.
+    pub subscription: String,
+    /// When the last connection that had synced ended, or else when the first one began.
+    pub since: String,
+    /// Whether a large message has had no answer for several seconds.
+    pub stalled: bool,
+    /// The number of connections in a row that ended in that state before this one.
+    pub stalled_before: u64,
 }
 
 /// Changes from the other side that are not applied until an operator decides.

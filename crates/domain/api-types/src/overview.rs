@@ -108,6 +108,8 @@ impl Insight {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Subscription {
+    /// Its identifier.
+    pub id: String,
     /// When it began.
     pub connect_time: Option<String>,
     /// When it ended.

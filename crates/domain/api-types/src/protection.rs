@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Whether the protective resources hold. All do if both lists are empty.
+/// Whether the protective resources hold. All do if there are no gaps, and none are unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Protection {
@@ -13,6 +13,24 @@ pub struct Protection {
     pub gaps: Vec<Gap>,
     /// The meshes that may have more gaps.
     pub unknown: Vec<Unexamined>,
+    /// The policies of zones that weaken a resource of the global. They are no gaps, because a zone
+    /// may make such an exception on purpose.
+    #[serde(rename = "zoneOverrides", skip_serializing_if = "Vec::is_empty")]
+    pub zone_overrides: Vec<ZoneOverride>,
+}
+
+/// A zone's policy that lets in what a resource of the global was written to stop.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ZoneOverride {
+    /// The zone's MeshTLS or MeshTrafficPermission.
+    pub policy: ResourceId,
+    /// The global's resource.
+    pub weakened: ResourceId,
+    /// The names of up to five affected Dataplanes.
+    pub proxies: Vec<String>,
+    /// The number of affected Dataplanes.
+    pub total_proxies: usize,
 }
 
 /// What a write takes away from the protective resources.

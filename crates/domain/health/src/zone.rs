@@ -1,9 +1,14 @@
 //! The KDS connection of a zone, as its ZoneInsight records it.
 
-use ikada_api_types::zone::{StaleCause, StaleZone};
+use ikada_api_types::{
+    insights::PendingSync,
+    overview::Insight,
+    zone::{StaleCause, StaleZone},
+};
 use ikada_model::{JsonExt, Kind, Resource, Timestamp};
 use ikada_world::World;
 use ikada_zone_state::sync::{export::Exporter, withheld};
+use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -17,6 +22,9 @@ const NOT_IN_ZONE: [(&str, &str); 2] = [
 const NOT_IN_GLOBAL: (&str, &str) = ("refusedCount", "refused");
 const UNSYNCED: &str = "some resources are not synced between its zone and the global, as \
                         `ikadactl inspect zones` shows";
+
+/// A single connection can stall for many reasons, such as a restart of its peer.
+const MIN_STALLS: u64 = 2;
 
 /// Why a connected zone does not have a resource as its global has it.
 pub(crate) enum Gap<'w> {
@@ -80,11 +88,65 @@ pub fn stale_zones(global: &World, mesh: Option<&str>) -> Vec<StaleZone> {
     zones.filter_map(|zone| stale(zone.name())).collect()
 }
 
+/// Whether a zone counts as connected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ZoneConnection {
+    /// Its newest KDS stream is open, which Kuma calls online.
+    pub is_open: bool,
+    /// That stream has not completed its first sync.
+    pub pending: Option<PendingSync>,
+}
+
+impl ZoneConnection {
+    fn new(is_open: bool, stream_id: &str, pending: Option<PendingSync>) -> Self {
+        ZoneConnection {
+            is_open,
+            pending: pending.filter(|pending| pending.subscription == stream_id),
+        }
+    }
+
+    /// From the newest subscription and the field `sync` of a stored ZoneInsight.
+    pub fn of_stored(stream: &Value, sync: &Value) -> Self {
+        let is_open = stream.is_object() && stream["disconnectTime"].is_null();
+        let pending = sync.get("pending");
+        let pending = pending.and_then(|it| PendingSync::deserialize(it).ok());
+        ZoneConnection::new(is_open, stream["id"].text(), pending)
+    }
+
+    /// From a ZoneInsight as the API returns it.
+    pub fn of_overview(insight: &Insight) -> Self {
+        let stream_id = insight.subscriptions.last().map_or("", |it| &it.id);
+        let pending = insight.sync.as_ref().and_then(|it| it.pending.clone());
+        ZoneConnection::new(insight.is_online(), stream_id, pending)
+    }
+
+    /// Its stream is open, and has synced.
+    pub fn is_connected(&self) -> bool {
+        self.is_open && self.pending.is_none()
+    }
+
+    /// The evidence that the link loses large packets, as a clause.
+    pub fn lost_messages(&self) -> Option<String> {
+        let pending = self.pending.as_ref()?;
+        let stalls = pending
+            .stalled_before
+            .saturating_add(pending.stalled.into());
+        (stalls >= MIN_STALLS).then(|| {
+            format!(
+                "{stalls} connections in a row have carried small messages and then got no answer \
+                 to a large one, as on a link that loses large packets"
+            )
+        })
+    }
+}
+
 /// The health of a zone's connection to its global.
 pub struct ZoneHealth<'w> {
-    /// Its newest KDS stream is open.
+    /// Its newest KDS stream is open, and has synced.
     pub is_connected: bool,
-    /// When that stream ended.
+    /// The state of that stream.
+    pub connection: ZoneConnection,
+    /// Since when it has not been connected.
     pub disconnected_at: Option<Timestamp>,
     /// It takes no meshes, keys or policies, because the global has lost data.
     pub is_frozen: bool,
@@ -105,11 +167,17 @@ impl<'w> ZoneHealth<'w> {
             .and_then(|all| all.last())
             .unwrap_or(&Value::Null);
         let sync = &insight["sync"];
+        let connection = ZoneConnection::of_stored(stream, sync);
+        let since = match &connection.pending {
+            Some(pending) => Some(pending.since.as_str()),
+            None => stream["disconnectTime"].as_str(),
+        };
+        let disconnected_at = since.and_then(|time| Timestamp::parse(time).ok());
+
         ZoneHealth {
-            is_connected: stream.is_object() && stream["disconnectTime"].is_null(),
-            disconnected_at: stream["disconnectTime"]
-                .as_str()
-                .and_then(|time| Timestamp::parse(time).ok()),
+            is_connected: connection.is_connected(),
+            connection,
+            disconnected_at,
             is_frozen: sync["held"]["frozen"] == true
                 || sync["heldByPeer"]["frozen"] == true
                 || sync["withheld"].is_string(),

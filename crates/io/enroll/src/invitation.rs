@@ -37,6 +37,8 @@ pub struct NodeInvitation {
 pub struct ClusterSettings {
     pub is_global: bool,
     pub zone: Option<String>,
+    /// Whether the cluster is a zone of a global. Releases up to 0.5.0 do not say so.
+    pub has_global: bool,
     pub tls_names: Vec<String>,
     pub profile: Option<String>,
     /// The cluster's values of the settings that must agree, where they differ from those of

@@ -66,6 +66,12 @@ impl Proxy {
             })
     }
 
+    /// Where the proxy listens. An IPv6 address has brackets.
+    pub fn host_and_port(&self) -> (&str, u16) {
+        let host = self.url.host_str().unwrap_or_default();
+        (host, self.url.port_or_known_default().unwrap_or_default())
+    }
+
     pub(crate) fn into_url(self) -> Url {
         self.url
     }
@@ -73,12 +79,18 @@ impl Proxy {
     /// Returns a connector that sends `CONNECT`, for a client that is built on hyper. It cannot
     /// speak TLS to the proxy itself.
     pub fn tunnel(&self, connect_timeout: Duration) -> Result<Tunnel<HttpConnector>, ProxyError> {
+        let mut connector = HttpConnector::new();
+        connector.set_connect_timeout(Some(connect_timeout));
+        self.tunnel_over(connector)
+    }
+
+    /// The same for a caller whose own `connector` leads to the proxy.
+    pub fn tunnel_over<C>(&self, connector: C) -> Result<Tunnel<C>, ProxyError> {
         if self.url.scheme() != "http" {
             return Err(self.unsupported());
         }
+
         let intercept = self.intercept()?;
-        let mut connector = HttpConnector::new();
-        connector.set_connect_timeout(Some(connect_timeout));
         let tunnel = Tunnel::new(intercept.uri().clone(), connector);
         Ok(match intercept.basic_auth() {
             Some(credentials) => tunnel.with_auth(credentials.clone()),

@@ -33,7 +33,7 @@ impl ZoneMetrics {
         let m = ZoneMetrics::default();
         registry.register(
             "ikada_zone_connected",
-            "1 while the zone has a KDS connection to its global, otherwise 0",
+            "1 while the zone has a KDS connection to its global that has synced, otherwise 0",
             m.connected.clone(),
         );
         registry.register(

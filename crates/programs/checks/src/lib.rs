@@ -29,6 +29,7 @@ mod synced_names;
 mod tests;
 pub mod upgrade;
 mod validity;
+mod zone_overrides;
 mod zones;
 
 pub use calls::CallReport;
@@ -48,6 +49,7 @@ pub use rate_limits::{
     RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,
 };
 pub use validity::Validity;
+pub use zone_overrides::notes_on_overrides;
 pub use zones::{of_silent_zone, of_zone_cluster};
 
 use ikada_api_types::{

@@ -260,6 +260,40 @@ fn zones_that_are_offline_frozen_or_incomplete_are_found() {
 }
 
 #[test]
+fn a_zone_counts_as_connected_only_when_its_newest_stream_has_synced() {
+    let of = |stream: Value, stalled_before: u64| {
+        let pending = json!({
+            "subscription": "a",
+            "since": days_later(-3),
+            "stalled": true,
+            "stalledBefore": stalled_before,
+        });
+        let insight = json!({"subscriptions": [stream], "sync": {"pending": pending}});
+        let world = world(&[
+            (Kind::Zone, "", "west", json!({})),
+            (Kind::ZoneInsight, "", "west", insight),
+        ]);
+        zones::findings(&world, Mode::Global, "", now())
+    };
+    let open = json!({"id": "a", "connectTime": now()});
+    let just_closed = json!({"id": "a", "disconnectTime": now()});
+    let long_closed = json!({"id": "a", "disconnectTime": days_later(-1)});
+
+    for (stream, stalled_before, text) in [
+        (&open, 0, "has a connection, but has not synced"),
+        (&open, 1, "2 connections in a row"),
+        (&just_closed, 2, "3 connections in a row"),
+        (&long_closed, 2, "no connection to the global for 3 days"),
+    ] {
+        let found = of(stream.clone(), stalled_before);
+        assert_findings(&found, &[(Topic::Zones, Severity::Critical, text)]);
+    }
+
+    let of_earlier_release = json!({"id": "b", "connectTime": now()});
+    assert_findings(&of(of_earlier_release, 2), &[]);
+}
+
+#[test]
 fn an_offline_proxy_is_reported_without_its_earlier_faults() {
     let of = |subscription: Value, is_overloaded| {
         let certificate = json!({
@@ -459,6 +493,7 @@ fn a_resource_with_a_gap_is_reported_once_and_an_unexamined_mesh_is_unknown() {
         total_proxies: 0,
     };
     let protection = Protection {
+        zone_overrides: Vec::new(),
         gaps: vec![
             gap("open", GapCause::NoCertificate),
             gap("unused", GapCause::SelectsNoProxy),

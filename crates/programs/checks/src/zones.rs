@@ -16,6 +16,8 @@ use ikada_zone_state::{sync::reader::Reader, zones::may_sync};
 
 /// Seconds after which unacknowledged changes are a finding.
 const MAX_LAG: i64 = 60;
+/// Seconds without any stream, after which the stalls of earlier ones explain nothing.
+const MAX_STALL_AGE: i64 = 60;
 /// How much of a zone's own text a finding quotes.
 const MAX_SUMMARY_CHARS: usize = 300;
 
@@ -88,6 +90,43 @@ fn unknown_version(world: &World, zone: &str, health: &ZoneHealth<'_>) -> Option
     ))
 }
 
+/// The message and the fix for a zone that is not connected.
+fn disconnection(health: &ZoneHealth<'_>, now: Timestamp) -> (String, &'static str) {
+    let age = |time: Timestamp| now.seconds().saturating_sub(time.seconds()).max(0);
+    let since = health
+        .disconnected_at
+        .map(|time| format!(" for {}", span(age(time))))
+        .unwrap_or_default();
+
+    let closed_at = health.stream["disconnectTime"].as_str();
+    let is_recent = closed_at
+        .and_then(|time| Timestamp::parse(time).ok())
+        .is_none_or(|time| age(time) <= MAX_STALL_AGE);
+    if is_recent && let Some(evidence) = health.connection.lost_messages() {
+        let message = format!("it has not synced with the global{since}: {evidence}");
+        let fix = "Test the link's MTU in both directions, as with `ping -M do -s 1472`. If large \
+                   packets are lost, clamp the TCP MSS or lower the MTU. Otherwise read the log \
+                   of the other side.";
+        return (message, fix);
+    }
+
+    if health.connection.is_open {
+        let message = format!("it has a connection, but has not synced with the global{since}");
+        let fix = "A slow line can need minutes. If this lasts, run `ikadactl check` on the other \
+                   side, and `ikadactl zone status` in the zone.";
+        return (message, fix);
+    }
+
+    let error = health.sync["error"]
+        .as_str()
+        .map(|error| format!(": {error}"))
+        .unwrap_or_default();
+    let message = format!("it has had no connection to the global{since}{error}");
+    let fix = "Run `ikadactl zone status` in the zone, which names the cause. If the zone is \
+               retired, delete it on the global.";
+    (message, fix)
+}
+
 fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> {
     let mut all = Vec::new();
     let subject = format!("zone {zone:?}");
@@ -100,22 +139,8 @@ fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> 
         all.push(cause.finding(severity, &subject, message, fix))
     };
     if !health.is_connected {
-        let since = health
-            .disconnected_at
-            .map(|time| format!(" for {}", span(age(time))))
-            .unwrap_or_default();
-        let error = sync["error"]
-            .as_str()
-            .map(|error| format!(": {error}"))
-            .unwrap_or_default();
-        let fix = "Run `ikadactl zone status` in the zone, which names the cause. If the zone is \
-                   retired, delete it on the global.";
-        add(
-            Cause::ZoneDisconnected,
-            Critical,
-            format!("it has had no connection to the global{since}{error}"),
-            fix,
-        );
+        let (message, fix) = disconnection(health, now);
+        add(Cause::ZoneDisconnected, Critical, message, fix);
     } else if let Some(lag) = behind_since.map(age).filter(|lag| *lag > MAX_LAG) {
         let fix = "Run `ikadactl check` on the other side, and check the network.";
         add(

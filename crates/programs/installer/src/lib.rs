@@ -7,6 +7,7 @@
 mod agree;
 mod args;
 mod file;
+mod http_proxy;
 mod leave;
 mod local_api;
 mod profile;
@@ -27,7 +28,7 @@ use ikada_enroll::{
     API_SOCKET, ClusterSettings, Environment, Invitation, Machine, MachineArgs, ZoneInvitation,
     fingerprint,
 };
-use ikada_model::mesh::installed;
+use ikada_model::{Mode, mesh::installed};
 use local_api::LocalApi;
 use serde_json::{Value, json};
 use std::{
@@ -404,6 +405,9 @@ impl Node {
         if args.production {
             self.add_production_settings()?;
         }
+        if zone.is_some() && (is_new || self.machine.path(UNFINISHED).exists()) {
+            self.keep_http_proxy(|name| std::env::var(name).ok());
+        }
 
         let config = self.config()?;
         if is_new {
@@ -427,6 +431,9 @@ impl Node {
             self.create_mesh(&api, &mesh).await?;
             if !args.deny_by_default {
                 self.create_permission(&api).await?;
+            }
+            if config.mode == Mode::Global {
+                self.create_hostname_generators(&api).await?;
             }
         }
 
@@ -500,6 +507,9 @@ pub async fn join(args: &Join) -> Result<()> {
             node.machine.say(&format!(
                 "This node has {key}: {value}, as its cluster does"
             ));
+        }
+        if invitation.settings.has_global {
+            node.keep_http_proxy(|name| std::env::var(name).ok());
         }
         node.schedule_backups()?;
         node.file.set(JOIN_ADDRESSES, json!(invitation.peers))?;

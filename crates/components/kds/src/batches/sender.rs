@@ -448,6 +448,7 @@ impl Sender for BatchSender {
             _ => (0, Some("the comparison of both sides".to_owned())),
         };
         Progress {
+            has_synced: what.is_none() || self.batches > 1,
             behind,
             steps: self.steps,
             waiting: what.map(|what| (self.batches, what)),

@@ -36,6 +36,8 @@ const FRAME: usize = 6;
 struct Subscription {
     /// The first response has gone.
     is_begun: bool,
+    /// A response has been ACKed or NACKed.
+    is_answered: bool,
     /// Why it cannot go.
     obstacle: Option<String>,
     changed: BTreeSet<Key>,
@@ -338,13 +340,15 @@ impl Sender for DeltaSender {
         else {
             return Ok(());
         };
-        let awaited = &mut self.subscriptions.entry(kind).or_default().awaited;
+        let subscription = self.subscriptions.entry(kind).or_default();
+        let awaited = &mut subscription.awaited;
         let answered = request["responseNonce"]
             .as_str()
             .and_then(|nonce| nonce.parse().ok());
         let Some((_, keys)) = awaited.take_if(|(nonce, _)| Some(*nonce) == answered) else {
             return Ok(());
         };
+        subscription.is_answered = true;
         let error = request
             .get("errorDetail")
             .map(|error| error["message"].text());
@@ -420,8 +424,14 @@ impl Sender for DeltaSender {
     }
 
     fn progress(&self) -> Progress {
+        // A kind that cannot or may not be sent has a finding of its own.
+        let has_synced = self
+            .subscriptions
+            .values()
+            .all(|s| s.is_answered || s.awaited.is_none());
         if self.is_withheld() {
             return Progress {
+                has_synced,
                 is_withheld: true,
                 behind: self
                     .seen
@@ -445,6 +455,7 @@ impl Sender for DeltaSender {
             .flat_map(|(kind, _)| self.seen.of_kind(*kind));
         let stuck = stuck.filter(|entry| self.gets(entry)).count();
         Progress {
+            has_synced,
             steps: 0,
             is_withheld: false,
             adapted: self.projection.notes(),

@@ -9,6 +9,13 @@ pub(super) const NOT_KDS: &str = "the server at this address does not serve KDS:
 pub(super) const NEEDS_TLS: &str = "this port requires TLS: write grpcs:// instead of grpc://";
 pub(super) const NO_ANSWER: &str =
     "no answer: a firewall drops the packets, or the global's node is down or overloaded";
+pub(super) const NO_TCP_ANSWER: &str =
+    "cannot connect: no answer; a firewall drops the packets, or the machine is down";
+pub(super) const NO_TLS_ANSWER: &str = "no answer to the TLS handshake: the server hangs or is \
+                                        overloaded, or a firewall or the link drops the packets";
+pub(super) const NO_PROXY_ANSWER: &str = "no answer to CONNECT";
+pub(super) const PROXY_NEEDS_TLS: &str =
+    "it is used only for a grpcs:// address, because it could otherwise read the token";
 const NO_TLS: &str = "this port does not use TLS: it is not the KDS port, or the global has \
                       multizone.global.kds.tlsEnabled: false and needs grpc://";
 const CLOSED: &str = "the connection was closed before the global answered: a load balancer or \
@@ -27,6 +34,32 @@ pub(super) fn of_tcp(error: &io::Error) -> LinkError {
         _ => "",
     };
     LinkError(format!("cannot connect: {error}{cause}"))
+}
+
+/// Explains a failed TCP connection to an HTTP proxy.
+pub(super) fn of_tcp_to_proxy(error: &io::Error) -> LinkError {
+    LinkError(format!("cannot connect to it: {error}"))
+}
+
+/// Explains the start of a proxy's answer to `CONNECT`. Only the status is quoted, because the rest
+/// may repeat the password.
+pub(super) fn of_proxy_answer(answer: &[u8], port: u16) -> LinkError {
+    let answer = String::from_utf8_lossy(answer);
+    let status = answer
+        .strip_prefix("HTTP/")
+        .and_then(|rest| rest.split(' ').nth(1)?.parse::<u16>().ok());
+    let Some(status) = status.filter(|status| *status != 200) else {
+        return "it has sent no HTTP response to CONNECT".into();
+    };
+
+    let advice = match status {
+        403 | 405 => format!("let it allow CONNECT to this host and to port {port}"),
+        407 => "check the user and the password in the variable".to_owned(),
+        _ => "its log has the reason".to_owned(),
+    };
+    LinkError(format!(
+        "it has answered CONNECT with status {status}: {advice}"
+    ))
 }
 
 /// Explains a failed TLS handshake. `has_ca` is false if the system's CAs were used.

@@ -1,8 +1,9 @@
 //! A connection of a zone to one node of its global.
 
 use super::{
-    activity::{Activity, Metered},
+    activity::Activity,
     diagnosis,
+    socket::{GlobalDialer, GlobalSocket},
     stream::{
         BATCHES, CLUSTER, HEALTH_CHECK, LINEAGE, Messages, OUTGOING, PROBE, RENEWED_TOKEN, Raw,
     },
@@ -19,16 +20,13 @@ use http::{Uri, uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use ikada_config_types::kds::{Dialing, GlobalAddress, UnreadableFile, parse_address};
 use ikada_model::JsonExt;
-use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use ikada_request_budget::grpc::Intake;
 use ikada_world::World;
 use ikada_zone_state::zones::{self, GlobalAccess, Incarnation, Membership, incarnation};
 use parking_lot::Mutex;
 use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
-use tokio::{net::TcpStream, sync::mpsc};
-use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::either::Either;
 use tonic::{
     Code, Request, Response, Status,
     client::Grpc,
@@ -40,6 +38,8 @@ use tonic::{
 /// Kuma ends a connection that pings more often than every 15 s.
 const PING: Duration = Duration::from_secs(16);
 const PONG: Duration = Duration::from_secs(15);
+/// How long the test of a `grpc://` address for TLS may be silent.
+const TLS_TEST_SILENCE: Duration = Duration::from_secs(2);
 
 /// How to reach the global, from the settings and from what the zone was told when it joined. Files
 /// are read again at each call.
@@ -60,72 +60,24 @@ impl From<UnreadableFile> for LinkError {
     }
 }
 
-/// Tries the addresses of a name in a random order, because an unfit node still accepts TCP.
-async fn connect_to_any(host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
-    // The resolver's choice of a family stays, because the global may know the zone by its address.
-    let prefers_ipv4 = addresses.first().is_some_and(|first| first.is_ipv4());
-    addresses.sort_by_cached_key(|at| (at.is_ipv4() != prefers_ipv4, uuid::Uuid::new_v4()));
-    ikada_net::tcp::connect(addresses.as_slice()).await
-}
-
-/// The CAs by which the zone verifies its global.
-pub(super) fn trusted_bundle(access: &GlobalAccess) -> String {
-    if !access.ca_pem.is_empty() || access.skip_verify {
-        return access.ca_pem.clone();
-    }
-
-    let mut paths = SYSTEM_CA_PATHS.iter();
-    let of_system = paths.find_map(|path| std::fs::read_to_string(path).ok());
-    of_system.unwrap_or_default()
-}
-
-async fn secure(
-    tcp: Metered<TcpStream>,
-    host: &str,
-    access: &GlobalAccess,
-) -> Result<TlsStream<Metered<TcpStream>>, LinkError> {
-    let bundle = trusted_bundle(access);
-    let unusable = |e| {
-        LinkError(format!(
-            "the zone has no usable CA for the global's certificate: see \
-             multizone.zone.kds.rootCaFile ({e})"
-        ))
-    };
-    let mut config = client_config(if access.skip_verify {
-        Trust::Anything
-    } else {
-        Trust::Bundle(&bundle)
-    })
-    .map_err(unusable)?;
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    let name = ServerName::try_from(host.to_owned())
-        .map_err(|e| LinkError(format!("{host:?} is not a host name: {e}")))?;
-    TlsConnector::from(Arc::new(config))
-        .connect(name, tcp)
-        .await
-        .map_err(|e| diagnosis::of_tls(&e, host, !access.ca_pem.is_empty()))
-}
-
 /// Explains a connection that ended before the first response. For a `grpc://` address it tries a
 /// TLS handshake, and sends nothing over it.
 async fn closed_early(address: &str, detail: &str) -> LinkError {
-    if let Ok(GlobalAddress {
-        is_secure: false,
-        host,
-        port,
-    }) = parse_address(address)
+    if let Ok(plain) = parse_address(address)
+        && !plain.is_secure
     {
-        let host = host.trim_matches(['[', ']']);
-        let access = GlobalAccess {
-            skip_verify: true,
-            ..GlobalAccess::default()
+        let dialer = GlobalDialer {
+            address: &GlobalAddress {
+                is_secure: true,
+                ..plain
+            },
+            access: &GlobalAccess {
+                skip_verify: true,
+                ..GlobalAccess::default()
+            },
+            limit: TLS_TEST_SILENCE,
         };
-        if let Ok(tcp) = ikada_net::tcp::connect((host, port)).await
-            && secure(Metered(tcp, Activity::default()), host, &access)
-                .await
-                .is_ok()
-        {
+        if dialer.open_directly().await.is_ok() {
             return diagnosis::NEEDS_TLS.into();
         }
     }
@@ -176,8 +128,8 @@ pub(super) struct Connection {
     /// What the global has announced in its health check.
     pub incarnation: Option<Incarnation>,
     pub address: Arc<str>,
-    /// The socket to which `address` has led.
-    pub peer: SocketAddr,
+    /// The socket to which `address` has led. Through a proxy it is unknown.
+    pub peer: Option<SocketAddr>,
     /// The global has shown a certificate that the zone trusts.
     pub is_verified: bool,
     pub activity: Activity,
@@ -198,31 +150,33 @@ fn common_protocol(headers: &tonic::metadata::MetadataMap) -> Protocol {
 }
 
 impl Connection {
+    /// Each step fails when it has been silent for `silence_limit`.
     pub async fn open(
         address: &str,
         access: &GlobalAccess,
         end: &End,
         own: Option<Incarnation>,
-        activity: Activity,
+        silence_limit: Duration,
     ) -> Result<Connection, LinkError> {
+        let parsed = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
+        let dialer = GlobalDialer {
+            address: &parsed,
+            access,
+            limit: silence_limit,
+        };
+        let GlobalSocket {
+            stream,
+            peer,
+            activity,
+        } = dialer.open().await?;
+
         let GlobalAddress {
             is_secure,
             host,
             port,
-        } = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
+        } = parsed;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
-        let bare = host.trim_matches(['[', ']']);
-        let tcp = connect_to_any(bare, port)
-            .await
-            .map_err(|e| diagnosis::of_tcp(&e))?;
-        tcp.set_nodelay(true).ok();
-        let peer = tcp.peer_addr().map_err(|e| diagnosis::of_tcp(&e))?;
-        let tcp = Metered(tcp, activity.clone());
-        let mut socket = Some(if is_secure {
-            Either::Left(secure(tcp, bare, access).await?)
-        } else {
-            Either::Right(tcp)
-        });
+        let mut socket = Some(stream);
         // The library must not connect again by itself: the next connection may be to another
         // address.
         let once = tower::service_fn(move |_: Uri| {

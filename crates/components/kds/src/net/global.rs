@@ -6,7 +6,7 @@ use super::{
     node::{Node, Options, now, ticks},
     receiving::receive,
     rejections::Rejections,
-    sending::{Caller, Sending},
+    sending::{Caller, ReceiverState, Sending},
     stream::{
         AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NODES,
         NOT_A_METHOD, OUTGOING, PROBE, Pipe, RENEWED_TOKEN, Raw, Wire,
@@ -99,6 +99,7 @@ struct ZoneCalls {
     /// The calls take turns in entering themselves into the zone's insight.
     insight: tokio::sync::Mutex<()>,
     activity: Activity,
+    receiver: watch::Sender<ReceiverState>,
 }
 
 /// A call that was let in.
@@ -602,7 +603,12 @@ impl Global {
         };
         match method {
             Method::Sync(protocol, Direction::ToZone) => {
-                let sending = Sending::new(node, zone, protocol, call.caller.clone());
+                let mut sending = Sending::new(node, zone, protocol, call.caller.clone());
+                // A zone of Kuma that has nothing sends nothing.
+                if protocol == Protocol::Ikada {
+                    call.turn.receiver.send_replace(ReceiverState::Unopened);
+                    sending = sending.with_receiver(call.turn.receiver.subscribe());
+                }
                 tracing::info!(
                     zone,
                     address = call.caller.address,
@@ -625,6 +631,10 @@ impl Global {
                     incarnation: call.incarnation.clone(),
                     ..node.end(direction, zone)
                 };
+                call.turn.receiver.send_replace(ReceiverState::Receiving);
+                let complete = || {
+                    call.turn.receiver.send_replace(ReceiverState::Complete);
+                };
                 let status = self
                     .supervise(
                         call,
@@ -635,7 +645,7 @@ impl Global {
                             wire(protocol, pipe),
                             None,
                             || (),
-                            || (),
+                            complete,
                         ),
                     )
                     .await;

@@ -4,8 +4,9 @@
 //! if it dials a node directly, so it never bypasses a load balancer or a forwarded port.
 
 use super::{
-    dial::{self, Connection, trusted_bundle},
+    dial::{self, Connection},
     node::{ATTEMPTS, Node, ticks},
+    socket::trusted_bundle,
     stream::{Messages, NODES, Pipe},
     tokens::{ZoneTokens, is_renewable, token_id},
 };
@@ -227,7 +228,12 @@ impl NodeLearner<'_> {
             return Ok(true);
         }
 
-        let lookups = nodes.iter().map(|it| leads_to(it, self.connection.peer));
+        // An HTTP proxy does not tell which socket it has connected to.
+        let Some(peer) = self.connection.peer else {
+            return Ok(was_direct);
+        };
+
+        let lookups = nodes.iter().map(|it| leads_to(it, peer));
         let found = futures::future::join_all(lookups).await;
         // A name server that fails must not make the zone forget the nodes.
         Ok(found.contains(&Some(true)) || (was_direct && found.contains(&None)))

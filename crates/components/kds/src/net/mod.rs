@@ -12,6 +12,7 @@ mod receiving;
 mod rejections;
 mod rounds;
 mod sending;
+mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;

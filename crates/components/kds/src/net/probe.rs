@@ -2,7 +2,6 @@
 //! either side.
 
 use super::{
-    activity::Activity,
     diagnosis,
     dial::Connection,
     node::{Node, Options},
@@ -19,6 +18,8 @@ use std::time::Duration;
 use tonic::Code;
 
 const TIMEOUT: Duration = Duration::from_secs(8);
+/// A step that hangs ends before `TIMEOUT`, so that the error names it.
+const SILENCE: Duration = Duration::from_secs(6);
 const MAX_ADDRESSES: usize = 32;
 
 /// Tests each address that the zone would dial if it joined with `offered`.
@@ -68,7 +69,7 @@ async fn test(
     end: &End,
     may_register: bool,
 ) -> Result<ProbeResult, LinkError> {
-    let connection = Connection::open(address, access, end, None, Activity::default()).await?;
+    let connection = Connection::open(address, access, end, None, SILENCE).await?;
     let status = match connection.clone().call(PROBE).await {
         Ok(answer) => {
             let id = answer

@@ -32,6 +32,23 @@ const WITHHELD: &str = "this global was restored or recovered, and sends nothing
 /// while the peer keeps rejecting them.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
+/// A longer message may need a packet of the full size.
+const LARGE_MESSAGE_BYTES: usize = 1400;
+/// A large message counts as stalled after this long, which is before its peer gives up.
+const STALL: Duration = Duration::from_secs(3);
+/// How long a global waits for the stream from a zone. A zone whose store is incomplete opens none,
+/// and a load balancer may give it to another node.
+const RECEIVER_OPENING: Duration = Duration::from_secs(2);
+
+/// On a global: how far the stream in the other direction is with the zone's first batch.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum ReceiverState {
+    #[default]
+    Unopened,
+    Receiving,
+    Complete,
+}
+
 /// The zone of a stream.
 #[derive(Clone, Default)]
 pub(super) struct Caller {
@@ -63,6 +80,8 @@ struct SyncStatus {
     /// The number of resources that are not sent, and examples.
     not_sent: (usize, Vec<String>),
     is_withheld: bool,
+    /// A large message of the first sync has no answer.
+    is_stalled: bool,
 }
 
 pub(super) struct Sending<'a> {
@@ -72,6 +91,9 @@ pub(super) struct Sending<'a> {
     caller: Caller,
     ledger: Mutex<Ledger>,
     release: watch::Sender<Option<Release>>,
+    /// The peer has answered all that there was to send at the start.
+    has_synced: watch::Sender<bool>,
+    receiver: Option<watch::Receiver<ReceiverState>>,
 }
 
 impl<'a> Sending<'a> {
@@ -83,6 +105,16 @@ impl<'a> Sending<'a> {
             caller,
             ledger: Mutex::default(),
             release: watch::Sender::default(),
+            has_synced: watch::Sender::default(),
+            receiver: None,
+        }
+    }
+
+    /// Makes the first sync include the other direction.
+    pub fn with_receiver(self, receiver: watch::Receiver<ReceiverState>) -> Self {
+        Sending {
+            receiver: Some(receiver),
+            ..self
         }
     }
 
@@ -126,6 +158,7 @@ impl<'a> Sending<'a> {
         if self.caller.has_token {
             subscription["authTokenProvided"] = true.into();
         }
+        insight.begin_first_sync(self.id(), now());
         insight.subscribe(subscription, self.node.options.subscription_limit);
         insight.note("protocol", self.protocol.name());
         insight.note("capabilities", announced);
@@ -177,6 +210,9 @@ impl<'a> Sending<'a> {
                  policies. {CHOOSE}"
             );
         }
+        if progress.has_synced && !ledger.progress.has_synced {
+            self.has_synced.send_replace(true);
+        }
         ledger.progress = progress;
     }
 
@@ -213,6 +249,8 @@ impl<'a> Sending<'a> {
         .map_err(|conflict| LinkError(conflict.to_string()))?;
         let exchange = async {
             if !was_complete {
+                // Nothing is due yet.
+                self.has_synced.send_replace(true);
                 self.read_until_store_is_complete(&mut wire, &sender)
                     .await?;
                 snapshots = node.snapshots().await?;
@@ -297,7 +335,23 @@ impl<'a> Sending<'a> {
         tokio::select! {
             ended = exchange => ended,
             ended = self.watch() => ended,
+            ended = self.note_first_sync() => ended,
         }
+    }
+
+    /// Makes the zone count as connected as soon as this connection has synced.
+    async fn note_first_sync(&self) -> Result<Infallible, LinkError> {
+        self.has_synced.subscribe().wait_for(|it| *it).await.ok();
+        if let Some(mut receiver) = self.receiver.clone() {
+            let opened = receiver.wait_for(|it| *it != ReceiverState::Unopened);
+            tokio::time::timeout(RECEIVER_OPENING, opened).await.ok();
+            let received = receiver.wait_for(|it| *it != ReceiverState::Receiving);
+            received.await.ok();
+        }
+
+        let end = |insight: &mut Insight| insight.end_first_sync(self.id());
+        self.node.edit_insight(&self.end.zone, false, end).await?;
+        std::future::pending().await
     }
 
     /// Accepts subscriptions, and answers none. Unread ones would use up the flow-control window of
@@ -345,11 +399,11 @@ impl<'a> Sending<'a> {
             let lag = since.map_or(Duration::ZERO, |(since, _)| since.elapsed());
             node.observe(zone, Event::Behind(progress.behind, lag));
             let limit = node.options.patience + transfer_time(largest);
-            if let Some((_, what)) = progress
-                .waiting
-                .filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > limit)
+            let unanswered = stepped.map_or(lag, |at| at.elapsed().min(lag));
+            if let Some((_, what)) = &progress.waiting
+                && unanswered > limit
             {
-                return Err(node.stalled(zone, &what));
+                return Err(node.stalled(zone, what));
             }
             let sync_status = SyncStatus {
                 behind: since
@@ -358,6 +412,9 @@ impl<'a> Sending<'a> {
                 report: progress.report,
                 not_sent: node.not_sent(zone, progress.adapted),
                 is_withheld: progress.is_withheld,
+                is_stalled: !progress.has_synced
+                    && largest > LARGE_MESSAGE_BYTES
+                    && unanswered > STALL,
             };
             if written.as_ref().is_some_and(|(at, c, t)| {
                 *t == sync_status && (*c == counts || at.elapsed() < node.options.flush_interval)
@@ -381,6 +438,7 @@ impl<'a> Sending<'a> {
 
     fn tell(&self, insight: &mut Insight, counts: &Counts, sync_status: &SyncStatus) {
         if insight.count(self.id(), counts, now()) {
+            insight.note_stall(self.id(), sync_status.is_stalled);
             insight.note("behind", sync_status.behind.map(|(count, _)| count));
             insight.note(
                 "behindSince",

@@ -8,11 +8,14 @@ use super::{
     sending::{Caller, Sending},
     stream::{PROBE, RENEWED_TOKEN, Wire},
 };
-use crate::{kuma::codec, proto::kuma::Response, protocol::Protocol, rules::Direction};
+use crate::{
+    insight::Insight, kuma::codec, proto::kuma::Response, protocol::Protocol, rules::Direction,
+};
 use http_body_util::{BodyExt, StreamBody};
 use ikada_config_types::kds::Dialing;
 use ikada_fake_store::FakeStore;
-use ikada_model::{Json, Key, Kind, Labels};
+use ikada_health::zone::ZoneHealth;
+use ikada_model::{Json, Key, Kind, Labels, Timestamp};
 use ikada_world::{Command, Fitness, Op, Put, Replicator};
 use ikada_zone_state::global_nodes;
 use prost::Message;
@@ -279,4 +282,33 @@ async fn a_zone_learns_kumas_release_at_once_and_answers_when_its_store_is_compl
     };
 
     assert_eq!(response.resources.len(), 1);
+}
+
+#[tokio::test]
+async fn a_zone_that_reconnects_without_syncing_stays_disconnected_and_its_stalls_add_up() {
+    let store = FakeStore::new();
+    let node = Node::new(options(&store), Direction::ToZone, "");
+    let at = |second: u64| Timestamp::from_millis(second * 1000);
+
+    for (id, second) in [("a", 10), ("b", 20), ("c", 30)] {
+        let stall = |insight: &mut Insight| {
+            insight.begin_first_sync(id, at(second));
+            insight.subscribe(json!({"id": id, "connectTime": at(second)}), 1);
+            insight.note_stall(id, true);
+            // A replaced connection speaks for no other.
+            insight.end_first_sync("replaced");
+        };
+        node.edit_insight("east", true, stall).await.unwrap();
+    }
+
+    let world = store.world();
+    let health = ZoneHealth::of(&world, "east");
+    assert!(ikada_zone_state::zone_online(&world, "east"));
+    assert!(!health.is_connected);
+    assert_eq!(health.disconnected_at, Some(at(10)));
+    assert!(health.connection.lost_messages().unwrap().starts_with("3 "));
+
+    let sync = |insight: &mut Insight| insight.end_first_sync("c");
+    node.edit_insight("east", true, sync).await.unwrap();
+    assert!(ZoneHealth::of(&store.world(), "east").is_connected);
 }

@@ -1,7 +1,6 @@
 //! The leader of a zone holds the link to the global.
 
 use super::{
-    activity::Activity,
     diagnosis,
     dial::{self, Connection},
     global_nodes::NodeLearner,
@@ -328,13 +327,11 @@ impl Zone<'_> {
                 return Ok(None);
             };
 
-            let activity = Activity::default();
-            let connecting = self.connect(address, &access, activity.clone());
-            let connecting = activity.unless_silent(rounds.silence_limit(), connecting);
-            let why = match timeout(MAX_CONNECT, connecting).await.ok().flatten() {
-                Some(Ok(opened)) => return Ok(Some(opened)),
-                Some(Err(why)) => why,
-                None => diagnosis::NO_ANSWER.into(),
+            let connecting = self.connect(address, &access, rounds.silence_limit());
+            let why = match timeout(MAX_CONNECT, connecting).await {
+                Ok(Ok(opened)) => return Ok(Some(opened)),
+                Ok(Err(why)) => why,
+                Err(_) => diagnosis::NO_ANSWER.into(),
             };
             rounds.note_failure(address, &Connection::hinted(address, why));
         }
@@ -385,16 +382,20 @@ impl Zone<'_> {
         &self,
         address: &str,
         access: &GlobalAccess,
-        activity: Activity,
+        silence_limit: Duration,
     ) -> Result<Opened, LinkError> {
         begin_history(&*self.node.options.store, &self.node.options.cluster).await?;
         let end = self.node.end(Direction::ToGlobal, self.name);
         let own = (self.node.options.incarnation)();
-        let mut connection = Connection::open(address, access, &end, own, activity).await?;
-        let (protocol, health) = match connection.check_health().await {
+        let mut connection = Connection::open(address, access, &end, own, silence_limit).await?;
+
+        let activity = connection.activity.clone();
+        let answer = activity.unless_silent(silence_limit, connection.check_health());
+        let (protocol, health) = match answer.await.ok_or(diagnosis::NO_ANSWER)? {
             Ok(health) => health,
             Err(status) => return Err(connection.explain(status).await),
         };
+
         if let Some((known, offered)) =
             Peer::read(&self.node.options.store.world(), None).zip(connection.incarnation.as_ref())
         {

@@ -324,3 +324,34 @@ fn a_sender_names_what_it_waits_for() {
         );
     }
 }
+
+#[test]
+fn a_stream_has_synced_once_its_first_state_is_answered_even_if_changes_never_stop() {
+    for protocol in PROTOCOLS {
+        let mut global = Site::global();
+        let mut east = Site::new("east");
+        let mut stream = Stream::new(protocol, &global, &east);
+
+        for round in 0.. {
+            assert!(round < 100, "{protocol:?} never syncs");
+            for message in east.serve(&mut *stream.receiver).unwrap() {
+                stream.sender.receive(message, &global.world).unwrap();
+            }
+            global.put([json!({"type": "Mesh", "name": format!("mesh-{round}")})]);
+            let sent = Vec::from_iter(std::iter::from_fn(|| stream.sender.poll(global.snapshot())));
+
+            let progress = stream.sender.progress();
+            if progress.has_synced {
+                assert!(east.world.mesh("default").is_some(), "{protocol:?}");
+                assert!(progress.waiting.is_some(), "{protocol:?}");
+                break;
+            }
+            for message in sent {
+                stream.receiver.receive(message, &east.world).unwrap();
+                for answer in east.serve(&mut *stream.receiver).unwrap() {
+                    stream.sender.receive(answer, &global.world).unwrap();
+                }
+            }
+        }
+    }
+}

@@ -86,21 +86,24 @@ pub(super) fn is_made_permissive(inspection: &Inspection<'_, '_>, port: &Port<'_
     read::<Conf>(&inspection.merged(Kind::MeshTLS, port)).mode == Some(Mode::Permissive)
 }
 
+/// The Mesh or MeshIdentity that issues the proxy's certificate, by its key in the zone, and the
+/// mode that it sets.
+pub(super) fn issuer(inspection: &Inspection<'_, '_>) -> Option<(Key, TlsMode)> {
+    let survey = inspection.survey;
+    match survey.certificate(inspection.proxy) {
+        Certificate::OfMesh => Some((
+            survey.resource.key.clone(),
+            survey.mesh.enabled_backend()?.mode,
+        )),
+        Certificate::OfIdentity { identity, .. } => Some((identity, TlsMode::Strict)),
+        Certificate::None | Certificate::Withheld => None,
+    }
+}
+
 /// The gap of the Mesh or MeshIdentity that issues the proxy's certificate, if an inbound does not
 /// require mTLS although nothing makes it permissive.
 pub(super) fn of_issuer(inspection: &Inspection<'_, '_>) -> Option<(Key, Outcome)> {
-    let survey = inspection.survey;
-    let site = inspection.site;
-    let (issuer, mode) = match survey.certificate(inspection.proxy) {
-        Certificate::OfMesh => (
-            survey.resource.key.clone(),
-            survey.mesh.enabled_backend()?.mode,
-        ),
-        Certificate::OfIdentity { identity, .. } => {
-            (site.zone.stored_key(&identity).clone(), TlsMode::Strict)
-        }
-        Certificate::None | Certificate::Withheld => return None,
-    };
+    let (issuer, mode) = issuer(inspection)?;
     let mut inbounds = inspection
         .ports
         .values()
@@ -111,7 +114,8 @@ pub(super) fn of_issuer(inspection: &Inspection<'_, '_>) -> Option<(Key, Outcome
                 || (mode == TlsMode::Strict && !is_made_permissive(inspection, port))
         })
     })?;
-    Some((issuer, Outcome::Fails(flaw)))
+    let stored = inspection.site.zone.stored_key(&issuer);
+    Some((stored.clone(), Outcome::Fails(flaw)))
 }
 
 pub(super) fn of_tls(

@@ -1,6 +1,7 @@
 //! What can be wrong with a protective resource, and the texts for operators.
 
 use ikada_api_types::protection::GapCause;
+use ikada_model::Key;
 
 /// What a resource does on one port or proxy.
 #[derive(Clone, PartialEq)]
@@ -12,6 +13,8 @@ pub(super) enum Outcome {
     /// nowhere.
     Exempt(Flaw),
     Fails(Flaw),
+    /// It is a zone's policy, and weakens this resource of the global.
+    Weakens(Key),
 }
 
 /// Why a resource does not protect. A `field` is the path of an item in the resource's spec.

@@ -9,6 +9,7 @@ use super::{
     intent::{Means, confs, is_wide, means, passes_all, protects, restricts},
     limits, opa, permissions,
     survey::Survey,
+    zone_overrides,
 };
 use crate::{
     impact::is_passthrough,
@@ -124,7 +125,8 @@ pub(super) fn inspect(survey: &Survey<'_>, proxy: &Resource) -> Vec<(Key, Outcom
             subjects.push(subject);
         }
     }
-    if subjects.is_empty() && (is_gateway || !survey.has_patches()) {
+    let may_have_gaps = !subjects.is_empty() || (!is_gateway && survey.has_patches());
+    if !may_have_gaps && (is_gateway || !zone_overrides::has_tls_of_zone(survey, &applied)) {
         return all;
     }
 
@@ -172,7 +174,10 @@ pub(super) fn inspect(survey: &Survey<'_>, proxy: &Resource) -> Vec<(Key, Outcom
             add(subject.policy, outcome);
         }
     }
-    all.extend(certificates::of_issuer(&inspection));
+    if may_have_gaps {
+        all.extend(certificates::of_issuer(&inspection));
+    }
+    all.extend(zone_overrides::find(&inspection));
     all
 }
 

@@ -4,6 +4,7 @@
 //! proxies (`classes`), the listeners are generated with all patches (`generation`, `chains`), and
 //! each resource that selects the proxy is held against them (`inspection`). The results stay with
 //! the world (`cache`). `tally` turns them into gaps, and `change` compares two worlds.
+//! The inspection also finds the policies of zones that weaken the global's (`zone_overrides`).
 
 mod cache;
 mod certificates;
@@ -21,6 +22,7 @@ mod opened;
 mod permissions;
 mod survey;
 mod tally;
+mod zone_overrides;
 
 pub use change::may_change_protection;
 pub use intent::protects;
@@ -58,6 +60,7 @@ impl Explainer {
         Protection {
             gaps: tally::gaps(&survey, tally.findings(&survey, &resources)),
             unknown: survey.unexamined(),
+            zone_overrides: tally.zone_overrides(),
         }
     }
 
@@ -79,6 +82,7 @@ impl Explainer {
         Protection {
             gaps: tally::gaps(&survey, findings),
             unknown: survey.unexamined(),
+            zone_overrides: Vec::new(),
         }
     }
 

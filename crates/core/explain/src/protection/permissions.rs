@@ -89,7 +89,7 @@ fn of_denial(
     };
     let exception =
         |names: &[String]| later_allow(inspection, policy, port, denial.in_from?, names);
-    let typical = typical_names(policy.mesh(), denial);
+    let typical = typical_names(policy.mesh(), &denial.who, denial.in_from.is_some());
     if passes(&typical) {
         return match exception(&typical) {
             // An exception for exactly these clients was written on purpose.
@@ -126,12 +126,12 @@ fn of_denial(
 }
 
 /// The names of a client that a denial is about, and that nothing else singles out.
-fn typical_names(mesh: &str, denial: &Target) -> Vec<String> {
-    let mut names = denial.who.texts().to_vec();
+pub(super) fn typical_names(mesh: &str, who: &Who, has_tags: bool) -> Vec<String> {
+    let mut names = who.texts().to_vec();
     if !names.iter().any(|name| name.starts_with(SPIFFE)) {
         names.push(format!("{SPIFFE}{mesh}/{UNNAMED}"));
     }
-    if denial.in_from.is_some() {
+    if has_tags {
         names.push(format!("{TAG}{UNNAMED}"));
     }
     // A certificate begins with its SPIFFE IDs.

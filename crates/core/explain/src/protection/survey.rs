@@ -121,9 +121,16 @@ impl<'w> Survey<'w> {
         PATCHES.into_iter().any(|kind| self.has(kind))
     }
 
-    /// Whether any resource can have a gap. Only a patch undoes what the Mesh says.
+    /// Whether any resource can have a gap. Only a patch or a MeshTLS undoes what the Mesh says.
     pub(super) fn may_have_gaps(&self) -> bool {
-        self.has_patches() || self.protective().any(|resource| restricts(resource))
+        self.has_patches()
+            || self.protective().any(|resource| restricts(resource))
+            || (self.has_global() && self.has(Kind::MeshTLS))
+    }
+
+    /// Whether a global has written the Mesh.
+    pub(super) fn has_global(&self) -> bool {
+        self.explainer.is_global || self.is_from_global(self.resource)
     }
 
     /// Whether a zone has the resource from its global, which may have meant it for other zones.

@@ -8,7 +8,10 @@ use super::{
     limits,
     survey::Survey,
 };
-use ikada_api_types::{batch::ResourceId, protection::Gap};
+use ikada_api_types::{
+    batch::ResourceId,
+    protection::{Gap, ZoneOverride},
+};
 use ikada_model::{
     Dataplane, Key, Kind, Resource, Tags,
     kind::EgressRole,
@@ -19,7 +22,7 @@ use ikada_policy::{
     PolicySpec, identity::issues_certificates, legacy, select::tags_match, spec::tags_of,
 };
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -56,17 +59,27 @@ pub(super) struct Tally {
     positions: HashMap<u64, usize>,
     classes: Vec<Proxies>,
     records: HashMap<Key, Record>,
+    /// The positions of the classes on which a zone's policy weakens a resource of the global.
+    zone_overrides: BTreeMap<(Key, Key), BTreeSet<usize>>,
 }
 
 impl Tally {
     fn add(&mut self, key: Key, outcome: Outcome, class: Option<usize>) {
+        if let Outcome::Weakens(weakened) = outcome {
+            if self.zone_overrides.len() < MAX_GAPS {
+                let classes = self.zone_overrides.entry((key, weakened)).or_default();
+                classes.extend(class);
+            }
+            return;
+        }
+
         let record = self.records.entry(key).or_default();
         let (places, flaw) = match outcome {
             Outcome::Holds => {
                 record.holds = true;
                 return;
             }
-            Outcome::Unused => return,
+            Outcome::Unused | Outcome::Weakens(_) => return,
             Outcome::Exempt(flaw) => (&mut record.exemptions, flaw),
             Outcome::Fails(flaw) => (&mut record.failures, flaw),
         };
@@ -192,6 +205,20 @@ impl Tally {
                 .collect(),
             total: classes().map(|it| it.total).sum(),
         }
+    }
+
+    pub(super) fn zone_overrides(&self) -> Vec<ZoneOverride> {
+        let mut all = Vec::new();
+        for ((policy, weakened), classes) in &self.zone_overrides {
+            let proxies = self.proxies(&Vec::from_iter(classes.iter().copied()));
+            all.push(ZoneOverride {
+                policy: ResourceId::from(policy),
+                weakened: ResourceId::from(weakened),
+                proxies: proxies.names.iter().map(ToString::to_string).collect(),
+                total_proxies: proxies.total,
+            });
+        }
+        all
     }
 
     /// All proxies that the `covered` resources select have been added. Only these resources can be

@@ -560,3 +560,61 @@ fn what_was_not_examined_is_unknown() {
     );
     assert!(hurried.protection_change(&after, &harmless).is_empty());
 }
+
+/// The names of each zone's policy and of what it weakens, as a zone and its global find them.
+/// Neither may find a gap.
+#[track_caller]
+fn overrides(of_global: &[Value], of_zone: &[Value]) -> Vec<(String, String)> {
+    let mut of_global = of_global.to_vec();
+    of_global.push(mesh(true));
+    for resource in &mut of_global {
+        resource["labels"]["kuma.io/origin"] = "global".into();
+    }
+    let in_zone = with(&shop(true), of_global.iter().chain(of_zone).cloned());
+    let from_zone = of_zone.iter().map(|it| synced(it.clone(), "west"));
+    let on_global = with(&two_zones(), of_global.into_iter().chain(from_zone));
+
+    let found = [(false, in_zone), (true, on_global)].map(|(is_global, world)| {
+        let explainer = Explainer {
+            is_global,
+            ..Explainer::default()
+        };
+        let answer = explainer.protection(&world, "default");
+        assert_eq!(answer.unknown, []);
+        assert_eq!(answer.gaps, []);
+
+        let all = answer.zone_overrides.into_iter();
+        Vec::from_iter(all.map(|it| (it.policy.name.replace("-of-west", ""), it.weakened.name)))
+    });
+    let [in_zone, on_global] = found;
+    assert_eq!(in_zone, on_global);
+    in_zone
+}
+
+#[test]
+fn a_zones_permissive_tls_weakens_what_the_global_has_made_strict() {
+    let lax = [on_backend(tls("lax", "Permissive"))];
+    let weakens = |name: &str| [("lax".to_owned(), name.to_owned())];
+
+    let strict = tls("strict", "Strict");
+    assert_eq!(overrides(&[strict], &lax), weakens("strict"));
+    assert_eq!(overrides(&[], &lax), weakens("default"));
+
+    assert_eq!(overrides(&[tls("all", "Permissive")], &lax), []);
+    assert_eq!(overrides(&lax, &[]), []);
+}
+
+#[test]
+fn a_zones_allow_weakens_a_deny_of_the_global() {
+    let closed = [permission("closed", &[("", "Deny")])];
+    let web = [permission("web", &[("web", "Allow")])];
+    let expected = [("web".to_owned(), "closed".to_owned())];
+    assert_eq!(overrides(&closed, &web), expected);
+
+    let with_exception = permission("closed", &[("", "Deny"), ("web", "Allow")]);
+    assert_eq!(overrides(&[with_exception], &web), []);
+
+    let undone = permission("web", &[("web", "Allow"), ("web", "Deny")]);
+    assert_eq!(overrides(&closed, &[undone]), []);
+    assert_eq!(overrides(&[deny("default/web")], &web), []);
+}

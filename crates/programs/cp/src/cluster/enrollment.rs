@@ -15,7 +15,7 @@ use ikada_model::{JsonExt, Kind, Mode};
 use ikada_pki::token::{KeyScope, SigningKey, ZoneClaims, issue, unverified_claims};
 use ikada_proxies::{EnrollmentError, Proxies};
 use ikada_world::{Replicator, secrets};
-use ikada_zone_state::{CLUSTER_ID, global_nodes, zone_online};
+use ikada_zone_state::{CLUSTER_ID, global_nodes, zone_online, zones};
 use serde_json::json;
 use std::{
     sync::Arc,
@@ -145,8 +145,10 @@ impl Enrollments {
             .map_err(admin::error)?;
         let config = self.agreement.current();
         let is_global = config.mode == Mode::Global;
+        let mode = zones::mode(config.mode, &self.cluster.store().world());
         let settings = ClusterSettings {
             is_global,
+            has_global: mode.is_federated(),
             zone: Some(config.zone.clone()).filter(|zone| !is_global && zone != "default"),
             tls_names: config.tls_names.clone(),
             profile: Some(config.raft.profile.clone()).filter(|profile| profile == "wan"),

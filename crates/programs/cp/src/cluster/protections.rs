@@ -57,6 +57,7 @@ impl Round {
                 Ok(found) => {
                     all.gaps.extend(found.gaps);
                     all.unknown.extend(found.unknown);
+                    all.zone_overrides.extend(found.zone_overrides);
                 }
                 Err(_) => all.unknown.push(Unexamined {
                     mesh: (*mesh).to_owned(),

@@ -480,17 +480,18 @@ impl ikada_api::Checker for Reporter {
         let protections = self.protections.clone();
         let is_overloaded = ikada_health::cluster::is_overloaded(&members);
         let of_state = move || {
-            survey.map(|survey| {
-                ikada_checks::of_state(
-                    &world,
-                    zones::mode(config.mode, &world),
-                    &config.zone,
-                    &survey,
-                    &protections.of(&world),
-                    is_overloaded,
-                    now(),
-                )
-            })
+            let survey = survey?;
+            let protection = protections.of(&world);
+            let found = ikada_checks::of_state(
+                &world,
+                zones::mode(config.mode, &world),
+                &config.zone,
+                &survey,
+                &protection,
+                is_overloaded,
+                now(),
+            );
+            Some((found, ikada_checks::notes_on_overrides(&world, &protection)))
         };
         let failed = || {
             let message = "checking certificates, zones, proxies and policies has failed";
@@ -501,13 +502,13 @@ impl ikada_api::Checker for Reporter {
                 "Report this with the node's log.",
             )]
         };
-        findings.extend(
-            tokio::task::spawn_blocking(of_state)
-                .await
-                .ok()
-                .flatten()
-                .unwrap_or_else(failed),
-        );
+        match tokio::task::spawn_blocking(of_state).await {
+            Ok(Some((found, on_overrides))) => {
+                findings.extend(found);
+                notes.extend(on_overrides);
+            }
+            _ => findings.extend(failed()),
+        }
         calls.correct(&mut findings);
         ikada_checks::add_overloads(&mut findings, &members);
         notes.extend(calls.notes.iter().cloned());

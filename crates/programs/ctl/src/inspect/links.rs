@@ -6,6 +6,7 @@ use ikada_api_types::{
     insights::{HeldChanges, ZoneSync},
     overview::Overview,
 };
+use ikada_health::zone::ZoneConnection;
 use ikada_model::escape::escape;
 use std::process::ExitCode;
 
@@ -17,7 +18,8 @@ fn is_syncing(zone: &Overview) -> bool {
     let waits = |sync: &ZoneSync| {
         sync.held.is_some() || sync.held_by_peer.is_some() || sync.withheld.is_some()
     };
-    zone.insight.is_online() && !zone.insight.sync.as_ref().is_some_and(waits)
+    ZoneConnection::of_overview(&zone.insight).is_connected()
+        && !zone.insight.sync.as_ref().is_some_and(waits)
 }
 
 /// The exit code of `--check`. A zone that is disabled does not count.
@@ -54,15 +56,15 @@ fn time(text: &str) -> String {
 }
 
 fn row(zone: &Overview, sync: &ZoneSync) -> Vec<String> {
-    let is_online = zone.insight.is_online();
+    let connection = ZoneConnection::of_overview(&zone.insight);
     let behind = match (sync.behind, &sync.behind_since) {
-        _ if !is_online => "-".to_owned(),
+        _ if !connection.is_open => "-".to_owned(),
         (count, None) | (count @ 0, _) => count.to_string(),
         (count, Some(since)) => format!("{count} since {}", time(since)),
     };
     vec![
         zone.name.clone(),
-        if is_online {
+        if connection.is_connected() {
             time(
                 &connections::last(&zone.insight)
                     .connect_time
@@ -141,6 +143,18 @@ fn remarks(zone: &Overview, sync: &ZoneSync) -> Vec<String> {
         .map(|at| format!(" (since {})", time(at)))
         .unwrap_or_default();
     all.extend(sync.error.as_ref().map(|why| format!("link: {why}{since}")));
+
+    let connection = ZoneConnection::of_overview(&zone.insight);
+    if connection.is_open
+        && let Some(pending) = &connection.pending
+    {
+        let since = time(&pending.since);
+        all.push(format!(
+            "link: it is open, but has not synced since {since}"
+        ));
+        all.extend(connection.lost_messages().map(|it| format!("link: {it}")));
+    }
+
     for (said, what) in [
         (&sync.withheld, "waiting"),
         (&sync.name_conflict, "two clusters have this name"),
@@ -253,6 +267,21 @@ mod tests {
         ] {
             assert_eq!(check(&[example(zone)]), ExitCode::from(NOT_SYNCING));
         }
+    }
+
+    #[test]
+    fn a_zone_that_has_not_synced_is_not_connected() {
+        let pending = json!({"subscription": "a", "since": "T1", "stalledBefore": 2});
+        let stream = json!({"id": "a", "connectTime": "T2"});
+        let insight = json!({"subscriptions": [stream], "sync": {"pending": pending}});
+        let zones = [example(json!({"name": "west", "zoneInsight": insight}))];
+
+        let shown = links(&zones);
+
+        assert_eq!(check(&zones), ExitCode::from(NOT_SYNCING));
+        assert!(!shown.contains("T2"), "{shown}");
+        assert!(shown.contains("has not synced since T1"), "{shown}");
+        assert!(shown.contains("loses large packets"), "{shown}");
     }
 
     #[test]

@@ -24,6 +24,7 @@ export function linkOf(name: string, insight?: ZoneInsight | null, isEnabled = t
   const [tone, state] = ((): [Tone, string] => {
     if (!isEnabled) return ["neutral", "Disabled"];
     if (!open) return ["bad", stream ? "Offline" : "Never connected"];
+    if (sync.pending && sync.pending.subscription === open.id) return ["bad", "Not synced"];
     if (sync.withheld || held.some((changes) => changes?.frozen)) return ["bad", "Frozen"];
     return held.some(Boolean) ? ["warn", "Changes held"] : ["ok", "Online"];
   })();

@@ -45,6 +45,8 @@ export function zoneProblems(zone: Zone): Problem[] {
   const listed = (total = 0, examples: string[] = []) =>
     `${plural(total || examples.length, "resource")}: ${examples.join("; ")}`;
   if (sync.error) add("bad", "Sync failed", sync.error);
+  if (isConnected(zone.zoneInsight) && sync.pending?.subscription === (lastStream(zone)?.id ?? ""))
+    add("bad", "Not synced", "Its connection is open, but has not completed its first sync.");
   if (sync.held)
     add(
       "bad",
