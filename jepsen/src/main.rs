@@ -16,13 +16,13 @@ use ikada_jepsen::{
     nemesis::StepRequest,
     options::{MeshOptions, Options},
     remote::{self, RemoteArgs},
+    rng,
     run::{self, Report},
     timeline::MeshTimeline,
     tools::find_prometheus,
     topology::Topology,
 };
 use std::{
-    hash::{BuildHasher, RandomState},
     ops::Range,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -105,8 +105,9 @@ struct RunArgs {
     /// calls fail over. The mesh has a global and three zones, and the store is not checked.
     #[arg(long, requires = "mesh", conflicts_with_all = ["zones", "stale_reads"])]
     failover: bool,
-    /// Inject this many faults in two zones, and check only that `ikadactl top` and `check` name
-    /// their causes and count the calls [default: 60, or one pass through --faults].
+    /// Cause this many incidents in two zones: single faults, pairs, and faults at the end of a
+    /// chain of services. Check only that `ikadactl top` and `check` name their roots and count the
+    /// calls [default: 60, or one pass through --faults].
     #[arg(long, requires = "failover", conflicts_with = "time")]
     #[arg(value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     incidents: Option<Option<u16>>,
@@ -410,7 +411,7 @@ fn run_harm(args: &HarmArgs) -> Result<ExitCode> {
 }
 
 fn new_seed() -> u64 {
-    RandomState::new().hash_one(std::process::id()) % 1_000_000_000
+    rng::unique_number() % 1_000_000_000
 }
 
 fn show(report: &Report) -> ExitCode {

@@ -20,8 +20,27 @@ use std::{
 /// Further keys of an event.
 pub type Extra = Vec<(String, Edn)>;
 
+/// Marks a conditional write whose condition did not hold.
+pub const CONFLICT_KEY: &str = "conflict";
+
+pub fn is_conflict(extra: &Extra) -> bool {
+    extra.iter().any(|(key, _)| key == CONFLICT_KEY)
+}
+
+/// The operations of the store's clients so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OperationCounts {
+    pub begun: u64,
+    pub ok: u64,
+    /// Compare-and-sets that another client's write preceded. A healthy cluster has them too.
+    pub conflicts: u64,
+    pub failed: u64,
+    pub indeterminate: u64,
+}
+
 struct Inner {
     events: Vec<Event>,
+    counts: OperationCounts,
     file: BufWriter<File>,
 }
 
@@ -30,16 +49,6 @@ pub struct Recorder {
     begun: Instant,
     inner: Mutex<Inner>,
     next_process: AtomicU64,
-    counts: [AtomicU64; 4],
-}
-
-fn slot(kind: Type) -> usize {
-    match kind {
-        Type::Invoke => 0,
-        Type::Ok => 1,
-        Type::Fail => 2,
-        Type::Info => 3,
-    }
 }
 
 impl Recorder {
@@ -50,10 +59,10 @@ impl Recorder {
             begun: Instant::now(),
             inner: Mutex::new(Inner {
                 events: Vec::new(),
+                counts: OperationCounts::default(),
                 file: BufWriter::new(file),
             }),
             next_process: AtomicU64::new(0),
-            counts: Default::default(),
         })
     }
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -69,10 +78,18 @@ impl Recorder {
     }
     /// Adds an event now.
     pub fn add(&self, process: Process, kind: Type, f: &str, value: Edn, extra: Extra) {
-        if let (Process::Client(_), Some(n)) = (process, self.counts.get(slot(kind))) {
-            n.fetch_add(1, Ordering::Relaxed);
-        }
         let mut inner = self.inner();
+        if let Process::Client(_) = process {
+            let counts = &mut inner.counts;
+            match kind {
+                Type::Invoke => counts.begun += 1,
+                Type::Ok => counts.ok += 1,
+                Type::Fail if is_conflict(&extra) => counts.conflicts += 1,
+                Type::Fail => counts.failed += 1,
+                Type::Info => counts.indeterminate += 1,
+            }
+        }
+
         let time = u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let event = Event {
             process,
@@ -92,9 +109,8 @@ impl Recorder {
         let (f, value) = fact.to_edn();
         self.add(Process::Mesh, Type::Info, &f, value, Vec::new());
     }
-    /// How many operations began, succeeded, failed, and are indeterminate.
-    pub fn counts(&self) -> [u64; 4] {
-        self.counts.each_ref().map(|c| c.load(Ordering::Relaxed))
+    pub fn counts(&self) -> OperationCounts {
+        self.inner().counts
     }
     /// Returns the events of the mesh from the index `next` on, and advances it. Clients can record
     /// while they are copied.

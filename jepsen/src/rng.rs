@@ -1,5 +1,12 @@
 //! Randomness of a run: everything follows from the seed that was printed.
 
+use std::hash::{BuildHasher, RandomState};
+
+/// Returns a number that follows from no seed, so that no other run has it.
+pub fn unique_number() -> u64 {
+    RandomState::new().hash_one(std::process::id())
+}
+
 /// SplitMix64 (Steele, Lea, Flood 2014): the same numbers for the same seed on every machine and in
 /// every version.
 #[derive(Clone, Debug)]

@@ -381,14 +381,17 @@ pub(crate) fn conclude(
     interrupted: bool,
 ) -> Result<Report> {
     let odd = std::mem::take(&mut *shared.odd.lock().unwrap_or_else(PoisonError::into_inner));
-    let [begun_ops, ok, fail, info] = shared.recorder.counts();
+    let counts = shared.recorder.counts();
     rows.push((
         "answers".to_owned(),
         Verdict::of(odd),
-        format!("{begun_ops} operations: {ok} ok, {fail} failed, {info} indeterminate"),
+        format!(
+            "{} operations: {} ok, {} expected conflicts, {} failed, {} indeterminate",
+            counts.begun, counts.ok, counts.conflicts, counts.failed, counts.indeterminate
+        ),
     ));
     let events = shared.recorder.events()?;
-    if begun_ops > 0 || has_mesh(&events) {
+    if counts.begun > 0 || has_mesh(&events) {
         println!(
             "{:6.1} s  checking {} events",
             shared.recorder.seconds(),
@@ -455,7 +458,7 @@ pub(crate) fn broken(
     let (watchers, views) = start_watchers(shared, runtime, nodes);
 
     let mut nemesis = PlanExecutor::new(cluster, shared, interrupted);
-    nemesis.wait(Duration::from_secs(2));
+    nemesis.await_clients();
     for (n, step) in plan.iter().enumerate() {
         if interrupted.load(Ordering::Relaxed) {
             break;

@@ -35,9 +35,9 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
     } else if alerts.reduced == 0 && needs_alerts && commands.reduced > 0 {
         Some("Prometheus did not answer under a fault that had lasted long enough")
     } else if commands.quiet == 0 {
-        Some("no tool was asked without a fault; begin --faults with none:10")
+        Some("no tool was asked before the first fault, or two minutes after a repair")
     } else if trials == 0 && needs_trial {
-        Some("no node was stopped on trial; begin --faults with none:10")
+        Some("no node was stopped on trial, since no step ended with a status that allowed it")
     } else {
         None
     };

@@ -1,4 +1,7 @@
 //! Carries out the steps of a plan, and records which faults are in force.
+//!
+//! The nemesis records a fault's name before it injects it, `:injected` afterwards, `:healing`
+//! before the repair, and `:heal` after it. The fault certainly held between the inner two.
 
 use super::{LASTING, Step};
 use crate::{
@@ -20,6 +23,9 @@ use std::{
 
 /// Permissions change this long after a lasting fault has begun.
 const PERMISSION_DELAY: Duration = Duration::from_secs(2);
+/// The store's clients work for this long before the first fault.
+const WARM_UP: Duration = Duration::from_secs(2);
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Breaks and heals one testbed.
@@ -51,8 +57,15 @@ impl<'a> PlanExecutor<'a> {
     pub fn carry_out(&mut self, step: &Step) -> Result<()> {
         let is_lasting = step.hold >= LASTING;
         self.testbed.begin_step(is_lasting);
-        for (site, fault) in &step.faults {
-            self.inject(site, *fault)?;
+
+        // Finding a target takes time, which must not prolong the step's first fault.
+        let hits: Vec<PlacedFault> = step
+            .faults
+            .iter()
+            .map(|(site, fault)| self.place(site, *fault))
+            .collect();
+        for hit in &hits {
+            self.inject(hit)?;
         }
 
         if is_lasting {
@@ -77,6 +90,18 @@ impl<'a> PlanExecutor<'a> {
         self.wait(step.quiet);
         self.await_usual_traffic();
         Ok(())
+    }
+
+    /// The first fault would prove nothing if the clients were still logging in.
+    pub fn await_clients(&mut self) {
+        let deadline = Instant::now() + FIRST_ANSWER_TIMEOUT;
+        while self.shared.recorder.counts().ok == 0
+            && Instant::now() < deadline
+            && !self.interrupted.load(Ordering::Relaxed)
+        {
+            self.wait(Duration::from_millis(50));
+        }
+        self.wait(WARM_UP);
     }
 
     /// The next fault would prove nothing if calls still avoided what the last one broke.
@@ -104,19 +129,25 @@ impl<'a> PlanExecutor<'a> {
             .map_or(Ok(()), |tools| tools.await_recovery(self.interrupted))
     }
 
-    fn inject(&mut self, site: &Site, fault: Fault) -> Result<()> {
-        let hit = PlacedFault {
+    fn place(&self, site: &Site, fault: Fault) -> PlacedFault {
+        PlacedFault {
             site: site.clone(),
             fault,
             hosts: self.testbed.hosts(site, fault),
-        };
+        }
+    }
+
+    fn inject(&mut self, hit: &PlacedFault) -> Result<()> {
         self.hits.push(hit.clone());
 
         let names = hit.hosts.iter().map(|&host| Edn::text(net::name(host)));
-        self.note(fault.name(), Edn::Vector(names.collect()));
+        self.note(hit.fault.name(), Edn::Vector(names.collect()));
         self.note_faults(faults::in_force(&self.shared.topology, &self.hits));
         self.say(&hit.to_string());
-        self.testbed.apply(&hit)
+
+        self.testbed.apply(hit)?;
+        self.note("injected", Edn::text(hit.fault.name()));
+        Ok(())
     }
 
     /// If any node of the cluster says that one more may fail, kills one and tries to write.
@@ -131,14 +162,12 @@ impl<'a> PlanExecutor<'a> {
         self.trials += 1;
         let host = faults::most_needed_node(&self.shared.topology, &self.hits, site, self.trials);
         self.say(&format!("{} says that one more node may fail", status.node));
-        self.inject(
-            site,
-            Fault {
-                kind: &NodeKill,
-                target: Target::One(host),
-                variant: 0,
-            },
-        )?;
+        let kill = Fault {
+            kind: &NodeKill,
+            target: Target::One(host),
+            variant: 0,
+        };
+        self.inject(&self.place(site, kill))?;
 
         if let Some(tools) = self.testbed.tools() {
             tools.try_writes(site, status, host);
@@ -155,6 +184,7 @@ impl<'a> PlanExecutor<'a> {
         ending.without_proxies.clear();
         self.note_faults(ending);
 
+        self.note("healing", Edn::Nil);
         self.testbed.heal()?;
         self.hits.clear();
         self.note("heal", Edn::Nil);
@@ -188,12 +218,15 @@ impl<'a> PlanExecutor<'a> {
 
     /// Prints a line with the time, and the outcomes of the store's clients so far.
     pub fn say(&mut self, what: &str) {
-        let [_, ok, fail, info] = self.shared.recorder.counts();
+        let counts = self.shared.recorder.counts();
         let seconds = self.shared.recorder.seconds();
         if self.shared.topology.tests_failover {
             println!("{seconds:6.1} s  {what}");
         } else {
-            println!("{seconds:6.1} s  {ok:>6} ok {fail:>5} failed {info:>4} unknown  {what}");
+            println!(
+                "{seconds:6.1} s  {:>6} ok {:>5} failed {:>4} unknown  {what}",
+                counts.ok, counts.failed, counts.indeterminate
+            );
         }
         self.last_line = Instant::now();
     }

@@ -1,8 +1,9 @@
-//! Injects faults into systemd machines, and ends them.
+//! The systemd machines of one cluster. A fault begins and ends on all of its machines at once.
 
 use super::{
     RemoteArgs,
-    shell::{Shell, quote},
+    machine::{MachineState, RemoteMachine, recovery_wait},
+    shell::Shell,
 };
 use crate::{
     bed::net,
@@ -16,71 +17,36 @@ use crate::{
     workload::{Shared, put, put_mesh, register, set},
 };
 use anyhow::{Context, Result, bail, ensure};
+use futures::future::join_all;
 use http::Method;
 use ikada_harness::Wait;
 use serde_json::Value;
 use std::{
-    net::IpAddr,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, sync::Mutex};
 
-/// Fails with the reason if a machine cannot take part.
-pub const PREREQUISITES: &str = r#"fail() { echo "$1" >&2; exit 1; }
-[ "$(id -u)" = 0 ] || fail "the command must run scripts as root"
-command -v nft > /dev/null || fail "nft is missing; install nftables"
-systemctl --quiet is-active ikada-cp || fail "the unit ikada-cp is not active""#;
-
-/// Ends every fault on a machine.
-const HEAL: &str = "nft delete table inet ikada_chaos 2> /dev/null; systemctl kill --signal CONT \
-                    ikada-cp 2> /dev/null; systemctl start --no-block ikada-cp";
-const ADD_CHAIN: &str = "add table inet ikada_chaos\nadd chain inet ikada_chaos input { type \
-                         filter hook input priority -10; }\n";
-const DISARM: &str = "systemctl stop ikada-chaos-heal.timer 2> /dev/null || true";
-/// A machine heals itself this long after a fault, in case the runner is gone.
-const SELF_HEAL_SECONDS: u32 = 300;
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A cluster may still be recovering from the previous run.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A lasting fault tests the verdicts, so the store's clients pause this many times longer.
 const LASTING_SLOWDOWN: u32 = 50;
 const MESHES: [&str; 2] = [register::MESH, set::MESH];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Healthy,
-    /// It is paused, or has firewall rules.
-    Disturbed,
-    Killed,
-    PoweredOff,
-}
-
-struct Machine {
-    shell: Shell,
-    state: State,
-    /// Its id in the cluster.
-    member: u64,
-    /// The addresses that its packets may come from.
-    addresses: Vec<IpAddr>,
-    peer_port: u16,
-    /// How often systemd had restarted the node when we last looked.
-    restarts: u64,
-    /// The time on its clock when the run began, in seconds since 1970.
-    began: u64,
-}
-
 /// The machines of one cluster.
 pub struct Machines {
-    all: Vec<Machine>,
+    all: Vec<RemoteMachine>,
+    /// The runner's own connection to each node. A new one would need a login.
+    clients: Vec<Mutex<Client>>,
     args: RemoteArgs,
     shared: Arc<Shared>,
     runtime: Handle,
     pub voters: u64,
     tools: Option<OperatorTools>,
     findings: Vec<String>,
-    /// The packets that partitions have dropped, or `None` before the first partition.
-    dropped: Option<u64>,
+    has_cut_links: bool,
 }
 
 fn is_success(answer: &Answer) -> bool {
@@ -91,131 +57,105 @@ fn json(answer: &Answer) -> Value {
     serde_json::from_slice(&answer.body).unwrap_or_default()
 }
 
-/// Adds up the counters in a listing of nft.
-fn packets(listing: &str) -> u64 {
-    listing
-        .split("counter packets ")
-        .skip(1)
-        .filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok())
-        .sum()
-}
-
-/// Returns the nft commands with which `to` drops what `from` sends on Raft's connections. Other
-/// traffic, such as ssh, passes.
-fn cut_rules(from: &Machine, to: &Machine) -> String {
-    let mut rules = String::new();
-    for address in &from.addresses {
-        let family = if address.is_ipv4() { "ip" } else { "ip6" };
-        for (field, port) in [("dport", to.peer_port), ("sport", from.peer_port)] {
-            rules += &format!(
-                "add rule inet ikada_chaos input {family} saddr {address} tcp {field} {port} \
-                 counter drop\n"
-            );
-        }
-    }
-    rules
-}
-
 impl Machines {
-    /// Finds each machine's member. Fails unless the machines are exactly one healthy cluster that
-    /// has none of our meshes.
+    /// Finds each machine's member. Fails unless the machines are exactly one healthy cluster.
     pub fn find(
         args: &RemoteArgs,
-        shells: Vec<Shell>,
+        all: Vec<RemoteMachine>,
         shared: Arc<Shared>,
         runtime: Handle,
     ) -> Result<Machines> {
+        let clients = shared.hosts.iter().cloned().map(Client::new);
         let mut found = Machines {
-            all: Vec::new(),
+            all,
+            clients: clients.map(Mutex::new).collect(),
             args: args.clone(),
             shared,
             runtime,
             voters: 0,
             tools: None,
             findings: Vec::new(),
-            dropped: None,
+            has_cut_links: false,
         };
-        let count = shells.len();
+
         let mut cluster = None;
-        for (host, shell) in shells.into_iter().enumerate() {
-            let node = shell.node.clone();
-            let answer = found.ask(host, &Ask::get("/cluster"))?;
+        for host in 0..found.all.len() {
+            let status = found.await_healthy_status(host)?;
+            ensure!(
+                *cluster.get_or_insert_with(|| status["cluster"].clone()) == status["cluster"],
+                "{} belongs to another cluster",
+                found.all[host].shell.node
+            );
+            found.identify_member(host, &status)?;
+            found.voters = status["health"]["voters"].as_u64().unwrap_or(0);
+        }
+        Ok(found)
+    }
+    fn await_healthy_status(&self, host: usize) -> Result<Value> {
+        let node = &self.all[host].shell.node;
+        let wait = Wait::new("the cluster is healthy", HEALTH_TIMEOUT);
+        loop {
+            let answer = self.ask(host, &Ask::get("/cluster"))?;
             ensure!(
                 is_success(&answer),
                 "{node}: GET /cluster: {}",
                 answer.error()
             );
+
             let status = json(&answer);
-            ensure!(
-                *cluster.get_or_insert_with(|| status["cluster"].clone()) == status["cluster"],
-                "{node} belongs to another cluster"
-            );
-            ensure!(
-                status["health"]["healthy"] == true,
-                "the cluster is not healthy: {}",
-                status["health"]["summary"]
-            );
-            let members = status["members"]
-                .as_array()
-                .context("GET /cluster lists no members")?;
-            ensure!(
-                members.len() == count,
-                "the cluster has {} members, and {count} are named. Name all of them",
-                members.len()
-            );
-            let member = status["node"]
-                .as_u64()
-                .context("GET /cluster names no node")?;
-            ensure!(
-                found.all.iter().all(|other| other.member != member),
-                "{node} is named twice"
-            );
-            let address = members
-                .iter()
-                .find(|m| m["id"] == member)
-                .and_then(|m| m["address"].as_str());
-            let (name, port) = address
-                .and_then(|address| address.rsplit_once(':'))
-                .with_context(|| format!("{node} has no peer address"))?;
-            // A packet's source is the advertised address, or behind NAT or a tunnel one of the
-            // machine's own.
-            let list = format!(
-                "getent ahosts {} || true; hostname -I",
-                quote(name.trim_matches(['[', ']']))
-            );
-            let listed = found.runtime.block_on(shell.run(&list))?;
-            let mut addresses: Vec<IpAddr> = listed
-                .split_whitespace()
-                .filter_map(|word| word.parse().ok())
-                .collect();
-            addresses.sort_unstable();
-            addresses.dedup();
-            let began = found.runtime.block_on(shell.run("date +%s"))?.parse()?;
-            found.voters = status["health"]["voters"].as_u64().unwrap_or(0);
-            found.all.push(Machine {
-                shell,
-                state: State::Healthy,
-                member,
-                addresses,
-                peer_port: port.parse()?,
-                restarts: 0,
-                began,
-            });
-            found.all[host].restarts = found.restarts(host)?;
+            if status["health"]["healthy"] == true {
+                return Ok(status);
+            }
+            wait.retry_blocking(&status["health"]["summary"].to_string())
+                .context("the cluster is not healthy")?;
         }
-        for mesh in MESHES {
-            let is_absent = found.ask(0, &Ask::get(format!("/meshes/{mesh}")))?.status == 404;
-            ensure!(
-                is_absent,
-                "the mesh {mesh} exists. If no other run is using it, run `ikadactl delete mesh \
-                 {mesh}`"
-            );
-        }
-        Ok(found)
     }
-    /// Creates the meshes that the clients write to.
+    /// `status` is the answer of the machine's node to `GET /cluster`.
+    fn identify_member(&mut self, host: usize, status: &Value) -> Result<()> {
+        let node = &self.all[host].shell.node;
+        let count = self.all.len();
+        let members = status["members"]
+            .as_array()
+            .context("GET /cluster lists no members")?;
+        ensure!(
+            members.len() == count,
+            "the cluster has {} members, and {count} are named. Name all of them",
+            members.len()
+        );
+
+        let member = status["node"]
+            .as_u64()
+            .context("GET /cluster names no node")?;
+        ensure!(
+            self.all[..host].iter().all(|other| other.member != member),
+            "{node} is named twice"
+        );
+        let (name, port) = members
+            .iter()
+            .find(|m| m["id"] == member)
+            .and_then(|m| m["address"].as_str()?.rsplit_once(':'))
+            .with_context(|| format!("{node} has no peer address"))?;
+
+        let machine = &mut self.all[host];
+        machine.member = member;
+        machine.peer_port = port.parse()?;
+        self.runtime
+            .block_on(machine.find_addresses(name.trim_matches(['[', ']'])))
+    }
+    /// Lists our meshes that exist. We hold the machines' locks, so no other run is using them.
+    pub fn leftover_meshes(&self) -> Result<Vec<&'static str>> {
+        let mut left = Vec::new();
+        for mesh in MESHES {
+            if is_success(&self.ask(0, &Ask::get(format!("/meshes/{mesh}")))?) {
+                left.push(mesh);
+            }
+        }
+        Ok(left)
+    }
+    /// Creates empty meshes for the clients, in place of those of an earlier run.
     pub fn create_meshes(&self) -> Result<()> {
         for mesh in MESHES {
+            self.delete_mesh(mesh)?;
             let answer = self.ask(0, &put_mesh(mesh))?;
             ensure!(
                 is_success(&answer),
@@ -223,7 +163,17 @@ impl Machines {
                 answer.error()
             );
         }
-        Ok(())
+
+        // After a linearizable read, not even a stale one shows what an earlier run has written.
+        let read = Ask::get(format!("/meshes/{}", set::MESH)).with("ikada-read", "linearizable");
+        (0..self.all.len()).try_for_each(|host| self.until(host, &read, is_success))
+    }
+    fn delete_mesh(&self, mesh: &str) -> Result<()> {
+        let ask = Ask {
+            method: Method::DELETE,
+            ..Ask::get(format!("/meshes/{mesh}"))
+        };
+        self.until(0, &ask, |answer| is_success(answer) || answer.status == 404)
     }
     /// Fails unless every node serves its metrics in plain text.
     pub fn require_metrics(&self) -> Result<()> {
@@ -273,23 +223,16 @@ impl Machines {
     pub fn finish(mut self, dir: &Path) -> Vec<ReportRow> {
         self.tools = None;
         for host in 0..self.all.len() {
-            if let Err(error) = self
-                .note_restarts(host)
-                .and_then(|()| self.save_log(host, dir))
-            {
+            if let Err(error) = self.inspect_node(host, dir) {
                 self.findings.push(format!("{error:#}"));
             }
         }
-        let delete = |mesh: &&str| {
-            let ask = Ask {
-                method: Method::DELETE,
-                ..Ask::get(format!("/meshes/{mesh}"))
-            };
-            self.until(0, &ask, |answer| is_success(answer) || answer.status == 404)
-                .err()
-                .map(|error| format!("{error:#}"))
-        };
-        let left = MESHES.iter().filter_map(delete).collect();
+        let left = MESHES
+            .iter()
+            .filter_map(|mesh| self.delete_mesh(mesh).err())
+            .map(|error| format!("{error:#}"))
+            .collect();
+
         let mut rows = vec![
             (
                 "nodes".to_owned(),
@@ -302,7 +245,8 @@ impl Machines {
                 format!("the meshes {}", MESHES.join(" and ")),
             ),
         ];
-        if let Some(dropped) = self.dropped {
+        if self.has_cut_links {
+            let dropped: u64 = self.all.iter().map(|one| one.dropped_packets).sum();
             let verdict = if dropped > 0 {
                 Verdict::Valid
             } else {
@@ -316,165 +260,74 @@ impl Machines {
         }
         rows
     }
-    fn save_log(&mut self, host: usize, dir: &Path) -> Result<()> {
-        let log = self.run(
-            host,
-            &format!(
-                "journalctl --unit ikada-cp --since @{} --output short-iso-precise",
-                self.all[host].began
-            ),
-        )?;
-        let node = &self.all[host].shell.node;
+    /// Saves a node's log, and notes its exits and its panics.
+    fn inspect_node(&mut self, host: usize, dir: &Path) -> Result<()> {
+        let machine = &mut self.all[host];
+        let counted = self.runtime.block_on(machine.count_exits());
+        let node = &machine.shell.node;
+        if machine.exits > 0 {
+            self.findings
+                .push(format!("{node} exited by itself {} time(s)", machine.exits));
+        }
+        counted?;
+
+        let log = self.runtime.block_on(machine.read_log())?;
         self.findings.extend(
             log.lines()
                 .filter(|line| line.contains("panicked at"))
                 .map(|line| format!("{node}: {line}")),
         );
-        Ok(std::fs::write(
-            dir.join(format!("{}.log", net::name(host))),
-            log,
-        )?)
-    }
-    fn run(&self, host: usize, script: &str) -> Result<String> {
-        self.runtime.block_on(self.all[host].shell.run(script))
+        let file = dir.join(format!("{}.log", net::name(host)));
+        Ok(std::fs::write(file, log)?)
     }
     fn ask(&self, host: usize, ask: &Ask) -> Result<Answer> {
-        let mut client = Client::new(self.shared.hosts[host].clone());
+        let mut client = self.clients[host].blocking_lock();
         match self.runtime.block_on(client.ask(ask, ANSWER_TIMEOUT)) {
             Reply::Answer(answer) => Ok(answer),
             Reply::NotSent(why) | Reply::Lost(why) => bail!("{why}"),
         }
     }
     fn until(&self, host: usize, ask: &Ask, good: impl Fn(&Answer) -> bool) -> Result<()> {
-        retry(|| {
-            let answer = self.ask(host, ask)?;
-            ensure!(
-                good(&answer),
-                "{}: {} {}: {}",
-                self.all[host].shell.node,
-                ask.method,
-                ask.path,
-                answer.error()
-            );
-            Ok(())
-        })
+        let node = &self.all[host].shell.node;
+        let wait = recovery_wait();
+        loop {
+            let problem = match self.ask(host, ask) {
+                Ok(answer) if good(&answer) => return Ok(()),
+                Ok(answer) => format!("{node}: {} {}: {}", ask.method, ask.path, answer.error()),
+                Err(error) => format!("{error:#}"),
+            };
+            wait.retry_blocking(&problem)?;
+        }
     }
     fn leader(&self) -> Option<usize> {
         let mut healthy =
-            (0..self.all.len()).filter(|&host| self.all[host].state == State::Healthy);
+            (0..self.all.len()).filter(|&host| self.all[host].state == MachineState::Healthy);
         let leader = healthy.find_map(|host| {
             json(&self.ask(host, &Ask::get("/cluster")).ok()?)["leader"].as_u64()
         })?;
         self.all.iter().position(|machine| machine.member == leader)
     }
-    fn restarts(&self, host: usize) -> Result<u64> {
-        self.run(host, "systemctl show --property NRestarts --value ikada-cp")?
-            .parse()
-            .context("systemctl shows no number of restarts")
-    }
-    /// Reports a node that systemd had to restart. A node that we stop is started by us.
-    fn note_restarts(&mut self, host: usize) -> Result<()> {
-        let now = self.restarts(host)?;
-        let machine = &mut self.all[host];
-        if now > std::mem::replace(&mut machine.restarts, now) {
-            self.findings.push(format!(
-                "{} exited by itself within the first {:.0} s",
-                machine.shell.node,
-                self.shared.recorder.seconds()
-            ));
+    /// Each machine gets all of its rules in one script.
+    fn cut_links(&mut self, cuts: &[(usize, usize)]) -> Result<()> {
+        let mut rules = vec![String::new(); self.all.len()];
+        for &(from, to) in cuts {
+            rules[to] += &self.all[to].cut_rules(&self.all[from]);
+            self.has_cut_links |= self.all[to].state != MachineState::PoweredOff;
         }
-        Ok(())
-    }
-    /// Runs the script of a fault, after setting the timer that heals the machine.
-    fn disturb(&mut self, host: usize, script: &str) -> Result<()> {
-        if self.all[host].state == State::Healthy {
-            self.all[host].state = State::Disturbed;
-        }
-        let timer = format!(
-            "--unit ikada-chaos-heal --on-active {SELF_HEAL_SECONDS} --timer-property \
-             AccuracySec=1"
-        );
-        self.run(
-            host,
-            &format!(
-                "{DISARM}\nsystemd-run --quiet --collect {timer} bash -c {}\n{script}",
-                quote(HEAL)
-            ),
-        )
-        .map(drop)
-    }
-    /// Adds nft rules, which the machine's timer removes too.
-    fn filter(&mut self, host: usize, rules: &str) -> Result<()> {
-        let commands = quote(&format!("{ADD_CHAIN}{rules}"));
-        self.disturb(host, &format!("nft -f - <<< {commands}"))
-    }
-    fn power(&self, host: usize, template: Option<&str>) -> Result<()> {
-        self.runtime
-            .block_on(
-                self.all[host]
-                    .shell
-                    .run_locally(template.context("no command switches the power")?),
-            )
-            .map(drop)
-    }
-    fn inject(&mut self, host: usize, fault: Fault) -> Result<()> {
-        match (fault.name(), self.all[host].state) {
-            (_, State::PoweredOff) | ("kill" | "pause", State::Killed) => Ok(()),
-            ("pause", _) => self.disturb(host, "systemctl kill --signal STOP ikada-cp"),
-            ("closed-port", _) => {
-                let port = self.all[host].peer_port;
-                let rule = format!("tcp dport {port} tcp flags & (syn | ack) == syn drop");
-                self.filter(host, &format!("add rule inet ikada_chaos input {rule}"))
-            }
-            ("kill", _) => {
-                self.note_restarts(host)?;
-                self.all[host].state = State::Killed;
-                // The stop cancels systemd's own restart.
-                self.disturb(
-                    host,
-                    "systemctl kill --signal KILL ikada-cp; systemctl stop ikada-cp",
-                )
-            }
-            ("power-loss", state) => {
-                if state != State::Killed {
-                    self.note_restarts(host)?;
-                }
-                self.all[host].state = State::PoweredOff;
-                self.power(host, self.args.power_off.as_deref())
-            }
-            _ => bail!("{fault} is not possible on these machines"),
-        }
-    }
-    fn repair(&mut self, host: usize) -> Result<()> {
-        let state = self.all[host].state;
-        if matches!(state, State::Killed | State::PoweredOff) {
-            self.shared.boots[host].fetch_add(1, Ordering::Relaxed);
-            self.all[host].restarts = 0;
-        }
-        let reset = if state == State::Killed {
-            "systemctl reset-failed ikada-cp"
-        } else {
-            ""
-        };
-        let script = format!(
-            "set +e\nnft list table inet ikada_chaos 2> /dev/null\n{DISARM}\n{reset}\n{HEAL}"
-        );
-        let listing = retry(|| self.run(host, &script))?;
-        self.dropped = self.dropped.map(|before| before + packets(&listing));
-        self.all[host].state = State::Healthy;
-        Ok(())
+
+        let filters = self.all.iter_mut().zip(&rules);
+        let filters = filters.map(|(machine, rules)| machine.filter(rules));
+        complete_all(&self.runtime, filters)
     }
 }
 
-fn retry<T>(attempt: impl Fn() -> Result<T>) -> Result<T> {
-    let wait =
-        Wait::new("the machines recover", RECOVERY_TIMEOUT).every(Duration::from_millis(200));
-    loop {
-        match attempt() {
-            Ok(value) => return Ok(value),
-            Err(error) => wait.retry_blocking(&format!("{error:#}"))?,
-        }
-    }
+/// Runs the actions at the same time, each to its end. One machine that cannot be reached must not
+/// leave the others broken.
+fn complete_all(
+    runtime: &Handle,
+    actions: impl Iterator<Item = impl Future<Output = Result<()>>>,
+) -> Result<()> {
+    runtime.block_on(join_all(actions)).into_iter().collect()
 }
 
 impl Testbed for Machines {
@@ -484,33 +337,27 @@ impl Testbed for Machines {
     fn apply(&mut self, hit: &PlacedFault) -> Result<()> {
         let cuts = hit.cuts(self.all.len());
         if !cuts.is_empty() {
-            for (from, to) in cuts {
-                if self.all[to].state != State::PoweredOff {
-                    self.filter(to, &cut_rules(&self.all[from], &self.all[to]))?;
-                    self.dropped.get_or_insert(0);
-                }
-            }
-        } else {
-            hit.hosts
-                .iter()
-                .try_for_each(|&host| self.inject(host, hit.fault))?;
+            return self.cut_links(&cuts);
         }
-        Ok(())
+
+        let injections = self
+            .all
+            .iter_mut()
+            .enumerate()
+            .filter(|(host, _)| hit.includes(*host))
+            .map(|(_, machine)| machine.inject(hit.fault, &self.args));
+        complete_all(&self.runtime, injections)
     }
     fn heal(&mut self) -> Result<()> {
-        // One machine that cannot be reached must not leave the others broken.
-        let mut results = Vec::new();
-        let count = self.all.len();
-        for host in (0..count).filter(|&host| self.all[host].state == State::PoweredOff) {
-            self.shared.boots[host].fetch_add(1, Ordering::Relaxed);
-            results.push(self.power(host, self.args.power_on.as_deref()));
-        }
-        for host in 0..count {
-            if self.all[host].state != State::Healthy {
-                results.push(self.repair(host));
+        for (host, machine) in self.all.iter().enumerate() {
+            if machine.is_down() {
+                self.shared.boots[host].fetch_add(1, Ordering::Relaxed);
+                *self.clients[host].get_mut() = Client::new(self.shared.hosts[host].clone());
             }
         }
-        results.into_iter().collect()
+
+        let repairs = self.all.iter_mut().map(|machine| machine.heal(&self.args));
+        complete_all(&self.runtime, repairs)
     }
     fn tools(&self) -> Option<&OperatorTools> {
         self.tools.as_ref()
@@ -518,6 +365,10 @@ impl Testbed for Machines {
     fn begin_step(&self, is_lasting: bool) {
         let slowdown = if is_lasting { LASTING_SLOWDOWN } else { 1 };
         self.shared.slowdown.store(slowdown, Ordering::Relaxed);
+
+        // This keeps idle sessions open, and replaces a lost one before a fault depends on it.
+        let pings = self.all.iter().map(|machine| machine.session.run("true"));
+        self.runtime.block_on(join_all(pings));
     }
     /// systemd counts the restarts, and we read its count before each kill and at the end.
     fn look_after(&mut self) {}

@@ -1,8 +1,10 @@
 //! Chaos on a cluster that already runs under systemd. Everything goes through one command that the
 //! operator supplies, such as ssh.
 
+mod machine;
 mod machines;
 mod plan;
+mod session;
 pub mod shell;
 
 use crate::{
@@ -15,10 +17,12 @@ use crate::{
     workload::Shared,
 };
 use anyhow::{Context, Result, bail, ensure};
+use futures::future::try_join_all;
+use machine::RemoteMachine;
 use machines::Machines;
 use plan::SECONDS_PER_LASTING_FAULT;
 use shell::{PLACEHOLDER, Shell};
-use std::{path::PathBuf, sync::atomic::Ordering};
+use std::{collections::BTreeSet, path::PathBuf, sync::atomic::Ordering};
 
 /// The end of the command's help.
 pub const EXAMPLES: &str = "Examples:
@@ -85,31 +89,39 @@ fn template(text: &str) -> Result<String, String> {
     }
 }
 
-/// Checks that each machine has what the faults need, and creates a token that outlasts the run.
-async fn routes(args: &RemoteArgs, shells: &[Shell]) -> Result<Vec<Route>> {
-    for shell in shells {
-        shell.run(machines::PREREQUISITES).await?;
+/// Logs in to all machines, and checks that each has what the faults need.
+async fn open_machines(args: &RemoteArgs) -> Result<Vec<RemoteMachine>> {
+    let mut named = BTreeSet::new();
+    for node in &args.nodes {
+        ensure!(named.insert(node), "{node} is named twice");
     }
+
+    let shells = args
+        .nodes
+        .iter()
+        .map(|node| Shell::new(&args.command, node));
+    try_join_all(shells.map(RemoteMachine::open)).await
+}
+
+/// Creates a token that outlasts the run, and returns the way to each node's API.
+async fn routes(args: &RemoteArgs, machines: &[RemoteMachine]) -> Result<Vec<Route>> {
     let hours = args.time / 1200 + 1;
     let generate = format!(
         "ikadactl generate user-token --name ikada-chaos --group mesh-system:admin --valid-for \
          {hours}h"
     );
-    let token = shells
+    let token = machines
         .first()
         .context("no node is named")?
+        .session
         .run(&generate)
         .await
         .context("cannot generate a user token")?;
-    ensure!(
-        !token.contains(char::is_whitespace),
-        "the command prints text of its own, such as a banner; it must print only the script's \
-         output"
-    );
-    Ok(shells
+
+    Ok(machines
         .iter()
-        .map(|shell| Route::Relay {
-            shell: shell.clone(),
+        .map(|machine| Route::Relay {
+            shell: machine.shell.clone(),
             port: args.api_port,
             token: token.clone(),
         })
@@ -123,15 +135,11 @@ pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
         .enable_all()
         .build()
         .context("runtime")?;
-    let shells: Vec<Shell> = args
-        .nodes
-        .iter()
-        .map(|node| Shell::new(&args.command, node))
-        .collect();
-    let routes = runtime.block_on(routes(args, &shells))?;
+    let opened = runtime.block_on(open_machines(args))?;
+    let routes = runtime.block_on(routes(args, &opened))?;
     let (dir, _lock) = run::directory(&args.out, seed)?;
     let rng = Rng::new(seed);
-    let topology = Topology::alone(shells.len());
+    let topology = Topology::alone(opened.len());
     let shared = Shared::new(
         &dir.join("history.edn"),
         topology.clone(),
@@ -139,7 +147,7 @@ pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
         rng.fork(1),
         false,
     )?;
-    let mut machines = Machines::find(args, shells, shared.clone(), runtime.handle().clone())?;
+    let mut machines = Machines::find(args, opened, shared.clone(), runtime.handle().clone())?;
 
     let plan = plan::plan(args, &rng, &topology, machines.voters)?;
     let names: String = args
@@ -150,6 +158,9 @@ pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
         .collect();
     let plan_text = run::announce(&plan, seed, &dir) + &names;
     print!("{names}");
+    for mesh in machines.leftover_meshes()? {
+        println!("the run replaces the mesh {mesh}, which an earlier run has left");
+    }
 
     let checks_verdicts = args.time >= SECONDS_PER_LASTING_FAULT;
     let mut prometheus = None;

@@ -1,19 +1,22 @@
-//! Runs scripts on a machine through the command that the operator supplied.
+//! Reaches a machine through the command that the operator supplied.
 
 use anyhow::{Context, Result, bail};
-use std::{process::Stdio, time::Duration};
+use std::{process::Stdio, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, Join},
     process::{Child, ChildStdin, ChildStdout, Command},
+    sync::Semaphore,
     time::{sleep, timeout},
 };
 
 /// What stands for the machine's name in the operator's commands.
 pub const PLACEHOLDER: &str = "{node}";
-const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Each attempt is a login, so a client waits after one that failed.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// By default sshd drops logins while ten are pending. The rest is for the tools and the repairs.
+const PENDING_RELAY_LOGINS: usize = 6;
 
 /// One machine, and the command that reaches it.
 #[derive(Clone, Debug)]
@@ -21,6 +24,7 @@ pub struct Shell {
     /// The name of the machine.
     pub node: String,
     command: String,
+    relay_logins: Arc<Semaphore>,
 }
 
 /// Makes one word for a POSIX shell.
@@ -47,6 +51,7 @@ impl Shell {
         Shell {
             node: node.to_owned(),
             command: template.replace(PLACEHOLDER, node),
+            relay_logins: Arc::new(Semaphore::new(PENDING_RELAY_LOGINS)),
         }
     }
     /// Returns the local command that runs a bash script on the machine.
@@ -57,7 +62,9 @@ impl Shell {
             quote(&format!("bash -ec {}", quote(script)))
         ))
     }
-    async fn output(&self, mut command: Command) -> Result<String> {
+    /// Runs one of the operator's commands about the machine here.
+    pub async fn run_locally(&self, template: &str) -> Result<()> {
+        let mut command = sh(&template.replace(PLACEHOLDER, &self.node));
         let done = timeout(SCRIPT_TIMEOUT, command.output())
             .await
             .with_context(|| format!("{}: the command timed out", self.node))??;
@@ -69,16 +76,7 @@ impl Shell {
                 String::from_utf8_lossy(&done.stderr).trim()
             );
         }
-        Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
-    }
-    /// Runs a bash script on the machine, and returns its output.
-    pub async fn run(&self, script: &str) -> Result<String> {
-        self.output(self.remote(script)).await
-    }
-    /// Runs one of the operator's commands about the machine here.
-    pub async fn run_locally(&self, template: &str) -> Result<String> {
-        self.output(sh(&template.replace(PLACEHOLDER, &self.node)))
-            .await
+        Ok(())
     }
     /// Connects to a port of the machine's loopback interface. The connection lasts as long as the
     /// returned process.
@@ -89,6 +87,7 @@ impl Shell {
             "exec 3<>/dev/tcp/127.0.0.1/{port} 4<&0; printf +; cat <&3 & cat <&4 >&3 & wait -n || \
              true; kill $(jobs -p)"
         );
+        let _pending = self.relay_logins.acquire().await?;
         let mut child = self
             .remote(&relay)
             .stdin(Stdio::piped())
@@ -116,24 +115,6 @@ impl Shell {
 mod tests {
     use super::*;
     use tokio::{io::AsyncWriteExt, net::TcpListener};
-
-    #[tokio::test]
-    async fn a_script_arrives_unchanged_and_a_failure_names_the_machine() {
-        let shell = Shell::new("env NODE={node} sh -c", "cp-1");
-        assert_eq!(
-            shell.run(r#"echo "$NODE" 'a  "b" $c \'"#).await.unwrap(),
-            r#"cp-1 a  "b" $c \"#
-        );
-        let error = shell
-            .run("echo denied >&2; false; true")
-            .await
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.starts_with("cp-1: ") && error.ends_with("denied"),
-            "{error}"
-        );
-    }
 
     #[tokio::test]
     async fn the_relay_carries_bytes_and_ends_with_its_connection() {

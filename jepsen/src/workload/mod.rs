@@ -9,11 +9,11 @@ use crate::{
     edn::Edn,
     history::Type,
     http::{Answer, Ask, Client, Reply, Route},
-    record::{Extra, Recorder},
-    rng::Rng,
+    record::{CONFLICT_KEY, Extra, Recorder},
+    rng::{self, Rng},
     topology::Topology,
 };
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::{
     path::Path,
@@ -53,6 +53,9 @@ pub struct Shared {
     /// The factor by which the store's clients lengthen their pauses.
     pub slowdown: AtomicU32,
     probes: AtomicI64,
+    /// Part of each idempotency key. A cluster remembers the keys of earlier runs, and would repeat
+    /// their answers without writing anything.
+    run_id: u64,
 }
 
 impl Shared {
@@ -77,6 +80,7 @@ impl Shared {
             odd: Mutex::new(Vec::new()),
             slowdown: AtomicU32::new(1),
             probes: AtomicI64::new(1),
+            run_id: rng::unique_number(),
         }))
     }
     /// Whether clients are to end.
@@ -187,9 +191,10 @@ impl<'a> Connections<'a> {
         tries: usize,
         rng: &mut Rng,
     ) -> Written {
-        let ask = key
-            .iter()
-            .fold(ask.clone(), |a, k| a.with("idempotency-key", k.as_str()));
+        let mut ask = ask.clone();
+        if let Some(key) = &key {
+            ask = ask.with("idempotency-key", format!("{}-{key}", self.shared.run_id));
+        }
         let tries = if key.is_some() { tries } else { 1 };
         // Whether some attempt may have had an effect.
         let mut open = false;
@@ -206,7 +211,7 @@ impl<'a> Connections<'a> {
             } else {
                 hosts.start + rng.index(hosts.len())
             };
-            let (reply, extra) = self.ask(host, &ask).await;
+            let (reply, mut extra) = self.ask(host, &ask).await;
             let why = match reply {
                 Reply::Answer(a) => match a.status.as_u16() {
                     200 | 201 => {
@@ -220,6 +225,9 @@ impl<'a> Connections<'a> {
                     // The store has decided, also about the earlier attempts: they are the same
                     // command.
                     409 | 412 => {
+                        if a.status == StatusCode::PRECONDITION_FAILED {
+                            extra.push((CONFLICT_KEY.to_owned(), Edn::Bool(true)));
+                        }
                         return Written {
                             kind: Type::Fail,
                             why: a.error(),

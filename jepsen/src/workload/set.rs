@@ -1,7 +1,14 @@
 //! A set of resources that only grows.
 
 use super::{Connections, Shared, number_of, put};
-use crate::{edn::Edn, history::Type, http::Ask, judge::element_name, record::Actor, rng::Rng};
+use crate::{
+    edn::Edn,
+    history::Type,
+    http::Ask,
+    judge::element_name,
+    record::{Actor, is_conflict},
+    rng::Rng,
+};
 use ikada_harness::Wait;
 use serde_json::Value;
 use std::{
@@ -30,11 +37,7 @@ pub async fn adder(shared: &Shared, elements: &Arc<AtomicI64>, own: usize, mut r
         actor.invoke("add", Edn::Int(n));
         let key = rng.chance(50).then(|| format!("set-{n}"));
         let (kind, extra) = connections.write(&ask, key, 6, &mut rng).await.into_extra();
-        if kind == Type::Fail
-            && extra
-                .iter()
-                .any(|(k, v)| k == "error" && v.as_name().is_some_and(|e| e.starts_with("412")))
-        {
+        if is_conflict(&extra) {
             shared.odd_answer(format!("element {n} was there before it was added"));
         }
         actor.end(kind, "add", Edn::Int(n), extra);
