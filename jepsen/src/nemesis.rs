@@ -107,8 +107,9 @@ fn place(kind: &'static dyn FaultKind, rng: &mut Rng, topology: &Topology) -> (S
 /// Returns false for two kinds of which one would undo the other.
 fn can_combine(a: &dyn FaultKind, b: &dyn FaultKind) -> bool {
     let needs = [a.needs(), b.needs()];
+    let on_path = a.as_traffic_fault().zip(b.as_traffic_fault());
     a.name() != b.name()
-        && (a.as_traffic_fault().is_none() || b.as_traffic_fault().is_none())
+        && on_path.is_none_or(|(a, b)| a.is_independent_of(b))
         && !needs
             .iter()
             .any(|needs| needs.contains(&FaultRequirement::Alone))

@@ -6,11 +6,11 @@ use super::{CallPath, Seconds};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
-/// What is true during one step. It follows from the injected fault alone.
+/// What is true during one step. It follows from the injected faults alone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct InjectedIncident {
     pub fault: String,
-    /// Each tool must name one of these. A step without a fault has none.
+    /// The roots. A step without a fault has none.
     pub causes: Vec<TrueCause>,
     /// The fault makes these true as well, but they do not identify it.
     pub consequences: Vec<TrueCause>,
@@ -18,6 +18,18 @@ pub struct InjectedIncident {
     pub tallied: Vec<CallPath>,
     /// The clients whose sidecars the global may be unable to read. They need no row.
     pub unreadable: Vec<String>,
+    /// The services that have a fault. With the cause `unknown`, they are the place.
+    #[serde(default)]
+    pub services: BTreeSet<String>,
+    /// The healthy services that fail whenever their own calls do.
+    #[serde(default)]
+    pub callers: BTreeSet<String>,
+    /// The step has several faults, of which any may be shown first.
+    #[serde(default)]
+    pub is_pair: bool,
+    /// No tool can be sure of the cause.
+    #[serde(default)]
+    pub may_be_unnamed: bool,
 }
 
 /// A cause, and where it is.

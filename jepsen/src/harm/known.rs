@@ -1,5 +1,5 @@
 //! The harms that follow from the design of the mesh. The generator avoids them unless it is asked
-//! for them, and `HARM.md` states each.
+//! for them, and "Known harms" in `README.md` states each.
 
 use super::{
     fault::{HarmFault, HarmFaultKind},

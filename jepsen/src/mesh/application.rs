@@ -1,8 +1,10 @@
 //! The applications. They echo the lines of a TCP connection, or the body of a POST or a gRPC call,
 //! or the path of a GET. A line or a path that is a number is the id of a call, which they record
 //! first. They also record the end of each stream, and TCP connections that bring no line.
+//! An application in a chain first calls the next services, and fails if one of those calls does.
 
 use super::{
+    client::ForwardingClient,
     grpc,
     layout::{PORT, ServiceInstance, ServiceProtocol},
 };
@@ -13,7 +15,7 @@ use crate::{
 };
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::join_all, stream};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
@@ -62,7 +64,7 @@ impl Drop for OpenStream {
     }
 }
 
-/// How an HTTP application treats all requests, including probes. A TCP application can close too.
+/// How an application treats all requests, including probes. A TCP application has no status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplicationState {
     Healthy,
@@ -83,16 +85,23 @@ pub struct EchoApplication {
     pub instance: ServiceInstance,
     shared: Arc<Shared>,
     state: watch::Sender<ApplicationState>,
+    /// The services that it calls for each call, but not for a probe.
+    dependencies: Vec<Arc<ForwardingClient>>,
     /// When each client last got a successful answer.
     last_answers: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl EchoApplication {
-    pub fn new(shared: Arc<Shared>, instance: ServiceInstance) -> Arc<EchoApplication> {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        instance: ServiceInstance,
+        dependencies: Vec<Arc<ForwardingClient>>,
+    ) -> Arc<EchoApplication> {
         Arc::new(EchoApplication {
             instance,
             shared,
             state: watch::Sender::new(ApplicationState::Healthy),
+            dependencies,
             last_answers: Mutex::default(),
         })
     }
@@ -165,7 +174,7 @@ impl EchoApplication {
             return Ok(());
         };
 
-        if state == ApplicationState::ClosingAfterRequest {
+        if self.await_no_deadlock().await? == ApplicationState::ClosingAfterRequest {
             return Ok(());
         }
 
@@ -220,18 +229,16 @@ impl EchoApplication {
         self.record(&word, is_get);
         let body = body.collect().await?.to_bytes();
 
-        let mut states = self.state.subscribe();
-        let state = *states
-            .wait_for(|state| *state != ApplicationState::Deadlocked)
-            .await?;
-        match state {
+        let outcome = match self.await_no_deadlock().await? {
             ApplicationState::ClosingAfterRequest => bail!("closed by a fault"),
-            ApplicationState::Failing(status) => {
-                return Ok(Response::builder()
-                    .status(status)
-                    .body(AnswerBody::default())?);
-            }
-            _ => {}
+            ApplicationState::Failing(status) => Err(status),
+            _ if word.parse::<u64>().is_ok() => self.call_dependencies(is_get).await?,
+            _ => Ok(()),
+        };
+        if let Err(status) = outcome {
+            return Ok(Response::builder()
+                .status(status)
+                .body(AnswerBody::default())?);
         }
 
         if let Some(millis) = header(&head.headers, DELAY_HEADER) {
@@ -263,6 +270,30 @@ impl EchoApplication {
             response = response.header("content-type", grpc::CONTENT_TYPE);
         }
         Ok(response.body(body)?)
+    }
+
+    /// Returns the state that follows.
+    async fn await_no_deadlock(&self) -> Result<ApplicationState> {
+        let mut states = self.state.subscribe();
+        let state = *states
+            .wait_for(|state| *state != ApplicationState::Deadlocked)
+            .await?;
+        Ok(state)
+    }
+
+    /// The calls are tasks, so they end and are recorded even if its own client has given up.
+    async fn call_dependencies(&self, is_get: bool) -> Result<Result<(), StatusCode>> {
+        let calls: Vec<_> = self
+            .dependencies
+            .iter()
+            .map(|client| tokio::spawn(client.clone().call(is_get)))
+            .collect();
+
+        let mut outcome = Ok(());
+        for ended in join_all(calls).await {
+            outcome = outcome.and(ended?);
+        }
+        Ok(outcome)
     }
 
     fn open_stream(&self, word: &str) -> Option<OpenStream> {

@@ -2,7 +2,10 @@
 //! the connections.
 
 mod concurrent;
+mod forwarding;
 mod steady;
+
+pub use forwarding::ForwardingClient;
 
 use super::{
     application::{CLIENT_HEADER, DELAY_HEADER, STREAM_HEADER},

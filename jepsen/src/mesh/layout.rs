@@ -8,6 +8,7 @@ use crate::{
     facts::{CallPath, FailoverPaths},
     topology::Topology,
 };
+use std::time::Duration;
 
 /// The port of every service and application.
 pub const PORT: u16 = 8080;
@@ -27,6 +28,12 @@ pub const LOCAL_CLIENT: &str = "reports";
 pub const REMOTE_CLIENT: &str = "shop";
 /// The TCP service of a run with `--incidents`.
 pub const DATABASE: &str = "stock";
+/// The HTTP service at the end of that run's chain.
+pub const VAULT: &str = "vault";
+/// The first service of the chain, which calls [`BILLING`] for each of its own calls.
+pub const CHECKOUT: &str = "checkout";
+/// The second service of the chain, which calls both [`VAULT`] and [`DATABASE`].
+pub const BILLING: &str = "billing";
 pub const STANDBY_INGRESS: &str = "ingress-west";
 
 /// An application and its sidecar, on a host of their own.
@@ -97,6 +104,9 @@ pub struct CallFlow {
     pub is_steady: bool,
     /// Without it, a client that is not steady makes one call at a time.
     pub load: Option<ConcurrentLoad>,
+    /// With it, the client's application makes one such call for each that it gets, waits this
+    /// long for the answer, and passes a failure on.
+    pub forwarding_timeout: Option<Duration>,
 }
 
 impl CallFlow {
@@ -168,10 +178,19 @@ const FAILOVER_FLOWS: [(&str, &str, AccessSchedule); 2] = [
 
 /// The steady flows of a run with `--incidents`, and whether each can fail over. They replace all
 /// flows but the slow and the long-polling one.
-const STEADY_FLOWS: [(&str, &str, bool); 3] = [
+const STEADY_FLOWS: [(&str, &str, bool); 4] = [
     (LOCAL_CLIENT, "orders-1", true),
     (REMOTE_CLIENT, "orders-1", false),
     (LOCAL_CLIENT, DATABASE, false),
+    (LOCAL_CLIENT, CHECKOUT, false),
+];
+
+/// The flows within the chain, with their timeouts in milliseconds. Each application gives up
+/// before its own client does, so it answers with an error if the next one hangs.
+const FORWARDED_FLOWS: [(&str, &str, u64); 3] = [
+    (CHECKOUT, BILLING, 2500),
+    (BILLING, VAULT, 2000),
+    (BILLING, DATABASE, 2000),
 ];
 
 /// Only a failover run has the last one.
@@ -198,7 +217,9 @@ pub fn services(topology: &Topology) -> Vec<ServiceInstance> {
         if topology.tests_incidents {
             instances.retain(|&(_, _, zone)| zone != CLIENT_ZONE);
             instances.push((REMOTE_CLIENT, REMOTE_CLIENT, STANDBY_ZONE));
-            instances.push((DATABASE, DATABASE, PRIMARY_ZONE));
+            for name in [DATABASE, CHECKOUT, BILLING, VAULT] {
+                instances.push((name, name, PRIMARY_ZONE));
+            }
         }
         return instances
             .into_iter()
@@ -262,6 +283,7 @@ pub fn flows(topology: &Topology) -> Vec<CallFlow> {
                 is_multi_zone: load.is_some() && !topology.tests_incidents,
                 is_steady: false,
                 load,
+                forwarding_timeout: None,
             })
         });
     if !topology.tests_incidents {
@@ -278,10 +300,24 @@ pub fn flows(topology: &Topology) -> Vec<CallFlow> {
                 is_multi_zone,
                 is_steady: true,
                 load: None,
+                forwarding_timeout: None,
+            })
+        });
+    let forwarded = FORWARDED_FLOWS
+        .into_iter()
+        .filter_map(|(client, service, millis)| {
+            Some(CallFlow {
+                client: named(client)?,
+                service: named(service)?,
+                access: AccessSchedule::Always,
+                is_multi_zone: false,
+                is_steady: false,
+                load: None,
+                forwarding_timeout: Some(Duration::from_millis(millis)),
             })
         });
     let slow = flows.filter(|flow| flow.load.is_some_and(|load| load != ConcurrentLoad::Busy));
-    steady.chain(slow).collect()
+    steady.chain(forwarded).chain(slow).collect()
 }
 
 /// Lists the services whose permissions change.

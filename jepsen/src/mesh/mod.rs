@@ -27,7 +27,7 @@ use crate::{
 };
 use anyhow::Result;
 use balancer::LoadBalancer;
-use client::FlowClient;
+use client::{FlowClient, ForwardingClient};
 use ikada_harness::{WAIT_LIMIT, Wait};
 use layout::{
     AccessSchedule, CallFlow, DATABASE, FAILOVER_SERVICE, LOCAL_CLIENT, PRIMARY_ZONE,
@@ -112,7 +112,10 @@ impl RunningMesh {
         let rounds = Arc::new(PermissionRounds::default());
         let steady_failures = Arc::new(AtomicU64::new(0));
         let mut clients = JoinSet::new();
-        for flow in &flows {
+        for flow in flows
+            .iter()
+            .filter(|flow| flow.forwarding_timeout.is_none())
+        {
             let client = flow_client(cluster, flow)?;
             if flow.is_steady {
                 clients.spawn_on(
@@ -218,10 +221,18 @@ fn start_applications(
     cluster: &Cluster,
     listeners: &mut JoinSet<()>,
 ) -> Result<Vec<Arc<EchoApplication>>> {
+    let flows = layout::flows(&cluster.shared.topology);
     let mut applications = Vec::new();
     for instance in layout::services(&cluster.shared.topology) {
+        let mut dependencies = Vec::new();
+        for flow in flows.iter().filter(|flow| flow.client == instance) {
+            if let Some(limit) = flow.forwarding_timeout {
+                dependencies.push(ForwardingClient::new(flow_client(cluster, flow)?, limit));
+            }
+        }
+
         let network = cluster.net.host(instance.host)?.clone();
-        let application = EchoApplication::new(cluster.shared.clone(), instance);
+        let application = EchoApplication::new(cluster.shared.clone(), instance, dependencies);
         listeners.spawn_on(application.clone().serve(network), &cluster.runtime);
         applications.push(application);
     }

@@ -1,12 +1,16 @@
-//! Plans and carries out a run with `--incidents`. A fault lasts until the tools have named it and
-//! the tally is compared. The next one begins when calls work and the tools report nothing.
+//! Plans and carries out a run with `--incidents`. An incident lasts until the tools have settled
+//! on an answer and the tally is compared. The next one begins when calls work and the tools report
+//! nothing.
 
-use super::{Step, StepRequest, place};
+use super::{Step, StepRequest, can_combine, place};
 use crate::{
     check::incidents::IncidentScore,
     cluster::Cluster,
     facts::{DiagnosisCommand, IncidentEnd, MeshEvent, Seconds},
-    faults::{FaultKind, PlacedFault, traffic::incidents},
+    faults::{
+        FaultKind, PlacedFault,
+        traffic::{TrafficFault, incidents},
+    },
     rng::Rng,
     run::Testbed,
     timeline::{MeshTimeline, REACTION_SECONDS, RECOVERY_SECONDS},
@@ -14,16 +18,34 @@ use crate::{
 };
 use anyhow::{Context, Result, ensure};
 use std::{
+    ops::RangeInclusive,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 const DEFAULT_COUNT: usize = 60;
+/// The calm step at the start has a second for each incident, but at least a window of `top`.
+const CALM_SECONDS: RangeInclusive<u64> = 20..=60;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Calls work if none has failed for this long, which exceeds the clients' timeout.
 const WORKING_SECONDS: Seconds = 4.0;
 
-/// Plans `count` faults. They repeat the requested steps, or else follow a minute without a fault
+#[derive(Clone, Copy)]
+enum IncidentShape {
+    Single,
+    /// One fault at the end of the chain.
+    Chain,
+    /// Two independent faults, of which the second may be at the end of the chain.
+    Pair,
+}
+
+/// Each five incidents have these shapes, in a random order.
+const SHAPES: [IncidentShape; 5] = {
+    use IncidentShape::*;
+    [Single, Chain, Chain, Pair, Pair]
+};
+
+/// Plans `count` incidents. They repeat the requested steps, or else follow a step without a fault
 /// in shuffled passes over all kinds.
 pub fn incident_plan(
     mut rng: Rng,
@@ -52,22 +74,71 @@ pub fn incident_plan(
 }
 
 fn random_requests(rng: &mut Rng, count: usize) -> Vec<StepRequest> {
+    let calm_seconds = (count as u64).clamp(*CALM_SECONDS.start(), *CALM_SECONDS.end());
     let mut requests = vec![StepRequest {
         kinds: Vec::new(),
-        hold: None,
+        hold: Some(Duration::from_secs(calm_seconds)),
     }];
+
+    let mut chain_ends = ShuffledFaults::new(incidents::chain_groups());
+    let mut others = ShuffledFaults::new(incidents::other_groups());
+    let mut partners = ShuffledFaults::new(incidents::groups());
+    let has_partner = |fault: &TrafficFault| {
+        incidents::chain_groups()
+            .flatten()
+            .any(|other| can_combine(fault, other))
+    };
+
     while requests.len() <= count {
-        let mut groups: Vec<_> = incidents::groups().collect();
-        rng.shuffle(&mut groups);
-        for forms in groups {
-            requests.push(StepRequest {
-                kinds: vec![&forms[rng.index(forms.len())]],
-                hold: None,
-            });
+        let mut shapes = SHAPES;
+        rng.shuffle(&mut shapes);
+        for shape in shapes {
+            let kinds: Vec<&'static dyn FaultKind> = match shape {
+                IncidentShape::Single => vec![others.take(rng, |_| true)],
+                IncidentShape::Chain => vec![chain_ends.take(rng, |_| true)],
+                IncidentShape::Pair => {
+                    let first = others.take(rng, has_partner);
+                    vec![first, partners.take(rng, |other| can_combine(first, other))]
+                }
+            };
+            requests.push(StepRequest { kinds, hold: None });
         }
     }
     requests.truncate(count + 1);
     requests
+}
+
+/// Gives out kinds of fault in shuffled passes, each in one of its forms.
+struct ShuffledFaults {
+    groups: Vec<&'static [TrafficFault]>,
+    waiting: Vec<&'static TrafficFault>,
+}
+
+impl ShuffledFaults {
+    fn new(groups: impl Iterator<Item = &'static [TrafficFault]>) -> ShuffledFaults {
+        ShuffledFaults {
+            groups: groups.collect(),
+            waiting: Vec::new(),
+        }
+    }
+
+    /// Takes the first waiting fault that fits. Some form of some group must fit.
+    fn take(
+        &mut self,
+        rng: &mut Rng,
+        fits: impl Fn(&TrafficFault) -> bool,
+    ) -> &'static TrafficFault {
+        loop {
+            if let Some(position) = self.waiting.iter().position(|fault| fits(fault)) {
+                return self.waiting.remove(position);
+            }
+
+            rng.shuffle(&mut self.groups);
+            for &forms in &self.groups {
+                self.waiting.push(&forms[rng.index(forms.len())]);
+            }
+        }
+    }
 }
 
 fn repeated_requests(requests: &[StepRequest], count: Option<usize>) -> Result<Vec<StepRequest>> {
@@ -94,7 +165,7 @@ fn repeated_requests(requests: &[StepRequest], count: Option<usize>) -> Result<V
     Ok(repeated)
 }
 
-/// Injects one fault after another, and prints how the tools did.
+/// Causes one incident after another, and prints how the tools did.
 pub struct IncidentExecutor<'a> {
     cluster: &'a mut Cluster,
     interrupted: &'a AtomicBool,
@@ -133,24 +204,20 @@ impl<'a> IncidentExecutor<'a> {
 
     fn carry_out_step(&mut self, number: usize, step: &Step) -> Result<()> {
         let shared = self.cluster.shared.clone();
-        let hit = self.placed_fault(step);
-        let truth = match &hit {
-            Some(hit) => {
-                incidents::truth(&shared.topology, hit).context("it has no known cause")?
-            }
-            None => incidents::calm(&shared.topology),
-        };
-        let folder = format!(
-            "{number:02}-{}",
-            hit.as_ref().map_or("none", |hit| hit.fault.name())
-        );
+        let hits = self.placed_faults(step);
+        let truth = incidents::truth(&shared.topology, &hits).context("it has no known cause")?;
+        let mut names: Vec<&str> = hits.iter().map(|hit| hit.fault.name()).collect();
+        if names.is_empty() {
+            names.push("none");
+        }
+        let folder = format!("{number:02}-{}", names.join("+"));
 
         self.timeline.calls.clear();
         self.timeline.arrivals.clear();
         self.cluster.running_mesh()?.tools.save_answers_in(&folder);
         shared.recorder.note(MeshEvent::Incident(truth));
         let deadline = self.now() + step.hold.as_secs_f64();
-        let injected = hit.map_or(Ok(()), |hit| self.cluster.apply(&hit));
+        let injected = hits.iter().try_for_each(|hit| self.cluster.apply(hit));
 
         while injected.is_ok() && self.now() < deadline && self.poll()? {
             if self.score()?.is_complete() {
@@ -169,21 +236,21 @@ impl<'a> IncidentExecutor<'a> {
         injected.and(self.cluster.heal())
     }
 
-    fn placed_fault(&self, step: &Step) -> Option<PlacedFault> {
-        let (site, fault) = step.faults.first()?;
-        Some(PlacedFault {
+    fn placed_faults(&self, step: &Step) -> Vec<PlacedFault> {
+        let placed = step.faults.iter().map(|(site, fault)| PlacedFault {
             site: site.clone(),
             fault: *fault,
             hosts: self.cluster.hosts(site, *fault),
-        })
+        });
+        placed.collect()
     }
 
     /// An endpoint can stay ejected for minutes. The steps that hit it let the others go first.
     fn first_ready(&self, waiting: &[(usize, &Step)]) -> Option<usize> {
         waiting.iter().position(|(_, step)| {
-            self.placed_fault(step).is_none_or(|hit| {
+            self.placed_faults(step).iter().all(|hit| {
                 let fault = hit.fault.kind.as_traffic_fault();
-                fault.is_some_and(|fault| fault.is_in_use(self.cluster, &hit).unwrap_or(false))
+                fault.is_some_and(|fault| fault.is_in_use(self.cluster, hit).unwrap_or(false))
             })
         })
     }
@@ -293,14 +360,67 @@ mod tests {
         incident_plan(Rng::new(1), &Topology::for_incidents(1), &requests, count)
     }
 
+    fn random_plan(seed: u64, count: usize) -> Vec<Step> {
+        incident_plan(
+            Rng::new(seed),
+            &Topology::for_incidents(1),
+            &[],
+            Some(count),
+        )
+        .unwrap()
+    }
+
     #[test]
-    fn a_random_plan_begins_calm_and_repeats_no_kind_within_a_pass() {
-        let kinds = incidents::groups().count();
+    fn the_default_plan_begins_with_a_calm_minute_and_has_every_kind() {
         let steps = plan(&[], None).unwrap();
+        let planned = names(&steps);
 
         assert_eq!(steps.len(), 61);
         assert!(steps[0].faults.is_empty());
-        assert_eq!(names(&steps[1..=kinds]).len(), kinds);
+        assert_eq!(steps[0].hold, Duration::from_secs(60));
+        for forms in incidents::groups() {
+            let is_planned = forms.iter().any(|form| planned.contains(form.name()));
+            assert!(is_planned, "{}", forms[0].name());
+        }
+    }
+
+    #[test]
+    fn two_of_five_incidents_are_chains_and_two_are_pairs() {
+        let ends: Vec<&str> = incidents::chain_groups()
+            .flatten()
+            .map(FaultKind::name)
+            .collect();
+        for seed in 0..20 {
+            let steps = random_plan(seed, 20);
+            let chains = steps.iter().filter(
+                |step| matches!(&step.faults[..], [(_, fault)] if ends.contains(&fault.name())),
+            );
+            let pairs = steps.iter().filter(|step| step.faults.len() == 2);
+
+            assert_eq!(chains.count(), 8);
+            assert_eq!(pairs.count(), 8);
+        }
+    }
+
+    #[test]
+    fn the_faults_of_a_pair_have_no_host_in_common() {
+        let topology = Topology::for_incidents(1);
+        for first in incidents::groups().flatten() {
+            for second in incidents::groups().flatten() {
+                let hosts = second.hosts(&topology);
+                let overlaps = first
+                    .hosts(&topology)
+                    .iter()
+                    .any(|host| hosts.contains(host));
+
+                assert!(
+                    !(overlaps && can_combine(first, second)),
+                    "{} and {}",
+                    first.name(),
+                    second.name()
+                );
+            }
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! An application dies, while its sidecar and its machine are healthy.
 
 use super::{
+    FaultInjection,
     FaultScope::{AllInstances, OneInstance, Proxy},
     TrafficFault, expecting_failures,
 };
@@ -9,12 +10,13 @@ use crate::{
     faults::{FaultEvidence, FaultRepair, PlacedFault},
     mesh::{
         ApplicationState,
-        layout::{self, LOCAL_CLIENT},
+        layout::{DATABASE, LOCAL_CLIENT, VAULT},
     },
 };
 use anyhow::Result;
 
 const STATUSES: &[&str] = &["500", "502", "503", "504"];
+const HANGS: &[&str] = &["frozen", "deadlocked"];
 const CLOSES: &[&str] = &["at once", "after the request"];
 
 pub static EXITED: [TrafficFault; 2] = [
@@ -102,13 +104,57 @@ pub static CLOSING: [TrafficFault; 2] = [
     .tried_by_calls(),
 ];
 
-pub static DATABASE: [TrafficFault; 1] = [TrafficFault::incident(
-    "closing-database",
-    "A TCP application accepts and closes",
-    Proxy(layout::DATABASE),
-    close_database,
+pub static CLOSING_END: [TrafficFault; 2] = [
+    TrafficFault::incident(
+        "closing-database",
+        "A TCP application accepts and closes",
+        Proxy(DATABASE),
+        close_end,
+    )
+    .with_variants(CLOSES),
+    TrafficFault::incident(
+        "closing-vault",
+        "The last HTTP application of a chain accepts and closes",
+        Proxy(VAULT),
+        close_end,
+    )
+    .with_variants(CLOSES),
+];
+pub static EXITED_END: [TrafficFault; 2] = [
+    TrafficFault::incident(
+        "exited-database",
+        "A TCP application exits",
+        Proxy(DATABASE),
+        exit_end,
+    ),
+    TrafficFault::incident(
+        "exited-vault",
+        "The last HTTP application of a chain exits",
+        Proxy(VAULT),
+        exit_end,
+    ),
+];
+pub static HUNG_DATABASE: [TrafficFault; 1] = [TrafficFault::incident(
+    "hung-database",
+    "A TCP application hangs",
+    Proxy(DATABASE),
+    hang_end,
 )
-.with_variants(CLOSES)];
+.with_variants(HANGS)];
+pub static HUNG_VAULT: [TrafficFault; 1] = [TrafficFault::incident(
+    "hung-vault",
+    "The last HTTP application of a chain hangs",
+    Proxy(VAULT),
+    hang_end,
+)
+.with_variants(HANGS)];
+pub static FAILING_VAULT: [TrafficFault; 1] = [TrafficFault::incident(
+    "failing-vault",
+    "The last HTTP application of a chain answers only errors",
+    Proxy(VAULT),
+    fail_end,
+)
+.with_variants(STATUSES)];
 
 fn exit(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
     set_state(cluster, hit, ApplicationState::Exited)
@@ -135,9 +181,30 @@ fn close(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
     set_state(cluster, hit, states[hit.fault.variant])
 }
 
-fn close_database(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
-    // A TCP application cannot tell which clients it serves, so the evidence is the client's.
-    let repair = close(cluster, hit)?;
+fn close_end(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
+    break_end(cluster, hit, close)
+}
+
+fn exit_end(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
+    break_end(cluster, hit, exit)
+}
+
+fn hang_end(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
+    let hangs: [FaultInjection; 2] = [freeze, deadlock];
+    break_end(cluster, hit, hangs[hit.fault.variant])
+}
+
+fn fail_end(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
+    break_end(cluster, hit, fail)
+}
+
+/// The end of a chain cannot tell which clients it serves, so the evidence is the clients'.
+fn break_end(
+    cluster: &mut Cluster,
+    hit: &PlacedFault,
+    inject: FaultInjection,
+) -> Result<FaultRepair> {
+    let repair = inject(cluster, hit)?;
     expecting_failures(cluster, |cluster| repair(cluster).map(drop))
 }
 

@@ -5,13 +5,14 @@ use crate::{
     cluster::{Cluster, READY},
     faults::{FaultRepair, PlacedFault},
     http::Ask,
-    mesh::layout::{DATABASE, FAILOVER_SERVICE, LOCAL_CLIENT, PORT, REMOTE_CLIENT},
+    mesh::layout::{BILLING, DATABASE, FAILOVER_SERVICE, LOCAL_CLIENT, PORT, REMOTE_CLIENT},
 };
 use anyhow::Result;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 const CLIENTS: &[&str] = &[LOCAL_CLIENT, REMOTE_CLIENT];
+const DATABASE_CLIENTS: &[&str] = &[LOCAL_CLIENT, BILLING];
 const INJECTIONS: &[&str] = &["500", "503", "delay"];
 
 pub static DENIALS: [TrafficFault; 2] = [
@@ -20,7 +21,8 @@ pub static DENIALS: [TrafficFault; 2] = [
         "database-denial",
         "A permission denies a TCP client",
         deny_tcp,
-    ),
+    )
+    .with_variants(DATABASE_CLIENTS),
 ];
 pub static TIMEOUT: [TrafficFault; 1] =
     [policy("short-timeout", "A timeout is too short", shorten_timeout).with_variants(CLIENTS)];
@@ -58,9 +60,9 @@ pub fn policy_name(hit: &PlacedFault) -> String {
 }
 
 /// The service whose calls the policy fails.
-pub fn harmed_service(hit: &PlacedFault) -> &'static str {
+pub fn harmed_service(fault_name: &str) -> &'static str {
     let [_, tcp_denial] = &DENIALS;
-    if hit.fault.name() == tcp_denial.name {
+    if fault_name == tcp_denial.name {
         DATABASE
     } else {
         FAILOVER_SERVICE
@@ -72,7 +74,7 @@ fn deny_http(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
 }
 
 fn deny_tcp(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
-    deny(cluster, hit, LOCAL_CLIENT)
+    deny(cluster, hit, DATABASE_CLIENTS[hit.fault.variant])
 }
 
 fn deny(cluster: &mut Cluster, hit: &PlacedFault, client: &str) -> Result<FaultRepair> {
@@ -130,7 +132,7 @@ fn misroute(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
 
 fn inbound_spec(hit: &PlacedFault, default: Value) -> Value {
     json!({
-        "targetRef": {"kind": "Dataplane", "labels": {"app": harmed_service(hit)}},
+        "targetRef": {"kind": "Dataplane", "labels": {"app": harmed_service(hit.fault.name())}},
         "rules": [{"default": default}],
     })
 }

@@ -20,6 +20,8 @@ use crate::{
 enum FaultDamage {
     Application(&'static str),
     ExitedApplication,
+    /// A TCP server's hang looks like a slow query, so a tool need only name the place.
+    HungDatabase,
     /// The proxy hangs, or is cut off from everything.
     SilentProxy,
     KilledProxy,
@@ -33,7 +35,33 @@ enum FaultDamage {
     Policy(&'static str),
 }
 
-static INCIDENTS: &[(&[TrafficFault], FaultDamage)] = {
+impl FaultDamage {
+    /// Returns true if the names of the services on its hosts say where it is.
+    fn is_in_service(self) -> bool {
+        !matches!(
+            self,
+            FaultDamage::ZoneLink | FaultDamage::DrainedZone | FaultDamage::Misdirected(..)
+        )
+    }
+}
+
+/// These fail the whole chain, although its other applications are healthy.
+static CHAIN_ENDS: &[(&[TrafficFault], FaultDamage)] = {
+    use FaultDamage::*;
+    &[
+        (
+            &application::FAILING_VAULT,
+            Application("application-errors"),
+        ),
+        (&application::HUNG_VAULT, Application("application-hangs")),
+        (&application::HUNG_DATABASE, HungDatabase),
+        (&application::CLOSING_END, Application("application-closes")),
+        (&application::EXITED_END, ExitedApplication),
+        (&sidecar::STOPPED_DATABASE, KilledProxy),
+    ]
+};
+
+static OTHER_INCIDENTS: &[(&[TrafficFault], FaultDamage)] = {
     use FaultDamage::*;
     &[
         (&application::EXITED, ExitedApplication),
@@ -41,7 +69,6 @@ static INCIDENTS: &[(&[TrafficFault], FaultDamage)] = {
         (&application::DEADLOCKED, Application("application-hangs")),
         (&application::FAILING, Application("application-errors")),
         (&application::CLOSING, Application("application-closes")),
-        (&application::DATABASE, Application("application-closes")),
         (&isolation::MACHINES, SilentProxy),
         (&hung_proxy::SIDECARS, SilentProxy),
         (&killed_ingress::INGRESSES, KilledProxy),
@@ -53,7 +80,6 @@ static INCIDENTS: &[(&[TrafficFault], FaultDamage)] = {
         (&firewall::LARGE_PACKETS, Ingress("large-packets-lost")),
         (&sidecar::WRONG_CLOCKS, WrongClock),
         (&sidecar::STOPPED_CLIENT, KilledProxy),
-        (&sidecar::STOPPED_DATABASE, KilledProxy),
         (
             &misdirected_calls::MISTYPED_NAME,
             Misdirected("unknown-name", MISTYPED_ID),
@@ -77,7 +103,17 @@ static INCIDENTS: &[(&[TrafficFault], FaultDamage)] = {
 
 /// Lists each kind of incident with its forms.
 pub fn groups() -> impl Iterator<Item = &'static [TrafficFault]> {
-    INCIDENTS.iter().map(|&(forms, _)| forms)
+    other_groups().chain(chain_groups())
+}
+
+/// Lists the kinds that break the end of the chain.
+pub fn chain_groups() -> impl Iterator<Item = &'static [TrafficFault]> {
+    CHAIN_ENDS.iter().map(|&(forms, _)| forms)
+}
+
+/// Lists the remaining kinds.
+pub fn other_groups() -> impl Iterator<Item = &'static [TrafficFault]> {
+    OTHER_INCIDENTS.iter().map(|&(forms, _)| forms)
 }
 
 /// Returns what is true without a fault.
@@ -90,23 +126,45 @@ pub fn calm(topology: &Topology) -> InjectedIncident {
             .filter(|flow| flow.is_steady)
             .map(CallFlow::path)
             .collect(),
+        callers: flows
+            .iter()
+            .filter(|flow| flow.forwarding_timeout.is_some())
+            .map(|flow| flow.client.name.to_owned())
+            .collect(),
         ..InjectedIncident::default()
     }
 }
 
-/// Returns what a fault makes true, or `None` if it is not one of these.
-pub fn truth(topology: &Topology, hit: &PlacedFault) -> Option<InjectedIncident> {
-    let &(_, damage) = INCIDENTS
+/// Returns what these faults make true together, or `None` if one has no known cause.
+pub fn truth(topology: &Topology, hits: &[PlacedFault]) -> Option<InjectedIncident> {
+    let mut truth = calm(topology);
+    if !hits.is_empty() {
+        let names: Vec<String> = hits.iter().map(|hit| hit.fault.to_string()).collect();
+        truth.fault = names.join(" and ");
+    }
+    truth.is_pair = hits.len() > 1;
+
+    for hit in hits {
+        add_fault(&mut truth, topology, hit)?;
+    }
+    Some(truth)
+}
+
+fn add_fault(truth: &mut InjectedIncident, topology: &Topology, hit: &PlacedFault) -> Option<()> {
+    let &(_, damage) = OTHER_INCIDENTS
         .iter()
+        .chain(CHAIN_ENDS)
         .find(|(forms, _)| forms.iter().any(|form| form.name == hit.fault.name()))?;
     let places = FaultPlaces { topology, hit };
-    let mut truth = InjectedIncident {
-        fault: hit.fault.to_string(),
-        ..calm(topology)
-    };
 
     match damage {
         FaultDamage::Application(cause) => truth.causes.push(places.in_role(cause, "application")),
+        FaultDamage::HungDatabase => {
+            truth
+                .causes
+                .push(places.in_role("application-hangs", "application"));
+            truth.may_be_unnamed = true;
+        }
         FaultDamage::ExitedApplication => {
             truth
                 .causes
@@ -120,7 +178,7 @@ pub fn truth(topology: &Topology, hit: &PlacedFault) -> Option<InjectedIncident>
         FaultDamage::KilledProxy => {
             truth.causes.push(places.at_proxies("proxy-unreachable"));
             truth.causes.extend(places.total_loss());
-            truth.unreadable = places.names();
+            truth.unreadable.extend(places.names());
         }
         FaultDamage::Ingress(cause) => truth.causes.push(places.at_proxies(cause)),
         FaultDamage::WrongClock => {
@@ -130,7 +188,7 @@ pub fn truth(topology: &Topology, hit: &PlacedFault) -> Option<InjectedIncident>
                 truth
                     .consequences
                     .push(places.at_proxies("certificate-rejected"));
-                truth.unreadable = places.names();
+                truth.unreadable.extend(places.names());
             }
         }
         FaultDamage::ZoneLink => {
@@ -140,7 +198,7 @@ pub fn truth(topology: &Topology, hit: &PlacedFault) -> Option<InjectedIncident>
             truth
                 .consequences
                 .push(places.at_proxies("proxy-unreachable"));
-            truth.unreadable = places.names();
+            truth.unreadable.extend(places.names());
         }
         FaultDamage::DrainedZone => {
             truth
@@ -164,7 +222,20 @@ pub fn truth(topology: &Topology, hit: &PlacedFault) -> Option<InjectedIncident>
         }
         FaultDamage::Policy(cause) => truth.causes.push(places.by_policy(cause)),
     }
-    Some(truth)
+
+    if let FaultDamage::Policy(_) = damage {
+        let service = harmful_policy::harmed_service(hit.fault.name());
+        truth.services.insert(service.to_owned());
+    }
+    for instance in layout::services(topology) {
+        if hit.includes(instance.host) {
+            truth.callers.remove(instance.name);
+            if damage.is_in_service() {
+                truth.services.insert(instance.name.to_owned());
+            }
+        }
+    }
+    Some(())
 }
 
 /// Places causes where a fault has hit.
@@ -255,7 +326,7 @@ impl FaultPlaces<'_> {
 
     /// A tool may also name the sidecars at either end of the service's calls.
     fn by_policy(&self, cause: &str) -> TrueCause {
-        let service = harmful_policy::harmed_service(self.hit);
+        let service = harmful_policy::harmed_service(self.hit.fault.name());
         let clients = layout::flows(self.topology)
             .into_iter()
             .filter(|flow| flow.service.name == service)

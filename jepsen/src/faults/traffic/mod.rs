@@ -18,7 +18,10 @@ use super::{Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, Plac
 use crate::{
     bed::net,
     cluster::Cluster,
-    mesh::layout::{self, CallFlow, FAILOVER_SERVICE, LOCAL_CLIENT, PRIMARY_ZONE, REMOTE_CLIENT},
+    mesh::layout::{
+        self, CallFlow, DATABASE, FAILOVER_SERVICE, LOCAL_CLIENT, PRIMARY_ZONE, REMOTE_CLIENT,
+        VAULT,
+    },
     rng::Rng,
     topology::{INGRESS_PORT, Site, Topology},
 };
@@ -172,6 +175,27 @@ impl TrafficFault {
                 [flow.client.dataplane, flow.service.dataplane].contains(&name)
             }
             FaultScope::Policy => flow.is_steady,
+        }
+    }
+
+    /// Returns true if the two break the calls to different services, so that neither hides or
+    /// undoes the other.
+    pub fn is_independent_of(&self, other: &TrafficFault) -> bool {
+        // Each of the others has its own hosts, but all policies are on the global.
+        let are_policies = self.scope == FaultScope::Policy && other.scope == FaultScope::Policy;
+        match (self.broken_service(), other.broken_service()) {
+            (Some(own), Some(others)) => own != others && !are_policies,
+            _ => false,
+        }
+    }
+
+    /// Returns `None` for a fault of a whole zone. Misdirected calls count for their client.
+    fn broken_service(&self) -> Option<&'static str> {
+        match self.scope {
+            FaultScope::ZoneLinks | FaultScope::ZoneResource => None,
+            FaultScope::Proxy(name @ (DATABASE | VAULT | LOCAL_CLIENT)) => Some(name),
+            FaultScope::Policy => Some(harmful_policy::harmed_service(self.name)),
+            _ => Some(FAILOVER_SERVICE),
         }
     }
 

@@ -170,6 +170,7 @@ impl<'a> HarmTestbed<'a> {
                     is_multi_zone: false,
                     is_steady: true,
                     load: None,
+                    forwarding_timeout: None,
                 };
                 writes.push(permissions::put(&flow, 0));
             }

@@ -5,19 +5,33 @@ use super::*;
 use ikada_jepsen::faults::{self, Fault, PlacedFault, Target, traffic::incidents};
 use serde_json::{Value, json};
 
-fn truth(name: &str) -> InjectedIncident {
+/// `names` are joined by `+`.
+fn truth(names: &str) -> InjectedIncident {
     let topology = Topology::for_incidents(1);
-    let kind = faults::named(name).unwrap();
-    let hit = PlacedFault {
-        site: topology.zones[0].clone(),
-        fault: Fault {
-            kind,
-            target: Target::All,
-            variant: 0,
-        },
-        hosts: kind.as_traffic_fault().unwrap().hosts(&topology),
-    };
-    incidents::truth(&topology, &hit).unwrap()
+    let hits = names.split('+').map(|name| {
+        let kind = faults::named(name).unwrap();
+        PlacedFault {
+            site: topology.zones[0].clone(),
+            fault: Fault {
+                kind,
+                target: Target::All,
+                variant: 0,
+            },
+            hosts: kind.as_traffic_fault().unwrap().hosts(&topology),
+        }
+    });
+    incidents::truth(&topology, &hits.collect::<Vec<_>>()).unwrap()
+}
+
+/// A report about the only application of a service.
+fn blaming(cause: &str, service: &str) -> Value {
+    let mut blame = report(cause, "application", Some(service));
+    blame["services"] = json!([{"name": service}]);
+    blame
+}
+
+fn unknown_at(service: &str) -> Value {
+    json!({"cause": "unknown", "places": [], "services": [{"name": service}], "policies": []})
 }
 
 fn report(cause: &str, role: &str, name: Option<&str>) -> Value {
@@ -37,6 +51,7 @@ fn rows(shop_calls: f64, shop_failed: f64) -> Vec<Value> {
     [
         ("reports", "orders", 4.0, 0.0),
         ("reports", "stock", 4.0, 0.0),
+        ("reports", "checkout", 4.0, 0.0),
         ("shop", "orders", shop_calls, shop_failed),
     ]
     .map(|(client, service, calls, failed)| {
@@ -177,7 +192,7 @@ fn every_place_of_a_fault_must_be_named() {
 fn both_tools_must_name_the_cause_within_a_minute() {
     let right = [hangs("orders-1")];
     let check_at = |at| {
-        diagnosed("hung-application", &[])
+        diagnosed("hung-application", &[unknown_at("orders")])
             .without(160..=200)
             .top(110, &right)
             .check(at, &right, &["calls-failing"])
@@ -197,15 +212,15 @@ fn a_zone_lacks_an_ingress_only_if_all_were_killed() {
 
 #[test]
 fn a_harmful_policy_must_be_named() {
-    let blaming = |policies: Value| {
+    let by = |policies: Value| {
         let mut denied = report("denied", "serverSidecar", None);
         denied["policies"] = policies;
         diagnosed("denial", &[denied])
     };
 
-    blaming(json!([{"name": "harmful-denial"}])).passes(Checker::Incidents);
-    blaming(json!([{"name": "shop-to-orders"}])).violates(Checker::Incidents, "WRONG");
-    blaming(json!([])).violates(Checker::Incidents, "MISSED");
+    by(json!([{"name": "harmful-denial"}])).passes(Checker::Incidents);
+    by(json!([{"name": "shop-to-orders"}])).violates(Checker::Incidents, "WRONG");
+    by(json!([])).violates(Checker::Incidents, "MISSED");
 }
 
 #[test]
@@ -224,21 +239,22 @@ fn a_check_without_a_new_finding_says_ok() {
 
 #[test]
 fn calls_and_failures_must_be_within_five_percent() {
-    let counting = |rows: &[Value]| named().top_with_rows(122, &[], rows);
+    let counting = |rows: &[Value]| named().top_with_rows(122, &[hangs("orders-1")], rows);
 
     counting(&rows(4.16, 3.84)).passes(Checker::Incidents);
     counting(&rows(4.24, 4.0)).violates(Checker::Incidents, "DIFFERS by 6.0%");
     counting(&rows(4.0, 3.76)).violates(Checker::Incidents, "DIFFERS by 6.0%");
-    counting(&rows(4.0, 4.0)[..2]).violates(Checker::Incidents, "DIFFERS by 100.0%");
+    counting(&rows(4.0, 4.0)[..3]).violates(Checker::Incidents, "DIFFERS by 100.0%");
 }
 
 #[test]
 fn a_client_whose_sidecar_has_stopped_needs_no_row() {
     let mut stopped = report("proxy-unreachable", "clientSidecar", Some("shop"));
     stopped["places"][0]["zone"] = json!("west");
+    let reports = [stopped];
 
-    diagnosed("stopped-client", &[stopped])
-        .top_with_rows(122, &[], &rows(4.0, 4.0)[..2])
+    diagnosed("stopped-client", &reports)
+        .top_with_rows(122, &reports, &rows(4.0, 4.0)[..3])
         .passes(Checker::Incidents);
 }
 
@@ -261,13 +277,89 @@ fn any_report_in_a_calm_mesh_fails() {
 #[test]
 fn one_of_twenty_incidents_may_be_missed() {
     let one_missed_of = |count: u32| {
-        (2..=count).fold(diagnosed("hung-application", &[]), |history, number| {
+        let missed = diagnosed("hung-application", &[unknown_at("orders")]);
+        (2..=count).fold(missed, |history, number| {
             history.incident(100 * number, "hung-application", &[hangs("orders-1")])
         })
     };
 
     one_missed_of(20).passes(Checker::Incidents);
     one_missed_of(19).violates(Checker::Incidents, "MISSED");
+}
+
+#[test]
+fn a_tool_that_shows_nothing_while_calls_fail_says_ok_although_it_names_the_fault_later() {
+    named().top(114, &[]).passes(Checker::Incidents);
+    named()
+        .top(116, &[])
+        .violates(Checker::Incidents, "top SAYS OK");
+    named()
+        .check(116, &[], &[])
+        .violates(Checker::Incidents, "check SAYS OK");
+}
+
+#[test]
+fn blaming_a_healthy_caller_is_wrong_even_behind_the_root() {
+    let root = blaming("application-errors", "vault");
+    let mut without_place = blaming("application-errors", "billing");
+    without_place["places"] = json!([]);
+
+    diagnosed("failing-vault", std::slice::from_ref(&root)).passes(Checker::Incidents);
+    for caller in [
+        blaming("application-errors", "billing"),
+        blaming("application-hangs", "checkout"),
+        without_place,
+        unknown_at("billing"),
+    ] {
+        diagnosed("failing-vault", &[root.clone(), caller]).violates(Checker::Incidents, "WRONG");
+    }
+}
+
+#[test]
+fn an_unknown_cause_is_a_root_only_at_the_right_place() {
+    let hung_database = |report| diagnosed("hung-database", &[report]);
+
+    hung_database(unknown_at("stock")).passes(Checker::Incidents);
+    hung_database(blaming("unknown", "stock")).passes(Checker::Incidents);
+    hung_database(unknown_at("vault")).violates(Checker::Incidents, "NO ROOT FIRST");
+    hung_database(blaming("unknown", "vault")).violates(Checker::Incidents, "WRONG");
+}
+
+#[test]
+fn either_root_of_a_pair_may_come_first() {
+    let pair = |reports: &[Value]| diagnosed("hung-application+failing-vault", reports);
+    let errors = || blaming("application-errors", "vault");
+
+    pair(&[hangs("orders-1"), errors()]).passes(Checker::Incidents);
+    pair(&[errors(), hangs("orders-1")]).passes(Checker::Incidents);
+    pair(&[unknown_at("events"), errors()]).violates(Checker::Incidents, "NO ROOT FIRST");
+    pair(&[errors(), blaming("application-hangs", "vault")]).violates(Checker::Incidents, "WRONG");
+}
+
+#[test]
+fn one_settled_answer_without_a_root_first_costs_the_incident() {
+    let reports = [unknown_at("events"), hangs("orders-1")];
+
+    named().top(114, &reports).passes(Checker::Incidents);
+    named()
+        .top(116, &reports)
+        .violates(Checker::Incidents, "NO ROOT FIRST");
+}
+
+#[test]
+fn one_of_ten_incidents_may_lack_a_root_first() {
+    let one_of = |count: u32| {
+        let first = diagnosed(
+            "hung-application",
+            &[unknown_at("events"), hangs("orders-1")],
+        );
+        (2..=count).fold(first, |history, number| {
+            history.incident(100 * number, "hung-application", &[hangs("orders-1")])
+        })
+    };
+
+    one_of(10).passes(Checker::Incidents);
+    one_of(9).violates(Checker::Incidents, "NO ROOT FIRST");
 }
 
 #[test]
