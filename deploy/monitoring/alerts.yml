@@ -258,7 +258,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Calls to the service {{ $labels.service }} of the mesh {{ $labels.mesh }} fail{{ with $labels.service_zone }} in {{ . }}{{ end }}.{{ with printf "ikada_incident{mesh=%q,service=%q,service_zone=%q,level='critical'}" $labels.mesh $labels.service $labels.service_zone | query }} The cause is {{ . | first | label "cause" }}.{{ end }}
+          summary: Calls to the service {{ $labels.service }} of the mesh {{ $labels.mesh }} fail{{ with $labels.service_zone }} in {{ . }}{{ end }}.{{ with printf "ikada_incident{mesh=%q,service=%q,service_zone=%q,level='critical'}" $labels.mesh $labels.service $labels.service_zone | query }} The cause is {{ . | first | label "cause" }}{{ with . | first | label "root_service" }} at the service {{ . }}, on which it depends{{ end }}.{{ end }}
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacallsfailing
 
       - alert: IkadaServiceVanished
@@ -273,7 +273,7 @@ groups:
         expr: |-
           sum by (zone, mesh, service) (rate(envoy_http_downstream_rq_xx{job="kuma-dataplanes",
             envoy_http_conn_manager_prefix=~"localhost_.*|self_inbound_.*", envoy_response_code_class="5"}[5m]))
-          / sum by (zone, mesh, service) (rate(envoy_http_downstream_rq_xx{job="kuma-dataplanes",
+          / sum by (zone, mesh, service) (rate(envoy_http_downstream_rq_total{job="kuma-dataplanes",
             envoy_http_conn_manager_prefix=~"localhost_.*|self_inbound_.*"}[5m])) > 0.05
         for: 10m
         labels: {severity: warning}

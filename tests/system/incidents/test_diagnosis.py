@@ -1,12 +1,22 @@
 """`top`, `check`, `why --send` and the map must name the same cause, and no other."""
 
 import contextlib
+import functools
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Json, Traffic, run, wait_until_equal
+from tests.system.harness import (
+    Json,
+    Traffic,
+    fetch,
+    request,
+    run,
+    wait_for_success,
+    wait_until_equal,
+)
 
 from .mesh import Mesh, dropped, send
 
@@ -42,10 +52,30 @@ def large_packets_dropped(port: int) -> Iterator[None]:
     run("iptables", "-D", *rule)
 
 
+def query_database(port: int) -> None:
+    with socket.create_connection(("127.0.0.1", port), timeout=2) as stream:
+        stream.sendall(b"?")
+        if not stream.recv(1):
+            raise ConnectionAbortedError
+
+
+@contextlib.contextmanager
+def chain(mesh: Mesh) -> Iterator[None]:
+    """For each call, `near` calls `web` in the other zone, which calls `db`."""
+    ports = {name: link["port"] for name, link in mesh.links.items()}
+    for name in ("web-1", "web-2"):
+        wait_for_success(functools.partial(query_database, ports[name]), "the database answers")
+        mesh.apps[name].dependency = functools.partial(query_database, ports[name])
+    mesh.apps["near"].dependency = functools.partial(fetch, f"http://127.0.0.1:{ports['near-1']}")
+    yield
+    for app in mesh.apps.values():
+        app.dependency = None
+
+
 @pytest.fixture(scope="module")
 def zones(folder: Path) -> Mesh:
     """The client calls only `near`, so `west` is a standby."""
-    mesh = Mesh(folder)
+    mesh = Mesh(folder, has_chain=True)
     outbound = mesh.east.get("/meshes/default/dataplanes/client")["networking"]["outbound"][2]
     for _ in range(4):
         Traffic(f"http://127.0.0.1:{outbound['port']}", pause=0.2).start()
@@ -82,6 +112,42 @@ def test_a_sent_call_names_lost_large_packets(mesh):
 
     assert causes(sent) == ["large-packets-lost ingress"]
     assert "denial" not in sent["summary"]
+
+
+def test_web_sockets_that_the_own_sidecar_rejects_are_an_incident(mesh):
+    outbound = mesh.east.get("/meshes/default/dataplanes/client")["networking"]["outbound"][0]
+    upgrade = {"Connection": "Upgrade", "Upgrade": "websocket"}
+
+    def causes_after_upgrades() -> list[str]:
+        for _ in range(3):
+            assert request(f"http://127.0.0.1:{outbound['port']}", headers=upgrade).status == 403
+        return causes(mesh.global_cp.get("/meshes/default/_top"))
+
+    wait_until_equal(causes_after_upgrades, ["proxy-rejects client"])
+
+    (incident,) = mesh.global_cp.get("/meshes/default/_top")["incidents"]
+    assert "upgrades" in incident["summary"]
+
+
+def test_a_chain_is_one_incident_of_its_deepest_service(mesh):
+    def affected(query: str) -> list[list[str]]:
+        incidents = mesh.global_cp.get(f"/meshes/default/_top?{query}")["incidents"]
+        return [[it["name"] for it in one.get("affected", [])] for one in incidents]
+
+    def marks_on_map() -> dict[str, str]:
+        nodes = mesh.global_cp.get("/meshes/default/_service-map")["nodes"]
+        marked = [node for node in nodes if "fault" in node or "affectedBy" in node]
+        return {node["name"]: node.get("fault") or node["affectedBy"]["name"] for node in marked}
+
+    with chain(mesh):
+        mesh.database.hangs = True
+        wait_for_causes(mesh, "application-hangs web-1")
+        wait_until_equal(lambda: affected(""), [["web", "near"]])
+        wait_until_equal(lambda: affected("service=near&client=client"), [["web", "near"]])
+        wait_until_equal(marks_on_map, {"db": "application-hangs", "web": "db", "near": "db"})
+
+        mesh.database.hangs = False
+        wait_for_causes(mesh)
 
 
 def test_a_hung_application_is_named_by_every_tool(mesh):

@@ -63,9 +63,23 @@ pub struct SidecarReport {
     pub application: Option<ApplicationState>,
     /// How often each name has failed to resolve.
     pub failed_lookups: BTreeMap<String, u64>,
+    /// How each of those lookups last failed. Sidecars of 0.5.0 do not say it.
+    pub lookup_errors: BTreeMap<String, LookupError>,
     /// The names of the mesh that were resolved last, by their virtual IP.
     pub names: BTreeMap<Ipv4Addr, String>,
     pub probes: BTreeMap<SocketAddr, ProbeOutcome>,
+}
+
+/// How a lookup has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum LookupError {
+    /// The answer was NXDOMAIN.
+    NoSuchName,
+    /// No name server has answered, or the answer was another error.
+    ServerFailure,
+    #[serde(other)]
+    Other,
 }
 
 /// In all states but the first, the sidecar has taken its instance out of service.

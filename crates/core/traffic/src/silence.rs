@@ -110,6 +110,21 @@ impl ClusterSilence<'_> {
         ended.min(counted.attempts)
     }
 
+    /// Whether open TCP connections have had no byte from the server for some seconds.
+    pub(crate) fn has_silent_connections(&self) -> bool {
+        !self.cluster.is_http && self.cluster.open_connections > 0 && self.seconds >= MIN_SECONDS
+    }
+
+    /// Whether the clients of such connections have sent bytes, and then closed them first.
+    pub(crate) fn are_connections_given_up(&self) -> bool {
+        let counted = self.counted();
+
+        self.has_silent_connections()
+            && !self.are_connections_brief()
+            && counted.sent_bytes > 0
+            && counted.resets > counted.abandoned_connections
+    }
+
     /// Whether those connections were too short for their client to have given up.
     pub(crate) fn are_connections_brief(&self) -> bool {
         let counted = self.counted();

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// One fault, with the calls that it affects.
+/// One fault, with the calls that it affects. Services that fail because of it are part of it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Incident {
@@ -15,10 +15,10 @@ pub struct Incident {
     pub mesh: String,
     /// What the evidence shows.
     pub cause: IncidentCause,
-    /// If the cause is `unknown`, those that fit the evidence.
+    /// It is empty. Nodes of 0.5.0 list the causes that fit an `unknown` one.
     pub possible: Vec<IncidentCause>,
     /// It is critical if at least half of a client's calls to a service fail, and no policy
-    /// rejects them on purpose.
+    /// rejects them on purpose. The calls to `affected` count too.
     pub severity: Severity,
     /// Up to 10 proxies or applications that have the fault, or that could not be read.
     pub places: Vec<Hop>,
@@ -26,6 +26,10 @@ pub struct Incident {
     pub services: Vec<ServiceRef>,
     /// Up to 10 services whose own calls fail. There is none while retries or a failover hide it.
     pub clients: Vec<ServiceRef>,
+    /// Up to 100 services that fail their callers, because their own calls fail by this fault. The
+    /// nearest comes first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub affected: Vec<ServiceRef>,
     /// The policy that decides, or several if any of them may.
     pub policies: Vec<ResourceId>,
     /// The cause and its place, as a sentence.
@@ -92,6 +96,8 @@ pub enum IncidentCause {
     UnknownName,
     /// A client calls a port that the service does not have.
     UnknownPort,
+    /// A proxy rejects calls by itself, such as upgrades or what passthrough does not allow.
+    ProxyRejects,
     /// The evidence does not decide, or this is a cause of a later version.
     #[serde(other)]
     Unknown,

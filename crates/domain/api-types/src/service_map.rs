@@ -1,7 +1,11 @@
 //! The services of a mesh, and the calls between them.
 
 use crate::{
-    batch::ResourceId, explain::Verdict, health::HealthStatus, incident::IncidentCause, top::Rates,
+    batch::ResourceId,
+    explain::Verdict,
+    health::HealthStatus,
+    incident::IncidentCause,
+    top::{Rates, ServiceRef},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -133,6 +137,12 @@ pub struct MapNode {
     /// those whose proxies are not known here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthStatus>,
+    /// The cause of the worst incident whose root it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<IncidentCause>,
+    /// The root of the worst incident that lists it as affected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affected_by: Option<ServiceRef>,
     /// The name of one of its Dataplanes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,

@@ -22,6 +22,8 @@ pub struct Top {
     /// The proxies that have no rates yet, because the time was too short. Ask again to include
     /// them.
     pub pending: usize,
+    /// Something looks wrong, and the readings of the next few seconds may change `incidents`.
+    pub provisional: bool,
     /// Why calls fail, the worst first.
     pub incidents: Vec<Incident>,
     /// The recent rates of the first 10 services, if the question has `history=true`.
@@ -154,11 +156,10 @@ pub struct Failure {
     pub symptom: Option<FailureSymptom>,
     /// Failed calls per second. It is 0 if the calls still wait.
     pub rate: f64,
-    /// The policy that decides, or several if any of them may. Only the worst rows of `clients`
-    /// and `instances` have them.
+    /// Only nodes up to 0.5.0 name policies here. An [`Incident`] has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<ResourceId>,
-    /// What else is known, as a sentence.
+    /// Only nodes up to 0.5.0 give this sentence. An [`Incident`] has the evidence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
@@ -177,6 +178,8 @@ pub enum FailureSymptom {
     InjectedFault,
     /// The client's sidecar has answered, because it has no route or no backend.
     NoRoute,
+    /// A proxy has rejected the calls by itself, and no permission or rate limit is the reason.
+    Rejected,
     /// A symptom of a later version.
     #[serde(other)]
     Other,

@@ -57,7 +57,7 @@ pub struct HealthMetrics {
     derivation_problems: Gauges<2>,
     protection_gaps: Gauges<2>,
     zone_paths: Gauges<4>,
-    incidents: Gauges<5>,
+    incidents: Gauges<6>,
     /// When each service without a MeshService last had a Dataplane, by its mesh, zone and name.
     seen: Mutex<BTreeMap<[String; 3], Instant>>,
 }
@@ -223,7 +223,8 @@ impl HealthMetrics {
         }
     }
 
-    /// Sets one series for each service of each incident. The worst must come first.
+    /// Sets one series for each service of each incident, and for each affected one. The worst
+    /// must come first.
     pub fn observe_incidents(&self, incidents: &[Incident]) {
         self.incidents.clear();
 
@@ -234,9 +235,14 @@ impl HealthMetrics {
                 .iter()
                 .cloned()
                 .chain(none)
-                .map(move |service| (incident, service))
+                .map(move |service| (incident, service, String::new()))
         });
-        for (incident, service) in all.take(MOST_LABELS) {
+        let affected = incidents.iter().flat_map(|incident| {
+            let root = incident.services.first().map(|it| it.name.as_str());
+            let services = incident.affected.iter().cloned();
+            services.map(move |service| (incident, service, root.unwrap_or_default().to_owned()))
+        });
+        for (incident, service, root) in all.chain(affected).take(MOST_LABELS) {
             let level = if incident.severity == Severity::Critical {
                 "critical"
             } else {
@@ -248,6 +254,7 @@ impl HealthMetrics {
                 ("service_zone", service.zone),
                 ("cause", incident.cause.to_string()),
                 ("level", level.to_owned()),
+                ("root_service", root),
             ];
             self.incidents.get_or_create(&labels).set(1);
         }

@@ -175,7 +175,7 @@ impl CallReport {
             let incident = &fault.incident;
             self.incidents.push(incident.clone());
             if incident.severity == Severity::Critical {
-                self.called_in_vain.extend(fault.nodes.iter().map(subject));
+                self.called_in_vain.extend(fault.all_nodes().map(subject));
             }
 
             let is_reported_elsewhere =

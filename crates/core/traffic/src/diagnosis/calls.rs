@@ -3,6 +3,7 @@
 use super::{
     Analysis, CallingProxy, MIN_FAILURES, MIN_SHARE, ProxyReading, ProxyState, RECENT_SECONDS,
     RecentCalls, ZonePair,
+    chains::OwnFailures,
     connections::symptom,
     fault::{PLACES, place_in_zone},
 };
@@ -22,6 +23,7 @@ struct ClientCalls<'a> {
     caller: CallingProxy<'a>,
     reading: &'a ProxyReading,
     client: usize,
+    cluster_name: &'a str,
     /// Passthrough has none.
     destination: Option<&'a Destination>,
     node: usize,
@@ -71,6 +73,62 @@ impl ClientCalls<'_> {
     fn line(&self) -> (usize, usize) {
         (self.caller.directory.proxies[self.client].node, self.node)
     }
+
+    fn route(&self) -> Option<Route> {
+        Some(Route {
+            client: self.client,
+            destination: self.destination?.clone(),
+        })
+    }
+
+    /// Envoy's counters of failures that have risen, by their own names.
+    fn envoys_reasons(&self) -> Option<String> {
+        let window = self.caller.meter.latest(self.recent.seconds);
+        let recent = window.recent(self.cluster_name);
+        let counted = &recent.counters;
+        let resets = if self.silence.cluster.is_http {
+            "upstream_rq_rx_reset"
+        } else {
+            "upstream_cx_destroy_remote_with_active_rq"
+        };
+
+        let events = [
+            ("upstream_cx_none_healthy", counted.no_endpoint),
+            ("upstream_cx_connect_fail", counted.failed_connections),
+            ("upstream_cx_connect_timeout", counted.connect_timeouts),
+            ("upstream_cx_overflow", counted.connection_overflows),
+            (
+                "upstream_cx_destroy_local_with_active_rq",
+                counted.abandoned_connections,
+            ),
+            (resets, counted.resets),
+            ("upstream_rq_pending_overflow", counted.request_overflows),
+            ("upstream_rq_timeout", counted.timeouts),
+            ("upstream_rq_cancelled", counted.cancelled),
+            ("downstream_rq_rx_reset", counted.client_resets),
+            ("downstream_rq_tx_reset", counted.cut_answers),
+        ];
+        let mut counts = BTreeMap::from(events.map(|(name, count)| (name.to_owned(), count)));
+        for (status, count) in recent.statuses.iter().filter(|it| it.0 >= 400) {
+            let sum = counts.entry(format!("upstream_rq_{status}")).or_default();
+            *sum = sum.saturating_add(*count);
+        }
+        counts.retain(|_, count| *count > 0);
+
+        let parts = Vec::from_iter(
+            counts
+                .iter()
+                .map(|(name, count)| format!("{name} +{count}")),
+        );
+        (!parts.is_empty()).then(|| {
+            format!(
+                "In {:.0} s, the Envoy of {} has counted {}.",
+                window.seconds(),
+                self.caller.resource.display_name(),
+                parts.join(", ")
+            )
+        })
+    }
 }
 
 /// The nodes and instances behind a called node.
@@ -97,6 +155,7 @@ pub(super) fn causes_of(symptom: Symptom) -> &'static [Cause] {
         Symptom::Denied => &[Denied],
         Symptom::RateLimit => &[RateLimit],
         Symptom::InjectedFault => &[FaultInjection],
+        Symptom::Rejected(_) => &[ProxyRejects],
         Symptom::NoRoute => &[NoRoute, ZoneDrained],
         Symptom::Application | Symptom::Unknown => &[
             ApplicationErrors,
@@ -142,6 +201,7 @@ impl<'a> Analysis<'a> {
         let mut services = BTreeMap::new();
         let mut lines = BTreeMap::<_, LineTotals>::new();
         let mut failing = Vec::new();
+        let mut silent = Vec::new();
 
         for (caller, reading) in self.callers.clone() {
             let Some(client) = caller.index else { continue };
@@ -162,6 +222,7 @@ impl<'a> Analysis<'a> {
                     caller,
                     reading,
                     client,
+                    cluster_name: cluster.0,
                     destination,
                     node,
                     recent: RecentCalls::of(caller.meter, |window| {
@@ -175,6 +236,8 @@ impl<'a> Analysis<'a> {
                 line.failures += calls.recent.count(calls.failed());
                 if calls.recent.tally.has_failures() || calls.silence.has_requests() {
                     failing.push(calls);
+                } else if calls.silence.has_silent_connections() && self.fails_calls(client) {
+                    silent.push(calls);
                 }
             }
         }
@@ -183,6 +246,55 @@ impl<'a> Analysis<'a> {
             if let Some(service) = services.get_mut(&calls.node) {
                 self.explain_client(&calls, lines[&calls.line()], service);
             }
+        }
+        for calls in silent {
+            self.explain_silent_connections(&calls, &services[&calls.node]);
+        }
+    }
+
+    /// No counter tells an idle TCP connection from one that waits. It counts as waiting only if
+    /// its server is known to hang.
+    fn explain_silent_connections(&mut self, calls: &ClientCalls<'_>, service: &CalledService) {
+        if !service.healthy_zones.is_empty() {
+            return;
+        }
+
+        let hang = [Cause::ApplicationHangs];
+        let faults = self.faults_on_path(calls.caller.zone, &service.members, &hang);
+        for position in &faults {
+            let sentence = format!(
+                "The open connections from {} to {} have had no answer for {:.0} s.",
+                calls.caller.resource.display_name(),
+                self.service_name(calls.node),
+                calls.silence.seconds
+            );
+
+            let fault = self.fault(*position);
+            fault.add_evidence(sentence);
+            fault.nodes.insert(calls.node);
+            fault.proxies.insert(calls.client);
+            fault.lines.insert(calls.line());
+            fault.route = fault.route.take().or_else(|| calls.route());
+        }
+
+        let failures = OwnFailures {
+            per_second: 0.0,
+            are_waiting: true,
+            faults,
+        };
+        self.add_own_failures(calls, service, &failures);
+    }
+
+    /// The calls between the instances of one service explain nothing.
+    fn add_own_failures(
+        &mut self,
+        calls: &ClientCalls<'_>,
+        service: &CalledService,
+        failures: &OwnFailures,
+    ) {
+        if !failures.faults.is_empty() && !service.members.contains(&calls.line().0) {
+            let sum = self.own_failures.entry(calls.client).or_default();
+            sum.add(failures);
         }
     }
 
@@ -243,12 +355,14 @@ impl<'a> Analysis<'a> {
             return;
         }
 
+        let has_errors = self.has_fault(calls.client, &[Cause::ApplicationErrors]);
+
         // The rarer symptoms are those of a fault's first moments, or of single calls.
         let mut faults = BTreeSet::new();
         let mut unexplained = None;
         for (symptom, _) in symptoms.into_iter().filter(|it| it.1 >= failed / 4.0) {
             let found = self.faults_for(calls, service, symptom);
-            if found.is_empty() && !may_be_usual(calls, service, symptom) {
+            if found.is_empty() && !may_be_usual(calls, service, symptom, has_errors) {
                 unexplained.get_or_insert(symptom);
             }
             faults.extend(found);
@@ -259,9 +373,16 @@ impl<'a> Analysis<'a> {
         {
             faults.insert(self.add_unexplained(calls, service, symptom));
         }
-        for position in faults {
-            self.add_calls(position, calls, line);
+        for position in &faults {
+            self.add_calls(*position, calls, line);
         }
+
+        let failures = OwnFailures {
+            per_second: failed,
+            are_waiting: calls.recent.tally.waiting > 0.0,
+            faults,
+        };
+        self.add_own_failures(calls, service, &failures);
     }
 
     fn faults_for(
@@ -405,6 +526,7 @@ impl<'a> Analysis<'a> {
         let summary = format!("The sidecar {PLACES} {what} calls to {name}.");
         let position = self.add(cause, &format!("to/{}", called.id), summary);
         self.link_proxy(position, calls.client, HopRole::ClientSidecar);
+        self.fault(position).may_follow = matches!(cause, Cause::Timeout | Cause::CircuitBreaker);
         Some(position)
     }
 
@@ -426,18 +548,29 @@ impl<'a> Analysis<'a> {
         };
 
         let summary = format!(
-            "Calls to {} {what}, and the cause is not known.",
+            "Calls from {PLACES} to {} {what}, and the cause is not known.",
             self.service_name(calls.node)
         );
         let is_new = !self
             .positions
             .contains_key(&format!("{}/{}", Cause::Unknown, called.id));
         let position = self.add(Cause::Unknown, &called.id, summary);
-        self.result.is_provisional |= calls.recent.seconds < RECENT_SECONDS;
+        let is_unconnected = matches!(seen, Symptom::NoEndpoint | Symptom::NotConnected);
+        let place = self.place_of_proxy(calls.client, HopRole::ClientSidecar);
+        let fault = self.fault(position);
+        fault.add_place(place);
+        fault.may_follow |= !is_unconnected;
+        if evidence.sent.is_some() {
+            fault.incident.fix = "Run `ikadactl top` on the global.".to_owned();
+        }
+
+        // The last probe of an ingress may be older than the fault.
+        let may_be_of_path = causes_of(seen).contains(&Cause::ZoneUnreachable);
+        self.result.is_provisional |= calls.recent.seconds < RECENT_SECONDS
+            || (may_be_of_path && !calls.reading.ingresses.is_empty());
 
         // Nothing shows that the path works for these calls, whatever it does for others.
-        let is_lost = causes_of(seen).contains(&Cause::ZoneUnreachable)
-            && calls.recent.tally.failed() >= calls.recent.tally.calls;
+        let is_lost = may_be_of_path && calls.recent.tally.failed() >= calls.recent.tally.calls;
         if is_lost && !["", calls.caller.zone].contains(&called.zone.as_str()) {
             let path = ZonePair {
                 from: calls.caller.zone.to_owned(),
@@ -449,7 +582,7 @@ impl<'a> Analysis<'a> {
             return position;
         }
 
-        let mut sentences = Vec::new();
+        let mut sentences = Vec::from_iter(calls.envoys_reasons());
         for row in self
             .result
             .endpoints
@@ -481,7 +614,6 @@ impl<'a> Analysis<'a> {
         }
 
         let fault = self.fault(position);
-        fault.incident.possible = still_possible(seen, called.kind);
         sentences.into_iter().for_each(|it| fault.add_evidence(it));
         position
     }
@@ -514,13 +646,10 @@ impl<'a> Analysis<'a> {
             !recent.tally.is_mostly_rejected() || (calls.has_worked() && line.has_failed_share(0.5))
         };
 
-        let Some(destination) = calls.destination else {
+        let Some(route) = calls.route() else {
             return;
         };
-        fault.route.get_or_insert_with(|| Route {
-            client: calls.client,
-            destination: destination.clone(),
-        });
+        fault.route.get_or_insert(route);
 
         let is_unexplained = fault.incident.cause == Cause::Unknown;
         let may_be_meant = fault.is_deliberate()
@@ -535,10 +664,16 @@ impl<'a> Analysis<'a> {
 }
 
 /// Healthy clients give up calls too: long polls, hedged requests, and the pages that users leave.
-fn may_be_usual(calls: &ClientCalls<'_>, service: &CalledService, symptom: Symptom) -> bool {
+/// A client that answers with errors meanwhile is not healthy.
+fn may_be_usual(
+    calls: &ClientCalls<'_>,
+    service: &CalledService,
+    symptom: Symptom,
+    has_errors: bool,
+) -> bool {
     let silence = calls.silence;
     let tally = &calls.recent.tally;
-    let is_minority = tally.failed() < tally.calls / 2.0;
+    let is_minority = !has_errors && tally.failed() < tally.calls / 2.0;
 
     match symptom {
         _ if calls.destination.is_none() => is_minority,
@@ -548,28 +683,4 @@ fn may_be_usual(calls: &ClientCalls<'_>, service: &CalledService, symptom: Sympt
         Symptom::Unanswered => is_minority || silence.may_be_long_polls(),
         _ => false,
     }
-}
-
-/// Leaves out the causes that the stored resources would have shown.
-pub(super) fn still_possible(symptom: Symptom, called: NodeKind) -> Vec<Cause> {
-    use Cause::*;
-
-    if called == NodeKind::Passthrough {
-        return vec![ApplicationDown, UnknownPort];
-    }
-
-    let mut all = causes_of(symptom).to_vec();
-    all.retain(|it| {
-        !matches!(
-            it,
-            NoInstance | ProxyMissing | ZoneDrained | ZoneUnreachable | WrongAddress
-        )
-    });
-    all.retain(|it| *it != UnknownName || called == NodeKind::External);
-    match symptom {
-        Symptom::Denied | Symptom::RateLimit => all.push(ApplicationErrors),
-        Symptom::NotConnected | Symptom::Closed => all.retain(|it| *it != ApplicationErrors),
-        _ => {}
-    }
-    all
 }

@@ -141,7 +141,7 @@ impl<'a> Analysis<'a> {
         ));
     }
 
-    fn has_fault(&self, proxy: usize, causes: &[Cause]) -> bool {
+    pub(super) fn has_fault(&self, proxy: usize, causes: &[Cause]) -> bool {
         let mut faults = self.of_proxy.get(&proxy).into_iter().flatten();
         faults.any(|position| causes.contains(&self.cause(*position)))
     }

@@ -251,7 +251,10 @@ impl<'a> MeshEvidence<'a> {
     }
 
     /// The zone proxies and the selected clients that have rates.
-    pub(super) fn callers(&self) -> Vec<(CallingProxy<'a>, &'a ProxyReading)> {
+    pub(super) fn callers(
+        &self,
+        is_selected: impl Fn(usize) -> bool,
+    ) -> Vec<(CallingProxy<'a>, &'a ProxyReading)> {
         let directory = self.directory;
         let caller = |resource: &'a Resource, zone: &'a str, index, known: &ProxyEvidence<'a>| {
             let meter = known.meter()?;
@@ -272,7 +275,7 @@ impl<'a> MeshEvidence<'a> {
             all.extend(caller(&proxy.resource, &proxy.zone, None, known));
         }
         for (index, known) in self.proxies.iter().enumerate() {
-            if self.focus.is_client(index) {
+            if is_selected(index) {
                 all.extend(caller(
                     &directory.proxies[index].resource,
                     self.zone_of(index),

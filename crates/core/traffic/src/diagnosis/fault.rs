@@ -12,9 +12,10 @@ use ikada_api_types::{
     send::{Hop, HopRole},
     service_map::ZoneProxyRole,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_LISTED: usize = 10;
+const MAX_AFFECTED: usize = 100;
 const MAX_EVIDENCE: usize = 6;
 
 /// An incident, with the indexes of what it is about.
@@ -29,6 +30,10 @@ pub struct DiagnosedFault {
     pub zone_proxies: BTreeSet<usize>,
     /// The nodes of each client and service whose calls fail by it.
     pub lines: BTreeSet<(usize, usize)>,
+    /// The nodes that fail their callers because of it. The nearest comes first.
+    pub affected: Vec<usize>,
+    /// The clients and services whose calls fail because of those.
+    pub affected_lines: BTreeSet<(usize, usize)>,
     /// The paths between zones that it is on.
     pub paths: BTreeSet<ZonePair>,
     /// One call that fails by it.
@@ -41,6 +46,19 @@ pub struct DiagnosedFault {
     pub(super) is_general: bool,
     /// It fails other calls than those that were always rejected.
     pub(super) breaks_calls: bool,
+    /// A service can show it because its own calls fail.
+    pub(super) may_follow: bool,
+    /// Some of the service's own calls fail, but too few to account for it.
+    pub(super) has_own_failures: bool,
+    /// All instances whose sidecar has counted it, by their index.
+    pub(super) instances: BTreeMap<usize, FailingInstance>,
+}
+
+/// What one instance adds to a fault.
+pub(super) struct FailingInstance {
+    pub(super) node: usize,
+    pub(super) place: Hop,
+    pub(super) evidence: String,
 }
 
 impl DiagnosedFault {
@@ -66,11 +84,21 @@ impl DiagnosedFault {
         )
     }
 
+    /// The lines of its own clients, and those of the affected services.
+    pub fn all_lines(&self) -> impl Iterator<Item = &(usize, usize)> {
+        self.lines.union(&self.affected_lines)
+    }
+
+    /// Its own nodes, and the affected ones.
+    pub fn all_nodes(&self) -> impl Iterator<Item = &usize> {
+        self.nodes.iter().chain(&self.affected)
+    }
+
     /// Whether a question about these calls should show it.
     pub fn concerns(&self, focus: &Focus) -> bool {
         let is_selected = |node: &usize| focus.is_called(*node) || focus.is_serving(*node);
 
-        self.is_general || !focus.has_service() || self.nodes.iter().any(is_selected)
+        self.is_general || !focus.has_service() || self.all_nodes().any(is_selected)
     }
 
     pub(super) fn complete(&mut self, directory: &Directory) {
@@ -92,6 +120,8 @@ impl DiagnosedFault {
 
         incident.services = named(&self.nodes);
         incident.clients = named(&self.lines.iter().map(|(client, _)| *client).collect());
+        let affected = self.affected.iter().take(MAX_AFFECTED);
+        incident.affected = affected.map(|it| service_ref(directory, *it)).collect();
         incident.calls = rounded(incident.calls);
         incident.failed = rounded(incident.failed.min(incident.calls));
 
@@ -107,7 +137,7 @@ impl DiagnosedFault {
     }
 }
 
-/// The sentences that follow an incident's summary: its policies, evidence and possible causes.
+/// The sentences that follow an incident's summary: its policies, evidence and affected services.
 pub fn explanation(incident: &Incident) -> Vec<String> {
     let mut sentences = Vec::new();
 
@@ -123,14 +153,26 @@ pub fn explanation(incident: &Incident) -> Vec<String> {
         ));
     }
     sentences.extend(incident.evidence.iter().cloned());
-    if !incident.possible.is_empty() {
-        let causes = incident.possible.iter().map(ToString::to_string);
+
+    if !incident.affected.is_empty() {
+        let listed = incident.affected.iter().take(MAX_LISTED);
+        let mut names = Vec::from_iter(listed.map(|it| qualified_name(&it.zone, &it.name)));
+        if incident.affected.len() > MAX_LISTED {
+            names.push("…".to_owned());
+        }
         sentences.push(format!(
-            "Still possible: {}.",
-            Vec::from_iter(causes).join(", ")
+            "Affected, because their own calls fail: {}.",
+            names.join(", ")
         ));
     }
     sentences
+}
+
+fn qualified_name(zone: &str, name: &str) -> String {
+    match zone {
+        "" => name.to_owned(),
+        zone => format!("{zone}/{name}"),
+    }
 }
 
 /// An incident as one paragraph, without its fix.
@@ -163,6 +205,7 @@ impl Analysis<'_> {
                         places: Vec::new(),
                         services: Vec::new(),
                         clients: Vec::new(),
+                        affected: Vec::new(),
                         policies: Vec::new(),
                         summary,
                         evidence: Vec::new(),
@@ -176,12 +219,17 @@ impl Analysis<'_> {
                     proxies: BTreeSet::new(),
                     zone_proxies: BTreeSet::new(),
                     lines: BTreeSet::new(),
+                    affected: Vec::new(),
+                    affected_lines: BTreeSet::new(),
                     paths: BTreeSet::new(),
                     route: None,
                     instance: None,
                     is_in_health: false,
                     is_general: false,
                     breaks_calls: false,
+                    may_follow: false,
+                    has_own_failures: false,
+                    instances: BTreeMap::new(),
                 });
                 faults.len() - 1
             })
@@ -201,15 +249,19 @@ impl Analysis<'_> {
         self.fault(position).nodes.insert(node);
     }
 
-    /// Records that a proxy, or its application, has a fault.
-    pub(super) fn link_proxy(&mut self, position: usize, index: usize, role: HopRole) {
+    pub(super) fn place_of_proxy(&self, index: usize, role: HopRole) -> Hop {
         let proxy = &self.evidence.directory.proxies[index];
-        let place = Hop {
+        Hop {
             role,
             name: Some(proxy.resource.display_name().to_owned()),
             zone: Some(self.evidence.zone_of(index).to_owned()),
             address: proxy.address(proxy.node),
-        };
+        }
+    }
+
+    /// Records that a proxy, or its application, has a fault.
+    pub(super) fn link_proxy(&mut self, position: usize, index: usize, role: HopRole) {
+        let place = self.place_of_proxy(index, role);
 
         self.of_proxy.entry(index).or_default().insert(position);
         let fault = self.fault(position);
@@ -220,10 +272,7 @@ impl Analysis<'_> {
     /// A node within a sentence, such as `west/web`.
     pub(super) fn service_name(&self, node: usize) -> String {
         let node = &self.evidence.directory.nodes[node];
-        match node.zone.as_str() {
-            "" => node.name.clone(),
-            zone => format!("{zone}/{}", node.name),
-        }
+        qualified_name(&node.zone, &node.name)
     }
 }
 
@@ -260,7 +309,7 @@ fn usual_fix(cause: Cause) -> &'static str {
         Cause::FaultInjection => "When the experiment is over, delete the policy.",
         Cause::NoRoute => "Correct the route's matches and backends. `ikadactl why` shows them.",
         Cause::ApplicationErrors | Cause::ApplicationHangs | Cause::ApplicationCloses => {
-            "Read the application's log, and repair or restart it."
+            "Read the application's log."
         }
         Cause::ApplicationDown => "Start the application, or correct the port that leads to it.",
         Cause::NoInstance => "Start an instance with its sidecar, unless the service is retired.",
@@ -283,7 +332,8 @@ fn usual_fix(cause: Cause) -> &'static str {
         Cause::CertificateRejected => {
             "Check that both proxies have a current certificate, and trust each other's CA."
         }
-        Cause::UnknownName => "Correct the name, or add it to the mesh or to the name servers.",
+        Cause::UnknownName => "Look the name up on that machine, and read the answer.",
+        Cause::ProxyRejects => "If the calls are wanted, change what the proxy accepts.",
         Cause::UnknownPort => "Correct the port in the application, or add it to the service.",
         Cause::Unknown => "Send one call with `ikadactl why CLIENT SERVICE --send` on the global.",
     }

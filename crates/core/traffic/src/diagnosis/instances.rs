@@ -2,7 +2,7 @@
 
 use super::{
     Analysis, ProxyState, RECENT_SECONDS, RecentCalls,
-    fault::{PLACES, place_in_zone},
+    fault::{FailingInstance, PLACES, place_in_zone},
 };
 use crate::{
     Meter, Rejection,
@@ -26,6 +26,8 @@ struct InboundSigns {
     has_connect_timeouts: bool,
     /// TCP connections end without an answer, but so late that their clients may have given up.
     has_long_connections: bool,
+    /// For some seconds, their clients have been the first to close them.
+    are_connections_given_up: bool,
 }
 
 impl Analysis<'_> {
@@ -121,6 +123,7 @@ impl Analysis<'_> {
             signs.is_stalled |= silence.is_hang();
             signs.has_connect_timeouts |= meter.window().recent(name).counters.connect_timeouts > 0;
             signs.has_long_connections |= !cluster.is_http && !silence.are_connections_brief();
+            signs.are_connections_given_up |= silence.are_connections_given_up();
             if silence.is_hang() && !silence.may_be_long_polls() && !silence.may_be_streams() {
                 signs.hang = Some(format!(
                     "{} has answered no call for {:.0} s, and {} wait. It usually takes {:.0} ms.",
@@ -174,6 +177,10 @@ impl Analysis<'_> {
             Symptom::Closed if !signs.has_long_connections && *rate >= calls.tally.calls / 2.0 => {
                 (Cause::ApplicationCloses, "were closed")
             }
+            Symptom::Closed if signs.are_connections_given_up => (
+                Cause::ApplicationHangs,
+                "got no byte before their client gave up",
+            ),
             _ => return None,
         };
 
@@ -235,7 +242,14 @@ impl Analysis<'_> {
         self.link_proxy(position, index, role);
 
         let is_unready = self.evidence.proxies[index].state == ProxyState::NotReady;
+        let instance = FailingInstance {
+            node,
+            place: self.place_of_proxy(index, role),
+            evidence: sentence.clone(),
+        };
         let fault = self.fault(position);
+        fault.may_follow = cause != Cause::ApplicationDown && !fault.is_deliberate();
+        fault.instances.entry(index).or_insert(instance);
         fault.is_in_health = is_unready && (fault.is_in_health || fault.instance.is_none());
         fault.instance = Some(index);
         fault.add_evidence(sentence);

@@ -3,14 +3,16 @@
 //! [`diagnose`] first finds the parts that have a fault, each by evidence about that part:
 //! `proxies`, `instances`, `connections` and `zones`. Then `calls` gives each client's failures to
 //! the faults on their path. Failures that no fault explains get the cause `unknown`, and so does a
-//! proxy that could not be read.
+//! proxy that could not be read. At last, `chains` gives the faults of callers to their roots.
 
 mod calls;
+mod chains;
 mod connections;
 mod evidence;
 mod fault;
 mod instances;
 mod proxies;
+mod rejections;
 mod sent;
 mod zones;
 
@@ -20,6 +22,7 @@ pub use sent::FailedCall;
 pub use zones::ZonePair;
 
 use crate::{Directory, Meter, meter::MeterWindow, top::tally::Tally};
+use chains::OwnFailures;
 use ikada_api_types::{incident::IncidentCause, service_map::ZoneCoverage, top::FailingEndpoint};
 use std::{
     cmp::Reverse,
@@ -31,6 +34,8 @@ use std::{
 /// few calls, it takes the whole window of the rates.
 const RECENT_SECONDS: f64 = 5.0;
 const RECENT_CALLS: f64 = 8.0;
+/// An interval that is longer mixes a new fault with the time before it.
+const MAX_INTERVAL_SECONDS: f64 = 3.0;
 /// Fewer failures, or a smaller share of the calls, are no incident.
 const MIN_FAILURES: f64 = 3.0;
 const MIN_SHARE: f64 = 0.05;
@@ -72,6 +77,8 @@ struct Analysis<'a> {
     of_node: BTreeMap<usize, BTreeSet<usize>>,
     /// The faults of each proxy itself.
     of_proxy: BTreeMap<usize, BTreeSet<usize>>,
+    /// The failed calls that each proxy has made.
+    own_failures: BTreeMap<usize, OwnFailures>,
     result: MeshDiagnosis,
 }
 
@@ -79,6 +86,8 @@ struct Analysis<'a> {
 struct RecentCalls {
     tally: Tally,
     seconds: f64,
+    /// The time between the last two readings.
+    last_interval: f64,
 }
 
 impl RecentCalls {
@@ -86,12 +95,12 @@ impl RecentCalls {
         let within = |window: MeterWindow<'_>| RecentCalls {
             tally: count(window),
             seconds: window.seconds(),
+            last_interval: meter.latest(0.0).seconds(),
         };
 
         let recent = within(meter.latest(RECENT_SECONDS));
         let count = recent.count(recent.tally.calls);
-        let is_recovered = count >= MIN_FAILURES && !recent.tally.has_failures();
-        if is_recovered || count + recent.tally.waiting >= RECENT_CALLS {
+        if recent.is_recovered() || count + recent.tally.waiting >= RECENT_CALLS {
             return recent;
         }
 
@@ -99,8 +108,25 @@ impl RecentCalls {
         let mut all = within(meter.window());
         if recent.tally.has_failures() {
             all.tally.keep_symptoms_of(&recent.tally);
+            return all;
+        }
+
+        // Failures that successes have followed are over, also if the calls have stopped since.
+        let mut later = recent;
+        while all.tally.has_failures()
+            && !later.tally.has_failures()
+            && later.seconds + 0.01 < all.seconds
+        {
+            later = within(meter.latest(later.seconds + 0.01));
+            if later.is_recovered() {
+                return later;
+            }
         }
         all
+    }
+
+    fn is_recovered(&self) -> bool {
+        self.count(self.tally.calls) >= MIN_FAILURES && !self.tally.has_failures()
     }
 
     fn count(&self, rate: f64) -> f64 {
@@ -122,49 +148,68 @@ impl RecentCalls {
 pub fn diagnose(evidence: &MeshEvidence<'_>) -> MeshDiagnosis {
     let mut analysis = Analysis {
         evidence,
-        callers: evidence.callers(),
+        callers: Vec::new(),
         instances: BTreeMap::new(),
         received: BTreeMap::new(),
         positions: BTreeMap::new(),
         of_node: BTreeMap::new(),
         of_proxy: BTreeMap::new(),
+        own_failures: BTreeMap::new(),
         result: MeshDiagnosis::default(),
     };
 
     analysis.find_wrong_clocks();
     analysis.find_stopped_proxies();
     analysis.examine_instances();
+    analysis.callers =
+        evidence.callers(|index| evidence.focus.is_client(index) || analysis.fails_calls(index));
     analysis.examine_connections();
     analysis.examine_zone_proxies();
     analysis.explain_calls();
+    analysis.report_rejections();
     analysis.report_failed_lookups();
     analysis.report_unread_proxies();
 
     let of_sent_call = evidence.sent.map(|call| analysis.explain_sent_call(call));
 
+    let roots_of = analysis.join_chains();
+    let wanted = of_sent_call.map(|mut positions| {
+        let roots = Vec::from_iter(positions.iter().filter_map(|it| roots_of.get(it)).flatten());
+        positions.extend(roots);
+        positions
+    });
+
     let mut result = analysis.result;
-    if let Some(wanted) = of_sent_call {
-        result
-            .faults
-            .retain(|fault| wanted.contains(&analysis.positions[&fault.incident.id]));
-    }
+    result.faults.retain(|fault| {
+        let position = &analysis.positions[&fault.incident.id];
+        !roots_of.contains_key(position) && wanted.as_ref().is_none_or(|it| it.contains(position))
+    });
     for fault in &mut result.faults {
         fault.complete(evidence.directory);
     }
-    result
-        .faults
-        .sort_by_key(|DiagnosedFault { incident, .. }| {
-            let is_unknown = incident.cause == IncidentCause::Unknown;
-            (
-                Reverse(incident.severity),
-                is_unknown,
-                Reverse(incident.failed.to_bits()),
-            )
-        });
+    result.faults.sort_by_key(|fault| {
+        (
+            Reverse(fault.incident.severity),
+            fault.has_own_failures,
+            Reverse(fault.affected.len()),
+            fault.incident.cause == IncidentCause::Unknown,
+            Reverse(fault.incident.failed.to_bits()),
+        )
+    });
     result
 }
 
 impl Analysis<'_> {
+    /// Whether calls fail or wait at a proxy. Its own calls may then say why.
+    fn fails_calls(&self, index: usize) -> bool {
+        let nodes = &self.evidence.directory.proxies[index].inbound_nodes;
+        let mut received = nodes
+            .iter()
+            .filter_map(|it| self.received.get(&(*it, index)));
+
+        self.of_proxy.contains_key(&index) || received.any(|it| it.tally.has_failures())
+    }
+
     /// Whether failures at this rate are an incident.
     fn is_significant(&mut self, calls: &RecentCalls, rate: f64) -> bool {
         let count = calls.count(rate);
@@ -174,7 +219,8 @@ impl Analysis<'_> {
         }
 
         let is_significant = count >= MIN_FAILURES;
-        self.result.is_provisional |= !is_significant && calls.seconds < RECENT_SECONDS;
+        self.result.is_provisional |= calls.last_interval > MAX_INTERVAL_SECONDS
+            || (!is_significant && calls.seconds < RECENT_SECONDS);
         is_significant || (count > 1.0 && rate >= calls.tally.calls)
     }
 }

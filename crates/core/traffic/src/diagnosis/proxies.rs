@@ -2,9 +2,10 @@
 
 use super::{
     Analysis, ProxyEvidence, ProxyState, RecentCalls,
+    chains::OwnFailures,
     fault::{PLACES, place_in_zone, place_of_zone_proxy},
 };
-use crate::{graph::nodes_of, span, top::tally::Tally};
+use crate::{graph::nodes_of, report::LookupError, span, top::tally::Tally};
 use ikada_api_types::{incident::IncidentCause as Cause, send::HopRole};
 use ikada_model::Resource;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,25 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_CLOCK_SECONDS: u64 = 10;
 /// Healthy programs look for optional hosts now and then. This is per second.
 const MIN_OUTSIDE_LOOKUPS: f64 = 1.0;
+
+/// What a node reports when it cannot connect to a proxy. Zones of every release send the text.
+const CONNECT_ERRORS: [&str; 5] = [
+    "Connection refused",
+    "Connection timed out",
+    "No route to host",
+    "Network is unreachable",
+    "no answer within",
+];
+const OPEN_ADMIN_PORT: &str = "Check that the proxy runs, and let the nodes reach its admin port.";
+
+/// A read can also fail between the global and the zone, or after the proxy has answered.
+fn fix_of_failed_read(error: &str) -> &'static str {
+    if CONNECT_ERRORS.iter().any(|text| error.contains(text)) {
+        OPEN_ADMIN_PORT
+    } else {
+        "Run `ikadactl check` in the zone. If the proxy is not read there either, read its log."
+    }
+}
 
 #[derive(Clone, Copy)]
 enum ProxyIndex {
@@ -196,12 +216,16 @@ impl<'a> Analysis<'a> {
                 let position = if let Some(zone) = zone.filter(|it| self.evidence.is_drained(it)) {
                     self.add_drained_zone(zone)
                 } else {
-                    let summary =
-                        format!("The name {name:?} does not resolve in DNS for {PLACES}.");
-                    let position = self.add(Cause::UnknownName, name, summary);
-                    self.link_proxy(position, index, HopRole::ClientSidecar);
-                    position
+                    self.add_unresolved_name(index, name)
                 };
+                self.own_failures
+                    .entry(index)
+                    .or_default()
+                    .add(&OwnFailures {
+                        per_second: rate,
+                        are_waiting: false,
+                        faults: [position].into(),
+                    });
 
                 let fault = self.fault(position);
                 fault.is_general = true;
@@ -218,6 +242,34 @@ impl<'a> Analysis<'a> {
                 ));
             }
         }
+    }
+
+    /// If the name servers fail, all names do, and are one incident.
+    fn add_unresolved_name(&mut self, index: usize, name: &str) -> usize {
+        let report = self.evidence.proxies[index].report();
+        let error = report.and_then(|it| it.lookup_errors.get(name));
+
+        let position = if error == Some(&LookupError::ServerFailure) {
+            let subject = format!("name-servers/{}", self.evidence.zone_of(index));
+            let summary = format!("The name servers of {PLACES} do not answer, or fail lookups.");
+            self.add(Cause::UnknownName, &subject, summary)
+        } else {
+            let summary = format!("The name {name:?} does not resolve in DNS for {PLACES}.");
+            self.add(Cause::UnknownName, name, summary)
+        };
+        self.link_proxy(position, index, HopRole::ClientSidecar);
+
+        let fix = match error {
+            Some(LookupError::NoSuchName) => {
+                "Correct the name, or add it to the mesh or to the name servers."
+            }
+            Some(LookupError::ServerFailure) => {
+                "Repair the name servers of that machine, or the network to them."
+            }
+            Some(LookupError::Other) | None => return position,
+        };
+        self.fault(position).incident.fix = fix.to_owned();
+        position
     }
 
     /// Missing evidence is never taken for health.
@@ -240,9 +292,9 @@ impl<'a> Analysis<'a> {
             self.link_asked(position, &proxy);
 
             let fault = self.fault(position);
-            fault.incident.possible = vec![Cause::ProxyUnreachable];
-            fault.incident.fix =
-                "Check that the proxy runs, and let the nodes reach its admin port.".to_owned();
+            if fault.incident.fix != OPEN_ADMIN_PORT {
+                fault.incident.fix = fix_of_failed_read(error).to_owned();
+            }
             fault.add_evidence(format!(
                 "{} was not read: {error}.",
                 proxy.resource.display_name()
@@ -261,10 +313,28 @@ impl<'a> Analysis<'a> {
                 let fault = self.fault(position);
                 fault.is_general = true;
                 fault.is_in_health = true;
-                fault.incident.possible = vec![Cause::ZoneUnreachable];
                 fault.incident.fix = "Run `ikadactl check` in the zone.".to_owned();
                 fault.add_place(place_in_zone(HopRole::Ingress, zone));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_failed_connection_to_the_proxy_leads_to_its_admin_port() {
+        for (error, is_about_port) in [
+            ("Connection refused (os error 111)", true),
+            ("no answer within 10s", true),
+            ("zone west did not answer within 10s", false),
+            ("its Envoy did not answer within 5s", false),
+            ("too many requests wait for this zone, try again", false),
+        ] {
+            let fix = fix_of_failed_read(error);
+            assert_eq!(fix.contains("admin port"), is_about_port, "{error}");
         }
     }
 }

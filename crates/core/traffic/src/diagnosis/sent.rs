@@ -1,10 +1,7 @@
 //! Names the cause of one call of `ikadactl why --send`. Envoy's answer says where that call ended,
 //! and the faults on its path say why.
 
-use super::{
-    Analysis,
-    calls::{causes_of, still_possible},
-};
+use super::{Analysis, calls::causes_of};
 use crate::{Route, top::tally::Symptom};
 use ikada_api_types::{
     incident::IncidentCause as Cause,
@@ -94,10 +91,7 @@ impl Analysis<'_> {
 
             let incident = &mut self.fault(position).incident;
             incident.places.extend(call.end.hop.clone());
-            if let Some(symptom) = symptom
-                && own_cause.is_none()
-            {
-                incident.possible = still_possible(symptom, directory.nodes[node].kind);
+            if symptom.is_some() && own_cause.is_none() {
                 incident.fix = "Run `ikadactl check` on the global.".to_owned();
             }
             found.insert(position);

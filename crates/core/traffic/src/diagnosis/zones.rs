@@ -10,9 +10,10 @@ use super::{
     fault::{hop_role, place_in_zone, place_of_zone_proxy},
 };
 use crate::{
-    Destination, Hop,
+    Destination, Hop, ZoneProxy,
     connections::{ConnectionOutcome, LastConnection},
     report::ProbeOutcome,
+    zone_proxies::host_port,
 };
 use ikada_api_types::{
     incident::IncidentCause as Cause,
@@ -139,6 +140,20 @@ impl<'a> Analysis<'a> {
                     continue;
                 }
 
+                // The answer to a probe does not say which ingress has given it.
+                let mut probe = endpoint
+                    .address
+                    .parse()
+                    .ok()
+                    .and_then(|it| reading.probe(it));
+                if probe == Some(ProbeOutcome::Answered)
+                    && self
+                        .other_ingress_at(proxy, caller.zone, endpoint.address)
+                        .is_some()
+                {
+                    probe = Some(ProbeOutcome::Closed);
+                }
+
                 let path = ZonePair {
                     from: caller.zone.to_owned(),
                     to: to.to_owned(),
@@ -155,15 +170,34 @@ impl<'a> Analysis<'a> {
                     node: target.node,
                     has_worked: endpoint.has_worked,
                     last: endpoint.last.filter(is_current),
-                    probe: endpoint
-                        .address
-                        .parse()
-                        .ok()
-                        .and_then(|it| reading.probe(it)),
+                    probe,
                 });
             }
         }
         all
+    }
+
+    /// An ingress of another zone that the address of `proxy` also leads to, from the zone `from`.
+    fn other_ingress_at(
+        &self,
+        proxy: &ZoneProxy,
+        from: &str,
+        address: &str,
+    ) -> Option<&'a ZoneProxy> {
+        let is_there = |other: &ZoneProxy| {
+            let listens = other.listens.as_ref().filter(|_| other.zone == from);
+
+            other.dialled == proxy.dialled
+                || other.address().as_deref() == Some(address)
+                || listens.is_some_and(|(host, port)| host_port(host, *port) == address)
+        };
+
+        let all = &self.evidence.directory.zone_proxies.all;
+        all.iter().find(|other| {
+            [proxy.role, other.role] == [ZoneProxyRole::Ingress; 2]
+                && other.zone != proxy.zone
+                && is_there(other)
+        })
     }
 
     fn failure(
@@ -299,7 +333,17 @@ impl<'a> Analysis<'a> {
                 && (is_tried || known.meter().is_some())
         });
 
-        let position = self.add_address_fault(at, failure, runs && !has_worked);
+        // A name can have several addresses, and is the right one if any of them works.
+        let mut reached = self.result.reached.get(&at.path).into_iter().flatten();
+        let working = reached.find(|it| *it != at.address && first.is_at(it));
+        let working = working.cloned();
+
+        let may_be_misadvertised = runs && !has_worked && working.is_none();
+        let position = self.add_address_fault(at, failure, may_be_misadvertised);
+        if let Some(working) = working {
+            let sentence = format!("The zone's other address {working} answers.");
+            self.fault(position).add_evidence(sentence);
+        }
         for index in &at.proxies {
             let fault = self.fault(position);
             fault.zone_proxies.insert(*index);
@@ -360,6 +404,18 @@ impl<'a> Analysis<'a> {
         if evidence.offline_zones.contains(&proxy.zone) && reached.all(|path| path.to != *to) {
             let summary = format!("The zone {to:?} is offline, and calls do not reach it either.");
             return self.add(Cause::ZoneUnreachable, to, summary);
+        }
+
+        if may_be_misadvertised
+            && failure == AddressFailure::Refused
+            && let Some(other) = self.other_ingress_at(proxy, from, at.address)
+        {
+            let summary = format!(
+                "{name} of zone {to:?} advertises the address of the ingress {} of zone {:?}.",
+                other.resource.display_name(),
+                other.zone
+            );
+            return self.add(Cause::WrongAddress, &proxy.id(), summary);
         }
 
         let how = symptom(failure == AddressFailure::Silent);

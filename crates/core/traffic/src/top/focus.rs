@@ -96,6 +96,15 @@ impl Focus {
         Ok(focus)
     }
 
+    /// Selects the calls of all clients to the same services.
+    #[must_use]
+    pub fn without_client(&self) -> Focus {
+        Focus {
+            clients: None,
+            ..self.clone()
+        }
+    }
+
     /// Whether a service was named.
     pub fn has_service(&self) -> bool {
         self.called.is_some()

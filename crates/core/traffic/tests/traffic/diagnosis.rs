@@ -2,7 +2,7 @@
 //! gives for each fault.
 
 use crate::{synced, top::sidecar, world};
-use ikada_api_types::{check::Severity, incident::IncidentCause as Cause};
+use ikada_api_types::check::Severity;
 use ikada_traffic::{
     Directory, Endpoints, Meter, ProxyStats,
     diagnosis::{
@@ -53,6 +53,8 @@ struct Case {
     /// The ingress listens on another port than it advertises.
     is_forwarded: bool,
     lacks_ingress: bool,
+    /// The ingress of the zone `north` advertises the same address.
+    shares_address: bool,
     /// The time since the last reading.
     age: Duration,
 }
@@ -130,6 +132,7 @@ impl Case {
             "advertisedPort": 10001,
         });
         let ingress = json!({"type": "ZoneIngress", "name": "in", "networking": networking});
+        let other_ingress = synced(ingress.clone(), "north");
         let sidecars = [
             sidecar("shop", "shop", "east", "10.0.0.1"),
             sidecar("web-1", "web", "west", "10.1.0.1"),
@@ -137,6 +140,7 @@ impl Case {
         let world = world(
             sidecars
                 .into_iter()
+                .chain(self.shares_address.then_some(other_ingress))
                 .chain((!self.lacks_ingress).then(|| synced(ingress, "west"))),
         );
         let directory = Directory::of(&world, "default", None);
@@ -166,7 +170,7 @@ impl Case {
             directory: &directory,
             focus: &Focus::default(),
             proxies: vec![known(&self.shop, &shop), known(&self.web, &web)],
-            zone_proxies: vec![known(&self.ingress, &ingress)],
+            zone_proxies: vec![known(&self.ingress, &ingress); directory.zone_proxies.all.len()],
             offline_zones: [].into(),
             sent: None,
             now: start + Duration::from_secs(6) + self.age,
@@ -231,7 +235,10 @@ fn long_polls_are_a_hang_only_if_the_sidecar_says_so() {
 
     assert!(with(ApplicationState::InService).is_empty());
     assert_eq!(with(ApplicationState::Hangs), ["application-hangs web-1"]);
-    assert_eq!(case(polls.clone(), polls.clone()).causes(), ["unknown"]);
+    assert_eq!(
+        case(polls.clone(), polls.clone()).causes(),
+        ["unknown shop"]
+    );
 }
 
 #[test]
@@ -245,7 +252,7 @@ fn an_error_is_the_applications_only_if_its_sidecar_has_counted_it() {
 
     assert_eq!(with(counted(ERRORS, "")), ["application-errors web-1"]);
     assert_eq!(with(injecting), ["fault-injection web-1"]);
-    assert_eq!(with(Counted::default()), ["unknown"]);
+    assert_eq!(with(Counted::default()), ["unknown shop"]);
 }
 
 #[test]
@@ -293,7 +300,7 @@ fn an_ingress_is_not_blamed_for_what_is_behind_it() {
 
     let mut probed = refused_at_ingress();
     probed.shop = probed.shop.with_probe(ProbeOutcome::Answered);
-    assert_eq!(probed.causes(), ["unknown"]);
+    assert_eq!(probed.causes(), ["unknown shop"]);
 }
 
 #[test]
@@ -329,6 +336,18 @@ fn an_address_that_has_worked_is_not_wrongly_advertised() {
 }
 
 #[test]
+fn an_address_that_leads_to_another_zones_ingress_is_wrong() {
+    let mut misled = refused_at_ingress();
+    misled.shares_address = true;
+    misled.shop = misled.shop.with_probe(ProbeOutcome::Answered);
+    let diagnosis = misled.diagnose();
+
+    assert_eq!(misled.causes(), ["wrong-address in"]);
+    assert!(diagnosis.faults[0].incident.summary.contains("\"north\""));
+    assert!(diagnosis.reached.is_empty());
+}
+
+#[test]
 fn a_missing_ingress_is_a_fault_once_a_call_has_needed_it() {
     let mut bare = Case {
         lacks_ingress: true,
@@ -361,10 +380,6 @@ fn a_proxy_that_cannot_be_read_is_reported_and_blamed_only_with_a_second_sign() 
     let mut unread = Case::default();
     unread.shop.error = Some("no answer");
     assert_eq!(unread.causes(), ["unknown shop"]);
-    assert_eq!(
-        unread.diagnose().faults[0].incident.possible,
-        [Cause::ProxyUnreachable]
-    );
 
     unread.shop.state = ProxyState::Offline;
     assert_eq!(unread.causes(), ["proxy-unreachable shop"]);

@@ -1,7 +1,9 @@
 //! Statistics in the form that Envoy 1.40 prints, and maps of small meshes. The browser tests check
 //! the map against real Envoys.
 
+mod chains;
 mod comparison;
+mod counting;
 mod diagnosis;
 mod graph;
 mod observed;

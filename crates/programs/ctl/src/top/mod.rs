@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep_until};
 const REFRESH: Duration = Duration::from_secs(2);
 /// How long one sample waits for slow proxies, if the others have seen no call.
 const FIRST_RATES_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one sample waits for the cause of failures.
-const DIAGNOSIS_TIME: Duration = Duration::from_secs(5);
+/// How long one sample waits for the cause of failures. A blocked ingress takes longest.
+const DIAGNOSIS_TIME: Duration = Duration::from_secs(10);
 /// Moves the cursor to the top and clears the screen.
 const CLEAR: &str = "\u{1b}[H\u{1b}[2J";
 
@@ -62,16 +62,6 @@ Examples:
   ikadactl top backend --client web
   ikadactl top backend --wait 10s -o json | jq '.instances[0]'";
 
-/// Whether calls fail or wait, and the proxies were read too briefly to say why.
-fn lacks_cause(answer: &Answer) -> bool {
-    let mut rates = answer.clients.iter().map(|row| &row.rates);
-    let looks_wrong = rates.any(|it| !it.failures.is_empty() || it.waiting > 0.0);
-
-    looks_wrong
-        && answer.window_seconds < DIAGNOSIS_TIME.as_secs_f64()
-        && answer.incidents.iter().all(|it| !it.possible.is_empty())
-}
-
 impl Top {
     fn path(&self) -> String {
         let mut path = format!("/meshes/{}/_top?limit={}", encode(&self.mesh), self.limit);
@@ -100,7 +90,7 @@ impl Top {
             let answer = self.ask(client).await?;
             let lacks_rates = answer.services.is_empty() && answer.pending > 0;
             let is_early = (lacks_rates && started.elapsed() < FIRST_RATES_TIMEOUT)
-                || (lacks_cause(&answer) && started.elapsed() < DIAGNOSIS_TIME);
+                || (answer.provisional && started.elapsed() < DIAGNOSIS_TIME);
             let left = wait.saturating_sub(asked - started);
             if !is_early && started.elapsed() >= wait {
                 return Ok(answer);

@@ -5,12 +5,13 @@ use crate::base::table;
 use ikada_api_types::{
     batch::ResourceId,
     incident::Incident,
-    top::{FailingEndpoint, Failure, FailureSymptom, Rates, ServiceRef, Top, TopZone},
+    top::{Failure, FailureSymptom, Rates, ServiceRef, Top, TopZone},
 };
 use ikada_model::escape::escape;
 use ikada_traffic::{diagnosis::explanation, span};
 
-const RATE_COLUMNS: [&str; 5] = ["CALLS/S", "FAILED", "P50", "P99", "CAUSES"];
+/// Scripts cut these by their position, so a new one goes last.
+const RATE_COLUMNS: [&str; 6] = ["CALLS/S", "FAILED", "P50", "P99", "CAUSES", "4XX"];
 
 fn named(service: &ServiceRef) -> String {
     match service.zone.as_str() {
@@ -46,6 +47,7 @@ fn symptom(failure: &Failure) -> String {
         Some(FailureSymptom::Closed) => "connection closed".to_owned(),
         Some(FailureSymptom::InjectedFault) => "injected fault".to_owned(),
         Some(FailureSymptom::NoRoute) => "no route".to_owned(),
+        Some(FailureSymptom::Rejected) => "rejected".to_owned(),
         Some(FailureSymptom::Other) | None => failure.cause.to_string(),
     }
 }
@@ -65,6 +67,18 @@ fn incident_lines(incident: &Incident, now: i64) -> impl Iterator<Item = String>
         .chain(details.map(|line| format!("  {line}")))
 }
 
+/// The share of the calls that were answered with a 4xx. Without any status, there is none.
+fn client_errors(rates: &Rates) -> Option<String> {
+    let rate: f64 = rates
+        .statuses
+        .iter()
+        .filter(|(status, _)| status.starts_with('4'))
+        .map(|(_, rate)| rate)
+        .sum();
+
+    (!rates.statuses.is_empty()).then(|| percent(rate, rates.calls))
+}
+
 fn row<const N: usize>(names: [String; N], rates: &Rates) -> Vec<String> {
     let none = || "-".to_owned();
     let cause = |failure: &Failure| match failure.rate {
@@ -78,7 +92,12 @@ fn row<const N: usize>(names: [String; N], rates: &Rates) -> Vec<String> {
         failed.unwrap_or_else(none),
         rates.latency.map_or_else(none, |it| duration(it.p50)),
         rates.latency.map_or_else(none, |it| duration(it.p99)),
-        causes.join(", "),
+        if causes.is_empty() {
+            none()
+        } else {
+            causes.join(", ")
+        },
+        client_errors(rates).unwrap_or_else(none),
     ];
     names.into_iter().chain(cells).collect()
 }
@@ -91,39 +110,6 @@ fn section(names: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Option<St
 fn list(title: &str, lines: impl Iterator<Item = String>) -> Option<String> {
     let lines: String = lines.map(|line| format!("  {}\n", escape(&line))).collect();
     (!lines.is_empty()).then(|| format!("{title}\n{lines}"))
-}
-
-fn explained(subject: String, rates: &Rates) -> impl Iterator<Item = String> {
-    let failures = rates.failures.iter();
-    let known = failures.filter(|it| !it.policies.is_empty() || it.detail.is_some());
-    known.map(move |failure| {
-        let mut line = format!("{subject}: {}", failure.cause);
-        if !failure.policies.is_empty() {
-            let policies: Vec<String> = failure.policies.iter().map(kind_and_name).collect();
-            line += &format!(" by {}", policies.join(" or "));
-        }
-        format!("{line}. {}", failure.detail.as_deref().unwrap_or_default())
-            .trim_end()
-            .to_owned()
-    })
-}
-
-fn unreachable(endpoint: &FailingEndpoint) -> String {
-    let at = match &endpoint.proxy {
-        Some(proxy) => format!("{} at {}", kind_and_name(proxy), endpoint.address),
-        None => endpoint.address.clone(),
-    };
-    let how = if endpoint.timed_out {
-        "does not answer"
-    } else {
-        "refuses or closes"
-    };
-    format!(
-        "{}: {at} {how} the connections of {} in zone {}.",
-        named(&endpoint.service),
-        kind_and_name(&endpoint.from),
-        endpoint.from_zone
-    )
 }
 
 fn gap(zone: &TopZone) -> Option<String> {
@@ -184,32 +170,6 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         active.map(|(side, rates)| row([format!("{} {side}", zone.coverage.name)], rates))
     });
 
-    // The rows explain failures that are too rare for an incident, and all those of 0.4.0.
-    let lacks_incident = |service: &ServiceRef| {
-        top.incidents
-            .iter()
-            .all(|it| !it.services.contains(service))
-    };
-    let of_clients = top
-        .clients
-        .iter()
-        .filter(|it| lacks_incident(&it.service))
-        .flat_map(|it| {
-            let subject = format!("{} to {}", named(&it.client), named(&it.service));
-            explained(subject, &it.rates)
-        });
-    let of_instances = top
-        .instances
-        .iter()
-        .filter(|it| lacks_incident(&it.service));
-    let of_instances =
-        of_instances.flat_map(|it| explained(format!("instance {}", it.name), &it.rates));
-    let reasons = of_clients.chain(of_instances).chain(
-        top.endpoints
-            .iter()
-            .filter(|it| lacks_incident(&it.service))
-            .map(unreachable),
-    );
     let incidents = top
         .incidents
         .iter()
@@ -226,7 +186,6 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         section(&["INSTANCE", "SERVICE", "ADDRESS"], instances),
         section(&["ZONE"], zones),
         (top.omitted > 0).then(omitted),
-        list("Why calls fail:", reasons),
         list("What is wrong:", incidents),
         list(
             "Not read, or not ready:",

@@ -3,7 +3,7 @@
 //! A resolver tries a name with each search domain, so most failed queries are part of a lookup
 //! that succeeds. A name counts only if none of its forms has resolved.
 
-use ikada_traffic::report::MAX_ENTRIES;
+use ikada_traffic::report::{LookupError, MAX_ENTRIES};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::Ipv4Addr,
@@ -19,6 +19,7 @@ struct FailedName {
     /// The form that is tried first. Only its queries are counted.
     query: String,
     count: u64,
+    error: LookupError,
     first: Instant,
     last: Instant,
 }
@@ -57,8 +58,13 @@ impl RecentLookups {
         }
     }
 
-    pub fn add_failure(&mut self, query: &str, now: Instant) {
-        let name = origins(&self.search_domains, query).next().unwrap_or(query);
+    pub fn add_failure(&mut self, query: &str, error: LookupError, now: Instant) {
+        // A name that ends like the start of a search domain makes its later forms ambiguous.
+        let mut names = origins(&self.search_domains, query);
+        let shortest = origins(&self.search_domains, query).next().unwrap_or(query);
+        let name = names
+            .find(|it| self.failed.contains_key(*it))
+            .unwrap_or(shortest);
 
         if self.failed.len() >= MAX_ENTRIES && !self.failed.contains_key(name) {
             let oldest = self.failed.values().map(|it| it.last).min();
@@ -71,10 +77,12 @@ impl RecentLookups {
             .or_insert_with(|| FailedName {
                 query: query.to_owned(),
                 count: 0,
+                error,
                 first: now,
                 last: now,
             });
         entry.count += u64::from(entry.query == query);
+        entry.error = error;
         entry.last = now;
     }
 
@@ -84,8 +92,9 @@ impl RecentLookups {
             self.failed.remove(name);
         }
         // The resolver of a container may have search domains that this process does not know.
-        self.failed.retain(|name, _| {
-            !name
+        self.failed.retain(|_, failed| {
+            !failed
+                .query
                 .strip_prefix(query)
                 .is_some_and(|rest| rest.starts_with('.'))
         });
@@ -106,6 +115,11 @@ impl RecentLookups {
         current.map(|(name, it)| (name.clone(), it.count)).collect()
     }
 
+    pub fn errors(&self) -> BTreeMap<String, LookupError> {
+        let all = self.failed.iter();
+        all.map(|(name, it)| (name.clone(), it.error)).collect()
+    }
+
     pub fn names(&self) -> BTreeMap<Ipv4Addr, String> {
         self.resolved.iter().cloned().collect()
     }
@@ -122,7 +136,11 @@ mod tests {
         let mut lookups = RecentLookups::new(POD);
         let now = Instant::now();
 
-        lookups.add_failure("web.shop.shop.svc.cluster.local", now);
+        lookups.add_failure(
+            "web.shop.shop.svc.cluster.local",
+            LookupError::NoSuchName,
+            now,
+        );
         assert!(lookups.failures(now).is_empty());
 
         lookups.add_success("web.shop.svc.cluster.local", None);
@@ -135,13 +153,34 @@ mod tests {
         let now = Instant::now();
 
         for query in ["wbe.shop.svc.cluster.local", "wbe.svc.cluster.local", "wbe"].repeat(2) {
-            lookups.add_failure(query, now);
+            lookups.add_failure(query, LookupError::NoSuchName, now);
         }
 
         assert_eq!(
             lookups.failures(now + SEARCH_TIME),
             [("wbe".to_owned(), 2)].into()
         );
+    }
+
+    #[test]
+    fn a_name_that_ends_with_the_namespace_is_one_name() {
+        let mut lookups = RecentLookups::new(POD);
+        let now = Instant::now();
+        let later_form = "api.example.shop.svc.cluster.local";
+
+        for query in ["api.example.shop.shop.svc.cluster.local", later_form] {
+            lookups.add_failure(query, LookupError::NoSuchName, now);
+        }
+        assert_eq!(
+            lookups.failures(now + SEARCH_TIME),
+            [("api.example.shop".to_owned(), 1)].into()
+        );
+
+        // Two lookups overlap.
+        lookups.add_success("api.example.shop", None);
+        lookups.add_failure(later_form, LookupError::NoSuchName, now);
+        lookups.add_success("api.example.shop", None);
+        assert!(lookups.failures(now + SEARCH_TIME).is_empty());
     }
 
     #[test]
@@ -152,6 +191,7 @@ mod tests {
         for number in 0..1000 {
             lookups.add_failure(
                 &format!("{number}.example"),
+                LookupError::NoSuchName,
                 now + Duration::from_millis(number),
             );
         }

@@ -15,6 +15,7 @@ pub use upstream::Upstream;
 use crate::xds::RelayDriver;
 use hickory_proto::op::{Message, ResponseCode};
 use ikada_dp_common::{dynamic::Latest, logging::ThrottledWarning, net::accept_all};
+use ikada_traffic::report::LookupError;
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
@@ -233,7 +234,12 @@ impl Server {
 
         let mut lookups = self.counters.lookups.lock();
         if records::is_failure(answer) {
-            lookups.add_failure(&name, std::time::Instant::now());
+            let error = if records::denies_name(answer) {
+                LookupError::NoSuchName
+            } else {
+                LookupError::ServerFailure
+            };
+            lookups.add_failure(&name, error, std::time::Instant::now());
         } else if let Some(std::net::IpAddr::V4(address)) = virtual_ips.first() {
             lookups.add_success(&name, Some(*address));
         } else {

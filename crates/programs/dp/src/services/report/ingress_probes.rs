@@ -3,6 +3,7 @@
 //! A probe is a TLS ClientHello for a name that leads to no service. The ingress must read all of
 //! it before it can answer or close, so a hung ingress and lost packets both show as silence.
 
+use futures::future::join_all;
 use ikada_envoy::IngressProbe;
 use ikada_traffic::report::{MAX_ENTRIES, ProbeOutcome};
 use parking_lot::Mutex;
@@ -29,6 +30,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ATTEMPTS: usize = 5;
 const RETRY_TIME: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Large packets count as lost only by so many probes of each size.
+const COMPARED_PROBES: usize = 8;
 /// The length of each ALPN protocol with which a large probe is padded.
 const PADDING_BYTES: usize = 250;
 
@@ -81,7 +84,7 @@ impl IngressProbes {
                 );
             }));
         }
-        let _ = timeout(REPORT_DELAY, futures::future::join_all(started)).await;
+        let _ = timeout(REPORT_DELAY, join_all(started)).await;
 
         let states = self.0.lock();
         addresses
@@ -135,28 +138,25 @@ async fn probe(address: SocketAddr) -> ProbeOutcome {
     outcome
 }
 
-/// Large packets are lost only if no large probe fares like the small one, and two small ones after
-/// each do. An ingress that stops meanwhile would otherwise look the same, and so would a load
-/// balancer that alternates between ingresses of two releases.
+/// Large packets are lost only if no large probe fares like the small one, and all small ones after
+/// them do. A link that loses packets of any size would otherwise look the same. So would an
+/// ingress that stops meanwhile, and a load balancer with ingresses of two releases.
 async fn probe_large_packets(address: SocketAddr, small: ProbeOutcome) -> ProbeOutcome {
-    let started = Instant::now();
+    let attempts = |probe, count| join_all((0..count).map(move |_| attempt(address, probe)));
 
-    for _ in 0..MAX_ATTEMPTS {
-        let large = attempt(address, IngressProbe::LARGE).await;
-        if large == small || large == ProbeOutcome::Answered {
-            return large;
-        }
-
-        for _ in 0..2 {
-            if attempt(address, IngressProbe::SMALL).await != small {
-                return ProbeOutcome::Closed;
-            }
-        }
-        if started.elapsed() > RETRY_TIME {
-            break;
+    for count in [1, COMPARED_PROBES] {
+        let mut large = attempts(IngressProbe::LARGE, count).await.into_iter();
+        if let Some(passed) = large.find(|it| *it == small || *it == ProbeOutcome::Answered) {
+            return passed;
         }
     }
-    ProbeOutcome::LosesLargePackets
+
+    let later = attempts(IngressProbe::SMALL, COMPARED_PROBES).await;
+    if later.iter().all(|it| *it == small) {
+        ProbeOutcome::LosesLargePackets
+    } else {
+        ProbeOutcome::Closed
+    }
 }
 
 async fn attempt(address: SocketAddr, probe: IngressProbe) -> ProbeOutcome {
@@ -209,6 +209,46 @@ fn client_hello(probe: IngressProbe) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::net::TcpListener;
+
+    /// Probes an ingress that closes each connection for which `is_lost` is true. That gets the
+    /// number of the connection, and whether it is a large probe.
+    async fn probe_with_losses(is_lost: fn(usize, bool) -> bool) -> ProbeOutcome {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let ingress = async {
+            for number in 0..usize::MAX {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut header = [0; 5];
+                stream.read_exact(&mut header).await.unwrap();
+                let mut hello = vec![0; u16::from_be_bytes([header[3], header[4]]).into()];
+                stream.read_exact(&mut hello).await.unwrap();
+
+                let is_large = hello.len() > 1500;
+                let probe = [IngressProbe::SMALL, IngressProbe::LARGE][usize::from(is_large)];
+                if !is_lost(number, is_large) {
+                    let answer = IngressProbe::FILLER.repeat(probe.bytes);
+                    stream.write_all(answer.as_bytes()).await.unwrap();
+                }
+            }
+        };
+
+        tokio::select! {
+            outcome = probe(address) => outcome,
+            () = ingress => unreachable!(),
+        }
+    }
+
+    #[tokio::test]
+    async fn losses_of_both_sizes_are_not_taken_for_a_low_mtu() {
+        let only_large = probe_with_losses(|_, is_large| is_large).await;
+        let most_large = probe_with_losses(|number, is_large| is_large && number != 7).await;
+        let both = probe_with_losses(|number, is_large| is_large || number == 16).await;
+
+        assert_eq!(only_large, ProbeOutcome::LosesLargePackets);
+        assert_eq!(most_large, ProbeOutcome::Answered);
+        assert_eq!(both, ProbeOutcome::Closed);
+    }
 
     #[test]
     fn only_the_large_probe_fills_a_packet() {

@@ -31,6 +31,7 @@ impl SidecarReporter {
         SidecarReport {
             application: self.readiness.watched_health().and_then(application_state),
             failed_lookups: lookups.failures(Instant::now()),
+            lookup_errors: lookups.errors(),
             names: lookups.names(),
             probes,
         }

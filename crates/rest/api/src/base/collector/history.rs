@@ -2,7 +2,10 @@
 //! since the Unix epoch.
 
 use super::{MeshScope, ProxyReadings};
-use ikada_api_types::{incident::HistoryPoint, top::TopService};
+use ikada_api_types::{
+    incident::{HistoryPoint, IncidentCause},
+    top::TopService,
+};
 use ikada_traffic::diagnosis::DiagnosedFault;
 use std::collections::{HashMap, VecDeque};
 
@@ -26,11 +29,13 @@ pub(super) struct CallHistory {
 
 #[derive(Default)]
 struct MeshHistory {
-    /// When the present series of looks began, and when the last one was.
+    /// When the present series of close looks began, and when the last one was.
     first_look: i64,
     last_look: i64,
-    /// By the id of an incident, or by a client and a service whose calls fail. The latter carry
-    /// the start over when more evidence changes the cause.
+    /// The last look at the calls of all clients. Only such a look shows that a fault is absent.
+    last_whole_look: i64,
+    /// By the id of an incident, or by a client and a service whose calls fail for an unknown
+    /// cause. The latter carry the start over when more evidence names the cause.
     faults: HashMap<String, FaultTimes>,
     /// The proxies that have had their turn in samples.
     turns: usize,
@@ -54,13 +59,21 @@ impl CallHistory {
     ) {
         let mesh = self.meshes.entry(scope.mesh.clone()).or_default();
         if !(0..MAX_PAUSE_MILLIS).contains(&(now - mesh.last_look)) {
-            mesh.first_look = now;
             mesh.faults.clear();
+        }
+        if !(0..ABSENCE_MILLIS).contains(&(now - mesh.last_look)) {
+            mesh.first_look = now;
         }
         mesh.last_look = now;
 
+        let is_whole = scope.focus.has_all_clients();
+        let previous_look = mesh.last_whole_look;
+        if is_whole {
+            mesh.last_whole_look = now;
+        }
+
         // A fault needs a few seconds of readings before it shows.
-        let was_watched = now - mesh.first_look > 2 * ABSENCE_MILLIS;
+        let was_watched = is_whole && now - mesh.first_look > 2 * ABSENCE_MILLIS;
         let was_read = |index: &usize| {
             readings
                 .get(&scope.directory.proxies[*index].resource.key)
@@ -72,13 +85,21 @@ impl CallHistory {
                             .is_none_or(|it| it.seconds() * 1000.0 > ABSENCE_MILLIS as f64)
                 })
         };
+        let life = if is_whole {
+            ABSENCE_MILLIS
+        } else {
+            MAX_PAUSE_MILLIS
+        };
         let nodes = &scope.directory.nodes;
         for (position, fault) in faults.iter_mut().enumerate() {
             let line = fault.route.as_ref().and(fault.lines.first());
             let line = line.map(|(from, to)| format!("{} {}", nodes[*from].id, nodes[*to].id));
-            let keys = Vec::from_iter(line.into_iter().chain([fault.incident.id.clone()]));
+            let id = &fault.incident.id;
 
-            let known = keys.iter().filter_map(|key| mesh.faults.get(key));
+            // A fault that the looks have missed for longer is over, and this is another one.
+            let known = line.iter().chain([id]).filter_map(|it| mesh.faults.get(it));
+            let known =
+                known.filter(|it| it.last_seen >= previous_look || now - it.last_seen < life);
             let times = known
                 .min_by_key(|it| it.since)
                 .copied()
@@ -91,7 +112,9 @@ impl CallHistory {
             fault.incident.has_known_start = times.has_known_start;
 
             if position < MAX_FAULTS {
-                mesh.faults.extend(keys.into_iter().map(|key| {
+                let line = line.filter(|_| fault.incident.cause == IncidentCause::Unknown);
+                let keys = line.into_iter().chain([fault.incident.id.clone()]);
+                mesh.faults.extend(keys.map(|key| {
                     (
                         key,
                         FaultTimes {
@@ -103,11 +126,6 @@ impl CallHistory {
             }
         }
 
-        let life = if scope.focus.has_all_clients() {
-            ABSENCE_MILLIS
-        } else {
-            MAX_PAUSE_MILLIS
-        };
         mesh.faults.retain(|_, times| now - times.last_seen < life);
     }
 

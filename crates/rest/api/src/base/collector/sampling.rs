@@ -51,7 +51,7 @@ fn is_incomplete(readings: &ProxyReadings) -> bool {
 /// The positions of the instances that failing calls go to.
 fn called_instances(scope: &MeshScope, diagnosis: &MeshDiagnosis) -> Vec<usize> {
     let directory = &scope.directory;
-    let lines = diagnosis.faults.iter().flat_map(|fault| &fault.lines);
+    let lines = diagnosis.faults.iter().flat_map(|fault| fault.all_lines());
     let nodes: BTreeSet<usize> = lines
         .flat_map(|(_, to)| directory.with_members(*to))
         .collect();

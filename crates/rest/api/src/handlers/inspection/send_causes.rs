@@ -55,7 +55,8 @@ pub(super) async fn find(
             .iter()
             .position(|it| it.resource.key == client.key)?;
 
-        let mut scope = top::scope_of_caller(&asked, world, &visibility, directory, focus);
+        let mut scope =
+            top::scope_of_caller(&asked, world, &visibility, Arc::new(directory), focus);
         scope.sent = Some(FailedCall {
             route: Route {
                 client,

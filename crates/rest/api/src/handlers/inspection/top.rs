@@ -21,6 +21,7 @@ use ikada_model::{Kind, Resource, now};
 use ikada_shares::Pool;
 use ikada_traffic::{
     Directory,
+    diagnosis::{MeshDiagnosis, ProxyReading},
     top::{Focus, name_in_zone},
 };
 use ikada_world::World;
@@ -88,17 +89,34 @@ pub async fn answer(call: Call) -> Result<Json<Top>, ApiError> {
         ..explain::explainer(&call.state)
     };
     let asked = call.clone();
+    let known = visibility.clone();
     let scope = QUEUE.run(holder.clone(), move |_: &_| {
-        scope_of_query(&asked, world, &visibility)
+        scope_of_query(&asked, world, &known)
     });
     let scope = Arc::new(scope.await??);
+    let (readings, mut diagnosis) = diagnose(&call, &collector, &scope).await?;
 
-    let chosen = scope.choose(|position, _| position < MAX_PROXIES);
-    let mut readings = collector.read(&scope, &chosen, ReadPace::LIVE).await;
-    scope.restrict(&mut readings);
+    // Only that client and that service were read, and the root of a chain is beyond them.
+    let has_chain = diagnosis.faults.iter().any(|it| !it.affected.is_empty());
+    if has_chain && scope.focus.has_client() && scope.focus.has_service() {
+        let asked = call.clone();
+        let world = scope.world.clone();
+        let directory = scope.directory.clone();
+        let focus = scope.focus.without_client();
+        let wider = QUEUE.run(holder.clone(), move |_: &_| {
+            Arc::new(scope_of_caller(
+                &asked,
+                world,
+                &visibility,
+                directory,
+                focus,
+            ))
+        });
+        (_, diagnosis) = diagnose(&call, &collector, &wider.await?).await?;
+    }
 
     let summarize = move |_: &_| {
-        let mut top = summarize(&collector, &explainer, &scope, &readings, limit);
+        let mut top = summarize(&explainer, &scope, &readings, diagnosis, limit);
         let first = top.services.iter().take(SERVICES_WITH_HISTORY);
         if scope.focus.has_all_clients() {
             collector.record(&scope.mesh, first.clone());
@@ -116,6 +134,25 @@ pub async fn answer(call: Call) -> Result<Json<Top>, ApiError> {
     Ok(Json(top))
 }
 
+/// Reads the proxies of a scope once.
+async fn diagnose(
+    call: &Call,
+    collector: &Arc<TrafficCollector>,
+    scope: &Arc<MeshScope>,
+) -> Result<(ProxyReadings, MeshDiagnosis), ApiError> {
+    let chosen = scope.choose(|position, _| position < MAX_PROXIES);
+    let mut readings = collector.read(scope, &chosen, ReadPace::LIVE).await;
+    scope.restrict(&mut readings);
+
+    let collector = collector.clone();
+    let scope = scope.clone();
+    let diagnose = move |_: &_| {
+        let diagnosis = collector.diagnose(&scope, &readings);
+        (readings, diagnosis)
+    };
+    QUEUE.run(call.caller.holder(), diagnose).await
+}
+
 fn scope_of_query(
     call: &Call,
     world: Arc<World>,
@@ -126,7 +163,13 @@ fn scope_of_query(
     let focus = Focus::new(&directory, text("service"), text("client"), text("zone"))
         .map_err(|error| ApiError::new(StatusCode::NOT_FOUND, TITLE, error.to_string()))?;
 
-    Ok(scope_of_caller(call, world, visibility, directory, focus))
+    Ok(scope_of_caller(
+        call,
+        world,
+        visibility,
+        Arc::new(directory),
+        focus,
+    ))
 }
 
 /// The proxies of a focus, with the zone proxies and pages that the caller may view. It blocks.
@@ -134,7 +177,7 @@ pub(super) fn scope_of_caller(
     call: &Call,
     world: Arc<World>,
     visibility: &Visibility,
-    directory: Directory,
+    directory: Arc<Directory>,
     focus: Focus,
 ) -> MeshScope {
     let mesh = call.target.mesh();
@@ -144,14 +187,7 @@ pub(super) fn scope_of_caller(
         call.caller.reads(&proxy.key) && pages.into_iter().all(|it| call.caller.may(action(it)))
     };
 
-    let mut scope = MeshScope::new(
-        world,
-        visibility,
-        mesh,
-        Arc::new(directory),
-        focus,
-        &may_view,
-    );
+    let mut scope = MeshScope::new(world, visibility, mesh, directory, focus, &may_view);
     scope.views_endpoints = call
         .caller
         .may(view(EnvoyPage::Clusters, Kind::Dataplane, mesh, ""));
@@ -160,14 +196,13 @@ pub(super) fn scope_of_caller(
 
 /// Turns the readings of a round into the answer.
 fn summarize(
-    collector: &TrafficCollector,
     explainer: &Explainer,
     scope: &MeshScope,
     readings: &ProxyReadings,
+    mut diagnosis: MeshDiagnosis,
     limit: usize,
 ) -> Top {
     let mut rows = scope.rows(readings, limit);
-    let mut diagnosis = collector.diagnose(scope, readings);
     policies::explain(explainer, scope, &mut rows, &mut diagnosis.faults);
 
     let mut pending = 0;
@@ -201,6 +236,8 @@ fn summarize(
         time: now().0 / 1_000_000,
         window_seconds: (window.abs() * 10.0).round() / 10.0,
         pending,
+        provisional: diagnosis.is_provisional
+            || readings.values().any(ProxyReading::has_pending_probe),
         incidents: diagnosis
             .faults
             .into_iter()

@@ -407,7 +407,8 @@ impl Collection {
             && self.rounds > 0
         {
             found = collector.diagnose(scope, &self.readings).faults;
-            faults::annotate(scope, &self.readings, &found, &mut edges);
+            faults::annotate_edges(scope, &self.readings, &found, &mut edges);
+            faults::annotate_nodes(scope, &found, &mut graph.nodes);
         }
 
         let is_online = &self.is_zone_proxy_online;

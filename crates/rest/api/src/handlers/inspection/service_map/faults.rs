@@ -1,14 +1,54 @@
-//! Marks the edges of a map whose calls fail.
+//! Marks the edges of a map whose calls fail, and the nodes at fault for that.
 
 use crate::base::collector::{MeshScope, ProxyReadings};
-use ikada_api_types::service_map::{EdgeState, MapEdge};
-use ikada_traffic::diagnosis::DiagnosedFault;
+use ikada_api_types::{
+    check::Severity,
+    incident::IncidentCause as Cause,
+    service_map::{EdgeState, MapEdge, MapNode},
+};
+use ikada_traffic::{diagnosis::DiagnosedFault, top::service_ref};
 use std::collections::HashMap;
 
 /// The edges that get their rates beside their cause.
 const MAX_ROWS: usize = 1000;
 
-pub(super) fn annotate(
+/// Whether a fault is one of its services, and not only of the calls that some clients make.
+fn is_of_service(fault: &DiagnosedFault) -> bool {
+    match fault.incident.cause {
+        _ if !fault.affected.is_empty() => true,
+        Cause::ApplicationErrors
+        | Cause::ApplicationHangs
+        | Cause::ApplicationCloses
+        | Cause::ApplicationDown
+        | Cause::FaultInjection => true,
+        Cause::NoInstance | Cause::Unknown => fault.incident.severity == Severity::Critical,
+        _ => false,
+    }
+}
+
+/// `nodes` begins with those of the directory.
+pub(super) fn annotate_nodes(scope: &MeshScope, faults: &[DiagnosedFault], nodes: &mut [MapNode]) {
+    let directory = &scope.directory;
+
+    for fault in faults.iter().filter(|fault| is_of_service(fault)) {
+        for node in &fault.nodes {
+            nodes[*node].fault.get_or_insert(fault.incident.cause);
+        }
+
+        // A name that does not resolve has only its line to passthrough.
+        let called = fault.lines.first().map(|(_, to)| to);
+        let Some(root) = fault.nodes.first().or(called) else {
+            continue;
+        };
+        for node in &fault.affected {
+            nodes[*node]
+                .affected_by
+                .get_or_insert_with(|| service_ref(directory, *root));
+        }
+    }
+}
+
+pub(super) fn annotate_edges(
     scope: &MeshScope,
     readings: &ProxyReadings,
     faults: &[DiagnosedFault],
@@ -16,8 +56,9 @@ pub(super) fn annotate(
 ) {
     let nodes = &scope.directory.nodes;
     let mut causes = HashMap::new();
-    for fault in faults.iter().filter(|fault| fault.route.is_some()) {
-        for (from, to) in &fault.lines {
+    for fault in faults {
+        let own_lines = fault.route.iter().flat_map(|_| &fault.lines);
+        for (from, to) in own_lines.chain(&fault.affected_lines) {
             causes
                 .entry([&*nodes[*from].id, &*nodes[*to].id])
                 .or_insert(fault.incident.cause);

@@ -179,6 +179,8 @@ fn focus<'m>(map: &'m ServiceMap, service: &str) -> HashSet<&'m str> {
 fn without_statistics(map: ServiceMap) -> ServiceMap {
     let node = |node: MapNode| MapNode {
         traffic: None,
+        fault: None,
+        affected_by: None,
         instances: Vec::new(),
         proxies: NodeProxies {
             read: 0,

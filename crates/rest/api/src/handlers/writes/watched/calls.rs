@@ -216,7 +216,7 @@ impl Calls {
             };
             let faults = collector.diagnose(&scope, &readings).faults.into_iter();
             faults
-                .filter(|fault| fault.lines.iter().any(is_call))
+                .filter(|fault| fault.all_lines().any(is_call))
                 .map(|fault| describe(&fault.incident))
                 .collect()
         };
