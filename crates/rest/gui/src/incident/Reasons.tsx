@@ -15,11 +15,11 @@ import { useCan } from "../session/permissions";
 import { Badge, Button, Facts, MarkedText, Notice, Time } from "../ui";
 import {
   causeName,
-  hopText,
   type Incident,
   incidentTone,
   isUnresolved,
-  lastWriteBefore,
+  lastPolicyWrite,
+  placeText,
 } from "./incidents";
 import { ServiceName } from "./ServiceName";
 import { gapsOf, impactText, type Top, topLink } from "./top";
@@ -89,11 +89,8 @@ export function WriteSummary({ mesh, entry, others }: Write & { mesh: string }) 
   );
 }
 
-function LastChange({ incident: { mesh, since, hasKnownStart } }: { incident: Incident }) {
-  const { data, isError } = useMeshWrites(mesh);
-  if (!data) return <span className="muted">{isError ? "The history cannot be read." : "…"}</span>;
-  const write = lastWriteBefore(data, since);
-  if (!write) return <span className="muted">The recent history has no earlier change.</span>;
+function LastChange({ incident, write }: { incident: Incident; write: Write }) {
+  const { mesh, since, hasKnownStart } = incident;
   const seconds = Math.ceil((since - Date.parse(write.entry.time)) / 1000);
   return (
     <p>
@@ -107,7 +104,7 @@ const joined = (items: ReactNode[], separator: string) =>
   items.flatMap((item, index) => (index ? [separator, item] : [item]));
 
 function IncidentHeading({ incident, namesMesh }: { incident: Incident; namesMesh?: boolean }) {
-  const { mesh, services, places, since } = incident;
+  const { mesh, services, since } = incident;
   const names = services.map((service) => (
     <ServiceName
       key={service.id}
@@ -119,7 +116,7 @@ function IncidentHeading({ incident, namesMesh }: { incident: Incident; namesMes
   return (
     <div className="row">
       <strong className="incident-subject">
-        {names.length ? joined(names, ", ") : places[0] && hopText(places[0])}
+        {names.length ? joined(names, ", ") : placeText(incident)}
       </strong>
       <Badge tone={incidentTone(incident)}>
         <span className="sr-only">{incident.severity}: </span>
@@ -141,6 +138,14 @@ function IncidentHeading({ incident, namesMesh }: { incident: Incident; namesMes
 }
 
 function IncidentFacts({ incident }: { incident: Incident }) {
+  const write = lastPolicyWrite(useMeshWrites(incident.mesh).data ?? [], incident);
+  const affected = (incident.affected ?? []).map((service) => (
+    <ServiceName
+      key={service.id}
+      service={service}
+      to={topLink(incident.mesh, { service: service.id, by: "client" })}
+    />
+  ));
   const zone = incident.places[0]?.zone ?? incident.clients[0]?.zone;
   const policies = incident.policies.map((policy, index) => (
     <PolicyLink key={`${policy.name} ${index}`} policy={policy} zone={zone} />
@@ -154,11 +159,16 @@ function IncidentFacts({ incident }: { incident: Incident }) {
     <Facts
       items={[
         ["Calls", impactText(incident)],
-        ["Still possible", incident.possible.map(causeName).join(", ")],
+        [
+          "Affected",
+          affected.length > 0 && (
+            <p key="affected">{joined(affected, ", ")}, because their own calls fail.</p>
+          ),
+        ],
         ["Evidence", evidence.length > 0 && evidence],
         ["Policy", policies.length > 0 && <p key="policies">{joined(policies, " or ")}</p>],
         ["Fix", incident.fix && <MarkedText key="fix" text={incident.fix} />],
-        ["Last change", <LastChange key="change" incident={incident} />],
+        ["Last change", write && <LastChange key="change" incident={incident} write={write} />],
       ]}
     />
   );

@@ -28,11 +28,7 @@ export function Failures({ rates }: Measured) {
   return (
     <span className="row">
       {rates.failures.map((failure) => (
-        <Badge
-          key={`${failure.cause} ${failure.symptom}`}
-          title={failure.detail ?? undefined}
-          tone={toneOf(failure, rates)}
-        >
+        <Badge key={`${failure.cause} ${failure.symptom}`} tone={toneOf(failure, rates)}>
           {failureText(failure, rates)}
         </Badge>
       ))}

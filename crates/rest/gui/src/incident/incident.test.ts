@@ -2,7 +2,7 @@ import { describe, expect, test } from "vitest";
 import type { Write } from "../policies/recent";
 import { type Event, subjectLink, withCurrent } from "./events";
 import { seriesOf, writesSince } from "./history";
-import { lastWriteBefore, qualifierOf } from "./incidents";
+import { lastPolicyWrite, placeText, qualifierOf } from "./incidents";
 import {
   coverageText,
   failureText,
@@ -16,6 +16,7 @@ import {
 const EMPTY: Top = {
   ...{ time: 0, windowSeconds: 14.6, pending: 0, omitted: 0, incidents: [], history: [] },
   ...{ services: [], clients: [], instances: [], zones: [], endpoints: [], silent: [] },
+  provisional: false,
 };
 
 const NONE: Rates = { calls: 0, failed: 0, retries: 0, waiting: 0, failures: [] };
@@ -104,9 +105,16 @@ describe("history", () => {
     }),
   );
 
+  const lastChange = (name: string, since: number) =>
+    lastPolicyWrite(writes, { since, policies: [{ type: "MeshRetry", name }] })?.entry.revision;
+
   test("a change made during an incident is not the last one before it", () => {
-    expect(lastWriteBefore(writes, 25_000)?.entry.revision).toBe(20);
-    expect(lastWriteBefore(writes, 5000)).toBeUndefined();
+    expect(lastChange("web", 25_000)).toBe(20);
+    expect(lastChange("web", 5000)).toBeUndefined();
+  });
+
+  test("the change of a policy that the incident does not name is left out", () => {
+    expect(lastChange("api", 25_000)).toBeUndefined();
   });
 
   test("the charts list only the revisions since their first point", () => {
@@ -158,4 +166,10 @@ describe("events", () => {
     expect(withCurrent(options, "")).toEqual(options);
     expect(withCurrent(options, "3h")).toEqual([...options, ["3h", "3h"]]);
   });
+});
+
+test("an offline zone is not listed under its ingress", () => {
+  const places = [{ role: "ingress", zone: "west" } as const];
+  expect(placeText({ cause: "unknown", places })).toBe("Zone west");
+  expect(placeText({ cause: "proxy-missing", places })).toBe("The ingress in west");
 });

@@ -31,6 +31,7 @@ const CAUSES: Record<IncidentCause, string> = {
   "certificate-rejected": "Certificate rejected",
   "unknown-name": "Unknown name",
   "unknown-port": "Unknown port",
+  "proxy-rejects": "Rejected by a proxy",
   unknown: "Cause unknown",
 };
 
@@ -75,6 +76,27 @@ export function hopText({ role, name, zone, address }: Schemas["Hop"]): string {
     .join(" ");
 }
 
-/** `writes` has the newest first. */
-export const lastWriteBefore = (writes: readonly Write[], time: number) =>
-  writes.find(({ entry }) => Date.parse(entry.time) <= time);
+/** The title of an incident that has no service. An offline or drained zone is not its ingress. */
+export function placeText({ cause, places: [place] }: Pick<Incident, "cause" | "places">) {
+  if (!place) return undefined;
+  const isOfZone = !place.name && (cause === "unknown" || cause === "zone-drained");
+  return isOfZone && place.zone ? `Zone ${place.zone}` : hopText(place);
+}
+
+/** A policy from another control plane is stored under its name with a hash. */
+const HASH = /-[a-z0-9]{16}(\.[^.]+)?$/;
+
+/**
+ * The last write before an incident of a policy that it names. `writes` has the newest first.
+ */
+export function lastPolicyWrite(
+  writes: readonly Write[],
+  { policies, since }: Pick<Incident, "policies" | "since">,
+) {
+  const isNamed = ({ entry }: Write) =>
+    policies.some(
+      ({ type, name }) =>
+        type === entry.type && [entry.name, entry.name.replace(HASH, "")].includes(name),
+    );
+  return writes.find((write) => isNamed(write) && Date.parse(write.entry.time) <= since);
+}

@@ -121,16 +121,27 @@ describe("calls without an answer", () => {
     expect(Object.values(callHealth(call("a", "b", rest))).join(" ")).toBe(expected);
   });
 
-  test("mark the service's card only if the fault is its own", () => {
-    const api = service("api", "east", { traffic: http(5) });
-    const card = (fault: Call["fault"]) =>
-      indexOf(
-        mapOf([api], [call("web", "api", { fault, rates: { ...rates, waiting: 7 } })]),
+  test("mark the card of the root as failing, and those of its callers as affected", () => {
+    const affectedBy = { id: "db", name: "db", zone: "east", kind: "service" } as const;
+    const card = (rest: Partial<Service>) => {
+      const api = service("api", "east", { traffic: http(5), ...rest });
+      return indexOf(
+        mapOf(
+          [api],
+          [call("web", "api", { fault: "application-hangs", rates: { ...rates, waiting: 7 } })],
+        ),
       ).health(api);
+    };
 
-    expect(card("application-hangs")).toEqual({ tone: "bad", text: "application hangs" });
-    expect(card("fault-injection").text).toBe("injected fault");
-    expect(card("circuit-breaker").tone).toBe("ok");
+    expect(card({ fault: "application-hangs" })).toEqual({
+      tone: "bad",
+      text: "application hangs",
+    });
+    expect(card({ affectedBy, traffic: http(5, 5) })).toEqual({
+      tone: "warn",
+      text: "affected by db",
+    });
+    expect(card({}).tone).toBe("ok");
   });
 });
 

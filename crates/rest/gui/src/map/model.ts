@@ -117,26 +117,21 @@ export function callHealth(call: Call): Health {
 }
 
 /**
- * The worst fault of the calls to each service, where its card would otherwise hide it. An
- * application that gives no answer has no errors, and a card without proxies has only the answers
- * that its callers got.
+ * The worst fault of the calls to each service without proxies. Its card has only the answers that
+ * its callers got.
  */
 function faultsByService({ edges }: ServiceMap, services: Index["services"]) {
   const faults = new Map<string, Health>();
   for (const call of edges) {
     const { fault, to } = call;
-    if (!fault) continue;
-    const isOwn =
-      fault.startsWith("application-") || fault === "no-instance" || fault === "fault-injection";
-    if (!isOwn && services.get(to)?.proxies.total) continue;
-    if (faults.get(to)?.tone !== "bad")
-      faults.set(to, {
-        tone: callHealth(call).tone,
-        text: isOwn ? faultText(fault) : "calls affected",
-      });
+    if (fault && !services.get(to)?.proxies.total && faults.get(to)?.tone !== "bad")
+      faults.set(to, { tone: callHealth(call).tone, text: "calls affected" });
   }
   return faults;
 }
+
+/** The root of a service's incident, unless it has a fault of its own. */
+const rootOf = ({ fault, affectedBy }: Service) => (fault ? undefined : affectedBy);
 
 function serviceHealth(service: Service, isCutOff: boolean, fault?: Health): Health {
   const { total, online, read } = service.proxies;
@@ -145,7 +140,12 @@ function serviceHealth(service: Service, isCutOff: boolean, fault?: Health): Hea
   if (state === "unknown") return { tone: "neutral", text: "unknown" };
   if (state === "failing")
     return { tone: "bad", text: total > 0 && online === 0 ? "offline" : "down" };
-  const failing = failures(service.traffic) ?? fault;
+  const root = rootOf(service);
+  if (root) return { tone: "warn", text: `affected by ${root.name}` };
+  const own: Health | undefined = service.fault
+    ? { tone: state === "degraded" ? "warn" : "bad", text: faultText(service.fault) }
+    : undefined;
+  const failing = failures(service.traffic) ?? own ?? fault;
   if (failing) return failing;
   if (state === "degraded")
     return {
@@ -201,7 +201,12 @@ export function problemsOf({ map, services, health }: Index): ServiceProblem[] {
   );
   for (const call of map.edges) {
     const [known, own] = [worst.get(call.to), callHealth(call)];
-    if (known && isProblem(own) && severity(own) > severity(known.health)) {
+    if (
+      known &&
+      !rootOf(known.service) &&
+      isProblem(own) &&
+      severity(own) > severity(known.health)
+    ) {
       known.health = {
         tone: own.tone,
         text: `calls from ${services.get(call.from)?.name}: ${own.text}`,
