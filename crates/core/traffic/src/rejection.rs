@@ -108,27 +108,34 @@ pub(crate) fn rejected_requests(
     }
 
     let scope = stat_name(name);
-    let mut found = Vec::new();
-    let mut named = 0;
-    for reason in REASONS_OF_REQUESTS {
-        let count = window
-            .rejected(&Rejection::Request(scope.clone(), reason))
-            .min(all - named);
-        named += count;
-        found.push((reason, count));
-    }
-
     let explained = [
-        named,
-        window.rejected(&Rejection::DeniedRequest(scope)),
+        window.rejected(&Rejection::DeniedRequest(scope.clone())),
         window.rejected(&Rejection::LimitedRequest),
         window.rejected_in_clusters(),
         counted.injected_aborts,
         counted.injected_delays,
         recent.opened_at_listener.max(0.0) as u64,
     ];
-    let other = explained.into_iter().fold(unrouted, u64::saturating_sub);
-    found.push((RejectionReason::Other, other.min(all - named)));
+    let unexplained = explained
+        .into_iter()
+        .fold(unrouted, u64::saturating_sub)
+        .min(all);
+
+    let mut found = Vec::new();
+    let mut named = 0;
+    for reason in REASONS_OF_REQUESTS {
+        let limit = match reason {
+            // A filter that fails open counts its errors too, while another one denies the request.
+            RejectionReason::NoAuthorization | RejectionReason::NoRateLimitService => unexplained,
+            _ => all,
+        };
+        let count = window
+            .rejected(&Rejection::Request(scope.clone(), reason))
+            .min(limit.saturating_sub(named));
+        named += count;
+        found.push((reason, count));
+    }
+    found.push((RejectionReason::Other, unexplained.saturating_sub(named)));
 
     found.retain(|(_, count)| *count > 0);
     found

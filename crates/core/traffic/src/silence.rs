@@ -62,6 +62,11 @@ impl ClusterSilence<'_> {
         self.has_requests() && self.seconds >= MIN_SECONDS.max(2.0 * self.usual_seconds())
     }
 
+    /// Whether it is shorter than `seconds`, and could be long by then.
+    pub(crate) fn may_be_long_within(&self, seconds: f64) -> bool {
+        self.has_begun && self.seconds < seconds && 2.0 * self.usual_seconds() <= seconds
+    }
+
     /// Whether each request also waits far longer than usual. The mean wait is by Little's law.
     pub(crate) fn is_hang(&self) -> bool {
         let begun = self.counted().attempts.max(self.waiting()).max(1);
@@ -110,17 +115,51 @@ impl ClusterSilence<'_> {
         ended.min(counted.attempts)
     }
 
+    /// The TCP connections that were opened in it, and are still open. A pool's and a watch's are
+    /// older. One that its client has given up stays open as long as its server hangs.
+    fn unanswered_connections(&self) -> u64 {
+        if self.cluster.is_http || self.before.received_bytes == 0 {
+            return 0;
+        }
+
+        let counted = self.counted();
+        let ended = counted.abandoned_connections.saturating_add(counted.resets);
+        let left = counted.attempts.saturating_sub(ended);
+        left.min(self.cluster.open_connections)
+    }
+
+    /// Those connections, if they have sent bytes and are too many to be slow queries.
+    pub(crate) fn hung_connections(&self) -> u64 {
+        let count = self.unanswered_connections();
+        let is_hang =
+            count >= MAX_STREAMS && self.seconds >= MIN_SECONDS && self.counted().sent_bytes > 0;
+
+        if is_hang { count } else { 0 }
+    }
+
+    /// Whether several calls have begun in it, although their server usually answers.
+    pub(crate) fn has_unanswered_calls(&self) -> bool {
+        if self.cluster.is_http {
+            return self.counted().attempts >= MIN_CALLS && !self.may_be_long_polls();
+        }
+
+        let open = self.unanswered_connections();
+        open.saturating_add(self.empty_connections()) >= MIN_CALLS
+    }
+
     /// Whether open TCP connections have had no byte from the server for some seconds.
     pub(crate) fn has_silent_connections(&self) -> bool {
         !self.cluster.is_http && self.cluster.open_connections > 0 && self.seconds >= MIN_SECONDS
     }
 
-    /// Whether the clients of such connections have sent bytes, and then closed them first.
+    /// Whether the clients of such connections have sent bytes, and then closed them first. That is
+    /// usual if the server has never answered, as in a write-only protocol.
     pub(crate) fn are_connections_given_up(&self) -> bool {
         let counted = self.counted();
 
         self.has_silent_connections()
             && !self.are_connections_brief()
+            && self.before.received_bytes > 0
             && counted.sent_bytes > 0
             && counted.resets > counted.abandoned_connections
     }

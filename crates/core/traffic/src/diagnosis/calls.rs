@@ -3,7 +3,7 @@
 use super::{
     Analysis, CallingProxy, MIN_FAILURES, MIN_SHARE, ProxyReading, ProxyState, RECENT_SECONDS,
     RecentCalls, ZonePair,
-    chains::OwnFailures,
+    chains::{OwnFailures, are_enough},
     connections::symptom,
     fault::{PLACES, place_in_zone},
 };
@@ -52,6 +52,18 @@ impl ClientCalls<'_> {
             .symptoms()
             .iter()
             .fold(0.0, |sum, it| sum + it.1)
+    }
+
+    /// The calls per second that fail, or that have begun since the last answer if those are more.
+    fn failed_or_unanswered(&self) -> f64 {
+        if !self.silence.has_unanswered_calls() {
+            return self.failed();
+        }
+
+        let seconds = self.silence.seconds.min(self.recent.seconds);
+        let window = self.caller.meter.latest(seconds);
+        let begun = window.recent(self.cluster_name).counters.attempts;
+        self.failed().max(begun as f64 / window.seconds())
     }
 
     /// Whether more than a few calls have succeeded since the proxy's start.
@@ -109,6 +121,10 @@ impl ClientCalls<'_> {
             ("downstream_rq_tx_reset", counted.cut_answers),
         ];
         let mut counts = BTreeMap::from(events.map(|(name, count)| (name.to_owned(), count)));
+        if self.silence.has_unanswered_calls() {
+            let opened = recent.opened_in_cluster as u64;
+            counts.insert("upstream_rq_active".to_owned(), opened);
+        }
         for (status, count) in recent.statuses.iter().filter(|it| it.0 >= 400) {
             let sum = counts.entry(format!("upstream_rq_{status}")).or_default();
             *sum = sum.saturating_add(*count);
@@ -201,7 +217,7 @@ impl<'a> Analysis<'a> {
         let mut services = BTreeMap::new();
         let mut lines = BTreeMap::<_, LineTotals>::new();
         let mut failing = Vec::new();
-        let mut silent = Vec::new();
+        let mut doubtful = BTreeMap::<_, Vec<_>>::new();
 
         for (caller, reading) in self.callers.clone() {
             let Some(client) = caller.index else { continue };
@@ -236,19 +252,60 @@ impl<'a> Analysis<'a> {
                 line.failures += calls.recent.count(calls.failed());
                 if calls.recent.tally.has_failures() || calls.silence.has_requests() {
                     failing.push(calls);
-                } else if calls.silence.has_silent_connections() && self.fails_calls(client) {
-                    silent.push(calls);
+                } else if calls.silence.has_begun {
+                    doubtful.entry(client).or_default().push(calls);
                 }
             }
         }
 
         for calls in failing {
-            if let Some(service) = services.get_mut(&calls.node) {
-                self.explain_client(&calls, lines[&calls.line()], service);
+            let line = lines[&calls.line()];
+            let is_explained = self.is_incident(&calls, line)
+                && services
+                    .get_mut(&calls.node)
+                    .is_some_and(|it| self.explain_client(&calls, line, it, false));
+            if !is_explained {
+                doubtful.entry(calls.client).or_default().push(calls);
             }
         }
-        for calls in silent {
-            self.explain_silent_connections(&calls, &services[&calls.node]);
+
+        self.explain_calls_of_blamed(&mut doubtful, &lines, &mut services);
+
+        for calls in doubtful.values().flatten() {
+            if calls.silence.has_silent_connections() && self.fails_calls(calls.client) {
+                self.explain_silent_connections(calls, &services[&calls.node]);
+            }
+        }
+    }
+
+    /// Calls that are no incident by themselves become one if they account for what their client
+    /// is blamed for. That can add a fault further on, whose instances are examined in turn.
+    fn explain_calls_of_blamed(
+        &mut self,
+        doubtful: &mut BTreeMap<usize, Vec<ClientCalls<'a>>>,
+        lines: &BTreeMap<(usize, usize), LineTotals>,
+        services: &mut BTreeMap<usize, CalledService>,
+    ) {
+        let mut position = 0;
+
+        while position < self.result.faults.len() {
+            for (client, failed) in self.blamed_instances(position) {
+                let Some(own_calls) = doubtful.get_mut(&client) else {
+                    continue;
+                };
+
+                for calls in own_calls.extract_if(.., |it| {
+                    let rate = it.failed_or_unanswered();
+                    rate > 0.0 && are_enough(rate, failed)
+                }) {
+                    if let Some(service) = services.get_mut(&calls.node)
+                        && !service.members.contains(&calls.line().0)
+                    {
+                        self.explain_client(&calls, lines[&calls.line()], service, true);
+                    }
+                }
+            }
+            position += 1;
         }
     }
 
@@ -337,52 +394,59 @@ impl<'a> Analysis<'a> {
         }
     }
 
+    fn is_incident(&mut self, calls: &ClientCalls<'_>, line: LineTotals) -> bool {
+        self.result.is_provisional |= calls.silence.may_be_long_within(RECENT_SECONDS);
+
+        self.is_significant(&calls.recent, calls.failed())
+            || line.has_failed_share(MIN_SHARE)
+            || calls.silence.is_hang()
+    }
+
+    /// Gives the calls to their faults. Returns false if they may be usual.
     fn explain_client(
         &mut self,
         calls: &ClientCalls<'a>,
         line: LineTotals,
         service: &mut CalledService,
-    ) {
+        is_blamed: bool,
+    ) -> bool {
         let silence = calls.silence;
-        self.result.is_provisional |= silence.has_begun && silence.seconds < RECENT_SECONDS;
-
-        let symptoms = calls.recent.tally.symptoms();
         let failed = calls.failed();
-        if !self.is_significant(&calls.recent, failed)
-            && !line.has_failed_share(MIN_SHARE)
-            && !silence.is_hang()
-        {
-            return;
+        let mut symptoms = calls.recent.tally.symptoms();
+        if is_blamed && symptoms.is_empty() {
+            symptoms.push((Symptom::Unanswered, 0.0));
         }
-
-        let has_errors = self.has_fault(calls.client, &[Cause::ApplicationErrors]);
 
         // The rarer symptoms are those of a fault's first moments, or of single calls.
         let mut faults = BTreeSet::new();
         let mut unexplained = None;
         for (symptom, _) in symptoms.into_iter().filter(|it| it.1 >= failed / 4.0) {
             let found = self.faults_for(calls, service, symptom);
-            if found.is_empty() && !may_be_usual(calls, service, symptom, has_errors) {
+            if found.is_empty() && !may_be_usual(calls, service, symptom, is_blamed) {
                 unexplained.get_or_insert(symptom);
             }
             faults.extend(found);
         }
 
+        let mut are_waiting = calls.recent.tally.waiting > 0.0;
         if let Some(symptom) = unexplained
             && faults.is_empty()
         {
             faults.insert(self.add_unexplained(calls, service, symptom));
+            // Long polls and streams always wait, and so do not account for the client's errors.
+            are_waiting &= symptom != Symptom::Unanswered || !silence.may_be_long_polls();
         }
         for position in &faults {
             self.add_calls(*position, calls, line);
         }
 
         let failures = OwnFailures {
-            per_second: failed,
-            are_waiting: calls.recent.tally.waiting > 0.0,
+            per_second: calls.failed_or_unanswered(),
+            are_waiting,
             faults,
         };
         self.add_own_failures(calls, service, &failures);
+        !failures.faults.is_empty()
     }
 
     fn faults_for(
@@ -502,6 +566,7 @@ impl<'a> Analysis<'a> {
         let name = self.service_name(calls.node);
         // A limit is also reached when something further on hangs.
         let may_hang = calls.silence.is_hang()
+            || calls.silence.hung_connections() > 0
             || service.has_doubtful_instance
             || (calls.reading.has_pending_probe()
                 && !service.healthy_zones.contains(calls.caller.zone));
@@ -626,11 +691,15 @@ impl<'a> Analysis<'a> {
             1.0 => ", and 1 waits".to_owned(),
             count => format!(", and {count} wait"),
         };
+        let outcome = if failed == 0.0 && waiting.is_empty() {
+            "new calls get no answer".to_owned()
+        } else {
+            format!("{} failed{waiting}", recent.describe(failed))
+        };
         let sentence = format!(
-            "From {} to {}, {} failed{waiting}.",
+            "From {} to {}, {outcome}.",
             calls.caller.resource.display_name(),
-            self.service_name(calls.node),
-            recent.describe(failed)
+            self.service_name(calls.node)
         );
 
         let fault = self.fault(position);
@@ -664,19 +733,22 @@ impl<'a> Analysis<'a> {
 }
 
 /// Healthy clients give up calls too: long polls, hedged requests, and the pages that users leave.
-/// A client that answers with errors meanwhile is not healthy.
+/// A client that is blamed for failures meanwhile is not healthy.
 fn may_be_usual(
     calls: &ClientCalls<'_>,
     service: &CalledService,
     symptom: Symptom,
-    has_errors: bool,
+    is_blamed: bool,
 ) -> bool {
     let silence = calls.silence;
     let tally = &calls.recent.tally;
-    let is_minority = !has_errors && tally.failed() < tally.calls / 2.0;
+    let is_minority = !is_blamed && tally.failed() < tally.calls / 2.0;
 
     match symptom {
         _ if calls.destination.is_none() => is_minority,
+        _ if silence.hung_connections() > 0 || (is_blamed && silence.has_unanswered_calls()) => {
+            false
+        }
         Symptom::Unanswered if silence.is_long() => {
             service.is_watched && (silence.may_be_streams() || !silence.is_usually_quick())
         }

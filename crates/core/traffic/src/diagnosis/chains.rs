@@ -4,8 +4,7 @@
 //! for it. The faults that follow from none are roots, and take over those that follow from them.
 //! The work is linear in the number of dependencies between faults.
 
-use super::{Analysis, DiagnosedFault};
-use crate::top::tally::Symptom;
+use super::{Analysis, DiagnosedFault, calls::causes_of};
 use ikada_api_types::incident::IncidentCause as Cause;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -34,8 +33,13 @@ impl OwnFailures {
 
     fn account_for(&self, failed_per_second: f64) -> bool {
         !self.faults.is_empty()
-            && (self.are_waiting || self.per_second >= MIN_OWN_FAILURES * failed_per_second)
+            && (self.are_waiting || are_enough(self.per_second, failed_per_second))
     }
+}
+
+/// Whether a service's own failed calls account for those that it fails.
+pub(super) fn are_enough(own_per_second: f64, failed_per_second: f64) -> bool {
+    own_per_second >= MIN_OWN_FAILURES * failed_per_second
 }
 
 /// Which faults follow from which. Each is given by its position.
@@ -181,7 +185,8 @@ impl Analysis<'_> {
             let own = self.own_failures.get(index);
             has_own_failures |= own.is_some();
 
-            match own.filter(|it| it.account_for(self.failed_at(instance.node, *index))) {
+            let failed = self.failed_at(instance.node, *index, fault.incident.cause);
+            match own.filter(|it| it.account_for(failed)) {
                 Some(own) => causes.extend(&own.faults),
                 None => {
                     unexplained.insert(*index);
@@ -204,33 +209,58 @@ impl Analysis<'_> {
         }
     }
 
-    fn own_failures_of_services(&self, nodes: &BTreeSet<usize>) -> OwnFailures {
+    /// The instances that a fault blames although it may follow from their own calls, and that no
+    /// known fault excuses. Each has the calls per second that it is blamed for.
+    pub(super) fn blamed_instances(&self, position: usize) -> BTreeMap<usize, f64> {
+        let fault = &self.result.faults[position];
+        let mut blamed = BTreeMap::new();
+        if !fault.may_follow {
+            return blamed;
+        }
+
+        if fault.instances.is_empty() {
+            let instances = self.instances_of_services(&fault.nodes);
+            let share = fault.incident.failed / instances.len() as f64;
+            blamed.extend(instances.into_iter().map(|index| (index, share)));
+        }
+        for (index, instance) in &fault.instances {
+            let failed = self.failed_at(instance.node, *index, fault.incident.cause);
+            blamed.insert(*index, failed);
+        }
+
+        blamed.retain(|index, failed| {
+            let own = self.own_failures.get(index);
+            own.is_none_or(|it| !it.account_for(*failed))
+        });
+        blamed
+    }
+
+    fn instances_of_services(&self, nodes: &BTreeSet<usize>) -> BTreeSet<usize> {
         let directory = self.evidence.directory;
         let members = nodes.iter().flat_map(|it| directory.with_members(*it));
-        let instances = members.filter_map(|it| self.instances.get(&it)).flatten();
+        let instances = members.filter_map(|it| self.instances.get(&it));
 
+        instances.flatten().copied().collect()
+    }
+
+    fn own_failures_of_services(&self, nodes: &BTreeSet<usize>) -> OwnFailures {
         let mut sum = OwnFailures::default();
-        for index in BTreeSet::from_iter(instances) {
-            if let Some(own) = self.own_failures.get(index) {
+        for index in self.instances_of_services(nodes) {
+            if let Some(own) = self.own_failures.get(&index) {
                 sum.add(own);
             }
         }
         sum
     }
 
-    /// The calls per second that fail at an instance, without those that its sidecar rejects.
-    fn failed_at(&self, node: usize, index: usize) -> f64 {
+    /// The calls per second that fail at an instance in a way that fits this cause.
+    fn failed_at(&self, node: usize, index: usize, cause: Cause) -> f64 {
         let Some(calls) = self.received.get(&(node, index)) else {
             return 0.0;
         };
 
         let mut symptoms = calls.tally.symptoms();
-        symptoms.retain(|(symptom, _)| {
-            !matches!(
-                symptom,
-                Symptom::Denied | Symptom::RateLimit | Symptom::InjectedFault
-            )
-        });
+        symptoms.retain(|(symptom, _)| causes_of(*symptom).contains(&cause));
         symptoms.iter().map(|(_, rate)| rate).sum()
     }
 }

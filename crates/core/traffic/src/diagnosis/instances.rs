@@ -132,6 +132,13 @@ impl Analysis<'_> {
                     silence.waiting(),
                     cluster.usual_millis
                 ));
+            } else if silence.hung_connections() > 0 {
+                signs.hang = Some(format!(
+                    "{} has sent no byte for {:.0} s, and {} new connections wait.",
+                    proxy.resource.display_name(),
+                    silence.seconds,
+                    silence.hung_connections()
+                ));
             }
         }
         signs

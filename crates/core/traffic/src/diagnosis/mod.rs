@@ -88,14 +88,25 @@ struct RecentCalls {
     seconds: f64,
     /// The time between the last two readings.
     last_interval: f64,
+    /// Only that interval has failures. Other proxies may have been read before they began, and
+    /// failed TCP connections show only in an interval without any answer.
+    are_failures_new: bool,
 }
 
 impl RecentCalls {
     fn of(meter: &Meter, count: impl Fn(MeterWindow<'_>) -> Tally) -> RecentCalls {
-        let within = |window: MeterWindow<'_>| RecentCalls {
-            tally: count(window),
-            seconds: window.seconds(),
-            last_interval: meter.latest(0.0).seconds(),
+        let last = meter.latest(0.0);
+        let within = |window: MeterWindow<'_>| {
+            let tally = count(window);
+            let failures = tally.failed() * window.seconds();
+
+            RecentCalls {
+                are_failures_new: failures > 0.0
+                    && failures < count(last).failed() * last.seconds() + 0.5,
+                tally,
+                seconds: window.seconds(),
+                last_interval: last.seconds(),
+            }
         };
 
         let recent = within(meter.latest(RECENT_SECONDS));
@@ -220,6 +231,7 @@ impl Analysis<'_> {
 
         let is_significant = count >= MIN_FAILURES;
         self.result.is_provisional |= calls.last_interval > MAX_INTERVAL_SECONDS
+            || calls.are_failures_new
             || (!is_significant && calls.seconds < RECENT_SECONDS);
         is_significant || (count > 1.0 && rate >= calls.tally.calls)
     }

@@ -26,6 +26,10 @@ const NEW_PASSTHROUGH_SECONDS: i64 = 3600;
 /// The positions of the faults of instances, by their node and their reason.
 type InstanceFaults = BTreeMap<(usize, Reason), usize>;
 
+/// The rates of rejected calls that can be an outage, by the position of their fault, and by the
+/// nodes of their client and their service.
+type BrokenCalls = BTreeMap<(usize, (usize, usize)), f64>;
+
 /// What is rejected, Envoy's counter for it, and what to do.
 struct RejectionText {
     what: &'static str,
@@ -107,16 +111,53 @@ fn has_worked(cluster: &ClusterStats) -> bool {
     total.requests.saturating_sub(failed) >= MIN_ANSWERS
 }
 
+fn called_node(caller: CallingProxy<'_>, cluster: &str) -> Option<usize> {
+    let directory = caller.directory;
+
+    match caller
+        .destination(cluster)
+        .and_then(|it| directory.target(it))
+    {
+        Some(target) => Some(target.node),
+        None => is_passthrough(cluster).then_some(directory.passthrough),
+    }
+}
+
 impl Analysis<'_> {
     /// It needs the calls that the instances have received.
     pub(super) fn report_rejections(&mut self) {
         let at_instances = self.report_received_rejections();
 
+        let mut broken = BrokenCalls::new();
         for (caller, _) in self.callers.clone() {
             for cluster in caller.meter.clusters() {
-                self.report_sent_rejections(caller, cluster, &at_instances);
+                self.report_sent_rejections(caller, cluster, &at_instances, &mut broken);
             }
         }
+
+        for ((position, line), rate) in broken {
+            let is_outage = rate >= self.calls_of_line(line) / 2.0;
+            self.raise_rejection(position, is_outage);
+        }
+    }
+
+    /// The calls per second of all proxies of one client to one service.
+    fn calls_of_line(&self, (from, to): (usize, usize)) -> f64 {
+        let proxies = &self.evidence.directory.proxies;
+        let callers = self.callers.iter().map(|it| it.0);
+
+        let mut sum = 0.0;
+        for caller in callers.filter(|it| it.index.is_some_and(|it| proxies[it].node == from)) {
+            for cluster in caller.meter.clusters() {
+                if called_node(caller, cluster.0) == Some(to) {
+                    let calls = RecentCalls::of(caller.meter, |window| {
+                        Tally::of(window, cluster, Upstream::External)
+                    });
+                    sum += calls.tally.calls;
+                }
+            }
+        }
+        sum
     }
 
     fn report_received_rejections(&mut self) -> InstanceFaults {
@@ -182,6 +223,7 @@ impl Analysis<'_> {
         caller: CallingProxy<'_>,
         cluster: (&String, &ClusterStats),
         at_instances: &InstanceFaults,
+        broken: &mut BrokenCalls,
     ) -> Option<()> {
         if at_instances.is_empty() && !cluster.1.counters.may_have_rejected() {
             return None;
@@ -189,11 +231,8 @@ impl Analysis<'_> {
 
         let directory = self.evidence.directory;
         let client = caller.index?;
-        let destination = caller.destination(cluster.0);
-        let node = match destination.and_then(|it| directory.target(it)) {
-            Some(target) => target.node,
-            None => is_passthrough(cluster.0).then_some(directory.passthrough)?,
-        };
+        let node = called_node(caller, cluster.0)?;
+        let line = (directory.proxies[client].node, node);
 
         let members = directory.with_members(node);
         let mut instances = Tally::default();
@@ -225,16 +264,17 @@ impl Analysis<'_> {
             let fault = self.fault(position);
             fault.nodes.insert(node);
             fault.proxies.insert(client);
-            fault.lines.insert((directory.proxies[client].node, node));
+            fault.lines.insert(line);
             fault.incident.calls += calls.tally.calls;
             fault.incident.failed += rate;
 
-            if reason != Reason::Passthrough {
-                let is_outage = rate >= calls.tally.calls / 2.0
-                    && (reason.is_fault_of_proxy() || has_worked(cluster.1));
-                self.raise_rejection(position, is_outage);
-            } else if self.has_passthrough_changed() {
+            if reason != Reason::Passthrough || self.has_passthrough_changed() {
                 self.raise_rejection(position, false);
+            }
+            if reason != Reason::Passthrough
+                && (reason.is_fault_of_proxy() || has_worked(cluster.1))
+            {
+                *broken.entry((position, line)).or_default() += rate;
             }
 
             // Calls that were always stopped do not explain why their client fails now.

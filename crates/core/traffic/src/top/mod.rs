@@ -85,6 +85,7 @@ pub(crate) fn received(
     let inbounds = inbound_clusters(proxy);
     let is_gateway = directory.nodes[proxy.node].kind == NodeKind::Gateway;
     let unread = Tally::default();
+    let is_backend = |cluster: &str| !directory.destinations(cluster).is_empty();
     let gateway_listener = match proxy.resource.view::<Dataplane>() {
         Some(dataplane) if is_gateway => stat_name(&dataplane.identifying_service()),
         _ => String::new(),
@@ -94,11 +95,11 @@ pub(crate) fn received(
         let (node, upstream) = match inbounds.get(&stat_name(cluster.0)) {
             Some(position) => (proxy.inbound_nodes[*position], Upstream::Application),
             None if *cluster.0 == gateway_listener && !cluster.1.is_called() => {
-                let tally = Tally::of_gateway_listener(window, cluster);
+                let tally = Tally::of_gateway_listener(window, cluster, is_backend);
                 all.entry(proxy.node).or_default().add(&tally, 1.0);
                 continue;
             }
-            None if is_gateway && !directory.destinations(cluster.0).is_empty() => {
+            None if is_gateway && is_backend(cluster.0) => {
                 (proxy.node, Upstream::Instances(&unread))
             }
             None => continue,

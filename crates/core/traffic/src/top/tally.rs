@@ -198,6 +198,8 @@ impl Tally {
             }
             let empty = silence.empty_connections().min(counters.attempts) as f64;
             counts.add_answers(Status::Closed, Symptom::Closed, empty, upstream);
+            let hung = (silence.hung_connections() as f64).min(counters.attempts as f64 - empty);
+            counts.fail(Status::Unanswered, Symptom::Unanswered, hung);
         } else if counters.requests == 0 && is_cut_off && cluster.counters.queued == 0 {
             counts.count_connections(counters, true);
         } else {
@@ -265,8 +267,21 @@ impl Tally {
     pub(crate) fn of_gateway_listener(
         window: MeterWindow<'_>,
         listener: (&String, &ClusterStats),
+        is_backend: impl Fn(&str) -> bool,
     ) -> Tally {
-        let recent = window.recent(listener.0);
+        let mut recent = window.recent(listener.0);
+
+        // The errors of routes and backends must not make rejections of what a filter has answered
+        // with success, such as the preflights of CORS.
+        let counted = &mut recent.counters;
+        counted.client_errors = counted.direct_answers.saturating_add(counted.no_route);
+        counted.server_errors = counted.direct_answers;
+        for (name, _) in window.meter.clusters().filter(|it| is_backend(it.0)) {
+            let backend = window.recent(name).counters;
+            counted.client_errors = counted.client_errors.saturating_add(backend.client_errors);
+            counted.server_errors = counted.server_errors.saturating_add(backend.server_errors);
+        }
+
         let mut counts = rejected_requests(window, listener, &recent);
         counts.push((RejectionReason::NoRoute, recent.counters.no_route));
 

@@ -28,12 +28,17 @@ const REFUSED: &str = "cx_total=N cx_connect_fail=N";
 const TCP_GIVEN_UP: &str = "cx_total=N rq_total=N cx_active=20 rq_active=20 cx_tx_bytes_total=N \
                             cx_rx_bytes_total=9 cx_destroy_remote_with_active_rq=N";
 const TCP_SILENT: &str = "cx_total=5 rq_total=5 cx_active=5 rq_active=5 cx_rx_bytes_total=9";
+/// Its server closes nothing, so even the connections that were given up stay open.
+const TCP_UNANSWERED: &str = "cx_total=N rq_total=N cx_active=M rq_active=M cx_tx_bytes_total=N \
+                              cx_rx_bytes_total=9";
 
 /// The counters and the reports of the proxies, whose names are `SERVICE-NUMBER`.
 #[derive(Default)]
 struct ChainMesh {
     pages: BTreeMap<String, String>,
     reports: BTreeMap<String, SidecarReport>,
+    /// From this second on, `L` grows by ten a second, and `B` stops growing.
+    onset: u64,
 }
 
 impl ChainMesh {
@@ -77,7 +82,9 @@ impl ChainMesh {
                 .replace('N', &(100 + 10 * second).to_string())
                 .replace('S', &(100 + 9 * second).to_string())
                 .replace('M', &(10 * second).to_string())
-                .replace('F', &second.to_string());
+                .replace('F', &second.to_string())
+                .replace('L', &(10 * second.saturating_sub(self.onset)).to_string())
+                .replace('B', &(100 + 10 * second.min(self.onset)).to_string());
             let report = ProxyReport {
                 sidecar: report,
                 ..ProxyReport::default()
@@ -96,7 +103,7 @@ impl ChainMesh {
         }
     }
 
-    fn incidents(&self, client: Option<&str>) -> Vec<Incident> {
+    fn diagnose(&self, client: Option<&str>) -> MeshDiagnosis {
         let sidecars = self.pages.keys().map(|name| {
             let (service, _) = name.rsplit_once('-').unwrap();
             let zone = if service == "vault" { "west" } else { "east" };
@@ -117,7 +124,7 @@ impl ChainMesh {
             reading: Some(reading),
         });
 
-        let diagnosis = diagnose(&MeshEvidence {
+        diagnose(&MeshEvidence {
             world: &world,
             mesh: "default",
             directory: &directory,
@@ -127,8 +134,12 @@ impl ChainMesh {
             offline_zones: [].into(),
             sent: None,
             now: start + Duration::from_secs(8),
-        });
-        diagnosis.faults.into_iter().map(|it| it.incident).collect()
+        })
+    }
+
+    fn incidents(&self, client: Option<&str>) -> Vec<Incident> {
+        let faults = self.diagnose(client).faults;
+        faults.into_iter().map(|it| it.incident).collect()
     }
 
     fn outlines(&self) -> Vec<String> {
@@ -201,6 +212,15 @@ fn a_hung_database_leads() {
 }
 
 #[test]
+fn a_server_that_has_never_answered_does_not_hang() {
+    let write_only = "cx_total=N rq_total=N cx_active=20 rq_active=20 cx_tx_bytes_total=N \
+                      cx_destroy_remote_with_active_rq=S cx_destroy_local_with_active_rq=F";
+    let mesh = ChainMesh::default().answers("syslog-1", write_only);
+
+    assert!(mesh.outlines().is_empty());
+}
+
+#[test]
 fn silent_connections_count_only_if_their_server_is_known_to_hang() {
     let mut mesh = errors_along(&["shop", "api"])
         .calls("api-1", "db", TCP_SILENT)
@@ -209,6 +229,117 @@ fn silent_connections_count_only_if_their_server_is_known_to_hang() {
 
     mesh.reports.entry("db-1".into()).or_default().application = Some(ApplicationState::Hangs);
     assert_eq!(mesh.outlines(), ["application-hangs db-1 [api]"]);
+}
+
+#[test]
+fn a_database_that_lets_new_connections_wait_leads() {
+    let mesh = errors_along(&["shop", "api", "pay"])
+        .calls("pay-1", "db", TCP_UNANSWERED)
+        .answers("db-1", TCP_UNANSWERED);
+    let incidents = mesh.incidents(None);
+
+    assert_eq!(mesh.outlines(), ["application-hangs db-1 [pay api]"]);
+    assert_eq!(incidents[0].failed, 10.0);
+}
+
+#[test]
+fn a_limit_that_waiting_connections_have_reached_is_not_blamed() {
+    let at_limit = format!("{TCP_UNANSWERED} cx_overflow=M");
+    let mesh = errors_along(&["shop", "api"])
+        .calls("api-1", "db", &at_limit)
+        .answers("db-1", "");
+
+    assert_eq!(mesh.outlines(), ["unknown api-1 [api]"]);
+}
+
+/// The errors of `api` begin at `onset`, and so does a fault of its calls to `db`.
+fn failing_since(onset: u64, calls_to_database: &str) -> ChainMesh {
+    let errors = "rq_total=N rq_completed=N rq_5xx=L cx_rx_bytes_total=N";
+    let mesh = ChainMesh {
+        onset,
+        ..ChainMesh::default()
+    };
+
+    mesh.calls("shop-1", "api", errors)
+        .answers("api-1", errors)
+        .calls("api-1", "db", calls_to_database)
+        .answers("db-1", "")
+}
+
+#[test]
+fn a_caller_is_not_blamed_in_the_first_seconds_of_a_hang() {
+    let waiting = "cx_total=N rq_total=N cx_active=L rq_active=L cx_tx_bytes_total=N \
+                   cx_rx_bytes_total=B";
+    let mesh = failing_since(5, waiting);
+    let incidents = mesh.incidents(None);
+
+    assert_eq!(mesh.outlines(), ["unknown api-1 [api]"]);
+    assert_eq!(incidents[0].services[0].name, "db");
+    assert!(incidents[0].evidence[0].ends_with("upstream_rq_active +30."));
+}
+
+#[test]
+fn closed_connections_that_only_the_last_interval_shows_account_for_earlier_errors() {
+    let closed = "cx_total=N rq_total=N cx_destroy_local_with_active_rq=L cx_rx_bytes_total=B";
+    let mut mesh = errors_along(&["shop", "api"])
+        .calls("api-1", "db", closed)
+        .answers("db-1", "");
+    mesh.onset = 5;
+
+    assert_eq!(mesh.outlines(), ["unknown api-1 [api]"]);
+}
+
+#[test]
+fn failures_that_only_the_last_interval_has_need_another_reading() {
+    assert!(failing_since(7, WORKS).diagnose(None).is_provisional);
+    assert!(!failing_since(5, WORKS).diagnose(None).is_provisional);
+}
+
+#[test]
+fn a_failing_application_is_named_whatever_connections_it_holds() {
+    let write_only = "cx_total=N rq_total=N cx_active=M rq_active=M cx_tx_bytes_total=N";
+    let growing_pool = "cx_total=N rq_total=N cx_active=M rq_active=M cx_rx_bytes_total=N";
+    let few_slow_queries = "cx_total=F rq_total=F cx_active=F rq_active=F cx_tx_bytes_total=F \
+                            cx_rx_bytes_total=9";
+    let watches = "rq_total=105 rq_completed=100 rq_active=5 cx_rx_bytes_total=9";
+
+    for held in [
+        TCP_SILENT,
+        write_only,
+        growing_pool,
+        few_slow_queries,
+        watches,
+    ] {
+        let mesh = errors_along(&["shop", "api"])
+            .calls("api-1", "db", held)
+            .answers("db-1", held);
+
+        assert_eq!(mesh.outlines(), ["application-errors api-1 []"], "{held}");
+    }
+}
+
+#[test]
+fn failures_that_are_too_rare_for_an_incident_still_excuse_their_client() {
+    let rare_errors = "rq_total=N0 rq_completed=N0 rq_5xx=F cx_rx_bytes_total=N";
+    let mesh = ChainMesh::default()
+        .answers("api-1", FEW_ERRORS)
+        .calls("api-1", "pay", rare_errors)
+        .answers("pay-1", rare_errors)
+        .calls("pay-1", "db", rare_errors)
+        .answers("db-1", rare_errors);
+
+    assert_eq!(mesh.outlines(), ["application-errors db-1 [pay api]"]);
+}
+
+#[test]
+fn calls_that_an_instances_clients_give_up_are_not_among_its_errors() {
+    let mostly_given_up = "rq_total=N rq_completed=F rq_5xx=F rq_tx_reset=S cx_rx_bytes_total=N";
+    let mesh = ChainMesh::default()
+        .answers("api-1", mostly_given_up)
+        .calls("api-1", "pay", FEW_ERRORS)
+        .answers("pay-1", FEW_ERRORS);
+
+    assert_eq!(mesh.outlines(), ["application-errors pay-1 [api]"]);
 }
 
 #[test]

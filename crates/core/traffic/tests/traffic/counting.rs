@@ -1,6 +1,6 @@
 //! `shop` calls `web`. Each list of counters is what Envoy 1.40 adds for one such call.
 
-use crate::{top::sidecar, world};
+use crate::{synced, top::sidecar, world};
 use ikada_api_types::{
     check::Severity,
     incident::{Incident, IncidentCause as Cause},
@@ -72,6 +72,21 @@ impl TwoSidecars {
         }
     }
 
+    /// The gateway `edge` takes the place of `shop`.
+    fn with_gateway(counters: &[&str]) -> TwoSidecars {
+        let gateway = json!({"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}});
+        let networking = json!({"address": "10.0.0.1", "gateway": gateway});
+        let edge = json!({"type": "Dataplane", "name": "edge", "networking": networking});
+
+        let mut mesh = TwoSidecars::new(&[], &[]);
+        mesh.world = world([
+            synced(edge, "east"),
+            sidecar("web-1", "web", "east", "10.0.0.2"),
+        ]);
+        mesh.meters[0] = meter([100, 110, 120, 130].map(|n| page("edge", counters, n)));
+        mesh
+    }
+
     fn with_new_passthrough_policy(mut self) -> TwoSidecars {
         let spec = json!({"default": {"passthroughMode": "None"}});
         let put = Put::new(
@@ -108,15 +123,16 @@ impl TwoSidecars {
             was_read: true,
             ..ProxyReading::default()
         });
-        let proxies = readings.iter().map(|reading| ProxyEvidence {
+        let directory = Directory::of(&self.world, "default", None);
+        let proxies = (0..directory.proxies.len()).map(|index| ProxyEvidence {
             state: ProxyState::Ready,
-            reading: Some(reading),
+            reading: readings.get(index),
         });
 
         let diagnosis = diagnose(&MeshEvidence {
             world: &self.world,
             mesh: "default",
-            directory: &Directory::of(&self.world, "default", None),
+            directory: &directory,
             focus: &Focus::default(),
             proxies: proxies.collect(),
             zone_proxies: Vec::new(),
@@ -276,6 +292,60 @@ fn opa_without_a_decision_is_an_outage_unless_it_fails_open() {
     assert_eq!(incident.places[0].name.as_deref(), Some("web-1"));
     assert_eq!(incident.clients[0].name, "shop");
     assert_eq!(open.incidents(), []);
+}
+
+#[test]
+fn a_denial_stays_a_denial_while_opa_fails_open() {
+    let denied = [OWN_4XX, "H.rbac.denied H.ext_authz.error"];
+
+    let incident = TwoSidecars::new(&[FORWARDED, FORBIDDEN], &denied).only_incident();
+
+    assert_eq!(incident.cause, Cause::Denied);
+}
+
+#[test]
+fn one_instance_of_a_client_whose_calls_are_rejected_is_no_outage_of_all() {
+    let severity = |other: &[&str]| {
+        let upgrade = "H.downstream_rq_ws_on_non_ws_route";
+        let mut mesh = TwoSidecars::new(&[FORWARDED, OWN_4XX, upgrade, OWN_4XX, upgrade], &[]);
+        mesh.world = world([
+            sidecar("shop-1", "shop", "east", "10.0.0.1"),
+            sidecar("shop-2", "shop", "east", "10.0.0.3"),
+            sidecar("web-1", "web", "east", "10.0.0.2"),
+        ]);
+        mesh.meters[1] = meter([100, 110, 120, 130].map(|n| page("web", other, n)));
+        mesh.only_incident().severity
+    };
+
+    assert_eq!(severity(&[]), Severity::Critical);
+    assert_eq!(severity(&[FORWARDED; 3]), Severity::Warning);
+}
+
+#[test]
+fn a_gateway_raises_something_only_for_a_fault_of_its_own() {
+    for (counters, severity) in [
+        ("H.rq_total H.no_route", Severity::Ok),
+        ("H.downstream_cx_protocol_error", Severity::Ok),
+        ("H.ext_authz.error", Severity::Critical),
+    ] {
+        let incident = TwoSidecars::with_gateway(&[OWN_4XX, counters]).only_incident();
+
+        assert_eq!(incident.cause, Cause::ProxyRejects, "{counters}");
+        assert_eq!(incident.severity, severity, "{counters}");
+    }
+}
+
+#[test]
+fn the_preflights_of_a_gateway_are_no_rejections_beside_a_404() {
+    let preflight = "H.downstream_rq_total H.downstream_rq_completed";
+    let of_backend = "cluster.web.upstream_rq_total cluster.web.upstream_rq_completed \
+                      cluster.web.upstream_rq_4xx cluster.web.upstream_cx_rx_bytes_total";
+
+    for answer in [of_backend, "H.rq_direct_response"] {
+        let mesh = TwoSidecars::with_gateway(&[preflight, OWN_4XX, "H.rq_total", answer]);
+
+        assert_eq!(mesh.incidents(), [], "{answer}");
+    }
 }
 
 #[test]
