@@ -121,11 +121,13 @@ impl<'w> Survey<'w> {
         PATCHES.into_iter().any(|kind| self.has(kind))
     }
 
-    /// Whether any resource can have a gap. Only a patch or a MeshTLS undoes what the Mesh says.
+    /// Whether any resource can have a gap or be weakened. Only a patch or a zone's MeshTLS undoes
+    /// what the Mesh says.
     pub(super) fn may_have_gaps(&self) -> bool {
+        let may_be_of_zone = |policy: &Arc<Resource>| policy.label(ORIGIN) != Some("global");
         self.has_patches()
             || self.protective().any(|resource| restricts(resource))
-            || (self.has_global() && self.has(Kind::MeshTLS))
+            || (self.has_global() && self.all(Kind::MeshTLS).any(may_be_of_zone))
     }
 
     /// Whether a global has written the Mesh.
