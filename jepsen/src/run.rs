@@ -386,8 +386,8 @@ pub(crate) fn conclude(
         "answers".to_owned(),
         Verdict::of(odd),
         format!(
-            "{} operations: {} ok, {} expected conflicts, {} failed, {} indeterminate",
-            counts.begun, counts.ok, counts.conflicts, counts.failed, counts.indeterminate
+            "{} operations: {} ok, {} failed, {} indeterminate, {} expected conflicts",
+            counts.begun, counts.ok, counts.failed, counts.indeterminate, counts.conflicts
         ),
     ));
     let events = shared.recorder.events()?;

@@ -14,13 +14,13 @@ use crate::{
     run::{ReportRow, Testbed},
     tools::{OperatorTools, ToolOptions},
     topology::Site,
-    workload::{Shared, put, put_mesh, register, set},
+    workload::{Shared, put, register, set},
 };
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use http::Method;
 use ikada_harness::Wait;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
@@ -34,6 +34,9 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A lasting fault tests the verdicts, so the store's clients pause this many times longer.
 const LASTING_SLOWDOWN: u32 = 50;
 const MESHES: [&str; 2] = [register::MESH, set::MESH];
+/// A run replaces only meshes that have this label and value, because a user's may have our names.
+const OWNER_LABEL: &str = "created-by";
+const OWNER: &str = "ikada-chaos";
 
 /// The machines of one cluster.
 pub struct Machines {
@@ -142,13 +145,26 @@ impl Machines {
         self.runtime
             .block_on(machine.find_addresses(name.trim_matches(['[', ']'])))
     }
-    /// Lists our meshes that exist. We hold the machines' locks, so no other run is using them.
+    /// Lists the meshes that an earlier run has left. We hold the machines' locks, so it has ended.
+    /// Fails if another mesh has one of their names.
     pub fn leftover_meshes(&self) -> Result<Vec<&'static str>> {
         let mut left = Vec::new();
         for mesh in MESHES {
-            if is_success(&self.ask(0, &Ask::get(format!("/meshes/{mesh}")))?) {
-                left.push(mesh);
+            let answer = self.ask(0, &Ask::get(format!("/meshes/{mesh}")))?;
+            if answer.status == 404 {
+                continue;
             }
+
+            ensure!(
+                is_success(&answer),
+                "cannot read the mesh {mesh}: {}",
+                answer.error()
+            );
+            ensure!(
+                json(&answer)["labels"][OWNER_LABEL] == OWNER,
+                "the mesh {mesh} exists. If nothing is using it, run `ikadactl delete mesh {mesh}`"
+            );
+            left.push(mesh);
         }
         Ok(left)
     }
@@ -156,7 +172,8 @@ impl Machines {
     pub fn create_meshes(&self) -> Result<()> {
         for mesh in MESHES {
             self.delete_mesh(mesh)?;
-            let answer = self.ask(0, &put_mesh(mesh))?;
+            let body = json!({"type": "Mesh", "name": mesh, "labels": {OWNER_LABEL: OWNER}});
+            let answer = self.ask(0, &Ask::send(Method::PUT, format!("/meshes/{mesh}"), &body))?;
             ensure!(
                 is_success(&answer),
                 "cannot create the mesh {mesh}: {}",

@@ -64,7 +64,8 @@ pub struct RemoteArgs {
     /// Create the directory of the run here.
     #[arg(long, default_value = "target/chaos")]
     pub out: PathBuf,
-    /// Break the cluster. Without this, the command only checks its access and prints the plan.
+    /// Break the cluster. Without this, the command only checks its access, ends the faults of a
+    /// killed run, and prints the plan.
     #[arg(long)]
     pub yes: bool,
 }

@@ -87,6 +87,18 @@ def test_three_rehearsals_in_a_row_are_valid(rehearsal: Rehearsal) -> None:
         assert re.search(r"^answers +valid .* \d+ expected conflicts", report, re.MULTILINE)
 
 
+def test_a_users_mesh_with_the_same_name_is_kept(rehearsal: Rehearsal) -> None:
+    node = rehearsal.nodes[0]
+    node.run("echo '{type: Mesh, name: chaos-set}' | ikadactl apply -f -")
+
+    refused = attempt(*rehearsal.command, timeout=RUN_TIMEOUT)
+
+    assert "the mesh chaos-set exists" in refused.stderr
+    assert refused.returncode == 2
+    assert "chaos-set" in node.run("ikadactl get meshes")
+    node.run("ikadactl delete mesh chaos-set")
+
+
 def test_a_rehearsal_replaces_a_killed_one_but_not_a_running_one(
     site: Site, rehearsal: Rehearsal
 ) -> None:
