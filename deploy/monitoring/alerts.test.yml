@@ -4,6 +4,23 @@ rule_files: [alerts.yml]
 evaluation_interval: 15s
 
 tests:
+  - name: Interim responses do not dilute the share of a service's errors.
+    interval: 15s
+    input_series:
+      - series: envoy_http_downstream_rq_total{job="kuma-dataplanes", service="api", envoy_http_conn_manager_prefix="localhost_80"}
+        values: 0+100x60
+      - series: envoy_http_downstream_rq_xx{job="kuma-dataplanes", service="api", envoy_http_conn_manager_prefix="localhost_80", envoy_response_code_class="1"}
+        values: 0+100x60
+      - series: envoy_http_downstream_rq_xx{job="kuma-dataplanes", service="api", envoy_http_conn_manager_prefix="localhost_80", envoy_response_code_class="2"}
+        values: 0+92x60
+      - series: envoy_http_downstream_rq_xx{job="kuma-dataplanes", service="api", envoy_http_conn_manager_prefix="localhost_80", envoy_response_code_class="5"}
+        values: 0+8x60
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="IkadaServiceErrors", alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{}', value: 1}
+
   - name: A restart with a failover raises nothing, and a node without a leader is reported after a minute.
     interval: 15s
     input_series:

@@ -37,6 +37,7 @@ const SYMPTOMS: Partial<Record<Schemas["FailureSymptom"], string>> = {
   unanswered: "Unanswered",
   closed: "Closed without an answer",
   injectedFault: "Injected fault",
+  rejected: "Rejected by a proxy",
   noRoute: "No route",
 };
 
