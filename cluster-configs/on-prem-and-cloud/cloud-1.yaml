@@ -1,4 +1,4 @@
-# The one node of the zone in the cloud. See README.md.
+# The one node of the zone in the cloud. See ../README.md.
 mode: zone
 raft:
   dataDir: /var/lib/ikada-cp

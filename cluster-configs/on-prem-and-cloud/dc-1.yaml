@@ -1,11 +1,11 @@
-# Node 1 of the zone on premises. See README.md.
+# Node 1 of the zone on premises. See ../README.md.
 mode: zone
 raft:
   dataDir: /var/lib/ikada-cp
   profile: lan
   listen: 0.0.0.0:5690
   advertise: dc-1.example.org:5690
-  # README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
+  # ../README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
 multizone:
   zone:
     name: on-prem

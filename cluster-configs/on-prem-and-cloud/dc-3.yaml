@@ -1,4 +1,4 @@
-# Node 3 of the zone on premises. See README.md.
+# Node 3 of the zone on premises. See ../README.md.
 mode: zone
 raft:
   dataDir: /var/lib/ikada-cp

@@ -1,4 +1,4 @@
-# Node 2 of the global. See README.md.
+# Node 2 of the global. See ../README.md.
 mode: global
 raft:
   dataDir: /var/lib/ikada-cp
@@ -16,7 +16,7 @@ multizone:
         # Zones get the keys of every mesh: none comes in without a token.
         type: zoneToken
 defaults:
-  # A mesh gets its initial policies when it is created, so README.md creates it with its labels.
+  # A mesh gets its initial policies when it is created, so ../README.md creates it with its labels.
   skipMeshCreation: true
 apiServer:
   authn:

@@ -1,4 +1,4 @@
-# First of three nodes in one data centre: it makes the cluster. See README.md.
+# First of three nodes in one data centre: it makes the cluster. See ../README.md.
 mode: zone
 raft:
   dataDir: /var/lib/ikada-cp
@@ -7,7 +7,7 @@ raft:
   listen: 0.0.0.0:5690
   # Where the other nodes reach this one.
   advertise: cp-1.example.org:5690
-  # README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
+  # ../README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
 multizone:
   zone:
     name: default

@@ -1,4 +1,4 @@
-# Node 2 of three in one data centre: it joins the cluster that cp-1 made. See README.md.
+# Node 2 of three in one data centre: it joins the cluster that cp-1 made. See ../README.md.
 mode: zone
 raft:
   dataDir: /var/lib/ikada-cp

@@ -1,4 +1,4 @@
-# A fourth node, in a site that only reads: it follows and never votes, so its link cannot slow down or stop writes. See README.md.
+# A fourth node, in a site that only reads: it follows and never votes, so its link cannot slow down or stop writes. See ../README.md.
 mode: zone
 raft:
   dataDir: /var/lib/ikada-cp

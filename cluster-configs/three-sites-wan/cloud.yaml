@@ -1,4 +1,4 @@
-# Site 3 of three: it joins the cluster that on-prem-1 made. See README.md.
+# Site 3 of three: it joins the cluster that on-prem-1 made. See ../README.md.
 mode: zone
 raft:
   dataDir: /var/lib/ikada-cp

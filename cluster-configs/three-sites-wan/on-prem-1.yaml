@@ -1,4 +1,4 @@
-# First of three sites: it makes the cluster. See README.md.
+# First of three sites: it makes the cluster. See ../README.md.
 mode: zone
 raft:
   dataDir: /var/lib/ikada-cp
@@ -7,7 +7,7 @@ raft:
   listen: 0.0.0.0:5690
   # A name or address that the other sites reach, and a port that their firewalls let through.
   advertise: cp.on-prem-1.example.org:5690
-  # README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
+  # ../README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
 multizone:
   zone:
     name: default

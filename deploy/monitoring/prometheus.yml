@@ -1,5 +1,5 @@
 # Scrapes a global, two zones and their proxies. Replace the host names with yours.
-# The dashboards and the alerts select by the two job names, as Kuma's dashboards do. See docs/operate/prometheus.md.
+# The dashboards and the alerts select by the two job names, as Kuma's dashboards do. See docs/operate/monitor.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

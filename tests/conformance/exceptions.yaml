@@ -1,5 +1,5 @@
 # Where Ikada's output differs on purpose from the corpus or from a recording of Kuma. The runners in Rust and in Python read this file.
-# docs/start/coming-from-kuma.md or docs/reference/kuma-bugs.md has a row for each difference, which may take several entries.
+# docs/start/coming-from-kuma.md or docs/reference/differences.md has a row for each difference, which may take several entries.
 #
 #   name    a short name, which the runners print
 #   reason  why Ikada differs

@@ -23,7 +23,7 @@ CONTENTS = "docs/SUMMARY.md"
 # mdBook gives the names README.md and SUMMARY.md a meaning of their own.
 RENAMED = {
     "README.md": "index.md",
-    "cluster-configs/on-prem-and-cloud/README.md": "cluster-configs/on-prem-and-cloud/index.md",
+    "cluster-configs/README.md": "cluster-configs/index.md",
     CONTENTS: "contents.md",
 }
 PICTURES = (".png", ".svg")

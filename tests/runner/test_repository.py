@@ -29,11 +29,9 @@ def test_the_manual_has_the_severity_and_the_delay_of_each_alert():
     groups = yaml.safe_load((ROOT / "deploy/monitoring/alerts.yml").read_text())["groups"]
     rules = [rule for group in groups for rule in group["rules"]]
     shipped = {(one["alert"], one["labels"]["severity"], one.get("for", "0m")) for one in rules}
-    listed = {
-        (alert, section.split()[0], delay)
-        for section in (ROOT / "docs/operate/alerts.md").read_text().split("## Severity ")
-        for alert, delay in re.findall(r"^\| \[(\w+)\].* \| (\w+) \|$", section, re.MULTILINE)
-    }
+    runbook = (ROOT / "docs/operate/runbook.md").read_text()
+    entries = re.findall(r"^### (\w+)\n\n\*\*(\w+), (\w+)\.\*\*", runbook, re.MULTILINE)
+    listed = {(alert, severity.lower(), delay) for alert, severity, delay in entries}
     assert listed == shipped
 
 

@@ -1,6 +1,6 @@
 """The fixtures that all suites share. Each lasts for a module, or for a sandbox if that is shorter.
 
-docs/contribute/system-tests.md explains the conventions.
+docs/contribute/testing.md explains the conventions.
 """
 
 import shutil

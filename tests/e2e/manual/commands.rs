@@ -4,7 +4,8 @@
 //! four or five digits is taken for a port and replaced by a free one, so that scenarios can run
 //! beside other tests.
 //!
-//! An `output` block shows lines that the `sh` block before it prints.
+//! An `output` block shows lines that the `sh` block before it prints. A block within a comment
+//! runs like any other, and holds the waiting and the assertions that a reader need not see.
 
 use super::{Block, Page, workspace};
 use ikada_harness::{Process, envoy, free_port, program};
@@ -20,48 +21,44 @@ use std::{
 
 const MESH: &[&str] = &[
     "start/quick-start",
-    "mesh/meshes",
-    // Its `--require-all` would fail for the proxy that leaves at the end of the next page.
+    "mesh/defaults",
+    // Its `--require-all` would fail for the proxy that leaves at the end of mesh/workload.
+    "security/denials",
     "mesh/policies",
     "mesh/workload",
-    "mesh/explain",
-    "operate/send",
+    "operate/history",
+    "operate/incident",
     "mesh/rate-limits",
     "security/opa",
-    "mesh/legacy-policies",
     "mesh/convert",
-    "operate/history",
-    "operate/ikadactl",
     "operate/monitor",
-    "operate/events",
-    "operate/protection-gaps",
-    "operate/prometheus",
     "operate/troubleshoot",
     "reference/rest",
-    "security/api-access",
-    "mesh/mtls",
+    "security/api-access#Give a user remote access",
     "mesh/identities",
     "mesh/gateways",
-    "mesh/kuma-3",
-    // This page ends by disconnecting all sidecars.
-    "security/tokens",
+    "reference/compatibility",
+    // This section ends by disconnecting all sidecars.
+    "security/tokens#Revoke a token",
 ];
 const CLUSTER: &[&str] = &[
     "operate/cluster",
     "operate/upgrade",
     "operate/tuning",
-    "operate/reachable-services",
-    "security/admin-token",
+    "security/tokens#Replace a lost admin token",
     "security/encryption",
     "operate/backup",
 ];
-const ACCESS: &[&str] = &["security/rbac", "security/audit", "security/login"];
+const ACCESS: &[&str] = &[
+    "reference/roles",
+    "security/api-access#Audit log",
+    "security/api-access#Single sign-on",
+];
 const ZONES: &[&str] = &[
     "multizone/setup",
     "multizone/traffic",
-    "multizone/recovery",
     "multizone/maintenance",
-    "security/team",
+    "security/api-access#Give a team its own mesh",
 ];
 
 /// The machine of blocks that name none.
@@ -85,6 +82,17 @@ const DEFAULT_PORTS: &[(&str, &str, &str)] = &[
 
 fn runs(block: &Block) -> bool {
     block.language == "sh" && !block.is_exempt
+}
+
+/// Reads `PAGE`, or `PAGE#HEADING` with only the blocks of that section.
+fn read_part(name: &str) -> Page {
+    let (path, section) = name.split_once('#').unwrap_or((name, ""));
+    let mut page = Page::read(&format!("docs/{path}.md"));
+    page.blocks
+        .retain(|block| section.is_empty() || block.section == section);
+
+    assert!(page.blocks.iter().any(runs), "{name} has no commands");
+    page
 }
 
 /// Splits a block at its `# on HOST…` lines, and returns each machine with the commands that it
@@ -258,10 +266,7 @@ fn wrong_samples(page: &Page, output: &str) -> Vec<String> {
 /// last.
 async fn run(scenario: &[&str]) {
     let root = tempfile::tempdir().unwrap();
-    let pages: Vec<Page> = scenario
-        .iter()
-        .map(|name| Page::read(&format!("docs/{name}.md")))
-        .collect();
+    let pages: Vec<Page> = scenario.iter().copied().map(read_part).collect();
     let mut blocks: Vec<(&Page, &Block)> = pages
         .iter()
         .flat_map(|page| {
@@ -370,25 +375,24 @@ async fn the_zone_pages_run() {
 }
 
 #[test]
-fn the_scenarios_cover_exactly_the_pages_that_have_commands() {
-    let has_commands = |page: &Page| {
-        page.blocks
-            .iter()
-            .any(|block| runs(block) || block.language == "output")
+fn the_scenarios_cover_all_commands() {
+    let places = |pages: Vec<Page>| {
+        let mut found = BTreeSet::new();
+        for page in &pages {
+            let blocks = page.blocks.iter();
+            let checked = blocks.filter(|block| runs(block) || block.language == "output");
+            found.extend(checked.map(|block| format!("{}:{}", page.path, block.line)));
+        }
+        found
     };
-    let with_commands: BTreeSet<String> = Page::all("docs")
-        .into_iter()
-        .filter(has_commands)
-        .map(|page| page.path)
-        .collect();
-    let covered: BTreeSet<String> = [MESH, CLUSTER, ACCESS, ZONES]
-        .concat()
-        .iter()
-        .map(|name| format!("docs/{name}.md"))
-        .collect();
-    assert_eq!(
-        with_commands, covered,
-        "add the page to a scenario, or put <!-- not run: REASON --> before its blocks"
+    let parts = [MESH, CLUSTER, ACCESS, ZONES].concat();
+
+    let covered = places(parts.into_iter().map(read_part).collect());
+    let uncovered = &places(Page::all("docs")) - &covered;
+
+    assert!(
+        uncovered.is_empty(),
+        "add these blocks to a scenario, or put <!-- not run: REASON --> before them: {uncovered:?}"
     );
 }
 

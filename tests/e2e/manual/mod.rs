@@ -51,6 +51,8 @@ struct Block {
     line: usize,
     /// The last heading above the block.
     heading: String,
+    /// The last heading of the second level above the block.
+    section: String,
     /// Whether `<!-- not run: … -->` precedes it.
     is_exempt: bool,
 }
@@ -90,6 +92,7 @@ impl Page {
         };
         let mut lines = text.lines().zip(1..);
         let mut previous = "";
+        let mut section = "";
         while let Some((line, number)) = lines.next() {
             if let Some(language) = line.trim_start().strip_prefix("```") {
                 let indent = line.len() - line.trim_start().len();
@@ -104,6 +107,7 @@ impl Page {
                         .collect(),
                     line: number,
                     heading: page.headings.last().cloned().unwrap_or_default(),
+                    section: section.to_owned(),
                     is_exempt: previous.trim_start().starts_with("<!-- not run: "),
                 });
             } else {
@@ -111,6 +115,7 @@ impl Page {
                     page.headings
                         .push(line.trim_start_matches(['#', ' ']).to_owned());
                 }
+                section = line.strip_prefix("## ").unwrap_or(section);
                 page.prose.extend([line, "\n"]);
             }
             previous = line;

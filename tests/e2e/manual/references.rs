@@ -82,7 +82,7 @@ fn assert_none(what: &str, found: &[String]) {
 fn a_missing_file_or_heading_is_a_broken_link() {
     let page = Page::parse(
         "docs/start/x.md",
-        "[a](install.md#ports) [b](install.md#harbours) [c](../y.md) \
+        "[a](install.md#undo) [b](install.md#harbours) [c](../y.md) \
          [d](https://example.org)\n```\n[e](z)\n```",
     );
     assert_eq!(
@@ -118,6 +118,46 @@ fn the_contents_list_every_page() {
         .filter(|path| *path != contents.path && !linked.contains(path))
         .collect();
     assert_none("pages that docs/SUMMARY.md does not list", &unlisted);
+}
+
+/// A page that was merged into another stays as a symbolic link.
+#[test]
+fn pages_that_released_programs_name_exist() {
+    let printed = [
+        "kubernetes/recovery.md",
+        "mesh/defaults.md",
+        "mesh/external-ca-chains.md",
+        "mesh/identities.md",
+        "mesh/legacy-policies.md",
+        "multizone/releases.md",
+        "operate/backup.md",
+        "operate/clocks.md",
+        "operate/first-use.md",
+        "operate/packages.md#verify-a-download",
+        "operate/quota.md",
+        "operate/runbook.md",
+        "operate/tuning.md",
+        "operate/upgrade-0.3.md",
+        "operate/upgrade-0.4.md",
+        "operate/upgrade-0.5.md",
+        "reference/limits.md",
+        "reference/rego-builtins.md",
+        "security/api-access.md",
+        "security/encryption.md",
+        "security/producers.md",
+        "start/migrate-zones.md",
+    ];
+
+    let mut missing = Vec::from(printed.map(|page| format!("docs/{page}")));
+    missing.retain(|page| !resolves(page));
+
+    assert_none("pages that released programs name", &missing);
+}
+
+#[test]
+fn the_manual_has_at_most_75_pages() {
+    let pages = Page::all("docs").len();
+    assert!(pages <= 75, "docs/ has {pages} pages: merge some");
 }
 
 #[test]

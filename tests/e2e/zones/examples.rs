@@ -129,9 +129,10 @@ impl Machines {
 #[ignore = "long"]
 async fn on_prem_and_cloud_works_as_written() {
     let mut machines = Machines::new();
-    let readme = example("README.md");
+    let readme = example("../README.md");
+    let (_, last_section) = readme.split_once("## On premises and in a cloud").unwrap();
     let mut on = "";
-    for line in readme.lines() {
+    for line in last_section.lines() {
         match line.strip_prefix("# on ") {
             Some(names) => on = names,
             None if line == "```" => on = "",

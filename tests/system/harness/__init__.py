@@ -2,7 +2,7 @@
 
 Import from the package: `from tests.system.harness import Node, wait_until`. Only the two plugins
 import pytest, so demos and benchmarks can use the rest with the standard library alone.
-docs/contribute/system-tests.md explains how to write and run a test.
+docs/contribute/testing.md explains how to write and run a test.
 
     programs      ROOT, PROGRAMS, ENVOY, and `run`, which runs a command to its end
     waiting       `wait_until` (a true value), `wait_until_equal`, `wait_for_success`, and `Failure`

@@ -27,8 +27,8 @@ from tests.system.harness import (
 from .mesh import EGRESS, INGRESS, Mesh, dropped, mesh
 
 pytestmark = pytest.mark.sandbox(renew_after_failure=True)
-PAGE = (ROOT / "docs/operate/incident.md").read_text()
-COMMANDS = [shlex.split(line)[1:] for line in re.findall(r"^ikadactl .*", PAGE, re.MULTILINE)]
+INTRODUCTION = (ROOT / "docs/operate/incident.md").read_text().partition("\n## ")[0]
+COMMANDS = [shlex.split(line)[1:] for line in re.findall(r"(?m)^ikadactl .*", INTRODUCTION)]
 
 
 class Drill:

@@ -18,10 +18,18 @@ ONE_MEMBER = "controlPlane.replicas=1,controlPlane.backups.enabled=false"
 LOAD_BALANCER = "10.92.0.1"
 
 
+def manual_blocks(heading: str) -> list[str]:
+    """Returns the shell blocks of a section of the installation page, with its subsections."""
+    page = (ROOT / "docs/kubernetes/install.md").read_text()
+    section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    blocks: list[str] = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    assert blocks, f"the section {heading!r} has no commands"
+    return blocks
+
+
 def follow_manual(registry: str = "") -> list[str]:
     """Runs the commands of the manual with the current kubeconfig, and returns their outputs."""
-    page = (ROOT / "docs/kubernetes/install.md").read_text()
-    block = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)[0]
+    [block] = manual_blocks("Install")
     outputs = []
     for line in block.replace("$REGISTRY", shlex.quote(registry)).splitlines():
         print(f"$ {line}", flush=True)

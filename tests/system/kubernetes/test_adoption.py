@@ -1,7 +1,6 @@
 """A plain release gets the production profile by the manual's commands, on a real kubelet."""
 
 import json
-import re
 import textwrap
 
 import pytest
@@ -10,7 +9,7 @@ from tests.demo.kubernetes import check_calls_between_pods
 from tests.system.harness import ROOT, run, wait_for_success, wait_until
 
 from . import example
-from .helm_zone import ONE_MEMBER
+from .helm_zone import ONE_MEMBER, manual_blocks
 
 pytestmark = pytest.mark.sandbox
 
@@ -22,8 +21,7 @@ def test_a_running_mesh_gets_roles_labels_and_mtls(kubernetes, api, release):
     example.wait_until_ready(api)
     wait_until(lambda: example.call("stranger", example.WEB).endswith(" answers"), interval=1)
 
-    page = (ROOT / "docs/kubernetes/install.md").read_text()
-    for block in re.findall(r"```sh\n(.*?)```", page, re.DOTALL)[1:]:
+    for block in manual_blocks("The production profile"):
         print(run("bash", "-ec", textwrap.dedent(block), cwd=ROOT, with_stderr=True), flush=True)
 
     check_calls_between_pods()

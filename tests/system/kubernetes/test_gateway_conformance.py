@@ -1,6 +1,6 @@
 """Gateway API's own conformance suite on a real kubelet.
 
-docs/kubernetes/gateway-conformance.md explains the method and IKADA_GATEWAY_API_TESTS.
+docs/reference/compatibility.md#gateway-api explains the method and IKADA_GATEWAY_API_TESTS.
 """
 
 import os

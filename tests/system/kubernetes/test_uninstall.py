@@ -6,9 +6,9 @@ import textwrap
 
 import pytest
 
-from tests.system.harness import PROGRAMS, ROOT, run
+from tests.system.harness import PROGRAMS, run
 
-from .helm_zone import follow_manual
+from .helm_zone import follow_manual, manual_blocks
 
 pytestmark = pytest.mark.sandbox
 
@@ -16,9 +16,8 @@ pytestmark = pytest.mark.sandbox
 @pytest.mark.usefixtures("release")
 def test_the_workloads_go_on_and_nothing_of_ikada_stays(kubernetes):
     follow_manual()
-    page = (ROOT / "docs/kubernetes/uninstall.md").read_text()
     env = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}"}
-    for block in re.findall(r"```sh\n(.*?)```", page, re.DOTALL):
+    for block in manual_blocks("Uninstall"):
         shell = ("bash", "-e", "-o", "pipefail", "-c", textwrap.dedent(block))
         print(run(*shell, env=env, timeout=600, with_stderr=True), flush=True)
 

@@ -21,9 +21,9 @@ from .mesh import EDGE, JOB_TO_API, JOB_TO_DB, WEB_TO_API, WEB_TO_DB, Mesh, call
 pytestmark = pytest.mark.sandbox
 
 # These are the commands of the manual. An Envoy before 1.40 cannot confirm a denial on a TCP port.
-REPORT, SHADOW, ENFORCE, ROLLBACK = (
+REPORT, SHADOW, ENFORCE, ROLLBACK = dict.fromkeys(
     line.strip().removeprefix("ikadactl ").partition(" |")[0].removesuffix(" --require-all")
-    for line in (ROOT / "docs/mesh/policies.md").read_text().splitlines()
+    for line in (ROOT / "docs/security/denials.md").read_text().splitlines()
     if line.strip().startswith("ikadactl tune permissions")
 )
 ENFORCE_WITHOUT_RISKS = "tune permissions --enforce --min-observed 0s"

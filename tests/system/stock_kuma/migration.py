@@ -1,4 +1,4 @@
-"""An Ikada that replaces a Kuma on VMs by the commands of docs/start/migrate.md."""
+"""An Ikada that replaces a Kuma on VMs by the commands of docs/start/migrate-zones.md."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from tests.system.systemd.manual import sections
 
 from .kuma_node import KumaNode
 
-PAGE = ROOT / "docs/start/migrate.md"
+PAGE = ROOT / "docs/start/migrate-zones.md"
 EXAMPLE_ADDRESS = "https://kuma.example.org:5682"
 
 
@@ -70,10 +70,10 @@ class MigrationTarget:
         self.shell("ikadactl apply -f -", stdin=json.dumps(resource))
 
     def preview(self) -> str:
-        return self.shell(shell_blocks("Steps")[0])
+        return self.shell(shell_blocks("Move a control plane")[0])
 
     def copy(self) -> str:
-        preview, copy = shell_blocks("Steps")
+        preview, copy = shell_blocks("Move a control plane")
         variable = preview.splitlines()[0]
         return self.shell(f"{variable}\n{copy}")
 

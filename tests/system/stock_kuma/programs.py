@@ -14,7 +14,7 @@ KUMA_DP = KUMA_DIR / "bin/kuma-dp"
 KUMACTL = KUMA_DIR / "bin/kumactl"
 KUMA_CHART = KUMA_DIR / "chart"
 
-ADVICE = 'See "Test against Kuma" in docs/contribute/system-tests.md.'
+ADVICE = 'See "Test against Kuma" in docs/contribute/testing.md.'
 
 
 def folder_problem() -> str | None:

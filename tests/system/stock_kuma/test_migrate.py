@@ -1,4 +1,4 @@
-"""A standalone Kuma on VMs moves to Ikada and back under traffic, by docs/start/migrate.md."""
+"""A standalone Kuma on VMs moves to Ikada and back under traffic, by the manual."""
 
 import pytest
 

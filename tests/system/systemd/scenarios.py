@@ -33,8 +33,8 @@ class Scenario:
 
 SCENARIOS = {
     "test_ansible.py": Scenario(("deploy/ansible/*",), last_release=True, ansible=True),
-    "test_autoscaling.py": Scenario(("docs/operate/autoscaling.md#*",), image="cloud"),
-    "test_certificates.py": Scenario(("docs/operate/certificates.md#*",)),
+    "test_autoscaling.py": Scenario(("docs/mesh/workload.md#*",), image="cloud"),
+    "test_certificates.py": Scenario(("docs/security/encryption.md#*",)),
     "test_changes.py": Scenario(),
     "test_chaos.py": Scenario(),
     "test_containers.py": Scenario(image="cloud", all_formats=True),
@@ -55,6 +55,7 @@ SCENARIOS = {
     "test_ports.py": Scenario(),
     "test_production.py": Scenario(),
     "test_profiles.py": Scenario(),
+    "test_rehearsals.py": Scenario(),
     "test_removal.py": Scenario(),
     "test_tarball_and_rpm.py": Scenario(("docs/operate/packages.md#*",), all_formats=True),
     "test_upgrade.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),

@@ -1,4 +1,4 @@
-"""Runs the page on autoscaling groups.
+"""Runs the manual's section on autoscaling groups.
 
 cloud-init reads a seed on each machine's disk, and the network leads nowhere else.
 """
@@ -30,7 +30,7 @@ from .site import Site
 
 pytestmark = pytest.mark.sandbox
 
-PAGE = "docs/operate/autoscaling.md"
+PAGE = "docs/mesh/workload.md"
 MACHINES = 50
 AT_A_TIME = 5
 # When most instances of a service die together, their Dataplanes stay for this long.
@@ -110,7 +110,7 @@ class TestAutoscaling:
         first = group.create_machines({})
         in_parallel(group.boot, first)
         first[0].run("cloud-init schema --config-file /var/lib/cloud/instance/user-data.txt")
-        assert site.follow(PAGE, "Verify").count("Online") == AT_A_TIME + 1
+        assert site.follow(PAGE, "Verify the group").count("Online") == AT_A_TIME + 1
         group.steady = first[:1]
         group.warm_pool = first[1:3]
         group.leaving = first[3:]

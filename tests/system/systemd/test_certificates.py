@@ -9,7 +9,7 @@ from .site import Site
 
 pytestmark = pytest.mark.sandbox
 
-PAGE = "docs/operate/certificates.md"
+PAGE = "docs/security/encryption.md"
 NEW_CERTIFICATE = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
 
 

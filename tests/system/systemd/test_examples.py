@@ -62,9 +62,10 @@ def assert_healthy_and_private(site: Site, file: Path, node: SystemdMachine) -> 
 def test_the_readme_starts_a_healthy_cluster(site: Site, example: Path) -> None:
     files = sorted(example.glob("*.yaml"))
     nodes = boot(site, files)
-    readme = example / "README.md"
+    readme = example.with_name("README.md")
     for heading, text in manual.sections(readme).items():
-        if "```sh" in text:
+        # The examples share the README, and no two have a machine of the same name.
+        if any(f"# on {file.stem}\n" in text for file in files):
             site.follow(str(readme.relative_to(ROOT)), heading)
     site.cover(readme)
     for file, node in zip(files, nodes, strict=True):

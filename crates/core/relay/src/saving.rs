@@ -6,6 +6,10 @@
 //!
 //! During a start or a reload, the own Envoy has no configuration that may replace the file. New
 //! permissions are then added to the inbounds that the file has.
+//!
+//! If Envoy has rejected a listener or cluster, the file has the version that Envoy still uses. An
+//! inbound in that version also denies whom the rejected one denies. The file is removed if Envoy
+//! rejects the first listeners that it gets.
 
 use crate::{
     DiskOrder, DiskOutcome, EnvoySession, RelayAction, RelayState, RemovalReason, events::Effects,

@@ -139,7 +139,7 @@ pub fn may_differ(kind: Kind) -> bool {
 }
 
 /// The deliberate differences that can change which traffic is allowed or where it goes, as far as
-/// a resource shows that it meets them. docs/start/differences-in-traffic.md lists all.
+/// a resource shows that it meets them. docs/reference/differences.md lists all.
 pub fn differences(world: &World, resource: &Resource) -> Vec<&'static str> {
     let kind = resource.kind();
     if !may_differ(kind) {

@@ -1,5 +1,5 @@
 //! The one rule for proxies, redirects, retries and timeouts of HTTP clients, which
-//! `docs/operate/outgoing.md` describes. A test in `ikada-testkit` fails if a client is built
+//! `docs/operate/tuning.md` describes. A test in `ikada-testkit` fails if a client is built
 //! elsewhere.
 
 use crate::{

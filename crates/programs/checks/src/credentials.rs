@@ -101,7 +101,7 @@ impl Credential {
             Purpose::ExternalMeshCa => (
                 Cause::CaExpiring,
                 "the chain of its CA",
-                "Renew the certificate in the external CA: see docs/mesh/external-ca-chains.md.",
+                "Renew the certificate in the external CA: see docs/mesh/external-ca.md.",
             ),
             Purpose::IdentityCa => (
                 Cause::CaExpiring,

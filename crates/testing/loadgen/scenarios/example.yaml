@@ -1,4 +1,4 @@
-# Every step once, small: what a scenario can say (docs/reference/loadgen.md).
+# Every step once, small: what a scenario can say (docs/contribute/testing.md).
 name: every step, once
 services: 40
 instances: 5

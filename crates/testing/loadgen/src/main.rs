@@ -1,4 +1,4 @@
-//! `ikada-loadgen`: simulated proxies for sizing a control plane (docs/reference/loadgen.md).
+//! `ikada-loadgen`: simulated proxies for sizing a control plane (docs/contribute/testing.md).
 
 /// As in the control plane: memory is taken and given back by different threads.
 #[global_allocator]
@@ -27,7 +27,7 @@ const EXAMPLES: &str = "Examples:
   ikada-loadgen run my.yaml --skip-verify --pid $(pidof ikada-cp)
   ikada-loadgen check my.yaml
 
-A scenario (docs/reference/loadgen.md has all fields and steps):
+A scenario (docs/contribute/testing.md has all fields and steps):
   name: example
   services: 100
   instances: 3

@@ -1,5 +1,5 @@
 //! What is simulated, as a file: services, sidecars, who reaches whom, the mesh, and the steps
-//! (docs/reference/loadgen.md).
+//! (docs/contribute/testing.md).
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Deserializer, Serialize};

@@ -52,7 +52,7 @@ fn linked(programs: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn the_manual_lists_all_cryptography_outside_the_fips_module() {
-    let page = fs::read_to_string(workspace().join("docs/security/fips.md")).unwrap();
+    let page = fs::read_to_string(workspace().join("docs/security/model.md")).unwrap();
     let spans = |cell: &'_ str| {
         cell.split('`')
             .skip(1)
@@ -77,7 +77,7 @@ fn the_manual_lists_all_cryptography_outside_the_fips_module() {
 
     let linked = linked(&["ikada-cp", "ikada-dp", "ikadactl"]);
     let advice =
-        "use ikada-pki for what protects something, and list the rest in docs/security/fips.md";
+        "use ikada-pki for what protects something, and list the rest in docs/security/model.md";
     assert_eq!(
         linked
             .iter()

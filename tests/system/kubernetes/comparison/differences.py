@@ -7,7 +7,7 @@ from tests.system.harness import ROOT
 
 from .site import Failed
 
-PAGE = "docs/kubernetes/services.md"
+PAGE = "docs/kubernetes/workloads.md"
 
 
 class Difference(StrEnum):

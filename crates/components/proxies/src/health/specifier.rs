@@ -49,7 +49,7 @@ pub(super) struct Subject<'a> {
     pub(super) exclusive: bool,
     /// Whether all nodes of the cluster know last resorts.
     pub(super) keeps_last_resorts: bool,
-    /// The IP address of each resolved DNS name.
+    /// The IP addresses of each resolved DNS name.
     pub(super) hosts: &'a ResolvedHosts,
 }
 

@@ -1,5 +1,5 @@
 //! Replaces the limits and HTTP options of Envoy that an application would not meet without a mesh.
-//! `docs/mesh/proxy-limits.md` lists those that stay, each with its reason.
+//! `docs/reference/limits.md` lists those that stay, each with its reason.
 //!
 //! The size of headers stays: nghttp2 answers a field of more than 64 KiB by closing the
 //! connection, which between sidecars carries other calls too.

@@ -1,6 +1,6 @@
 //! Runs the real relay between models of Envoy, of nodes and of a disk, and checks that no denial
 //! is acknowledged before it is enforced and saved, or is undone afterwards. A seed repeats its
-//! run exactly. See docs/contribute/randomized-tests.md.
+//! run exactly. See docs/contribute/testing.md.
 
 mod disk;
 mod envoy;

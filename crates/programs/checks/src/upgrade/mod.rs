@@ -35,12 +35,12 @@ pub struct ReleaseNotes {
 pub const RELEASES: &[ReleaseNotes] = &[
     ReleaseNotes {
         version: [0, 4, 0],
-        page: "docs/operate/upgrade-0.4.md",
+        page: "docs/reference/upgrade-notes.md#upgrade-to-04",
         notes: notes_0_4::NOTES,
     },
     ReleaseNotes {
         version: [0, 5, 0],
-        page: "docs/operate/upgrade-0.5.md",
+        page: "docs/reference/upgrade-notes.md#upgrade-to-05",
         notes: notes_0_5::NOTES,
     },
 ];

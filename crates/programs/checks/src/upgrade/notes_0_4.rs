@@ -1,4 +1,4 @@
-//! The upgrade notes of 0.4.0, in the order of docs/operate/upgrade-0.4.md.
+//! The upgrade notes of 0.4.0, in the order of docs/reference/upgrade-notes.md#upgrade-to-04.
 
 use super::{
     NoteDetector::{Machine, Missing, Partial, Resources, Settings},
@@ -67,7 +67,7 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     UpgradeNote {
         id: "producer-limits",
         fix: "Move the resource to the system namespace, or keep to the limits in \
-              docs/security/producers.md.",
+              docs/reference/roles.md.",
         detector: Partial {
             detect: kubernetes::producer_limits,
             unchecked: "the routes of Gateway API are stored only in Kubernetes",
@@ -180,7 +180,7 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     },
     UpgradeNote {
         id: "kuma-zones",
-        fix: "Compare the zone's policies with docs/multizone/releases.md.",
+        fix: "Compare the zone's policies with docs/reference/compatibility.md.",
         detector: Resources(kuma::zones_with_stricter_forms),
     },
     UpgradeNote {
@@ -220,7 +220,7 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     },
     UpgradeNote {
         id: "rego-builtins",
-        fix: "Compare the call with docs/reference/rego-builtins.md.",
+        fix: "Compare the call with docs/reference/rego.md.",
         detector: Partial {
             detect: opa::changed_builtins,
             unchecked: "arithmetic is not checked",

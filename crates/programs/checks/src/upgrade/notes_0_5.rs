@@ -1,4 +1,4 @@
-//! The upgrade notes of 0.5.0, in the order of docs/operate/upgrade-0.5.md.
+//! The upgrade notes of 0.5.0, in the order of docs/reference/upgrade-notes.md#upgrade-to-05.
 
 use super::{
     NoteDetector::{Missing, Partial, Resources},
@@ -64,7 +64,7 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     },
     UpgradeNote {
         id: "store-quota",
-        fix: "If a node's memory is nearly full, give it more (docs/operate/quota.md).",
+        fix: "If a node's memory is nearly full, give it more (docs/operate/tuning.md).",
         detector: Missing {
             reason: "the quota follows from each node's memory, which the store does not record",
             may_apply: may_exceed_quota,

@@ -172,7 +172,7 @@ impl UpgradeReport {
                 let item = UpgradeImpact::Unknown.on(name, "its release is too old for this check");
                 self.add(
                     VERSIONS_ID,
-                    "First follow docs/operate/upgrade-0.3.md.",
+                    "First follow docs/reference/upgrade-notes.md#upgrade-to-03.",
                     [item],
                 );
             }

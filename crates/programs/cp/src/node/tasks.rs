@@ -200,7 +200,7 @@ impl Node {
                 tracing::warn!(
                     mesh = mesh.name(),
                     "legacy policies apply to proxies, and earlier versions ignored most of them \
-                     (docs/mesh/legacy-policies.md): {}",
+                     (docs/reference/policies.md): {}",
                     found.join("; ")
                 );
             }

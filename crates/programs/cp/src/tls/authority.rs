@@ -77,7 +77,7 @@ pub(super) async fn renew(store: &dyn Replicator, now: SystemTime) -> Result<()>
         .context("cannot renew the serving CA")?;
     tracing::warn!(
         "renewed the serving CA with the same key; replace the copies of kuma-cp.crt that you have \
-         made (docs/operate/clocks.md)"
+         made (docs/reference/timers.md)"
     );
     Ok(())
 }

@@ -191,24 +191,26 @@ async fn validate_strictly(resource: &serde_json::Value) -> Output {
 #[test]
 fn the_manual_and_the_code_list_the_same_notes() {
     for release in RELEASES {
+        let (path, _) = release.page.split_once('#').unwrap();
         let page = read(
             &Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("../../..")
-                .join(release.page),
+                .join(path),
         );
-        let items = Vec::from_iter(page.split("\n- ").skip(1));
+        let [major, minor, _] = release.version;
+        let heading = format!("Upgrade to {major}.{minor}\n");
+        let section = page.split("\n## ").find(|text| text.starts_with(&heading));
+        let items = Vec::from_iter(section.unwrap().split("\n- ").skip(1));
 
         assert_eq!(items.len(), release.notes.len(), "{}", release.page);
         for (item, note) in items.iter().zip(release.notes) {
-            let detector = match note.detector {
-                NoteDetector::Resources(_) | NoteDetector::Partial { .. } => {
-                    "The check ".to_owned()
-                }
-                NoteDetector::Machine(_) | NoteDetector::Settings => "`ikada-cp run".to_owned(),
-                NoteDetector::Missing { reason, .. } => format!("No detector, because {reason}."),
+            let mark = match note.detector {
+                NoteDetector::Resources(_) | NoteDetector::Partial { .. } => " (detected)",
+                NoteDetector::Machine(_) | NoteDetector::Settings => " (detected on the node)",
+                NoteDetector::Missing { .. } => "",
             };
-            let line = format!("\n  - `{}`: {detector}", note.id);
-            assert!(item.contains(&line), "{item}\nlacks{line}");
+            let start = format!("`{}`{mark}: ", note.id);
+            assert!(item.starts_with(&start), "{item}\nlacks {start}");
         }
     }
 }

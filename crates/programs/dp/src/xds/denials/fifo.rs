@@ -1,4 +1,7 @@
 //! The FIFO to which one Envoy reports its open streams.
+//!
+//! If the FIFO is deleted, the sidecar logs a warning, creates a new one, and has Envoy reopen its
+//! logs.
 
 use crate::host::{descriptors, sockets::open_fifo};
 use ikada_listeners::StreamReport;

@@ -1,6 +1,9 @@
 //! Ends the open connections of a denied client. `ikada-relay` takes the permissions to Envoy, and
 //! decides when the control plane gets their ACK.
 //!
+//! An inbound's permissions travel apart from its listener, by RDS for HTTP and by ECDS for TCP. So
+//! they also reach draining filter chains, and the old Envoy of a reload.
+//!
 //! - `fifo` reads which streams are open.
 //! - `reports` has the library close those that are denied, and tells the relay of what it cannot.
 //! - `sink` takes the TCP connections that Envoy keeps from the application.

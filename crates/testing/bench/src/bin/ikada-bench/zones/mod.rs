@@ -38,7 +38,7 @@ pub async fn run(args: &Args) -> Result<()> {
     std::fs::remove_dir_all(&dir).ok();
     let mut rows = Vec::new();
     let wanted = |g: Group| args.only.is_empty() || args.only.contains(&g);
-    let see = "see docs/reference/component-benchmarks.md";
+    let see = "see docs/reference/benchmarks.md";
     if wanted(Group::Policies) {
         group(&mut rows, "policies", see, &dir, delivery::policies).await;
     }
