@@ -1,8 +1,8 @@
 //! Keeps the leadership on a voter that can serve.
 //!
-//! A leader hands over only to a voter that is strictly better, so a lasting fault moves the
-//! leadership once. If a transfer fails, or a hung disk blocks openraft's task, the leader sends no
-//! more heartbeats, and the others elect.
+//! A leader with links to a quorum hands over only to a voter that is strictly better, so a lasting
+//! fault moves the leadership once. If a transfer fails, or a hung disk blocks openraft's task, the
+//! leader sends no more heartbeats, and the others elect.
 //!
 //! Voters rank by whether they can lead, then by their working links to voters, then by fitness.
 //! In an election, a voter that knows a better one waits for one failover. It does campaign then,
@@ -68,10 +68,14 @@ impl VoterComparison {
             return best;
         }
 
+        // A voter that hears a leader votes for nobody else, so one without a quorum must go.
+        if self.own.linked_voters.len() + 1 < self.quorum {
+            return self.others.keys().copied().collect();
+        }
+
         // Nothing is known of a voter up to release 0.4.0, so it is the last resort.
-        let cannot_serve = !self.own.can_lead || self.own.linked_voters.len() + 1 < self.quorum;
         let votes = self.others.len() + usize::from(!self.disk_hangs);
-        if cannot_serve && votes >= self.quorum {
+        if !self.own.can_lead && votes >= self.quorum {
             unreported
         } else {
             BTreeSet::new()
@@ -223,6 +227,21 @@ mod tests {
     fn a_leader_stays_if_its_successor_would_need_the_vote_of_a_hung_disk() {
         assert!(successors(report(false, &[2]), vec![Some(report(true, &[1]))]).is_empty());
         assert!(successors(report(false, &[2]), vec![None]).is_empty());
+    }
+
+    #[test]
+    fn a_leader_without_a_quorum_hands_over_to_a_voter_that_cannot_lead() {
+        let of_five = |others| VoterComparison {
+            me: 1,
+            own: report(true, &[2]),
+            disk_hangs: false,
+            quorum: 3,
+            others,
+        };
+        let reached = BTreeMap::from([(2, Some(report(false, &[1, 3, 4])))]);
+
+        assert_eq!(of_five(reached).successors(), BTreeSet::from([2]));
+        assert!(of_five(BTreeMap::new()).successors().is_empty());
     }
 
     #[test]
