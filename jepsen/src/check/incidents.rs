@@ -179,7 +179,7 @@ impl<'a> IncidentScore<'a> {
     }
 
     fn must_be_named(&self) -> bool {
-        self.has_fault() && !self.truth.is_pair && !self.truth.may_be_unnamed
+        self.has_fault() && !self.truth.is_pair
     }
 
     fn is_missed(&self) -> bool {

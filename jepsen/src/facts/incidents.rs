@@ -27,9 +27,6 @@ pub struct InjectedIncident {
     /// The step has several faults, of which any may be shown first.
     #[serde(default)]
     pub is_pair: bool,
-    /// No tool can be sure of the cause.
-    #[serde(default)]
-    pub may_be_unnamed: bool,
 }
 
 /// A cause, and where it is.

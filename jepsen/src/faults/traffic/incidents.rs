@@ -20,8 +20,6 @@ use crate::{
 enum FaultDamage {
     Application(&'static str),
     ExitedApplication,
-    /// A TCP server's hang looks like a slow query, so a tool need only name the place.
-    HungDatabase,
     /// The proxy hangs, or is cut off from everything.
     SilentProxy,
     KilledProxy,
@@ -54,7 +52,10 @@ static CHAIN_ENDS: &[(&[TrafficFault], FaultDamage)] = {
             Application("application-errors"),
         ),
         (&application::HUNG_VAULT, Application("application-hangs")),
-        (&application::HUNG_DATABASE, HungDatabase),
+        (
+            &application::HUNG_DATABASE,
+            Application("application-hangs"),
+        ),
         (&application::CLOSING_END, Application("application-closes")),
         (&application::EXITED_END, ExitedApplication),
         (&sidecar::STOPPED_DATABASE, KilledProxy),
@@ -159,12 +160,6 @@ fn add_fault(truth: &mut InjectedIncident, topology: &Topology, hit: &PlacedFaul
 
     match damage {
         FaultDamage::Application(cause) => truth.causes.push(places.in_role(cause, "application")),
-        FaultDamage::HungDatabase => {
-            truth
-                .causes
-                .push(places.in_role("application-hangs", "application"));
-            truth.may_be_unnamed = true;
-        }
         FaultDamage::ExitedApplication => {
             truth
                 .causes
