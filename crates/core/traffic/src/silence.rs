@@ -131,8 +131,11 @@ impl ClusterSilence<'_> {
     /// Those connections, if they have sent bytes and are too many to be slow queries.
     pub(crate) fn hung_connections(&self) -> u64 {
         let count = self.unanswered_connections();
-        let is_hang =
-            count >= MAX_STREAMS && self.seconds >= MIN_SECONDS && self.counted().sent_bytes > 0;
+        // The pool of a protocol with few answers grows too, but slowly.
+        let is_hang = count >= MAX_STREAMS
+            && count as f64 >= self.seconds
+            && self.seconds >= MIN_SECONDS
+            && self.counted().sent_bytes > 0;
 
         if is_hang { count } else { 0 }
     }
@@ -140,7 +143,9 @@ impl ClusterSilence<'_> {
     /// Whether several calls have begun in it, although their server usually answers.
     pub(crate) fn has_unanswered_calls(&self) -> bool {
         if self.cluster.is_http {
-            return self.counted().attempts >= MIN_CALLS && !self.may_be_long_polls();
+            return self.counted().attempts >= MIN_CALLS
+                && self.seconds >= 2.0 * self.usual_seconds()
+                && !self.may_be_long_polls();
         }
 
         let open = self.unanswered_connections();

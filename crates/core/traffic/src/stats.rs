@@ -122,8 +122,9 @@ pub struct Counters {
     pub cut_answers: u64,
     /// Calls that found no route or no cluster.
     pub no_route: u64,
-    /// Redirects, and the fixed answers of routes.
+    /// The fixed answers of routes.
     pub direct_answers: u64,
+    pub redirects: u64,
     /// Requests that a fault injection has aborted.
     pub injected_aborts: u64,
     /// Requests that it has delayed.
@@ -253,6 +254,7 @@ impl Counters {
             cut_answers: with(self.cut_answers, other.cut_answers)?,
             no_route: with(self.no_route, other.no_route)?,
             direct_answers: with(self.direct_answers, other.direct_answers)?,
+            redirects: with(self.redirects, other.redirects)?,
             injected_aborts: with(self.injected_aborts, other.injected_aborts)?,
             injected_delays: with(self.injected_delays, other.injected_delays)?,
             retries: with(self.retries, other.retries)?,
@@ -475,7 +477,8 @@ impl ProxyStats {
             ("http", "downstream_rq_rx_reset") => |c| &mut c.counters.client_resets,
             ("http", "downstream_rq_tx_reset") => |c| &mut c.counters.cut_answers,
             ("http", "downstream_rq_active") => |c| &mut c.open_at_listener,
-            ("http", "rq_direct_response" | "rq_redirect") => |c| &mut c.counters.direct_answers,
+            ("http", "rq_direct_response") => |c| &mut c.counters.direct_answers,
+            ("http", "rq_redirect") => |c| &mut c.counters.redirects,
             ("http", "fault.aborts_injected") => |c| &mut c.counters.injected_aborts,
             ("http", "fault.delays_injected") => |c| &mut c.counters.injected_delays,
             _ => return None,

@@ -66,6 +66,15 @@ impl ClientCalls<'_> {
         self.failed().max(begun as f64 / window.seconds())
     }
 
+    /// Whether they explain the failures that their client is blamed for. If it only hangs, no
+    /// rate can be compared, and they must hang too.
+    fn account_for(&self, blamed_per_second: f64) -> bool {
+        let rate = self.failed_or_unanswered();
+        let hangs = self.silence.is_hang() || self.silence.hung_connections() > 0;
+
+        rate > 0.0 && are_enough(rate, blamed_per_second) && (blamed_per_second > 0.0 || hangs)
+    }
+
     /// Whether more than a few calls have succeeded since the proxy's start.
     fn has_worked(&self) -> bool {
         let cluster = self.silence.cluster;
@@ -253,6 +262,8 @@ impl<'a> Analysis<'a> {
                 if calls.recent.tally.has_failures() || calls.silence.has_requests() {
                     failing.push(calls);
                 } else if calls.silence.has_begun {
+                    self.result.is_provisional |= calls.silence.has_unanswered_calls()
+                        && calls.silence.seconds < RECENT_SECONDS;
                     doubtful.entry(client).or_default().push(calls);
                 }
             }
@@ -294,10 +305,7 @@ impl<'a> Analysis<'a> {
                     continue;
                 };
 
-                for calls in own_calls.extract_if(.., |it| {
-                    let rate = it.failed_or_unanswered();
-                    rate > 0.0 && are_enough(rate, failed)
-                }) {
+                for calls in own_calls.extract_if(.., |it| it.account_for(failed)) {
                     if let Some(service) = services.get_mut(&calls.node)
                         && !service.members.contains(&calls.line().0)
                     {

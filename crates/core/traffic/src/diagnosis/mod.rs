@@ -88,7 +88,7 @@ struct RecentCalls {
     seconds: f64,
     /// The time between the last two readings.
     last_interval: f64,
-    /// Only that interval has failures. Other proxies may have been read before they began, and
+    /// Most failures are in that interval. Other proxies may have been read before they began, and
     /// failed TCP connections show only in an interval without any answer.
     are_failures_new: bool,
 }
@@ -102,7 +102,7 @@ impl RecentCalls {
 
             RecentCalls {
                 are_failures_new: failures > 0.0
-                    && failures < count(last).failed() * last.seconds() + 0.5,
+                    && count(last).failed() * last.seconds() > 0.75 * failures,
                 tally,
                 seconds: window.seconds(),
                 last_interval: last.seconds(),

@@ -300,7 +300,8 @@ impl Tally {
             Symptom::NoRoute
         };
 
-        self.calls += counters.no_route as f64 + counters.direct_answers as f64;
+        self.calls +=
+            counters.no_route as f64 + counters.direct_answers as f64 + counters.redirects as f64;
         self.fail(Status::ServerError, symptom, counters.unrouted() as f64);
         self.reject(
             Status::ServerError,

@@ -521,3 +521,28 @@ fn errors_of_one_long_interval_need_another_reading() {
     assert!(diagnose_readings(&[(9, 40, 20)]).is_provisional);
     assert!(!diagnose_readings(&[(9, 40, 20), (10, 45, 25)]).is_provisional);
 }
+
+#[test]
+fn a_stray_error_of_its_own_does_not_excuse_an_application_that_hangs() {
+    let rare_errors = "rq_total=N0 rq_completed=N0 rq_5xx=F cx_rx_bytes_total=N";
+    let mut mesh = ChainMesh::default()
+        .answers("api-1", "")
+        .calls("api-1", "pay", rare_errors)
+        .answers("pay-1", rare_errors);
+    let report = mesh.reports.entry("api-1".into()).or_default();
+    report.application = Some(ApplicationState::Hangs);
+
+    assert_eq!(mesh.outlines(), ["application-hangs api-1 []"]);
+}
+
+#[test]
+fn new_connections_without_an_answer_need_another_reading() {
+    let waiting = "cx_total=N rq_total=N cx_active=L rq_active=L cx_tx_bytes_total=N \
+                   cx_rx_bytes_total=B";
+    let mut mesh = ChainMesh::default()
+        .calls("api-1", "db", waiting)
+        .answers("db-1", "");
+    mesh.onset = 6;
+
+    assert!(mesh.diagnose(None).is_provisional);
+}

@@ -21,7 +21,7 @@ use ikada_model::{Kind, Resource, now};
 use ikada_shares::Pool;
 use ikada_traffic::{
     Directory,
-    diagnosis::{MeshDiagnosis, ProxyReading},
+    diagnosis::MeshDiagnosis,
     top::{Focus, name_in_zone},
 };
 use ikada_world::World;
@@ -237,7 +237,9 @@ fn summarize(
         window_seconds: (window.abs() * 10.0).round() / 10.0,
         pending,
         provisional: diagnosis.is_provisional
-            || readings.values().any(ProxyReading::has_pending_probe),
+            || readings
+                .values()
+                .any(|it| it.has_pending_probe() || it.is_overdue),
         incidents: diagnosis
             .faults
             .into_iter()
