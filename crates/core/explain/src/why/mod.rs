@@ -429,6 +429,31 @@ impl ClientQuestion<'_> {
         found
     }
 
+    /// The reason, if the question is about `ZONE/NAME` and the client can call only the
+    /// MeshMultiZoneService of that name. 0.4.0 answered for that one.
+    fn only_multi_zone(&self) -> Option<String> {
+        let asked = self.question.destination();
+        if asked.kind != ServiceKind::Zonal {
+            return None;
+        }
+
+        let multi_zone = ServiceReference {
+            kind: ServiceKind::Resource(Kind::MeshMultiZoneService),
+            zone: None,
+            ..asked
+        };
+        let reason = format!(
+            "The client has no listener for the service of that zone, but has one for \
+             {multi_zone}. Ask about that name to follow its calls."
+        );
+        let question = &Question {
+            reference: Some(multi_zone),
+            ..self.question.clone()
+        };
+        let outbounds = ClientQuestion { question, ..*self }.outbounds(self.hop.config);
+        (!outbounds.is_empty()).then_some(reason)
+    }
+
     /// The reason, if the question has a port on which the service cannot be called.
     fn wrong_port(&self) -> Option<String> {
         let asked = self.question.port?;
@@ -616,7 +641,7 @@ impl ClientQuestion<'_> {
                      for the service once it is allowed."
                 ),
             )
-        } else if let Some(reason) = self.wrong_port() {
+        } else if let Some(reason) = self.only_multi_zone().or_else(|| self.wrong_port()) {
             (Verdict::Unreachable, reason)
         } else {
             let reason = match self.hop.proxy.view::<Dataplane>() {

@@ -155,12 +155,37 @@ impl CallExplainer<'_> {
             }
             // Only the client may know the name, from an outbound or as a direct backend.
             (None, None) if written.accepts_tag() => Ok(written),
-            (None, _) => Err(WhyError::NoService {
-                mesh: mesh.to_owned(),
-                name: written.to_string(),
-                port: None,
-            }),
+            (None, _) => {
+                self.find_without_zone(mesh, &written)
+                    .ok_or_else(|| WhyError::NoService {
+                        mesh: mesh.to_owned(),
+                        name: written.to_string(),
+                        port: None,
+                    })
+            }
         }
+    }
+
+    /// In 0.4.0, `ZONE/NAME` also selected a service that is in no zone, such as a
+    /// MeshMultiZoneService. It still does if it selects nothing else.
+    fn find_without_zone(
+        &self,
+        mesh: &str,
+        written: &ServiceReference,
+    ) -> Option<ServiceReference> {
+        if written.kind != ServiceKind::Zonal {
+            return None;
+        }
+
+        // A MeshService without the zone's label belongs to this control plane's zone.
+        let kri = resources_named(self.world, mesh, &written.name)
+            .into_iter()
+            .map(Kri::of)
+            .find(|kri| kri.zone.is_empty() && kri.kind != Kind::MeshService)?;
+        Some(ServiceReference {
+            namespace: None,
+            ..ServiceReference::of_resource(&kri)
+        })
     }
 
     fn ingresses(&self) -> impl Iterator<Item = &ZoneIngress> {

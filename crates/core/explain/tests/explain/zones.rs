@@ -508,6 +508,7 @@ fn each_form_of_a_reference_selects_one_of_two_services_with_the_same_name() {
         ("backend-of-west", OF_WEST),
         ("MeshMultiZoneService/backend", MULTI_ZONE),
         ("multi-zone//backend", MULTI_ZONE),
+        ("east/backend", MULTI_ZONE),
         ("backend.corp", OF_WEST),
     ] {
         assert_eq!(
@@ -516,6 +517,27 @@ fn each_form_of_a_reference_selects_one_of_two_services_with_the_same_name() {
             "{service}"
         );
     }
+}
+
+#[test]
+fn a_client_of_only_the_multi_zone_service_is_told_its_name() {
+    let mut web = sidecar("web-1", "web", 1);
+    let backend = json!({"kind": "MeshMultiZoneService", "name": "backend", "port": 8080});
+    web["networking"]["outbound"] = json!([{"port": 1, "backendRef": backend}]);
+    let world = with(&with_equal_names(), [synced(web, "east")]);
+    let question = Question {
+        service_zone: "west".into(),
+        ..written("web", "backend")
+    };
+
+    let call = global().why(&world, &question).unwrap().calls.remove(0);
+
+    assert_eq!(call.verdict, Verdict::Unreachable);
+    assert!(
+        call.reason.contains("MeshMultiZoneService/backend"),
+        "{}",
+        call.reason
+    );
 }
 
 #[test]
@@ -551,7 +573,7 @@ fn a_wrong_zone_and_a_stopped_client_are_errors_that_say_so() {
     );
     for (client, service, expected) in [
         ("web", "north/backend", "no zone named \"north\""),
-        ("web", "east/backend", "no service named \"east/backend\""),
+        ("web", "west/cron", "no service named \"west/cron\""),
         ("cron", "backend", "its sidecar has stopped"),
     ] {
         let error = destinations(&world, written(client, service)).unwrap_err();
