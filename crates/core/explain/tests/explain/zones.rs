@@ -449,6 +449,40 @@ fn an_answer_names_what_a_zone_of_another_release_was_sent() {
     );
 }
 
+#[test]
+fn the_write_that_disables_a_zone_says_that_its_cas_stay_trusted() {
+    let of_west = Labels::from([("ikada.io/trust-of-zone".to_owned(), "west".to_owned())]);
+    let trust = Put::new(
+        Key::new(Kind::MeshTrust, "default", "of-west"),
+        of_west,
+        Json::from_value(&json!({"trustDomain": "default.west.mesh.local"})),
+    );
+    let world = applied(&zones(), Op::Put(trust));
+    let settings = Settings {
+        mode: Mode::Global,
+        ..Settings::default()
+    };
+    let key = Key::new(Kind::Zone, "", "west");
+    let labels = Labels::new();
+    let spec = json!({"enabled": false});
+
+    for origin in [Origin::Rest, Origin::Batch] {
+        let cx = Context {
+            settings: &settings,
+            world: &world,
+            ..Context::offline()
+        };
+        let request = WriteRequest::copied(origin, &key, &labels, &spec);
+
+        let all = ikada_admission::warnings(cx, request, None).into_iter();
+
+        let in_body = all.filter(|warning| warning.kind.is_in_body());
+        let text = String::from_iter(in_body.map(|warning| warning.message));
+        assert!(text.contains("still trust the CAs of zone"), "{text}");
+        assert!(text.contains("ikada.io/untrusted: \"true\""), "{text}");
+    }
+}
+
 const OF_WEST: &str = "MeshService backend:8080 in zone west";
 const MULTI_ZONE: &str = "MeshMultiZoneService backend:8080";
 
