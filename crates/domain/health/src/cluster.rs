@@ -135,11 +135,7 @@ pub fn health(members: &[MemberInfo], commits: &Commits<'_>, warnings: usize) ->
         n => format!("; see {n} warnings"),
     };
     let votes = format!("{reachable_voters} of {count} voters answer");
-    let state = match healthy {
-        true if is_overloaded(members) => "overloaded",
-        true => "healthy",
-        false => "degraded",
-    };
+    let state = if healthy { "healthy" } else { "degraded" };
     let summary = match refusal {
         _ if writable && counted_voters < reachable_voters => format!(
             "degraded: {votes}, but only {counted_voters} can be counted on, {tolerates} more may \

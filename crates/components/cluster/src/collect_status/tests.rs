@@ -456,7 +456,7 @@ fn an_overloaded_member_is_named_and_leaves_the_cluster_healthy() {
     assert!(status.health.healthy, "{status:#?}");
     assert_eq!(
         status.health.summary,
-        "overloaded: 3 of 3 voters answer, 1 more may fail; see the warning"
+        "healthy: 3 of 3 voters answer, 1 more may fail; see the warning"
     );
     let expected = "node 3 (n3, h3:1): it is short of CPU, and about 900 proxies wait for it. Wait";
     assert!(status.warnings[0].starts_with(expected), "{status:#?}");
