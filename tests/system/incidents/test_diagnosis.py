@@ -13,6 +13,7 @@ from tests.system.harness import (
     Traffic,
     fetch,
     request,
+    resource,
     run,
     wait_for_success,
     wait_until_equal,
@@ -127,6 +128,18 @@ def test_web_sockets_that_the_own_sidecar_rejects_are_an_incident(mesh):
 
     (incident,) = mesh.global_cp.get("/meshes/default/_top")["incidents"]
     assert "upgrades" in incident["summary"]
+
+
+def test_the_row_of_a_denied_client_names_the_permission(mesh):
+    def named() -> set[str]:
+        rows = mesh.global_cp.get("/meshes/default/_top?service=near")["clients"]
+        failures = [failure for row in rows for failure in row["rates"]["failures"]]
+        return {policy["name"] for failure in failures for policy in failure.get("policies", [])}
+
+    deny = [{"spiffeID": {"type": "Exact", "value": "spiffe://default/client"}}]
+    policy = resource("MeshTrafficPermission", "block", {"rules": [{"default": {"deny": deny}}]})
+    with mesh.applied(policy):
+        wait_until_equal(named, {"block"})
 
 
 def test_a_chain_is_one_incident_of_its_deepest_service(mesh):

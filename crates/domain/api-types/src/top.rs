@@ -156,10 +156,11 @@ pub struct Failure {
     pub symptom: Option<FailureSymptom>,
     /// Failed calls per second. It is 0 if the calls still wait.
     pub rate: f64,
-    /// Only nodes up to 0.5.0 name policies here. An [`Incident`] has them.
+    /// The policy that decides, or several if any of them may. Only the worst rows of `clients`
+    /// and `instances` have them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<ResourceId>,
-    /// Only nodes up to 0.5.0 give this sentence. An [`Incident`] has the evidence.
+    /// What else is known, as a sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }

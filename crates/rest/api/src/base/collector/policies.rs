@@ -1,12 +1,12 @@
-//! Names the policies behind the worst incidents. `why` explains a client's call, and the policies
+//! Names the policies behind the worst failures. `why` explains a client's call, and the policies
 //! that select an instance explain what its own sidecar does.
 
 use super::MeshScope;
 use ikada_api_types::{
     batch::ResourceId,
     explain::{CallPath, Verdict},
-    incident::{Incident, IncidentCause as Cause},
-    top::{Failure, FailureCause},
+    incident::IncidentCause,
+    top::{Failure, FailureCause as Cause, Rates},
 };
 use ikada_explain::{CallExplainer, Explainer, Question};
 use ikada_model::{Dataplane, Kind, Resource};
@@ -14,7 +14,7 @@ use ikada_policy::{selection, spec::is_shadow};
 use ikada_traffic::{
     Directory, Route,
     diagnosis::DiagnosedFault,
-    top::{Rows, name_in_zone},
+    top::{Line, Rows, name_in_zone},
 };
 use ikada_world::World;
 use std::time::{Duration, Instant};
@@ -27,7 +27,17 @@ const MIN_ROWS: usize = 2;
 const ROW_TIME_LIMIT: Duration = Duration::from_secs(2);
 const MAX_POLICIES: usize = 5;
 
-/// Adds policies to the faults, and marks the rows whose TCP connections are denied. It blocks.
+/// Whether the configuration can say more about a cause.
+fn is_configured(cause: Cause) -> bool {
+    !matches!(cause, Cause::Application | Cause::Unknown)
+}
+
+fn needs_explanation(rates: &Rates) -> bool {
+    let mut failures = rates.failures.iter();
+    failures.any(|failure| is_configured(failure.cause))
+}
+
+/// Adds policies and details to the failures of the rows, and to the faults. It blocks.
 pub fn explain(
     explainer: &Explainer,
     scope: &MeshScope,
@@ -42,22 +52,27 @@ pub fn explain(
     };
     let started = Instant::now();
     let has_time = |position: usize| position < MIN_ROWS || started.elapsed() < TIME_LIMIT;
+    let instances = rows.instances.iter_mut();
+    let instances = instances.filter(|(_, row)| needs_explanation(&row.rates));
+    for (_, (proxy, row)) in instances.enumerate().take_while(|it| has_time(it.0)) {
+        for failure in &mut row.rates.failures {
+            explain_instance(world, &directory.proxies[*proxy].resource, failure);
+        }
+    }
     let inquiry = explainer.inquiry(world);
-
-    let lines = rows.lines.iter_mut().filter(|line| line.may_be_denied);
+    let lines = rows.lines.iter_mut();
+    let lines = lines.filter(|line| line.may_be_denied || needs_explanation(&line.row.rates));
     for (_, line) in lines.enumerate().take_while(|it| has_time(it.0)) {
         let Some(route) = &line.route else { continue };
-        if worst_call(&inquiry, directory, route).is_some_and(|it| it.verdict == Verdict::Denied) {
-            let rates = &mut line.row.rates;
-            rates.failed = rates.calls;
-            rates.failures = vec![Failure {
-                cause: FailureCause::Denied,
-                symptom: None,
-                rate: rates.calls,
-                policies: Vec::new(),
-                detail: None,
-            }];
-        }
+        let call = worst_call(&inquiry, directory, route);
+        let called = directory.node_by_id(&line.row.service.id);
+        let behind = called.map(|node| directory.with_members(node));
+        let instances = rows.instances.iter().map(|(_, row)| row).filter(|row| {
+            let node = directory.node_by_id(&row.service.id);
+            (behind.as_ref().zip(node)).is_some_and(|(behind, node)| behind.contains(&node))
+        });
+        let at_instances: Vec<&Failure> = instances.flat_map(|row| &row.rates.failures).collect();
+        explain_line(line, call.as_ref(), &at_instances);
     }
 
     let faults = faults
@@ -83,8 +98,8 @@ fn worst_call(
         .min_by_key(|call| call.verdict == Verdict::Allowed)
 }
 
-fn is_of_policy(cause: Cause) -> bool {
-    use Cause::*;
+fn is_of_policy(cause: IncidentCause) -> bool {
+    use IncidentCause::*;
     matches!(
         cause,
         Denied | Timeout | CircuitBreaker | RateLimit | FaultInjection | NoRoute
@@ -100,12 +115,16 @@ fn explain_fault(
     let directory = &*scope.directory;
     let incident = &mut fault.incident;
 
-    let kinds: &[Kind] = match incident.cause {
-        Cause::Timeout => &[Kind::MeshTimeout],
-        Cause::CircuitBreaker => &[Kind::MeshCircuitBreaker],
-        Cause::RateLimit => &[Kind::MeshRateLimit, Kind::MeshGlobalRateLimit],
-        Cause::FaultInjection => &[Kind::MeshFaultInjection],
-        _ => &[],
+    let (cause, kinds): (Cause, &[Kind]) = match incident.cause {
+        IncidentCause::Denied => (Cause::Denied, &[]),
+        IncidentCause::Timeout => (Cause::Timeout, &[Kind::MeshTimeout]),
+        IncidentCause::CircuitBreaker => (Cause::CircuitBreaker, &[Kind::MeshCircuitBreaker]),
+        IncidentCause::RateLimit => (
+            Cause::RateLimit,
+            &[Kind::MeshRateLimit, Kind::MeshGlobalRateLimit],
+        ),
+        IncidentCause::FaultInjection => (Cause::Unknown, &[Kind::MeshFaultInjection]),
+        _ => (Cause::Unknown, &[]),
     };
     if let Some(instance) = fault.instance
         && !kinds.is_empty()
@@ -122,15 +141,32 @@ fn explain_fault(
                 .rates
                 .failures
                 .iter()
-                .any(|it| it.cause == FailureCause::Denied)
+                .any(|it| it.cause == Cause::Denied)
     });
     let route = fault
         .route
         .as_ref()
         .or(denied_line.and_then(|line| line.route.as_ref()));
-    if let Some(call) = route.and_then(|route| worst_call(inquiry, directory, route)) {
-        explain_call(&call, incident);
+    let Some(call) = route.and_then(|route| worst_call(inquiry, directory, route)) else {
+        return;
+    };
+
+    let mut failure = Failure {
+        cause,
+        symptom: None,
+        rate: 0.0,
+        policies: Vec::new(),
+        detail: None,
+    };
+    explain_call(&call, &mut failure);
+    if incident.cause == IncidentCause::NoRoute && call.verdict != Verdict::Allowed {
+        failure
+            .policies
+            .extend(call.route.and_then(|route| route.policy));
+        failure.detail = Some(call.reason);
     }
+    incident.policies = failure.policies;
+    incident.evidence.extend(failure.detail);
 }
 
 /// The policies of these kinds that select a proxy and have rules for its inbounds, the most
@@ -154,23 +190,77 @@ fn selecting(world: &World, proxy: &Resource, kinds: &[Kind]) -> Vec<ResourceId>
     newest.map(|policy| name_in_zone(policy)).collect()
 }
 
+fn explain_instance(world: &World, proxy: &Resource, failure: &mut Failure) {
+    let (kinds, detail): (&[Kind], &str) = match failure.cause {
+        Cause::Denied => (
+            &[],
+            "Its sidecar denies the calls. The row of the client, or `ikadactl why`, names the \
+             permission.",
+        ),
+        Cause::Timeout => (
+            &[Kind::MeshTimeout],
+            "Its sidecar does not wait for the answer.",
+        ),
+        Cause::CircuitBreaker => (
+            &[Kind::MeshCircuitBreaker],
+            "Its sidecar's limit of connections or requests is reached.",
+        ),
+        Cause::RateLimit => (
+            &[Kind::MeshRateLimit, Kind::MeshGlobalRateLimit],
+            "Its sidecar limits the rate.",
+        ),
+        Cause::ConnectionFailed | Cause::NoHealthyEndpoint if has_application(proxy) => (
+            &[],
+            "Its sidecar gets no connection to the application, or loses it.",
+        ),
+        _ => return,
+    };
+    failure.policies = selecting(world, proxy, kinds);
+    failure.detail = Some(detail.to_owned());
+}
+
 fn has_application(proxy: &Resource) -> bool {
     !proxy.view().is_some_and(Dataplane::is_gateway)
 }
 
-fn explain_call(call: &CallPath, incident: &mut Incident) {
+fn explain_line(line: &mut Line, call: Option<&CallPath>, at_instances: &[&Failure]) {
+    let rates = &mut line.row.rates;
+    if line.may_be_denied && call.is_some_and(|call| call.verdict == Verdict::Denied) {
+        rates.failed = rates.calls;
+        rates.failures = vec![Failure {
+            cause: Cause::Denied,
+            symptom: None,
+            rate: rates.calls,
+            policies: Vec::new(),
+            detail: None,
+        }];
+    }
+    for failure in &mut rates.failures {
+        let same = at_instances.iter().find(|it| it.cause == failure.cause);
+        match (same.filter(|it| !it.policies.is_empty()), call) {
+            (Some(same), _) => {
+                failure.policies.clone_from(&same.policies);
+                failure.detail = Some("The sidecars of the service decide this.".to_owned());
+            }
+            (None, Some(call)) => explain_call(call, failure),
+            (None, None) => {}
+        }
+    }
+}
+
+fn explain_call(call: &CallPath, failure: &mut Failure) {
     let route = call.route.as_ref();
-    match incident.cause {
+    match failure.cause {
         Cause::Denied => {
             let decisions = call.permissions.iter();
             let denials = decisions.filter(|decision| decision.verdict != Verdict::Allowed);
-            incident.policies = denials.filter_map(|it| it.policy.clone()).collect();
-            incident.policies.dedup();
-            incident.evidence.extend(match call.verdict {
+            failure.policies = denials.filter_map(|it| it.policy.clone()).collect();
+            failure.policies.dedup();
+            failure.detail = match call.verdict {
                 Verdict::Allowed => Some("The permissions now allow `GET /`.".to_owned()),
-                Verdict::Denied if !incident.policies.is_empty() => None,
+                Verdict::Denied if !failure.policies.is_empty() => None,
                 _ => Some(call.reason.clone()),
-            });
+            };
         }
         Cause::Timeout => {
             let Some(route) = route else { return };
@@ -187,21 +277,18 @@ fn explain_call(call: &CallPath, incident: &mut Incident) {
             let limits = limits.into_iter();
             let limits = limits.filter_map(|(text, by, what)| Some((duration(text)?, by, what)));
             if let Some((limit, policy, what)) = limits.min_by_key(|it| it.0) {
-                incident.policies = Vec::from_iter(policy.clone());
-                incident
-                    .evidence
-                    .push(format!("{what} may take {limit:?}."));
+                failure.policies = Vec::from_iter(policy.clone());
+                failure.detail = Some(format!("{what} may take {limit:?}."));
             }
         }
         Cause::CircuitBreaker => {
             let strongest_first = call.policies.iter().rev();
             let breakers = strongest_first.filter(|it| it.kind.ends_with("CircuitBreaker"));
-            incident.policies = breakers.take(MAX_POLICIES).cloned().collect();
+            failure.policies = breakers.take(MAX_POLICIES).cloned().collect();
         }
-        Cause::NoRoute if call.verdict != Verdict::Allowed => {
-            incident.policies = Vec::from_iter(route.and_then(|it| it.policy.clone()));
-            incident.evidence.push(call.reason.clone());
+        Cause::NoHealthyEndpoint | Cause::ConnectionFailed => {
+            failure.detail = (call.verdict == Verdict::Unreachable).then(|| call.reason.clone());
         }
-        _ => {}
+        Cause::RateLimit | Cause::Application | Cause::Unknown => {}
     }
 }
