@@ -179,13 +179,10 @@ pub struct Program {
 }
 
 impl Program {
-    /// The version for people, such as `ikada-dp-0.5.0`, or `2.14.3` for Kuma.
-    pub fn shown_version(&self) -> &str {
-        if self.git_tag.starts_with("ikada-") {
-            &self.git_tag
-        } else {
-            &self.version
-        }
+    /// Ikada's own release, such as `0.5.0`. Kuma has none, nor has a zone of 0.5.0 or older.
+    pub fn ikada_version(&self) -> Option<&str> {
+        let (_program, version) = self.git_tag.strip_prefix("ikada-")?.split_once('-')?;
+        Some(version)
     }
 }
 

@@ -43,7 +43,7 @@ async fn zone_connections(client: &Client) -> BTreeMap<String, ZoneConnection> {
             "Offline"
         };
         let subscription = zone.insight.subscriptions.last()?;
-        let version = crate::inspect::zone_version(subscription);
+        let version = subscription.version.kuma_cp.version.clone();
         Some((zone.name.clone(), ZoneConnection { status, version }))
     };
     all.iter().filter_map(connection).collect()

@@ -15,7 +15,6 @@ mod zones;
 
 pub use args::Inspect;
 pub use links::{check, links};
-pub use zones::zone_version;
 
 use crate::base::{
     args::{Format, Root},

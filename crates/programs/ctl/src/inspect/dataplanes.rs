@@ -134,7 +134,7 @@ fn row(overview: &Overview, offline: &OfflineZones, now: OffsetDateTime) -> Vec<
         mtls.certificate_regenerations.to_string(),
         or_dash(&mtls.issued_backend),
         or_dash(&mtls.supported_backends.join(",")),
-        or_dash(version.kuma_dp.shown_version()),
+        or_dash(&version.kuma_dp.version),
         or_dash(&version.envoy.version),
         or_dash(&dependencies.join(", ")),
         notes.join(" "),

@@ -5,7 +5,7 @@ use super::{
     connections::{self, HEADER},
 };
 use crate::base::{lenient, server_config::ServerConfig, table};
-use ikada_api_types::overview::{Overview, Subscription};
+use ikada_api_types::overview::{Overview, Program, Subscription};
 use ikada_model::labels::ORIGIN;
 use time::OffsetDateTime;
 
@@ -56,20 +56,17 @@ fn store(config: &str) -> String {
     }
 }
 
-/// The version of a zone's control plane. Up to 0.5.0, Ikada has reported only that of Kuma.
-pub fn zone_version(subscription: &Subscription) -> String {
-    let shown = subscription.version.kuma_cp.shown_version();
-    if !shown.starts_with("ikada-") && store(&subscription.config) == "raft" {
-        return "ikada-cp".to_owned();
-    }
-
-    shown.to_owned()
+fn ikada_version(program: &Program) -> String {
+    program.ikada_version().unwrap_or_default().to_owned()
 }
 
-/// The table of zones.
+/// The table of zones. The column that kumactl lacks comes last.
 pub fn zones(items: &[Overview], now: OffsetDateTime) -> String {
-    overviews(items, now, ["ZONE-CP VERSION", "BACKEND"], |zone, last| {
-        (status(zone), [zone_version(&last), store(&last.config)])
+    let header = ["ZONE-CP VERSION", "BACKEND", "IKADA VERSION"];
+    overviews(items, now, header, |zone, last| {
+        let release = ikada_version(&last.version.kuma_cp);
+        let cells = [last.version.kuma_cp.version, store(&last.config), release];
+        (status(zone), cells)
     })
 }
 
@@ -92,16 +89,24 @@ fn address(proxy: &Overview) -> String {
 
 /// The table of zone ingresses or egresses. The columns that kumactl lacks come last.
 pub fn proxies(items: &[Overview], offline: &OfflineZones, now: OffsetDateTime) -> String {
-    let header = ["KUMA-DP VERSION", "ENVOY VERSION", "ZONE", "ADDRESS"];
+    let header = [
+        "KUMA-DP VERSION",
+        "ENVOY VERSION",
+        "ZONE",
+        "ADDRESS",
+        "IKADA VERSION",
+    ];
     overviews(items, now, header, |proxy, last| {
         // A zone gets the ingresses of other zones without their insights.
         let is_remote = proxy.labels.get(ORIGIN).is_some_and(|it| it == "global");
         let status = if is_remote { "Unknown" } else { status(proxy) };
+        let release = ikada_version(&last.version.kuma_dp);
         let cells = [
-            last.version.kuma_dp.shown_version().to_owned(),
+            last.version.kuma_dp.version,
             last.version.envoy.version,
             proxy.zone_name().to_owned(),
             address(proxy),
+            release,
         ];
         (offline.status(proxy, status), cells)
     })
@@ -125,17 +130,15 @@ mod tests {
     }
 
     #[test]
-    fn an_ikada_zone_is_not_shown_with_the_version_of_kuma() {
-        for (tag, config, shown) in [
-            ("ikada-cp-1.2.3", r#"{"raft": {}}"#, "ikada-cp-1.2.3"),
-            ("", r#"{"raft": {}}"#, "ikada-cp"),
-            ("v2.14.3", "{}", "2.14.3"),
-        ] {
-            let version = json!({"kumaCp": {"version": "2.14.3", "gitTag": tag}});
-            let subscription = example(json!({"version": version, "config": config}));
+    fn the_version_of_ikada_follows_the_columns_of_kumactl() {
+        let version = json!({"kumaCp": {"version": "2.14.3", "gitTag": "ikada-cp-1.2.3-dev"}});
+        let subscription = json!({"version": version, "config": r#"{"raft": {}}"#});
+        let zone = json!({"name": "east", "zoneInsight": {"subscriptions": [subscription]}});
 
-            assert_eq!(zone_version(&subscription), shown);
-        }
+        let table = zones(&[example(zone)], OffsetDateTime::UNIX_EPOCH);
+
+        let cells = Vec::from_iter(table.split_whitespace());
+        assert!(cells.ends_with(&["2.14.3", "raft", "1.2.3-dev"]), "{table}");
     }
 
     #[test]
@@ -165,7 +168,7 @@ mod tests {
         ];
         assert_eq!(
             zones(&items.map(example), now),
-            "NAME   STATUS    LAST CONNECTED AGO   LAST UPDATED AGO   TOTAL UPDATES   TOTAL ERRORS   ZONE-CP VERSION   BACKEND\n\
+            "NAME   STATUS    LAST CONNECTED AGO   LAST UPDATED AGO   TOTAL UPDATES   TOTAL ERRORS   ZONE-CP VERSION   BACKEND   IKADA VERSION\n\
              east   Online    2h                   never              40              4              2.14.3            memory\n\
              west   Offline   never                never              0               0\n\
              off    Offline   2h                   never              20              2              2.14.3            memory\n"
@@ -179,7 +182,7 @@ mod tests {
         assert_eq!(
             proxies(&[example(egress)], &OfflineZones::default(), now),
             "NAME   STATUS    LAST CONNECTED AGO   LAST UPDATED AGO   TOTAL UPDATES   TOTAL \
-             ERRORS   KUMA-DP VERSION   ENVOY VERSION   ZONE   ADDRESS\n\
+             ERRORS   KUMA-DP VERSION   ENVOY VERSION   ZONE   ADDRESS          IKADA VERSION\n\
              out    Offline   2h                   never              20              \
              2              2.14.3            1.36.2          east   10.0.0.1:10002\n"
         );
