@@ -97,6 +97,24 @@ tests:
         exp_samples:
           - {labels: '{cause="NotHttp"}', value: 1}
 
+  - name: A zone that does not sync is reported, unless it is disabled.
+    interval: 1m
+    input_series:
+      - series: ikada_zone_connected{job="kuma-control-plane", zone_name="west"}
+        values: 0x5
+      - series: ikada_zone_connected{job="kuma-control-plane", zone_name="drained"}
+        values: 0x5
+      - series: ikada_zone_disabled{job="kuma-control-plane", zone_name="drained"}
+        values: 1x5
+    alert_rule_test:
+      - alertname: IkadaZoneDisconnected
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {zone_name: west, severity: critical}
+            exp_annotations:
+              summary: The zone west is disconnected from the global, or has not synced since it connected.
+              runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadazonedisconnected
+
   - name: A path between zones is reported if it keeps failing, whatever its cause becomes.
     interval: 1m
     input_series:

@@ -358,7 +358,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The zone {{ $labels.zone_name }} has no connection to the global.
+          summary: The zone {{ $labels.zone_name }} is disconnected from the global, or has not synced since it connected.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadazonedisconnected
 
       - alert: IkadaZoneUnreachable
