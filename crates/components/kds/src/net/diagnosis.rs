@@ -14,8 +14,8 @@ pub(super) const NO_TCP_ANSWER: &str =
 pub(super) const NO_TLS_ANSWER: &str = "no answer to the TLS handshake: the server hangs or is \
                                         overloaded, or a firewall or the link drops the packets";
 pub(super) const NO_PROXY_ANSWER: &str = "no answer to CONNECT";
-pub(super) const PROXY_NEEDS_TLS: &str =
-    "it is used only for a grpcs:// address, because it could otherwise read the token";
+pub(super) const PROXY_NEEDS_TLS: &str = "it is used only for a grpcs:// address whose certificate \
+                                          is verified, because it could otherwise read the token";
 const NO_TLS: &str = "this port does not use TLS: it is not the KDS port, or the global has \
                       multizone.global.kds.tlsEnabled: false and needs grpc://";
 const CLOSED: &str = "the connection was closed before the global answered: a load balancer or \

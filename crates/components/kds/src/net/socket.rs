@@ -30,7 +30,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerNam
 use tokio_util::{either::Either, io::InspectReader};
 use tower::ServiceExt;
 
-/// How long the direct path is tried alone.
+/// How long a zone with a token tries the direct path alone.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// The length of `HTTP/1.1 403`.
 const STATUS_BYTES: usize = 12;
@@ -142,7 +142,12 @@ impl GlobalDialer<'_> {
             opened.map_err(|why| format!("directly: {why}"))
         });
         let mut proxied = pin!(async {
-            timeout(HEAD_START, direct_has_failed.notified()).await.ok();
+            if self.access.token.is_empty() {
+                // The global may admit this zone by its address, which the proxy would hide.
+                direct_has_failed.notified().await;
+            } else {
+                timeout(HEAD_START, direct_has_failed.notified()).await.ok();
+            }
             let proxy = proxy.map_err(|error| error.to_string())?;
             let opened = self.open_through(&proxy).await;
             opened.map_err(|why| format!("through the proxy {proxy}: {why}"))
@@ -171,7 +176,7 @@ impl GlobalDialer<'_> {
     }
 
     async fn open_through(&self, proxy: &Proxy) -> Result<GlobalSocket, LinkError> {
-        if !self.address.is_secure {
+        if !self.address.is_secure || self.access.skip_verify {
             return Err(diagnosis::PROXY_NEEDS_TLS.into());
         }
         let unusable = |error: ProxyError| LinkError(error.to_string());

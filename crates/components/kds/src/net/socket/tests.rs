@@ -47,6 +47,7 @@ async fn global() -> (SocketAddr, GlobalAccess) {
     });
     let access = GlobalAccess {
         ca_pem: pair.cert_pem,
+        token: "token".to_owned(),
         ..GlobalAccess::default()
     };
     (address, access)
@@ -184,13 +185,38 @@ async fn an_error_names_the_host_that_does_not_resolve() {
 }
 
 #[tokio::test]
-async fn a_proxy_never_gets_a_connection_without_tls() {
+async fn a_proxy_never_gets_a_connection_that_it_could_read() {
     let (_closed, closed) = closed_port();
-    let (proxy, mut request) = proxy("HTTP/1.1 200 OK\r\n\r\n", closed).await;
-    let access = GlobalAccess::default();
 
-    let opened = open(format!("grpc://{closed}"), &access, proxy_at(proxy), LONG).await;
+    for (scheme, skip_verify) in [("grpc", false), ("grpcs", true)] {
+        let (proxy, mut request) = proxy("HTTP/1.1 200 OK\r\n\r\n", closed).await;
+        let access = GlobalAccess {
+            skip_verify,
+            ..GlobalAccess::default()
+        };
 
-    assert!(opened.unwrap_err().contains(diagnosis::PROXY_NEEDS_TLS));
-    assert!(request.try_recv().is_err());
+        let url = format!("{scheme}://{closed}");
+        let opened = open(url, &access, proxy_at(proxy), LONG).await;
+
+        assert!(opened.unwrap_err().contains(diagnosis::PROXY_NEEDS_TLS));
+        assert!(request.try_recv().is_err());
+    }
+}
+
+#[tokio::test]
+async fn a_zone_without_a_token_waits_for_a_slow_direct_path() {
+    let (global, mut access) = global().await;
+    access.token.clear();
+    let (proxy, _request) = proxy("HTTP/1.1 200 OK\r\n\r\n", global).await;
+    let (listener, slow) = listener().await;
+    tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.unwrap();
+        tokio::time::sleep(HEAD_START * 2).await;
+        let mut server = TcpStream::connect(global).await.unwrap();
+        copy_bidirectional(&mut client, &mut server).await.ok();
+    });
+
+    let peer = open(format!("grpcs://{slow}"), &access, proxy_at(proxy), LONG).await;
+
+    assert_eq!(peer, Ok(Some(slow)));
 }
