@@ -2,17 +2,24 @@
 //!
 //! Envoy always gets the bytes that this program contains. The installed file is used if it has
 //! them. Otherwise the program was installed alone, or its package was upgraded while it runs, and
-//! it writes a copy.
+//! it writes a copy. That is in memory if no directory can take it.
 
 use ikada_dp_hold::LIBRARY;
 use nix::{
-    sys::statvfs::{FsFlags, statvfs},
+    fcntl::{FcntlArg, SealFlag, fcntl},
+    sys::{
+        memfd::{MFdFlags, memfd_create},
+        statvfs::{FsFlags, statvfs},
+    },
     unistd::geteuid,
 };
 use std::{
     fs,
     io::{self, Write},
-    os::unix::fs::{MetadataExt, PermissionsExt},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::fs::{MetadataExt, PermissionsExt},
+    },
     path::{Path, PathBuf},
 };
 
@@ -27,9 +34,39 @@ pub struct LibrarySettings {
     pub state_dir: Option<PathBuf>,
 }
 
+/// A file with the library.
+#[derive(Debug)]
+pub(super) struct LibraryFile {
+    pub path: PathBuf,
+    /// Of a file in memory. Envoy must inherit it.
+    pub descriptor: Option<OwnedFd>,
+}
+
+impl LibraryFile {
+    fn on_disk(path: PathBuf) -> LibraryFile {
+        LibraryFile {
+            path,
+            descriptor: None,
+        }
+    }
+
+    fn in_memory() -> io::Result<LibraryFile> {
+        let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
+        let mut file = fs::File::from(memfd_create(NAME, flags)?);
+        file.write_all(LIBRARY)?;
+        let seals = SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW;
+        fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;
+
+        Ok(LibraryFile {
+            path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
+            descriptor: Some(file.into()),
+        })
+    }
+}
+
 impl LibrarySettings {
     /// Call this for each new Envoy, because an upgrade or a cleaner may have changed the file.
-    pub(super) fn file(&self, work_dir: &Path) -> io::Result<PathBuf> {
+    pub(super) fn file(&self, work_dir: &Path) -> io::Result<LibraryFile> {
         if !self.is_enabled {
             return Err(io::Error::other("--envoy-library is off"));
         }
@@ -39,21 +76,22 @@ impl LibrarySettings {
 
         let program = std::env::current_exe().ok();
         if let Some(file) = program.as_deref().and_then(installed_beside) {
-            return Ok(file);
+            return Ok(LibraryFile::on_disk(file));
         }
 
         let mut failures = Vec::new();
         for dir in std::iter::once(work_dir).chain(self.state_dir.as_deref()) {
             match copy_into(dir) {
-                Ok(file) => return Ok(file),
+                Ok(file) => return Ok(LibraryFile::on_disk(file)),
                 Err(error) => failures.push(format!("{}: {error}", dir.display())),
             }
         }
-        Err(io::Error::other(format!(
-            "the {NAME} of this release is not installed, and no directory takes a copy ({}). \
-             Install ikada-dp from a package or the tarball, or set another --state-dir",
-            failures.join("; ")
-        )))
+        tracing::info!(
+            failures = %failures.join("; "),
+            "Envoy loads {NAME} from memory, because it is not installed and no directory takes a \
+             copy"
+        );
+        LibraryFile::in_memory()
     }
 }
 
@@ -146,7 +184,7 @@ mod tests {
         fs::write(work_dir.path().join(NAME), "earlier").unwrap();
         let earlier = fs::File::open(work_dir.path().join(NAME)).unwrap();
 
-        let file = settings.file(work_dir.path()).unwrap();
+        let file = settings.file(work_dir.path()).unwrap().path;
         let inode = fs::metadata(&file).unwrap().ino();
         settings.file(work_dir.path()).unwrap();
 
@@ -156,16 +194,17 @@ mod tests {
     }
 
     #[test]
-    fn the_state_directory_takes_the_copy_that_the_work_directory_cannot() {
+    fn the_state_directory_or_else_memory_takes_the_copy_that_the_work_directory_cannot() {
         let work_dir = tempfile::Builder::new().prefix("a b").tempdir().unwrap();
         let state = tempfile::tempdir().unwrap();
 
-        let error = with_state_dir(None).file(work_dir.path()).unwrap_err();
+        let in_memory = with_state_dir(None).file(work_dir.path()).unwrap();
         let file = with_state_dir(Some(state.path())).file(work_dir.path());
 
-        assert!(error.to_string().contains("cannot have a space"), "{error}");
+        assert!(in_memory.descriptor.is_some());
+        assert_eq!(fs::read(&in_memory.path).unwrap(), LIBRARY);
         assert_eq!(
-            file.unwrap(),
+            file.unwrap().path,
             state.path().canonicalize().unwrap().join(NAME)
         );
     }

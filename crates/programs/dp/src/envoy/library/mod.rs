@@ -1,4 +1,4 @@
-//! Starts Envoy with [`ikada_dp_hold`]. It is preloaded from an ordinary `file`.
+//! Starts Envoy with [`ikada_dp_hold`]. It is preloaded from a `file`.
 //!
 //! The library reads in the `lists` which connections must wait, and gets them back from a `queue`.
 //! The `closer` tells it which connections to close. A `trial` shows whether an Envoy works with
@@ -81,10 +81,11 @@ impl Library {
         if !preloaded.is_empty() {
             preloaded.push(" ");
         }
-        preloaded.push(settings.file(work_dir)?);
+        let file = settings.file(work_dir)?;
+        preloaded.push(&file.path);
 
         Ok(Library {
-            descriptors: Vec::new(),
+            descriptors: file.descriptor.into_iter().map(Arc::new).collect(),
             variables: vec![(c"LD_PRELOAD", preloaded)],
         })
     }
