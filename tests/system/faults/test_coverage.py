@@ -19,7 +19,6 @@ NOT_CAUSED = {
     "zone-version": "It needs a control plane of Kuma of a version that Ikada does not know.",
     "zone-withheld": "It needs a zone of stock Kuma, because Ikada's zones freeze instead.",
     "policies-unknown": "It needs a search that takes ten seconds, which depends on the machine.",
-    "node-overloaded": "It needs proxies with Dataplanes that wait for a node, as in a storm.",
     "kubernetes-unreachable": "It needs Kubernetes.",
     "gateway-api-problem": "It needs Kubernetes.",
     "kubernetes-held": "It needs Kubernetes.",

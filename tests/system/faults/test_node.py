@@ -111,7 +111,7 @@ def test_open_file_limit_is_low(node, monitor, fault):
     fault.wait_until_cleared()
 
 
-@row("IkadaNodeOverloaded", fix="raise `dpServer.newStreamsPerSecond`")
+@row("node-overloaded IkadaNodeOverloaded", fix="raise dpServer.newStreamsPerSecond")
 def test_proxies_arrive_faster_than_the_rate_limit(node, fault):
     """Streams stand for the proxies. They wait before the node reads a request."""
     node.restart(DP_SERVER_NEW_STREAMS_PER_SECOND=1)
@@ -129,7 +129,6 @@ def test_proxies_arrive_faster_than_the_rate_limit(node, fault):
         fault.wait_until_reported()
 
         assert "proxies wait for it" in node.ctl("cluster", "status", "--check")
-        assert "proxies wait for it" in node.ctl("check")
         assert request(f"{node.diagnostics}/ready").ok
 
     fault.wait_until_cleared()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import resource, wait_until, wait_until_equal
+from tests.system.harness import Json, resource, wait_until, wait_until_equal
 
 from .load import Load
 from .sites import (
@@ -152,16 +152,18 @@ def test_a_name_that_no_longer_resolves_keeps_its_addresses(sites):
 def test_calls_survive_a_silent_address_and_check_names_it(sites):
     silent, working = CLOUD[:2]
 
-    def notes_about_it() -> list[str]:
-        notes = check(sites.global_cp).get("notes", [])
-        return [it for it in notes if f"{silent}:{INGRESS_PORT}" in it and working in it]
+    def findings_about_it() -> list[Json]:
+        checks = check(sites.global_cp)["checks"]
+        findings = [finding for one in checks for finding in one["findings"]]
+        address = f"{silent}:{INGRESS_PORT}"
+        return [it for it in findings if address in it["message"] and working in it["message"]]
 
     with calls_that_all_succeed(sites.on_prem.web, IN_CLOUD) as load:
         wait_for_streak(load, "cloud")
         sites.cloud.silence({silent})
         # This outlasts an ejection, so the client tries the address again.
         load.wait_for_calls(200)
-        wait_until(notes_about_it, "check names both addresses")
+        [finding] = wait_until(findings_about_it, "check names both addresses")
 
-        checks = check(sites.global_cp)["checks"]
-        assert "ingress-unreachable" not in [it["id"] for one in checks for it in one["findings"]]
+    assert finding["id"] == "ingress-unreachable"
+    assert finding["severity"] == "warning"

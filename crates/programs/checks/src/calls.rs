@@ -47,8 +47,6 @@ struct ZoneFacts<'a> {
 struct PathFacts<'a> {
     /// By their ids, because several meshes can meet the same fault.
     faults: BTreeMap<&'a str, &'a DiagnosedFault>,
-    /// The ids of those that are findings. The others are notes.
-    reported: BTreeSet<&'a str>,
     reached: BTreeSet<&'a str>,
 }
 
@@ -67,11 +65,11 @@ impl CallReport {
                 .filter(|it| !it.is_deliberate())
             {
                 for path in &fault.paths {
-                    let facts = paths.entry(path.clone()).or_default();
-                    facts.faults.insert(&fault.incident.id, fault);
-                    if !is_covered_by_other_address(calls, fault, path) {
-                        facts.reported.insert(&fault.incident.id);
-                    }
+                    paths
+                        .entry(path.clone())
+                        .or_default()
+                        .faults
+                        .insert(&fault.incident.id, fault);
                 }
             }
             for (path, addresses) in &calls.diagnosis.reached {
@@ -244,14 +242,6 @@ impl CallReport {
         };
         for fault in facts.faults.values() {
             let incident = &fault.incident;
-            if !facts.reported.contains(incident.id.as_str()) {
-                let note = format!("{} {}", describe(incident), incident.fix);
-                if !self.notes.contains(&note) {
-                    self.notes.push(note);
-                }
-                continue;
-            }
-
             let severity = if state == PathState::Failing {
                 Severity::Critical
             } else {
@@ -299,24 +289,6 @@ fn path_cause(fault: &DiagnosedFault) -> Option<Cause> {
         IncidentCause::LargePacketsLost => Some(Cause::LargePacketsLost),
         _ => None,
     }
-}
-
-/// Whether a fault is a dead address of an ingress's name, and fails no call because another
-/// address of that name works.
-fn is_covered_by_other_address(calls: &MeshCalls, fault: &DiagnosedFault, path: &ZonePair) -> bool {
-    if path_cause(fault) != Some(Cause::IngressUnreachable) || !fault.lines.is_empty() {
-        return false;
-    }
-
-    let failing = &calls.diagnosis.endpoints;
-    let reached = calls.diagnosis.reached.get(path).into_iter().flatten();
-    let mut working = reached.filter(|address| failing.iter().all(|it| it.address != **address));
-    working.any(|address| {
-        fault.zone_proxies.iter().any(|index| {
-            let ingress = &calls.directory.zone_proxies.all[*index];
-            ingress.is_at(address) && ingress.address().as_ref() != Some(address)
-        })
-    })
 }
 
 /// The zones that have a service or a zone proxy, and are enabled.

@@ -4,7 +4,11 @@
 //! and severities during an overload, and only their fixes change.
 
 use crate::cluster::label;
-use ikada_api_types::{cause::Cause, check::Finding, cluster_status::MemberInfo};
+use ikada_api_types::{
+    cause::Cause,
+    check::{Finding, Severity},
+    cluster_status::MemberInfo,
+};
 
 /// For proxies that are not connected, and for their services.
 pub(super) const WAITING_FIX: &str = "Proxies are waiting for an overloaded node, so follow the \
@@ -16,24 +20,19 @@ pub(super) const LATE_FIX: &str = "A node that is short of CPU answers late, so 
                                    that node first. Run the check again once no proxies wait.";
 
 /// Puts a finding for each overloaded member before all others. It is as severe as the worst one
-/// about absent proxies, so it never changes the report's status. Without such a finding, each
-/// member gets a note, because a proxy that waits may still serve its calls.
-pub fn add_overloads(findings: &mut Vec<Finding>, notes: &mut Vec<String>, members: &[MemberInfo]) {
-    let overloads = members
-        .iter()
-        .filter_map(|member| Some((label(member), member.overload?)));
+/// about absent proxies, or those would push it off the report's list.
+pub fn add_overloads(findings: &mut Vec<Finding>, members: &[MemberInfo]) {
     let explained = findings.iter().filter(|finding| finding.fix == WAITING_FIX);
-    let Some(severity) = explained.map(|finding| finding.severity).max() else {
-        for (node, overload) in overloads {
-            notes.push(format!("{node}: {overload}. {}", overload.limit.fix()));
-        }
-        return;
-    };
+    let severity = explained
+        .map(|finding| finding.severity)
+        .fold(Severity::Warning, Severity::max);
 
-    let causes = overloads.map(|(node, overload)| {
-        Cause::NodeOverloaded.finding(severity, node, overload.to_string(), overload.limit.fix())
+    let overloads = members.iter().filter_map(|member| {
+        let overload = member.overload?;
+        let fix = overload.limit.fix();
+        Some(Cause::NodeOverloaded.finding(severity, label(member), overload.to_string(), fix))
     });
-    findings.splice(0..0, causes);
+    findings.splice(0..0, overloads);
 }
 
 #[cfg(test)]
@@ -41,7 +40,7 @@ mod tests {
     use super::*;
     use crate::{ClusterFacts, NodeFacts, of_cluster};
     use ikada_api_types::{
-        check::{CheckReport, Severity, Topic},
+        check::{CheckReport, Topic},
         cluster_status::{
             ClusterStatus, Health, MemberProblem, MemberProblemKind as Kind, NodeOverload,
             OverloadLimit,
@@ -120,28 +119,16 @@ mod tests {
     }
 
     #[test]
-    fn an_overload_without_absent_proxies_is_only_a_note() {
-        let members = [voter(1, true, Some(OverloadLimit::Memory))];
-        let mut findings = Vec::new();
-        let mut notes = Vec::new();
-
-        add_overloads(&mut findings, &mut notes, &members);
-
-        assert!(findings.is_empty());
-        assert!(notes[0].starts_with("node 1 (n1): it is short of memory"));
-    }
-
-    #[test]
     fn an_overload_is_listed_before_its_effects_and_is_no_more_severe() {
         let members = [
             voter(1, true, None),
             voter(2, true, Some(OverloadLimit::Memory)),
         ];
-        for severity in [Severity::Warning, Severity::Critical] {
-            let effect = Cause::ProxiesUnknown.finding(severity, "web", "", WAITING_FIX);
-            let mut findings = vec![effect; 50];
+        for (effects, severity) in [(0, Severity::Warning), (50, Severity::Critical)] {
+            let effect = Cause::ProxiesUnknown.finding(Severity::Critical, "web", "", WAITING_FIX);
+            let mut findings = vec![effect; effects];
 
-            add_overloads(&mut findings, &mut Vec::new(), &members);
+            add_overloads(&mut findings, &members);
 
             let mut report = CheckReport::new(String::new(), false);
             report.add(Topic::Proxies, &findings);

@@ -510,7 +510,7 @@ impl ikada_api::Checker for Reporter {
             _ => findings.extend(failed()),
         }
         calls.correct(&mut findings);
-        ikada_checks::add_overloads(&mut findings, &mut notes, &members);
+        ikada_checks::add_overloads(&mut findings, &members);
         notes.extend(calls.notes.iter().cloned());
         notes.extend(of_kubernetes);
 
