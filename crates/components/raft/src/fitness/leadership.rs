@@ -1,6 +1,6 @@
 //! Keeps the leadership on a voter that can serve.
 //!
-//! A leader with links to a quorum hands over only to a voter that is strictly better, so a lasting
+//! A leader that has a quorum hands over only to a voter that is strictly better, so a lasting
 //! fault moves the leadership once. If a transfer fails, or a hung disk blocks openraft's task, the
 //! leader sends no more heartbeats, and the others elect.
 //!
@@ -29,6 +29,8 @@ struct VoterComparison {
     me: u64,
     own: NodeReport,
     disk_hangs: bool,
+    /// A quorum has recently acknowledged this node, or it has heard a leader.
+    has_contact: bool,
     quorum: usize,
     others: BTreeMap<u64, Option<NodeReport>>,
 }
@@ -69,13 +71,14 @@ impl VoterComparison {
         }
 
         // A voter that hears a leader votes for nobody else, so one without a quorum must go.
-        if self.own.linked_voters.len() + 1 < self.quorum {
+        let lacks_links = self.own.linked_voters.len() + 1 < self.quorum;
+        if lacks_links && !self.has_contact {
             return self.others.keys().copied().collect();
         }
 
         // Nothing is known of a voter up to release 0.4.0, so it is the last resort.
         let votes = self.others.len() + usize::from(!self.disk_hangs);
-        if !self.own.can_lead && votes >= self.quorum {
+        if (lacks_links || !self.own.can_lead) && votes >= self.quorum {
             unreported
         } else {
             BTreeSet::new()
@@ -113,6 +116,7 @@ impl LeadershipCheck {
             me: store.identity.node,
             own: store.own_report(),
             disk_hangs: store.health.disk.alarm().is_some(),
+            has_contact: contact.is_recent(),
             quorum: voters.len() / 2 + 1,
             others,
         };
@@ -209,6 +213,7 @@ mod tests {
         let comparison = VoterComparison {
             me: 1,
             disk_hangs: !own.can_lead,
+            has_contact: true,
             own,
             quorum: 2,
             others: (2..).zip(others).collect(),
@@ -230,11 +235,17 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_that_commits_stays_although_no_voter_can_call_it() {
+        assert!(successors(report(true, &[]), vec![Some(report(true, &[]))]).is_empty());
+    }
+
+    #[test]
     fn a_leader_without_a_quorum_hands_over_to_a_voter_that_cannot_lead() {
         let of_five = |others| VoterComparison {
             me: 1,
             own: report(true, &[2]),
             disk_hangs: false,
+            has_contact: false,
             quorum: 3,
             others,
         };
