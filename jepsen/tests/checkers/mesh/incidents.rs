@@ -319,8 +319,9 @@ fn blaming_a_healthy_caller_is_wrong_even_behind_the_root() {
 fn an_unknown_cause_is_a_root_only_at_the_right_place() {
     let hung_database = |report| diagnosed("hung-database", &[report]);
 
-    hung_database(unknown_at("stock")).passes(Checker::Incidents);
-    hung_database(blaming("unknown", "stock")).passes(Checker::Incidents);
+    for root in [unknown_at("stock"), blaming("unknown", "stock")] {
+        hung_database(root).violates(Checker::Incidents, "root first; top MISSED");
+    }
     hung_database(unknown_at("vault")).violates(Checker::Incidents, "NO ROOT FIRST");
     hung_database(blaming("unknown", "vault")).violates(Checker::Incidents, "WRONG");
 }
