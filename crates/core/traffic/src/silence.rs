@@ -131,11 +131,8 @@ impl ClusterSilence<'_> {
     /// Those connections, if they have sent bytes and are too many to be slow queries.
     pub(crate) fn hung_connections(&self) -> u64 {
         let count = self.unanswered_connections();
-        // The pool of a protocol with few answers grows too, but slowly.
-        let is_hang = count >= MAX_STREAMS
-            && count as f64 >= self.seconds
-            && self.seconds >= MIN_SECONDS
-            && self.counted().sent_bytes > 0;
+        let is_hang =
+            count >= MAX_STREAMS && self.seconds >= MIN_SECONDS && self.counted().sent_bytes > 0;
 
         if is_hang { count } else { 0 }
     }

@@ -70,7 +70,7 @@ impl ClientCalls<'_> {
     /// rate can be compared, and they must hang too.
     fn account_for(&self, blamed_per_second: f64) -> bool {
         let rate = self.failed_or_unanswered();
-        let hangs = self.silence.is_hang() || self.silence.hung_connections() > 0;
+        let hangs = self.silence.is_hang() || self.silence.has_unanswered_calls();
 
         rate > 0.0 && are_enough(rate, blamed_per_second) && (blamed_per_second > 0.0 || hangs)
     }
