@@ -148,7 +148,8 @@ fn reported_rates(report: &DiagnosisReport, path: &CallPath) -> Option<CallRates
         })
 }
 
-/// Returns the client's rates before `at`, unless they depend on the choice of the window.
+/// Returns the client's rates before `at`, unless they depend on the choice of the window, or on
+/// when a call counts. Envoy counts a TCP connection at its start, and a request at its end.
 fn steady_rates(
     calls: &[&TimedEvent<ClientCall>],
     at: Seconds,
@@ -156,16 +157,23 @@ fn steady_rates(
 ) -> Option<CallRates> {
     let mut all = Vec::new();
     let mut failed = Vec::new();
+    let mut begun = Vec::new();
     for length in [reported_window.max(1.0), USUAL_WINDOW, LONGEST_WINDOW] {
         for end in [at, at - LONGEST_LAG / 2.0, at - LONGEST_LAG] {
             let first = calls.partition_point(|call| call.at <= end - length);
             let window = &calls[first..calls.partition_point(|call| call.at <= end)];
             all.push(window.len() as f64 / length);
             failed.push(window.iter().filter(|call| call.error.is_some()).count() as f64 / length);
+
+            let starts = calls.iter().map(|call| call.began);
+            let count = starts.filter(|&start| end - length < start && start <= end);
+            begun.push(count.count() as f64 / length);
         }
     }
 
     let spread = STEADY_SPREAD * all[0];
+    midpoint(&[all.as_slice(), &begun].concat(), spread)?;
+
     let rates = CallRates {
         calls: midpoint(&all, spread)?,
         failed: midpoint(&failed, spread)?,

@@ -14,6 +14,7 @@ use crate::{
     mesh::layout::{self, CallFlow, PRIMARY_ZONE, REMOTE_CLIENT},
     topology::Topology,
 };
+use std::slice;
 
 /// What a fault has done to the hosts that it hits. A text is the name of a cause.
 #[derive(Clone, Copy)]
@@ -72,7 +73,8 @@ static OTHER_INCIDENTS: &[(&[TrafficFault], FaultDamage)] = {
         (&application::CLOSING, Application("application-closes")),
         (&isolation::MACHINES, SilentProxy),
         (&hung_proxy::SIDECARS, SilentProxy),
-        (&killed_ingress::INGRESSES, KilledProxy),
+        // A single killed ingress fails no calls, and is deregistered before an answer is settled.
+        (slice::from_ref(&killed_ingress::INGRESSES[1]), KilledProxy),
         (&hung_proxy::INGRESSES, SilentProxy),
         (&isolation::INGRESSES, SilentProxy),
         (&isolation::ZONE_LINKS, ZoneLink),

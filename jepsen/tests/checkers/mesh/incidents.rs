@@ -207,7 +207,7 @@ fn a_zone_lacks_an_ingress_only_if_all_were_killed() {
     let missing = [report("proxy-missing", "ingress", None)];
 
     diagnosed("killed-ingresses", &missing).passes(Checker::Incidents);
-    diagnosed("killed-ingress", &missing).violates(Checker::Incidents, "WRONG");
+    diagnosed("hung-ingress", &missing).violates(Checker::Incidents, "WRONG");
 }
 
 #[test]
@@ -261,6 +261,20 @@ fn a_client_whose_sidecar_has_stopped_needs_no_row() {
 #[test]
 fn a_tally_that_was_never_steady_does_not_pass() {
     let verdict = named().without(101..=105).verdict(Checker::Incidents);
+
+    assert!(matches!(verdict, Verdict::Unknown(_)), "{verdict}");
+}
+
+#[test]
+fn a_tally_is_not_compared_while_more_calls_end_than_begin() {
+    let mut history = named().top_with_rows(121, &[hangs("orders-1")], &rows(2.0, 2.0));
+    for (at, event) in &mut history.0 {
+        if let MeshEvent::Call(call) = event {
+            call.began = f64::from(*at).min(110.0);
+        }
+    }
+
+    let verdict = history.verdict(Checker::Incidents);
 
     assert!(matches!(verdict, Verdict::Unknown(_)), "{verdict}");
 }
