@@ -459,7 +459,7 @@ async fn requests_with_the_same_header_meet_the_same_instance() {
     .await;
     wait_until("each user has one", LIMIT, || async {
         let mut all = BTreeSet::new();
-        for user in 'a'..='h' {
+        for user in 'a'..='z' {
             let apps = met(&user.to_string()).await;
             if apps.len() != 1 {
                 return false;
