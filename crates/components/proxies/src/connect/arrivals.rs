@@ -82,6 +82,8 @@ struct State {
     unaccepted_since: Option<Instant>,
     /// When the delay was last too long.
     delayed_at: Option<Instant>,
+    /// When a tick last found many arrivals.
+    crowded_at: Option<Instant>,
     /// When a permit was last returned within its life.
     finished_at: Option<Instant>,
     /// The rate limit allows the next permit from then on.
@@ -126,6 +128,12 @@ fn has_lasted(since: Option<Instant>, time: Duration) -> bool {
 impl State {
     fn most_permits(&self) -> usize {
         self.most_permits.unwrap_or(FEW.max(*CORES))
+    }
+
+    fn has_many_arrivals(&self) -> bool {
+        self.permits.len() > FEW
+            || self.paused_since.is_some()
+            || self.line.len() > 0 && !self.is_rate_limited
     }
 
     fn give_permits(&mut self, per_second: Option<NonZeroUsize>) {
@@ -239,9 +247,10 @@ impl Arrivals {
     }
 
     /// Whether so many proxies arrive that pushes which can wait should leave the CPU to them.
+    /// That outlasts the gaps in which the next ones are still in their handshakes.
     pub(crate) fn is_crowded(&self) -> bool {
         let state = self.state.lock();
-        state.permits.len() > FEW || state.line.len() > 0 && !state.is_rate_limited
+        state.has_many_arrivals() || is_within(state.crowded_at, LONGEST_WAIT)
     }
 
     /// Whether a node with this many proxies has no memory for another. It can always replace one
@@ -283,6 +292,9 @@ impl Arrivals {
             self.resumed.notify_waiters();
         }
         state.give_permits(self.per_second());
+        if state.has_many_arrivals() {
+            state.crowded_at = Some(now);
+        }
         is_busy
     }
 }

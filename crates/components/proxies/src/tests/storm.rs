@@ -134,7 +134,7 @@ async fn a_change_reaches_a_connected_proxy_while_others_wait_and_all_get_their_
         sessions.iter().all(|s| s.snapshots().borrow().is_some())
     })
     .await;
-    assert!(!arrivals.is_crowded());
+    eventually("no line", LIMIT, || !arrivals.is_crowded()).await;
     stop.cancel();
     reconcile.await.unwrap();
 }

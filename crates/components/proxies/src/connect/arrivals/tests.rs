@@ -112,6 +112,21 @@ async fn streams_that_leave_the_line_leave_nothing_behind() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_stays_crowded_while_its_line_is_empty_for_a_moment() {
+    let arrivals = Arc::new(Arrivals::default());
+    let streams = enter_all(&arrivals, 1, 1000);
+    arrivals.advance(Duration::ZERO);
+
+    drop(streams);
+    advance(MAX_DELAY).await;
+    arrivals.advance(Duration::ZERO);
+    assert!(arrivals.is_crowded());
+
+    advance(LONGEST_WAIT).await;
+    assert!(!arrivals.is_crowded());
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_setting_caps_the_rate_and_is_named() {
     let arrivals = limited(Some(20), &Arc::default());
     let mut streams = enter_all(&arrivals, 1, 1000);
