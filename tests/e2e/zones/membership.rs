@@ -438,6 +438,7 @@ async fn a_join_by_the_api_and_the_deletion_of_the_zone_leave_what_is_not_theirs
     let api = &zone.cp.api;
     let joined = api.request("POST", "/zone/join", Some(&request)).await?;
     assert_eq!(joined.status, 200, "{}", joined.text);
+    assert!(joined.text.contains("/zone/confirm"), "{}", joined.text);
     shows(&zone.cp, "/zone", |zone| {
         zone["zoneInsight"]["sync"]["held"]["count"] == 1
     })

@@ -15,7 +15,7 @@ use crate::{
 use http::{StatusCode, Uri};
 use ikada_admission::hidden;
 use ikada_api_types::{
-    common::Empty,
+    common::{Empty, WriteResult},
     zone::{
         ConfirmRequest, JoinRequest, ProbeRequest, ProbeResults, RestoreRequest, SyncedResources,
         ZoneExport, ZoneLink, ZoneState,
@@ -101,13 +101,18 @@ pub async fn get_synced(call: Call) -> Result<Json<SyncedResources>, ApiError> {
 pub async fn post_join(
     call: Call,
     body: Unparsed<Json<JoinRequest>>,
-) -> Result<Json<Empty>, ApiError> {
+) -> Result<Json<WriteResult>, ApiError> {
     require_zone(&call)?;
     let world = begin_write(&call).await?;
     let deletes_missing = call.flag("deleteMissing", false)?;
     let ops = join(&call.state, &world, parse(&body)?, deletes_missing)?;
     propose(&call, ops).await?;
-    Ok(decided("Join"))
+    decided("Join");
+
+    let warning = "the meshes that the global lacks stay in this zone until POST /zone/confirm. \
+                   With ?deleteMissing=true, a join deletes them at once";
+    let warnings = Vec::from_iter((!deletes_missing).then(|| warning.to_owned()));
+    Ok(Json(WriteResult { warnings }))
 }
 
 pub async fn post_probe(
