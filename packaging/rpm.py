@@ -55,11 +55,13 @@ def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
         # upgrade.
         removing = '[ "$1" = 0 ] || exit 0\n' + package.script("removing")
         for section, commands in (
+            ("%pre", package.script("installing")),
             ("%post", package.script("installed") + RELOAD),
             ("%preun", removing),
             ("%postun", RELOAD),
         ):
-            lines += [section, commands.replace("%", "%%")]
+            if commands:
+                lines += [section, commands.replace("%", "%%")]
     date = time.strftime("%a %b %d %Y", time.gmtime(release.time))
     lines += ["%files", *file_list(package.name, files)]
     lines += [

@@ -13,6 +13,9 @@ for file in cp.yaml cp.env zone-token.sha256 init-unfinished restored-from ikada
   rm -f "/etc/ikada/$file"
 done
 
+rm -f /etc/systemd/system/ikada-cp.service.d/00-no-reload.conf
+rmdir /etc/systemd/system/ikada-cp.service.d 2> /dev/null || true
+
 for data in /var/lib/ikada-cp /var/lib/private/ikada-cp; do
   for name in IDENTITY LOCK MAKING kubernetes-keys.json log peer snapshots state tls; do
     rm -rf "${data:?}/$name" "${data:?}/$name.tmp"

@@ -44,6 +44,8 @@ def package_last_release(current: Path, out: Path) -> None:
             else:
                 unit.unlink()
         (root / "DEBIAN/md5sums").unlink()
+        # It prepares an upgrade from that release.
+        (root / "DEBIAN/preinst").unlink(missing_ok=True)
         control = (root / "DEBIAN/control").read_text()
         [version] = re.findall(r"^Version: (.+)", control, re.MULTILINE)
         (root / "DEBIAN/control").write_text(control.replace(version, f"{version}~{LAST_RELEASE}"))

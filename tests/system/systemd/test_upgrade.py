@@ -43,6 +43,18 @@ class TestUpgrade:
             for node in mesh.nodes:
                 assert runs_program_of(node, "ikada-cp", "packages")
 
+    def test_reload_or_restart_still_restarts_a_node(self, mesh: Mesh) -> None:
+        node = mesh.nodes[2]
+        process = "systemctl show --property MainPID --value ikada-cp"
+        first = node.run(process)
+
+        node.run("systemctl reload-or-restart ikada-cp")
+        second = node.run(process)
+        node.run("rm /etc/systemd/system/ikada-cp.service.d/00-no-reload.conf")
+        node.run("systemctl daemon-reload", "systemctl reload ikada-cp")
+
+        assert first != second == node.run(process)
+
     def test_an_old_sidecar_joins_the_upgraded_cluster(self, site: Site, mesh: Mesh) -> None:
         with site.traffic(mesh.app, WEB):
             add_web_instance(site, mesh.nodes[0], packages="released")
