@@ -1,10 +1,11 @@
 """Steady requests from Pods and VMs."""
 
 import contextlib
+import itertools
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Self
@@ -30,29 +31,16 @@ def enter_network(network: Path) -> None:
         assert LIBC.setns(file.fileno(), CLONE_NEWNET) == 0
 
 
-class Flow:
-    """Calls a host from a network namespace, during a `with` block.
+class Traffic:
+    """Runs each client on a thread of its own during a `with` block, and tallies the results."""
 
-    One thread keeps its connection, and another opens one for each request. Neither retries. A
-    response is a failure unless it has the status and contains the text.
-    """
-
-    def __init__(
-        self, network: Path, host: str, text: str, pause: float, status: int = 200, port: int = 8080
-    ) -> None:
-        self.network = network
+    def __init__(self, host: str, *clients: Callable[[], None]) -> None:
         self.host = host
-        self.port = port
-        self.text = text
-        self.pause = pause
-        self.status = status
         # The keys are the first words of the answers, which name the servers.
         self.answers = Counter[str]()
         self.failures: list[str] = []
         self.stopping = threading.Event()
-        self.threads = [
-            threading.Thread(target=self._send, args=(keeps,)) for keeps in (True, False)
-        ]
+        self.threads = [threading.Thread(target=client) for client in clients]
 
     def __enter__(self) -> Self:
         self.start()
@@ -75,20 +63,56 @@ class Flow:
         goal = self.answers.total() + more
         wait_until(lambda: self.answers.total() >= goal or self.failures, f"{self.host} answers")
 
+    def record_failure(self, result: str) -> None:
+        self.failures.append(f"{time.strftime('%T')} {result}")
+
+
+class Flow(Traffic):
+    """Calls a host from a network namespace.
+
+    One thread keeps its connection, and another opens one for each request. Neither retries. A
+    response is a failure unless it has the status and contains the text. With a `body`, every
+    second request is a POST, which the server must repeat in its answer.
+    """
+
+    def __init__(
+        self,
+        network: Path,
+        host: str,
+        text: str,
+        pause: float,
+        status: int = 200,
+        port: int = 8080,
+        *,
+        timeout: float = 60,
+        body: str | None = None,
+    ) -> None:
+        super().__init__(host, lambda: self._send(True), lambda: self._send(False))
+        self.network = network
+        self.port = port
+        self.text = text
+        self.pause = pause
+        self.status = status
+        self.timeout = timeout
+        self.bodies = (None, body)
+
     def _send(self, keeps_connection: bool) -> None:
         enter_network(self.network)
-        connection = HTTPConnection(self.host, self.port, timeout=60)
-        while not self.stopping.wait(self.pause):
+        connection = HTTPConnection(self.host, self.port, timeout=self.timeout)
+        for sent in itertools.cycle(self.bodies):
+            if self.stopping.wait(self.pause):
+                break
             try:
-                connection.request("GET", "/")
+                connection.request("POST" if sent else "GET", "/", sent)
                 response = connection.getresponse()
                 body = response.read().decode()
-                if response.status == self.status and self.text in body:
+                has_arrived = not sent or sent in body or response.status != 200
+                if response.status == self.status and self.text in body and has_arrived:
                     self.answers[body.split()[0]] += 1
                 else:
-                    self.failures.append(f"{time.strftime('%T')} {response.status} {body}")
+                    self.record_failure(f"{response.status} {body}")
             except (OSError, HTTPException) as error:
-                self.failures.append(f"{time.strftime('%T')} {error!r}")
+                self.record_failure(repr(error))
                 connection.close()
             if not keeps_connection:
                 connection.close()

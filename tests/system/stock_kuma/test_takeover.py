@@ -290,6 +290,7 @@ class TestTakeover:
                 )
 
         with calls.paused(*(name for name, call in calls.expected.items() if call.namespace)):
+            restart(kubernetes, "feed", *NAMESPACES)
             restart(kubernetes, "client", *NAMESPACES)
 
         manual.wait_for_check("no proxy dials Kuma's name any more")

@@ -9,12 +9,15 @@ from pathlib import Path
 
 from tests.system.harness import Failure, Kubernetes, wait_until
 from tests.system.kubernetes.objects import CORE, pods_of
-from tests.system.kubernetes.traffic import Flow, network_of
+from tests.system.kubernetes.traffic import Flow, Traffic, network_of
 
+from .held_connections import HeldStream, HeldTcpConnection
 from .installation import WEST_ADDRESSES
 from .workloads import MESH_OF_NAMESPACE
 
 PAUSE_SECONDS = 0.7
+# A call fails if it gets no byte for this long.
+STALL_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -25,6 +28,10 @@ class ClusterCall:
     text: str = " answers"
     status: int = 200
     port: int = 8080
+    # Every second request is a POST with this body.
+    body: str | None = "posted\n"
+    # It keeps one connection instead of sending requests.
+    held: type[HeldStream | HeldTcpConnection] | None = None
 
 
 def cluster_ip(kubernetes: Kubernetes, namespace: str, name: str) -> str:
@@ -50,7 +57,7 @@ def expected_calls(kubernetes: Kubernetes) -> dict[str, ClusterCall]:
 
     calls = {
         "shop/routed": ClusterCall("shop", address("shop", "routed"), "via inner"),
-        "shop/egress": ClusterCall("shop", outside),
+        "shop/egress": ClusterCall("shop", outside, body=None),
         "shop/edge": ClusterCall(None, address("shop", "edge")),
         "shop/gw": ClusterCall(None, address("shop", "gw")),
         "legacy/gw": ClusterCall(None, address("legacy", "gw"), "via public"),
@@ -62,6 +69,10 @@ def expected_calls(kubernetes: Kubernetes) -> dict[str, ClusterCall]:
         admin = address(namespace, "admin")
         calls[f"{namespace}/web"] = ClusterCall(namespace, address(namespace, "web"))
         calls[f"{namespace}/denied"] = ClusterCall(namespace, admin, "RBAC", 403)
+        for name, held in (("events", HeldStream), ("echo", HeldTcpConnection)):
+            calls[f"{namespace}/{name}"] = ClusterCall(
+                namespace, address(namespace, name), held=held
+            )
     return calls
 
 
@@ -71,9 +82,9 @@ class SteadyCalls:
     def __init__(self, kubernetes: Kubernetes) -> None:
         self.api = kubernetes.api
         self.expected = expected_calls(kubernetes)
-        self.flows: dict[str, Flow] = {}
+        self.flows: dict[str, Traffic] = {}
         # It includes the flows that have stopped.
-        self.history: list[tuple[str, Flow]] = []
+        self.history: list[tuple[str, Traffic]] = []
 
     def start(self, *names: str) -> None:
         for name in names:
@@ -117,9 +128,20 @@ class SteadyCalls:
                 taken.append(f"{time} {name}: {result.strip()}")
         return sorted(taken)
 
-    def _new_flow(self, call: ClusterCall, pause: float) -> Flow:
+    def _new_flow(self, call: ClusterCall, pause: float) -> Traffic:
         network = Path("/proc/self/ns/net")
         if call.namespace:
             (client,) = pods_of(self.api, "client", call.namespace)
             network = network_of(client["metadata"]["name"])
-        return Flow(network, call.address, call.text, pause, call.status, call.port)
+        if call.held:
+            return call.held(network, call.address, call.port, pause, STALL_SECONDS)
+        return Flow(
+            network,
+            call.address,
+            call.text,
+            pause,
+            call.status,
+            call.port,
+            timeout=STALL_SECONDS,
+            body=call.body,
+        )

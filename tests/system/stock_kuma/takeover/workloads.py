@@ -1,7 +1,8 @@
 """The meshes on the global, and the objects of each mesh's namespace in the zone `east`.
 
 Each namespace has a `client` and a `web`. The Pod of `web` serves several Services, which saves
-Pods. `client` may not call the Service `admin`.
+Pods. `client` may not call the Service `admin`. It keeps a TCP connection to the Service `echo` and
+a stream from `events`, whose Pod `feed` is replaced only at the end.
 """
 
 from tests.system.harness import Json, kuma_mesh, resource
@@ -15,6 +16,7 @@ from tests.system.kubernetes.objects import INJECTED, SYSTEM, custom
 # because Kuma's gateways use an identity only for backends that Gateway API does not generate.
 MESH_OF_NAMESPACE = {"shop": "default", "legacy": "legacy", "bank": "bank"}
 TARGET_PORTS = {"web": 8080, "routed": 8081, "admin": 8082}
+FEED_PORTS = {"events": 8080, "echo": 8081}
 EXTERNAL_PORT = 8090
 # The namespace and the name of each gateway's Deployment.
 GATEWAYS = (("shop", "edge"), ("shop", "gw"), ("legacy", "gw"))
@@ -23,20 +25,36 @@ SERVER_SCRIPT = r"""
 mkdir -p /www/cgi-bin
 cat > /www/cgi-bin/index.cgi <<'END'
 #!/bin/sh
-printf 'Content-Type: text/plain\r\n\r\n%s answers via %s\n' "$HOSTNAME" "$HTTP_X_VIA"
+[ "$REQUEST_METHOD" = GET ] || read -r posted
+printf 'Content-Type: text/plain\r\n\r\n%s answers via %s\n%s\n' "$HOSTNAME" "$HTTP_X_VIA" "$posted"
 END
 chmod +x /www/cgi-bin/index.cgi
 trap exit TERM
 for port; do httpd -f -p $port -h /www & done
 wait
 """
+FEED_SCRIPT = r"""
+mkdir -p /www/cgi-bin
+cat > /www/cgi-bin/index.cgi <<'END'
+#!/bin/sh
+printf 'Content-Type: text/event-stream\r\n\r\n'
+count=0
+while echo $((count += 1)); do sleep 1; done
+END
+chmod +x /www/cgi-bin/index.cgi
+trap exit TERM
+httpd -f -p $1 -h /www &
+nc -ll -p $2 -e /bin/sh -c 'while read -r line; do echo "$line"; done' &
+wait
+"""
 IDLE_SCRIPT = "trap exit TERM; sleep 2147483647 & wait"
 
 
 def permission_by_id(mesh: str, port: str, *clients: str) -> Json:
+    app = "feed" if port in FEED_PORTS else "web"
     allow = [{"spiffeID": {"type": "Exact", "value": f"spiffe://{one}"}} for one in clients]
     spec = {
-        "targetRef": {"kind": "Dataplane", "labels": {"app": "web"}, "sectionName": port},
+        "targetRef": {"kind": "Dataplane", "labels": {"app": app}, "sectionName": port},
         "rules": [{"default": {"allow": allow}}],
     }
     return resource("MeshTrafficPermission", port, spec, mesh)
@@ -53,6 +71,15 @@ def permission_by_tag(namespace: str, service: str, *clients: str) -> Json:
         "from": [{"targetRef": subset(one), "default": {"action": "Allow"}} for one in clients],
     }
     return resource("MeshTrafficPermission", service, spec, MESH_OF_NAMESPACE[namespace])
+
+
+def endless_requests(mesh: str) -> Json:
+    """The default timeout would end the stream."""
+    spec = {
+        "targetRef": {"kind": "Dataplane", "labels": {"app": "client"}},
+        "to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "0s"}}}],
+    }
+    return resource("MeshTimeout", "endless", spec, mesh)
 
 
 def global_resources() -> list[Json]:
@@ -83,6 +110,10 @@ def global_resources() -> list[Json]:
         resource("MeshIdentity", "main", identity, "bank"),
         permission_by_id("bank", "web", "bank.example/ns/bank/sa/client"),
         permission_by_id("bank", "admin", "bank.example/ns/bank/sa/operator"),
+        *(permission_by_tag("shop", name, "client_shop_svc") for name in FEED_PORTS),
+        *(permission_by_tag("legacy", name, "client_legacy_svc") for name in FEED_PORTS),
+        *(permission_by_id("bank", name, "bank.example/ns/bank/sa/client") for name in FEED_PORTS),
+        *(endless_requests(mesh) for mesh in MESH_OF_NAMESPACE.values()),
     ]
 
 
@@ -99,9 +130,10 @@ def workload(namespace: str, app: str, **container: object) -> list[Json]:
     ]
 
 
-def service(namespace: str, name: str) -> Json:
-    port = {"name": name, "port": 8080, "targetPort": TARGET_PORTS[name], "appProtocol": "http"}
-    spec = {"selector": {"app": "web"}, "ports": [port]}
+def service(namespace: str, name: str, app: str, target_port: int) -> Json:
+    protocol = "tcp" if name == "echo" else "http"
+    port = {"name": name, "port": 8080, "targetPort": target_port, "appProtocol": protocol}
+    spec = {"selector": {"app": app}, "ports": [port]}
     return manifest("v1", "Service", name, namespace, spec=spec)
 
 
@@ -118,7 +150,18 @@ def applications(namespace: str) -> list[Json]:
         lifecycle={"preStop": {"sleep": {"seconds": 10}}},
     )
     client = workload(namespace, "client", command=["/bin/sh", "-c", IDLE_SCRIPT])
-    return [injected, *(service(namespace, name) for name in TARGET_PORTS), *web, *client]
+    feed = workload(
+        namespace,
+        "feed",
+        command=["/bin/sh", "-c", FEED_SCRIPT, "feed", *map(str, FEED_PORTS.values())],
+        ports=[{"name": name, "containerPort": port} for name, port in FEED_PORTS.items()],
+    )
+    services = [
+        service(namespace, name, app, port)
+        for app, ports in (("web", TARGET_PORTS), ("feed", FEED_PORTS))
+        for name, port in ports.items()
+    ]
+    return [injected, *services, *web, *feed, *client]
 
 
 def gateway(namespace: str, *ports: int) -> Json:
