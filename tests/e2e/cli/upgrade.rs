@@ -94,7 +94,8 @@ async fn a_step_fails_the_upgrade_check_until_it_is_ignored() {
         (&degraded, "--if-readable", 1, "that need a step: 1"),
         (&degraded, "--ignore=role-limits", 3, "version is not known"),
     ] {
-        let (code, text) = check(None, &["--address", address.as_str(), flag]).await;
+        let flags = ["--address", address, "--ignore=skipped-release", flag];
+        let (code, text) = check(None, &flags).await;
 
         assert_eq!(code, expected, "{text}");
         assert!(text.contains(wanted), "{text}");

@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness.releases import build_release
+from tests.system.harness.releases import RELEASE_0_5, build_release
 
-RELEASE_0_5 = "69f5a73c"
 PROGRAMS_0_5 = pytest.StashKey[Path]()
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from .packages import PACKAGE_NAMES
 from .programs import ROOT, TARGET, run
 
-# The commit of 0.4.0.
-LAST_RELEASE = "4f750495"
+RELEASE_0_5 = "69f5a73c"
+LAST_RELEASE = RELEASE_0_5
 
 
 def build_release(commit: str) -> Path:

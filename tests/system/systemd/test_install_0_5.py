@@ -3,6 +3,7 @@
 import pytest
 
 from tests.system.harness import ROOT, run
+from tests.system.harness.releases import RELEASE_0_5
 from tests.system.harness.systemd import in_parallel
 
 from . import manual
@@ -11,8 +12,6 @@ from .mesh import wait_until_healthy
 from .site import INSTALL, Site
 
 pytestmark = pytest.mark.sandbox
-
-RELEASE_0_5 = "69f5a73c"
 
 
 def test_each_command_still_works(site: Site) -> None:

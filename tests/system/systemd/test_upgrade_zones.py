@@ -120,12 +120,6 @@ def end_old_envoys(zones: ReleasedZones) -> None:
         machine.wait_for("test -z \"$(find /proc/[0-9]*/exe -lname '*/bin/* (deleted)')\"")
 
 
-def holds_reports_open(zones: ReleasedZones, sidecar: SystemdMachine) -> bool:
-    """Whether `ikada-dp` has a FIFO open to which an Envoy reports its streams."""
-    process = f"/proc/$(systemctl show --property MainPID --value {zones.units[sidecar][0]})"
-    return ".reports" in sidecar.run(f"readlink {process}/fd/* || true")
-
-
 def assert_still_stored(stored: list[Stored]) -> None:
     for before in stored:
         assert before.resources <= exported(before.node)
@@ -199,12 +193,7 @@ class TestUpgradeOfZones:
         zones.check_requests()
 
     def test_the_sidecars_go_back(self, site: Site, zones: ReleasedZones) -> None:
-        assert holds_reports_open(zones, zones.west.web)
-
         downgrade_proxies(site, zones, *zones.sidecars())
-
-        # 0.4.0 would never read them, which would block the old Envoy.
-        assert not holds_reports_open(zones, zones.west.web)
 
     def test_the_zone_proxies_go_back(self, site: Site, zones: ReleasedZones) -> None:
         downgrade_proxies(site, zones, zones.east_ingress, zones.west_ingress, zones.west_egress)

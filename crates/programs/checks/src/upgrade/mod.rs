@@ -11,6 +11,7 @@ mod kuma;
 mod machine;
 mod notes_0_4;
 mod notes_0_5;
+mod notes_0_6;
 mod opa;
 mod rego_text;
 mod report;
@@ -42,6 +43,11 @@ pub const RELEASES: &[ReleaseNotes] = &[
         version: [0, 5, 0],
         page: "docs/reference/upgrade-notes.md#upgrade-to-05",
         notes: notes_0_5::NOTES,
+    },
+    ReleaseNotes {
+        version: [0, 6, 0],
+        page: "docs/reference/upgrade-notes.md#upgrade-to-06",
+        notes: notes_0_6::NOTES,
     },
 ];
 
