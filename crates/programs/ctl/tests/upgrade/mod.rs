@@ -260,6 +260,17 @@ async fn a_role_that_passed_strict_validation_in_0_4_still_passes() {
     assert!(text(&output.stderr).contains("(role-limits)"));
 }
 
+#[tokio::test]
+async fn a_tcp_health_check_still_passes_strict_validation() {
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"tcp": {}}}]);
+    let check =
+        json!({"type": "MeshHealthCheck", "mesh": "default", "name": "db", "spec": {"to": to}});
+
+    let output = validate_strictly(&check).await;
+
+    assert!(output.status.success(), "{output:?}");
+}
+
 #[test]
 fn this_release_has_a_list_of_notes() {
     let [major, minor, _] = RELEASES.last().unwrap().version;
