@@ -4,17 +4,19 @@ A pattern matches a whole line of `differences`. Empty REASONS when LAST_RELEASE
 """
 
 CHECK = r"/check -ojson on \w+/output"
-FINDING = rf"{CHECK}/checks/\d+/findings"
 STATUS = r"/cluster status --check -ojson on"
 MEMBER = r"/cluster (status --check|members) -ojson on \w+/output/(members|items)/1 \w+"
 INSIGHT = r"/inspect [^/]+/output/items/[^/]+/\w+Insight"
-LIMITS = r"circuitBreakers/thresholds/0"
-SERVER_LIMITS = rf"/proxy running in [\w-]+/Cluster/localhost:8080/{LIMITS}"
-OFFLINE_SERVICE = r'(MeshService|service) "(batch|client|edge|web-v2)(-\w+)?" in mesh "[\w-]+"'
+CLUSTER = r"/proxy \S+ in [\w-]+/Cluster/[^/]+"
+INGRESS_CLUSTER = r"/proxy ingress/Cluster/[^/]+"
+HTTP_OPTIONS = rf"{CLUSTER}/typedExtensionProtocolOptions/[\w.]+HttpProtocolOptions"
+ROUTES = r"/proxy [^/]+/Listener/.+/routeConfig"
+RETRIED = "retriable-headers,connect-failure,refused-stream"
 
 # These values change with the time, or with any restart of a node.
 VOLATILE = (
     rf'{CHECK}/time: ".+" -> ".+"',
+    rf"{CHECK}/incidents/proxy-unreachable/.+/since: \d+ -> \d+",
     rf"{STATUS} \w+/output/term: \d+ -> \d+",
     rf"{MEMBER}/applied: \d+ -> \d+",
     rf'{INSIGHT}/[\w/-]+([tT]ime|InstanceId|lastCertificateRegeneration): (absent|".+") -> ".+"',
@@ -26,68 +28,35 @@ VOLATILE = (
 )
 
 REASONS = {
-    "An ingress answers the probes of sidecars": (
-        (
-            r"/proxy ingress/Listener/[^/]+/filter_chains/#\w+: absent -> "
-            r'\{"filter_chain_match": \{"server_names": \["(small|large)\.probe\.ikada"\].+'
-        ),
+    "An ejection no longer grows to 5 minutes": (
+        rf'{CLUSTER}/outlierDetection/maxEjectionTime: absent -> "10s"',
+        rf'{INGRESS_CLUSTER}/outlier_detection/max_ejection_time: absent -> "10s"',
     ),
-    "A probe confirms a path between zones, and confirmed paths come last": (
-        rf'{CHECK}/zonePaths/east/state: "noTraffic" -> "reached"',
-        rf'{CHECK}/zonePaths/\w+/detail: "no recent call .+" -> ".+ probes? .+"',
-        rf"{CHECK}/zonePaths: the order has changed",
+    "Every unreachable instance can be ejected, however many there are": (
+        rf"{CLUSTER}/outlierDetection/maxEjectionPercent: 50 -> 100",
     ),
-    "With ikada-dp, a server takes more than Envoy's 1,024 connections and requests": (
-        rf"{SERVER_LIMITS}/maxConnections: absent -> 65536",
-        rf"{SERVER_LIMITS}/maxRequests: absent -> 8192",
-        rf"{SERVER_LIMITS}/maxPendingRequests: absent -> 1024",
+    "Envoy's workers learn of an ejection at once, and not after a second": (
+        rf'{CLUSTER}/commonLbConfig: absent -> \{{"updateMergeWindow": "0s"\}}',
+        rf'{INGRESS_CLUSTER}/common_lb_config/update_merge_window: absent -> "0s"',
     ),
-    "With ikada-dp, the default maxRetries does not limit a service that has a standby zone": (
-        (
-            rf"/proxy running in mesh-(convert|mtls)/Cluster/web/{LIMITS}/retryBudget: "
-            r'absent -> \{"minRetryConcurrency": 4294967295\}'
-        ),
+    "The kernel's timeout finds a dead peer, because HTTP/2 pings cut long gRPC calls": (
+        rf"{HTTP_OPTIONS}/explicitHttpConfig/\w+/connectionKeepalive: .+ -> absent",
+        rf'{CLUSTER}/upstreamBindConfig: absent -> .+"20000", "level": "6", "name": "18".+',
     ),
-    "While many proxies are offline, check does not know whether their services are down": (
-        rf"{FINDING}/service-down {OFFLINE_SERVICE}: .+ -> absent",
-        rf'{FINDING}/proxies-unknown {OFFLINE_SERVICE}: absent -> .+"severity": "critical".+',
+    "An application's own error is repeated once, and not five times": (
+        rf'{HTTP_OPTIONS}/httpFilters: absent -> \[\{{"name": "ikada\.attempt".+',
+        rf'{ROUTES}/responseHeadersToRemove/1: absent -> "x-ikada-attempt"',
+        rf"{ROUTES}/.+/retryPolicy/retriableHeaders/x-ikada-attempt: absent -> .+",
+        rf'{ROUTES}/.+/retryPolicy/retryOn: "{RETRIED},gateway-error" -> "{RETRIED},reset"',
+        rf'/why .+/retryOn: "{RETRIED},gateway-error" -> "{RETRIED},reset,first-gateway-error"',
     ),
-    "A service without a connected proxy may only have lost the control plane": (
-        rf'{FINDING}/service-down [^/]+/message: "it is down: .+" -> "it is down, unless .+"',
+    "A sidecar closes an idle connection before its application does, which lost POSTs": (
+        rf'{HTTP_OPTIONS}/commonHttpProtocolOptions/idleTimeout: "7200s" -> "1s"',
     ),
-    "The status warns, and still succeeds, after a quarter of the proxies have left": (
-        rf'{STATUS} east/output/health/summary: "healthy: .+" -> "unknown: .+"',
-        rf'{STATUS} east/output/warnings/0: absent -> "\d+ of \d+ proxies have stopped .+"',
+    "A note, which leaves the exit code alone, lists what the production profile would add": (
+        rf'{CHECK}/notes(/\d+)?: absent -> \[?"This installation lacks parts of the production .+',
     ),
-    "The report of check has new fields for the diagnosis and for advice": (
-        rf'{CHECK}/incidents: absent -> .+"cause": "proxy-unreachable".+',
-        rf"{CHECK}/notes: absent -> .+",
-    ),
-    "The status has new fields for the fitness of members": (
-        rf"{STATUS} \w+/output/health/countedVoters: absent -> 1",
-        rf"{MEMBER}/(counted|fit): absent -> true",
-        rf"{MEMBER}/problems: absent -> \[\]",
-    ),
-    "A global's finding adds the name that a synced resource has in its zone": (
-        rf'{FINDING}/protection-gap [^/]+/message: "(.+)" -> "\1 \(it is \S+ in zone \S+\)"',
-    ),
-    # A proxy that has never connected, as web-v2, counts as an ikada-dp.
-    "With ikada-dp, a denial closes only that client's connections, so diff names no drain": (
-        (
-            r"/diff [^/]+/output/impact/proxies/[\w-]+ (running|web-v2)/drains: "
-            r'\[\{[^{]+"a client that is allowed now may be denied"\}\] -> absent'
-        ),
-    ),
-    "An insight says which keys its proxy depends on": (
+    "An insight says which keys its proxy depends on, for their rotation": (
         rf"{INSIGHT}/metadata/ikada\.keys: absent -> .+",
-    ),
-    "A zone announces that it knows last resorts": (
-        rf'{INSIGHT}/sync/capabilities/\d+: absent -> "xds:LastResorts"',
-    ),
-    "ZONE/NAME in why no longer matches a MeshMultiZoneService, which is in no zone": (
-        (
-            r"/why transparent west/web -ojson in multizone-traffic/output/calls/"
-            r"MeshMultiZoneService web:80: .+ -> absent"
-        ),
     ),
 }
