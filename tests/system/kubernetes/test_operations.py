@@ -3,6 +3,7 @@
 import json
 import re
 import textwrap
+import time
 
 import pytest
 
@@ -14,6 +15,7 @@ from .objects import CORE, INJECTED, SYSTEM, add_namespace, custom, is_ready
 pytestmark = pytest.mark.sandbox
 
 NO_BACKUPS = "controlPlane.backups.enabled=false"
+READINESS_PROBE_SECONDS = 5
 DEFAULT_RETRY = "meshretry/mesh-retry-all-default"
 
 
@@ -55,17 +57,17 @@ class TestOperations:
                 try_eviction(release, 0)
         release.wait_for_voters(3)
 
-    def test_a_member_that_restarts_without_a_quorum_joins_its_service(self, release):
-        def is_back() -> bool:
-            first = release.pods()[0]
-            is_new = first["metadata"]["uid"] != uid
-            return is_new and is_ready(first)
+    def test_a_member_that_restarts_without_a_quorum_stays_unready(self, release):
+        """Otherwise a rollout that cuts members off would go on to the healthy ones."""
 
-        uid = release.pods()[0]["metadata"]["uid"]
+        def serves_proxies() -> bool:
+            return "from its stored state" in release.kubectl("logs", f"{NAME}-0")
+
         with release.cut_off(1, 2):
             release.kubectl("delete", f"pod/{NAME}-0")
-            wait_until(is_back, "the member is ready", interval=1)
-            assert "from its stored state" in release.kubectl("logs", f"{NAME}-0")
+            wait_until(serves_proxies, "the member has stopped waiting", interval=1)
+            time.sleep(READINESS_PROBE_SECONDS * 2)
+            assert not is_ready(release.pods()[0])
         release.wait_for_voters(3)
 
     def test_a_drain_takes_one_member_and_then_waits(self, kubernetes, release):

@@ -82,7 +82,7 @@ class MigrationSteps:
         wait_until_equal(lambda: move.ikada.count_online("dataplanes"), len(move.zone.proxies))
         move.traffic.assert_all_were_right()
         assert move.machine.resolve(move.host) == move.by_name.address
-        assert "\nWARNING: backups" in move.ikada.verify()
+        assert "WARNING: backups" not in move.ikada.verify()
 
     def test_the_tokens_of_kuma_stay_valid(self, move):
         credentials = "--token-file kuma-admin.token --ca-cert-file kuma-cp.crt"

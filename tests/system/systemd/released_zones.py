@@ -10,16 +10,16 @@ from .mesh import EAST_WEB, WEB, apply_policy, start_mesh
 from .site import Site
 
 APP = "app.svc.mesh.local:8080"
-# Only the services of other zones have the zone in their names. West is named `default`.
-WEST_WEB = "web.svc.default.mesh.local:8080"
-WEST_APP = "app.svc.default.mesh.local:8080"
+# Only the services of other zones have the zone in their names. West is named `on-prem`.
+WEST_WEB = "web.svc.on-prem.mesh.local:8080"
+WEST_APP = "app.svc.on-prem.mesh.local:8080"
 EXTERNAL = "outside.extsvc.mesh.local:8080"
 WEB_IN_ANY_ZONE = {"kuma.io/display-name": "web"}
 TRANSPARENT_PROXY_UNITS = ("ikada-dp-firewall", "ikada-dp-dns")
 
 
 class ReleasedZones:
-    """The zones of the release's Install page. West has three nodes, and both zone proxies."""
+    """West is the mesh of the release's Install page. It has three nodes, and both zone proxies."""
 
     def __init__(self, site: Site) -> None:
         self.site = site
@@ -39,7 +39,8 @@ class ReleasedZones:
         }
         site.install(nodes, proxies, packages="released")
         start_application(self.east_web)
-        site.follow(site.install_page("released"), "Add a global and a second zone")
+        self.start_global()
+        self.start_east()
         self.start_west_zone_proxies()
         self.start_external_service()
         self.deny_calls_from_web_to_app()
@@ -51,6 +52,34 @@ class ReleasedZones:
             Client(self.west.web, APP, is_denied=True),
             Client(self.east_web, WEST_APP, is_denied=True),
         ]
+
+    def start_global(self) -> None:
+        for command in (
+            "ikada-cp init --global --tls-name global-1.example.org",
+            "ikadactl generate user-token --name join --group mesh-system:admin --valid-for 1h "
+            "> admin.token",
+            "scp admin.token /var/lib/ikada-cp/tls/kuma-cp.crt cp-1:",
+        ):
+            self.site.command(self.global_cp, command)
+
+        self.site.command(
+            self.west.nodes[0],
+            "ikadactl zone join --global https://global-1.example.org:5682 "
+            "--global-ca-cert-file kuma-cp.crt --global-token-file admin.token "
+            "--move-policies --yes",
+        )
+
+    def start_east(self) -> None:
+        for machine, command in (
+            (self.global_cp, "ikadactl enroll --zone east"),
+            (self.east_node, "ikada-cp init TOKEN"),
+            (self.east_node, "ikadactl enroll --ingress"),
+            (self.east_ingress, "ikada-dp join TOKEN"),
+            (self.east_node, "ikadactl enroll web --port 8080"),
+            (self.east_web, "ikada-dp join TOKEN --transparent-proxy"),
+        ):
+            self.site.command(machine, command)
+        self.west.app.wait_for(f"curl -sf {EAST_WEB}")
 
     def start_west_zone_proxies(self) -> None:
         for role, machine in (("ingress", self.west_ingress), ("egress", self.west_egress)):

@@ -48,8 +48,7 @@ def add_drop_in(machine: SystemdMachine, name: str) -> None:
 
 
 def assert_healthy_and_private(site: Site, file: Path, node: SystemdMachine) -> None:
-    # A node whose file names other members belongs to a cluster with three voters.
-    wait_until_healthy([node], voters=3 if "join:" in file.read_text() else 1)
+    wait_until_healthy([node], voters=1 if file.stem in ("single-node", "cloud-1") else 3)
     node.wait_for("ikadactl get mesh default")
     status = node.run(f"curl -s -o /dev/null -w '%{{http_code}}' {node.address}:5681/meshes")
     assert status in ("401", "403"), f"{node.name} answers an anonymous caller"
