@@ -54,10 +54,10 @@ class ReleasedZones:
         ]
 
     def start_global(self) -> None:
+        claims = "--name join --group mesh-system:admin --valid-for 1h"
         for command in (
             "ikada-cp init --global --tls-name global-1.example.org",
-            "ikadactl generate user-token --name join --group mesh-system:admin --valid-for 1h "
-            "> admin.token",
+            f"ikadactl generate user-token {claims} > admin.token",
             "scp admin.token /var/lib/ikada-cp/tls/kuma-cp.crt cp-1:",
         ):
             self.site.command(self.global_cp, command)
