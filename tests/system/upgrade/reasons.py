@@ -8,6 +8,7 @@ STATUS = r"/cluster status --check -ojson on"
 MEMBER = r"/cluster (status --check|members) -ojson on \w+/output/(members|items)/1 \w+"
 INSIGHT = r"/inspect [^/]+/output/items/[^/]+/\w+Insight"
 CLUSTER = r"/proxy \S+ in [\w-]+/Cluster/[^/]+"
+APPLICATION_CLUSTER = r"/proxy \S+ in [\w-]+/Cluster/localhost:\d+"
 INGRESS_CLUSTER = r"/proxy ingress/Cluster/[^/]+"
 HTTP_OPTIONS = rf"{CLUSTER}/typedExtensionProtocolOptions/[\w.]+HttpProtocolOptions"
 ROUTES = r"/proxy [^/]+/Listener/.+/routeConfig"
@@ -51,7 +52,7 @@ REASONS = {
         rf'/why .+/retryOn: "{RETRIED},gateway-error" -> "{RETRIED},reset,first-gateway-error"',
     ),
     "A sidecar closes an idle connection before its application does, which lost POSTs": (
-        rf'{HTTP_OPTIONS}/commonHttpProtocolOptions/idleTimeout: "7200s" -> "1s"',
+        rf'{APPLICATION_CLUSTER}/.+/commonHttpProtocolOptions/idleTimeout: "7200s" -> "1s"',
     ),
     "A note, which leaves the exit code alone, lists what the production profile would add": (
         rf'{CHECK}/notes(/\d+)?: absent -> \[?"This installation lacks parts of the production .+',
