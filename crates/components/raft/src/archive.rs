@@ -310,7 +310,7 @@ pub fn restore(archive: &mut dyn Read, options: &Options) -> Result<Restored, Ar
         &Source {
             cluster: from.cluster,
             members: &members,
-            is_recovered: false,
+            saved_at: Some(from.time),
         },
         node,
         options,
@@ -383,8 +383,7 @@ fn fill(
         options.is_copy,
         now,
     );
-    // A surviving node knows which proxies run, and a backup does not.
-    let world = if source.is_recovered {
+    let world = if source.knows_running_proxies(now) {
         world
     } else {
         ikada_world::restore::begin(world, now)

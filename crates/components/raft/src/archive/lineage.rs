@@ -7,9 +7,12 @@ use ikada_model::{Json, Key, Kind, Labels, Resource, Timestamp};
 use ikada_store::ClusterId;
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// The most predecessors, and the most overruled clusters, that are kept.
 const MAX_CLUSTERS: usize = 16;
+/// A running cluster takes as long to delete a proxy that has left.
+const CURRENT_BACKUP_AGE: Duration = Duration::from_secs(10);
 
 /// A cluster whose data this one has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,7 +114,18 @@ impl Lineage {
 pub(super) struct Source<'a> {
     pub cluster: ClusterId,
     pub members: &'a Membership,
-    pub is_recovered: bool,
+    /// When the backup was written. A recovery has none.
+    pub saved_at: Option<Timestamp>,
+}
+
+impl Source<'_> {
+    /// A surviving node does, and so does a backup that a script has only just taken.
+    pub fn knows_running_proxies(&self, now: Timestamp) -> bool {
+        self.saved_at.is_none_or(|saved_at| {
+            let age = now.system_time().duration_since(saved_at.system_time());
+            age.is_ok_and(|age| age < CURRENT_BACKUP_AGE)
+        })
+    }
 }
 
 pub(super) fn member_ids(members: &Membership) -> Vec<u64> {
@@ -149,7 +163,7 @@ pub(super) fn begin(
             cluster: source.cluster.to_string(),
             addresses,
             until: lineage.since,
-            is_recovered: source.is_recovered,
+            is_recovered: source.saved_at.is_none(),
         };
         push_bounded(&mut lineage.predecessors, predecessor);
     }

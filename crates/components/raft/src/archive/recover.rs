@@ -143,7 +143,7 @@ fn finish(
     let source = Source {
         cluster: former.cluster,
         members: &position.membership,
-        is_recovered: true,
+        saved_at: None,
     };
     let index = fill(
         new,

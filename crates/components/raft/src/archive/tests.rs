@@ -592,3 +592,38 @@ fn nothing_that_is_read_panics() {
         }
     });
 }
+
+#[tokio::test]
+async fn a_restored_zone_awaits_its_proxies_unless_the_backup_was_just_taken() {
+    let disk = ScriptedDisk::new(1);
+    let store = RaftStore::open(options(&disk, "/a")).await.unwrap();
+    let ops = [Kind::Dataplane, Kind::DataplaneInsight].map(|kind| {
+        let key = Key::new(kind, "default", "web");
+        Op::Put(Put::new(key, Labels::new(), Json::default()))
+    });
+    let command = Command {
+        id: store.new_id(),
+        ops: ops.into(),
+    };
+    store.propose(command).await.unwrap();
+    let mut archive = Vec::new();
+    store.save(&mut archive).await.unwrap();
+    store.shutdown().await.unwrap();
+    let saved_at = read(&mut archive.as_slice()).unwrap().0.time;
+
+    for (age_seconds, awaits_proxies) in [(-60, true), (5, false), (10, true), (3600, true)] {
+        let dir = format!("/{age_seconds}");
+        let now = AtomicI64::new(saved_at.0 + age_seconds * 1_000_000_000);
+        let later = Options {
+            clock: Arc::new(TestClock(now)),
+            ..options(&disk, &dir)
+        };
+
+        restore(&mut archive.as_slice(), &later).unwrap();
+
+        let store = RaftStore::open(options(&disk, &dir)).await.unwrap();
+        let pending = ikada_world::restore::pending_since(&store.world());
+        assert_eq!(pending.is_some(), awaits_proxies, "{age_seconds}");
+        store.shutdown().await.unwrap();
+    }
+}
