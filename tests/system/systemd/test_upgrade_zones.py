@@ -188,7 +188,7 @@ class TestUpgradeOfZones:
         # So is a route that the MeshMultiZoneServices of this older mesh do not inherit.
         zones.global_cp.run("ikadactl delete meshhttproute stage")
         for node in zones.nodes:
-            # No release schedules backups by default.
+            # An upgrade schedules no backups.
             node.wait_for("ikadactl check --ignore backups")
         zones.check_requests()
 

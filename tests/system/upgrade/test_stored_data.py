@@ -28,7 +28,8 @@ def contents(node: Node, token: str) -> Json:
 def test_everything_is_still_there(folder: Path, old_programs: Path, is_encrypted: bool):
     node = Node(folder, f"cp-{is_encrypted}".lower())
     use_programs(node, old_programs)
-    backups, keys = node.home / "backups", node.home / "keys"
+    backups = node.home / "backups"
+    keys = node.home / "keys"
     keys.write_text(run(old_programs / "ikadactl", "generate", "encryption-key"))
     keys.chmod(0o600)
     node.set(STORE_ENCRYPTION_KEY_FILE=keys if is_encrypted else "")
