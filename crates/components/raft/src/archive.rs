@@ -140,6 +140,8 @@ pub struct Restored {
     /// Its first entry is above this index, and so are all revisions that anybody knows of the old
     /// one.
     pub index: u64,
+    /// As a zone, it will wait for its proxies before it changes their configuration.
+    pub awaits_proxies: bool,
     /// What the archive was.
     pub from: Contents,
 }
@@ -303,7 +305,7 @@ pub fn restore(archive: &mut dyn Read, options: &Options) -> Result<Restored, Ar
         options.keyring(),
         "restore",
     )?;
-    let index = fill(
+    let first = fill(
         dir,
         &world,
         at,
@@ -317,7 +319,8 @@ pub fn restore(archive: &mut dyn Read, options: &Options) -> Result<Restored, Ar
     )?;
     Ok(Restored {
         cluster: identity.cluster,
-        index,
+        index: first.index(),
+        awaits_proxies: ikada_world::restore::pending_since(&first).is_some(),
         from,
     })
 }
@@ -352,7 +355,7 @@ fn far_above(index: u64, now: Timestamp) -> Option<u64> {
         .filter(|next| *next < u64::MAX / 2)
 }
 
-/// Writes a world as the beginning of a new cluster. Gives the index that its log goes on after.
+/// Writes a world as the beginning of a new cluster. Returns the world of its first snapshot.
 ///
 /// Log before snapshot: a log that begins after an entry nobody has is refused at start, a snapshot
 /// without a log as well; but neither is seen before [`NewDir::finish`].
@@ -363,7 +366,7 @@ fn fill(
     source: &Source<'_>,
     node: NodeRecord,
     options: &Options,
-) -> Result<u64, ArchiveError> {
+) -> Result<World, ArchiveError> {
     let refused = |e: &dyn std::fmt::Display| ArchiveError::Refused(e.to_string());
     let end = || refused(&"its positions are at the end of their range");
     let term = last
@@ -420,7 +423,7 @@ fn fill(
     )?;
     write_snapshot(&snapshots, &world, &log_id(at), &membership)?;
     dir.finish()?;
-    Ok(at.index)
+    Ok(world)
 }
 
 /// Applies what the log has after a position, committed or not. Gives how many entries were not

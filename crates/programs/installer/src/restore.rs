@@ -250,14 +250,12 @@ impl Node {
                 .with_context(|| format!("cannot change the owner of the files in {DATA}"))?;
         }
 
-        let from = restored
-            .map_err(|e| anyhow!("nothing was restored: {e}"))?
-            .from;
+        let restored = restored.map_err(|e| anyhow!("nothing was restored: {e}"))?;
         self.machine.changed(&format!(
             "Restored {} resources as of {}",
-            from.resources, from.time
+            restored.from.resources, restored.from.time
         ));
-        if !is_copy && !backup.former.settings.is_global {
+        if restored.awaits_proxies && !is_copy && !backup.former.settings.is_global {
             self.machine.say(
                 "Running proxies keep their configuration until a minute after the first of them \
                  has connected.",

@@ -145,7 +145,7 @@ fn finish(
         members: &position.membership,
         saved_at: None,
     };
-    let index = fill(
+    let first = fill(
         new,
         &position.world,
         position_of(position),
@@ -155,7 +155,7 @@ fn finish(
     )?;
     Ok(Recovered {
         cluster,
-        index,
+        index: first.index(),
         resources: position.world.len() as u64,
         uncommitted: *uncommitted,
         former,

@@ -619,8 +619,9 @@ async fn a_restored_zone_awaits_its_proxies_unless_the_backup_was_just_taken() {
             ..options(&disk, &dir)
         };
 
-        restore(&mut archive.as_slice(), &later).unwrap();
+        let restored = restore(&mut archive.as_slice(), &later).unwrap();
 
+        assert_eq!(restored.awaits_proxies, awaits_proxies, "{age_seconds}");
         let store = RaftStore::open(options(&disk, &dir)).await.unwrap();
         let pending = ikada_world::restore::pending_since(&store.world());
         assert_eq!(pending.is_some(), awaits_proxies, "{age_seconds}");
