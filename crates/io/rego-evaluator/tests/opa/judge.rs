@@ -133,8 +133,9 @@ impl Server {
     pub fn start(version: Version) -> Server {
         let folder = TempDir::new().unwrap();
         let socket = folder.path().join("socket");
+        // With less than its default level of logs, OPA removes each `print` and its operands.
         let process = opa("run", version)
-            .args(["--server", "--skip-version-check", "--log-level=error"])
+            .args(["--server", "--skip-version-check"])
             .arg(format!("--addr=unix://{}", socket.display()))
             .env("GOGC", "400")
             .stdin(Stdio::null())
