@@ -359,9 +359,13 @@ pub(crate) fn identities(
     service: &Resource,
     spec: &MeshService,
 ) -> BTreeSet<String> {
-    inbounds(mesh_view, service, spec)
+    let mut instances = inbounds(mesh_view, service, spec);
+    instances.dedup_by_key(|(resource, ..)| Arc::as_ptr(resource));
+
+    instances
         .into_iter()
         .flat_map(|(r, dp, _)| dp.identities(&r.labels))
+        .inspect(|name| budget::bytes(64 + name.len()))
         .collect()
 }
 

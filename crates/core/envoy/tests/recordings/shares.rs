@@ -272,6 +272,36 @@ fn every_type_of_proxy_leaves_out_a_service_with_huge_endpoints() {
 }
 
 #[test]
+fn the_identities_of_an_instance_count_once_however_many_inbounds_it_has() {
+    let mut zone = zone();
+    zone.put(&json!({
+        "type": "Mesh",
+        "name": "default",
+        "meshServices": {"mode": "Exclusive"},
+        "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]},
+    }));
+    let with_names_of = |length: usize| {
+        let inbound = |port| {
+            let name = format!("s{port}-{}", "n".repeat(length));
+            json!({"port": port, "tags": {"kuma.io/service": name}})
+        };
+        let mut wide = pod("team", "-");
+        wide["networking"]["inbound"] = (1..=100).map(inbound).collect();
+        wide
+    };
+
+    zone.put(&with_names_of(1000));
+    let generation = generate(&zone, "pod.shop", &Memo::default());
+    assert_eq!(generation.omissions, []);
+    let xds = config_view(&generation.resources.unwrap()).unwrap()["xds"].take();
+    assert!(xds[CLUSTER].to_string().contains("spiffe://default/s100-n"));
+
+    zone.put(&with_names_of(50_000));
+    let xds = blaming(&zone, "pod.shop", "MeshService \"s0.team\"");
+    assert!(has_cluster(&xds, WEB) && !has_cluster(&xds, 0));
+}
+
+#[test]
 fn the_route_of_a_namespace_leaves_other_services_to_their_traffic_routes() {
     const SERVICES: [&str; 2] = ["api_team_svc_80", "db_shop_svc_80"];
     let mut zone = Filler::default();

@@ -572,7 +572,12 @@ impl Dataplane {
     }
     /// Distinct `kuma.io/service` values, sorted.
     pub fn services(&self) -> BTreeSet<String> {
-        self.tag_set().remove(TAG_SERVICE).unwrap_or_default()
+        let inbounds = self.networking.inbound.iter().map(|i| &i.tags);
+        let gateway = self.networking.gateway.iter().map(|g| &g.tags);
+        inbounds
+            .chain(gateway)
+            .filter_map(|tags| tags.get(TAG_SERVICE).cloned())
+            .collect()
     }
     /// Whom its certificate names, as `spiffe://<mesh>/<name>`: its services, or without any the
     /// workload that `labels` name. Clients accept its MeshServices by the same names.
