@@ -396,6 +396,8 @@ struct Simulation {
     used: BTreeSet<IpAddr>,
     /// The names that Envoy has ever had a reason to get.
     allowed: BTreeSet<String>,
+    /// The last version of each listener that Envoy was sent on this stream.
+    sent_listeners: Versions,
 }
 
 impl Simulation {
@@ -413,6 +415,7 @@ impl Simulation {
             from_server,
             used,
             allowed,
+            sent_listeners: Versions::new(),
         };
         bed.envoy.connect();
         bed.play([Event::ControlPlaneReturns]);
@@ -451,11 +454,21 @@ impl Simulation {
             .iter()
             .filter(|response| response.type_url != SECRET)
         {
-            for Resource { name, .. } in &response.resources {
+            for Resource { name, version, .. } in &response.resources {
                 assert!(
                     self.allowed.contains(name),
                     "{name} is loaded without a use"
                 );
+
+                // A starting Envoy gets whole sets. They repeat a listener that the control plane
+                // has sent ahead of its cluster.
+                if response.type_url == LISTENER {
+                    let previous = self.sent_listeners.insert(name.clone(), version.clone());
+                    if self.state.is_starting() && previous.as_ref() == Some(version) {
+                        continue;
+                    }
+                }
+
                 let needed = self
                     .state
                     .listeners
@@ -513,6 +526,7 @@ impl Simulation {
         self.state.on_envoy_closed();
         self.state = RelayState::new(self.used.clone(), self.state.save());
         self.to_envoy.clear();
+        self.sent_listeners.clear();
         self.envoy.connect();
         if is_up {
             self.apply(Event::ControlPlaneReturns);
