@@ -76,9 +76,9 @@ fn is_default(resource: &Resource) -> bool {
 
 /// Whether this is the permission of `init`, in a mesh that has no proxy yet.
 fn awaits_first_proxy(world: &World, resource: &Resource) -> bool {
-    let is_installed = resource.kind() == Kind::MeshTrafficPermission
-        && *resource.spec.value() == installed::permission_spec();
-    is_installed && !world.has_any(Kind::Dataplane, resource.mesh())
+    resource.kind() == Kind::MeshTrafficPermission
+        && !world.has_any(Kind::Dataplane, resource.mesh())
+        && resource.spec.parsed() == installed::permission_spec()
 }
 
 /// What the instances of a workload have in common: everything but their names and addresses.
