@@ -232,7 +232,8 @@ def keys_of_cluster(backup: Backup, nodes: list[Host], client: Host, port: int) 
     )
     cluster = json.loads(backup.node.run("ikadactl cluster status -o json"))["cluster"]
     peer = backup.issue(backup.node_ca("cluster"), f"URI:ikada://{cluster}/node/1")
-    names = [f"DNS:{node.name}.example.org" for node in nodes]
+    # Clients dial a restored node by its predecessor's name, or by its address.
+    names = ["DNS:*.example.org", *(f"IP:{node.address}" for node in nodes)]
     server = backup.issue(backup.node_ca("servers"), *names)
 
     loot: Loot = {f"the server CA at {client.name}": partial(trusts_server, client, port, server)}
