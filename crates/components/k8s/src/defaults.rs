@@ -14,7 +14,10 @@ use ikada_k8s_resources::{
     metadata::{OwnerReference, set_owner},
     write,
 };
-use ikada_model::{Kind, Labels, mesh::installed};
+use ikada_model::{
+    Kind, Labels,
+    mesh::{BEHAVIOUR_LABELS, shown_labels},
+};
 use ikada_world::ProposeError;
 use serde_json::{Value, json};
 
@@ -41,11 +44,7 @@ fn mesh_object(leader: &Leader) -> Value {
     let mut resources = leader.runtime.default_resources.iter();
     let given = resources.find(|resource| resource.kind() == Kind::Mesh);
 
-    let mut labels = installed::labels();
-    labels.extend(leader.zone.admission.mesh_labels.clone());
-    if let Some(given) = given {
-        labels.extend(Labels::clone(&given.labels));
-    }
+    let labels = given.map_or_else(Labels::new, |mesh| Labels::clone(&mesh.labels));
 
     json!({
         "apiVersion": API_VERSION,
@@ -117,6 +116,20 @@ async fn create_missing_policies(leader: &Leader, meshes: &[Object]) -> Result<(
     Ok(())
 }
 
+/// The mode and the choices that a Mesh has in the store, or is about to get there.
+fn behaviour_labels(leader: &Leader, mesh: &Object) -> Labels {
+    let world = leader.runtime.store.world();
+    let was_served = mesh.metadata.annotation(DEFAULTS_GENERATED) == Some("true");
+    let stored = world.mesh(&mesh.metadata.name).map(|it| &*it.labels);
+    let former = stored.or(was_served.then_some(&mesh.metadata.labels));
+
+    let mut labels = mesh.metadata.labels.clone();
+    let settings = &leader.zone.admission;
+    settings.complete_mesh_labels(&mut labels, former);
+    labels.retain(|name, _| BEHAVIOUR_LABELS.contains(&name.as_str()));
+    shown_labels(&labels)
+}
+
 async fn create_policies(leader: &Leader, system: &Metadata, name: &str) -> Result<(), ApiError> {
     leader.until(Guard::is_open).await;
     let api = &leader.runtime.api;
@@ -136,7 +149,8 @@ async fn create_policies(leader: &Leader, system: &Metadata, name: &str) -> Resu
         uid: mesh.metadata.uid.clone(),
         controller: None,
     };
-    for mut body in default_policies(&leader.zone, &mesh) {
+    let labels = behaviour_labels(leader, &mesh);
+    for mut body in default_policies(&leader.zone, &mesh, &labels) {
         let policy = Object::of(&body);
         let Some((kind, collection)) = policy
             .resource_kind()
@@ -169,7 +183,10 @@ async fn create_policies(leader: &Leader, system: &Metadata, name: &str) -> Resu
     if is_older(&mesh, system) {
         annotations[DEFAULTS_NAMESPACE] = system.uid.as_str().into();
     }
-    let patch = json!({"metadata": {"annotations": annotations}});
+    // A store that is built again from the objects learns the mode from the labels.
+    let mut missing = labels;
+    missing.retain(|name, _| !mesh.metadata.labels.contains_key(name));
+    let patch = json!({"metadata": {"annotations": annotations, "labels": missing}});
     api.merge(MESHES, "", name, &patch).await.map(drop)
 }
 

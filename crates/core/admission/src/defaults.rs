@@ -155,14 +155,15 @@ async fn default_mesh(
     let of_kind = |kind: Kind| o.resources.iter().filter(move |it| it.kind() == kind);
     let mesh = match of_kind(Kind::Mesh).next() {
         Some(given) => creation(settings, world, given),
-        None => Put {
-            expect: Expect::Absent,
-            ..Put::new(
-                Key::new(Kind::Mesh, "", "default"),
-                settings.mesh_labels.clone(),
-                Json::default(),
-            )
-        },
+        None => {
+            let mut labels = Labels::new();
+            settings.complete_mesh_labels(&mut labels, None);
+            crate::mesh_labels::set_stored_mode(&mut labels, None);
+            Put {
+                expect: Expect::Absent,
+                ..Put::new(Key::new(Kind::Mesh, "", "default"), labels, Json::default())
+            }
+        }
     };
 
     let mut ops = create_mesh(settings, world, mesh, now).await?;

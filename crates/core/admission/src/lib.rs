@@ -48,7 +48,7 @@ pub use warnings::{StoredWarnings, Warning, WarningKind, deprecations, stored_wa
 pub use writer::owned_by_kubernetes;
 
 use ikada_ca::CaError;
-use ikada_model::{Json, Key, Kind, Labels, Mode, Violation, labels};
+use ikada_model::{Json, Key, Labels, Mode, Violation, labels};
 use ikada_world::{Expect, Op, Put};
 use serde_json::Value;
 
@@ -92,17 +92,7 @@ impl Settings {
     fn computed_labels(&self, key: &Key, given: &Labels, spec: &Value) -> Labels {
         let mut all = given.clone();
         labels::compute(self.mode, &self.zone, key.kind, &key.mesh, spec, &mut all);
-        if key.kind == Kind::Mesh {
-            self.add_mesh_labels(&mut all);
-        }
         all
-    }
-
-    /// Adds those of [`Settings::mesh_labels`] that these labels of a Mesh lack.
-    pub fn add_mesh_labels(&self, labels: &mut Labels) {
-        for (name, value) in &self.mesh_labels {
-            labels.entry(name.clone()).or_insert_with(|| value.clone());
-        }
     }
 
     fn label_rules(&self) -> labels::Rules<'_> {

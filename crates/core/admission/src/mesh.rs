@@ -254,7 +254,7 @@ pub(crate) fn check_backends(world: Option<&World>, name: &str, spec: &Value) ->
 
 /// The labels of the policies that a new mesh with these labels gets.
 pub fn default_policy_labels(mesh_labels: &Labels) -> Labels {
-    if MeshBehaviour::of(mesh_labels).starts_with_lowest_precedence {
+    if MeshBehaviour::of(mesh_labels).is_ikada() {
         Labels::from([(PRECEDENCE.to_owned(), LOWEST.to_owned())])
     } else {
         Labels::new()
@@ -267,19 +267,20 @@ pub fn default_policies(mesh: &str, labels: &Labels, routing: bool) -> Vec<(Kind
     let proxies = |types: &[&str]| json!({"kind": "Mesh", "proxyTypes": types});
     let item = |default: Value| json!([{"targetRef": any, "default": default}]);
     let back_off = json!({"baseInterval": "25ms", "maxInterval": "250ms"});
-    let behaviour = MeshBehaviour::of(labels);
-    let is_streaming = behaviour.starts_without_request_timeouts;
-    let request_timeout = if is_streaming { "0s" } else { "15s" };
+    let is_ikada = MeshBehaviour::of(labels).is_ikada();
+    let request_timeout = if is_ikada { "0s" } else { "15s" };
     // Without a request timeout, a limit on each attempt would repeat every slow request.
-    let retries = if is_streaming {
+    let retries = if is_ikada {
         json!({"numRetries": 5, "backOff": back_off})
     } else {
         json!({"numRetries": 5, "perTryTimeout": "16s", "backOff": back_off})
     };
 
-    // Kuma's 5 s cut slow responses and quiet WebSockets. Five minutes is Envoy's default.
-    let gateway_http = if behaviour.starts_with_long_gateway_idle_timeout {
-        json!({"streamIdleTimeout": "5m0s"})
+    // Kuma's limits cut downloads, quiet WebSockets and clients on slow links. Five minutes is
+    // Envoy's default.
+    let headers_timeout = if is_ikada { "10s" } else { "500ms" };
+    let gateway_http = if is_ikada {
+        json!({"requestTimeout": "0s", "streamIdleTimeout": "5m0s"})
     } else {
         json!({"streamIdleTimeout": "5s"})
     };
@@ -318,7 +319,7 @@ pub fn default_policies(mesh: &str, labels: &Labels, routing: bool) -> Vec<(Kind
                 "from": item(
                     json!({
                         "idleTimeout": "5m0s",
-                        "http": {"streamIdleTimeout": "5s", "requestHeadersTimeout": "500ms"},
+                        "http": {"streamIdleTimeout": "5s", "requestHeadersTimeout": headers_timeout},
                     })
                 ),
                 "to": item(json!({"idleTimeout": "1h0m0s", "http": gateway_http})),

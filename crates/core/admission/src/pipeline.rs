@@ -3,7 +3,7 @@
 use crate::{
     AdmissionError, Origin, Settings,
     delete::has_no_owner,
-    envoy, hidden, mesh,
+    envoy, hidden, mesh, mesh_labels,
     table::{self, Rule},
     warnings::{Subject, Warning},
 };
@@ -54,6 +54,8 @@ pub struct WriteRequest<'a> {
     pub(crate) encoded: Option<&'a Json>,
     /// The body that it was decoded from.
     pub(crate) body: Option<&'a Decoded>,
+    /// See [`WriteRequest::stored_before`].
+    pub(crate) was_stored: bool,
 }
 
 impl<'a> WriteRequest<'a> {
@@ -82,6 +84,25 @@ impl<'a> WriteRequest<'a> {
             spec,
             encoded: None,
             body: None,
+            was_stored: false,
+        }
+    }
+
+    /// Says whether a control plane had the resource with these labels, as in a rollback. Such a
+    /// Mesh means what its labels meant then, so it gets no mode and no choice that they lack.
+    pub fn stored_before(self, was_stored: bool) -> Self {
+        WriteRequest { was_stored, ..self }
+    }
+
+    /// The labels from which a Mesh keeps its behaviour. A new one has none.
+    pub(crate) fn former_labels<'w>(&self, world: &'w World) -> Option<&'w Labels>
+    where
+        'a: 'w,
+    {
+        if self.was_stored {
+            Some(self.labels)
+        } else {
+            world.get(self.key).map(|stored| &*stored.labels)
         }
     }
 
@@ -91,6 +112,10 @@ impl<'a> WriteRequest<'a> {
             self.labels.clone()
         } else {
             let mut all = settings.computed_labels(self.key, self.labels, self.spec);
+            if self.key.kind == Kind::Mesh {
+                settings.complete_mesh_labels(&mut all, self.former_labels(world));
+                mesh_labels::set_stored_mode(&mut all, self.former_labels(world));
+            }
             world.add_display_name(self.key, &mut all);
             all
         };

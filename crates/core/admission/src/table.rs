@@ -104,6 +104,11 @@ pub(crate) static CONTENT: &[Rule] = &[
     Require(MAY_STAND_IN, rules::no_stand_in),
     Complete(NOT_A_COPY, rules::decode_copy),
     Complete(COPY | OFFLINE, rules::compute_labels),
+    Complete(COPY | OFFLINE, mesh_labels::complete),
+    Complete(
+        PEER_DECIDES | ALREADY_STORED | OFFLINE,
+        mesh_labels::store_mode,
+    ),
     // A controller gives a copy its display name.
     Complete(COPY | OFFLINE, semantics::compute_display_name),
     Complete(COPY | OFFLINE | RELABELLED, semantics::keep_display_name),
@@ -123,7 +128,7 @@ pub(crate) static CONTENT: &[Rule] = &[
     Collect(COPY | DECODED, rules::schema_of_writes),
     Collect(COPY | LEFT_TO_SERVER, rules::new_mesh_name),
     Collect(COPY | LEFT_TO_SERVER, semantics::check_setting),
-    Collect(COPY | LEFT_TO_SERVER, mesh_labels::check_defaults),
+    Collect(COPY | LEFT_TO_SERVER, mesh_labels::check_mode),
     Collect(LEFT_TO_SERVER, rules::client_subsets),
     Stop(AdmissionError::Invalid),
     // Generation leaves such a value of a copy out, and applies the rest of the policy.

@@ -177,15 +177,13 @@ struct MeshSpec {
     skip_creating_initial_policies: Vec<String>,
 }
 
-/// Returns the objects for the default policies of a Mesh.
-pub fn default_policies(zone: &Zone, mesh: &Object) -> Vec<Value> {
+/// Returns the objects for the default policies of a Mesh, which the store has with `mesh_labels`.
+pub fn default_policies(zone: &Zone, mesh: &Object, mesh_labels: &Labels) -> Vec<Value> {
     let name = &mesh.metadata.name;
     let skipped = lenient::read::<MeshSpec>(&mesh.spec).skip_creating_initial_policies;
     let has_routing = zone.admission.create_mesh_routing_resources;
-    let mut mesh_labels = mesh.metadata.labels.clone();
-    zone.admission.add_mesh_labels(&mut mesh_labels);
 
-    let all = ikada_admission::default_policies(name, &mesh_labels, has_routing).into_iter();
+    let all = ikada_admission::default_policies(name, mesh_labels, has_routing).into_iter();
     all.filter(|(kind, ..)| {
         !skipped
             .iter()
@@ -193,7 +191,7 @@ pub fn default_policies(zone: &Zone, mesh: &Object) -> Vec<Value> {
     })
     .filter_map(|(kind, policy, spec)| {
         let mut policy = body(&Key::new(kind, name, &policy), spec)?;
-        policy["labels"] = json!(ikada_admission::default_policy_labels(&mesh_labels));
+        policy["labels"] = json!(ikada_admission::default_policy_labels(mesh_labels));
         Some(from_rest(kind, policy, &zone.system_namespace))
     })
     .collect()

@@ -178,10 +178,6 @@ pub(crate) fn computed(
         _ => !OF_PLACE.contains(&name.as_str()),
     });
     complete(zone, place, spec, &mut given)?;
-    // The object stays without them, so that no GitOps tool sees a difference.
-    if place.kind == Kind::Mesh {
-        zone.admission.add_mesh_labels(&mut given);
-    }
     Ok(given)
 }
 

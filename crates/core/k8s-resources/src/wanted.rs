@@ -27,6 +27,9 @@ pub struct Wanted {
     pub spec: Json,
     /// A warning for each field of the object that has no effect.
     pub ignored_fields: Vec<String>,
+    /// Whether it is a Mesh that Kuma or Ikada has served. It is not new even if the store lacks
+    /// it, as after a takeover.
+    pub is_served_mesh: bool,
 }
 
 /// A resource that the control plane derives from a Pod, a Service or a Gateway.
@@ -80,6 +83,7 @@ fn wanted(
         labels,
         spec: Json::clone(&spec),
         ignored_fields: unheeded,
+        is_served_mesh: false,
     })
 }
 
@@ -111,6 +115,9 @@ pub(crate) fn read_object(zone: &Zone, object: &Object) -> Result<Wanted, Refusa
         object.resource_spec(kind),
         decode::decode,
     )?;
+    wanted.is_served_mesh =
+        kind == Kind::Mesh && metadata.annotation(crate::DEFAULTS_GENERATED) == Some("true");
+
     let reads_secrets = kind == Kind::MeshOPA
         && Conf::of(kind, &wanted.spec.parsed())
             .is_some_and(|conf| conf.secrets().next().is_some());
@@ -235,7 +242,8 @@ impl Wanted {
         }
         // Admission parses the spec, and a `Json` keeps its tree.
         let spec = self.spec.clone();
-        let request = WriteRequest::new(Origin::Kubernetes, &self.key, &self.labels, &spec);
+        let request = WriteRequest::new(Origin::Kubernetes, &self.key, &self.labels, &spec)
+            .stored_before(self.is_served_mesh && cx.world.get(&self.key).is_none());
         let mut admitted = ikada_admission::admit(cx, request)
             .await
             .map_err(|e| Refusal::of_admission(self.key.kind, e))?;

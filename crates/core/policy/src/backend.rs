@@ -42,7 +42,7 @@ impl<'a> CallSite<'a> {
     /// The site of an outbound. It is `None` in a mesh where labels mean the oldest service.
     pub fn of_outbound(behaviour: MeshBehaviour, zone: &'a str) -> Option<Self> {
         behaviour
-            .prefers_nearest_service
+            .is_ikada()
             .then_some(CallSite { zone, called: None })
     }
 

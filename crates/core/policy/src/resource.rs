@@ -301,7 +301,7 @@ fn add_inherited(
         .iter()
         .find(|entry| entry.target.kind == TargetRefKind::MeshService)
         .map(|entry| entry.policy.mesh())
-        .filter(|mesh| world.mesh_behaviour(mesh).inherits_member_policies)
+        .filter(|mesh| world.mesh_behaviour(mesh).is_ikada())
     else {
         return routes;
     };

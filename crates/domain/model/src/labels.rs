@@ -25,28 +25,25 @@ pub const TRUST_OF_ZONE: &str = "ikada.io/trust-of-zone";
 pub const UNTRUSTED: &str = "ikada.io/untrusted";
 /// With the value `v3`, this label gives a Mesh the meanings of Kuma 3.0.
 pub const SEMANTICS: &str = "ikada.io/semantics";
-/// This label of a Mesh names the release of Ikada whose defaults it has.
+/// This label of a Mesh names its [`MeshMode`](crate::mesh::MeshMode).
 pub const DEFAULTS: &str = "ikada.io/defaults";
-/// With the value [`ENABLED`], this label of a Mesh makes its sidecars accept HTTP/1.0.
+/// This label of a Mesh says whether its sidecars accept HTTP/1.0. Without it, the mode decides.
 pub const HTTP10: &str = "ikada.io/http10";
 /// The value that turns [`HTTP10`] on.
 pub const ENABLED: &str = "enabled";
-/// This label of a Mesh chooses its default policies, so it counts only when the mesh is created.
-pub const INITIAL_POLICIES: &str = "ikada.io/initial-policies";
-/// The value of [`INITIAL_POLICIES`] for policies that let a request last for any time.
-pub const STREAMING: &str = "streaming";
+/// The value that turns [`HTTP10`] off.
+pub const DISABLED: &str = "disabled";
 /// With the value [`LOWEST`], this label of a policy makes it lose to every policy without it.
 pub const PRECEDENCE: &str = "ikada.io/precedence";
-/// This label of a Mesh is the [`PRECEDENCE`] of its default policies, so it counts only when the
-/// mesh is created.
-pub const INITIAL_PRECEDENCE: &str = "ikada.io/initial-precedence";
-/// The value that turns [`PRECEDENCE`] and [`INITIAL_PRECEDENCE`] on.
+/// The value that turns [`PRECEDENCE`] on.
 pub const LOWEST: &str = "lowest";
 /// With the value [`FORBIDDEN`], this label of a Mesh makes the calls fail that would reach a
 /// Service's Pods without a sidecar in plain text.
 pub const PLAIN_TEXT: &str = "ikada.io/plain-text";
 /// The value that turns [`PLAIN_TEXT`] on.
 pub const FORBIDDEN: &str = "forbidden";
+/// The value that turns [`PLAIN_TEXT`] off.
+pub const ALLOWED: &str = "allowed";
 /// `kuma.io/zone`
 pub const ZONE: &str = "kuma.io/zone";
 /// `kuma.io/env`

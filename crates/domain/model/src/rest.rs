@@ -51,7 +51,11 @@ pub fn meta(r: &Resource) -> Map<String, Value> {
         r.modification_time.to_string().into(),
     );
     if !r.labels.is_empty() {
-        m.insert("labels".into(), json!(r.labels));
+        let labels = match r.kind() {
+            Kind::Mesh => json!(kinds::mesh::shown_labels(&r.labels)),
+            _ => json!(r.labels),
+        };
+        m.insert("labels".into(), labels);
     }
     if !r.kind().descriptor().short.is_empty() {
         m.insert("kri".into(), Kri::of(r).to_string().into());

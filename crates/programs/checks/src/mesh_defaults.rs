@@ -1,33 +1,27 @@
-//! Tells how a mesh adopts the latest defaults. An older mesh works as it did, so this is a note
-//! and not a finding.
+//! Tells how a mesh with Kuma's mode gets Ikada's. It works as it did, so this is a note and not a
+//! finding.
 
 use ikada_api_types::check::CheckReport;
-use ikada_model::{
-    Kind, Mode,
-    labels::DEFAULTS,
-    mesh::{DEFAULTS_RELEASE, has_older_defaults},
-};
+use ikada_model::{Kind, Mode, labels::DEFAULTS, mesh::MeshBehaviour};
 use ikada_world::World;
 
-/// Returns one note for each mesh with older defaults. A zone leaves that to its global.
+/// Returns one note for each mesh with Kuma's mode. A zone leaves that to its global.
 pub fn notes_on_defaults(world: &World, mode: Mode) -> Vec<String> {
     if mode.is_federated() {
         return Vec::new();
     }
     world
         .list(Kind::Mesh)
-        .filter(|mesh| has_older_defaults(&mesh.labels))
+        .filter(|mesh| !MeshBehaviour::of(&mesh.labels).is_ikada())
         .take(CheckReport::LISTED)
         .map(|mesh| note(mesh.name()))
         .collect()
 }
 
 fn note(mesh: &str) -> String {
-    let latest = DEFAULTS_RELEASE;
     format!(
-        "Mesh {mesh:?} lacks the defaults of {latest} for failover, retries and limits. When all \
-         nodes, zones and sidecars are upgraded, give it the label `{DEFAULTS}: {latest}`. \
-         `ikadactl diff -f FILE` previews that."
+        "Mesh {mesh:?} has Kuma's mode, in which a retry can repeat a POST. To change that, give \
+         it the label `{DEFAULTS}: ikada`. `ikadactl diff -f FILE` previews that."
     )
 }
 
@@ -50,8 +44,8 @@ mod tests {
     }
 
     #[test]
-    fn an_older_mesh_gets_a_note_where_it_can_be_edited() {
-        assert!(notes(Labels::new(), Mode::Global)[0].contains("ikada.io/defaults: 0.5.0"));
+    fn a_mesh_with_kumas_mode_gets_a_note_where_it_can_be_edited() {
+        assert!(notes(Labels::new(), Mode::Global)[0].contains("ikada.io/defaults: ikada"));
         assert!(notes(installed::labels(), Mode::Global).is_empty());
         assert!(notes(Labels::new(), Mode::Zone { federated: true }).is_empty());
     }

@@ -109,7 +109,11 @@ fn missing_in_mesh(world: &World, resource: &Resource, mesh: &Mesh) -> Vec<Strin
         }
     }
 
-    if !mesh.networking.as_ref().is_some_and(|it| it.web_sockets) {
+    if !mesh
+        .networking
+        .as_ref()
+        .is_some_and(|it| it.web_sockets == Some(true))
+    {
         missing.push("`networking.webSockets: true`".to_owned());
     }
 

@@ -12,7 +12,8 @@ use crate::base::{
 use anyhow::{Result, ensure};
 use clap::Args;
 use ikada_admission::import::is_copied;
-use ikada_model::{Kind, labels};
+use ikada_model::{Kind, Labels, labels, mesh::make_behaviour_explicit};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// `export`.
@@ -65,6 +66,10 @@ fn portable(kind: Kind, resource: Value) -> Value {
         // The export has the default policies that still exist, and a deleted one must not come
         // back.
         resource["skipCreatingInitialPolicies"] = json!(["*"]);
+
+        let mut labels = Labels::deserialize(&resource["labels"]).unwrap_or_default();
+        make_behaviour_explicit(&mut labels);
+        resource["labels"] = json!(labels);
     }
     resource
 }

@@ -157,7 +157,7 @@ fn has_public_servers(mesh_view: &MeshView<'_>, service: &Resource) -> bool {
 /// The services from which a MeshMultiZoneService inherits.
 fn member_names<'a>(mesh_view: &MeshView<'a>, service: &'a Arc<Resource>) -> BTreeSet<String> {
     if let Some(spec) = service.view::<MeshMultiZoneService>()
-        && mesh_view.behaviour().inherits_member_policies
+        && mesh_view.behaviour().is_ikada()
     {
         let members = resource::members(mesh_view, service);
         if can_inherit(spec, members.len()) {

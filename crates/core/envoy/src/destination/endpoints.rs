@@ -135,7 +135,7 @@ impl Destination {
 }
 
 fn weighs_zones(mesh_view: &MeshView<'_>, resource: &Resource) -> bool {
-    resource.kind() == Kind::MeshMultiZoneService && mesh_view.behaviour().counts_ready_instances
+    resource.kind() == Kind::MeshMultiZoneService && mesh_view.behaviour().is_ikada()
 }
 
 /// A port of a MeshMultiZoneService leads to the port with the same number.
@@ -291,7 +291,7 @@ fn add_local_instances(
 fn count(mesh_view: &MeshView<'_>, availability: InboundAvailability) -> InstanceCounts {
     let is_expected = match availability {
         InboundAvailability::Ready | InboundAvailability::LastResort => true,
-        InboundAvailability::TakenOut => mesh_view.behaviour().counts_ready_instances,
+        InboundAvailability::TakenOut => mesh_view.behaviour().is_ikada(),
         InboundAvailability::Ignored => false,
     };
     InstanceCounts {
@@ -425,7 +425,7 @@ fn local_share(mesh_view: &MeshView<'_>) -> u32 {
         .flat_map(|_| gates::remote_ingresses(mesh_view))
         .map(|(gate, _)| gate)
         .collect();
-    if !ingresses.is_empty() && mesh_view.behaviour().counts_ready_instances {
+    if !ingresses.is_empty() && mesh_view.behaviour().is_ikada() {
         return INSTANCE_WEIGHT;
     }
     u32::try_from(ingresses.len()).unwrap_or(MAX_WEIGHT)

@@ -73,7 +73,7 @@ impl Destination {
     pub(crate) fn protect(&self, mesh_view: &MeshView<'_>, paths: Paths, item: &mut ClusterItem) {
         if self.protocol.is_http()
             && http2_options(item).is_some()
-            && (paths != Paths::Direct || mesh_view.behaviour().limits_retransmissions)
+            && (paths != Paths::Direct || mesh_view.behaviour().is_ikada())
         {
             keepalive::limit_retransmissions(&mut item.cluster);
         }
@@ -186,7 +186,7 @@ pub(crate) fn watch(item: &mut ClusterItem) {
 
 /// Has the cluster of an ingress leave instances that it cannot reach.
 pub(crate) fn protect_ingress(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
-    if mesh_view.behaviour().ingresses_skip_unreachable_instances {
+    if mesh_view.behaviour().is_ikada() {
         item.cluster.connect_timeout = seconds(INGRESS_CONNECT_SECONDS);
         eject_unreachable(item);
     }

@@ -338,7 +338,7 @@ impl Destination {
             zone: &mesh_view.world.settings().zone,
             called: called.and_then(Destination::service_resource),
         });
-        if r.target_ref.labels.is_empty() || mesh_view.behaviour().prefers_nearest_service {
+        if r.target_ref.labels.is_empty() || mesh_view.behaviour().is_ikada() {
             return Destination::of_backend_ref_at(mesh_view, origin, r, site);
         }
 

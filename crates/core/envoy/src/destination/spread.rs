@@ -135,7 +135,7 @@ impl Spread {
                 .and_then(|l| l.affinity_tags.as_deref())
                 .unwrap_or_default();
             let cross_zone = conf.cross_zone.as_ref();
-            let counts_instances = mesh_view.behaviour().counts_ready_instances;
+            let counts_instances = mesh_view.behaviour().is_ikada();
             let has_threshold = cross_zone.and_then(threshold_percent).is_some();
             let exact = cross_zone.map_or(OVERPROVISIONING, exact_overprovisioning);
             Groups {

@@ -45,7 +45,7 @@ pub(crate) fn ingress_weights<'a>(
     offers: &[(Gate<'a>, &AvailableService)],
 ) -> BTreeMap<Gate<'a>, u32> {
     let mut weights = BTreeMap::new();
-    if offers.is_empty() || !mesh_view.behaviour().counts_ready_instances {
+    if offers.is_empty() || !mesh_view.behaviour().is_ikada() {
         return weights;
     }
 

@@ -457,7 +457,7 @@ fn in_mesh(
     let mut item = clusters::eds(&destination.cluster);
     speak_from_edge(&mut item, protocol);
     destination.protect(proxy, destination.paths(proxy), &mut item);
-    if proxy.behaviour().clients_skip_unreachable_instances
+    if proxy.behaviour().is_ikada()
         && item.cluster.outlier_detection.is_none()
         && !destination.is_external(proxy)
     {

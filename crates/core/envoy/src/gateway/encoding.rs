@@ -233,7 +233,11 @@ impl Encoder<'_> {
             encoded.push((host.name.clone(), made));
         }
         let unrouted = listeners.first().into_iter().flat_map(|first| {
-            Unrouted::of(self.port, listeners, hosts).virtual_hosts(self.port, first)
+            Unrouted::of(self.port, listeners, hosts).virtual_hosts(
+                self.port,
+                first,
+                proxy.behaviour(),
+            )
         });
         let unrouted: Vec<Piece> = unrouted.map(|host| self.wrap(proxy, host, &[])).collect();
         let head = Piece::new(encode(&RouteConfiguration {
@@ -297,7 +301,7 @@ impl Encoder<'_> {
                 summary.add(&rule.summary);
             }
         }
-        let mut empty = routes::virtual_host(&host.name, self.port, listener);
+        let mut empty = routes::virtual_host(&host.name, self.port, listener, proxy.behaviour());
         empty.rate_limits = budget::for_kind(Kind::MeshGlobalRateLimit, || {
             budget::temporary(|| self.limits.of_listener(&listener.key))
         });
@@ -377,7 +381,7 @@ impl Encoder<'_> {
                 route_options::override_policies(route, options);
                 if options.gateway_api.is_some() {
                     routes::compact(route);
-                } else if proxy.behaviour().clients_skip_unreachable_instances
+                } else if proxy.behaviour().is_ikada()
                     && let Some(policy) = resilience::retries_of(route)
                 {
                     resilience::select_other_hosts(policy, true);

@@ -43,12 +43,13 @@ use ikada_model::{
     GoDuration, Kind,
     envoy_rules::{MAX_HEADERS, is_host_header, removable_header},
     kinds::{
-        mesh_gateway::Protocol,
+        mesh_gateway::{Hsts, Protocol},
         mesh_http_route::{
             FilterType, HeaderModifier, PathMatchType, PathRewrite, PathRewriteType,
             QueryParamMatchType, RequestRedirect, UrlRewrite,
         },
     },
+    mesh::MeshBehaviour,
     policy::common::{HeaderMatch, HeaderMatchType},
 };
 use ikada_policy::{
@@ -63,7 +64,12 @@ const NO_ROUTES: &str = "This is a Kuma MeshGateway. No routes match this MeshGa
 const NO_BACKENDS: &str = "The matching rule of this MeshGateway has no backends.\n";
 
 /// A virtual host that answers every request with 404.
-pub(super) fn virtual_host(name: &str, port: &Port<'_>, listener: &Listener<'_>) -> VirtualHost {
+pub(super) fn virtual_host(
+    name: &str,
+    port: &Port<'_>,
+    listener: &Listener<'_>,
+    behaviour: MeshBehaviour,
+) -> VirtualHost {
     budget::bytes(size_of::<VirtualHost>() + size_of::<Route>() + 2 * name.len());
     let mut host = VirtualHost {
         name: name.to_owned(),
@@ -73,23 +79,27 @@ pub(super) fn virtual_host(name: &str, port: &Port<'_>, listener: &Listener<'_>)
     };
     if port.protocol == Protocol::Https || port.is_cross_mesh() {
         host.require_tls = TlsRequirementType::All as i32;
-        let header = |value: String| {
-            headers::option(
-                "Strict-Transport-Security",
-                &value,
-                HeaderAppendAction::OverwriteIfExistsOrAdd,
-            )
-        };
-        host.response_headers_to_add.extend(
-            listener
-                .spec
-                .hsts
-                .unwrap_or_default()
-                .header()
-                .and_then(header),
-        );
+        host.response_headers_to_add
+            .extend(hsts_header(listener.spec.hsts, behaviour));
     }
     host
+}
+
+/// Unless the listener sets `hsts`, Ikada's mode keeps the application's header, and says nothing
+/// about subdomains, which other servers may serve without TLS.
+fn hsts_header(chosen: Option<Hsts>, behaviour: MeshBehaviour) -> Option<HeaderValueOption> {
+    const NAME: &str = "Strict-Transport-Security";
+
+    if chosen.is_none() && behaviour.is_ikada() {
+        let own_host = Hsts {
+            include_sub_domains: Some(false),
+            ..Hsts::default()
+        };
+        return headers::option(NAME, &own_host.header()?, HeaderAppendAction::AddIfAbsent);
+    }
+
+    let value = chosen.unwrap_or_default().header()?;
+    headers::option(NAME, &value, HeaderAppendAction::OverwriteIfExistsOrAdd)
 }
 
 pub(super) fn answer_all(status: u32, text: &str) -> Route {
@@ -209,6 +219,7 @@ impl<'p, 'a> Routes<'p, 'a> {
                 &filter.request_redirect.clone().unwrap_or_default(),
                 listener,
                 entry,
+                self.proxy.behaviour(),
             )),
             None if shares.is_empty() => answer(500, NO_BACKENDS),
             None => Action::Route(self.forward(&shares)),
@@ -534,6 +545,7 @@ fn redirect_action(
     conf: &RequestRedirect,
     listener: &Listener<'_>,
     entry: &Entry<'_>,
+    behaviour: MeshBehaviour,
 ) -> RedirectAction {
     let default_port = match conf.scheme.as_deref() {
         None => listener.spec.port,
@@ -553,6 +565,6 @@ fn redirect_action(
         port_redirect: conf.port.unwrap_or(default_port),
         path_rewrite_specifier: conf.path.as_ref().map(|path| new_path(path, entry)),
         response_code: redirect_code(conf.status_code) as i32,
-        strip_query: conf.keep_query != Some(true),
+        strip_query: !conf.keep_query.unwrap_or(behaviour.is_ikada()),
     }
 }

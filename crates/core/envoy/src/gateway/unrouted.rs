@@ -7,6 +7,7 @@ use super::{
 };
 use envoy_types::pb::envoy::config::route::v3::VirtualHost;
 use foldhash::HashSet;
+use ikada_model::mesh::MeshBehaviour;
 use ikada_policy::{
     budget,
     gateway::{Listener, Port, hostname},
@@ -77,11 +78,12 @@ impl<'p> Unrouted<'p> {
         self,
         port: &Port<'_>,
         listener: &Listener<'_>,
+        behaviour: MeshBehaviour,
     ) -> Vec<VirtualHost> {
         let mut all: Vec<VirtualHost> = self
             .not_found
             .iter()
-            .map(|name| virtual_host(name, port, listener))
+            .map(|name| virtual_host(name, port, listener, behaviour))
             .collect();
         if !self.misdirected.is_empty() {
             budget::bytes(

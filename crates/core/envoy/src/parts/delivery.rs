@@ -1,4 +1,5 @@
-//! The default retries repeat a POST or PATCH only if the application has certainly not got it.
+//! The default retries repeat a POST, a PATCH or a gRPC call only if the application has certainly
+//! not got it.
 //!
 //! A client knows that of its own failed connections. For the last hop, the server's proxy says so
 //! with a header, which it removes from all replies of the application.
@@ -50,16 +51,12 @@ const UNDELIVERED_FLAGS: [&str; 3] = ["UF", "UH", "UO"];
 pub(crate) const ATTEMPT: &str = "x-ikada-attempt";
 const ATTEMPT_FORMAT: &str = "%UPSTREAM_REQUEST_ATTEMPT_COUNT%:%RESP(:status)%:%RESP(grpc-status)%";
 const FIRST_GATEWAY_ERROR: &str = "1:50[234]:.*";
-/// The same, or gRPC's `CANCELLED`, `RESOURCE_EXHAUSTED` or `UNAVAILABLE`.
-const FIRST_GRPC_ERROR: &str = "1:(50[234]:.*|200:(1|8|14))";
 
 /// The default conditions if a user has chosen the number of retries. No policy results in this
 /// order, so it identifies them.
 const RETRY_ON_FAILURE: &str = "retriable-headers,connect-failure,refused-stream,gateway-error";
 /// The default conditions with the initial number of retries.
 const RETRY_ON_FIRST_FAILURE: &str = "retriable-headers,connect-failure,refused-stream,reset";
-/// The same for gRPC, whose routes are not split by method.
-const RETRY_ON_FIRST_GRPC_FAILURE: &str = "connect-failure,refused-stream,reset,retriable-headers";
 /// The default conditions for all but the [`IDEMPOTENT_METHODS`].
 pub const RETRY_ON_UNDELIVERED: &str = "retriable-headers,connect-failure,refused-stream";
 pub const IDEMPOTENT_METHODS: &str = "GET|HEAD|PUT|DELETE|OPTIONS|TRACE|QUERY";
@@ -69,7 +66,7 @@ pub(crate) const LOCAL_RATE_LIMIT: &str = "envoy.filters.http.local_ratelimit";
 
 /// Makes an inbound or an egress mark its replies to the requests that it could not forward.
 pub(crate) fn mark_undelivered(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
-    if !mesh_view.behaviour().retries_only_undelivered_posts {
+    if !mesh_view.behaviour().is_ikada() {
         return;
     }
 
@@ -92,7 +89,7 @@ pub(crate) fn mark_undelivered(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
 
 /// Makes a client's cluster add [`ATTEMPT`] to each reply.
 pub(crate) fn mark_attempts(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
-    if mesh_view.behaviour().retries_only_undelivered_posts {
+    if mesh_view.behaviour().is_ikada() {
         add_attempt_filters(item);
     }
 }
@@ -134,7 +131,7 @@ pub(crate) fn add_attempt_filters(item: &mut ClusterItem) {
 
 /// Makes a client remove both marks after its retries, so that no application sees them.
 pub(crate) fn remove_marks(mesh_view: &MeshView<'_>, routes: &mut RouteConfiguration) {
-    if mesh_view.behaviour().retries_only_undelivered_posts {
+    if mesh_view.behaviour().is_ikada() {
         let removed = &mut routes.response_headers_to_remove;
         removed.extend([UNDELIVERED, ATTEMPT].map(str::to_owned));
     }
@@ -150,18 +147,18 @@ pub(crate) fn set_default_conditions(policy: &mut RetryPolicy) {
 }
 
 /// Sets the default conditions under which an application's own error is retried only once.
-pub(crate) fn set_initial_conditions(policy: &mut RetryPolicy, is_grpc: bool) {
-    let (conditions, first_error) = if is_grpc {
-        (RETRY_ON_FIRST_GRPC_FAILURE, FIRST_GRPC_ERROR)
-    } else {
-        (RETRY_ON_FIRST_FAILURE, FIRST_GATEWAY_ERROR)
-    };
-
+pub(crate) fn set_initial_conditions(policy: &mut RetryPolicy) {
     set_default_conditions(policy);
-    policy.retry_on = conditions.to_owned();
+    policy.retry_on = RETRY_ON_FIRST_FAILURE.to_owned();
     policy
         .retriable_headers
-        .push(regex_matcher(ATTEMPT, first_error));
+        .push(regex_matcher(ATTEMPT, FIRST_GATEWAY_ERROR));
+}
+
+/// Sets the default conditions of gRPC. Every call is a POST, so its routes need no copy.
+pub(crate) fn set_grpc_conditions(policy: &mut RetryPolicy) {
+    set_default_conditions(policy);
+    policy.retry_on = RETRY_ON_UNDELIVERED.to_owned();
 }
 
 /// Whether these retries repeat an error of the application, but only that of the first attempt.

@@ -58,7 +58,7 @@ impl RequestLimits {
 
 /// No default policy has ever named the limits of inbounds, so `ikada-dp` gets this in every mesh.
 pub(crate) fn are_raised_for_inbounds(proxy: &ProxyView<'_>) -> bool {
-    proxy.behaviour().raises_limits || proxy.context.metadata.has_feature(RESILIENCE_FEATURE)
+    proxy.behaviour().is_ikada() || proxy.context.metadata.has_feature(RESILIENCE_FEATURE)
 }
 
 /// Edits inbound clusters and passthrough, after the policies.
@@ -68,7 +68,7 @@ pub(crate) fn raise_own(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     // takeover, Kuma's CNI plugin may still write the rules of Pods.
     let is_pod = proxy.context.dataplane.kubernetes_uid().is_some();
     let rejects_loops = proxy.context.metadata.has_feature(RESILIENCE_FEATURE)
-        && (!is_pod || proxy.behaviour().raises_limits);
+        && (!is_pod || proxy.behaviour().is_ikada());
 
     for item in set.clusters.values_mut() {
         let is_raised = match item.part {
@@ -115,18 +115,18 @@ fn fill_thresholds(item: &mut ClusterItem) {
 /// Edits a cluster that carries the calls of applications, after the policies.
 pub(crate) fn raise_cluster(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
     let behaviour = mesh_view.behaviour();
-    if behaviour.raises_limits {
+    if behaviour.is_ikada() {
         fill_thresholds(item);
     }
 
     let Some(http) = &mut item.http else {
         return;
     };
-    if behaviour.raises_limits {
+    if behaviour.is_ikada() {
         let common = http.common_http_protocol_options.get_or_insert_default();
         common.max_headers_count = u32v(MAX_HEADERS);
     }
-    if behaviour.passes_http1_features
+    if behaviour.is_ikada()
         && let Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)) =
             &mut http.upstream_protocol_options
         && let Some(ProtocolConfig::HttpProtocolOptions(http1)) = &mut explicit.protocol_config
@@ -143,7 +143,7 @@ pub(crate) fn raise_forwarding(mesh_view: &MeshView<'_>, chains: &mut [Chain]) {
         for hcm in chain.hcms_mut() {
             raise_outbound(mesh_view, hcm);
         }
-        if behaviour.extends_idle_timeouts {
+        if behaviour.is_ikada() {
             extend_idle_timeouts(chain);
         }
     }
@@ -161,10 +161,10 @@ fn extend_idle_timeouts(chain: &mut Chain) {
 
 pub(crate) fn raise_inbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
     let behaviour = mesh_view.behaviour();
-    if behaviour.passes_http1_features {
+    if behaviour.is_ikada() {
         pass_http_features(hcm, IGNORED_UPGRADES);
     }
-    if behaviour.raises_limits {
+    if behaviour.is_ikada() {
         let common = &mut hcm.manager.common_http_protocol_options;
         common.get_or_insert_default().max_headers_count = u32v(MAX_HEADERS);
     }
@@ -173,7 +173,7 @@ pub(crate) fn raise_inbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
 /// Unlike Envoy, an application may not open another connection when it runs out of streams.
 pub(crate) fn raise_outbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
     raise_inbound(mesh_view, hcm);
-    if mesh_view.behaviour().raises_limits {
+    if mesh_view.behaviour().is_ikada() {
         let http2 = hcm.manager.http2_protocol_options.get_or_insert_default();
         http2.max_concurrent_streams = u32v(MAX_CONCURRENT);
     }
@@ -181,7 +181,7 @@ pub(crate) fn raise_outbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
 
 /// A gateway keeps its limits on requests, because nobody has authenticated its clients.
 pub(crate) fn raise_gateway(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
-    if mesh_view.behaviour().passes_http1_features {
+    if mesh_view.behaviour().is_ikada() {
         pass_http_features(hcm, IGNORED_UPGRADES_OF_GATEWAYS);
     }
 }

@@ -2,7 +2,7 @@
 //! outgoing connections while it drains, and gets past instances that no longer exist.
 //!
 //! Envoy drains a listener that changes. So a proxy asks for this when it starts, and the upgrade
-//! of a node closes no connection of an older sidecar. In a mesh with the defaults of 0.5.0, every
+//! of a node closes no connection of an older sidecar. In a mesh with Ikada's mode, every
 //! proxy gets past failed instances.
 
 use super::transparent::Transparent;
@@ -76,7 +76,7 @@ impl Resilience {
         let is_asked_for = proxy.context.metadata.has_feature(RESILIENCE_FEATURE);
         Resilience {
             drains_only_inbounds: is_asked_for,
-            skips_instances: proxy.behaviour().clients_skip_unreachable_instances
+            skips_instances: proxy.behaviour().is_ikada()
                 || (is_asked_for && matches!(Transparent::of(proxy), Ok(Some(_)))),
             asks_for_priorities: proxy.context.metadata.has_feature(RETRY_PRIORITY_FEATURE),
         }
@@ -110,7 +110,7 @@ pub(crate) fn client_probes(proxy: &ProxyView<'_>) -> Option<TcpKeepalive> {
 pub(crate) fn drain_after_failure(proxy: &ProxyView<'_>, hcm: &mut Hcm) {
     let mesh = proxy.world.mesh(proxy.mesh_name);
     let has_zones = mesh.and_then(|mesh| mesh.label(labels::ORIGIN)) == Some("global");
-    if has_zones && proxy.inbound_tls().is_some() && proxy.behaviour().drains_ingress_connections {
+    if has_zones && proxy.inbound_tls().is_some() && proxy.behaviour().is_ikada() {
         let entries = &mut hcm.routes.metadata.get_or_insert_default().filter_metadata;
         entries.insert(DRAIN_AFTER_FAILURE.to_owned(), Default::default());
     }
@@ -186,7 +186,7 @@ pub(crate) fn may_change_priority(
     let mut kinds = backends
         .iter()
         .map(|backend| backend.kri.as_ref().map(|kri| kri.kind));
-    if mesh_view.behaviour().retries_in_next_priority {
+    if mesh_view.behaviour().is_ikada() {
         // An error of an external service is no reason to call its standby.
         kinds.all(|kind| kind != Some(Kind::MeshExternalService))
     } else {

@@ -1,4 +1,4 @@
-//! WebSockets through HTTP services, in meshes that set `networking.webSockets`.
+//! WebSockets through HTTP services, in the meshes that pass them.
 //!
 //! Proxies speak HTTP/2 to each other, so Envoy carries an upgrade between them as an extended
 //! CONNECT (RFC 8441). Both ends must allow that.
@@ -15,11 +15,7 @@ use envoy_types::pb::envoy::extensions::{
 };
 
 fn are_enabled(mesh_view: &MeshView<'_>) -> bool {
-    mesh_view
-        .mesh
-        .networking
-        .as_ref()
-        .is_some_and(|networking| networking.web_sockets)
+    mesh_view.mesh.passes_web_sockets(mesh_view.behaviour())
 }
 
 /// Makes a connection manager accept upgrades. They pass the same HTTP filters as other requests,

@@ -95,7 +95,7 @@ pub(crate) fn budget_retries(
     chosen: Option<ChosenLimits>,
     fails_over: bool,
 ) {
-    if !fails_over && !mesh_view.behaviour().retries_all_waiting_requests {
+    if !fails_over && !mesh_view.behaviour().is_ikada() {
         return;
     }
 
@@ -129,7 +129,7 @@ fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
         return;
     };
 
-    if outbound.behaviour.raises_limits
+    if outbound.behaviour.is_ikada()
         && let Some(chosen) = outbound.rules.chosen_limits
         && let Some(limits) = &mut conf.connection_limits
     {

@@ -430,7 +430,7 @@ fn note_inheritance(mesh_view: &MeshView<'_>, policies: &[&Arc<Resource>]) {
     let specs = policies.iter().filter_map(|one| one.view::<PolicySpec>());
     let mut items = specs.flat_map(|spec| &spec.to);
     if items.any(|item| item.target_ref.kind == TargetRefKind::MeshService)
-        && mesh_view.behaviour().inherits_member_policies
+        && mesh_view.behaviour().is_ikada()
         && world
             .list_in(Kind::MeshMultiZoneService, mesh)
             .next()

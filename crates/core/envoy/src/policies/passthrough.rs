@@ -165,7 +165,7 @@ impl Allowed {
 
     fn clusters(&self, proxy: &ProxyView<'_>) -> impl Iterator<Item = ClusterItem> {
         let resolver = Resolver { ipv6: proxy.ipv6 };
-        let needs_http1_options = proxy.behaviour().passes_http1_features;
+        let needs_http1_options = proxy.behaviour().is_ikada();
         let connections = self
             .connections
             .iter()
@@ -231,7 +231,7 @@ impl Allowed {
             let mut hcm = manager(&name, &proxy.known_internal(), &name, "", Vec::new());
             hcm.routes.virtual_hosts = hosts;
             crate::parts::http10::accept(proxy, &mut hcm);
-            if proxy.behaviour().allows_web_sockets_in_passthrough {
+            if proxy.behaviour().is_ikada() {
                 crate::parts::web_sockets::accept(proxy, &mut hcm);
             }
             chain(name, matcher, http(hcm))

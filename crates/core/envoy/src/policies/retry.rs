@@ -142,14 +142,16 @@ fn policy_in_mesh(
     let has_conditions = retry_on.is_some_and(|conditions| !conditions.is_empty())
         || !retries.retriable_headers.is_empty()
         || !retries.retriable_request_headers.is_empty();
-    if !behaviour.retries_only_undelivered_posts || has_conditions {
+    if !behaviour.is_ikada() || has_conditions {
         return Some(retries);
     }
 
-    // A policy for one route may have replaced the number of its destination.
-    if has_initial_number && retries.num_retries == u32v(INITIAL_RETRIES) {
-        delivery::set_initial_conditions(&mut retries, is_grpc);
-    } else if !is_grpc {
+    if is_grpc {
+        delivery::set_grpc_conditions(&mut retries);
+    } else if has_initial_number && retries.num_retries == u32v(INITIAL_RETRIES) {
+        // A policy for one route may have replaced the number of its destination.
+        delivery::set_initial_conditions(&mut retries);
+    } else {
         delivery::set_default_conditions(&mut retries);
     }
     Some(retries)

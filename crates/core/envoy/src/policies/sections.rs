@@ -325,7 +325,7 @@ impl Sections<'_, '_> {
             !is_initial(layer) && written.any(|(field, _)| raised.get(field).is_some())
         });
         let is_own = is_inbound && !has_policy;
-        let is_raised = self.proxy.behaviour().raises_limits
+        let is_raised = self.proxy.behaviour().is_ikada()
             || (is_own && limits::are_raised_for_inbounds(self.proxy));
         if !is_raised {
             return section;

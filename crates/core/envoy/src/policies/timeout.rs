@@ -104,7 +104,7 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
             && let Some(conf) = of_inbound(proxy, rules, &key)
         {
             cluster(item, protocol, &conf);
-            if protocol == Protocol::Http && proxy.behaviour().closes_idle_connections_first {
+            if protocol == Protocol::Http && proxy.behaviour().is_ikada() {
                 shorten_initial_idle_timeout(item);
             }
         }

@@ -191,7 +191,7 @@ pub(crate) fn by_sni(sni: String) -> Option<FilterChainMatch> {
 pub(crate) fn pass(zone_proxy: &ProxyView<'_>, sni: String, cluster: &str, subset: &Tags) -> Chain {
     let mut proxy = tcp_proxy(cluster, cluster);
     proxy.metadata_match = subset_match(subset);
-    if zone_proxy.behaviour().ingresses_skip_unreachable_instances {
+    if zone_proxy.behaviour().is_ikada() {
         proxy.max_connect_attempts = u32v(resilience::ATTEMPTS);
     }
     Chain {

@@ -337,9 +337,7 @@ impl<'w> Routes<'w> {
             Read::Destination(kind, _) | Read::Labelled(kind, _) => *kind == multi_zone,
             _ => false,
         });
-        if (calls_multi_zone || routes_to_multi_zone)
-            && world.mesh_behaviour(mesh).inherits_member_policies
-        {
+        if (calls_multi_zone || routes_to_multi_zone) && world.mesh_behaviour(mesh).is_ikada() {
             reads.insert(Read::EveryMeshService);
         }
         Some(reads)

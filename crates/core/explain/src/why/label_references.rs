@@ -90,7 +90,7 @@ impl AmbiguousSource {
 
             let services = world.candidates(Kind::MeshService, mesh, &reference.labels);
             let fitting = Vec::from_iter(services.filter(|it| reference.fits(it)));
-            let is_near = world.mesh_behaviour(mesh).prefers_nearest_service
+            let is_near = world.mesh_behaviour(mesh).is_ikada()
                 && fitting
                     .iter()
                     .any(|it| it.zone() == zone.name() && reference.has_port_of(it));

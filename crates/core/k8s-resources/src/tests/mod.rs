@@ -353,7 +353,7 @@ async fn a_mesh_keeps_the_secrets_before_it_and_gets_its_policies_as_objects() {
             .companions,
         Vec::<Op>::new()
     );
-    let keys: Vec<Key> = default_policies(&zone, &Object::of(&mesh))
+    let keys: Vec<Key> = default_policies(&zone, &Object::of(&mesh), &ikada_model::Labels::new())
         .iter()
         .map(|policy| read(&zone, policy).unwrap().key)
         .collect();
@@ -567,15 +567,20 @@ async fn a_damaged_request_gets_an_answer() {
     }
 }
 
-#[test]
-fn a_mesh_is_read_with_the_labels_of_the_setting_unless_it_sets_them() {
-    let mut zone = Zone::default();
-    zone.admission.mesh_labels = ikada_model::mesh::installed::production_labels();
-    let mut mesh = object("Mesh", "", "{}");
-    mesh["metadata"]["labels"] = json!({labels::PLAIN_TEXT: "allowed"});
+#[tokio::test]
+async fn a_mesh_that_the_store_lacks_is_new_unless_it_has_been_served() {
+    for (annotations, is_new) in [
+        (json!({}), true),
+        (json!({crate::DEFAULTS_GENERATED: "true"}), false),
+    ] {
+        let mut mesh = object("Mesh", "", "{}");
+        mesh["metadata"]["annotations"] = annotations;
 
-    let wanted = read(&zone, &mesh).unwrap();
+        let wanted = read(&Zone::default(), &mesh).unwrap();
+        let admitted = wanted.admit(ikada_admission::Context::offline()).await;
 
-    assert_eq!(wanted.labels[labels::HTTP10], labels::ENABLED);
-    assert_eq!(wanted.labels[labels::PLAIN_TEXT], "allowed");
+        let behaviour = ikada_model::mesh::MeshBehaviour::of(&admitted.unwrap().put.labels);
+        assert_eq!(behaviour.is_ikada(), is_new);
+        assert_eq!(behaviour.forbids_plain_text, is_new);
+    }
 }

@@ -250,7 +250,7 @@ fn filter(filter: &legacy::Filter) -> Option<Filter> {
             path: redirect.path.as_ref().and_then(path_rewrite),
             port: Some(redirect.port).filter(|port| *port > 0),
             status_code: Some(redirect.status_code),
-            keep_query: redirect.keep_query.then_some(true),
+            keep_query: redirect.keep_query,
         }),
         url_rewrite: filter.rewrite.as_ref().map(|rewrite| UrlRewrite {
             hostname: None,

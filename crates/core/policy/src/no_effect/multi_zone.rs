@@ -13,7 +13,7 @@ use crate::{
 };
 use ikada_model::{
     Kind, Resource, TargetRef, TargetRefKind, kinds::mesh_multi_zone_service::MeshMultiZoneService,
-    labels::DEFAULTS, mesh::DEFAULTS_RELEASE,
+    labels::DEFAULTS,
 };
 use ikada_world::{ResourceIter, SelectorTerm};
 use serde_json::Value;
@@ -201,16 +201,13 @@ fn why_left_out(
         "" => set.spec.ports().iter().all(|it| is_replaced(&it.section())),
         one => is_replaced(one),
     };
-    if check
-        .world
-        .mesh_behaviour(check.mesh_name)
-        .inherits_member_policies
+    if check.world.mesh_behaviour(check.mesh_name).is_ikada()
         || outcome.sections.iter().all(is_covered)
     {
         return None;
     }
     Some(format!(
-        ". {ADD_ITEM}, or give the Mesh the label {DEFAULTS}: {DEFAULTS_RELEASE}"
+        ". {ADD_ITEM}, or give the Mesh the label {DEFAULTS}: ikada"
     ))
 }
 

@@ -126,15 +126,13 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
         } else if filter.web_socket.is_some_and(|conf| conf.enabled)
             && !check
                 .mesh
-                .networking
-                .as_ref()
-                .is_some_and(|networking| networking.web_sockets)
+                .passes_web_sockets(check.world.mesh_behaviour(check.mesh_name))
             && refs.iter().any(|r| has_http_proxy(check, r))
         {
             check.warn(
                 &format!("{path}.webSocket"),
                 "the proxy of an HTTP backend rejects WebSockets unless the Mesh has \
-                 networking.webSockets",
+                 networking.webSockets: true",
             );
         } else if filter.filter_type == FilterType::UrlRewrite
             && filter

@@ -9,7 +9,7 @@ use ikada_model::{
     BackendRef, Kind, Mode, Resource, Tags, TargetRef, TargetRefKind,
     kinds::{mesh_multi_zone_service::MeshMultiZoneService, zone_ingress::ZoneIngress},
     labels::{DEFAULTS, ORIGIN, POLICY_ROLE, ZONE},
-    mesh::{DEFAULTS_RELEASE, MeshServicesMode},
+    mesh::MeshServicesMode,
 };
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -86,10 +86,7 @@ pub(super) fn ambiguous_labels(check: &Check<'_>, kind: &str, wanted: &Tags) -> 
     if kind != Kind::MeshService.name()
         || wanted.is_empty()
         || wanted.contains_key(ZONE)
-        || check
-            .world
-            .mesh_behaviour(check.mesh_name)
-            .prefers_nearest_service
+        || check.world.mesh_behaviour(check.mesh_name).is_ikada()
     {
         return None;
     }
@@ -103,7 +100,7 @@ pub(super) fn ambiguous_labels(check: &Check<'_>, kind: &str, wanted: &Tags) -> 
     Some(format!(
         "the labels fit MeshServices of the zones {first:?} and {second:?}, and mean the oldest, \
          so calls may cross zones. Add the label {ZONE}, or give the Mesh the label \
-         {DEFAULTS}: {DEFAULTS_RELEASE}"
+         {DEFAULTS}: ikada"
     ))
 }
 

@@ -42,7 +42,8 @@ fn text(reason: Reason) -> RejectionText {
         Reason::Upgrade => (
             "WebSocket and other upgrades",
             "downstream_rq_ws_on_non_ws_route",
-            "Set networking.webSockets in the Mesh, or give the service's port the protocol tcp.",
+            "Set networking.webSockets to true in the Mesh, or give the service's port the \
+             protocol tcp.",
         ),
         Reason::InvalidPath => (
             "requests with an invalid path",

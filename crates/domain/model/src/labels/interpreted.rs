@@ -70,8 +70,6 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::DEFAULTS, Setter::Writer),
     (labels::PLAIN_TEXT, Setter::Writer),
     (labels::HTTP10, Setter::Writer),
-    (labels::INITIAL_POLICIES, Setter::Writer),
-    (labels::INITIAL_PRECEDENCE, Setter::Writer),
     ("cross-mesh.ikada.io/", Setter::Writer),
 ];
 

@@ -31,7 +31,7 @@ pub(super) fn counts(world: &World, service: &Resource) -> Option<InstanceCounts
 
     // Any other mesh needs only to know that the zone may have a last resort.
     let is_used = proxies.total > 0
-        && (proxies.healthy == 0 || world.mesh_behaviour(service.mesh()).counts_ready_instances)
+        && (proxies.healthy == 0 || world.mesh_behaviour(service.mesh()).is_ikada())
         && world
             .list_in(Kind::MeshMultiZoneService, service.mesh())
             .any(|multi_zone| selects(multi_zone, service));
@@ -44,9 +44,8 @@ pub(super) fn counts(world: &World, service: &Resource) -> Option<InstanceCounts
 /// The MeshServices that may gain or lose the label by the change of another resource.
 pub fn relabelled_by<'w>(world: &'w World, change: &Change) -> Vec<&'w Key> {
     let versions = [change.before.as_deref(), change.after.as_deref()];
-    let [before, after] = versions.map(|version| {
-        version.is_some_and(|it| MeshBehaviour::of(&it.labels).counts_ready_instances)
-    });
+    let [before, after] =
+        versions.map(|version| version.is_some_and(|it| MeshBehaviour::of(&it.labels).is_ikada()));
     match change.key() {
         Some(key) if key.kind == Kind::Mesh && before != after => world
             .list_in(Kind::MeshService, &key.name)

@@ -30,10 +30,7 @@ struct PermissionRule {
 pub(super) fn denied_methods(world: &World) -> Vec<AffectedItem> {
     let mut found = Vec::new();
     for policy in world.list(Kind::MeshTrafficPermission) {
-        if world
-            .mesh_behaviour(policy.mesh())
-            .denies_lower_case_methods
-        {
+        if world.mesh_behaviour(policy.mesh()).is_ikada() {
             continue;
         }
         let Ok(spec) = serde_json::from_str::<PermissionRules>(policy.spec.text()) else {
@@ -47,7 +44,7 @@ pub(super) fn denied_methods(world: &World) -> Vec<AffectedItem> {
             .filter_map(|rule| rule.default?.deny)
             .flatten();
         if denials.any(|denial| denial.method.is_some() || denial.methods.is_some()) {
-            let message = "without the defaults of 0.5.0, a method in lower case evades its `deny`";
+            let message = "in a mesh with Kuma's mode, a method in lower case evades its `deny`";
             found.push(Changed.on(&policy.key, message));
         }
     }

@@ -82,6 +82,10 @@ impl Item {
             ]
             .contains(&label.as_str())
         });
+        if self.kind == Kind::Mesh {
+            ikada_model::mesh::make_behaviour_explicit(&mut labels);
+        }
+
         let mut body = Value::Object(self.content.clone());
         body["type"] = json!(self.kind.name());
         body["name"] = json!(self.name);

@@ -67,7 +67,7 @@ pub(super) fn predicates(
 
         let mut patterns: Vec<_> = methods.into_iter().map(MatchPattern::Exact).collect();
         // A wider denial drains the inbound, which an upgrade alone must not do.
-        if denies && !patterns.is_empty() && behaviour.denies_lower_case_methods {
+        if denies && !patterns.is_empty() && behaviour.is_ikada() {
             patterns.push(regex_pattern(AMBIGUOUS_METHOD.to_owned()));
         }
         let any = patterns.into_iter().map(|one| header(":method", one));

@@ -207,9 +207,7 @@ fn check_sources(world: &World, route: &CallRoute) -> Result<(), Difference> {
         .as_ref()
         .and_then(|id| all([Kind::MeshRetry, Kind::Retry]).find(|policy| policy.name() == id.name));
     // Without a policy, the installed mesh tries a failed connection five times in all.
-    let skips_instances = world
-        .mesh_behaviour("default")
-        .clients_skip_unreachable_instances;
+    let skips_instances = world.mesh_behaviour("default").is_ikada();
     let only_connects = matches!(route.retry_on.as_deref(), None | Some("connect-failure"));
     let is_default = route.retries <= 1 || (skips_instances && only_connects && route.retries == 4);
     let is_right = named.map_or(is_default, |policy| {

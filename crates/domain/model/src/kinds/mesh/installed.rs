@@ -42,7 +42,7 @@ pub fn mesh() -> Value {
 
 /// The labels of the mesh. An installation on Kubernetes gives its mesh the same.
 pub fn labels() -> Labels {
-    parse::<InstalledMesh>(PLAIN).labels
+    super::labels_of_new_mesh()
 }
 
 /// The canonical spec of the mesh.

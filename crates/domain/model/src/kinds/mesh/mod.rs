@@ -9,7 +9,8 @@ pub(crate) mod rules;
 mod semantics;
 
 pub use behaviour::{
-    DEFAULTS_RELEASE, MeshBehaviour, OutboundLabels, has_older_defaults, is_release,
+    BEHAVIOUR_LABELS, MeshBehaviour, MeshMode, OutboundLabels, labels_of_new_mesh,
+    make_behaviour_explicit, shown_labels,
 };
 pub use metrics::prometheus_conf;
 pub use semantics::{
@@ -154,10 +155,20 @@ pub struct MeshNetworking {
     /// The settings of outgoing traffic.
     #[proto(1)]
     pub outbound: Option<MeshOutbound>,
-    /// Lets WebSockets pass through HTTP services. Only Ikada has this field.
+    /// Whether WebSockets pass through HTTP services. The default is true, except in a mesh with
+    /// Kuma's mode. Only Ikada has this field.
     #[serde(rename = "webSockets")]
-    #[proto(1000)]
-    pub web_sockets: bool,
+    // A oneof tells `false` from unset, and has the encoding of a plain `bool`.
+    #[proto(1000, oneof = "webSockets")]
+    pub web_sockets: Option<bool>,
+}
+
+impl Mesh {
+    /// Whether WebSockets pass through its HTTP services.
+    pub fn passes_web_sockets(&self, behaviour: MeshBehaviour) -> bool {
+        let chosen = self.networking.as_ref().and_then(|it| it.web_sockets);
+        chosen.unwrap_or(behaviour.is_ikada())
+    }
 }
 
 /// `networking.outbound`.

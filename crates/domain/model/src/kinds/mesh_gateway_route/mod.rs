@@ -287,9 +287,11 @@ pub struct Redirect {
     /// The path of the new location.
     #[proto(5)]
     pub path: Option<Rewrite>,
-    /// Keeps the query of the request. Only Ikada has this field.
-    #[proto(1000)]
-    pub keep_query: bool,
+    /// Whether the query of the request is kept. The default is true, except in a mesh with Kuma's
+    /// mode. Only Ikada has this field.
+    // A oneof tells `false` from unset, and has the encoding of a plain `bool`.
+    #[proto(1000, oneof = "keepQuery")]
+    pub keep_query: Option<bool>,
 }
 
 /// `rewrite`: at most one of the paths.

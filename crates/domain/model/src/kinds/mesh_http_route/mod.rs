@@ -323,8 +323,8 @@ pub struct RequestRedirect {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(signed, one_of(&[301, 302, 303, 307, 308]), or(302))]
     pub status_code: Option<u32>,
-    /// Makes a gateway keep the query of the request, as a sidecar always does. Only Ikada has this
-    /// field.
+    /// Whether a gateway keeps the query of the request, as a sidecar always does. The default is
+    /// true, except in a mesh with Kuma's mode. Only Ikada has this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_query: Option<bool>,
 }

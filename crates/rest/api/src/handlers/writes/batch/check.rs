@@ -160,7 +160,7 @@ impl Draft<'_> {
             });
         let admitted = admit(
             self.admission.context(&world),
-            WriteRequest::decoded(origin, key, decoded),
+            WriteRequest::decoded(origin, key, decoded).stored_before(plan.to_revision.is_some()),
         )
         .await;
         let title = put_title(world.get(key).map(|r| &**r));
