@@ -59,6 +59,9 @@ fn stage(kind: Kind) -> Stage {
     }
 }
 
+/// The changes that are not stored yet. `None` is a deletion.
+type Queue = BTreeMap<(Stage, Key), Option<Item>>;
+
 fn weight(kind: Kind) -> usize {
     if has_flags(kind, kds::SYNCED_ACROSS_ZONES) {
         SHARED_WEIGHT
@@ -91,6 +94,34 @@ fn growth(world: &World, item: &Item, direction: Direction) -> StoreGrowth {
         return StoreGrowth::NONE;
     }
     growth
+}
+
+/// The stored resources that a queue deletes. A new one with the same spec is one of them under
+/// another name. It takes no quota, because the deletion alone would lose it.
+struct Deletions<'a>(BTreeMap<(Kind, &'a str, &'a str), usize>);
+
+impl<'a> Deletions<'a> {
+    fn of(world: &'a World, queue: &Queue) -> Deletions<'a> {
+        let deleted = queue.iter().filter(|(_, item)| item.is_none());
+        let mut counts = BTreeMap::new();
+        for stored in deleted.filter_map(|((_, key), _)| world.get(key)) {
+            let content = (stored.kind(), stored.mesh(), stored.spec.text());
+            *counts.entry(content).or_default() += 1;
+        }
+        Deletions(counts)
+    }
+
+    /// Whether the item is a renamed resource. Each deletion counts for one item.
+    fn take_rename(&mut self, world: &World, item: &'a Item) -> bool {
+        let content = (item.key.kind, &*item.key.mesh, item.spec.text());
+        match self.0.get_mut(&content) {
+            Some(count) if *count > 0 && world.get(&item.key).is_none() => {
+                *count -= 1;
+                true
+            }
+            _ => false,
+        }
+    }
 }
 
 /// What holds once the last proposal has taken effect.
@@ -127,8 +158,7 @@ pub(crate) enum Rejection {
 pub(crate) struct Intake {
     pub end: End,
     is_claimed: bool,
-    /// `None`: to be deleted.
-    queue: BTreeMap<(Stage, Key), Option<Item>>,
+    queue: Queue,
     queued_bytes: crate::backlog::Backlog,
     stored_bytes: Option<usize>,
     proposed: Proposed,
@@ -473,7 +503,8 @@ impl Intake {
             quota: self.quota,
             ..Proposed::default()
         };
-        let free = self.unsynced.deferred().filter(|(key, deferred)| {
+        let mut deletions = Deletions::of(world, &self.queue);
+        let free = self.unsynced.deferred().filter(|&(key, deferred)| {
             let stored = world.get(key).map(|r| &**r);
             let is_name_free = stored.is_none_or(|r| {
                 deferred
@@ -487,15 +518,13 @@ impl Intake {
                     .as_ref()
                     .is_some_and(|item| self.merged(world, item).is_some())
             };
+            let growth = match &deferred.item {
+                Some(item) if deletions.take_rename(world, item) => StoreGrowth::NONE,
+                _ => deferred.growth,
+            };
             (is_name_free || can_merge())
                 && self
-                    .reserve(
-                        &mut budget,
-                        deferred.size,
-                        deferred.growth,
-                        key.kind,
-                        stored,
-                    )
+                    .reserve(&mut budget, deferred.size, growth, key.kind, stored)
                     .is_ok()
         });
         let free: Vec<(Key, bool)> = free
@@ -522,7 +551,7 @@ impl Intake {
         None
     }
 
-    fn write(&mut self, world: &World, item: &Item) -> Option<Op> {
+    fn write(&mut self, world: &World, item: &Item, is_rename: bool) -> Option<Op> {
         let key = &item.key;
         let stored = world.get(&item.key);
         if let Some(own) = stored.filter(|r| !self.may_replace(r, item)) {
@@ -539,7 +568,11 @@ impl Intake {
             return None;
         }
         let mut proposed = std::mem::take(&mut self.proposed);
-        let growth = growth(world, item, self.end.direction);
+        let growth = if is_rename {
+            StoreGrowth::NONE
+        } else {
+            growth(world, item, self.end.direction)
+        };
         let reserved = self.reserve(
             &mut proposed,
             item.size(),
@@ -608,6 +641,7 @@ impl Intake {
             quota: self.quota,
         };
         let queue = std::mem::take(&mut self.queue);
+        let mut deletions = Deletions::of(world, &queue);
         let mut ops = Vec::new();
         let mut bytes = 0;
         'queue: for ((_, key), item) in &queue {
@@ -637,7 +671,7 @@ impl Intake {
             }
             self.proposed.queued += 1;
             let op = match item {
-                Some(item) => self.write(world, item),
+                Some(item) => self.write(world, item, deletions.take_rename(world, item)),
                 None => self.delete(world, key),
             };
             if let Some(op) = op {

@@ -268,3 +268,29 @@ fn a_zone_at_its_quota_defers_data_but_no_denial_or_deletion() {
         assert_eq!(stream.receiver.report().refused_count, 0);
     }
 }
+
+#[test]
+fn a_zone_at_its_quota_keeps_a_renamed_policy() {
+    for protocol in PROTOCOLS {
+        for is_one_message in [true, false] {
+            let mut global = Site::global();
+            let mut zone = Site::new("east");
+            global.put([policy("old", 1)]);
+            let mut stream = Stream::open(protocol, &mut global, &mut zone);
+            let quota = ikada_world::Quota::unlimited();
+            quota.set_limit(Some(1));
+            stream.receiver.set_quota(quota.budget(&zone.world));
+
+            global.put([policy("added", 2), policy("renamed", 1), policy("twin", 1)]);
+            if !is_one_message {
+                stream.settle(&mut global, &mut zone).unwrap();
+                assert_eq!(zone.names(Kind::MeshTimeout), ["old"]);
+            }
+            global.delete(Kind::MeshTimeout, "old");
+            stream.settle(&mut global, &mut zone).unwrap();
+
+            assert_eq!(zone.names(Kind::MeshTimeout), ["renamed"]);
+            assert_eq!(stream.receiver.report().refused_count, 2);
+        }
+    }
+}
