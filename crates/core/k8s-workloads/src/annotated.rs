@@ -11,6 +11,36 @@ use ikada_k8s_annotations::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
+/// The parts of a sidecar's Dataplane that only annotations decide.
+#[derive(Default)]
+pub(crate) struct AnnotatedParts {
+    pub proxying: TransparentProxying,
+    pub admin: Value,
+    pub metrics: Value,
+    pub probes: Value,
+}
+
+impl AnnotatedParts {
+    pub fn read(pod: &Pod) -> Result<AnnotatedParts, ConversionError> {
+        Ok(AnnotatedParts {
+            proxying: transparent_proxying(pod)?,
+            admin: admin(pod)?,
+            metrics: metrics(pod)?,
+            probes: probes(pod)?,
+        })
+    }
+
+    /// Replaces these parts of a Dataplane's spec by those of another. An absent one is `null`.
+    pub fn copy(from: &Value, to: &mut Value) {
+        for field in ["transparentProxying", "admin"] {
+            to["networking"][field] = from["networking"][field].clone();
+        }
+        for field in ["metrics", "probes"] {
+            to[field] = from[field].clone();
+        }
+    }
+}
+
 #[derive(Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TransparentProxying {
@@ -24,7 +54,7 @@ pub(crate) struct TransparentProxying {
 
 /// `networking.transparentProxying`. If the rules come from a ConfigMap, the proxy reports their
 /// ports itself.
-pub(crate) fn transparent_proxying(pod: &Pod) -> Result<TransparentProxying, ConversionError> {
+fn transparent_proxying(pod: &Pod) -> Result<TransparentProxying, ConversionError> {
     let annotations = &pod.meta.annotations;
     let has_ports = TRANSPARENT_PROXYING.get(annotations)? == Some(true);
     if !has_ports && TRANSPARENT_PROXY_CONFIG.non_empty(annotations).is_none() {
@@ -54,7 +84,7 @@ pub(crate) fn admin(pod: &Pod) -> Result<Value, ConversionError> {
 }
 
 /// `metrics`.
-pub(crate) fn metrics(pod: &Pod) -> Result<Value, ConversionError> {
+fn metrics(pod: &Pod) -> Result<Value, ConversionError> {
     let annotations = &pod.meta.annotations;
     let aggregate = aggregated_metrics(annotations)?;
     let port = METRICS_PORT.get_u32(annotations)?;
@@ -66,7 +96,7 @@ pub(crate) fn metrics(pod: &Pod) -> Result<Value, ConversionError> {
 }
 
 /// `probes`: the HTTP probes that injection has rewritten to `/PORT/PATH`.
-pub(crate) fn probes(pod: &Pod) -> Result<Value, ConversionError> {
+fn probes(pod: &Pod) -> Result<Value, ConversionError> {
     let annotations = &pod.meta.annotations;
     if VIRTUAL_PROBES.get(annotations)? != Some(true) {
         return Ok(Value::Null);

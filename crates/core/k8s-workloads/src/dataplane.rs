@@ -2,7 +2,7 @@
 
 use crate::{
     ConversionError, Draft, Event, Settings,
-    annotated::{self, TransparentProxying},
+    annotated::{self, AnnotatedParts, TransparentProxying},
     cache::SwitchedService,
     inbounds::{self, Inbound},
     objects::{Owner, Pod, Service},
@@ -31,6 +31,8 @@ pub(crate) struct Subject<'a> {
     pub mode: Option<MeshServicesMode>,
     /// For a zone proxy, the ready Pods of its kind.
     pub ready_peers: Vec<&'a Pod>,
+    /// A sidecar gets no [`AnnotatedParts`].
+    pub skips_annotations: bool,
 }
 
 impl Pod {
@@ -217,8 +219,11 @@ impl Subject<'_> {
 
     fn sidecar(&self, events: &mut Vec<Event>) -> Result<Value, ConversionError> {
         let pod = self.pod;
-        let mut proxying = annotated::transparent_proxying(pod)?;
-        let admin = annotated::admin(pod)?;
+        let mut annotated = if self.skips_annotations {
+            AnnotatedParts::default()
+        } else {
+            AnnotatedParts::read(pod)?
+        };
         let mut gateway = None;
         let mut inbounds = Vec::new();
         let mut listeners = Vec::new();
@@ -235,24 +240,27 @@ impl Subject<'_> {
                 inbounds = self.inbounds(&others);
             } else if !listeners.is_empty() {
                 // A Pod that is only a zone proxy needs no outbounds.
-                proxying.reachable_backends.get_or_insert_default();
+                annotated
+                    .proxying
+                    .reachable_backends
+                    .get_or_insert_default();
             }
         }
         if self.is_exclusive() && self.settings.inbound_tags_disabled {
             inbounds = inbounds::one_for_each_port(inbounds);
         }
-        let proxying = (proxying != TransparentProxying::default()).then_some(proxying);
+        let proxying = Some(annotated.proxying).filter(|it| *it != TransparentProxying::default());
         Ok(json!({
             "networking": {
                 "address": pod.address,
                 "transparentProxying": proxying,
-                "admin": admin,
+                "admin": annotated.admin,
                 "gateway": gateway,
                 "inbound": Vec::from_iter(inbounds.iter().map(Inbound::to_json)),
                 "listeners": listeners,
             },
-            "metrics": annotated::metrics(pod)?,
-            "probes": annotated::probes(pod)?,
+            "metrics": annotated.metrics,
+            "probes": annotated.probes,
         }))
     }
 }

@@ -1,6 +1,7 @@
 //! The result of a conversion, and how it is combined with what the controllers have written into
 //! the stored resource.
 
+use crate::annotated::AnnotatedParts;
 use ikada_k8s_resources::{Derived, Refusal, Wanted, Zone, derive, join};
 use ikada_model::{Json, Key, Kind, Labels, Resource, labels};
 use serde_json::{Value, json};
@@ -47,7 +48,7 @@ pub fn is_derived(stored: &Resource) -> bool {
 }
 
 /// A resource as the cluster alone determines it.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
     pub(crate) key: Key,
     pub(crate) namespace: String,
@@ -56,6 +57,8 @@ pub struct Draft {
     spec: Json,
     vips: Vec<String>,
     owner: Option<ObjectRef>,
+    /// It lacks the [`AnnotatedParts`], because one of those annotations is invalid.
+    pub(crate) is_partial: bool,
 }
 
 /// A resource that should be stored.
@@ -115,6 +118,7 @@ impl Draft {
             spec: Json::from_value(&spec),
             vips: Vec::new(),
             owner: None,
+            is_partial: false,
         }
     }
 
@@ -127,6 +131,19 @@ impl Draft {
 
     pub(crate) fn with_vips(self, vips: Vec<String>) -> Draft {
         Draft { vips, ..self }
+    }
+
+    /// This draft of a Dataplane with the [`AnnotatedParts`] of the stored one.
+    pub(crate) fn with_annotated_parts_of(&self, stored: &Resource) -> Draft {
+        let mut spec = self.spec.parsed();
+        AnnotatedParts::copy(&stored.spec.parsed(), &mut spec);
+        remove_absent(&mut spec);
+
+        Draft {
+            spec: Json::from_value(&spec),
+            is_partial: false,
+            ..self.clone()
+        }
     }
 
     pub(crate) fn managed() -> Labels {

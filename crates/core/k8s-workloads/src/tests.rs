@@ -340,6 +340,47 @@ fn the_stored_version_goes_when_it_no_longer_stands_for_the_failing_pod() {
 }
 
 #[test]
+fn a_pod_with_an_invalid_annotation_follows_its_readiness_and_keeps_its_other_settings() {
+    let key = Key::new(Kind::Dataplane, "default", "web.kuma-system");
+    let service = service("web", json!({"app": "web"}), 8080);
+    let web = |probes_port: &str, is_ready: &str| {
+        let mut web = pod("web", json!({"app": "web"}));
+        web["metadata"]["annotations"]["kuma.io/virtual-probes"] = "enabled".into();
+        web["metadata"]["annotations"]["kuma.io/virtual-probes-port"] = probes_port.into();
+        web["status"]["conditions"] = json!([{"type": "Ready", "status": is_ready}]);
+        web
+    };
+    let converted = |is_ready: &str| {
+        let objects = [web("9000", is_ready), service.clone()];
+        wanted(&objects, Kind::Dataplane, "web").unwrap().resource()
+    };
+    assert_ne!(converted("True").spec, converted("False").spec);
+
+    // The first is no number, and the second fails the Dataplane's validation.
+    for invalid in ["many", "70000"] {
+        let mut world = world(&[("default", "Exclusive")]).with_resource(converted("True"));
+        let (mut cache, _) = loaded([&web(invalid, "True"), &service], &world);
+
+        for is_ready in ["False", "True"] {
+            cache.apply(&decoded(&web(invalid, is_ready)));
+            assert!(cache.take_changes(&world).keys.contains(&key));
+            let Target::Present(present) = cache.get(&key, &world) else {
+                panic!("{invalid}: the Dataplane is not updated");
+            };
+            let stored = present.wanted.unwrap().resource();
+            assert_eq!(stored.spec, converted(is_ready).spec);
+
+            world = world.with_resource(stored);
+            match cache.get(&key, &world) {
+                Target::Keep => assert_eq!(invalid, "many"),
+                Target::Present(present) => assert!(present.wanted.is_err()),
+                Target::Absent => panic!("{invalid}: the Dataplane is deleted"),
+            }
+        }
+    }
+}
+
+#[test]
 fn a_terminating_pod_is_a_last_resort_while_it_passes_its_readiness_probe() {
     use ikada_model::dataplane::InboundAvailability::{LastResort, TakenOut};
 

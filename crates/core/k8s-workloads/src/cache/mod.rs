@@ -311,7 +311,11 @@ impl Cache {
                     .as_ref()
                     .and_then(|draft| workload_of(draft.as_deref()?));
                 // The target after a failure depends on the Pod.
-                keys.extend(matches!(draft, Some(None)).then(|| place.0.clone()));
+                if let Some(draft) = &draft
+                    && draft.as_ref().is_none_or(|draft| draft.is_partial)
+                {
+                    keys.insert(place.0.clone());
+                }
                 if let Some(earlier) = update(&mut self.drafts, &place, draft) {
                     self.move_dataplane(
                         &place.0.mesh,
@@ -472,10 +476,14 @@ impl Cache {
                             reason: failure_reason(kind.resource()),
                             message: error.to_string(),
                         });
-                        return BTreeMap::from([(
-                            Key::new(kind.resource(), subject.mesh, &join(name, &full.0)),
-                            None,
-                        )]);
+
+                        subject.skips_annotations = true;
+                        let mut partial = subject.convert(kind, &mut Vec::new()).ok();
+                        if let Some(draft) = &mut partial {
+                            draft.is_partial = true;
+                        }
+                        let key = Key::new(kind.resource(), subject.mesh, &join(name, &full.0));
+                        return BTreeMap::from([(key, partial.map(Box::new))]);
                     }
                 }
             }
@@ -533,6 +541,7 @@ impl Cache {
 
         dataplane::Subject {
             ready_peers,
+            skips_annotations: false,
             settings: &self.settings,
             pod,
             services,
@@ -581,10 +590,30 @@ impl Cache {
         };
         let stored = world.get(key).map(|stored| &**stored);
         let is_stale = stored.is_some_and(|stored| self.is_stale(source, stored));
-        match draft {
-            Some(draft) => Target::Present(Box::new(Present {
+        let zone = &self.settings.zone;
+        let complete = draft.as_ref().filter(|draft| !draft.is_partial);
+        let present = complete.map(|draft| draft.over(zone, stored));
+
+        // A Pod with an invalid annotation still follows its readiness and its Services. Once that
+        // is stored, the next call returns the failure.
+        let has_failed = present.as_ref().is_none_or(|it| it.wanted.is_err());
+        if has_failed
+            && !is_stale
+            && key.kind == Kind::Dataplane
+            && let Some((draft, stored)) = draft.as_ref().zip(stored)
+        {
+            let kept = draft
+                .with_annotated_parts_of(stored)
+                .over(zone, Some(stored));
+            if kept.wanted.as_ref().is_ok_and(|it| !it.is_stored(world)) {
+                return Target::Present(Box::new(kept));
+            }
+        }
+
+        match present {
+            Some(present) => Target::Present(Box::new(Present {
                 is_stale,
-                ..draft.over(&self.settings.zone, stored)
+                ..present
             })),
             None if is_stale => Target::Absent,
             None => Target::Keep,
