@@ -1,4 +1,4 @@
-# A standalone zone on one node: the defaults of `ikada-cp run` written out, except that the API is closed.
+# A standalone zone on one node: the defaults of `ikada-cp run` written out.
 # Keys are Kuma's; `raft:` takes the place of `store.postgres:`. Every key can also be set as IKADA_… or KUMA_… variable.
 mode: zone
 raft:
@@ -12,16 +12,15 @@ multizone:
   zone:
     name: default
 apiServer:
-  http: {enabled: true, interface: 0.0.0.0, port: 5681}
+  http: {enabled: true, interface: 127.0.0.1, port: 5681}
   https: {enabled: true, interface: 0.0.0.0, port: 5682}
   authn:
     # Callers on other machines need a user token: `ikadactl generate user-token`. "read" lets everybody look.
-    # The default is "write", as in Kuma: everybody who reaches the port can change meshes and policies.
     anonymousAccess: none
 dpServer:
   port: 5678
 monitoringAssignmentServer:
-  # Prometheus discovers proxies here, without authentication. Because the API is closed, the default is this machine only.
+  # Prometheus discovers proxies here.
   interface: 127.0.0.1
 diagnostics:
   serverPort: 5680

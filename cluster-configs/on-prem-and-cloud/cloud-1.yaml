@@ -15,7 +15,3 @@ multizone:
       auth:
         # A new token in this file needs no restart.
         tokenPath: /etc/ikada/zone.token
-apiServer:
-  authn:
-    # Callers on other machines need a user token: `ikadactl generate user-token`. "read" lets everybody look.
-    anonymousAccess: none

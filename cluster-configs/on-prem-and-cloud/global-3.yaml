@@ -8,17 +8,3 @@ raft:
   join:
     addresses: [global-1.example.org:5690, global-2.example.org:5690]
     tokenFile: /etc/ikada/join-token
-multizone:
-  global:
-    kds:
-      grpcPort: 5685
-      auth:
-        # Zones get the keys of every mesh: none comes in without a token.
-        type: zoneToken
-defaults:
-  # A mesh gets its initial policies when it is created, so ../README.md creates it with its labels.
-  skipMeshCreation: true
-apiServer:
-  authn:
-    # Callers on other machines need a user token: `ikadactl generate user-token`. "read" lets everybody look.
-    anonymousAccess: none

@@ -11,7 +11,3 @@ raft:
 multizone:
   zone:
     name: default
-apiServer:
-  authn:
-    # Callers on other machines need a user token: `ikadactl generate user-token`. "read" lets everybody look.
-    anonymousAccess: none

@@ -166,6 +166,8 @@ impl Cluster {
         let mut settings = Vec::new();
         if !zones.is_empty() {
             settings.push(("KUMA_MODE", "global".to_owned()));
+            // A token would not be valid on a node with a wrong clock.
+            settings.push(("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "none".to_owned()));
         }
         self.form_site(&main, &settings, meshes.iter().map(|mesh| put_mesh(mesh)))?;
         for zone in &zones {

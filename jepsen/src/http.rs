@@ -117,7 +117,9 @@ impl Ask {
         for (k, v) in &self.headers {
             r = r.header(*k, v);
         }
-        if let Route::Relay { token, .. } = route {
+        if let Route::Relay { token, .. } = route
+            && !token.is_empty()
+        {
             r = r.header("authorization", format!("Bearer {token}"));
         }
         r.body(Full::new(self.body.clone())).context("request")

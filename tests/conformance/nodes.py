@@ -15,8 +15,10 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from tests.system.harness import KUMA_DEFAULT_MESH, Cluster, Json, Node, ports, wait_until_equal
+from tests.system.harness import Cluster, Json, ports, wait_until_equal
 from tests.system.harness.cluster import RAFT_TIMING
+
+from .shared import CompatibleNode
 
 START_TIMEOUT = 90
 VOTE_TIMEOUT = 90
@@ -38,13 +40,13 @@ def setup_of(case: Json, bundle: str) -> tuple[object, ...]:
     )
 
 
-class CorpusNode(Node):
+class CorpusNode(CompatibleNode):
     """A node without controllers, in the mode and with the settings of a case."""
 
     def __init__(self, run: Any, program: str, scratch: str, name: str, case: Json) -> None:
-        super().__init__(Path(tempfile.mkdtemp(dir=scratch)), name, **KUMA_DEFAULT_MESH)
+        super().__init__(Path(tempfile.mkdtemp(dir=scratch)), name, Path(program))
         self.run = run
-        self.command = [os.path.abspath(program), "run", "--api-only"]
+        self.command.append("--api-only")
         self.dp_server = f"https://127.0.0.1:{self.dp_port}"
         self.is_global = case.get("mode") == "global"
         # These have Kuma's prefix, so that the variables of the case replace them.

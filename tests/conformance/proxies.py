@@ -21,10 +21,8 @@ from collections.abc import Callable
 from typing import Any, TextIO
 
 from tests.system.harness import (
-    KUMA_DEFAULT_MESH,
     Failure,
     Json,
-    Node,
     fetch,
     ip,
     request,
@@ -32,6 +30,7 @@ from tests.system.harness import (
 )
 
 from . import exceptions
+from .shared import CompatibleNode
 
 SUITES = ["envoyconfig-builtingateway", "envoyconfig-sidecars", "envoyconfig-zoneproxies"]
 ACCEPTS = "envoy-accepts"
@@ -170,8 +169,7 @@ class ProxyRunner:
         self.links = 0
         self.dir.mkdir()
         ip("link set lo up")
-        self.node = Node(self.dir, "cp", **KUMA_DEFAULT_MESH, **SETTINGS)
-        self.node.command[0] = os.path.abspath(task["cp"])
+        self.node = CompatibleNode(self.dir, "cp", pathlib.Path(task["cp"]), **SETTINGS)
         self.node.start()
         self.dp_server = f"https://localhost:{self.node.dp_port}"
         self.runner = run.Runner(

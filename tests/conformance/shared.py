@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from tests.system.harness import (
-    KUMA_DEFAULT_MESH,
     PROGRAMS,
+    ROOT,
     Failure,
     Json,
     Node,
@@ -43,13 +43,22 @@ def holds_within(seconds: float, condition: Callable[[], object]) -> bool:
         return False
 
 
-class ReplayNode(Node):
+class CompatibleNode(Node):
+    """A control plane with Kuma's defaults, which are in a file for users."""
+
+    def __init__(self, folder: Path, name: str, program: Path, /, **settings: object) -> None:
+        super().__init__(folder, name, DEFAULTS_SKIP_MESH_CREATION="", **settings)
+        config = ROOT / "cluster-configs/kuma-compatible.yaml"
+        self.command = [program.absolute(), "run", "--config-file", config]
+        self.set(MONITORING_ASSIGNMENT_SERVER_INTERFACE="127.0.0.1")
+
+
+class ReplayNode(CompatibleNode):
     """A control plane whose errors are answers to compare. A `with` block starts and kills it."""
 
     def __init__(self, check: Any, folder: Path, program: Path = PROGRAMS / "ikada-cp") -> None:
-        super().__init__(folder, **KUMA_DEFAULT_MESH)
+        super().__init__(folder, "cp", program)
         self.check = check
-        self.command[0] = program.absolute()
 
     def __enter__(self) -> Self:
         try:

@@ -207,7 +207,8 @@ impl Machines {
                 .block_on(client.ask(&Ask::get("/metrics"), ANSWER_TIMEOUT));
             ensure!(
                 matches!(reply, Reply::Answer(answer) if is_success(&answer)),
-                "{} has no metrics at http://127.0.0.1:{port}; see --metrics-port",
+                "{} has no metrics at http://127.0.0.1:{port}; see --metrics-port, and set \
+                 diagnostics.publicMetrics unless the relay runs as root",
                 machine.shell.node
             );
         }

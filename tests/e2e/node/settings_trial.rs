@@ -39,8 +39,6 @@ async fn a_trial_passes_while_a_node_has_its_ports_and_store() {
 #[test]
 fn a_trial_fails_where_a_start_would_and_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let closed = ("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
-    let opened = (closed.0, "write");
 
     for (file, env, code) in [
         ("{}", &[][..], 0),
@@ -56,11 +54,9 @@ fn a_trial_fails_where_a_start_would_and_writes_nothing() {
             &[],
             1,
         ),
-        ("# See cp.env.", &[closed], 0),
-        ("# See cp.env.", &[opened], 0),
-        ("# See cp.env.", &[], 1),
-        ("# See cp.env.", &[closed, ("IKADA_MODE", "global")], 1),
-        ("", &[closed], 1),
+        ("# See cp.env.", &[("IKADA_MODE", "global")], 0),
+        ("access: {static: {viewStats: {groups: [ops]}}}", &[], 1),
+        ("", &[], 1),
     ] {
         let output = try_settings(dir.path(), file, env);
 
@@ -71,20 +67,6 @@ fn a_trial_fails_where_a_start_would_and_writes_nothing() {
         );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
-}
-
-#[test]
-fn a_file_of_comments_gets_a_warning_unless_a_variable_decides_on_roles() {
-    let dir = tempfile::tempdir().unwrap();
-    let closed = ("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
-    let warns = |env: &[(&str, &str)]| {
-        let output = try_settings(dir.path(), "# See cp.env.", env);
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stderr).contains("does not turn on RBAC")
-    };
-
-    assert!(warns(&[closed]));
-    assert!(!warns(&[closed, ("IKADA_ACCESS_TYPE", "static")]));
 }
 
 #[test]

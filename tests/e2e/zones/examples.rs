@@ -1,7 +1,7 @@
 //! What people are shown of zones works: the demo, and the example with its commands.
 
 use ikada_harness::{
-    KUMA_DEFAULT_MESH, Node, WAIT_LIMIT, api_url, free_port, program, resources::permission, shows,
+    INSTALLED_MESH, Node, WAIT_LIMIT, api_url, free_port, program, resources::permission, shows,
     wait_until, workspace,
 };
 use std::{collections::BTreeMap, fs, path::PathBuf};
@@ -90,7 +90,7 @@ impl Machines {
             ("IKADA_RAFT_NAME", name),
             ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &kds.to_string()),
             // Only the example's files and commands decide about the mesh.
-            KUMA_DEFAULT_MESH,
+            INSTALLED_MESH,
         ];
         self.running.insert(
             name.to_owned(),
@@ -180,7 +180,7 @@ async fn on_prem_and_cloud_works_as_written() {
     .await
     .unwrap();
     for cp in machines.running.values() {
-        shows(cp, "/meshtrafficpermissions", |all| all["total"] == 1)
+        shows(cp, "/meshtrafficpermissions", |all| all["total"] == 2)
             .await
             .unwrap();
     }

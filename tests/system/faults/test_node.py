@@ -159,11 +159,17 @@ def test_backups_fail(node, fault):
 
 @row("open-port", fix="apiServer.authn.anonymousAccess")
 def test_api_is_open(node, fault):
-    node.restart(API_SERVER_HTTP_INTERFACE="0.0.0.0")
+    node.restart(
+        API_SERVER_HTTP_INTERFACE="0.0.0.0",
+        API_SERVER_AUTHN_ANONYMOUS_ACCESS="write",
+        ACCESS_TYPE="static",
+    )
     fault.wait_until_reported()
     node.restart(API_SERVER_AUTHN_ANONYMOUS_ACCESS="read")
     fault.wait_until_cleared()
-    node.restart(API_SERVER_HTTP_INTERFACE="127.0.0.1", API_SERVER_AUTHN_ANONYMOUS_ACCESS="write")
+    node.restart(
+        API_SERVER_HTTP_INTERFACE="127.0.0.1", API_SERVER_AUTHN_ANONYMOUS_ACCESS="", ACCESS_TYPE=""
+    )
 
 
 @row("clock-offset", fix="Synchronise both clocks")

@@ -14,8 +14,13 @@ from .sandbox import require_sandbox
 from .waiting import TIMEOUT, wait_for_success
 
 SKIP_MESH_CREATION = "DEFAULTS_SKIP_MESH_CREATION"
-# With this setting, a node creates the mesh `default` by itself, without labels as in Kuma.
-KUMA_DEFAULT_MESH = {SKIP_MESH_CREATION: ""}
+# With these settings, a node creates the mesh `default` as Kuma does: empty, and in Kuma's mode.
+KUMA_DEFAULT_MESH = {
+    SKIP_MESH_CREATION: "",
+    "DEFAULTS_RESOURCES": json.dumps(
+        [{"type": "Mesh", "name": "default", "labels": {"ikada.io/defaults": "kuma"}}]
+    ),
+}
 
 
 class Node(Process):
@@ -46,6 +51,7 @@ class Node(Process):
         self.disk.mkdir(exist_ok=True)
         self.set(
             DATA_DIR=self.data,
+            # Kuma and earlier releases would listen on all addresses.
             API_SERVER_HTTP_INTERFACE="127.0.0.1",
             API_SERVER_HTTP_PORT=self.port,
             API_SERVER_HTTPS_ENABLED="false",

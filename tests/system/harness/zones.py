@@ -20,6 +20,7 @@ class Zones:
         global_cp.set(
             MODE="global",
             MULTIZONE_GLOBAL_KDS_GRPC_PORT=self.kds_port,
+            # Kuma and earlier releases would require no token.
             MULTIZONE_GLOBAL_KDS_AUTH_TYPE="zoneToken",
             MULTIZONE_GLOBAL_KDS_ZONE_INSIGHT_FLUSH_INTERVAL="1s",
         )

@@ -104,6 +104,7 @@ def global_cp(kubernetes: Kubernetes) -> Node:
         kubernetes.folder,
         "global",
         MODE="global",
+        MULTIZONE_GLOBAL_KDS_AUTH_TYPE="none",
         DEFAULTS_SKIP_MESH_CREATION="true",
         MULTIZONE_GLOBAL_KDS_TLS_ENABLED="false",
     )

@@ -23,7 +23,8 @@ from .site import Site
 pytestmark = pytest.mark.sandbox
 
 EXAMPLES = sorted(path for path in (ROOT / "cluster-configs").iterdir() if path.suffix != ".md")
-FILES = [path for path in EXAMPLES if path.is_file()]
+# The conformance tests run the file with Kuma's defaults.
+FILES = [path for path in EXAMPLES if path.is_file() and path.stem != "kuma-compatible"]
 DIRECTORIES = [path for path in EXAMPLES if path.is_dir()]
 DROP_INS = ROOT / "deploy/systemd/ikada-cp.service.d"
 
@@ -50,7 +51,8 @@ def add_drop_in(machine: SystemdMachine, name: str) -> None:
 def assert_healthy_and_private(site: Site, file: Path, node: SystemdMachine) -> None:
     wait_until_healthy([node], voters=1 if file.stem in ("single-node", "cloud-1") else 3)
     node.wait_for("ikadactl get mesh default")
-    status = node.run(f"curl -s -o /dev/null -w '%{{http_code}}' {node.address}:5681/meshes")
+    url = f"https://{node.address}:5682/meshes"
+    status = node.run(f"curl -sk -o /dev/null -w '%{{http_code}}' {url}")
     assert status in ("401", "403"), f"{node.name} answers an anonymous caller"
     site.cover(file)
     for drop_in in node.run("systemctl show --property DropInPaths --value ikada-cp").split():

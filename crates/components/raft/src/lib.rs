@@ -57,7 +57,7 @@ pub use archive::{Lineage, Predecessor, decrypt_backup, encrypt_backup, read_bac
 pub use capabilities::Joining;
 pub use encryption::Encryption;
 pub use fitness::overload::WaitingProxies;
-pub use ikada_store::{ClusterId, Keyring, Keys, KeysError};
+pub use ikada_store::{ClusterId, KEPT_DIRS, Keyring, Keys, KeysError};
 pub use ikada_world::versions::Retention;
 pub use membership::{
     MAX_PROMOTION_LAG, Member, MemberStatus, MembershipError, Progress, RaftStatus, Role,

@@ -98,8 +98,8 @@ impl AnonymousAccess {
 /// A caller without a token needs more than [`AnonymousAccess`] allows.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{user} cannot {}, because apiServer.authn.anonymousAccess is {:?}: send a user token, which `ikadactl generate user-token` creates on \
-     the control plane's machine",
+    "{user} cannot {}, because apiServer.authn.anonymousAccess is {:?}: send a user token, or use \
+     sudo on the control plane's machine, where `sudo ikadactl generate user-token` creates one",
     .needed.as_str(),
     .allowed.as_str()
 )]

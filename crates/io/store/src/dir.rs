@@ -10,6 +10,8 @@
 //! state/       crate::state, a cache
 //! peer/        certificate and key of the node towards its peers (ikada-cluster); may be there
 //!              before the identity, while a node joins
+//! backups/     scheduled backups, unless they are elsewhere; they outlast the data
+//! audit/       the audit log, likewise
 //! ```
 
 mod identity;
@@ -38,6 +40,12 @@ const IDENTITY: &str = "IDENTITY";
 const IDENTITY_TMP: &str = "IDENTITY.tmp";
 const LOCK: &str = "LOCK";
 const PEER: &str = "peer";
+/// The folder for scheduled backups.
+pub const BACKUPS_DIR: &str = "backups";
+/// The folder for the audit log.
+pub const AUDIT_DIR: &str = "audit";
+/// The folders that a directory may have and still count as empty.
+pub const KEPT_DIRS: [&str; 3] = [BACKUPS_DIR, AUDIT_DIR, "lost+found"];
 
 /// An open data directory. Dropping it releases the lock.
 pub struct DataDir {
@@ -281,7 +289,8 @@ fn check_names(disk: &dyn Disk, path: &Path) -> Result<bool> {
     }
     match names
         .iter()
-        .find(|n| ![IDENTITY_TMP, LOCK, PEER, "lost+found"].contains(&n.as_str()))
+        .filter(|n| !KEPT_DIRS.contains(&n.as_str()))
+        .find(|n| ![IDENTITY_TMP, LOCK, PEER].contains(&n.as_str()))
     {
         Some(name) => Err(StoreError::NotADataDir {
             path: path.to_path_buf(),

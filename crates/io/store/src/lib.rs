@@ -28,7 +28,7 @@ pub mod state;
 mod types;
 mod upgrade;
 
-pub use dir::{DataDir, NewDir};
+pub use dir::{AUDIT_DIR, BACKUPS_DIR, DataDir, KEPT_DIRS, NewDir};
 pub use error::{Result, StoreError};
 pub use log::{
     FileLog, FileLogOptions, LogRecord, LogState, LogStore, MAX_RECORD_BYTES, entry_bytes,

@@ -1,16 +1,22 @@
 //! The settings of RBAC, the audit log and OIDC.
 
-use super::load::Values;
+use super::{load::Values, shared::AUDIT_BACKENDS};
 use anyhow::{Context, Result, bail};
 use ikada_access::{
     audit::{AuditOptions, FileBackend, Rotation},
     lifetimes::{Lifetimes, Limit},
     login::{ClientAuth, OidcOptions, Provider},
     rbac::Rbac,
+    users::StaticAccess,
 };
 use ikada_model::Kind;
 use serde::Deserialize;
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 /// The audit log of a node that `ikada-cp init` or `join` has set up.
 pub const AUDIT_LOG: &str = "/var/log/ikada-cp/audit.log";
@@ -24,6 +30,8 @@ pub struct AccessControl {
     pub rbac: Rbac,
     /// `access.audit`.
     pub audit: AuditOptions,
+    /// The operator has named no audit file, so it is in the data directory.
+    pub is_audit_in_data_dir: bool,
     /// `access.tokens`.
     pub token_lifetimes: Lifetimes,
     /// `apiServer.authn.oidc`, if it has an issuer.
@@ -88,9 +96,24 @@ fn backend(item: &serde_json::Value) -> Result<FileBackend> {
     Ok(FileBackend { path, rotation })
 }
 
-fn audit(v: &Values) -> Result<AuditOptions> {
-    const KEY: &str = "access.audit.backends";
+/// The files take at most 240 MiB.
+fn default_backend(data_dir: &Path) -> FileBackend {
+    FileBackend {
+        path: data_dir.join(ikada_store::AUDIT_DIR).join("audit.log"),
+        rotation: Some(Rotation {
+            max_bytes: 20 << 20,
+            max_files: Some(10),
+            max_age: Some(Duration::from_secs(90 * 86_400)),
+        }),
+    }
+}
+
+fn audit(v: &Values, data_dir: &Path) -> Result<AuditOptions> {
+    const KEY: &str = AUDIT_BACKENDS;
     let mut backends: Vec<FileBackend> = Vec::new();
+    if !v.is_set(KEY) {
+        backends.push(default_backend(data_dir));
+    }
     for (i, item) in v.items(KEY).iter().enumerate() {
         let next = backend(item).with_context(|| format!("{KEY}[{i}]{}", v.origin(KEY)))?;
         if backends.iter().any(|earlier| earlier.path == next.path) {
@@ -240,7 +263,19 @@ fn oidc(v: &Values) -> Result<Option<Arc<Provider>>> {
 }
 
 impl AccessControl {
-    pub(super) fn read(v: &mut Values) -> Result<AccessControl> {
+    pub(super) fn read(
+        v: &mut Values,
+        lists: &StaticAccess,
+        data_dir: &Path,
+    ) -> Result<AccessControl> {
+        // Roles would give the administrators' group back what a list has taken from it.
+        if !v.is_set("access.type") && *lists != StaticAccess::default() {
+            bail!(
+                "access.static has lists of your own, which roles would ignore: set access.type \
+                 to \"static\" to keep them, or to \"rbac\" to use roles"
+            );
+        }
+
         let uses_rbac = match v.text("access.type").as_str() {
             "static" => false,
             "rbac" => true,
@@ -256,7 +291,8 @@ impl AccessControl {
         let access = AccessControl {
             uses_rbac,
             rbac: rbac(v)?,
-            audit: audit(v)?,
+            audit: audit(v, data_dir)?,
+            is_audit_in_data_dir: !v.is_set(AUDIT_BACKENDS),
             token_lifetimes,
             oidc: oidc(v)?,
         };
@@ -333,6 +369,10 @@ mod tests {
             ),
             ("access: {rbac: {defaultAdminRoleGroups: []}}", "both empty"),
             (
+                "access: {static: {adminResources: {groups: [ops]}}}",
+                "set access.type to \"static\" to keep them",
+            ),
+            (
                 "apiServer: {authn: {oidc: {issuer: 'https://id.example.com'}}}",
                 "must be set together",
             ),
@@ -364,7 +404,7 @@ mod tests {
     #[test]
     fn access_is_by_rbac_on_all_nodes_if_one_has_it() {
         let strict = load("access: {type: rbac, rbac: {restrictReads: true}}", &[]).unwrap();
-        let merged = load("mode: zone", &[])
+        let merged = load("access: {type: static}", &[])
             .unwrap()
             .strictest(&[&strict.shared_values()])
             .access_control;

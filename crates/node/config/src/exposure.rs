@@ -1,6 +1,6 @@
 //! Which ports of a control plane trust callers who have no credential.
 
-use crate::{Config, ProxyAuth, load::Values};
+use crate::{Config, ProxyAuth};
 use ikada_access::users::{AnonymousAccess, User};
 use std::net::SocketAddr;
 
@@ -62,17 +62,6 @@ impl Config {
         open
     }
 
-    /// A port that is open although no setting asks for that.
-    pub(crate) fn port_open_by_default(&self, values: &Values) -> Option<OpenPort> {
-        [
-            ("apiServer.authn.anonymousAccess", self.open_api()),
-            ("multizone.global.kds.auth.type", self.open_kds()),
-        ]
-        .into_iter()
-        .filter(|(key, _)| values.origin(key).is_empty())
-        .find_map(|(_, port)| port)
-    }
-
     fn open_kds(&self) -> Option<OpenPort> {
         let kds = self.multizone.server.as_ref()?;
         (!kds.requires_token && is_reachable(&kds.address)).then(|| OpenPort {
@@ -109,15 +98,6 @@ impl Config {
             .filter(is_reachable)
             .map(|address| address.port().to_string())
             .collect()
-    }
-
-    /// Whether the API shows resources to callers on other machines who have no credential.
-    pub(crate) fn allows_anonymous_reads(&self) -> bool {
-        let is_allowed = matches!(
-            self.api.anonymous_access,
-            AnonymousAccess::Read | AnonymousAccess::Write
-        ) && !self.is_closed_by_roles();
-        is_allowed && !self.reachable_api_ports().is_empty()
     }
 
     fn open_api(&self) -> Option<OpenPort> {
@@ -167,8 +147,15 @@ mod tests {
     use crate::{Config, Flags};
 
     fn warning(env: &[(&str, &str)]) -> String {
-        let env = env
+        let open = [
+            ("ACCESS_TYPE", "static"),
+            ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "write"),
+            ("API_SERVER_HTTP_INTERFACE", "0.0.0.0"),
+            ("MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "none"),
+        ];
+        let env = open
             .iter()
+            .chain(env)
             .map(|(name, value)| (format!("KUMA_{name}"), (*value).to_owned()));
         let (config, others) = Config::load(None, env, &Flags::default()).unwrap();
         assert_eq!(
@@ -208,6 +195,7 @@ mod tests {
         for closed in [
             &[read][..],
             &[none],
+            &[("ACCESS_TYPE", "rbac")],
             &[("API_SERVER_READ_ONLY", "true")],
             &[plain_is_local, ("API_SERVER_HTTPS_INTERFACE", "::1")],
         ] {

@@ -10,18 +10,17 @@ use ikada_model::Mode;
 use serde_json::Value;
 use std::{collections::BTreeMap, path::Path};
 
-/// The shared values of a node that `ikada-cp init` has set up, without an audit log. A token names
-/// what differs from them, so every release must have the same.
+const ACCESS_TYPE: &str = "access.type";
+
+/// The shared values that a token need not name. Every release must have the same, so they do not
+/// follow a change of the defaults.
 fn usual(is_global: bool) -> Result<SharedValues> {
     let mut variables = vec![
-        ("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none"),
+        ("KUMA_ACCESS_TYPE", "static"),
         ("KUMA_API_SERVER_AUTHN_LOCALHOST_IS_ADMIN", "false"),
     ];
     if is_global {
-        variables.extend([
-            ("KUMA_MODE", "global"),
-            ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "zoneToken"),
-        ]);
+        variables.push(("KUMA_MODE", "global"));
     }
     let variables = variables
         .into_iter()
@@ -34,13 +33,16 @@ fn usual(is_global: bool) -> Result<SharedValues> {
     Ok(values)
 }
 
-/// Those of a node's shared values that differ from the ones of `ikada-cp init`.
+/// Those of a node's shared values that differ from the ones of `ikada-cp init`. They always have
+/// `access.type`, whose default depends on the release.
 ///
 /// # Errors
 /// The defaults cannot be loaded.
 pub fn unusual(mut values: SharedValues, is_global: bool) -> Result<SharedValues> {
     let usual = usual(is_global)?;
-    values.retain(|key, value| usual.get(key).is_some_and(|usual| usual != value));
+    values.retain(|key, value| {
+        key == ACCESS_TYPE || usual.get(key).is_some_and(|usual| usual != value)
+    });
     Ok(values)
 }
 

@@ -51,7 +51,7 @@ use servers::{auth, tls_files, tls_names};
 use anyhow::{Context, Result, bail};
 use ikada_access::users::{Allowed, StaticAccess};
 use ikada_config_types::envoy::{BootstrapParams, KNOWN_INTERNAL_CIDRS};
-use ikada_model::{Labels, Mode, labels, mesh::is_release};
+use ikada_model::{Labels, Mode, labels, mesh::MeshMode};
 use ikada_send_sync::SendSync;
 use ikada_store::Keys;
 use std::{
@@ -199,6 +199,8 @@ pub struct Config {
     pub mads: Option<Mads>,
     /// Diagnostics; `None` = off.
     pub diagnostics: Option<SocketAddr>,
+    /// `diagnostics.publicMetrics`.
+    pub public_metrics: bool,
     /// TLS of that port; `None` = plain.
     pub diagnostics_tls: Option<DiagnosticsTls>,
     /// What may be looked at there; `None` = off.
@@ -348,8 +350,8 @@ fn mesh_labels(v: &Values) -> Result<Labels> {
     for (name, value) in &all {
         let mut errors = labels::qualified_name_errors(name);
         errors.extend(labels::value_errors(value));
-        if name == labels::DEFAULTS && !is_release(value) {
-            errors.push("must be a release, such as 0.5.0".to_owned());
+        if name == labels::DEFAULTS && MeshMode::parse(value).is_none() {
+            errors.push(r#"must be "ikada" or "kuma""#.to_owned());
         }
         if name.starts_with("kuma.io/") || name == labels::KUBERNETES_UID {
             errors.push("only the control plane or the Mesh itself may set it".to_owned());
@@ -483,8 +485,9 @@ impl Config {
             idle_timeout: v.duration("metrics.dataplane.idleTimeout")?,
             cleanup_age: v.duration("runtime.universal.dataplaneCleanupAge")?,
         };
+        let data_dir = PathBuf::from(v.text("raft.dataDir"));
+        let access = access(&v);
         let config = Config {
-            data_dir: v.text("raft.dataDir").into(),
             raft: replication::replication(&v)?,
             mode,
             zone,
@@ -497,6 +500,7 @@ impl Config {
             dp,
             mads: Mads::read(&mut v, mode)?,
             diagnostics,
+            public_metrics: v.flag("diagnostics.publicMetrics"),
             diagnostics_tls: DiagnosticsTls::read(&mut v)?,
             debug: networks::DebugEndpoints::read(&v)?,
             core_dumps: v.flag("diagnostics.coreDumps"),
@@ -513,8 +517,8 @@ impl Config {
             generation_steps: v.number("xdsServer.generationBudget.steps")?,
             service_vip_port: u32::from(v.number::<u16>("dnsServer.serviceVipPort")?),
             auto_reachable_services: v.flag("experimental.autoReachableServices"),
-            access: access(&v),
-            access_control: AccessControl::read(&mut v)?,
+            access_control: AccessControl::read(&mut v, &access, &data_dir)?,
+            access,
             cloud: Cloud::read(&mut v)?,
             legacy_cidr: v.text("dnsServer.CIDR"),
             service_vips: v.flag("dnsServer.serviceVipEnabled"),
@@ -527,7 +531,7 @@ impl Config {
             known_internal_cidrs: v.list("ipam.knownInternalCIDRs"),
             mesh_service_grace: v.duration("meshService.deletionGracePeriod")?,
             encryption,
-            backup: Backup::read(&v)?,
+            backup: Backup::read(&v, &data_dir)?,
             external_ca: ExternalCa::read(&v)?,
             telemetry: Telemetry::read(&v, otel_variables),
             history: ikada_world::versions::Retention {
@@ -542,29 +546,9 @@ impl Config {
             skip_hostname_generators: v.flag("defaults.SkipHostnameGenerators"),
             disable_origin_label_validation: v.flag("multizone.zone.disableOriginLabelValidation"),
             settings: v.tree(),
+            data_dir,
         };
-        if let Some(file) = file
-            && v.has_only_comments
-            && let Some(port) = config.port_open_by_default(&v)
-        {
-            bail!(
-                "the configuration file {} is empty, and {}: {}, or write {{}} into the file",
-                file.display(),
-                port.exposure,
-                port.fix
-            );
-        }
-
-        let may_have_lost_roles = v.has_only_comments && v.origin("access.type").is_empty();
-        let mut warnings = v.warnings;
-        if may_have_lost_roles {
-            warnings.push(
-                "the configuration file has only comments, so this node does not turn on RBAC. If \
-                 the file has lost its settings, restore it. Otherwise write {} into it"
-                    .to_owned(),
-            );
-        }
-        Ok((config, warnings))
+        Ok((config, v.warnings))
     }
 
     /// The keys of the settings that were given other values in `other`.
@@ -670,6 +654,10 @@ impl Config {
             "access.audit.skipDefaultTypes",
             self.access_control.audit.skip_default_types.clone().into(),
         );
+        if let Some(backup) = &self.backup {
+            let directory = backup.directory.display().to_string();
+            set(backup::DIRECTORY, directory.into());
+        }
         let mut access = self.access.clone();
         for (name, allowed) in access_rows(&mut access) {
             set(

@@ -23,12 +23,9 @@ const DEFAULTS_APPLY: &str = "every setting that no variable or flag sets has it
 
 /// The default of each of these is its most open value. An empty one is more likely a template
 /// that was not filled than a choice.
-const NEVER_EMPTY: [&str; 5] = [
-    "access.type",
+const NEVER_EMPTY: [&str; 2] = [
     "access.rbac.restrictReads",
-    "apiServer.authn.anonymousAccess",
     "apiServer.authn.localhostIsAdmin",
-    "multizone.global.kds.auth.type",
 ];
 
 /// Values of all settings, as text or lists, with where they come from.
@@ -37,8 +34,6 @@ pub struct Values {
     set: BTreeMap<&'static str, (Value, String)>,
     /// The settings that were named without a value, and where.
     empty: BTreeMap<&'static str, String>,
-    /// The file has text, but no setting.
-    pub has_only_comments: bool,
     /// Warnings for people, one line each.
     pub warnings: Vec<String>,
     /// The keys in the file that Kuma has for Kubernetes and Ikada lacks, each with its line.
@@ -97,14 +92,17 @@ fn from_kong_mesh(name: String) -> String {
 }
 
 /// A blank file is an error, because it may have been truncated and have lost a restriction.
-fn read_parts(path: &Path, if_blank: &str) -> Result<Vec<files::Part>> {
+fn read_parts(path: &Path) -> Result<Vec<files::Part>> {
     let shown = path.display();
     let text = ikada_fs::read_text(path)
         .with_context(|| format!("cannot read configuration file {shown}"))?;
     let parts = files::parts(&text).map_err(|e| anyhow::anyhow!("{shown}: {e}"))?;
 
     if parts.is_empty() && !text.contains('#') {
-        bail!("the configuration file {shown} is empty, {if_blank}, write {{}} into the file");
+        bail!(
+            "the configuration file {shown} is empty, and may have lost its settings. If it has \
+             none, write {{}} into the file"
+        );
     }
     Ok(parts)
 }
@@ -217,11 +215,7 @@ impl Values {
 
     /// Takes the configuration file, and then the files of its directory.
     fn take_files(&mut self, path: &Path) -> Result<()> {
-        let parts = read_parts(
-            path,
-            "and the defaults open the API to everybody. If you want them",
-        )?;
-        self.has_only_comments = parts.is_empty();
+        let parts = read_parts(path)?;
         let is_empty = parts.iter().all(|part| part.sections.is_empty());
         for part in parts {
             self.take_file("", &part.sections, &part.lines, path)?;
@@ -229,7 +223,7 @@ impl Values {
 
         let added = AddedFiles::of(path)?;
         for file in &added.settings {
-            for part in read_parts(file, "and may have lost its settings. If it has none")? {
+            for part in read_parts(file)? {
                 self.take_file("", &part.sections, &part.lines, file)?;
             }
         }
@@ -324,6 +318,8 @@ impl Values {
                     self.set.insert(setting.key, (value, origin));
                 } else if NEVER_EMPTY.contains(&setting.key) {
                     self.empty.insert(setting.key, origin);
+                } else if setting.key == crate::backup::DIRECTORY {
+                    self.set.insert(setting.key, ("".into(), origin));
                 } else if !setting.default.is_empty() {
                     self.warnings.push(format!(
                         "{key} in {origin} has no value, so its default {:?} applies",
@@ -358,6 +354,10 @@ impl Values {
     fn value(&self, key: &str) -> Option<(&'static Setting, Option<&(Value, String)>)> {
         let setting = SETTINGS.iter().find(|s| s.key == key)?;
         Some((setting, self.set.get(key)))
+    }
+    /// Whether a file, a variable or a flag gives the setting a value.
+    pub fn is_set(&self, key: &str) -> bool {
+        self.set.contains_key(key)
     }
     /// As text.
     pub fn text(&self, key: &str) -> String {

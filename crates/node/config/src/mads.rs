@@ -1,6 +1,6 @@
 //! The section `monitoringAssignmentServer`: the port on which Prometheus discovers proxies.
 
-use crate::{Config, TlsFiles, load::Values, servers::tls_files, tls::TlsRules};
+use crate::{TlsFiles, load::Values, servers::tls_files, tls::TlsRules};
 use anyhow::{Result, bail};
 use ikada_model::Mode;
 use std::{
@@ -17,10 +17,8 @@ const VERSIONS: &str = "monitoringAssignmentServer.apiVersions";
 /// The MADS server.
 #[derive(Debug, Clone)]
 pub struct Mads {
-    /// The address that the operator chose. See [`Config::mads_address`].
-    pub interface: Option<IpAddr>,
-    /// Its port.
-    pub port: u16,
+    /// Where it listens.
+    pub address: SocketAddr,
     /// The operator chose another port than the default, so the node must not start without it.
     pub is_port_set: bool,
     /// `None` = plain HTTP.
@@ -31,30 +29,6 @@ pub struct Mads {
     pub refresh_interval: Duration,
     /// How long a request without `fetch-timeout` waits.
     pub default_fetch_timeout: Duration,
-}
-
-impl Config {
-    /// Whether MADS serves only this machine. It lists Dataplanes without authentication, so unless
-    /// the operator has chosen its address, it serves other machines only if the API shows them
-    /// Dataplanes too.
-    pub fn is_mads_local(&self) -> bool {
-        self.mads
-            .as_ref()
-            .is_some_and(|mads| mads.interface.is_none())
-            && !self.allows_anonymous_reads()
-    }
-
-    /// Where MADS listens; `None` = off.
-    pub fn mads_address(&self) -> Option<SocketAddr> {
-        let mads = self.mads.as_ref()?;
-        let interface = mads.interface.or(self
-            .is_mads_local()
-            .then_some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
-        Some(interface.map_or_else(
-            || crate::everywhere(mads.port),
-            |ip| SocketAddr::new(ip, mads.port),
-        ))
-    }
 }
 
 impl Mads {
@@ -100,8 +74,7 @@ impl Mads {
             false => (None, None),
         };
         Ok(Some(Mads {
-            interface,
-            port,
+            address: SocketAddr::new(interface.unwrap_or(Ipv4Addr::LOCALHOST.into()), port),
             // Several nodes on one machine may share a file in which Kuma's defaults are written
             // out.
             is_port_set: port != DEFAULT_PORT,
@@ -116,7 +89,7 @@ impl Mads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Flags;
+    use crate::{Config, Flags};
 
     fn load(env: &[(&str, &str)]) -> Result<Config> {
         let env = env.iter().map(|(name, value)| {
@@ -132,27 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn mads_is_local_when_the_api_denies_anonymous_reads() {
-        let ip = |env: &[(&str, &str)]| load(env).unwrap().mads_address().unwrap().ip();
-        let closed = ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
-        assert!(
-            ip(&[]).is_unspecified()
-                && ip(&[("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "read")]).is_unspecified()
-        );
-        assert!(ip(&[closed]).is_loopback());
-        let plain_is_local = ("API_SERVER_HTTP_INTERFACE", "127.0.0.1");
-        assert!(ip(&[plain_is_local]).is_unspecified());
-        assert!(ip(&[plain_is_local, ("API_SERVER_HTTPS_INTERFACE", "::1")]).is_loopback());
-        assert!(ip(&[plain_is_local, ("API_SERVER_HTTPS_ENABLED", "false")]).is_loopback());
-        assert!(
-            ip(&[
-                ("ACCESS_TYPE", "rbac"),
-                ("ACCESS_RBAC_DEFAULT_ADMIN_ROLE_GROUPS", "mesh-system:admin")
-            ])
-            .is_loopback()
-        );
+    fn mads_is_local_unless_it_is_given_an_address() {
+        let ip = |env: &[(&str, &str)]| load(env).unwrap().mads.unwrap().address.ip();
+
+        assert!(ip(&[]).is_loopback());
         assert_eq!(
-            ip(&[closed, ("MADS_INTERFACE", "10.0.0.1")]).to_string(),
+            ip(&[("MADS_INTERFACE", "10.0.0.1")]).to_string(),
             "10.0.0.1"
         );
         assert!(
@@ -170,7 +128,7 @@ mod tests {
             ("MADS_ENABLED", "false"),
             ("MADS_PORT", "0"),
         ] {
-            assert!(load(&[off]).unwrap().mads_address().is_none(), "{off:?}");
+            assert!(load(&[off]).unwrap().mads.is_none(), "{off:?}");
         }
         let is_set = |env: &[(&str, &str)]| load(env).unwrap().mads.unwrap().is_port_set;
         assert!(

@@ -90,8 +90,8 @@ fn server(v: &mut Values) -> Result<Option<KdsServer>> {
         return Ok(None);
     }
     let requires_token = match v.text(AUTH).as_str() {
-        "" | "none" => false,
-        "zoneToken" | "cpToken" => true,
+        "none" => false,
+        "" | "zoneToken" | "cpToken" => true,
         other => bail!(
             "{AUTH}{}: {other:?} is not supported, use \"zoneToken\" or \"none\"",
             v.origin(AUTH)
@@ -234,7 +234,15 @@ mod tests {
                 .unwrap()
                 .requires_token
         };
-        assert!(!requires("", &[]));
+        assert!(requires("", &[]));
+        assert!(requires(
+            "multizone: {global: {kds: {auth: {type: ''}}}}",
+            &[]
+        ));
+        assert!(!requires(
+            "multizone: {global: {kds: {auth: {type: none}}}}",
+            &[]
+        ));
         assert!(requires(
             "multizone: {global: {kds: {auth: {type: zoneToken}}}}",
             &[]

@@ -200,10 +200,7 @@ impl Config {
     pub fn shared_values(&self) -> SharedValues {
         let all = self.effective();
         let is_global = self.mode == Mode::Global;
-        let requires_token = !matches!(
-            all["multizone"]["global"]["kds"]["auth"]["type"].as_str(),
-            Some("" | "none")
-        );
+        let requires_token = all["multizone"]["global"]["kds"]["auth"]["type"] != "none";
         let addresses = &self.multizone.dialing.addresses;
         let value = |&Setting { key, sharing, .. }: &Setting| match key {
             // A cluster stores these as its identity, which has its own rules.
@@ -322,6 +319,7 @@ mod tests {
     fn with(mode: &str, key: &str, value: Value) -> Config {
         let mut file = serde_json::json!({
             "mode": mode,
+            "access": {"type": "static"},
             "multizone": {"zone": {"globalAddress": "grpcs://global:5685"}},
         });
         insert(
@@ -397,7 +395,8 @@ mod tests {
         };
         let wide = exempt("[kube=10.0.0.0/8, edge=192.0.2.0/24]");
         let narrow = exempt("[kube=10.8.0.0/16]");
-        for node in [&wide, &narrow, &load("mode: global")] {
+        let open = load("{mode: global, multizone: {global: {kds: {auth: {type: none}}}}}");
+        for node in [&wide, &narrow, &open] {
             let server = node
                 .strictest(&[&wide.shared_values(), &narrow.shared_values()])
                 .multizone

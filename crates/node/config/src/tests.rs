@@ -1,6 +1,20 @@
 use super::*;
 use serde_json::{Value, json};
 
+fn cluster_configs() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../cluster-configs")
+}
+
+fn kuma_compatible() -> PathBuf {
+    cluster_configs().join("kuma-compatible.yaml")
+}
+
+fn load_text(text: &str) -> Result<Config> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    Ok(Config::load(Some(file.path()), [], &Flags::default())?.0)
+}
+
 /// Leaves that both have, and whose type differs.
 fn other_types(want: &Value, have: &Value, at: &str, out: &mut Vec<String>) {
     match (want, have) {
@@ -81,6 +95,7 @@ fn effective_values() {
         ("KUMA_API_SERVER_HTTP_PORT", "7000"),
         ("KUMA_METRICS_DATAPLANE_IDLE_TIMEOUT", "90s"),
         ("KUMA_STORE_POSTGRES_PASSWORD", "hunter2"),
+        ("KUMA_ACCESS_TYPE", "static"),
         ("KUMA_ACCESS_STATIC_ADMIN_RESOURCES_USERS", "alice,bob"),
     ];
     let env = env.map(|(k, v)| (k.to_owned(), v.to_owned()));
@@ -96,7 +111,7 @@ fn effective_values() {
     let all = config.effective();
     assert_eq!(
         all["apiServer"]["http"],
-        json!({"enabled": true, "interface": "0.0.0.0", "port": 7000})
+        json!({"enabled": true, "interface": "127.0.0.1", "port": 7000})
     );
     assert_eq!(
         all["metrics"]["dataplane"],
@@ -128,7 +143,7 @@ fn types_are_those_of_stock_kuma() {
         std::fs::read_to_string(ikada_testkit::shared("live").join("01-defaults/rest/config.txt"))
             .unwrap();
     let recorded: Value = serde_json::from_str(text.split_once('\n').unwrap().1).unwrap();
-    let (config, _) = Config::load(None, [], &Flags::default()).unwrap();
+    let (config, _) = Config::load(Some(&kuma_compatible()), [], &Flags::default()).unwrap();
     let mut have = config.effective();
     // Kuma has no such permission.
     let permissions = have["access"]["static"].as_object_mut().unwrap();
@@ -162,13 +177,13 @@ fn types_are_those_of_stock_kuma() {
 #[test]
 fn every_file_in_cluster_configs_loads() {
     let mut found = Vec::new();
-    let mut todo = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../cluster-configs")];
+    let mut todo = vec![cluster_configs()];
     while let Some(dir) = todo.pop() {
         for entry in std::fs::read_dir(&dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 todo.push(path);
-            } else if path.extension().is_some_and(|e| e == "yaml") {
+            } else if path.extension().is_some_and(|e| e == "yaml") && path != kuma_compatible() {
                 let (config, warnings) = Config::load(Some(&path), [], &Flags::default())
                     .unwrap_or_else(|e| panic!("{}: {e:#}", path.display()));
                 assert!(warnings.is_empty(), "{}: {warnings:?}", path.display());
@@ -396,25 +411,72 @@ fn empty_files_and_values_and_unusual_zone_names_load_with_a_warning() {
 }
 
 #[test]
-fn an_empty_file_or_access_setting_does_not_open_the_node() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("cp.yaml");
-    let load = |text: &str, variable: Option<&str>| {
-        std::fs::write(&path, text).unwrap();
-        let env = variable.map(|value| ("IKADA_ACCESS_TYPE".to_owned(), value.to_owned()));
-        Config::load(Some(&path), env, &Flags::default()).map(drop)
-    };
-    for (text, variable) in [
-        ("", None),
-        ("\u{feff}# written by Ansible\r\n---\r\n", None),
-        ("access:\n  type:\n", None),
-        ("apiServer: {authn: {anonymousAccess: }}", None),
-        ("{}", Some(" ")),
+fn a_node_without_settings_trusts_nobody() {
+    for text in [
+        "mode: global",
+        "# written by Ansible\n---\n",
+        "{access: {type: }, apiServer: {authn: {anonymousAccess: }}}",
     ] {
-        let error = format!("{:#}", load(text, variable).unwrap_err());
+        let config = load_text(text).unwrap();
+
+        assert_eq!(config.api.anonymous_access.as_str(), "none", "{text}");
+        assert!(config.access_control.uses_rbac, "{text}");
+        assert!(config.api.http.unwrap().ip().is_loopback(), "{text}");
+        assert!(!config.public_metrics, "{text}");
+        assert_eq!(config.open_ports_warning(), None, "{text}");
+    }
+}
+
+#[test]
+fn a_blank_file_or_an_empty_restriction_stops_the_start() {
+    for text in ["", "access: {rbac: {restrictReads: }}"] {
+        let error = format!("{:#}", load_text(text).unwrap_err());
         assert!(error.contains("is empty"), "{text:?}: {error}");
     }
-    assert!(load("access: {type: ''}", None).is_err());
-    load("access: {type: rbac}", Some("")).unwrap();
-    load("access: {type: }", Some("rbac")).unwrap();
+}
+
+#[test]
+fn kumas_values_open_the_api_and_the_global() {
+    let global = [("KUMA_MODE".to_owned(), "global".to_owned())];
+    let loaded = Config::load(Some(&kuma_compatible()), global, &Flags::default());
+
+    let (config, warnings) = loaded.unwrap();
+    let open = config.open_ports_warning().unwrap();
+    assert_eq!(warnings, [""; 0]);
+    assert!(open.contains("on ports 5681 and 5682 anybody"), "{open}");
+    assert!(open.contains("on port 5685 zones need no token"), "{open}");
+}
+
+#[test]
+fn backups_and_the_audit_log_follow_the_data_directory_unless_they_are_off() {
+    let first = load_text("raft: {dataDir: /a}").unwrap();
+    let second = load_text("raft: {dataDir: /b}").unwrap();
+
+    assert_eq!(first.shared_values(), second.shared_values());
+    assert_eq!(first.backup.unwrap().directory, Path::new("/a/backups"));
+    let audit = &first.access_control.audit.backends[0];
+    assert_eq!(audit.path, Path::new("/a/audit/audit.log"));
+    assert!(audit.rotation.is_some());
+
+    for off in ["interval: 0s", "directory: ''", "directory: "] {
+        let config = load_text(&format!("backup: {{{off}}}")).unwrap();
+        assert_eq!(config.backup, None, "{off}");
+    }
+    let unaudited = load_text("access: {audit: {backends: []}}").unwrap();
+    assert_eq!(unaudited.access_control.audit.backends, []);
+}
+
+#[test]
+fn a_join_token_names_the_access_type_and_one_without_it_means_static() {
+    let with_roles = load_text("apiServer: {authn: {localhostIsAdmin: false}}").unwrap();
+    let without =
+        load_text("{apiServer: {authn: {localhostIsAdmin: false}}, access: {type: static}}")
+            .unwrap();
+
+    let named = |config: &Config| json!(config.unusual_values().unwrap());
+    assert_eq!(named(&with_roles), json!({"access.type": "rbac"}));
+    assert_eq!(named(&without), json!({"access.type": "static"}));
+
+    let found = with_roles.disagreements(&Default::default(), &Default::default());
+    assert!(found.unwrap().contains_key("access.type"));
 }

@@ -76,8 +76,10 @@ mod tests {
 
     #[test]
     fn only_weaker_access_is_named() {
-        let open =
-            load("{store: {unsafeDelete: true}, dpServer: {authn: {dpProxy: {type: none}}}}");
+        let open = load(
+            "{store: {unsafeDelete: true}, dpServer: {authn: {dpProxy: {type: none}}}, access: \
+             {type: static}, apiServer: {authn: {anonymousAccess: write}}}",
+        );
         let closed = load(
             "{access: {type: rbac}, dnsServer: {domain: other}, apiServer: {authn: \
              {anonymousAccess: none, localhostIsAdmin: false}}}",

@@ -217,6 +217,38 @@ impl Folder {
         Ok(size)
     }
 
+    /// Encrypts the backups of any node that were written before there were keys.
+    pub fn encrypt_all(&self) -> Result<(), BackupError> {
+        let Some(keys) = &self.keys else {
+            return Ok(());
+        };
+        let temporary = self.directory.join(format!(".{}partial", self.prefix));
+
+        for entry in fs::read_dir(&self.directory)
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let path = entry.path();
+            if path.extension().is_none_or(|ending| ending != "ikada") {
+                continue;
+            }
+            let bytes = fs::read(&path).map_err(failed("read", &path))?;
+            let Ok(archive) = ikada_raft::decrypt_backup(None, &path, bytes) else {
+                continue;
+            };
+
+            fs::remove_file(&temporary).ok();
+            self.store(
+                ikada_raft::encrypt_backup(keys, &archive)?,
+                &temporary,
+                &path,
+            )
+            .inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        }
+        Ok(())
+    }
+
     /// Deletes the oldest backups until `keep` are left, `newest` among them.
     pub fn prune(&self, newest: &BackupFile, keep: usize) -> Result<(), BackupError> {
         let others = self
@@ -258,6 +290,23 @@ mod tests {
             .await
             .unwrap();
         store.archive().await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn backups_from_before_the_keys_are_encrypted_and_stay_readable() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options::new(dir.path().join("data"));
+        let store = RaftStore::open(options).await.unwrap();
+        let plain = Folder::new(dir.path(), CLUSTER, 1, None);
+        let (file, _) = plain.write(&next_archive(&store).await, day(0)).unwrap();
+        let keys = Keys::parse(&format!("k1 {}=", "A".repeat(43))).unwrap();
+        let encrypting = Folder::new(dir.path(), CLUSTER, 2, Some(keys));
+
+        encrypting.encrypt_all().unwrap();
+        encrypting.encrypt_all().unwrap();
+
+        assert!(plain.verify(&file.path).is_err());
+        encrypting.verify(&file.path).unwrap();
     }
 
     #[tokio::test]

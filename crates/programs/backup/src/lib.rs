@@ -1,5 +1,5 @@
-//! Scheduled backups. Every node with `backup.directory` writes its own, so that they go on without
-//! a leader and outlive any one machine.
+//! Scheduled backups. Every node writes its own, so that they go on without a leader and outlive
+//! any one machine.
 //!
 //! While the process runs, the schedule follows the monotonic clock. The wall clock only decides
 //! whether a backup is due at the start.
@@ -124,6 +124,7 @@ impl Backups {
     /// its default resources.
     pub async fn run(self: Arc<Self>, serving: CancellationToken, stop: CancellationToken) {
         let schedule = async {
+            self.encrypt_earlier().await;
             let mut pause = self.resume().await;
             timeout(CATCH_UP, self.has_content(&serving)).await.ok();
             let mut written = None;
@@ -168,6 +169,16 @@ impl Backups {
             if time.abs_diff(self.metrics.last_success.get()) > CLOCK_CHECK.as_secs() {
                 self.metrics.last_success.set(time);
             }
+        }
+    }
+
+    /// An encrypted data directory must not keep its secrets in earlier backups.
+    async fn encrypt_earlier(&self) {
+        let folder = self.folder.clone();
+        if self.settings.is_in_data_dir
+            && let Err(error) = detached(move || folder.encrypt_all()).await
+        {
+            tracing::error!(%error, "an earlier backup cannot be encrypted, so delete it");
         }
     }
 

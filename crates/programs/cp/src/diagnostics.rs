@@ -3,6 +3,7 @@
 use crate::{
     cluster::{Agreement, Monitor, Readiness, Reporter},
     listen::{LocalClient, Opener, Peer, Reply, reply},
+    readers::Readers,
 };
 use http::{HeaderMap, Request, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Full};
@@ -47,6 +48,8 @@ pub struct Diagnostics {
     reading_metrics: Mutex<()>,
     /// `/debug/pprof`.
     pub debug: Profiler,
+    /// Who may see more than the status of a probe.
+    pub readers: Arc<Readers>,
     /// Whether the node serves.
     pub readiness: watch::Sender<Readiness>,
     /// The node begins to stop, so it is not ready whatever the store says.
@@ -67,7 +70,7 @@ pub struct Diagnostics {
 
 fn json(value: &impl serde::Serialize) -> Reply {
     match serde_json::to_vec(value) {
-        // Errors of proxies may quote a patch, and this port has no authentication.
+        // Errors of proxies may quote a patch, whose keys not every reader may see.
         Ok(body) => reply(
             StatusCode::OK,
             "application/json",
@@ -82,16 +85,17 @@ fn json(value: &impl serde::Serialize) -> Reply {
 }
 
 /// The address by which a request may use the debug endpoints. A proxy connects from a loopback
-/// address on behalf of other machines, so such a request counts as forwarded traffic.
+/// address on behalf of other machines, so such a request counts as forwarded traffic. So does that
+/// of another user than root and the node's own.
 async fn source(request: &Parts) -> Option<IpAddr> {
     let peer = request.extensions.get::<Peer>()?.address.ip();
-    let is_proxy = match request.extensions.get::<Arc<LocalClient>>() {
-        Some(client) => client.opener().await != Opener::User,
+    let is_unprivileged = match request.extensions.get::<Arc<LocalClient>>() {
+        Some(client) => client.opener().await != Opener::Owner,
         None => false,
     };
     Some(
         if forwarding::is_local_peer(peer)
-            && (is_proxy || ikada_api::is_forwarded(&request.headers))
+            && (is_unprivileged || ikada_api::is_forwarded(&request.headers))
         {
             forwarding::SOURCE_V4.into()
         } else {
@@ -102,7 +106,7 @@ async fn source(request: &Parts) -> Option<IpAddr> {
 
 impl Diagnostics {
     /// Of a node that starts. `zone` is a label of the metrics.
-    pub fn new(zone: &str, debug: Option<DebugEndpoints>) -> Arc<Self> {
+    pub fn new(zone: &str, debug: Option<DebugEndpoints>, readers: Arc<Readers>) -> Arc<Self> {
         let mut metrics = Metrics::new(zone);
         let raft_metrics = RaftMetrics::default();
         let kds_metrics = Arc::new(KdsMetrics::new(&mut metrics));
@@ -113,6 +117,7 @@ impl Diagnostics {
             kds_metrics,
             reading_metrics: Mutex::default(),
             debug: Profiler::new(debug),
+            readers,
             readiness: watch::channel(Readiness::waiting("starting")).0,
             stopping: AtomicBool::new(false),
             store: OnceLock::new(),
@@ -152,8 +157,9 @@ impl Diagnostics {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// 200 while the node serves, with what needs attention; else 503 with the reason.
-    fn ready(&self) -> Reply {
+    /// 200 while the node serves, with what needs attention; else 503 with the reason. Everybody
+    /// gets the status, but the text has names.
+    async fn ready(&self, request: &mut Parts) -> Reply {
         const TEXT: &str = "text/plain; charset=utf-8";
         if self.stopping.load(Ordering::Relaxed) {
             return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stopping\n");
@@ -173,15 +179,13 @@ impl Diagnostics {
                     .flat_map(|monitor| monitor.alarms()),
             )
             .map(|alarm| format!("alarm: {alarm}"));
-        reply(
-            status,
-            TEXT,
-            waits_for
-                .into_iter()
-                .chain(alarms)
-                .map(|line| line + "\n")
-                .collect::<String>(),
-        )
+        let lines = waits_for.into_iter().chain(alarms);
+        let text: String = lines.map(|line| line + "\n").collect();
+
+        if text.is_empty() || self.readers.reject_scrape(request).await.is_none() {
+            return reply(status, TEXT, text);
+        }
+        reply(status, TEXT, "")
     }
 
     /// Sets the gauges that are only computed when they are read, and encodes all metrics.
@@ -272,11 +276,15 @@ impl Diagnostics {
     /// Answers a request.
     pub async fn handle<B>(self: Arc<Self>, request: Request<B>) -> Reply {
         const TEXT: &str = "text/plain; charset=utf-8";
-        let (request, _) = request.into_parts();
-        match request.uri.path() {
+        let (mut request, _) = request.into_parts();
+        let uri = request.uri.clone();
+        match uri.path() {
             "/healthy" => reply(StatusCode::OK, TEXT, ""),
-            "/ready" => self.ready(),
+            "/ready" => self.ready(&mut request).await,
             "/metrics" => {
+                if let Some(rejection) = self.readers.reject_scrape(&mut request).await {
+                    return rejection;
+                }
                 if let Some(monitor) = self.monitor.get() {
                     monitor.ask_leader().await;
                 }
@@ -287,7 +295,10 @@ impl Diagnostics {
                     reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{e}\n"))
                 })
             }
-            "/propagation" => self.propagation(request.uri.query().unwrap_or("")).await,
+            "/propagation" => match self.readers.reject(&mut request).await {
+                Some(rejection) => rejection,
+                None => self.propagation(uri.query().unwrap_or("")).await,
+            },
             path => match path
                 .strip_prefix("/debug/pprof")
                 .filter(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -360,6 +371,7 @@ mod tests {
                 heap: false,
                 peers: Vec::new(),
             }),
+            Readers::new(false),
         );
         for (header, status) in [
             ("accept", StatusCode::OK),

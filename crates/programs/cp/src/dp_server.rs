@@ -12,6 +12,7 @@ use envoy_types::pb::envoy::service::health::v3::health_discovery_service_server
 use http::{HeaderMap, Request, StatusCode, Version, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use ikada_api::auth::AnonymousAccess;
 use ikada_envoy::bootstrap::{
     self, BootstrapError, BootstrapParams, BootstrapRequest, ServerCertificate, Subject,
 };
@@ -32,7 +33,7 @@ use ikada_request_budget::{
 };
 use ikada_world::Replicator;
 use ikada_xds::{PeerAddr, PeerRevision};
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 use tower::ServiceExt;
 
@@ -145,13 +146,14 @@ impl DpServer {
             };
         let body = received.bytes.clone();
         let authority = parts.uri.authority().map(|a| a.as_str().to_owned());
+        let peer = parts.extensions.get::<Peer>().map(|peer| peer.address);
         self.await_pod(&body).await;
         let me = self.clone();
         let of = body.clone();
         match self
             .load
             .work(&body, async move {
-                me.bootstrap(&parts.headers, authority, &of).await
+                me.bootstrap(&parts.headers, authority, peer, &of).await
             })
             .await
         {
@@ -235,6 +237,7 @@ impl DpServer {
         &self,
         headers: &HeaderMap,
         authority: Option<String>,
+        peer: Option<SocketAddr>,
         body: &Bytes,
     ) -> Result<Reply, BootstrapError> {
         let request = BootstrapRequest::parse(body)?;
@@ -273,6 +276,9 @@ impl DpServer {
             let first = chain.first()?;
             first.has_basic_constraints.then_some(first.is_ca)
         })?;
+        if let Some(rejection) = self.reject_stranger(&request, peer).await {
+            return Ok(rejection);
+        }
         let resource = match self.resource(&request) {
             // The mesh or the Dataplane may be newer than this node's resources.
             Err(error) if self.store.fitness().stale.is_some() => {
@@ -307,6 +313,31 @@ impl DpServer {
         let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
         let answer = bootstrap::respond(accept, &config, &request, &subject, &params)?;
         Ok(reply(StatusCode::OK, answer.content_type, answer.body))
+    }
+
+    /// A bootstrap tells about a stored Dataplane and its mesh. So it needs a valid token of some
+    /// proxy, unless everybody may read those through the API, as in Kuma.
+    async fn reject_stranger(
+        &self,
+        request: &BootstrapRequest,
+        peer: Option<SocketAddr>,
+    ) -> Option<Reply> {
+        if self.agreement.current().api.anonymous_access != AnonymousAccess::None {
+            return None;
+        }
+        let token = Some(request.dataplane_token.trim());
+        let status = self.proxies.check_credential(token).await.err()?;
+        let text = format!("{}\n", status.message());
+
+        // The signing key may be newer than this node's resources.
+        if status.code() == tonic::Code::Unavailable || self.store.fitness().stale.is_some() {
+            return Some(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text));
+        }
+        let key = Key::new(request.proxy_type.resource(), &request.mesh, &request.name);
+        let id = ikada_model::ProxyId::of(&key);
+        self.proxies
+            .report_refusal(id.as_ref(), token, peer, &status);
+        Some(reply(StatusCode::UNAUTHORIZED, TEXT, text))
     }
 
     /// The resource that the request carries, validated; else the stored one.

@@ -25,6 +25,7 @@ mod logging;
 mod login;
 mod memory;
 mod node;
+mod readers;
 mod socket;
 mod telemetry;
 mod ticks;

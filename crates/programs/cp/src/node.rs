@@ -39,6 +39,7 @@ use crate::{
     diagnostics::Diagnostics,
     envoy_admin::EnvoyAdmin,
     listen,
+    readers::Readers,
     telemetry::Telemetry,
 };
 use anyhow::{Context, Result, anyhow};
@@ -194,7 +195,8 @@ async fn run_with(
     } else {
         &config.zone
     };
-    let diagnostics = Diagnostics::new(zone, config.debug.clone());
+    let readers = Readers::new(config.public_metrics);
+    let diagnostics = Diagnostics::new(zone, config.debug.clone(), readers);
     if let Some(l) = listeners.diagnostics.take() {
         outside.diagnostics(l, diagnostics.clone(), config.diagnostics_tls.as_ref())?;
     }
@@ -226,7 +228,13 @@ async fn with_store(
     signals: &mut StopSignals,
 ) -> Result<()> {
     let proxy_runtime = proxy_runtime::ProxyRuntime::start()?;
-    let audit = access::open_audit(&config, &hostname)?;
+    // A file that cannot be opened must not stop a node after it has joined. But nothing may be
+    // written into a data directory before the store has accepted it.
+    let is_audit_in_data_dir = config.access_control.is_audit_in_data_dir;
+    let mut audit = None;
+    if !is_audit_in_data_dir {
+        audit = access::open_audit(&config, &hostname)?;
+    }
     let cluster = tokio::select! {
         started = cluster::start(&config, &hostname) => started?,
         name = signals.wait() => { tracing::info!(
@@ -234,6 +242,9 @@ async fn with_store(
             "stopping before the store was open"
         ); return Ok(()) }
     };
+    if is_audit_in_data_dir {
+        audit = access::open_audit(&config, &hostname)?;
+    }
     if config.raft.settings != *cluster.settings() {
         // Applied to the whole cluster: the name of a profile would say something else.
         config.raft.settings = cluster.settings().clone();

@@ -1,6 +1,6 @@
 //! The API on a Unix socket: for programs on this machine, and for proxies in front of it.
 
-use crate::listen::{Reply, is_proxy_process};
+use crate::listen::{Reply, is_owning_user, is_proxy_process};
 use anyhow::{Context, Result, anyhow, bail};
 use http::Request;
 use hyper::body::Incoming;
@@ -96,7 +96,7 @@ fn is_owner(stream: &UnixStream) -> bool {
     let Ok(peer) = stream.peer_cred() else {
         return false;
     };
-    (peer.uid() == 0 || peer.uid() == nix::unistd::geteuid().as_raw())
+    is_owning_user(peer.uid())
         && !peer
             .pid()
             .is_some_and(|pid| is_proxy_process(pid.unsigned_abs()))

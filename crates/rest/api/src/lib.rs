@@ -32,7 +32,7 @@ pub use base::{
     interest::{Interest, Watches},
     observer::RequestObserver,
     options::{ApiOptions, Index},
-    origin::{OverSocket, OverTls, ThroughProxy, is_forwarded},
+    origin::{OverSocket, OverTls, Unprivileged, is_forwarded, is_local},
     path::Target,
     permission::Permission,
     reply,
@@ -40,4 +40,4 @@ pub use base::{
     write_examiner::WriteExaminer,
 };
 pub use handlers::inspection::explain::explainer;
-pub use router::{handle, redact::whole as redact_json, route};
+pub use router::{check_reader, handle, redact::whole as redact_json, route};

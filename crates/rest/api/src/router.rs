@@ -64,6 +64,18 @@ pub async fn handle(state: Arc<ApiState>, request: Request) -> Response {
     response
 }
 
+/// Checks a request to another port of the node, whose answer tells about all meshes.
+///
+/// # Errors
+/// Its token is invalid, or its sender may not read all meshes through the API.
+pub async fn check_reader(state: Arc<ApiState>, parts: &Parts) -> Result<(), ApiError> {
+    let (user, _) = identify(&state, parts, Permission::Do(Action::Summary)).await?;
+    let anonymous = state.options.anonymous_access.check(&user, false);
+    anonymous.map_err(|denied| ApiError::denied(denied.to_string()))?;
+
+    Caller::new(state, user, parts).require(Action::Summary)
+}
+
 async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
     let replicator = state.replicator.clone();
     let method = request.method().clone();

@@ -36,7 +36,7 @@ pub use api::{Api, ApiAnswer, api_url, init, path_of, shows};
 pub use cluster::{Cluster, RAFT_TIMING};
 pub use ctl::{ctl, ctl_ok, ikadactl};
 pub use ikada_testkit::{envoy, find_envoy, free_port, program, workspace};
-pub use node::{KUMA_DEFAULT_MESH, NO_DEFAULT_MESH, Node, NodeConfig, Ports};
+pub use node::{INSTALLED_MESH, KUMA_DEFAULT_MESH, NO_DEFAULT_MESH, Node, NodeConfig, Ports};
 pub use process::{Process, Program};
 pub use sidecar::Sidecar;
 pub use traffic::{Traffic, answers};

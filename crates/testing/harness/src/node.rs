@@ -12,8 +12,13 @@ use std::{
 };
 
 const SKIP_MESH_CREATION: &str = "KUMA_DEFAULTS_SKIP_MESH_CREATION";
-/// With this setting, a node creates the mesh `default` by itself, without labels as in Kuma.
-pub const KUMA_DEFAULT_MESH: (&str, &str) = (SKIP_MESH_CREATION, "");
+/// With this setting, a node creates the mesh `default` by itself, as `ikada-cp run` does.
+pub const INSTALLED_MESH: (&str, &str) = (SKIP_MESH_CREATION, "");
+/// With this setting, a node creates the mesh `default` as Kuma does: empty, and in Kuma's mode.
+pub const KUMA_DEFAULT_MESH: (&str, &str) = (
+    "KUMA_DEFAULTS_RESOURCES",
+    r#"[{"type": "Mesh", "name": "default", "labels": {"ikada.io/defaults": "kuma"}}]"#,
+);
 /// With this setting, a node starts without a mesh.
 pub const NO_DEFAULT_MESH: (&str, &str) = (SKIP_MESH_CREATION, "true");
 
@@ -110,6 +115,10 @@ impl NodeConfig {
     }
 
     pub fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> NodeConfig {
+        if name == KUMA_DEFAULT_MESH.0 {
+            self.installs_mesh = false;
+            self.env.push((SKIP_MESH_CREATION.to_owned(), "".into()));
+        }
         self.installs_mesh &= name != SKIP_MESH_CREATION;
         self.env.push((name.to_owned(), value.as_ref().to_owned()));
         self

@@ -1,4 +1,4 @@
-//! A global control plane and its zones. KDS uses TLS and needs a token, as in the example files.
+//! A global control plane and its zones. KDS uses TLS and needs a token, as by default.
 
 use crate::{
     Node, NodeConfig, Sidecar, WAIT_LIMIT, cluster, free_port, ikadactl, resources::ADDRESS, shows,
@@ -64,8 +64,7 @@ impl Global {
     fn config(dir: &Path, kds_port: u16) -> Result<NodeConfig> {
         Ok(NodeConfig::new(dir)?
             .env("KUMA_MODE", "global")
-            .env("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", kds_port.to_string())
-            .env("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "zoneToken"))
+            .env("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", kds_port.to_string()))
     }
 
     /// Creates a token of a zone. The scope is `cp`, `ingress` or `egress`.

@@ -2,7 +2,7 @@
 //! node would take for a whole one.
 
 use super::{
-    DataDir, IDENTITY, IDENTITY_TMP, LOCK, check_keys,
+    DataDir, IDENTITY, IDENTITY_TMP, KEPT_DIRS, LOCK, check_keys,
     identity::{Contents, Found, write_identity},
 };
 use crate::{
@@ -246,7 +246,7 @@ fn refuse_used(disk: &dyn Disk, path: &Path, what: &str) -> Result<()> {
     let names = disk
         .list(path)
         .map_err(|e| StoreError::io("read", path, e))?;
-    let scratch = [IDENTITY_TMP, MAKING_TMP, LOCK, "lost+found"];
+    let scratch = [&[IDENTITY_TMP, MAKING_TMP, LOCK][..], &KEPT_DIRS].concat();
     match names.iter().find(|n| !scratch.contains(&n.as_str())) {
         Some(_) if names.iter().any(|n| n == IDENTITY) => {
             refuse("it has data already; choose an empty directory".to_owned())

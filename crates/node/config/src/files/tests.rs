@@ -42,12 +42,15 @@ fn added_files_merge_in_the_order_of_their_names() {
 }
 
 #[test]
-fn a_later_file_can_restore_a_default_but_not_open_the_api_by_an_empty_value() {
+fn an_empty_value_in_a_later_file_turns_backups_off_but_lifts_no_restriction() {
     let without = load(
         "backup: {directory: /b}",
         &[("a.yaml", "backup: {directory: }")],
     );
-    let opened = error("access: {type: rbac}", &[("a.yaml", "access: {type: }")]);
+    let opened = error(
+        "access: {rbac: {restrictReads: true}}",
+        &[("a.yaml", "access: {rbac: {restrictReads: }}")],
+    );
 
     assert_eq!(without.unwrap().0.backup, None);
     assert!(opened.contains("a.yaml, line 1) is empty"), "{opened}");
@@ -55,11 +58,11 @@ fn a_later_file_can_restore_a_default_but_not_open_the_api_by_an_empty_value() {
 
 #[test]
 fn a_file_that_is_not_read_gets_a_warning_unless_it_is_hidden() {
-    let added = [("roles.conf", "access: {type: rbac}"), (".a.yaml", "{")];
+    let added = [("roles.conf", "access: {type: static}"), (".a.yaml", "{")];
 
     let (config, warnings) = load("mode: zone", &added).unwrap();
 
-    assert!(!config.access_control.uses_rbac);
+    assert!(config.access_control.uses_rbac);
     assert_eq!(warnings.len(), 1);
     assert!(
         warnings[0].contains("roles.conf is not read"),

@@ -1,12 +1,13 @@
-//! Finds out whether a connection from this machine was opened by a proxy.
+//! Finds out who has opened a connection from this machine. Only root and the node's own user are
+//! trusted, because they can read the data directory anyway.
 //!
-//! A MeshProxyPatch, an external service or a MeshMetric can point a proxy at any local port, and a
-//! TCP route adds no header. Only the process at the other end tells such a connection from that of
-//! a local user.
+//! A proxy is never trusted, whoever runs it. A MeshProxyPatch, an external service or a MeshMetric
+//! can point it at any local port, and a TCP route adds no header. Only the process at the other
+//! end tells such a connection from that of a local user.
 
 use nix::{
     sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket},
-    unistd::{Uid, User},
+    unistd::{Uid, User, geteuid},
 };
 use std::{
     collections::{HashMap, HashSet},
@@ -14,7 +15,7 @@ use std::{
     io::{self, Read},
     net::{IpAddr, SocketAddr},
     os::fd::AsRawFd,
-    sync::Arc,
+    sync::{Arc, LazyLock},
 };
 use tokio::sync::OnceCell;
 
@@ -24,9 +25,10 @@ const SUPERVISORS: [&str; 2] = ["ikada-dp", "kuma-dp"];
 /// Who has opened a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Opener {
-    User,
-    /// A proxy has opened it, or may have.
-    Proxy,
+    /// Root or the node's own user.
+    Owner,
+    /// Another user or a proxy has opened it, or may have.
+    Unprivileged,
     /// Nobody can tell any more, because the client has closed it.
     Gone,
 }
@@ -55,7 +57,7 @@ impl LocalClient {
         let find = async || {
             tokio::task::spawn_blocking(move || opener(client, server))
                 .await
-                .unwrap_or(Opener::Proxy)
+                .unwrap_or(Opener::Unprivileged)
         };
         *self.opener.get_or_init(find).await
     }
@@ -84,6 +86,7 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
     }
     let is_proxy = match owner(client, server) {
         Ok(Owner { inode: 0, .. }) => return Opener::Gone,
+        Ok(Owner { uid, .. }) if !is_owning_user(uid) => return Opener::Unprivileged,
         Ok(Owner { uid, inode, .. }) => {
             // The unit hides the processes of other users.
             let is_proxy_user = || {
@@ -97,14 +100,18 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
         // If this end is still open, a NAT rule has hidden the client's socket.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return if owner(server, client).is_ok_and(|own| own.is_established) {
-                Opener::Proxy
+                Opener::Unprivileged
             } else {
                 Opener::Gone
             };
         }
         Err(error) => {
-            tracing::warn!(%error, "the owner of a local connection cannot be found");
-            !pids.is_empty()
+            tracing::warn!(
+                %error,
+                "a local connection is anonymous, because its owner cannot be found; use \
+                 apiServer.unixSocket"
+            );
+            return Opener::Unprivileged;
         }
     };
     if is_proxy {
@@ -112,12 +119,30 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
             %client,
             "a local connection is anonymous, because it belongs to a proxy or to a proxy's user"
         );
+        return Opener::Unprivileged;
     }
-    if is_proxy {
-        Opener::Proxy
-    } else {
-        Opener::User
-    }
+    Opener::Owner
+}
+
+/// Whether this is root or the node's own user.
+pub fn is_owning_user(uid: u32) -> bool {
+    static UNMAPPED: LazyLock<Option<u32>> = LazyLock::new(|| {
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        unmapped_uid(
+            &read("/proc/self/uid_map"),
+            &read("/proc/sys/kernel/overflowuid"),
+        )
+    });
+    (uid == 0 || uid == geteuid().as_raw()) && *UNMAPPED != Some(uid)
+}
+
+/// The id that all users outside of this process's user namespace seem to have. It is `None` if the
+/// namespace has all users.
+fn unmapped_uid(uid_map: &str, overflow_uid: &str) -> Option<u32> {
+    const USUAL_OVERFLOW_UID: u32 = 65534;
+
+    let has_all = uid_map.split_whitespace().eq(["0", "0", "4294967295"]);
+    (!has_all).then(|| overflow_uid.trim().parse().unwrap_or(USUAL_OVERFLOW_UID))
 }
 
 /// Whether this process is a proxy.
@@ -279,4 +304,16 @@ fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Owner> {
         inode: number(84),
         is_established: answer[17] == TCP_ESTABLISHED,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_overflow_id_is_a_user_only_in_a_namespace_that_has_all_users() {
+        assert_eq!(unmapped_uid("   0   0 4294967295\n", "65534\n"), None);
+        assert_eq!(unmapped_uid("65534 1000 1\n", "65534\n"), Some(65534));
+        assert_eq!(unmapped_uid("", ""), Some(65534));
+    }
 }

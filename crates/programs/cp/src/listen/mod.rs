@@ -10,7 +10,7 @@ mod small_frames;
 mod timeouts;
 
 pub use ikada_net::connection_limiter::ConnectionLimiter;
-pub use local_client::{LocalClient, Opener, is_proxy_process};
+pub use local_client::{LocalClient, Opener, is_owning_user, is_proxy_process};
 pub use rejections::Rejections;
 pub use timeouts::Timeouts;
 

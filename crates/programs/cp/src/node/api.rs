@@ -19,7 +19,7 @@ use axum::extract::ConnectInfo;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use ikada_api::{ApiOptions, ApiState, Checker, Index, OverTls, ThroughProxy};
+use ikada_api::{ApiOptions, ApiState, Checker, Index, OverTls, Unprivileged};
 use ikada_controllers::{ServiceOptions, settle};
 use std::sync::Arc;
 
@@ -34,6 +34,7 @@ impl Node {
             .map(|_| services.outside.certificates.of(c.tls.as_ref()))
             .transpose()?;
         let state = self.api_state(identity.as_ref(), services)?;
+        services.diagnostics.readers.follow(&state);
         let telemetry = self.telemetry.clone();
         let handler = move |request: Request<Incoming>| {
             api_request(state.load_full(), telemetry.clone(), request)
@@ -258,9 +259,9 @@ async fn api_request(
         .cloned()
     {
         match client.opener().await {
-            Opener::User => {}
-            Opener::Proxy => {
-                request.extensions_mut().insert(ThroughProxy);
+            Opener::Owner => {}
+            Opener::Unprivileged => {
+                request.extensions_mut().insert(Unprivileged);
             }
             // An administrator's write must not run as an anonymous one. A retry with its
             // idempotency key would count as another write.

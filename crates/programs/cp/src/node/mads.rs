@@ -1,7 +1,7 @@
 //! The listener on which Prometheus discovers proxies.
 
 use super::{API_GRACE, NOT_YET, Node, Services, outside::shown};
-use crate::listen::{self, ConnectionLimiter, Peer, Timeouts, reply};
+use crate::listen::{self, ConnectionLimiter, Timeouts, reply};
 use anyhow::Result;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -15,8 +15,6 @@ use std::{
 use tokio::net::TcpListener;
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const ONLY_LOCAL: &str = "this cluster denies anonymous reads; set \
-                          monitoringAssignmentServer.interface to serve other machines\n";
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUTS: Timeouts = Timeouts {
     idle: Duration::from_secs(120),
@@ -26,10 +24,14 @@ const TIMEOUTS: Timeouts = Timeouts {
 /// Several nodes on one machine start without naming a port for MADS, so only a port that the
 /// operator chose must be free.
 pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
-    let Some((mads, address)) = config.mads.as_ref().zip(config.mads_address()) else {
+    let Some(mads) = &config.mads else {
         return Ok(None);
     };
-    match listen::bind(address, "MADS", "KUMA_MONITORING_ASSIGNMENT_SERVER_PORT") {
+    match listen::bind(
+        mads.address,
+        "MADS",
+        "KUMA_MONITORING_ASSIGNMENT_SERVER_PORT",
+    ) {
         Err(e) if !mads.is_port_set => {
             tracing::warn!(
                 "MADS server not started; Prometheus cannot discover proxies through this node: \
@@ -39,12 +41,6 @@ pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
         }
         bound => bound.map(Some),
     }
-}
-
-/// The strictest access settings of all members apply, so a node that listens on all addresses may
-/// have to serve only its own machine.
-fn is_allowed(agreed: &Config, peer: Option<&Peer>) -> bool {
-    !agreed.is_mads_local() || peer.is_some_and(|peer| peer.address.ip().is_loopback())
 }
 
 impl Node {
@@ -70,8 +66,7 @@ impl Node {
             .zip(mads.tls_rules.as_ref())
             .map(|(identity, rules)| identity.server(rules))
             .transpose()?;
-        // The port has no authentication, so its clients get a share of their own and cannot take
-        // connections from proxies or the API.
+        // Its clients get a share of their own, and cannot take connections from proxies or the API.
         let connections = (outside.connections / 16).clamp(8, 256);
         let limiter = ConnectionLimiter::new(connections, None);
         let limit_setting = "the MADS limits in docs/reference/limits.md";
@@ -99,7 +94,7 @@ impl Node {
             self.stop.clone(),
         ));
         let metrics = services.diagnostics.metrics.clone();
-        let agreement = self.agreement.clone();
+        let readers = services.diagnostics.readers.clone();
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let path = [MADS_PATH, HTTP_SD_PATH]
@@ -107,15 +102,17 @@ impl Node {
                 .find(|path| *path == request.uri().path());
             let measured = path.map(|path| metrics.mads_server.begin(path));
             let method = request.method().clone();
-            let allowed = is_allowed(&agreement.current(), request.extensions().get::<Peer>());
+            let readers = readers.clone();
             async move {
                 let Some(server) = server else {
                     return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, NOT_YET);
                 };
-                if !allowed {
-                    return reply(StatusCode::FORBIDDEN, TEXT, ONLY_LOCAL);
+                let (mut head, body) = request.into_parts();
+                if let Some(rejection) = readers.reject_scrape(&mut head).await {
+                    return rejection;
                 }
-                let response = server.handle(request).await;
+
+                let response = server.handle(Request::from_parts(head, body)).await;
                 if let Some(measured) = measured {
                     measured.finish(
                         method.as_str(),
@@ -174,22 +171,5 @@ mod tests {
         );
         taken.mads.as_mut().unwrap().is_port_set = false;
         assert!(bind(&taken).unwrap().is_none());
-    }
-
-    #[test]
-    fn a_closed_cluster_denies_other_machines_unless_the_address_was_chosen() {
-        let [local, remote] = ["127.0.0.1:1", "192.0.2.1:1"].map(|address| Peer {
-            address: address.parse().unwrap(),
-            tls: false,
-        });
-        let closed = ("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
-        assert!(
-            is_allowed(&config(&[]), Some(&remote))
-                && is_allowed(&config(&[closed, INTERFACE]), Some(&remote))
-        );
-        assert!(
-            is_allowed(&config(&[closed]), Some(&local))
-                && !is_allowed(&config(&[closed]), Some(&remote))
-        );
     }
 }

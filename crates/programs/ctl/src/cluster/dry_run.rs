@@ -18,7 +18,7 @@ use ikada_api_types::{
     cluster_status::{MemberInfo, NodeRole, TokenInfo},
     common::Items,
 };
-use ikada_raft::MAX_PROMOTION_LAG;
+use ikada_raft::{KEPT_DIRS, MAX_PROMOTION_LAG};
 use ikada_traffic::span;
 use std::{fs, path::Path};
 
@@ -221,7 +221,9 @@ fn describe_restore(file: &Path, data_dir: &Path, node: &Node) -> Result<String>
     if data_dir.exists() {
         let entries = fs::read_dir(data_dir).with_context(|| format!("cannot read {directory}"))?;
         ensure!(
-            entries.flatten().all(|it| it.file_name() == "lost+found"),
+            entries
+                .flatten()
+                .all(|it| KEPT_DIRS.iter().any(|kept| it.file_name() == *kept)),
             "{directory} is not empty, so only a restore that was interrupted there could go on"
         );
     }

@@ -18,9 +18,10 @@ pub struct OverSocket {
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls;
 
-/// Marks requests whose connection a proxy on this machine has opened; the server inserts it.
+/// Marks requests from this machine that a proxy has sent, or a user other than root and the
+/// server's own; the server inserts it.
 #[derive(Clone, Copy, Debug)]
-pub struct ThroughProxy;
+pub struct Unprivileged;
 
 /// Whether proxies put this header into what they pass on.
 fn tells_of_a_proxy(name: &str) -> bool {
@@ -139,7 +140,7 @@ fn from_own_page(authority: &str, headers: &HeaderMap) -> bool {
 /// here, and from nobody who borrows it: neither through a proxy nor from a page of somebody else.
 pub fn is_local(parts: &Parts) -> bool {
     let headers = &parts.headers;
-    if is_forwarded(headers) || parts.extensions.get::<ThroughProxy>().is_some() {
+    if is_forwarded(headers) || parts.extensions.get::<Unprivileged>().is_some() {
         return false;
     }
     if let Some(socket) = parts.extensions.get::<OverSocket>() {

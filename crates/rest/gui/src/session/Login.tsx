@@ -86,8 +86,8 @@ export function Login({
         >
           Log in with the token
         </Button>
-        <p className="muted">An administrator creates a token with:</p>
-        <Command text="ikadactl generate user-token --name NAME --group GROUP --valid-for 24h" />
+        <p className="muted">On a machine of the control plane, this creates a token:</p>
+        <Command text="sudo ikadactl generate user-token --name NAME --group GROUP --valid-for 24h" />
         {(user || methods.anonymousAccess !== "none") && (
           <a href={browserPath(next)}>Continue {user ? `as ${user.name}` : "without a login"}</a>
         )}
