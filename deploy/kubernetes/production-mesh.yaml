@@ -1,4 +1,4 @@
-# The mesh that the chart's value production=true creates, for a release that had its mesh before.
+# The mesh of a new release with production=true, for a release whose mesh has no mTLS.
 # Apply it in the release's namespace.
 # It rejects clients without a sidecar. docs/kubernetes/install.md has the steps for a mesh in use.
 apiVersion: kuma.io/v1alpha1
@@ -18,4 +18,3 @@ spec:
   mtls:
     enabledBackend: ca-1
     backends: [{name: ca-1, type: builtin, dpCert: {rotation: {expiration: 120h}}}]
-  networking: {webSockets: true}

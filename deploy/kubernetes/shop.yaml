@@ -1,5 +1,5 @@
 # A namespace in which `client` may call `web` and `stranger` may not.
-# It needs a mesh with mTLS, as the chart's value production=true creates it.
+# It needs a mesh with mTLS, as the chart creates it.
 apiVersion: v1
 kind: Namespace
 metadata:

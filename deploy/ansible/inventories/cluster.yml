@@ -3,7 +3,6 @@
 all:
   vars:
     ansible_user: root
-    ikada_cluster_production: true
 ikada_globals:
 ikada_zones:
   children:

@@ -4,7 +4,6 @@
 all:
   vars:
     ansible_user: root
-    ikada_cluster_production: true
 ikada_globals:
   hosts:
     global-1:

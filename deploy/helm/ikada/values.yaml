@@ -1,7 +1,7 @@
 # The release's namespace is the system namespace. A cluster can have one zone, and a global in another namespace.
 
-# Sets up what `ikada-cp init --production` does: roles, an audit log, labels for every Mesh, and in a new cluster the mesh default with strict mTLS.
-# Without it, calls are not encrypted. It only adds settings, which controlPlane.config can override.
+# Gives the mesh of a new release certificates of five days instead of one. Calls then outlast a weekend without a control plane,
+# but so does a stolen certificate.
 production: false
 
 global:
@@ -52,7 +52,7 @@ controlPlane:
     existingClaim: ""
   # One of off, error, warn, info, debug and trace. If empty, the setting log.level applies.
   logLevel: ""
-  # Lets the Prometheus Operator scrape the members. The cluster must have its CRDs.
+  # Lets the Prometheus Operator scrape the members, and so lets every Pod read their metrics. The cluster must have its CRDs.
   serviceMonitor:
     enabled: false
     # Those by which your Prometheus selects its ServiceMonitors.

@@ -397,14 +397,17 @@ fn the_scenarios_cover_all_commands() {
 }
 
 #[test]
-fn the_quick_start_creates_the_mesh_of_init() {
+fn the_quick_start_needs_no_setting_and_no_mesh_of_its_own() {
     let page = Page::read("docs/start/quick-start.md");
     let script = String::from_iter(page.blocks.iter().map(|block| block.text.as_str()));
-    let (_, rest) = script.split_once("cat > mesh.yaml <<'EOF'\n").unwrap();
-    let (mesh, _) = rest.split_once("EOF\n").unwrap();
 
-    let mesh = ikada_model::yaml::parse(mesh).unwrap();
-
-    assert_eq!(mesh, ikada_harness::resources::mesh());
-    assert!(script.contains("IKADA_DEFAULTS_SKIP_MESH_CREATION=true"));
+    for part in [
+        "IKADA_",
+        "KUMA_",
+        "--config-file",
+        "ikada.io/",
+        "type: Mesh\n",
+    ] {
+        assert!(!script.contains(part), "{part}");
+    }
 }

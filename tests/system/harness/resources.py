@@ -29,8 +29,8 @@ def installed_mesh(name: str = "default", **fields: object) -> Json:
 
 
 def plain_mesh(name: str = "default", **fields: object) -> Json:
-    """Returns a Mesh with the labels of `installed_mesh`, and with only these fields."""
-    return {"type": "Mesh", "name": name, "labels": installed_mesh()["labels"], **fields}
+    """Returns a Mesh with only these fields."""
+    return {"type": "Mesh", "name": name, **fields}
 
 
 def kuma_mesh(name: str = "default", **fields: object) -> Json:

@@ -1,9 +1,11 @@
 """A control plane that serves the cluster from outside, with the chart's roles and no other."""
 
+import json
 from functools import partial
 
 from tests.system.harness import PROGRAMS, Kubernetes, Node, free_port, run, wait_until
 from tests.system.harness.kubernetes import HOST, ApiClient, manifest
+from tests.system.harness.resources import plain_mesh
 
 from . import chart
 from .objects import CRDS, KUMA, SYSTEM
@@ -74,8 +76,9 @@ class KubernetesNode(Node):
         /,
         **settings: object,
     ) -> None:
-        # On Kubernetes, the node itself creates the mesh of an installation.
+        # On Kubernetes, the node itself creates the mesh. As with other nodes, it has no mTLS.
         super().__init__(kubernetes.folder, name, DEFAULTS_SKIP_MESH_CREATION="")
+        self.set(DEFAULTS_RESOURCES=json.dumps([plain_mesh()]))
         self.webhook_port: int = free_port()
         self.webhooks: str = f"https://{HOST}:{self.webhook_port}"
         self.dp_server: str = f"https://{HOST}:{self.dp_port}"

@@ -4,16 +4,19 @@ import json
 
 from tests.system.harness import ROOT, Json, Kubernetes, attempt, wait_until_equal
 from tests.system.harness.kubernetes import ApiClient
+from tests.system.harness.resources import installed_mesh
 
-from .objects import CORE, is_ready
+from .objects import CORE, custom, is_ready
 
 WEB = "http://web:8080"
 
 
 def objects(kubernetes: Kubernetes) -> list[Json]:
-    file = ROOT / "deploy/kubernetes/example.yaml"
+    """Returns the installed Mesh, and then the objects of the example."""
+    spec = {key: value for key, value in installed_mesh().items() if key not in ("type", "name")}
+    file = ROOT / "deploy/kubernetes/shop.yaml"
     lines = kubernetes.kubectl("create", "--dry-run=client", '-ojsonpath={@}{"\\n"}', "-f", file)
-    return [json.loads(line) for line in lines.splitlines()]
+    return [custom("Mesh", "default", spec), *map(json.loads, lines.splitlines())]
 
 
 def wait_until_ready(api: ApiClient, namespace: str = "shop") -> None:

@@ -12,7 +12,6 @@ from tests.system.harness import (
     Json,
     Kubernetes,
     Process,
-    installed_mesh,
     request,
     run,
     wait_until_equal,
@@ -81,9 +80,7 @@ class SimulatedPod:
     def _add_mesh(self, spec: Json) -> None:
         name = self.namespace
         labels = {"kuma.io/mesh": name}
-        self.api.post(
-            f"{KUMA}/meshes", custom("Mesh", name, spec, labels=installed_mesh()["labels"])
-        )
+        self.api.post(f"{KUMA}/meshes", custom("Mesh", name, spec))
         permission = custom("MeshTrafficPermission", name, ALLOW_ALL, labels=labels)
         self.api.post(f"{KUMA}/namespaces/{SYSTEM}/meshtrafficpermissions", permission)
         add_namespace(self.api, name, INJECTED | labels)

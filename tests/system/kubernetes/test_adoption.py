@@ -1,6 +1,5 @@
-"""A plain release gets the production profile by the manual's commands, on a real kubelet."""
+"""A mesh without mTLS gets it by the manual's commands, on a real kubelet."""
 
-import json
 import textwrap
 
 import pytest
@@ -13,19 +12,17 @@ from .helm_zone import ONE_MEMBER, manual_blocks
 
 pytestmark = pytest.mark.sandbox
 
+EMPTY_MESH = "controlPlane.config.defaults.resources[0]"
 
-def test_a_running_mesh_gets_roles_labels_and_mtls(kubernetes, api, release):
-    release.install(ONE_MEMBER)
+
+def test_a_running_mesh_gets_mtls(kubernetes, api, release):
+    release.install(ONE_MEMBER, f"{EMPTY_MESH}.type=Mesh", f"{EMPTY_MESH}.name=default")
     file = ROOT / "deploy/kubernetes/shop.yaml"
     wait_for_success(lambda: kubernetes.kubectl("apply", "-f", file), "the mesh exists")
     example.wait_until_ready(api)
     wait_until(lambda: example.call("stranger", example.WEB).endswith(" answers"), interval=1)
 
-    for block in manual_blocks("The production profile"):
+    for block in manual_blocks("The first mesh"):
         print(run("bash", "-ec", textwrap.dedent(block), cwd=ROOT, with_stderr=True), flush=True)
 
     check_calls_between_pods()
-    mesh = json.loads(release.ctl("get", "mesh", "default", "-ojson"))
-    assert mesh["labels"]["ikada.io/plain-text"] == "forbidden"
-    assert "admin" in release.ctl("get", "accessroles")
-    assert "all" in release.ctl("get", "accessaudits").split()

@@ -71,3 +71,8 @@ def test_the_service_monitor_has_its_labels_and_the_job_of_the_alerts():
     assert '"a": "b"' in monitor
     assert "targetLabel: job, replacement: kuma-control-plane" in monitor
     assert "ServiceMonitor" not in chart.render()
+
+
+def test_only_a_service_monitor_opens_the_metrics():
+    assert "PUBLIC_METRICS" in chart.render("--set=controlPlane.serviceMonitor.enabled=true")
+    assert "PUBLIC_METRICS" not in chart.render()

@@ -7,13 +7,11 @@ import pytest
 
 from tests.system.harness import (
     Kubernetes,
-    installed_mesh,
     wait_for_success,
     wait_until,
     wait_until_equal,
 )
 
-from . import example
 from .comparison.differences import Difference
 from .comparison.observations import OBSERVATIONS
 from .comparison.site import Site, failures, has_sidecar
@@ -34,11 +32,9 @@ def allow_all(kubernetes: Kubernetes, mesh: str) -> None:
 
 @pytest.fixture(scope="module")
 def installed(kubernetes: Kubernetes, release: Release) -> None:
-    """The chart, with the strict mesh of the manual's example."""
+    """The chart, with its strict mesh."""
     release.install(ONE_MEMBER)
-    mesh = example.objects(kubernetes)[0]
-    wait_for_success(lambda: kubernetes.apply(mesh), "the webhooks answer")
-    allow_all(kubernetes, "default")
+    wait_until(lambda: "allow-mesh" in release.ctl("get", "meshtrafficpermissions"))
 
 
 @pytest.fixture(scope="module")
@@ -95,7 +91,7 @@ def uses_mtls(site: Site) -> bool:
 def test_workloads_enter_a_permissive_mesh_without_a_failed_call(kubernetes, installed, mode):
     name = f"gradual-{mode.lower()}"
     spec = mtls_spec(mode="PERMISSIVE") | {"meshServices": {"mode": mode}}
-    kubernetes.apply(custom("Mesh", name, spec, labels=installed_mesh()["labels"]))
+    kubernetes.apply(custom("Mesh", name, spec))
     allow_all(kubernetes, name)
     site = Site(kubernetes, name)
     site.create(OUTSIDE | {"kuma.io/mesh": name})

@@ -208,11 +208,11 @@ class TestLifeOfAZone:
         release.kubectl("apply", "-f-", stdin=job.replace("ikada-cp:VERSION", image))
         release.kubectl("wait", "--for=condition=Complete", "--timeout=2m", "job/ikada-restore")
         release.kubectl("delete", "job/ikada-restore")
-        release.helm("install", "ikada", CHART)
+        release.helm("install", "ikada", CHART, "--set=controlPlane.config.access.type=static")
         wait_until(lambda: "access.type" in release.kubectl("logs", f"{NAME}-0"), interval=1)
         assert not any(map(is_ready, release.pods()))
 
-        release.upgrade("production=true")
+        release.upgrade("controlPlane.config.access.type=rbac")
         release.wait_for_three_voters()
         assert release.status()["cluster"] != cluster_id
         kubernetes.kubectl("-n", "shop", "delete", "pods", "-l", "app=web")
@@ -223,7 +223,7 @@ class TestLifeOfAZone:
         check_uninstall(release)
         release.kubectl("delete", f"pvc/data-{NAME}-0")
         kubelet.add_volumes(1)
-        release.install("production=true")
+        release.install()
         release.wait_for_three_voters()
         assert release.status()["cluster"] == cluster_id
         check_calls_between_pods()

@@ -1,4 +1,4 @@
-"""What the chart prints and blocks, in a cluster in which no member ever runs."""
+"""What the chart blocks, in a cluster in which no member ever runs."""
 
 import pytest
 
@@ -33,24 +33,18 @@ def is_blocked(api: ApiClient, namespace: str, injection: str = "") -> bool:
 
 
 @pytest.fixture(scope="module")
-def notes(kubernetes: Kubernetes, api: ApiClient) -> str:
-    """What a plain installation prints. Each namespace has the name of its label's value."""
+def webhooks(kubernetes: Kubernetes, api: ApiClient) -> None:
+    """Installs the chart. Each namespace has the name of its label's value."""
     for name in ("enabled", "disabled"):
         add_namespace(api, name, {LABEL: name})
     api.post(f"{CORE}/namespaces/enabled/pods", pod("older", "older"))
     kubernetes.apply(manifest("v1", "Namespace", SYSTEM))
 
-    printed = kubernetes.helm(*INSTALL)
+    kubernetes.helm(*INSTALL)
     wait_until(lambda: is_blocked(api, "enabled"), "the API server calls the webhooks")
-    return printed
 
 
-def test_a_plain_installation_says_that_calls_are_not_encrypted(notes):
-    assert "CALLS ARE NOT ENCRYPTED" in notes
-    assert "production=true" in notes
-
-
-@pytest.mark.usefixtures("notes")
+@pytest.mark.usefixtures("webhooks")
 @pytest.mark.parametrize(
     ("namespace", "injection", "gets_sidecar"),
     [
@@ -65,7 +59,7 @@ def test_only_a_pod_that_would_get_a_sidecar_is_blocked(api, namespace, injectio
     assert is_blocked(api, namespace, injection) == gets_sidecar
 
 
-@pytest.mark.usefixtures("notes")
+@pytest.mark.usefixtures("webhooks")
 @pytest.mark.parametrize("label", ["openshift.io/build.name", "role"])
 def test_a_pod_that_the_injectors_exceptions_spare_is_created(api, label):
     wanted = pod("trial", "trial")
@@ -74,7 +68,7 @@ def test_a_pod_that_the_injectors_exceptions_spare_is_created(api, label):
     assert api.post(f"{CORE}/namespaces/enabled/pods?dryRun=All", wanted)["kind"] == "Pod"
 
 
-@pytest.mark.usefixtures("notes")
+@pytest.mark.usefixtures("webhooks")
 def test_a_pod_without_a_sidecar_can_get_new_labels(api):
     labels = {"metadata": {"labels": {"role": "primary"}}}
 

@@ -1,4 +1,4 @@
-"""The chart's production profile on a real kubelet, with one member."""
+"""What the chart installs by default, on a real kubelet, with one member."""
 
 import json
 import os
@@ -22,13 +22,12 @@ from tests.system.harness.kubernetes import ApiClient, manifest
 
 from . import example
 from .chart import CHART
-from .helm_zone import NAME, ONE_MEMBER, Release
+from .helm_zone import NAME, ONE_MEMBER, Release, network_of
 from .images import EXAMPLE_IMAGE
 from .objects import CORE, INJECTED, KUMA, SYSTEM, add_namespace, add_service, custom, pods_of
 
 pytestmark = pytest.mark.sandbox
 
-VALUES = (ONE_MEMBER, "production=true")
 # The garbage collector would delete a claim within this time.
 COLLECTION_SECONDS = 10
 
@@ -75,19 +74,41 @@ class TestProduction:
     """Every step needs the first one."""
 
     def test_the_example_works(self, kubernetes, api, release):
-        release.install(*VALUES)
+        release.install(ONE_MEMBER)
         wait_until(lambda: "allow-mesh" in release.ctl("get", "meshtrafficpermissions"))
         kubernetes.kubectl("apply", "-f", ROOT / "deploy/kubernetes/shop.yaml")
         example.wait_until_ready(api)
 
         check_calls_between_pods()
-        wait_until(lambda: "allow-mesh" not in report() and "production" not in report())
+        wait_until(lambda: "allow-mesh" not in report())
 
     def test_a_caller_without_a_sidecar_is_rejected(self, kubernetes, api):
         add_namespace(api, "outside")
         start_caller(kubernetes, "outside")
 
         assert "error getting response" in call_web("outside")
+
+    def test_a_pod_without_a_token_reads_and_changes_nothing(self, release):
+        (member,) = release.pods()
+        address = member["status"]["podIP"]
+        (caller,) = release.api.get(f"{CORE}/namespaces/outside/pods")["items"]
+        enter = ("nsenter", f"--net={network_of(caller['status']['podIP'])}")
+
+        def status(method: str, url: str) -> str:
+            return attempt(
+                *enter, "curl", "-ksm10", "-o/dev/null", "-w%{http_code}", "-X", method, url
+            ).stdout
+
+        assert status("GET", f"http://{address}:5680/ready") == "200"
+        for method, url in [
+            ("GET", f"https://{address}:5682/meshes"),
+            ("GET", f"https://{address}:5682/config"),
+            ("DELETE", f"https://{address}:5682/meshes/default"),
+            ("GET", f"http://{address}:5680/metrics"),
+        ]:
+            assert status(method, url) in ("401", "403"), url
+        for port in (5676, 5681):
+            assert status("GET", f"http://{address}:{port}/") == "000", port
 
     def test_a_caller_with_a_sidecar_in_another_namespace_is_allowed(self, kubernetes, api):
         add_namespace(api, "inside", INJECTED)
@@ -107,17 +128,15 @@ class TestProduction:
 
         wait_until(lambda: '"result":"denied"' in release.kubectl("logs", f"{NAME}-0"))
 
-    def test_a_mesh_from_git_has_the_labels_and_its_object_is_not_edited(
-        self, kubernetes, api, release
-    ):
+    def test_a_mesh_from_git_has_ikadas_mode(self, kubernetes, api, release):
         kubernetes.apply(custom("Mesh", "second", {}))
         retry = f"{KUMA}/namespaces/{SYSTEM}/meshretries/mesh-retry-all-second"
         policy = wait_until(lambda: api.get(retry))
 
         labels = wait_until(lambda: stored(release, "mesh", "second"))["labels"]
+        assert labels["ikada.io/defaults"] == "ikada"
         assert labels["ikada.io/plain-text"] == "forbidden"
         assert policy["metadata"]["labels"]["ikada.io/precedence"] == "lowest"
-        assert "ikada.io/" not in str(api.get(f"{KUMA}/meshes/second")["metadata"].get("labels"))
         api.delete(f"{KUMA}/meshes/second")
 
     def test_check_names_a_service_that_evades_the_mesh(self, kubernetes, api):
@@ -162,12 +181,14 @@ class TestProduction:
         (claim,) = api.get(claims)["items"]
         assert "deletionTimestamp" not in claim["metadata"]
 
-    def test_a_deleted_permission_does_not_come_back(self, api, release):
+    def test_a_new_release_keeps_the_mesh_and_a_deleted_permission(self, api, release):
         permissions = f"{KUMA}/namespaces/{SYSTEM}/meshtrafficpermissions"
         api.delete(f"{permissions}/allow-mesh")
+        mesh = api.get(f"{KUMA}/meshes/default")
 
-        release.install(*VALUES)
+        release.install(ONE_MEMBER, "production=true")
 
         wait_until(lambda: "allow-mesh" not in release.ctl("get", "meshtrafficpermissions"))
         assert not api.names(permissions)
+        assert api.get(f"{KUMA}/meshes/default")["spec"] == mesh["spec"]
         check_calls_between_pods()

@@ -255,8 +255,7 @@ class TestResources:
         retry = "mesh-retry-all-default"
         wait_until_equal(lambda: node.names(f"{MESH}/meshretries"), {f"{retry}.{SYSTEM}"})
         wait_until(lambda: "k8s.kuma.io/mesh-defaults-generated" in str(api.get(mesh)["metadata"]))
-        assert node.get(MESH)["labels"]["ikada.io/http10"] == "enabled"
-        assert node.get(MESH)["labels"]["ikada.io/defaults"] == "0.5.0"
+        assert node.get(MESH)["labels"]["ikada.io/defaults"] == "ikada"
         assert "perTryTimeout" not in str(api.get(f"{RETRIES}/{retry}")["spec"])
         wait_until(lambda: api.delete(f"{RETRIES}/{retry}"), "the webhooks answer")
         api.patch(mesh, {"spec": mtls_spec()})
@@ -564,6 +563,7 @@ class TestOutages:
             kubernetes,
             "global",
             MODE="global",
+            MULTIZONE_GLOBAL_KDS_AUTH_TYPE="none",
             MULTIZONE_GLOBAL_KDS_GRPC_PORT=kds_port,
             MULTIZONE_GLOBAL_KDS_TLS_ENABLED="false",
         )

@@ -31,10 +31,10 @@ def test_each_command_still_works(site: Site) -> None:
     wait_until_healthy(nodes)
     assert web.run("readlink /proc/$(pidof envoy)/exe") == "/usr/local/bin/envoy"
 
-    # Without the profile, a user's token may write as before.
     token = nodes[0].run("ikadactl generate user-token --name ann --valid-for 1h")
     put = 'curl -sf -X PUT --json \'{"type": "Mesh", "name": "other"}\''
-    nodes[0].run(f"{put} -H 'Authorization: Bearer {token}' localhost:5681/meshes/other")
+    command = f"{put} -H 'Authorization: Bearer {token}' localhost:5681/meshes/other"
+    assert not nodes[0].succeeds(command), "a user without a role has written"
 
     site.follow(str(page), "Undo")
     assert app.succeeds("curl -sf web-1:8080")

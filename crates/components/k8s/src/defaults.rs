@@ -40,38 +40,51 @@ fn unless_it_exists(created: Result<Value, ApiError>) -> Result<(), ApiError> {
         .or_else(|error| if error.is(409) { Ok(()) } else { Err(error) })
 }
 
-fn mesh_object(leader: &Leader) -> Value {
-    let mut resources = leader.runtime.default_resources.iter();
-    let given = resources.find(|resource| resource.kind() == Kind::Mesh);
-
-    let labels = given.map_or_else(Labels::new, |mesh| Labels::clone(&mesh.labels));
-
-    json!({
-        "apiVersion": API_VERSION,
-        "kind": MESHES.kind,
-        "metadata": {"name": DEFAULT, "labels": labels},
-        "spec": given.map_or_else(|| json!({}), |mesh| mesh.spec.parsed()),
-    })
-}
-
 /// The Mesh comes last, so that the next leader finishes what this one has begun.
 async fn create_mesh_objects(leader: &Leader) -> Result<(), ApiError> {
     let api = &leader.runtime.api;
+    let of_kind = |kind: Kind| {
+        let resources = leader.runtime.default_resources.iter();
+        resources.filter(move |resource| resource.kind() == kind)
+    };
+    let (Some(mesh), Some(permissions)) = (
+        of_kind(Kind::Mesh).next(),
+        collection(Kind::MeshTrafficPermission),
+    ) else {
+        return Ok(());
+    };
     // A Mesh that the store lacks may have been rejected, and must not get a permission.
     if api.get(MESHES, "", DEFAULT).await?.is_some() {
         return Ok(());
     }
 
     let system = &leader.zone.system_namespace;
-    for resource in &leader.runtime.default_resources {
-        if resource.kind() == Kind::MeshTrafficPermission
-            && let Some(permissions) = collection(resource.kind())
-        {
-            let object = write(system, resource, &Value::Null);
-            unless_it_exists(api.create(permissions, system, &object).await)?;
+    let mut created = Vec::new();
+    for permission in of_kind(Kind::MeshTrafficPermission) {
+        let object = write(system, permission, &Value::Null);
+        match api.create(permissions, system, &object).await {
+            Ok(object) => created.push(Metadata::of(&object).name),
+            Err(error) if error.is(409) => {}
+            Err(error) => return Err(error),
         }
     }
-    unless_it_exists(api.create(MESHES, "", &mesh_object(leader)).await)
+
+    let object = json!({
+        "apiVersion": API_VERSION,
+        "kind": MESHES.kind,
+        "metadata": {"name": DEFAULT, "labels": Labels::clone(&mesh.labels)},
+        "spec": mesh.spec.parsed(),
+    });
+    match api.create(MESHES, "", &object).await {
+        // A user's Mesh has arrived meanwhile, and must not get a permission either.
+        Err(error) if error.is(409) => {
+            for name in created {
+                api.delete(permissions, system, &name, None).await?;
+            }
+            Ok(())
+        }
+        other => other.map(drop),
+    }
 }
 
 async fn create_mesh(leader: &Leader) -> Result<(), CreateMeshError> {

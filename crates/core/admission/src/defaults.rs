@@ -5,7 +5,7 @@ use crate::{
     mesh::default_policies,
 };
 use ikada_ca::{ADMIN_USER_TOKEN, ENVOY_ADMIN_CA, generate, version_key};
-use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp, labels};
+use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp, labels, mesh::installed};
 use ikada_pki::{
     ADMIN_CA_COMMON_NAME, DEFAULT_CA_EXPIRY, PemPair,
     token::{KeyScope, SigningKey, generate_signing_key},
@@ -13,6 +13,9 @@ use ikada_pki::{
 use ikada_world::{Expect, Op, Put, World, secrets};
 use ikada_zone_state::CLUSTER_ID;
 use serde_json::{Value, json};
+
+/// The internal Config that exists once the cluster has had its first AccessAudits.
+const HAD_AUDIT_RULES: &str = "ikada-had-audit-rules";
 
 /// What is wanted at start.
 #[derive(Clone, Debug)]
@@ -24,7 +27,7 @@ pub struct DefaultsOptions {
     pub skip_tenant_resources: bool,
     /// `defaults.skipMeshCreation`.
     pub skip_mesh_creation: bool,
-    /// `defaults.resources`.
+    /// `defaults.resources`, or the installed ones. Each is created at most once.
     pub resources: Vec<Resource>,
     /// `defaults.SkipHostnameGenerators`.
     pub skip_hostname_generators: bool,
@@ -71,8 +74,8 @@ pub async fn ensure_defaults(
         let spec = Json::from_value(&json!({"config": uuid::Uuid::new_v4().to_string()}));
         let key = Key::new(Kind::Config, "", CLUSTER_ID);
         let mut ops = vec![create(key, Labels::new(), spec, None)];
-        ops.extend(given_generators(o, world));
-        add("cluster id", ops);
+        ops.extend(first_resources(o, world, now).await?);
+        add("cluster id and first resources", ops);
     }
     if !o.skip_tenant_resources {
         if zone {
@@ -82,9 +85,6 @@ pub async fn ensure_defaults(
             add("zone", ensure_zone(world, &s.zone));
         }
         if !federated && !o.skip_mesh_creation {
-            if missing(Kind::Mesh, "default") {
-                add("mesh \"default\"", default_mesh(o, world, now).await?);
-            }
             add("labels of default policies", heal_labels(s, world));
         }
         if !federated && !has_key(world, &KeyScope::Zone) {
@@ -101,14 +101,7 @@ pub async fn ensure_defaults(
             add("hostname generators", hostname_generators(zone, world));
         }
     }
-    if world.list(Kind::AccessAudit).next().is_none() {
-        let audits = o
-            .resources
-            .iter()
-            .filter(|it| it.kind() == Kind::AccessAudit);
-        let ops = audits.map(|audit| Op::Put(creation(s, world, audit)));
-        add("rules of the audit log", ops.collect());
-    }
+    add("rules of the audit log", audit_rules(o, world));
     if o.user_tokens {
         add(
             "user token signing key and admin token",
@@ -132,45 +125,78 @@ fn creation(settings: &Settings, world: &World, wanted: &Resource) -> Put {
     }
 }
 
-/// These are created only with the cluster's id, so an upgrade gives no service another name, and
-/// one that was deleted does not come back.
-fn given_generators(o: &DefaultsOptions, world: &World) -> Vec<Op> {
-    if o.skip_tenant_resources || o.skip_hostname_generators {
-        return Vec::new();
-    }
-    o.resources
-        .iter()
-        .filter(|it| it.kind() == Kind::HostnameGenerator && world.get(&it.key).is_none())
-        .map(|generator| Op::Put(creation(&o.settings, world, generator)))
-        .collect()
-}
-
-/// A permission is created only with the mesh, so one that was deleted does not come back.
-async fn default_mesh(
+/// The mesh with its permissions, and the HostnameGenerators. They are created only with the id of
+/// a cluster that has no mesh. So an upgrade opens no mesh and gives no service another name, and
+/// what was deleted does not come back.
+async fn first_resources(
     o: &DefaultsOptions,
     world: &World,
     now: Timestamp,
 ) -> Result<Vec<Op>, AdmissionError> {
-    let settings = &o.settings;
-    let of_kind = |kind: Kind| o.resources.iter().filter(move |it| it.kind() == kind);
-    let mesh = match of_kind(Kind::Mesh).next() {
-        Some(given) => creation(settings, world, given),
-        None => {
-            let mut labels = Labels::new();
-            settings.complete_mesh_labels(&mut labels, None);
-            crate::mesh_labels::set_stored_mode(&mut labels, None);
-            Put {
-                expect: Expect::Absent,
-                ..Put::new(Key::new(Kind::Mesh, "", "default"), labels, Json::default())
-            }
-        }
+    let mut ops = Vec::new();
+    if o.skip_tenant_resources || world.list(Kind::Mesh).next().is_some() {
+        return Ok(ops);
+    }
+    let missing = |kind: Kind| {
+        let given = o.resources.iter();
+        given
+            .filter(move |it| it.kind() == kind && world.get(&it.key).is_none())
+            .map(|it| creation(&o.settings, world, it))
     };
 
-    let mut ops = create_mesh(settings, world, mesh, now).await?;
-    for permission in of_kind(Kind::MeshTrafficPermission) {
-        ops.push(Op::Put(creation(settings, world, permission)));
+    if !o.skip_mesh_creation
+        && let Some(mesh) = missing(Kind::Mesh).next()
+    {
+        ops = create_mesh(&o.settings, world, mesh, now).await?;
+        ops.extend(missing(Kind::MeshTrafficPermission).map(Op::Put));
+    }
+    if !o.skip_hostname_generators {
+        ops.extend(missing(Kind::HostnameGenerator).map(Op::Put));
     }
     Ok(ops)
+}
+
+/// An audit log records nothing without rules, so a cluster of any age gets them, but only once.
+fn audit_rules(o: &DefaultsOptions, world: &World) -> Vec<Op> {
+    let marker = Key::new(Kind::Config, "", HAD_AUDIT_RULES);
+    let is_audit = |resource: &&Resource| resource.kind() == Kind::AccessAudit;
+    let audits: Vec<&Resource> = o.resources.iter().filter(is_audit).collect();
+    if audits.is_empty() || world.get(&marker).is_some() {
+        return Vec::new();
+    }
+
+    let mut ops = vec![create(marker, Labels::new(), Json::default(), None)];
+    if world.list(Kind::AccessAudit).next().is_none() {
+        for audit in audits {
+            ops.push(Op::Put(creation(&o.settings, world, audit)));
+        }
+    }
+    ops
+}
+
+/// Whether this is the installed mesh, unedited and without proxies. Its user may not know of it,
+/// and writes a Mesh of that name as if it were new.
+pub(crate) fn is_unused_mesh(world: &World, mesh: &Resource) -> bool {
+    mesh.kind() == Kind::Mesh
+        && mesh.name() == installed::MESH
+        && !world.has_any(Kind::Dataplane, installed::MESH)
+        && installed::is_mesh_spec(mesh.spec.value())
+}
+
+/// Tells the writer of such a mesh that it does not deny by default, as a new one would.
+pub(crate) fn remaining_permission(world: &World, written: &Key) -> Option<String> {
+    world.get(written).filter(|it| is_unused_mesh(world, it))?;
+    let mut permissions = world.list_in(Kind::MeshTrafficPermission, installed::MESH);
+    let permission = permissions.find(|it| {
+        it.display_name() == installed::PERMISSION
+            && *it.spec.value() == installed::permission_spec()
+    })?;
+
+    Some(format!(
+        "the MeshTrafficPermission {}, which was installed with this mesh, still lets all its \
+         services call each other. Delete it to deny by default",
+        permission.name()
+    ))
 }
 
 /// Creates or renews the keys that a zone needs to configure its proxies. Unlike the other
@@ -403,6 +429,7 @@ async fn admin_token(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_model::mesh::MeshMode;
     use ikada_world::{Command, EntryMeta};
 
     fn options(mode: Mode) -> DefaultsOptions {
@@ -414,7 +441,7 @@ mod tests {
             },
             skip_tenant_resources: false,
             skip_mesh_creation: false,
-            resources: Vec::new(),
+            resources: installed_resources(),
             skip_hostname_generators: false,
             user_tokens: true,
             bootstrap_admin_token: true,
@@ -423,12 +450,12 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
 
     fn run(mut world: World, all: Vec<Ensure>) -> World {
-        for (i, e) in all.into_iter().enumerate() {
+        for e in all {
             let index = world.index() + 1;
             let (next, _, outcome) = world.apply(
                 EntryMeta { index, time: NOW },
                 &Command {
-                    id: [i as u8 + 1; 16],
+                    id: [index as u8; 16],
                     ops: e.ops,
                 },
             );
@@ -438,44 +465,95 @@ mod tests {
         world
     }
 
+    fn installed_resources() -> Vec<Resource> {
+        let audit = json!({"rules": [{"accessAll": true}]});
+        vec![
+            Resource::new(mesh_key(), installed::mesh_spec().into()),
+            Resource::new(permission_key(), installed::permission_spec().into()),
+            Resource::new(audit_key(), audit.into()),
+        ]
+    }
+
+    fn mesh_key() -> Key {
+        Key::new(Kind::Mesh, "", "default")
+    }
+
+    fn permission_key() -> Key {
+        Key::new(Kind::MeshTrafficPermission, "default", "allow-mesh")
+    }
+
+    fn audit_key() -> Key {
+        Key::new(Kind::AccessAudit, "", "all")
+    }
+
+    async fn started(o: &DefaultsOptions, world: World) -> World {
+        let missing = ensure_defaults(o, &world, NOW).await.unwrap();
+        run(world, missing)
+    }
+
     #[tokio::test]
-    async fn the_given_permission_is_created_only_with_the_given_mesh() {
-        use ikada_model::mesh::installed;
-        let permission = Key::new(Kind::MeshTrafficPermission, "default", "allow-mesh");
-        let audit = Key::new(Kind::AccessAudit, "", "all");
-        let mut o = options(Mode::Global);
-        o.resources = vec![
-            Resource::new(permission.clone(), installed::permission_spec().into()),
-            Resource::new(
-                audit.clone(),
-                json!({"rules": [{"accessAll": true}]}).into(),
-            ),
-            Resource::new(
-                Key::new(Kind::Mesh, "", "default"),
-                installed::mesh_spec().into(),
-            ),
-        ];
+    async fn what_was_installed_and_deleted_does_not_come_back() {
+        let o = options(Mode::Global);
+        let mut world = started(&o, World::empty()).await;
 
-        let missing = ensure_defaults(&o, &World::empty(), NOW).await.unwrap();
-        let world = run(World::empty(), missing);
-
-        assert!(world.get(&permission).is_some());
-        assert!(world.get(&audit).is_some());
         let ca = "default.ca-builtin-key-ca-1";
         assert!(world.find(Kind::Secret, "default", ca).is_some());
+        assert_eq!(
+            MeshMode::named_by(&world.get(&mesh_key()).unwrap().labels),
+            Some(MeshMode::Ikada)
+        );
+        for key in [permission_key(), audit_key(), mesh_key()] {
+            assert!(world.get(&key).is_some(), "{key}");
+            let deletion = Ensure {
+                what: "deletion".to_owned(),
+                ops: vec![Op::Delete {
+                    key,
+                    expect: Expect::Any,
+                }],
+            };
+            world = run(world, vec![deletion]);
 
-        let deletion = Command {
-            id: [99; 16],
-            ops: vec![Op::Delete {
-                key: permission,
-                expect: Expect::Any,
-            }],
+            assert_eq!(ensure_defaults(&o, &world, NOW).await.unwrap(), []);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_existing_mesh_is_unchanged_and_its_cluster_gets_only_the_audit_rules() {
+        let mesh = Resource::new(mesh_key(), Json::default());
+        let before = World::empty().with_resource(mesh);
+
+        let after = started(&options(Mode::Global), before.clone()).await;
+
+        assert_eq!(after.get(&mesh_key()), before.get(&mesh_key()));
+        assert!(after.get(&permission_key()).is_none());
+        assert!(after.get(&audit_key()).is_some());
+    }
+
+    #[tokio::test]
+    async fn an_own_mesh_replaces_the_unused_one_and_is_told_of_the_permission() {
+        let o = options(Mode::Zone { federated: false });
+        let unused = started(&o, World::empty()).await;
+        let proxy = Key::new(Kind::Dataplane, "default", "web");
+        let used = unused.with_resource(Resource::new(proxy, Json::default()));
+        let backends = json!([{"name": "own", "type": "builtin"}]);
+        let spec = Json::from(json!({"mtls": {"enabledBackend": "own", "backends": backends}}));
+        let key = mesh_key();
+        let labels = Labels::new();
+        let write = |world| {
+            let cx = crate::Context {
+                settings: &o.settings,
+                world,
+                ..crate::Context::offline()
+            };
+            let request = || WriteRequest::new(Origin::Rest, &key, &labels, &spec);
+            crate::admit_blocking(cx, request()).map(|_| crate::warnings(cx, request(), None))
         };
-        let index = world.index() + 1;
-        let (world, _, outcome) = world.apply(EntryMeta { index, time: NOW }, &deletion);
-        outcome.unwrap();
 
-        assert_eq!(ensure_defaults(&o, &world, NOW).await.unwrap(), []);
+        let warnings = write(&unused).unwrap();
+        let rejection = write(&used).unwrap_err();
+
+        assert!(warnings.iter().any(|it| it.message.contains("allow-mesh")));
+        assert!(format!("{rejection:?}").contains("Changing CA"));
     }
 
     #[tokio::test]
@@ -527,6 +605,7 @@ mod tests {
     async fn skipping() {
         let mut o = options(Mode::Zone { federated: true });
         o.skip_tenant_resources = true;
+        o.resources.clear();
         assert_eq!(ensure_defaults(&o, &World::empty(), NOW).await.unwrap(), []);
     }
 
@@ -560,7 +639,7 @@ mod tests {
             }
         }
 
-        let installed = ikada_model::mesh::installed::hostname_generators();
+        let installed = installed::hostname_generators();
 
         assert_eq!(installed.len(), expected.len());
         for generator in installed {

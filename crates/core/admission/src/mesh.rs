@@ -120,6 +120,10 @@ pub(crate) fn check_enabled_backend(
     else {
         return Ok(());
     };
+    if crate::defaults::is_unused_mesh(world, stored) {
+        return Ok(());
+    }
+
     let reason = match Rotation::of(world, stored.name(), &from.name)
         .filter(|_| stored.kubernetes_uid().is_some())
     {

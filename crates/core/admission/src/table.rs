@@ -204,6 +204,7 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NO_READER | AS_IN_KUMA | OFFLINE, warnings::certificates),
     (NOT_WRITING | OFFLINE, warnings::display_name),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::mesh_labels),
+    (NOT_WRITING | OFFLINE, warnings::remaining_permission),
     (NOT_WRITING | OFFLINE, warnings::tcp_health_check),
     (NOT_WRITING | OFFLINE, warnings::other_meaning_in_v3),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::unused_fields),

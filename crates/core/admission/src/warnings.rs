@@ -628,6 +628,11 @@ pub(crate) fn mesh_labels(s: &Subject<'_>) -> Vec<Warning> {
     WarningKind::UnusedField.of(mesh_labels::warnings(&s.resource.labels, stored))
 }
 
+pub(crate) fn remaining_permission(s: &Subject<'_>) -> Vec<Warning> {
+    let message = crate::defaults::remaining_permission(s.cx.world, &s.resource.key);
+    WarningKind::Conflict.about(s.resource.name(), &[Kind::MeshTrafficPermission], message)
+}
+
 pub(crate) fn other_meaning_in_v3(s: &Subject<'_>) -> Vec<Warning> {
     let messages = [
         semantics::lost_setting(s.cx.world, s.resource),

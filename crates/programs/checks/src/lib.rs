@@ -18,7 +18,6 @@ mod mesh_defaults;
 mod node;
 mod overload;
 mod policies;
-mod profile;
 mod protections;
 mod proxies;
 mod rate_limits;
@@ -43,7 +42,6 @@ pub use kubernetes::{
 pub use mesh_defaults::notes_on_defaults;
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
 pub use overload::add_overloads;
-pub use profile::{ProfileSettings, note_on_profile};
 pub use proxies::are_many_absent;
 pub use rate_limits::{
     RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,

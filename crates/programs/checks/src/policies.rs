@@ -74,7 +74,7 @@ fn is_default(resource: &Resource) -> bool {
         .any(|(kind, name)| *kind == resource.kind() && stem == Some(name.as_str()))
 }
 
-/// Whether this is the permission of `init`, in a mesh that has no proxy yet.
+/// Whether this is the installed permission, in a mesh that has no proxy yet.
 fn awaits_first_proxy(world: &World, resource: &Resource) -> bool {
     resource.kind() == Kind::MeshTrafficPermission
         && !world.has_any(Kind::Dataplane, resource.mesh())

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 #[command(
     after_help = "It writes /etc/ikada/cp.yaml and cp.env, starts the unit ikada-cp, waits until \
                   the node is ready, and prints the command for the
-other two nodes. The API is closed to anonymous callers, and the mesh `default` has mTLS. Each \
+other two nodes. Only administrators can write, and the mesh `default` has mTLS. Each \
                   node writes backups to
 /var/backups/ikada, and an audit log to /var/log/ikada-cp. Settings that cp.yaml or \
                   /etc/ikada/cp.d already has are kept.
 
 Examples:
-  ikada-cp init --production --zone on-prem
+  ikada-cp init --zone on-prem
   ikada-cp init --restore backup.ikada --advertise cp-1.example.org
   ikada-cp init --global --tls-name global.example.org
   ikada-cp init ikada1-...    # a zone, with the token of `ikadactl enroll --zone west` on the \
@@ -46,8 +46,8 @@ pub struct Init {
     /// each other
     #[arg(long)]
     pub deny_by_default: bool,
-    /// Also turn on roles, give every Mesh the strictest labels, and create the mesh with
-    /// WebSockets and certificates of five days; on an existing node, only add the settings
+    /// Give the new mesh certificates of five days instead of one. Calls then outlast a weekend
+    /// without nodes, but so does a stolen certificate
     #[arg(long)]
     pub production: bool,
     /// Start from this backup, with the mode, zone and shared settings of its cluster; no old node

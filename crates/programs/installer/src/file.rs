@@ -14,7 +14,7 @@ pub const JOIN_ADDRESSES: &str = "raft.join.addresses";
 const TLS_NAMES: &str = "general.tlsNames";
 
 /// The settings that `init` writes.
-const OWN_KEYS: [&str; 14] = [
+const OWN_KEYS: [&str; 15] = [
     "access.audit.backends",
     "access.type",
     "apiServer.authn.anonymousAccess",
@@ -22,6 +22,7 @@ const OWN_KEYS: [&str; 14] = [
     "apiServer.unixSocket",
     "backup.directory",
     "defaults.meshLabels",
+    "defaults.resources",
     "defaults.skipMeshCreation",
     "mode",
     "multizone.global.kds.auth.type",
@@ -115,14 +116,16 @@ impl ConfigFile {
         }
     }
 
-    /// Closes what Kuma's defaults leave open. That would lock out the clients of a running node,
-    /// so it is only for a new one.
+    /// Makes the socket the way to administer a new node. It also spells out the safe defaults, so
+    /// that a downgrade to a release with open ones opens nothing.
     pub fn secure(&mut self, is_global: bool, socket: &str) -> Result<()> {
         self.set_if_missing("apiServer.authn.anonymousAccess", json!("none"))?;
         self.set_if_missing("apiServer.authn.localhostIsAdmin", json!(false))?;
         self.set_if_missing("apiServer.unixSocket", json!(socket))?;
-        // The mesh that a node creates by itself has no mTLS.
-        self.set_if_missing("defaults.skipMeshCreation", json!(true))?;
+        // An operator who has static rules must choose, which the node asks for.
+        if !self.mentions("access.static") {
+            self.set_if_missing("access.type", json!("rbac"))?;
+        }
         if is_global {
             self.set_if_missing("multizone.global.kds.auth.type", json!("zoneToken"))
         } else {

@@ -4,6 +4,7 @@ use crate::{
     ADVERTISE, DATA, ENVIRONMENT, JOIN_TOKEN, Leave, Node, OTHER_DATA, UNFINISHED, UNIT,
     ZONE_TOKEN_STORED,
     file::{self, JOIN_ADDRESSES},
+    first_start::CERTIFICATE_LIFETIME,
     local_api::LocalApi,
     restore::RESTORED_FROM,
 };
@@ -83,7 +84,7 @@ impl Node {
                 let path = format!("{directory}/{name}");
                 if is_own_data(&name) {
                     self.machine.remove(&path)?;
-                } else if name != "lost+found" {
+                } else if !ikada_raft::KEPT_DIRS.contains(&name.as_str()) {
                     self.machine.say(&format!(
                         "Keeping {path}, which no node created. Move it before you set up another"
                     ));
@@ -94,7 +95,8 @@ impl Node {
     }
 
     fn remove_settings(&self) -> Result<()> {
-        let is_own = |(name, _): (String, String)| name == ADVERTISE || name == JOIN_TOKEN;
+        let own = [ADVERTISE, CERTIFICATE_LIFETIME, JOIN_TOKEN];
+        let is_own = |(name, _): (String, String)| own.contains(&name.as_str());
         if !self.environment.variables().all(is_own) {
             self.keep_copy(ENVIRONMENT)?;
         }

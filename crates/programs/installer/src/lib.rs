@@ -7,10 +7,10 @@
 mod agree;
 mod args;
 mod file;
+mod first_start;
 mod http_proxy;
 mod leave;
 mod local_api;
-mod profile;
 mod restore;
 mod snapshot_progress;
 
@@ -28,7 +28,6 @@ use ikada_enroll::{
     API_SOCKET, ClusterSettings, Environment, Invitation, Machine, MachineArgs, ZoneInvitation,
     fingerprint,
 };
-use ikada_model::{Mode, mesh::installed};
 use local_api::LocalApi;
 use serde_json::{Value, json};
 use std::{
@@ -46,8 +45,8 @@ const ENVIRONMENT: &str = "/etc/ikada/cp.env";
 const DATA: &str = "/var/lib/ikada-cp";
 /// Holds the fingerprint of the zone token that was last stored in the cluster.
 const ZONE_TOKEN_STORED: &str = "/etc/ikada/zone-token.sha256";
-/// Exists from the start of the first `init` until its end. A later one must not bring back a
-/// permission that the operator has deleted.
+/// Exists from the start of the first `init` until its end. A later one finishes what is
+/// left.
 const UNFINISHED: &str = "/etc/ikada/init-unfinished";
 const OTHER_DATA: &str = "the unit ikada-cp runs a node whose data is not in /var/lib/ikada-cp, \
                           and this command cannot manage such a node";
@@ -389,7 +388,7 @@ impl Node {
             is_new && !self.machine.path(UNFINISHED).exists() && self.machine.is_running(UNIT)?;
         ensure!(!is_foreign, OTHER_DATA);
 
-        if is_new || args.production {
+        if is_new {
             self.schedule_backups()?;
             self.add_audit_log()?;
         }
@@ -402,8 +401,11 @@ impl Node {
             ..ClusterSettings::default()
         };
         self.configure(&settings, args.advertise.as_deref(), &[])?;
-        if args.production {
-            self.add_production_settings()?;
+        if is_new {
+            self.choose_resources(args)?;
+        } else if args.production || args.deny_by_default {
+            self.machine
+                .say("This cluster exists, so --production and --deny-by-default change nothing.");
         }
         if zone.is_some() && (is_new || self.machine.path(UNFINISHED).exists()) {
             self.keep_http_proxy(|name| std::env::var(name).ok());
@@ -417,24 +419,10 @@ impl Node {
         let is_unfinished = self.machine.path(UNFINISHED).exists();
         ensure!(self.has_data(), OTHER_DATA);
 
-        if is_unfinished || args.production {
-            self.create_audit_rules(&api).await?;
-        }
         if let Some(zone) = zone {
             self.connect_to_global(&api, zone).await?;
         } else if is_unfinished && !config.mode.is_federated() {
-            let mesh = if args.production {
-                installed::production_mesh()
-            } else {
-                installed::mesh()
-            };
-            self.create_mesh(&api, &mesh).await?;
-            if !args.deny_by_default {
-                self.create_permission(&api).await?;
-            }
-            if config.mode == Mode::Global {
-                self.create_hostname_generators(&api).await?;
-            }
+            self.report_resources(&api).await;
         }
 
         if is_unfinished {
@@ -444,17 +432,6 @@ impl Node {
                 .write(file::PATH, &self.file.text()?, self.file_mode())?;
             std::fs::remove_file(self.machine.path(UNFINISHED))
                 .with_context(|| format!("cannot remove {UNFINISHED}"))?;
-        }
-        if is_unfinished && !args.production {
-            self.machine.say(
-                "For production, give --production, which adds roles and a stricter mesh. \
-                 `ikadactl check` lists what this cluster lacks.",
-            );
-        } else if !is_unfinished && args.production {
-            self.machine.say(
-                "Existing meshes are unchanged. When every node has run this command, `ikadactl \
-                 check` lists what they lack.",
-            );
         }
         Ok(api)
     }

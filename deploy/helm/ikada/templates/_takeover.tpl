@@ -15,6 +15,7 @@
 {{- if eq $takeover.service .Values.controlPlane.service.name }}{{ fail "controlPlane.service.name must differ from takeover.service." }}{{ end -}}
 - {name: IKADA_RUNTIME_KUBERNETES_TAKEOVER_SERVICE, value: {{ quote $takeover.service }} }
         - {name: IKADA_RUNTIME_KUBERNETES_TAKEOVER_CERT_DIR, value: /etc/ikada-takeover}
+        - {name: IKADA_DEFAULTS_SKIP_MESH_CREATION, value: "true"}
         {{- if $takeover.reverse }}
         - {name: IKADA_RUNTIME_KUBERNETES_CONTROL_PLANE_URL, value: "https://{{ $takeover.service }}.{{ .Release.Namespace }}:5678"}
         - {name: IKADA_RUNTIME_KUBERNETES_INJECTOR_CA_CERT_FILE, value: /etc/ikada-takeover/ca.crt}

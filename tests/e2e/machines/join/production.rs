@@ -40,9 +40,10 @@ impl Host {
 
 /// A busy test machine can have a slow disk, or one that is nearly full.
 const CHECK: &str = "ikadactl check --ignore disks";
+const GET_MESH: &str = "ikadactl get mesh default -o yaml";
 
 #[tokio::test]
-async fn a_plain_init_passes_the_check_and_can_get_the_profile_later() -> Result<()> {
+async fn a_plain_init_is_safe_and_a_second_one_changes_no_mesh() -> Result<()> {
     init();
     let dir = tempfile::tempdir()?;
     let node = Host::new(dir.path(), "cp-1")?;
@@ -50,31 +51,53 @@ async fn a_plain_init_passes_the_check_and_can_get_the_profile_later() -> Result
     let printed = node.run("ikada-cp init").await?.stderr;
     node.first_backup().await?;
     let check = node.run(CHECK).await?.stdout;
+    let mesh = node.run(GET_MESH).await?.stdout;
 
-    assert!(printed.contains("--production"), "{printed}");
-    assert_eq!(check.matches("Note:").count(), 1, "{check}");
-    assert!(check.contains("access.type: rbac"), "{check}");
-    assert!(
-        node.read("var/log/ikada-cp/audit.log")
-            .contains("allow-mesh")
-    );
+    assert!(printed.contains("mesh default, with mTLS"), "{printed}");
+    assert!(!check.contains("Note:"), "{check}");
+    assert!(mesh.contains("ikada.io/plain-text: forbidden"), "{mesh}");
+    node.denies_a_new_user().await?;
+    let is_audited = || async { node.read("var/log/ikada-cp/audit.log").contains("denied") };
+    wait_until("the denial is in the audit log", TIMEOUT, is_audited).await?;
 
+    node.run("ikadactl delete meshtrafficpermission allow-mesh")
+        .await?;
+    node.kill_all();
     node.run("ikada-cp init --production").await?;
-    let check = node.run(CHECK).await?.stdout;
 
-    assert!(!check.contains("access.type"), "{check}");
-    assert!(check.contains("ikadactl edit mesh default"), "{check}");
-    node.denies_a_new_user().await
+    assert_eq!(node.run(GET_MESH).await?.stdout, mesh);
+    let permissions = node.run("ikadactl get meshtrafficpermissions").await?;
+    assert!(!permissions.stdout.contains("allow-mesh"));
+    Ok(())
 }
 
 #[tokio::test]
-async fn the_profile_reaches_joining_nodes_and_every_mesh() -> Result<()> {
+async fn the_flags_shape_the_first_mesh_of_a_global() -> Result<()> {
+    init();
+    let dir = tempfile::tempdir()?;
+    let node = Host::new(dir.path(), "global-1")?;
+
+    node.run("ikada-cp init --global --production --deny-by-default")
+        .await?;
+
+    let mesh = node.run(GET_MESH).await?.stdout;
+    assert!(mesh.contains("expiration: 120h"), "{mesh}");
+    let permissions = node.run("ikadactl get meshtrafficpermissions").await?;
+    assert!(!permissions.stdout.contains("allow-mesh"));
+    node.run("ikadactl get accessaudit all").await?;
+    node.run("ikadactl get hostnamegenerator own-zone-universal-mesh-service")
+        .await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_installation_reaches_joining_nodes_and_every_mesh() -> Result<()> {
     init();
     let dir = tempfile::tempdir()?;
     let first = Host::new(dir.path(), "cp-1")?;
     let second = Host::new(dir.path(), "cp-2")?;
 
-    let join = first.run("ikada-cp init --production").await?.stdout;
+    let join = first.run("ikada-cp init").await?.stdout;
     first.first_backup().await?;
     let check = first.run(CHECK).await?.stdout;
     assert!(!check.contains("Note:"), "{check}");
@@ -116,7 +139,7 @@ async fn a_restore_brings_back_the_name_and_the_roles_or_does_not_serve() -> Res
     let settings =
         json!({"store": {"encryption": {"keyFile": keys}}, "dnsServer": {"domain": "own"}});
     old.write("etc/ikada/cp.d/own.yaml", &settings.to_string())?;
-    old.run("ikada-cp init --production --zone east --tls-name cp.example.org")
+    old.run("ikada-cp init --zone east --tls-name cp.example.org")
         .await?;
     let backup = old.first_backup().await?.display().to_string();
     old.kill_all();
@@ -148,7 +171,7 @@ async fn a_restore_brings_back_the_name_and_the_roles_or_does_not_serve() -> Res
         ))
         .await?;
     by_hand.write("cp.yaml", &settings.to_string())?;
-    for needed in ["access.type: \"rbac\"", "multizone.zone.name: \"east\""] {
+    for needed in ["localhostIsAdmin: false", "multizone.zone.name: \"east\""] {
         by_hand
             .fails("ikada-cp run --config-file cp.yaml --data-dir data", needed)
             .await;

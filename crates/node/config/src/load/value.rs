@@ -129,6 +129,9 @@ pub(super) fn from_env(setting: &Setting, text: &str) -> Result<Option<Value>> {
                 .map_err(|_| anyhow::anyhow!("must be a whole number, not {text:?}"))?,
         ),
         ValueKind::Duration | ValueKind::Text => Value::String(text.to_owned()),
+        ValueKind::List if setting.key == crate::default_resources::KEY && !text.is_empty() => {
+            serde_json::from_str(text).context("must be a list in JSON")?
+        }
         ValueKind::List => split(text).collect(),
         ValueKind::Map => pairs(text)
             .context("must be KEY:VALUE pairs, separated by commas")?

@@ -374,17 +374,6 @@ fn of_proxies(purpose: Purpose, all: Vec<(Key, (i64, i64))>) -> impl Iterator<It
         })
 }
 
-fn note_on_profile(world: &ikada_world::World, config: &ikada_config::Config) -> Option<String> {
-    let settings = ikada_checks::ProfileSettings {
-        has_roles: config.access_control.uses_rbac,
-        has_audit_log: !config.access_control.audit.backends.is_empty(),
-        has_backups: config.backup.is_some(),
-        mesh_labels: &config.mesh_labels,
-        is_from_chart: config.raft.stateful_set.is_some(),
-    };
-    ikada_checks::note_on_profile(world, zones::mode(config.mode, world), &settings)
-}
-
 fn member_report(answer: &RelayedAnswer) -> Option<MemberReport> {
     Some(MemberReport {
         report: serde_json::from_slice(&answer.content).ok()?,
@@ -469,12 +458,7 @@ impl ikada_api::Checker for Reporter {
         let mut notes = ikada_checks::notes_on_defaults(&world, zones::mode(config.mode, &world));
         let of_policies = {
             let world = world.clone();
-            let config = config.clone();
-            tokio::task::spawn_blocking(move || {
-                let mut notes = ikada_checks::notes_on_denials(&world);
-                notes.extend(note_on_profile(&world, &config));
-                notes
-            })
+            tokio::task::spawn_blocking(move || ikada_checks::notes_on_denials(&world))
         };
         notes.extend(of_policies.await.unwrap_or_default());
         let protections = self.protections.clone();

@@ -21,7 +21,7 @@ macro_rules! chart {
 /// In the order in which they are applied.
 const TEMPLATES: &[&str] = &[
     chart!("templates/_helpers.tpl"),
-    chart!("templates/_production.tpl"),
+    chart!("templates/_config.tpl"),
     chart!("templates/_takeover.tpl"),
     chart!("templates/rbac.yaml"),
     chart!("templates/cni.yaml"),
@@ -36,7 +36,7 @@ const TEMPLATES: &[&str] = &[
 /// `install`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  ikadactl install control-plane --set production=true | kubectl apply --server-side -f -
+  ikadactl install control-plane | kubectl apply --server-side -f -
   ikadactl install crds | kubectl apply --server-side -f -")]
 pub struct Install {
     #[command(subcommand)]
@@ -148,7 +148,7 @@ pub fn run(args: &Install) -> Result<()> {
 mod tests {
     use super::*;
     use ikada_config::{Config, Flags};
-    use ikada_model::mesh::installed;
+    use ikada_model::{JsonExt, mesh::installed};
     use rand::{Rng, SeedableRng, rngs::StdRng};
 
     fn manifests(set: &str) -> Result<String> {
@@ -170,67 +170,63 @@ mod tests {
         );
     }
 
-    /// The settings of the members, as `ikada-cp` reads them.
+    /// The settings of the members, as `ikada-cp` reads them. Of their variables, it has only the
+    /// mode and those of `defaults`.
     fn config(set: &str) -> Config {
         let objects = yaml::parse_documents(&manifests(set).unwrap()).unwrap();
         let text = objects.iter().find_map(|it| it["data"]["cp.yaml"].as_str());
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("cp.yaml");
         std::fs::write(&file, text.unwrap()).unwrap();
-        Config::load(Some(&file), [], &Flags::default()).unwrap().0
+
+        let members = objects.iter().find(|it| it["kind"] == "StatefulSet");
+        let container = &members.unwrap()["spec"]["template"]["spec"]["containers"][0];
+        let variables = container["env"]
+            .items()
+            .iter()
+            .map(|it| (it["name"].text().to_owned(), it["value"].text().to_owned()))
+            .filter(|(name, _)| name == "IKADA_MODE" || name.starts_with("IKADA_DEFAULTS_"));
+        let loaded = Config::load(Some(&file), variables, &Flags::default());
+        loaded.unwrap().0
+    }
+
+    fn spec_of(config: &Config, name: &str) -> serde_json::Value {
+        let mut resources = config.default_resources.iter();
+        let found = resources.find(|resource| resource.name() == name);
+        found.unwrap().spec.parsed()
     }
 
     #[test]
-    fn the_production_profile_is_that_of_init() {
-        let config = config("production=true");
+    fn a_plain_release_has_roles_an_audit_log_and_a_mesh_with_mtls() {
+        let config = config("production=false");
 
         assert!(config.access_control.uses_rbac);
         assert_eq!(config.access_control.audit.backends.len(), 1);
-        assert_eq!(config.mesh_labels, installed::production_labels());
-        let resources = config.default_resources.iter();
-        let resources: Vec<_> = resources.map(|it| (it.name(), it.spec.parsed())).collect();
-        let audit = installed::audit();
-        let expected = [
-            (
-                audit["name"].as_str().unwrap(),
-                json!({"rules": audit["rules"]}),
-            ),
-            (installed::MESH, installed::production_mesh_spec()),
-            (installed::PERMISSION, installed::permission_spec()),
-        ];
-        assert_eq!(resources, expected);
+        assert!(spec_of(&config, installed::AUDIT)["rules"].is_array());
+        assert_eq!(spec_of(&config, installed::MESH), installed::mesh_spec());
     }
 
     #[test]
-    fn the_production_profile_of_a_global_has_the_hostname_generators_of_init() {
-        let config = config("production=true,controlPlane.mode=global");
-
-        for generator in installed::hostname_generators() {
-            let mut resources = config.default_resources.iter();
-            let found = resources.find(|it| generator["name"] == it.name());
-            assert_eq!(found.unwrap().spec.parsed(), generator["spec"]);
-        }
-    }
-
-    #[test]
-    fn the_manifest_for_an_existing_release_has_the_mesh_of_the_profile() {
+    fn the_manifest_for_an_existing_release_has_the_mesh_of_production() {
         let text = include_str!("../../../../../deploy/kubernetes/production-mesh.yaml");
         let objects = yaml::parse_documents(text).unwrap();
+        let config = config("production=true");
 
-        assert_eq!(objects[0]["spec"], installed::permission_spec());
-        assert_eq!(objects[1]["spec"], installed::production_mesh_spec());
+        assert_eq!(objects[0]["spec"], spec_of(&config, installed::PERMISSION));
+        assert_eq!(objects[1]["spec"], spec_of(&config, installed::MESH));
     }
 
     #[test]
-    fn a_setting_wins_over_the_profile_and_a_plain_release_has_none_of_it() {
-        let overridden = config("production=true,controlPlane.config.access.type=static");
-        let plain = config("production=false");
+    fn a_setting_wins_over_those_that_the_chart_adds() {
+        let config = config("production=true,controlPlane.config.access.type=static");
 
-        assert!(!overridden.access_control.uses_rbac);
-        assert_eq!(overridden.access_control.audit.backends.len(), 1);
-        assert!(!plain.access_control.uses_rbac);
-        assert!(plain.mesh_labels.is_empty());
-        assert!(plain.default_resources.is_empty());
+        assert!(!config.access_control.uses_rbac);
+        assert_eq!(config.access_control.audit.backends.len(), 1);
+    }
+
+    #[test]
+    fn a_takeover_creates_no_mesh() {
+        assert!(config("takeover.enabled=true").skip_mesh_creation);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Lets the mesh of `ikada-cp init --global` give way to that of the first zone. Otherwise its CA
+//! Lets the installed mesh of a global give way to that of the first zone. Otherwise its CA
 //! would replace the zone's, and its permission would open a zone that denies by default.
 
 use super::plan::Item;
@@ -7,9 +7,19 @@ use ikada_model::{
     Kind,
     mesh::{asks_for_v3, installed},
 };
+use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// If the global's mesh is as `init` has created it and has no proxies, removes it from `global`,
+/// The initial MeshTimeout of gateways as 0.6.0 created it, if this is today's.
+fn gateway_timeout_of_0_6(spec: &Value) -> Option<Value> {
+    let mut former = spec.clone();
+    *former.pointer_mut("/from/0/default/http/requestHeadersTimeout")? = "500ms".into();
+    let outbound = former.pointer_mut("/to/0/default/http")?;
+    outbound.as_object_mut()?.remove("requestTimeout");
+    Some(former)
+}
+
+/// If the global's mesh is as it was installed and has no proxies, removes it from `global`,
 /// so that the zone's moves there. Also removes its unedited policies, and returns those. A default
 /// policy that the zone has too stays for later zones. The global must have no other zone.
 pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) -> Vec<Item> {
@@ -22,9 +32,7 @@ pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) ->
         .keys()
         .any(|label| mesh.labels.contains_key(label))
         && !asks_for_v3(&mesh.labels)
-        && [installed::mesh_spec(), installed::production_mesh_spec()]
-            .iter()
-            .any(|spec| spec.as_object() == Some(&mesh.content));
+        && installed::is_mesh_spec(&mesh.content.clone().into());
     // With the zone's CA, it is the zone's own mesh after an earlier join or a restore.
     let has_same_ca = global
         .iter()
@@ -39,6 +47,10 @@ pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) ->
     }
 
     let mut created = default_policies(installed::MESH, &mesh.labels, false);
+    let former = created
+        .iter()
+        .find_map(|(kind, name, spec)| Some((*kind, name.clone(), gateway_timeout_of_0_6(spec)?)));
+    created.extend(former);
     created.retain(|(kind, name, spec)| {
         let key = (*kind, installed::MESH, name.as_str());
         !zone
@@ -67,7 +79,7 @@ pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) ->
 mod tests {
     use super::*;
     use crate::zone::plan::Plan;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     const CA_KEY: &str = "default.ca-builtin-key-ca-1";
 
@@ -109,6 +121,30 @@ mod tests {
         assert!(plan.replaced_secrets.is_empty());
         assert_eq!(plan.risks.len(), 1);
         assert!(plan.risks[0].contains("mesh-retry-all-default"));
+    }
+
+    #[test]
+    fn the_production_mesh_of_0_6_gives_way_with_its_policies() {
+        let zone = &after_init("zone")[..2];
+        let mut global = after_init("global");
+        let mut mesh = installed::mesh_with_certificates_of("120h");
+        mesh["labels"] = json!({"ikada.io/defaults": "0.5.0", "ikada.io/http10": "enabled"});
+        mesh["networking"] = json!({"webSockets": true});
+        global[0] = item(Kind::Mesh, "default", mesh);
+        let any = json!({"kind": "Mesh"});
+        let inbound = json!({"streamIdleTimeout": "5s", "requestHeadersTimeout": "500ms"});
+        let outbound = json!({"idleTimeout": "1h0m0s", "http": {"streamIdleTimeout": "5m0s"}});
+        let spec = json!({
+            "targetRef": {"kind": "Mesh", "proxyTypes": ["Gateway"]},
+            "from": [{"targetRef": any, "default": {"idleTimeout": "5m0s", "http": inbound}}],
+            "to": [{"targetRef": any, "default": outbound}],
+        });
+        let timeout = "mesh-gateways-timeout-all-default";
+        global.push(item(Kind::MeshTimeout, timeout, json!({"spec": spec})));
+
+        let deleted = take(zone, &mut global, &BTreeSet::new());
+
+        assert_eq!(names(&deleted), ["allow-mesh", timeout]);
     }
 
     #[test]

@@ -91,7 +91,10 @@ impl App {
             settings: options.admission(),
             skip_tenant_resources: false,
             skip_mesh_creation: false,
-            resources: Vec::new(),
+            resources: vec![ikada_model::Resource::new(
+                ikada_model::Key::new(ikada_model::Kind::Mesh, "", "default"),
+                ikada_model::Json::default(),
+            )],
             skip_hostname_generators: false,
             user_tokens: true,
             bootstrap_admin_token: true,

@@ -6,7 +6,7 @@ ikada_cluster_is_global: false
 # The nodes of the global, if this cluster is one of its zones, and the zone's name.
 ikada_cluster_global_nodes: []
 ikada_cluster_zone: "{{ ikada_cluster_group | replace('_', '-') }}"
-# Whether a new cluster gets the production profile of `ikada-cp init --production`.
+# Whether the mesh of a new cluster has certificates of five days instead of one, so that calls outlast a weekend without nodes.
 ikada_cluster_production: false
 # More arguments of `ikada-cp init`, such as [--profile, wan].
 ikada_cluster_init: []

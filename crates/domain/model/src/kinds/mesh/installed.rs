@@ -1,10 +1,7 @@
-//! What `ikada-cp init` creates. `ikadactl zone join` recognizes an unedited mesh by it.
-//!
-//! Each Mesh is a file, so that the tests in Rust and in Python create the same one.
+//! The resources that a new cluster gets, unless `defaults.resources` names others.
 
 use crate::Labels;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 /// The name of the mesh.
 pub const MESH: &str = "default";
@@ -15,54 +12,46 @@ pub const AUDIT: &str = "all";
 /// The name of the one of [`hostname_generators`] that selects the services of machines.
 pub const UNIVERSAL_GENERATOR: &str = "own-zone-universal-mesh-service";
 
-#[derive(Deserialize)]
-struct InstalledMesh {
-    labels: Labels,
-    #[serde(flatten)]
-    fields: Map<String, Value>,
-}
-
-const PLAIN: &str = include_str!("../../../assets/installed-mesh.json");
-const PRODUCTION: &str = include_str!("../../../assets/production-mesh.json");
-
-fn parse<T: Deserialize<'static>>(file: &'static str) -> T {
-    serde_json::from_str(file).expect("a test parses the same file")
-}
-
-fn spec(file: &'static str) -> Value {
-    let mut fields = parse::<InstalledMesh>(file).fields;
-    fields.retain(|field, _| field != "type" && field != "name");
-    Value::Object(fields)
-}
+/// It is a file, so that the tests in Rust and in Python create the same Mesh.
+const MESH_FILE: &str = include_str!("../../../assets/installed-mesh.json");
 
 /// The Mesh in its REST form.
 pub fn mesh() -> Value {
-    parse(PLAIN)
+    serde_json::from_str(MESH_FILE).expect("a test parses the same file")
 }
 
-/// The labels of the mesh. An installation on Kubernetes gives its mesh the same.
+/// The Mesh in its REST form, with certificates that last for this duration.
+pub fn mesh_with_certificates_of(lifetime: &str) -> Value {
+    let mut mesh = mesh();
+    mesh["mtls"]["backends"][0]["dpCert"] = json!({"rotation": {"expiration": lifetime}});
+    mesh
+}
+
+/// The labels with which the mesh is stored.
 pub fn labels() -> Labels {
     super::labels_of_new_mesh()
 }
 
 /// The canonical spec of the mesh.
 pub fn mesh_spec() -> Value {
-    spec(PLAIN)
+    let mut spec = mesh();
+    if let Some(fields) = spec.as_object_mut() {
+        fields.retain(|field, _| field != "type" && field != "name");
+    }
+    spec
 }
 
-/// The Mesh of the production profile in its REST form.
-pub fn production_mesh() -> Value {
-    parse(PRODUCTION)
-}
-
-/// The labels that the production profile gives every mesh.
-pub fn production_labels() -> Labels {
-    parse::<InstalledMesh>(PRODUCTION).labels
-}
-
-/// The canonical spec of the production profile's mesh.
-pub fn production_mesh_spec() -> Value {
-    spec(PRODUCTION)
+/// Whether a canonical spec is that of the mesh, whatever the lifetime of its certificates.
+pub fn is_mesh_spec(spec: &Value) -> bool {
+    let mut expected = mesh_spec();
+    if let Some(lifetime) = spec.pointer("/mtls/backends/0/dpCert/rotation/expiration") {
+        expected["mtls"]["backends"][0]["dpCert"] = json!({"rotation": {"expiration": lifetime}});
+    }
+    // `init --production` of 0.6.0 wrote this default.
+    if spec.get("networking").is_some() {
+        expected["networking"] = json!({"webSockets": true});
+    }
+    *spec == expected
 }
 
 /// The AccessAudit in its REST form.
@@ -101,6 +90,16 @@ pub fn hostname_generators() -> [Value; 3] {
              \"k8s.kuma.io/service-name\" }}.{{ .Namespace }}",
         ),
     ]
+}
+
+/// The permission in its REST form.
+pub fn permission() -> Value {
+    json!({
+        "type": "MeshTrafficPermission",
+        "mesh": MESH,
+        "name": PERMISSION,
+        "spec": permission_spec(),
+    })
 }
 
 /// The canonical spec of the permission.
