@@ -31,7 +31,7 @@ async fn head(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
 
 /// Sends a request exactly as it is written. Returns the status, which is 0 if the connection is
 /// closed, and the connection.
-async fn send(port: u16, request: &str, headers: &str) -> (u16, BufReader<TcpStream>) {
+pub(super) async fn send(port: u16, request: &str, headers: &str) -> (u16, BufReader<TcpStream>) {
     let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
     let _ = stream
         .write_all(format!("{request} HTTP/1.1\r\nhost: app\r\n{headers}\r\n").as_bytes())
@@ -49,7 +49,7 @@ async fn send(port: u16, request: &str, headers: &str) -> (u16, BufReader<TcpStr
 }
 
 /// Starts a server that accepts every upgrade and then echoes.
-async fn echo_server() -> u16 {
+pub(super) async fn echo_server() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -158,12 +158,6 @@ async fn they_act_on_real_traffic() {
         )
         .await
     };
-    assert_eq!(
-        upgrade().await.0,
-        403,
-        "upgrades are rejected by default, as in Kuma"
-    );
-    mesh["networking"] = json!({"webSockets": true});
     mesh["routing"] = json!({"defaultForbidMeshExternalServiceAccess": true});
     api.apply(&mesh).await.unwrap();
     wait_until("the upgrade passes", WAIT_LIMIT, || async {
@@ -233,7 +227,8 @@ async fn permissions_read_the_path_and_the_method(zone: &Zone, web: u16, raw: u1
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(
         &file,
-        permission(json!({"allow": allow, "deny": deny})).to_string(),
+        permission(json!({"allow": allow, "deny": deny, "ambiguousSlashes": "Normalize"}))
+            .to_string(),
     )
     .unwrap();
     let predicted = ctl_ok(
@@ -308,7 +303,8 @@ async fn permissions_read_the_path_and_the_method(zone: &Zone, web: u16, raw: u1
         {"spiffeID": client(), "path": path("Exact", "/%7eops/m%C3%BCller@x%2Fy")},
         {"spiffeID": client(), "path": path("Exact", "/files/{**}/{name}.key")},
     ]);
-    apply(json!({"allow": [{"spiffeID": client()}], "deny": deny})).await;
+    let allow = json!([{"spiffeID": client()}]);
+    apply(json!({"allow": allow, "deny": deny, "ambiguousSlashes": "Normalize"})).await;
     answers(web, 20, |answer| answer.status == 200)
         .await
         .unwrap();
@@ -325,14 +321,14 @@ async fn permissions_read_the_path_and_the_method(zone: &Zone, web: u16, raw: u1
     ])
     .await;
 
-    // No item with a path concerns DELETE, so its slashes reach the application.
+    // No item with a path concerns DELETE, so by default its slashes reach the application.
     let allow = json!([
         {"spiffeID": client(), "path": path("PathPrefix", "/v/{id}:raw")},
         {"spiffeID": client(), "methods": ["DELETE", "OPTIONS"]},
     ]);
     let deny =
         json!([{"spiffeID": client(), "path": path("Exact", "/locked"), "method": "OPTIONS"}]);
-    apply(json!({"allow": allow, "deny": deny, "ambiguousSlashes": "Reject"})).await;
+    apply(json!({"allow": allow, "deny": deny})).await;
     answers(web, 20, |answer| answer.status == 403)
         .await
         .unwrap();

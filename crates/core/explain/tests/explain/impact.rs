@@ -261,20 +261,23 @@ fn a_change_of_paths_or_methods_is_listed_with_a_request_that_shows_it() {
 }
 
 #[test]
-fn the_first_rule_about_paths_stops_escaped_slashes_for_every_client() {
+fn a_rule_about_paths_stops_escaped_slashes_of_other_clients_only_if_it_normalizes_them() {
     let before = with(&shop(true), [rules("all", &[json!({})], &[])]);
-    let found = impact(&before, [rules("redundant", &[under("/a")], &[])]);
-    assert_eq!(
-        pairs(&found),
-        [("(any allowed client)", "backend", Verdict::Depends)]
-    );
-    assert_eq!(
-        found.permissions[0]
-            .example
-            .as_ref()
-            .map(|example| (example.path.as_str(), example.allowed)),
-        Some(("/a%2Fb", false))
-    );
+    let by_default = rules("redundant", &[under("/a")], &[]);
+    let mut normalizing = by_default.clone();
+    normalizing["spec"]["rules"][0]["default"]["ambiguousSlashes"] = "Normalize".into();
+
+    // An escaped slash is the example wherever it is stopped.
+    for (written, stopped) in [(by_default, "/a%00"), (normalizing, "/a%2Fb")] {
+        let found = impact(&before, [written]);
+
+        assert_eq!(
+            pairs(&found),
+            [("(any allowed client)", "backend", Verdict::Depends)]
+        );
+        let example = found.permissions[0].example.as_ref().unwrap();
+        assert_eq!((example.path.as_str(), example.allowed), (stopped, false));
+    }
 }
 
 #[test]

@@ -56,8 +56,8 @@ pub struct RuleConf {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow: Option<Vec<RequestMatch>>,
     /// What an inbound with conditions on paths does about `%2F` and `//` in a request's path. The
-    /// default is `Normalize`. `Reject` in any rule applies to the whole inbound. Only Ikada has
-    /// this field.
+    /// default is `Reject`. `Normalize` in any rule applies to the whole inbound, unless another
+    /// rule says `Reject`. Only Ikada has this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ambiguous_slashes: Option<AmbiguousSlashes>,
 }
@@ -305,19 +305,6 @@ fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
         all.push(format!(
             "{at}: {segment:?} is compared literally; write {{name}} for a variable part"
         ));
-    }
-    if paths(&spec).next().is_some()
-        && spec
-            .rules()
-            .iter()
-            .all(|rule| rule.default.ambiguous_slashes.is_none())
-    {
-        all.push(
-            "a condition on a path makes the inbound redirect '%2F' and merge '//' for every \
-             client, which changes paths such as object keys; set 'ambiguousSlashes' of the rule \
-             to Reject to leave them as they are, or to Normalize to accept this"
-                .into(),
-        );
     }
     all
 }

@@ -165,16 +165,8 @@ fn a_condition_on_requests_works_or_is_rejected() {
     }
     let warnings =
         |spec: &Value| decode::warnings(kind, "default", "x", &Labels::new(), spec).concat();
-    let mut spec = denial(&path("/teams/:id"));
-    assert!(
-        warnings(&spec).contains("\":id\" is compared literally")
-            && warnings(&spec).contains("ambiguousSlashes")
-    );
-    spec["rules"][0]["default"]["ambiguousSlashes"] = "Normalize".into();
-    assert!(
-        !warnings(&spec).contains("ambiguousSlashes")
-            && warnings(&denial(&json!({"method": "GET"}))).is_empty()
-    );
+    assert!(warnings(&denial(&path("/teams/:id"))).contains("\":id\" is compared literally"));
+    assert!(warnings(&denial(&path("/teams/{id}"))).is_empty());
 }
 
 #[test]

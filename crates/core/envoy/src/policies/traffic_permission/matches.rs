@@ -106,16 +106,18 @@ pub(super) fn by_matches(
     };
     let needs_sni = items().any(|m| m.at("sni").is_set());
     let reads_paths = items().any(|m| m.at("path").is_set());
-    let rejects_slashes = confs().any(|conf| conf.at("ambiguousSlashes").text() == Some("Reject"));
+    let has_slashes = |value| confs().any(|conf| conf.at("ambiguousSlashes").text() == Some(value));
+    let slashes = if has_slashes("Normalize") && !has_slashes("Reject") {
+        AmbiguousSlashes::Normalize
+    } else {
+        AmbiguousSlashes::Reject
+    };
+
     Access {
         matcher: Some(matcher(all)),
         shadow_matcher: (!shadow.is_empty()).then(|| matcher(shadow)),
         needs_sni,
-        paths: reads_paths.then_some(if rejects_slashes {
-            AmbiguousSlashes::Reject
-        } else {
-            AmbiguousSlashes::Normalize
-        }),
+        paths: reads_paths.then_some(slashes),
         ..Default::default()
     }
 }

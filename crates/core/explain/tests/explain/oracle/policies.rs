@@ -453,7 +453,7 @@ impl Policies<'_> {
         let first = self.dice.one(&["allow", "deny", "deny"]);
         default[first] = self.some(1, 2, item);
         self.maybe(30, &mut default, "allow", |p| p.some(1, 2, item));
-        self.maybe(20, &mut default, "ambiguousSlashes", |_| "Reject".into());
+        self.maybe(20, &mut default, "ambiguousSlashes", |_| "Normalize".into());
         json!({"targetRef": self.servers(), "rules": [{"default": default}]})
     }
 
