@@ -2,6 +2,7 @@
 
 mod kinds;
 mod legacy;
+mod modes;
 mod own_fields;
 mod protections;
 mod resilience;

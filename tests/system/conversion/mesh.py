@@ -115,6 +115,7 @@ class Mesh:
         self.home = Node(folder, "home", **SETTINGS)
         # A retry would hide a failed request.
         mesh = kuma_mesh(skipCreatingInitialPolicies=["MeshRetry", "MeshCircuitBreaker"])
+        mesh["labels"] = {"ikada.io/defaults": "kuma"}
         zones = Zones(self.home) if has_zones else None
         if zones:
             zones.start_global()

@@ -3,6 +3,7 @@
 import json
 import socketserver
 import threading
+import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 ECHO_PORT = 8000
@@ -18,7 +19,7 @@ END_HEADERS = 4
 
 class Echo(BaseHTTPRequestHandler):
     """Answers with the request, accepts every upgrade, and allows every origin. A path with `fail`
-    gets 503, and `/page` gets the page.
+    gets 503, `/page` gets the page, and `/download/N` gets one byte a second for N seconds.
     """
 
     protocol_version = "HTTP/1.1"
@@ -35,6 +36,9 @@ class Echo(BaseHTTPRequestHandler):
             self.wfile.write(self.rfile.readline())
             self.close_connection = True
             return
+        if self.path.startswith("/download/"):
+            self.send_slowly(int(self.path.rpartition("/")[2]))
+            return
         Echo.failures += "fail" in self.path
         seen = {name.lower(): value for name, value in self.headers.items()} | {":path": self.path}
         body = (self.page if self.path == "/page" else json.dumps(seen)).encode()
@@ -49,6 +53,14 @@ class Echo(BaseHTTPRequestHandler):
             self.send_header(name, value)
         self.end_headers()
         self.wfile.write(body)
+
+    def send_slowly(self, seconds: int) -> None:
+        self.send_response_only(200)
+        self.send_header("Content-Length", str(seconds))
+        self.end_headers()
+        for _ in range(seconds):
+            time.sleep(1)
+            self.wfile.write(b"x")
 
     do_PUT = do_DELETE = do_OPTIONS = do_GET
 

@@ -91,14 +91,14 @@ def test_redirects_take_the_port_of_their_scheme(edge):
     plain = listener("HTTP")
     whole = {"type": "ReplaceFullPath", "replaceFullPath": "/new"}
     locations: list[tuple[Json, str]] = [
-        ({"scheme": "https"}, "https://shop.test:443/0"),
-        ({"scheme": "https", "keepQuery": True}, "https://shop.test:443/1?order=7"),
+        ({"scheme": "https"}, "https://shop.test:443/0?order=7"),
+        ({"scheme": "https", "keepQuery": False}, "https://shop.test:443/1"),
         (
-            {"scheme": "https", "hostname": "new.test", "path": whole, "keepQuery": True},
+            {"scheme": "https", "hostname": "new.test", "path": whole},
             "https://new.test/new?order=7",
         ),
-        ({"scheme": "https", "port": 8443}, "https://shop.test:8443/3"),
-        ({"hostname": "new.test"}, f"http://new.test:{plain['port']}/4"),
+        ({"scheme": "https", "port": 8443}, "https://shop.test:8443/3?order=7"),
+        ({"hostname": "new.test"}, f"http://new.test:{plain['port']}/4?order=7"),
     ]
     edge.serve(
         [plain],
@@ -231,7 +231,22 @@ def test_listeners_choose_slashes_underscores_and_hsts(edge):
         edge.request(to).headers.get("strict-transport-security")
         for to in (default, lax, tidy, strict)
     ]
-    assert found == [year, OWN_HSTS, f"{year}; preload", "max-age=3600"]
+    assert found == [OWN_HSTS, OWN_HSTS, f"{year}; preload", "max-age=3600"]
+    without_own = edge.request(default, "/download/0").headers.get("strict-transport-security")
+    assert without_own == "max-age=31536000"
+
+
+def test_a_long_download_and_an_old_client_pass(edge):
+    plain = listener("HTTP")
+    edge.serve([plain])
+
+    with edge.connect(plain) as connection, connection.makefile("rb") as answer:
+        connection.sendall(b"GET /download/17 HTTP/1.0\r\n\r\n")
+        status = answer.readline()
+        rest = answer.read()
+
+    assert status.startswith(b"HTTP/1.0 200")
+    assert rest.endswith(b"\r\n\r\n" + b"x" * 17)
 
 
 def test_the_gateway_decides_about_origins(edge):
@@ -382,12 +397,13 @@ def test_routes_allow_or_reject_web_sockets(edge):
                 assert b"ping\n" in lines
             return status
 
+    edge.apply(exclusive_mesh(networking={"webSockets": False}))
     warnings = edge.serve([plain], route(*rules.values()), also=(service,))
     assert "networking.webSockets" in warnings
     assert [upgrade(path) for path in ("/direct", "/off", "/")] == [101, 403, 403]
     asked = ["--header=connection: upgrade", "--header=upgrade: websocket"]
     assert "ALLOWED" in edge.why(plain, "--path=/direct", *asked)
-    edge.apply(exclusive_mesh(networking={"webSockets": True}))
+    edge.apply(exclusive_mesh())
     wait_until_equal(lambda: upgrade("/"), 101, "the mesh carries WebSockets")
     assert [upgrade(path) for path in ("/on", "/off", "/old")] == [101, 403, 200]
     assert "WebSocket filter" in edge.why(plain, "--path=/off", *asked)

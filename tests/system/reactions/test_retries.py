@@ -78,7 +78,8 @@ def test_a_503_is_retried_once_and_not_for_a_post(mesh, method, attempts):
         assert sorted(server.requests[path] for server in servers) == attempts
 
 
-def test_unavailable_is_retried_once_on_the_other_instance(mesh):
+@pytest.mark.short
+def test_a_grpc_call_is_repeated_only_if_no_application_got_it(mesh):
     instances = mesh.add("unavailable", 2, "grpc")
     servers = [GrpcApp(instance, UNAVAILABLE) for instance in instances]
     service = mesh.start("unavailable", instances)
@@ -86,8 +87,15 @@ def test_unavailable_is_retried_once_on_the_other_instance(mesh):
     headers = call_grpc(service, "once")
 
     assert headers["grpc-status"] == str(UNAVAILABLE)
-    assert [server.calls[b"once"] for server in servers] == [1, 1]
+    assert sum(server.calls[b"once"] for server in servers) == 1
     assert not MARKS & headers.keys()
+
+    servers[0].stop()
+    keys = [f"undelivered-{number}" for number in range(6)]
+    for key in keys:
+        call_grpc(service, key)
+
+    assert {servers[1].calls[key.encode()] for key in keys} == {1}
 
 
 @pytest.mark.short

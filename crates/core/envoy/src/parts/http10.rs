@@ -1,4 +1,4 @@
-//! HTTP/1.0 through sidecars, in meshes that accept it. Envoy forwards such a request in the
+//! HTTP/1.0 through proxies, in meshes that accept it. Envoy forwards such a request in the
 //! protocol of its cluster, so only the proxy that gets it from a client needs this.
 
 use crate::{view::MeshView, wire::resources::Hcm};

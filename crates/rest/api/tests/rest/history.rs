@@ -468,6 +468,37 @@ async fn a_repeated_batch_names_the_revision_of_the_first() {
 }
 
 #[tokio::test]
+async fn a_rollback_gives_a_mesh_without_labels_kumas_mode_again() {
+    let app = App::started(ApiOptions::default()).await;
+    let unlabelled = Put::new(
+        Key::new(Kind::Mesh, "", "old"),
+        Labels::new(),
+        Json::default(),
+    );
+    let command = ikada_world::Command {
+        id: app.store.new_id(),
+        ops: vec![Op::Put(unlabelled)],
+    };
+    app.store.propose(command).await.unwrap();
+    let mesh = json!({"type": "Mesh", "name": "old"});
+    let rollback = json!({"mesh": "old", "revision": app.store.world().index()});
+    let is_ikada = || app.store.world().mesh_behaviour("old").is_ikada();
+
+    apply(&app, std::slice::from_ref(&mesh)).await;
+    assert!(!is_ikada());
+    apply(&app, &[labelled(mesh, "ikada.io/defaults", "ikada")]).await;
+    assert!(is_ikada());
+
+    assert_eq!(post(&app, "/_rollback", rollback.clone()).await.status, 200);
+    assert!(!is_ikada());
+
+    assert_eq!(app.send("DELETE", "/meshes/old", None).await.status, 200);
+    assert_eq!(post(&app, "/_rollback", rollback).await.status, 200);
+    assert!(app.store.world().mesh("old").is_some());
+    assert!(!is_ikada());
+}
+
+#[tokio::test]
 async fn a_mesh_returns_to_a_revision_in_one_write_even_after_its_deletion() {
     let app = App::started(ApiOptions::default()).await;
     app.send(
