@@ -187,9 +187,8 @@ class TestCni:
         api.patch("/apis/apps/v1/namespaces/shop/deployments/client", {"spec": spec})
         assert_never_starts(kubernetes, "client", "kuma-sidecar")
 
-    def test_recreated_pods_start_when_the_installer_is_back(self, kubernetes, api):
+    def test_the_installer_replaces_those_pods_when_it_is_back(self, kubernetes, api):
         set_installer(kubernetes, is_running=True)
-        kubernetes.kubectl("-n", "shop", "delete", "pods", "--field-selector=status.phase=Pending")
         example.wait_until_ready(api)
         check_calls_between_pods()
 

@@ -15,11 +15,16 @@ use serde_json::{Value, json};
 
 const MAX_EXCLUSIONS: usize = 2000;
 
-/// Returns `None` for a Pod that has no sidecar, or has the init container `kuma-init`.
-pub fn redirection(annotations: &Value) -> anyhow::Result<Option<(Config, u32)>> {
+/// It is false for a Pod that has no sidecar, or has the init container `kuma-init`.
+pub fn needs_plugin(annotations: &Value) -> bool {
     let networks = CNI_NETWORKS.items(annotations);
     let is_ours = networks.iter().any(|name| name.trim() == CNI_NETWORK);
-    if !is_ours || INJECTED.text(annotations) != Some("true") {
+    is_ours && INJECTED.text(annotations) == Some("true")
+}
+
+/// Returns `None` for a Pod that does not need the plugin.
+pub fn redirection(annotations: &Value) -> anyhow::Result<Option<(Config, u32)>> {
+    if !needs_plugin(annotations) {
         return Ok(None);
     }
     // A snippet has no aliases, with which a short text could become gigabytes of exclusions before

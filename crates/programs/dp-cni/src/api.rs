@@ -1,10 +1,11 @@
-//! Reads single objects from the Kubernetes API server, with the installer's service account.
+//! Calls the Kubernetes API server, with the installer's service account.
 
 use anyhow::{Context, ensure};
 use ikada_net::outgoing::{Redirects, Route, Rules};
 use ikada_pki::tls::{Trust, client_config};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use reqwest::Method;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -34,9 +35,19 @@ pub struct Object {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Metadata {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub owner_references: Vec<OwnerReference>,
     /// They stay JSON, like those that a container runtime passes to the plugin.
     pub annotations: Value,
     pub deletion_timestamp: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct OwnerReference {
+    pub controller: bool,
 }
 
 /// The installer keeps a copy on the node for the plugin.
@@ -71,22 +82,49 @@ impl Credentials {
         })
     }
 
-    async fn request(&self, rules: Rules, path: &str) -> anyhow::Result<reqwest::Response> {
-        let request = rules
+    /// Posts the `body` if there is one.
+    async fn request(
+        &self,
+        rules: Rules,
+        path: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<reqwest::Response> {
+        let method = body.map_or(Method::GET, |_| Method::POST);
+        let mut request = rules
             .builder(client_config(Trust::Bundle(&self.ca))?)
             .user_agent(ikada_dp_common::USER_AGENT)
             .build()?
-            .get(format!("{}{path}", self.server))
+            .request(method, format!("{}{path}", self.server))
             .bearer_auth(self.token.trim());
+        if let Some(body) = body {
+            request = request.json(body);
+        }
         rules
             .send(request)
             .await
-            .with_context(|| format!("cannot get {}{path}", self.server))
+            .with_context(|| format!("cannot reach {}{path}", self.server))
+    }
+
+    /// Deletes a Pod, unless it has been replaced or a PodDisruptionBudget forbids that.
+    pub async fn evict(&self, pod: &Metadata) -> anyhow::Result<()> {
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{}/eviction",
+            pod.namespace, pod.name
+        );
+        let eviction = json!({
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": {"namespace": pod.namespace, "name": pod.name},
+            "deleteOptions": {"preconditions": {"uid": pod.uid}},
+        });
+        let response = self.request(RULES, &path, Some(&eviction)).await?;
+        response.error_for_status()?;
+        Ok(())
     }
 
     /// Returns `None` if the API server answers that the object does not exist.
-    pub async fn get(&self, path: &str) -> anyhow::Result<Option<Object>> {
-        let response = self.request(RULES, path).await?;
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Option<T>> {
+        let response = self.request(RULES, path, None).await?;
         if response.status().as_u16() == 404 {
             return Ok(None);
         }
@@ -114,7 +152,7 @@ impl Credentials {
             "{collection}?watch=true&timeoutSeconds={}&fieldSelector=metadata.name%3D{name}",
             WATCH.as_secs()
         );
-        let mut response = self.request(rules, &path).await?.error_for_status()?;
+        let mut response = self.request(rules, &path, None).await?.error_for_status()?;
         let mut unread = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             unread.extend_from_slice(&chunk);

@@ -1,7 +1,11 @@
 //! `install cni`: keeps the plugin on a node. The chart's DaemonSet runs it, and mounts the node's
 //! directories under their own paths.
 
-use crate::{PLUGIN, POD_ANNOTATIONS, api::Credentials, network, remove, replace};
+use crate::{
+    PLUGIN, POD_ANNOTATIONS,
+    api::{Credentials, Object},
+    network, remove, replace, stuck_pods,
+};
 use anyhow::{Context, ensure};
 use clap::Args;
 use ikada_dp_common::{flags::Switch, logging::ThrottledWarning, signals::Signals};
@@ -11,7 +15,7 @@ use std::{
     path::PathBuf,
     time::{Duration, Instant},
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, task::JoinHandle};
 
 const LOG_TARGET: &str = "ikada_dp::cni::installer";
 
@@ -136,6 +140,7 @@ impl Installer {
         let (sender, is_deleted) = watch::channel(false);
         tokio::spawn(follow_daemon_set(sender));
         let mut repairs = Repairs::default();
+        let mut evictions: Option<JoinHandle<()>> = None;
         loop {
             let mut pause = INTERVAL;
             match self.repair() {
@@ -145,6 +150,11 @@ impl Installer {
                          configuration; with Cilium, set its chart's cni.exclusive to false"
                     ));
                     pause = CONTEST / 2;
+                }
+                Ok(is_written) if is_written || evictions.is_none() => {
+                    if let Some(earlier) = evictions.replace(tokio::spawn(stuck_pods::evict())) {
+                        earlier.abort();
+                    }
                 }
                 Ok(_) => {}
                 Err(e) => warning.log(format_args!("the CNI plugin is not installed: {e:#}")),
@@ -162,7 +172,7 @@ impl Installer {
     /// installer get their rules.
     async fn stop(&self, mut is_deleted: watch::Receiver<bool>) -> anyhow::Result<()> {
         let path = format!("{DAEMON_SETS}/{DAEMON_SET}");
-        let stays = match Credentials::of_pod()?.get(&path).await {
+        let stays = match Credentials::of_pod()?.get::<Object>(&path).await {
             Ok(found) => found.is_some_and(|found| found.metadata.deletion_timestamp.is_none()),
             Err(error) => {
                 let deletion = is_deleted.wait_for(|is_deleted| *is_deleted);

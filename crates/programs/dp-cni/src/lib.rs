@@ -2,7 +2,7 @@
 //!
 //! The `installer` copies this program to the node and adds it to the node's `network`
 //! configuration. The container runtime then runs it as the `plugin`, which installs the rules that
-//! a Pod's `annotations` describe.
+//! a Pod's `annotations` describe. The installer evicts the `stuck_pods` that started before it.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -12,6 +12,7 @@ mod api;
 pub mod installer;
 mod network;
 pub mod plugin;
+mod stuck_pods;
 
 use anyhow::Context;
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};

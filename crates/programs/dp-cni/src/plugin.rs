@@ -5,7 +5,10 @@
 //! again. A Pod that the plugin cannot look up starts without rules, so that an outage does not
 //! stop the Pods outside the mesh. One in the mesh then fails its own check of the rules.
 
-use crate::{PLUGIN, POD_ANNOTATIONS, annotations, api::Credentials};
+use crate::{
+    PLUGIN, POD_ANNOTATIONS, annotations,
+    api::{Credentials, Object},
+};
 use anyhow::{Context, ensure};
 use ikada_dp_firewall::config::Config;
 use serde_json::{Value, json};
@@ -145,7 +148,7 @@ fn look_up(request: &Value) -> anyhow::Result<Value> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let mut pod = runtime.block_on(credentials.get(&path));
+    let mut pod = runtime.block_on(credentials.get::<Object>(&path));
     for _ in 1..ATTEMPTS {
         if pod.is_err() {
             std::thread::sleep(PAUSE);

@@ -20,8 +20,8 @@ use std::{
 
 const ATTEMPTS: u32 = 10;
 const PAUSE: Duration = Duration::from_secs(1);
-const ADVICE: &str = "the Pod started without the CNI plugin. Delete the Pod when ikada-cni in \
-                      kube-system is ready on its node";
+const ADVICE: &str = "the Pod started without the CNI plugin. ikada-cni in kube-system replaces it \
+                      when it is ready on its node. Delete the Pod then if it has no controller";
 
 /// The flags of `kuma-validation`.
 #[derive(Debug, Args)]

@@ -12,6 +12,9 @@ metadata: {name: ikada-cni, labels: {{ $labels }} }
 rules:
 # The plugin reads a Pod's annotations if the container runtime does not pass them on.
 - {apiGroups: [""], resources: [pods], verbs: [get]}
+# The installer evicts the Pods of its node that have started before the plugin.
+- {apiGroups: [""], resources: [pods], verbs: [list]}
+- {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
 # An installer that stops removes the plugin only if its DaemonSet is deleted.
 - {apiGroups: [apps], resources: [daemonsets], resourceNames: [ikada-cni], verbs: [get, watch]}
 ---
@@ -52,6 +55,8 @@ spec:
       - name: installer
         image: {{ include "ikada.image" (list $ "ikada-dp") | quote }}
         args: [install, cni, {{ $flags }}]
+        env:
+        - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName} } }
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL], add: [DAC_OVERRIDE]} }
         resources: {{ toJson $cni.resources }}
         readinessProbe:
