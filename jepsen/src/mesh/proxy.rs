@@ -88,6 +88,8 @@ impl ProxyInstaller<'_> {
                 .arg(&file),
         )?;
         launch.env("IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG", file);
+        // `join` does not know of these rules.
+        launch.env("IKADA_DP_ALLOW_BYPASS", "true");
 
         let port = PORT.to_string();
         let balancer = format!("https://{}:{PROXY_PORT}", net::SWITCH_ADDRESS);

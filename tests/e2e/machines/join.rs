@@ -578,6 +578,29 @@ async fn joining_again_keeps_an_edited_definition_and_replaces_no_other_proxy() 
 }
 
 #[tokio::test]
+async fn a_first_join_refuses_an_application_that_listens_on_all_addresses() -> Result<()> {
+    init();
+    let dir = tempfile::tempdir()?;
+    let node = Host::new(dir.path(), "cp-1")?;
+    let host = Host::new(dir.path(), "web-1")?;
+    node.run("ikada-cp init").await?;
+    let enroll = format!("ikadactl enroll web --port {}", free_port()?);
+    let token = node.run(&enroll).await?.stdout;
+    let application = std::net::TcpListener::bind("0.0.0.0:0")?;
+    let port = application.local_addr()?.port();
+    let join =
+        format!("ikada-dp join {token} --name web-1 --address 127.0.0.1 --service-port {port}");
+
+    host.fails(&join, "give --allow-bypass").await;
+    assert!(!host.root.join("etc/ikada").exists());
+
+    host.run(&format!("{join} --allow-bypass")).await?;
+    let again = host.run(&join).await?.stderr;
+    assert!(again.contains("callers can bypass the sidecar"), "{again}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_service_with_two_ports_gets_calls_on_both() -> Result<()> {
     init();
     let dir = tempfile::tempdir()?;

@@ -63,7 +63,12 @@ class Vm:
         redirect = {"kumaDPUser": str(PROXY_USER), "redirect": {"dns": {"enabled": True}}}
         config.write_text(json.dumps(redirect))
         run(*self.enter, program, "install", "transparent-proxy", f"--config-file={config}")
-        self.start_proxy(token, IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG=str(config))
+        self.start_proxy(
+            token,
+            IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG=str(config),
+            # `join` does not know of these rules.
+            IKADA_DP_ALLOW_BYPASS="true",
+        )
 
     def start_proxy(self, token: str, **env: str) -> None:
         """Runs `ikada-dp join`, and redirects no traffic."""

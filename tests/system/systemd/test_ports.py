@@ -87,7 +87,7 @@ class TestPorts:
     ) -> None:
         site.command(site.network["cp-1"], "ikadactl enroll web --port 18080")
 
-        printed = join(site, web, "--service-port 8080")
+        printed = join(site, web, "--service-port 8080 --allow-bypass")
 
         assert f"listens on {web.address}:8080, so callers can bypass" in printed
         assert "nft insert rule inet filter input tcp dport 18080 accept" in printed

@@ -68,6 +68,10 @@ pub struct Join {
     /// the machine's address]
     #[arg(long, value_name = "IP")]
     pub service_address: Option<IpAddr>,
+    /// Join although the application listens on more than 127.0.0.1, where callers reach it without
+    /// mTLS and permissions
+    #[arg(long, env = "IKADA_DP_ALLOW_BYPASS", switch = false)]
+    pub allow_bypass: bool,
     /// Get requests only while the application passes this probe: tcp, or an HTTP path such as
     /// /healthz, which applies only to its first port
     #[arg(long, value_name = "tcp|PATH", value_parser = probe)]

@@ -51,11 +51,53 @@ impl Exposure<'_> {
         ))
     }
 
+    /// The addresses at which this machine accepts connections to the application's port.
+    fn listeners(&self, inbound: &Inbound) -> Vec<SocketAddr> {
+        let Ok(port) = inbound.workload_port().try_into() else {
+            return Vec::new();
+        };
+        let is_envoys = |address: &SocketAddr| {
+            self.is_running
+                && self.redirection.is_none()
+                && address.ip() == self.address
+                && inbound.port == u32::from(address.port())
+        };
+
+        host::addresses()
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, port))
+            .filter(|address| !is_envoys(address) && accept_queue(*address).is_some())
+            .collect()
+    }
+
+    /// An address at which other machines reach the application without the sidecar.
+    pub(super) fn open_listener(&self, inbound: &Inbound) -> Option<SocketAddr> {
+        self.listeners(inbound).into_iter().find(|address| {
+            let ip = address.ip();
+            !ip.is_loopback()
+                && ip != Family::V6.passing_source()
+                && self.redirected_to(*address).is_none()
+        })
+    }
+
+    /// Says what an [`Exposure::open_listener`] means, and how to close it.
+    pub(super) fn describe_bypass(&self, open: SocketAddr) -> String {
+        let remedy = if self.redirection.is_some() {
+            "redirect that address and port too"
+        } else {
+            "join with --transparent-proxy"
+        };
+        format!(
+            "the application listens on {open}, so callers can bypass the sidecar with its mTLS \
+             and permissions, unless a firewall stops them. Make it listen only on 127.0.0.1, or \
+             {remedy}"
+        )
+    }
+
     /// Says so if other machines can reach the application of an inbound without the sidecar, or if
     /// that cannot be known yet.
     pub(super) fn bypass_warning(&self, inbound: &Inbound) -> Option<String> {
         let called = SocketAddr::new(self.address, inbound.port.try_into().ok()?);
-        let port = inbound.workload_port().try_into().ok()?;
         let is_transparent = self.redirection.is_some();
 
         if is_transparent && self.redirected_to(called).is_none() {
@@ -65,38 +107,16 @@ impl Exposure<'_> {
                 super::transparent::CONFIG
             ));
         }
-
-        let mut listening: Vec<SocketAddr> = host::addresses()
-            .into_iter()
-            .map(|ip| SocketAddr::new(ip, port))
-            .filter(|address| accept_queue(*address).is_some())
-            .collect();
-        if !is_transparent && self.is_running {
-            listening.retain(|address| *address != called);
-        }
-        if listening.is_empty() && !is_transparent {
+        if !is_transparent && self.listeners(inbound).is_empty() {
             return Some(format!(
-                "Note: nothing listens on port {port} of this machine yet. If the application \
-                 listens on more than 127.0.0.1, callers can bypass the sidecar."
+                "Note: nothing listens on port {} of this machine yet. If the application \
+                 listens on more than 127.0.0.1, callers can bypass the sidecar.",
+                inbound.workload_port()
             ));
         }
 
-        let open = listening.into_iter().find(|address| {
-            let ip = address.ip();
-            !ip.is_loopback()
-                && ip != Family::V6.passing_source()
-                && self.redirected_to(*address).is_none()
-        })?;
-        let remedy = if is_transparent {
-            "redirect that address and port too"
-        } else {
-            "join with --transparent-proxy"
-        };
-        Some(format!(
-            "Warning: the application listens on {open}, so callers can bypass the sidecar with \
-             its mTLS and permissions, unless a firewall stops them. Make it listen only on \
-             127.0.0.1, or {remedy}."
-        ))
+        let open = self.open_listener(inbound)?;
+        Some(format!("Warning: {}.", self.describe_bypass(open)))
     }
 }
 

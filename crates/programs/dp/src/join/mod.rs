@@ -298,6 +298,34 @@ fn proxy_name(args: &Join, instance: &str) -> anyhow::Result<String> {
     })
 }
 
+/// The inbounds of a definition that lead to an application.
+fn application_inbounds(definition: &serde_json::Value, args: &Join) -> Vec<Inbound> {
+    if args.rate_limit_service {
+        return Vec::new();
+    }
+    Vec::deserialize(&definition["networking"]["inbound"]).unwrap_or_default()
+}
+
+/// Fails if the sidecar would protect nothing, unless the flags ask for such a setup.
+fn refuse_bypass(
+    exposure: &Exposure<'_>,
+    definition: &serde_json::Value,
+    args: &Join,
+) -> anyhow::Result<()> {
+    let forwards_to_loopback = args.service_address.is_none_or(|ip| ip.is_loopback());
+    if args.allow_bypass || args.transparent_proxy || !forwards_to_loopback {
+        return Ok(());
+    }
+
+    for inbound in application_inbounds(definition, args) {
+        if let Some(open) = exposure.open_listener(&inbound) {
+            let bypass = exposure.describe_bypass(open);
+            bail!("{bypass}. To accept that, give --allow-bypass");
+        }
+    }
+    Ok(())
+}
+
 /// Checks each port on which the proxy of this definition receives calls.
 fn exposure_warnings(
     exposure: &Exposure<'_>,
@@ -308,10 +336,10 @@ fn exposure_warnings(
     let inbounds = Vec::<Inbound>::deserialize(&networking["inbound"]).unwrap_or_default();
     let zone_proxy_port = u16::deserialize(&networking["port"]).ok();
 
-    let mut warnings = Vec::new();
-    if !args.rate_limit_service {
-        warnings.extend(inbounds.iter().filter_map(|it| exposure.bypass_warning(it)));
-    }
+    let mut warnings: Vec<String> = application_inbounds(definition, args)
+        .iter()
+        .filter_map(|inbound| exposure.bypass_warning(inbound))
+        .collect();
 
     let inbound_ports = inbounds.iter().filter_map(|it| it.port.try_into().ok());
     let ports = inbound_ports.chain(zone_proxy_port);
@@ -434,6 +462,18 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         .transparent_proxy
         .then(|| transparent::configuration(machine, args, &invitation.addresses))
         .transpose()?;
+
+    let unit = instance.unit();
+    let exposure = Exposure {
+        address,
+        redirection: redirection.as_ref().map(|it| &it.config),
+        is_running: machine.is_running(&unit)?,
+    };
+    // A machine that has joined must be able to get a new token or port.
+    if previous.is_none() {
+        refuse_bypass(&exposure, &definition, args)?;
+    }
+
     let real = |path: &str| machine.path(path).to_string_lossy().into_owned();
     environment.set("KUMA_CONTROL_PLANE_URL", &urls)?;
     environment.set(CA_FILE, &real(&instance.file("ca.pem")))?;
@@ -499,12 +539,6 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         }
     };
 
-    let unit = instance.unit();
-    let exposure = Exposure {
-        address,
-        redirection: redirection.as_ref().map(|it| &it.config),
-        is_running: machine.is_running(&unit)?,
-    };
     let warnings = exposure_warnings(&exposure, &definition, args);
     machine.create_users(USERS, "")?;
     machine.install_unit(UNIT.0, UNIT.1, PROGRAM)?;
