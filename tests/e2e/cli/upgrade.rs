@@ -29,7 +29,8 @@ async fn back_up_limited_role(cp: &Node, dir: &Path) -> String {
     backup
 }
 
-/// Serves a backup as a cluster whose members have these versions, and returns its address.
+/// Serves a backup as a cluster without roles whose members have these versions, and returns its
+/// address.
 fn serve_with_versions(backup: &str, versions: &[Option<&str>]) -> String {
     let items = Vec::from_iter(
         versions
@@ -37,6 +38,11 @@ fn serve_with_versions(backup: &str, versions: &[Option<&str>]) -> String {
             .map(|version| json!({"id": 1, "name": "cp", "version": version})),
     );
     let members = json!({"total": items.len(), "items": items}).to_string();
+    let config = json!({
+        "apiServer": {"authn": {"anonymousAccess": "none"}},
+        "access": {"type": "static"},
+    });
+    let config = config.to_string();
     let bytes = fs::read(backup).unwrap();
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -51,6 +57,8 @@ fn serve_with_versions(backup: &str, versions: &[Option<&str>]) -> String {
                 .collect();
             let body = if request.starts_with("GET /cluster/members") {
                 members.as_bytes()
+            } else if request.starts_with("GET /config") {
+                config.as_bytes()
             } else {
                 bytes.as_slice()
             };
@@ -64,7 +72,7 @@ fn serve_with_versions(backup: &str, versions: &[Option<&str>]) -> String {
 }
 
 #[tokio::test]
-async fn no_upgrade_note_applies_to_a_cluster_of_this_release_or_its_backup() {
+async fn a_cluster_of_this_release_and_its_backup_need_no_step() {
     let dir = tempfile::tempdir().unwrap();
     let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
     let backup = back_up_limited_role(&cp, dir.path()).await;
@@ -73,11 +81,38 @@ async fn no_upgrade_note_applies_to_a_cluster_of_this_release_or_its_backup() {
     let (saved_code, saved) = check(None, &["--backup", &backup, "-o", "json"]).await;
 
     assert_eq!(live_code, 0, "{live}");
-    assert!(live.contains("ikadactl of a later release"), "{live}");
     assert_eq!(saved_code, 0, "{saved}");
     let report: Value = serde_json::from_str(&saved).unwrap();
     assert_eq!(report["version"], env!("CARGO_PKG_VERSION"));
-    assert_eq!(report["unchecked"][0]["id"], "member-versions");
+    let unchecked = report["unchecked"].as_array().unwrap();
+    assert!(unchecked.iter().any(|it| it["id"] == "member-versions"));
+}
+
+#[tokio::test]
+async fn a_new_default_fails_the_upgrade_check_until_the_node_keeps_its_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
+    let backup = back_up_limited_role(&cp, dir.path()).await;
+    let older = serve_with_versions(&backup, &[Some("0.6.0")]);
+    let file = dir.path().join("cp.yaml").display().to_string();
+    let flags = [
+        "--address",
+        &older,
+        "--node-config",
+        &file,
+        "--ignore=public-metrics",
+    ];
+
+    let (unread_code, unread) = check(None, &flags).await;
+    fs::write(&file, "{}").unwrap();
+    let (failed_code, failed) = check(None, &flags).await;
+    fs::write(&file, "access: {type: static}").unwrap();
+    let (kept_code, kept) = check(None, &flags).await;
+
+    assert_eq!(unread_code, 3, "{unread}");
+    assert_eq!(failed_code, 1, "{failed}");
+    assert!(failed.contains("  access:\n    type: static\n"), "{failed}");
+    assert_eq!(kept_code, 0, "{kept}");
 }
 
 #[tokio::test]
@@ -94,7 +129,8 @@ async fn a_step_fails_the_upgrade_check_until_it_is_ignored() {
         (&degraded, "--if-readable", 1, "that need a step: 1"),
         (&degraded, "--ignore=role-limits", 3, "version is not known"),
     ] {
-        let flags = ["--address", address, "--ignore=skipped-release", flag];
+        let others = "--ignore=skipped-release,roles,public-metrics";
+        let flags = ["--address", address, others, flag];
         let (code, text) = check(None, &flags).await;
 
         assert_eq!(code, expected, "{text}");

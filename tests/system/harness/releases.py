@@ -1,13 +1,15 @@
 """Builds earlier releases from git, for the tests that upgrade them."""
 
 import os
+import re
+import textwrap
 from pathlib import Path
 
 from .packages import PACKAGE_NAMES
 from .programs import ROOT, TARGET, run
 
 RELEASE_0_5 = "69f5a73c"
-LAST_RELEASE = RELEASE_0_5
+LAST_RELEASE = "06cfee43"
 
 
 def build_release(commit: str) -> Path:
@@ -29,3 +31,9 @@ def last_release_programs() -> Path:
     outside of a sandbox.
     """
     return Path(os.environ.get("IKADA_RELEASED_DIR") or build_release(LAST_RELEASE)).absolute()
+
+
+def printed_steps(report: str) -> dict[str, str]:
+    """Returns the text that a report of `ikadactl check --upgrade` says to add to each file."""
+    blocks = re.findall(r"^To keep .*? (/etc/\S+) .*:\n((?:  .*\n)+)", report, re.MULTILINE)
+    return {file: textwrap.dedent(text) for file, text in blocks}

@@ -168,5 +168,17 @@ pub fn merge_text(settings: &mut Value, text: &str) -> Result<()> {
     Ok(())
 }
 
+/// All settings that a node would have with this file and these variables, in the form of
+/// `GET /config`. It reads none of the files that they name, such as keys.
+///
+/// # Errors
+/// A file cannot be read, or has an unknown setting or a value of a wrong type.
+pub fn effective_settings(
+    file: Option<&Path>,
+    variables: impl IntoIterator<Item = (String, String)>,
+) -> Result<Value> {
+    Ok(crate::load::Values::load(file, variables)?.tree())
+}
+
 #[cfg(test)]
 mod tests;

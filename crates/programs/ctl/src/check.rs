@@ -13,7 +13,9 @@ use ikada_api_types::{
     check::{CheckReport, Finding, Severity, Topic},
     zone_paths::{PathState, ZonePath},
 };
-use ikada_checks::upgrade::{SKIPPED_RELEASE_ID, UpgradeImpact, VERSIONS_ID, all_notes};
+use ikada_checks::upgrade::{
+    OTHER_NODES_ID, SKIPPED_RELEASE_ID, UpgradeImpact, VERSIONS_ID, all_notes,
+};
 use ikada_model::{Timestamp, escape::escape};
 use reqwest::StatusCode;
 use serde::Serialize;
@@ -48,6 +50,15 @@ pub struct Check {
     /// List what an upgrade to this release affects in an older cluster, in place of the checks
     #[arg(long)]
     upgrade: bool,
+    /// With --upgrade, the node's configuration file, if it is not /etc/ikada/cp.yaml; this
+    /// command's IKADA_ and KUMA_ variables count as the node's
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "upgrade",
+        conflicts_with = "backup"
+    )]
+    node_config: Option<PathBuf>,
     /// With --upgrade, read this backup and not the cluster
     #[arg(long, value_name = "FILE", requires = "upgrade")]
     backup: Option<PathBuf>,
@@ -82,7 +93,7 @@ struct UnknownTopic;
 fn note_ids() -> impl Iterator<Item = &'static str> {
     all_notes()
         .map(|note| note.id)
-        .chain([VERSIONS_ID, SKIPPED_RELEASE_ID])
+        .chain([VERSIONS_ID, SKIPPED_RELEASE_ID, OTHER_NODES_ID])
 }
 
 fn ignored_check(name: &str) -> Result<IgnoredCheck, UnknownTopic> {
@@ -310,7 +321,7 @@ pub async fn run(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
 async fn check_upgrade(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
     let mut report = match &args.backup {
         Some(file) => upgrade::check_backup(file, args.encryption_key_file.as_deref()),
-        None => upgrade::check_cluster(root).await,
+        None => upgrade::check_cluster(root, args.node_config.as_deref()).await,
     };
     let ignored = note_ids().filter(|id| args.ignore.contains(&IgnoredCheck::UpgradeNote(id)));
     report.ignore(&Vec::from_iter(ignored));

@@ -40,7 +40,10 @@ spec:
         {{- range ($.Values.upgradeCheck).ignore }}
         - {{ print "--ignore=" . | quote }}
         {{- end }}
+        # It compares the new settings with those of the running members.
+        env: {{ toJson $member.env }}
         volumeMounts:
+        - {name: config, mountPath: /etc/ikada, readOnly: true}
         - {name: ca, mountPath: /etc/ikada-ca, readOnly: true}
         - {name: token, mountPath: /etc/ikada-token, readOnly: true}
         - {name: tmp, mountPath: /tmp}

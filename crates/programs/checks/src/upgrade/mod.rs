@@ -8,15 +8,19 @@ mod access;
 mod identities;
 mod kubernetes;
 mod kuma;
+mod lockouts;
 mod machine;
 mod notes_0_4;
 mod notes_0_5;
 mod notes_0_6;
+mod notes_0_7;
+mod omitted;
 mod opa;
 mod rego_text;
 mod report;
 mod traffic;
 
+pub use lockouts::{AccessSettings, KeepingSetting, OTHER_NODES_ID, SettingsChange};
 pub use machine::MachineFacts;
 pub use report::{SKIPPED_RELEASE_ID, UncheckedNote, UpgradeFinding, UpgradeReport, VERSIONS_ID};
 
@@ -49,6 +53,11 @@ pub const RELEASES: &[ReleaseNotes] = &[
         page: "docs/reference/upgrade-notes.md#upgrade-to-06",
         notes: notes_0_6::NOTES,
     },
+    ReleaseNotes {
+        version: [0, 7, 0],
+        page: "docs/reference/upgrade-notes.md#upgrade-to-07",
+        notes: notes_0_7::NOTES,
+    },
 ];
 
 pub struct UpgradeNote {
@@ -67,6 +76,12 @@ pub enum NoteDetector {
         detect: fn(&World) -> Vec<AffectedItem>,
         unchecked: &'static str,
         /// Returns false if the resources show that the unchecked part cannot apply.
+        may_apply: fn(&World) -> bool,
+    },
+    /// `ikadactl` compares the settings of the running node with those of the new release.
+    Lockout {
+        detect: fn(&World, &SettingsChange) -> Vec<AffectedItem>,
+        /// Returns false if the resources show that the note cannot apply.
         may_apply: fn(&World) -> bool,
     },
     /// `ikada-cp run --check` warns of them.
@@ -99,6 +114,8 @@ pub struct AffectedItem {
     pub impact: UpgradeImpact,
     pub subject: String,
     pub message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep: Option<KeepingSetting>,
 }
 
 impl UpgradeImpact {
@@ -107,6 +124,7 @@ impl UpgradeImpact {
             impact: self,
             subject: subject.to_string(),
             message: message.to_string(),
+            keep: None,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Runs the detectors of the notes that apply.
 
 use super::{
-    AffectedItem, MachineFacts, NoteDetector, RELEASES, UpgradeImpact, UpgradeNote, all_notes,
+    AffectedItem, MachineFacts, NoteDetector, RELEASES, SettingsChange, UpgradeImpact, UpgradeNote,
+    all_notes,
 };
 use ikada_world::World;
 use serde::Serialize;
@@ -76,21 +77,37 @@ pub struct UpgradeReport {
 
 impl UpgradeReport {
     /// Checks the notes that are newer than the oldest member. `members` has each one's name and
-    /// version.
-    pub fn of_cluster(world: &World, members: &[(String, Option<String>)]) -> Self {
+    /// version. Without `settings`, the notes about them are listed as not checked.
+    pub fn of_cluster(
+        world: &World,
+        members: &[(String, Option<String>)],
+        settings: Option<&SettingsChange>,
+    ) -> Self {
         let mut report = Self::default();
         let oldest = report.record_versions(members);
 
+        let mut has_lockout_notes = false;
         for release in RELEASES {
-            if oldest < Some(ProgramVersion::released(release.version)) {
-                report.pages.push(release.page);
-                release
-                    .notes
-                    .iter()
-                    .for_each(|note| report.check(note, world));
+            if oldest >= Some(ProgramVersion::released(release.version)) {
+                continue;
+            }
+            report.pages.push(release.page);
+
+            let is_preview = oldest.is_some_and(|it| it.number == release.version);
+            for note in release.notes {
+                let is_lockout = matches!(note.detector, NoteDetector::Lockout { .. });
+                // A preview of the release already has its defaults.
+                if is_lockout && is_preview {
+                    continue;
+                }
+                has_lockout_notes |= is_lockout;
+                report.check(note, world, settings);
             }
         }
 
+        if has_lockout_notes && let Some(settings) = settings {
+            report.unchecked.extend(settings.unchecked());
+        }
         if oldest.is_some() && report.pages.len() > 1 {
             let item = UpgradeImpact::Changed.on("the cluster", "it is several releases behind");
             let fix = "Upgrade to each release in turn.";
@@ -101,7 +118,7 @@ impl UpgradeReport {
 
     /// Checks the notes that are newer than the node that wrote a backup.
     pub fn of_backup(world: &World, file: String, version: String) -> Self {
-        let mut report = Self::of_cluster(world, &[(file, Some(version))]);
+        let mut report = Self::of_cluster(world, &[(file, Some(version))], None);
         report.unchecked.push(UncheckedNote {
             id: VERSIONS_ID,
             reason: "a backup has only the version of the node that wrote it",
@@ -113,7 +130,7 @@ impl UpgradeReport {
     /// Checks all notes, because a file does not say for which release it was written.
     pub fn of_files(world: &World) -> Self {
         let mut report = Self::default();
-        all_notes().for_each(|note| report.check(note, world));
+        all_notes().for_each(|note| report.check(note, world, None));
         report
     }
 
@@ -190,7 +207,7 @@ impl UpgradeReport {
         oldest
     }
 
-    fn check(&mut self, note: &UpgradeNote, world: &World) {
+    fn check(&mut self, note: &UpgradeNote, world: &World, settings: Option<&SettingsChange>) {
         let reason = match note.detector {
             NoteDetector::Resources(detect) => return self.add(note.id, note.fix, detect(world)),
             NoteDetector::Partial {
@@ -207,6 +224,11 @@ impl UpgradeReport {
                 }
                 return self.add(note.id, note.fix, detect(world));
             }
+            NoteDetector::Lockout { detect, may_apply } => match settings {
+                Some(settings) => return self.add(note.id, note.fix, detect(world, settings)),
+                None if may_apply(world) => "only a running node shows its settings",
+                None => return,
+            },
             NoteDetector::Machine(_) | NoteDetector::Settings => {
                 "only `ikada-cp run --check` on each node can tell"
             }

@@ -282,15 +282,20 @@ pub fn target(root: &Root) -> anyhow::Result<ApiServer> {
     Ok(api)
 }
 
+/// The directory below which `ikada-cp init` and `join` have put their files.
+#[cfg(target_os = "linux")]
+pub fn machine_root() -> PathBuf {
+    std::env::var_os("IKADA_ROOT")
+        .filter(|root| !root.is_empty())
+        .map_or_else(|| PathBuf::from("/"), PathBuf::from)
+}
+
 /// The API's socket on a node from `ikada-cp init` or `join`, if this user is the administrator
 /// there.
 #[cfg(target_os = "linux")]
 fn local_socket() -> Option<PathBuf> {
     use std::os::unix::fs::MetadataExt;
-    let root = std::env::var_os("IKADA_ROOT")
-        .filter(|root| !root.is_empty())
-        .map_or_else(|| PathBuf::from("/"), PathBuf::from);
-    let socket = root.join(ikada_enroll::API_SOCKET.trim_start_matches('/'));
+    let socket = machine_root().join(ikada_enroll::API_SOCKET.trim_start_matches('/'));
     [0, socket.metadata().ok()?.uid()]
         .contains(&fs::metadata("/proc/self").ok()?.uid())
         .then_some(socket)

@@ -3,16 +3,19 @@
 //! A running cluster is read through its backup too. That is one consistent state with all Secrets,
 //! and no role can hide a part of it.
 
+mod node_settings;
+
 use crate::{
-    base::{args::Root, client::Client, exit},
+    base::{args::Root, client::Client, exit, output},
     cluster,
 };
 use anyhow::{Context, Result};
 use ikada_api_types::common::Items;
-use ikada_checks::upgrade::{UpgradeImpact, UpgradeReport};
+use ikada_checks::upgrade::{KeepingSetting, UpgradeImpact, UpgradeReport};
 use ikada_model::escape::escape;
 use serde::Deserialize;
-use std::{fmt::Write, path::Path};
+use serde_json::Value;
+use std::{collections::BTreeSet, fmt::Write, path::Path};
 
 /// The fields of a member that every release reports.
 #[derive(Deserialize)]
@@ -22,15 +25,15 @@ struct MemberVersion {
     version: Option<String>,
 }
 
-pub async fn check_cluster(root: &Root) -> UpgradeReport {
-    read_cluster(root).await.unwrap_or_else(|error| {
+pub async fn check_cluster(root: &Root, node_config: Option<&Path>) -> UpgradeReport {
+    read_cluster(root, node_config).await.unwrap_or_else(|error| {
         let fix = "The check needs an Ikada cluster with a quorum, and an administrator's token. \
                    Or check a backup with --backup.";
         UpgradeReport::unreadable("the cluster", &format!("{error:#}"), fix)
     })
 }
 
-async fn read_cluster(root: &Root) -> Result<UpgradeReport> {
+async fn read_cluster(root: &Root, node_config: Option<&Path>) -> Result<UpgradeReport> {
     let client = Client::new(root)?;
     let members: Items<MemberVersion> = client.get("/cluster/members").await?.ok()?.decode()?;
     let versions = Vec::from_iter(members.items.into_iter().map(|member| {
@@ -39,6 +42,9 @@ async fn read_cluster(root: &Root) -> Result<UpgradeReport> {
             member.version,
         )
     }));
+
+    let running = client.get("/config").await?.ok()?.json()?;
+    let settings = node_settings::change(&running, node_config);
 
     let mut response = client.stream("/cluster/snapshot").await?;
     let mut backup = Vec::new();
@@ -50,7 +56,13 @@ async fn read_cluster(root: &Root) -> Result<UpgradeReport> {
     }
 
     let (_, world) = ikada_raft::read_world(&mut backup.as_slice())?;
-    Ok(UpgradeReport::of_cluster(&world, &versions))
+    let mut report = UpgradeReport::of_cluster(&world, &versions, settings.as_ref().ok());
+    if let Err(error) = settings {
+        let fix = "Run the check as root, or name the node's file with --node-config.";
+        let unread = UpgradeReport::unreadable("the node's settings", &format!("{error:#}"), fix);
+        report.findings.extend(unread.findings);
+    }
+    Ok(report)
 }
 
 pub fn check_backup(file: &Path, key_file: Option<&Path>) -> UpgradeReport {
@@ -77,7 +89,7 @@ fn summary(report: &UpgradeReport) -> String {
     let mut line = match exit_code(report) {
         0 if report.ignored > 0 => format!("OK: no finding is left for the upgrade from {version}"),
         0 if report.pages.is_empty() => format!("OK: no upgrade note is newer than {version}"),
-        0 => format!("OK: no stored resource needs a step for the upgrade from {version}"),
+        0 => format!("OK: no resource or setting needs a step for the upgrade from {version}"),
         exit::UNKNOWN => "UNKNOWN: the upgrade check could not read everything".to_owned(),
         _ => format!("WARNING: the upgrade from {version} needs steps"),
     };
@@ -94,6 +106,50 @@ fn summary(report: &UpgradeReport) -> String {
         write!(line, "; notes not checked: {}", report.unchecked.len()).ok();
     }
     line
+}
+
+/// The settings that keep all findings as they are, ready to be pasted.
+fn keeping_settings(report: &UpgradeReport) -> String {
+    let mut file = Value::Null;
+    let mut variables = BTreeSet::new();
+    for finding in &report.findings {
+        match &finding.item.keep {
+            Some(KeepingSetting::File { key, value }) => {
+                let setting = key.split('.').fold(&mut file, |at, name| &mut at[name]);
+                *setting = value.as_str().into();
+            }
+            Some(KeepingSetting::Variable { name, value }) => {
+                variables.insert(format!("{name}={value}"));
+            }
+            None => {}
+        }
+    }
+
+    let mut out = String::new();
+    if !file.is_null() {
+        out.push_str(
+            "\nTo keep the settings, write this into /etc/ikada/cp.d/upgrade.yaml on every node, \
+             or into the chart's controlPlane.config:\n",
+        );
+        for line in output::yaml(&file).unwrap_or_default().lines() {
+            writeln!(out, "  {line}").ok();
+        }
+    }
+    if !variables.is_empty() {
+        out.push_str(
+            "\nTo keep the settings, add this to /etc/ikada/cp.env on every node, or to the \
+             chart's controlPlane.envVars:\n",
+        );
+        for variable in variables {
+            writeln!(out, "  {variable}").ok();
+        }
+    }
+    if !out.is_empty() {
+        out.push_str(
+            "\nThey need no restart. The check finds them only on a node, or with --node-config.\n",
+        );
+    }
+    out
 }
 
 /// The report for people. Its first line is the summary.
@@ -116,6 +172,7 @@ pub fn text(report: &UpgradeReport) -> String {
         }
         writeln!(out, "    Fix: {}", findings[0].fix).ok();
     }
+    out.push_str(&keeping_settings(report));
     if report.count(UpgradeImpact::Changed) > 0 {
         out.push_str("\nTo accept the findings of a note, pass its name to --ignore.\n");
     }

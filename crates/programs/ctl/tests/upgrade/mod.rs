@@ -1,5 +1,7 @@
 //! The detectors of upgrade notes, their pages in the manual, and `validate --strict`.
 
+mod lockouts;
+
 use crate::support::{ikadactl, read, text, yaml};
 use ikada_checks::upgrade::{
     NoteDetector, RELEASES, SKIPPED_RELEASE_ID, UpgradeImpact, UpgradeReport,
@@ -175,7 +177,7 @@ fn report(versions: &[Option<&str>]) -> UpgradeReport {
     let members = versions
         .iter()
         .map(|version| ("cp".to_owned(), version.map(str::to_owned)));
-    UpgradeReport::of_cluster(&world, &Vec::from_iter(members))
+    UpgradeReport::of_cluster(&world, &Vec::from_iter(members), None)
 }
 
 async fn validate_strictly(resource: &serde_json::Value) -> Output {
@@ -205,7 +207,9 @@ fn the_manual_and_the_code_list_the_same_notes() {
         assert_eq!(items.len(), release.notes.len(), "{}", release.page);
         for (item, note) in items.iter().zip(release.notes) {
             let mark = match note.detector {
-                NoteDetector::Resources(_) | NoteDetector::Partial { .. } => " (detected)",
+                NoteDetector::Resources(_)
+                | NoteDetector::Partial { .. }
+                | NoteDetector::Lockout { .. } => " (detected)",
                 NoteDetector::Machine(_) | NoteDetector::Settings => " (detected on the node)",
                 NoteDetector::Missing { .. } => "",
             };
@@ -282,7 +286,7 @@ fn this_release_has_a_list_of_notes() {
 fn skipping_a_release_is_a_finding_even_with_an_empty_store() {
     let members = [("cp".to_owned(), Some("0.3.0".to_owned()))];
 
-    let report = UpgradeReport::of_cluster(&World::empty(), &members);
+    let report = UpgradeReport::of_cluster(&World::empty(), &members, None);
 
     assert_eq!(report.count(UpgradeImpact::Changed), 1);
     assert_eq!(report.findings[0].id, SKIPPED_RELEASE_ID);

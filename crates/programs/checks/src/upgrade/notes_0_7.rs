@@ -1,0 +1,141 @@
+//! The upgrade notes of 0.7.0, in the order of docs/reference/upgrade-notes.md#upgrade-to-07.
+
+use super::{
+    NoteDetector::{Lockout, Missing, Resources},
+    UpgradeNote, access, always, has_zones, lockouts, omitted, traffic,
+};
+
+pub(super) const NOTES: &[UpgradeNote] = &[
+    UpgradeNote {
+        id: "anonymous-access",
+        fix: "Give each client a token, and ignore this note. Or keep the setting.",
+        detector: Lockout {
+            detect: lockouts::anonymous_callers,
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "zone-tokens",
+        fix: "Give the zone a token, or add NAME=NETWORK to multizone.global.kds.auth.exemptZones. \
+              Or keep the setting, with which anybody who reaches the global gets all keys.",
+        detector: Lockout {
+            detect: lockouts::zones,
+            may_apply: has_zones,
+        },
+    },
+    UpgradeNote {
+        id: "roles",
+        fix: "Bind a role to each other user who writes, and ignore this note. Or keep the setting.",
+        detector: Lockout {
+            detect: lockouts::roles,
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "plain-http",
+        fix: "Move those clients to HTTPS, and ignore this note. Or keep the setting.",
+        detector: Lockout {
+            detect: lockouts::plain_http,
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "proxy-discovery",
+        fix: "Ignore this note if Prometheus does not use kuma_sd_configs. Or keep the setting.",
+        detector: Lockout {
+            detect: lockouts::discovery,
+            may_apply: lockouts::has_proxy_metrics,
+        },
+    },
+    UpgradeNote {
+        id: "public-metrics",
+        fix: "Give Prometheus a user token, and ignore this note. Or keep the setting.",
+        detector: Lockout {
+            detect: lockouts::metrics,
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "local-admins",
+        fix: "No setting keeps this. Give other local users sudo or a token, and pass \
+              --ignore local-admins.",
+        detector: Lockout {
+            detect: lockouts::local_users,
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "role-secrets",
+        fix: "If the role needs them, add a rule that names them in `types`. Otherwise ignore this \
+              note.",
+        detector: Resources(access::unnamed_secrets),
+    },
+    UpgradeNote {
+        id: "external-tls",
+        fix: "Set `caCert`. To go on without verification, add the label \
+              ikada.io/tls-verification: skip. Ignore this note if a public CA has signed the \
+              server's certificate.",
+        detector: Resources(omitted::unverified_servers),
+    },
+    UpgradeNote {
+        id: "external-permissions",
+        fix: "Add the client to the permission that selects the ExternalService. Ignore this note \
+              if it should not call it.",
+        detector: Resources(omitted::leaked_external_calls),
+    },
+    UpgradeNote {
+        id: "cross-mesh-permissions",
+        fix: "Allow the calling meshes with a MeshTrafficPermission for the gateway's service \
+              (docs/mesh/gateways.md#traffic-between-meshes).",
+        detector: Resources(omitted::closed_cross_mesh_listeners),
+    },
+    UpgradeNote {
+        id: "path-slashes",
+        fix: "Write `ambiguousSlashes` in the rule: `Normalize` keeps merging and redirecting, and \
+              `Reject` leaves paths alone.",
+        detector: Resources(traffic::normalized_paths),
+    },
+    UpgradeNote {
+        id: "new-meshes",
+        fix: "If a new Mesh needs Kuma's behaviour, give it the label ikada.io/defaults: kuma \
+              after the upgrade.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "ikada-mode",
+        fix: "If gRPC calls that may have been delivered should be repeated, set \
+              `grpc.retryOn: [Unavailable]` in a MeshRetry.",
+        detector: Missing {
+            reason: "only you know whether your applications rely on the former behaviour",
+            may_apply: traffic::has_ikada_mode,
+        },
+    },
+    UpgradeNote {
+        id: "proxy-overload",
+        fix: "If an idle proxy uses over 70% of its memory limit, raise the limit.",
+        detector: Missing {
+            reason: "the store does not record the memory of proxies",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "join-bypass",
+        fix: "If a script joins a machine without a transparent proxy, make the application listen \
+              on 127.0.0.1, or add --allow-bypass.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "deleted-zones",
+        fix: "If a script deletes a Zone that should connect again, give that zone a new token.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: has_zones,
+        },
+    },
+];
