@@ -4,8 +4,8 @@
 use crate::support::recordings::Recording;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_harness::{
-    Global, KUMA_DEFAULT_MESH, Node, Sidecar, Traffic, WAIT_LIMIT, Zone, answers, api_url,
-    apps::App, ctl, ctl_ok, envoy, free_port, resources, shows, wait_until,
+    Global, INSTALLED_MESH, KUMA_DEFAULT_MESH, Node, Sidecar, Traffic, WAIT_LIMIT, Zone, answers,
+    api_url, apps::App, ctl, ctl_ok, envoy, free_port, resources, shows, wait_until,
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fs, path::Path, time::SystemTime};
@@ -544,6 +544,79 @@ async fn long_lists_are_copied_and_what_cannot_be_is_named() {
     );
 }
 
+/// A Kuma with one mesh that has no mTLS, and a TLS server that it does not verify.
+async fn replay_plain_kuma(mesh: &str, global_secrets: Value) -> String {
+    let created = "2020-01-01T00:00:00Z";
+    let external = json!({
+        "type": "ExternalService",
+        "mesh": mesh,
+        "name": "pay",
+        "tags": {"kuma.io/service": "pay"},
+        "networking": {"address": "pay.example.test:443", "tls": {"enabled": true}},
+    });
+    let bodies = [
+        ("/".to_owned(), json!({"instanceId": "kuma"})),
+        ("/config".to_owned(), json!({"mode": "zone"})),
+        (
+            "/meshes".to_owned(),
+            list(&[json!({"type": "Mesh", "name": mesh, "creationTime": created})]),
+        ),
+        ("/global-secrets".to_owned(), global_secrets),
+        (format!("/meshes/{mesh}/secrets"), list(&[])),
+        (format!("/meshes/{mesh}/meshtrafficpermissions"), list(&[])),
+        (
+            format!("/meshes/{mesh}/external-services"),
+            list(&[external]),
+        ),
+    ];
+    replay(bodies.into()).await
+}
+
+/// Also returns its GlobalSecrets, because every Kuma has some of the same names.
+async fn installed_target(dir: &Path) -> (Node, Value) {
+    let cp = Node::start(dir, &[INSTALLED_MESH], &[]).await.unwrap();
+    let secrets = get(&cp, "/global-secrets").await;
+    (cp, secrets)
+}
+
+#[tokio::test]
+async fn a_mesh_of_kuma_keeps_its_behaviour_and_gets_nothing_of_the_targets_mesh() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cp, secrets) = installed_target(dir.path()).await;
+    let permission = "/meshes/default/meshtrafficpermissions/allow-mesh";
+    shows(&cp, permission, |it| it["spec"].is_object())
+        .await
+        .unwrap();
+    let from = replay_plain_kuma("default", secrets).await;
+
+    let report = migrate(&from, &cp, &[]).await;
+
+    assert_eq!(cp.api.get(permission).await.unwrap().status, 404);
+    let mesh = get(&cp, "/meshes/default").await;
+    assert_eq!(mesh["labels"], json!({"ikada.io/defaults": "kuma"}));
+    let service = get(&cp, "/meshes/default/external-services/pay").await;
+    assert_eq!(service["labels"]["ikada.io/tls-verification"], "skip");
+    for named in ["tls-verification", "apiServer.authn.anonymousAccess"] {
+        assert!(
+            report["differences"].to_string().contains(named),
+            "{report}"
+        );
+    }
+    assert_eq!(changes(&migrate(&from, &cp, &[]).await), 0);
+}
+
+#[tokio::test]
+async fn only_what_somebody_has_written_on_the_target_needs_a_decision() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cp, secrets) = installed_target(dir.path()).await;
+    let from = replay_plain_kuma("other", secrets).await;
+
+    migrate(&from, &cp, &[]).await;
+    cp.api.apply(&resources::permission("Deny")).await.unwrap();
+
+    assert!(refusal(&from, &cp, &[]).await.contains("--prune"));
+}
+
 #[tokio::test]
 async fn host_names_keep_their_virtual_ips() {
     let dir = tempfile::tempdir().unwrap();
@@ -678,7 +751,15 @@ async fn the_recorded_kuma_is_copied_and_answers_the_same() {
         .iter()
         .map(|difference| &difference["subjects"][0])
         .collect();
-    assert_eq!(subjects, [&json!("general.tlsCertFile")], "{report:#}");
+    let expected = [
+        "apiServer.authn.anonymousAccess",
+        "access.type",
+        "apiServer.http.interface",
+        "diagnostics.publicMetrics",
+        "general.tlsCertFile",
+    ];
+    assert_eq!(subjects, expected, "{report:#}");
+    bodies.get_mut("/meshes").unwrap()["items"][0]["labels"]["ikada.io/defaults"] = "kuma".into();
     for path in ["meshes", "hostnamegenerators"]
         .map(|kind| format!("/{kind}"))
         .into_iter()

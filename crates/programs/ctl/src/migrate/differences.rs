@@ -88,7 +88,7 @@ pub fn unusable_cas(world: &World) -> Vec<String> {
 
 /// All differences. Resources that differ in the same way share one entry.
 pub fn all(source: &Side, target: &Side, plan: &Plan, world: &World) -> Vec<Difference> {
-    let mut found = settings::differences(source, target);
+    let mut found = settings::differences(source, target, world);
     let mut by_message: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for resource in &plan.valid {
         for message in of_resource(

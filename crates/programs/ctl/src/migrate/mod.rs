@@ -6,6 +6,7 @@ pub mod kubernetes;
 mod plan;
 mod settings;
 mod side;
+mod unsafe_calls;
 mod vips;
 
 use crate::base::{
@@ -19,6 +20,8 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use differences::Difference;
 use ikada_model::{Key, Mode, escape::escape};
+use ikada_policy::external::{SKIP, TLS_VERIFICATION};
+use ikada_world::World;
 use plan::Plan;
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
@@ -66,8 +69,8 @@ pub struct Migrate {
     /// Copy the rest although Ikada cannot store or use some resources
     #[arg(long)]
     skip_invalid: bool,
-    /// Write although proxies or zones are connected to the target, or zones would be cut off from
-    /// it
+    /// Write although proxies or zones are connected to the target, or zones or other meshes would
+    /// be cut off
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -91,6 +94,8 @@ struct Report {
     /// Resources of the target that the source's replace.
     replaced: Vec<String>,
     only_on_target: Vec<String>,
+    /// What the target has created with a mesh that the source's replaces. It is deleted.
+    displaced: Vec<String>,
     /// What Ikada cannot store or use, with the reason.
     invalid: Vec<String>,
     differences: Vec<Difference>,
@@ -153,6 +158,23 @@ fn check_roles(source: &Side, target: &Side) -> Result<()> {
     Ok(())
 }
 
+/// Labels the resources whose servers Kuma does not verify, so that their calls go on.
+fn keep_servers_unverified(source: &mut Side, world: &World) -> Option<Difference> {
+    let keys = unsafe_calls::unverified_servers(world);
+    for key in &keys {
+        source.set_label(key, TLS_VERIFICATION, SKIP);
+    }
+
+    (!keys.is_empty()).then(|| Difference {
+        message: format!(
+            "Kuma does not verify these servers, so their copies get the label \
+             {TLS_VERIFICATION}: {SKIP}. Add it to your files and on a Kuma global too, or set \
+             caCert"
+        ),
+        subjects: keys.iter().map(Key::to_string).collect(),
+    })
+}
+
 /// A title and the first `most` lines, or nothing without lines.
 fn section(title: &str, lines: &[String], most: usize) -> String {
     let mut out = String::new();
@@ -182,12 +204,14 @@ impl Report {
             .for_each(|key| kinds.entry(key.kind.name()).or_default().unchanged += 1);
         plan.extra
             .iter()
+            .chain(&plan.displaced)
             .for_each(|key| kinds.entry(key.kind.name()).or_default().only_on_target += 1);
         let names = |keys: &[Key]| keys.iter().map(Key::to_string).collect();
         Report {
             kinds,
             replaced: names(&plan.update),
             only_on_target: names(&plan.extra),
+            displaced: names(&plan.displaced),
             invalid,
             differences,
             obstacles: Vec::new(),
@@ -208,6 +232,11 @@ impl Report {
         );
         out += &section("Replaced on the target", &self.replaced, LISTED);
         out += &section("Only on the target", &self.only_on_target, LISTED);
+        out += &section(
+            "Deleted with the target's own mesh of that name",
+            &self.displaced,
+            LISTED,
+        );
         out += &section("Ikada cannot store or use", &self.invalid, LISTED);
         for Difference { message, subjects } in &self.differences {
             out += &section(&format!("Differs: {message}"), subjects, LISTED);
@@ -235,15 +264,26 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
     source.read(&from).await.context(as_admin)?;
     target.read(&to).await.context("cannot read the target")?;
 
-    let plan = Plan::of(&source, &target);
-    let world = differences::world(
-        &plan,
-        if source.is_global() {
-            Mode::Global
-        } else {
-            Mode::Zone { federated: false }
-        },
-    )?;
+    source.name_mesh_modes();
+    let mut plan = Plan::of(&source, &target);
+    let mode = if source.is_global() {
+        Mode::Global
+    } else {
+        Mode::Zone { federated: false }
+    };
+    let world = differences::world(&plan, mode)?;
+
+    let mut of_kuma = Vec::new();
+    let mut closed_gateways = Vec::new();
+    if source.is_kuma() {
+        if let Some(marked) = keep_servers_unverified(&mut source, &world) {
+            plan = Plan::of(&source, &target);
+            of_kuma.push(marked);
+        }
+        of_kuma.extend(unsafe_calls::denied_calls(&world));
+        closed_gateways = unsafe_calls::closed_gateways(&world);
+    }
+
     let mut invalid: Vec<String> = plan
         .invalid
         .iter()
@@ -258,6 +298,7 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
             .map(|(kind, count)| format!("{count} of type {kind}: Ikada does not have this type")),
     );
     let mut found = differences::all(&source, &target, &plan, &world);
+    found.extend(of_kuma);
     let vips = source.vips(&from).await;
     if !vips.incomplete.is_empty() {
         let message = "Services and host names of these meshes may get other virtual IPs, because \
@@ -270,7 +311,7 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
     }
 
     let mut report = Report::new(&plan, invalid, found);
-    let deleted = if args.prune { plan.extra.len() } else { 0 };
+    let deleted = plan.displaced.len() + if args.prune { plan.extra.len() } else { 0 };
     let changes = plan.create.len() + plan.update.len() + deleted;
     let obstacles = [
         (
@@ -279,7 +320,7 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
              --skip-invalid",
         ),
         (
-            !plan.extra.is_empty() && !args.prune && !args.keep_extra,
+            plan.has_written_extra && !args.prune && !args.keep_extra,
             "some resources are only on the target: pass --prune or --keep-extra",
         ),
         (
@@ -293,9 +334,11 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
         .filter(|(applies, _)| *applies)
         .map(|(_, text)| text.to_owned())
         .collect();
-    report
-        .obstacles
-        .extend(settings::cut_off_zones(&source, &target).filter(|_| !args.force));
+    if !args.force {
+        let cut_off = settings::cut_off_zones(&source, &target);
+        report.obstacles.extend(cut_off);
+        report.obstacles.extend(closed_gateways);
+    }
     match args.output.output {
         Format::Table => output::write(report.text().as_bytes())?,
         Format::Json => output::line(&output::pretty_json(&serde_json::to_string(&report)?))?,

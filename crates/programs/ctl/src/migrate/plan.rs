@@ -7,7 +7,11 @@ use ikada_admission::{
     import::{self, vip},
 };
 use ikada_api_types::import::{ImportRequest, ImportedName};
-use ikada_model::{Key, Kind, Labels, Resource, labels};
+use ikada_model::{
+    Key, Kind, Labels, Resource, labels,
+    mesh::{installed, shown_labels},
+    rest,
+};
 use serde_json::Value;
 
 /// The most JSON in one request, unless one resource is larger. A Raft entry holds nearly twice as
@@ -28,6 +32,11 @@ pub struct Plan {
     pub unchanged: Vec<Key>,
     /// What only the target has.
     pub extra: Vec<Key>,
+    /// Whether somebody has written one of `extra`, and not the target's node by itself.
+    pub has_written_extra: bool,
+    /// What the target has created with a mesh that the source's replaces. It is always deleted,
+    /// because its permission would allow every call in the source's mesh.
+    pub displaced: Vec<Key>,
     /// Insights of proxies that the target knows nothing about.
     insights: Vec<Key>,
 }
@@ -42,7 +51,7 @@ fn is_generated(document: &Value) -> bool {
 /// What must be equal on both sides. It leaves out what each control plane computes from its own
 /// proxies.
 fn essence(resource: &Resource) -> (Labels, Value, Option<String>) {
-    let mut labels = Labels::clone(&resource.labels);
+    let mut labels = shown_labels(&resource.labels);
     let mut spec = resource.spec.parsed();
     labels.remove(labels::GRACE_PERIOD);
     let computed: &[&str] = match resource.kind() {
@@ -65,6 +74,39 @@ fn essence(resource: &Resource) -> (Labels, Value, Option<String>) {
 fn controls_access(key: &Key) -> bool {
     key.kind == Kind::GlobalSecret && key.name.contains("user-token")
         || key.kind.name().starts_with("AccessRole")
+}
+
+fn stored(side: &Side, key: &Key) -> Option<Resource> {
+    rest::from_value_verbatim(side.documents.get(key)?).ok()
+}
+
+/// Whether a new control plane, or a new mesh, has got this resource by itself, and nobody has
+/// edited it.
+fn is_initial(target: &Side, key: &Key) -> bool {
+    let Some(resource) = stored(target, key) else {
+        return false;
+    };
+    let came_with_mesh = || {
+        let mesh = stored(target, &Key::new(Kind::Mesh, "", &key.mesh));
+        mesh.is_some_and(|mesh| mesh.creation_time == resource.creation_time)
+    };
+
+    let name = &*key.name;
+    let is_created_by_node = match key.kind {
+        Kind::Mesh => name == installed::MESH,
+        Kind::AccessAudit => name == installed::AUDIT,
+        Kind::AccessRole => name == "admin",
+        Kind::AccessRoleBinding => name == "default",
+        Kind::HostnameGenerator => {
+            let generators = installed::hostname_generators();
+            generators.iter().any(|it| it["name"] == name)
+        }
+        Kind::MeshTrafficPermission if name == installed::PERMISSION => {
+            *resource.spec.value() == installed::permission_spec()
+        }
+        kind => kind.is_mesh_scoped() && came_with_mesh(),
+    };
+    is_created_by_node && resource.creation_time == resource.modification_time
 }
 
 impl Plan {
@@ -118,13 +160,24 @@ impl Plan {
                 && !source.documents.contains_key(*key)
                 && !is_own(key, document)
         };
-        plan.extra = target
-            .documents
-            .iter()
-            .filter(is_extra)
-            .map(|(key, _)| key.clone())
-            .collect();
+        for (key, _) in target.documents.iter().filter(is_extra) {
+            let is_initial = is_initial(target, key);
+            if is_initial && plan.replaces_mesh(target, &key.mesh) {
+                plan.displaced.push(key.clone());
+            } else {
+                plan.has_written_extra |= !is_initial;
+                plan.extra.push(key.clone());
+            }
+        }
         plan
+    }
+
+    /// Whether both sides have a mesh of this name, and the target's is no earlier copy.
+    fn replaces_mesh(&self, target: &Side, name: &str) -> bool {
+        let key = Key::new(Kind::Mesh, "", name);
+        let theirs = self.valid.iter().find(|resource| resource.key == key);
+        let both = theirs.zip(stored(target, &key));
+        both.is_some_and(|(theirs, ours)| theirs.creation_time != ours.creation_time)
     }
 
     /// The requests that carry out the plan. There is at least one.
@@ -169,6 +222,10 @@ impl Plan {
             mesh: key.mesh.to_string(),
             name: key.name.to_string(),
         };
+        // They go in the same write as their Mesh, so that an interrupted run leaves none behind.
+        let first = requests.first_mut().unwrap_or(&mut last);
+        first.delete.extend(self.displaced.iter().map(name));
+
         let (late, early): (Vec<&Key>, Vec<&Key>) = self
             .extra
             .iter()
@@ -179,7 +236,7 @@ impl Plan {
             ..ImportRequest::default()
         };
         requests.extend(early.chunks(REQUEST_ITEMS).map(deletion));
-        last.delete = late.into_iter().map(name).collect();
+        last.delete.extend(late.into_iter().map(name));
         requests.push(last);
         requests
     }

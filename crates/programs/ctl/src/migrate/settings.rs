@@ -1,17 +1,20 @@
 //! The settings in which source and target differ.
 
 use super::{differences::Difference, side::Side};
+use ikada_checks::upgrade::{AccessSettings, KeepingSetting, SettingsChange};
 use ikada_config::{Config, Flags, SETTINGS, Sharing, ValueKind};
 use ikada_model::{GoDuration, Kind};
-use serde_json::Value;
+use ikada_world::World;
+use serde_json::{Value, json};
 
 const AUTH: &str = "multizone.global.kds.auth.type";
 const EXEMPT_ZONES: &str = "multizone.global.kds.auth.exemptZones";
 /// Settings that each node has for itself, and that change what proxies get all the same.
 const LOCAL: [&str; 1] = ["bootstrapServer.params.xdsHost"];
-/// Settings that are checked before, that concern only the store or Kubernetes, or that differ by
-/// the steps of a migration.
-const LEFT_OUT: [&str; 5] = [
+/// Settings that are checked before, that concern only the store, the audit log or Kubernetes, or
+/// that differ by the steps of a migration.
+const LEFT_OUT: [&str; 6] = [
+    "access.audit.",
     "mode",
     "multizone.zone.name",
     "multizone.zone.globalAddress",
@@ -42,9 +45,40 @@ fn normal(value: &Value, kind: ValueKind) -> Value {
     }
 }
 
-/// Compares the settings that the nodes of a cluster must share. A side that lacks one behaves as
-/// with Ikada's default, which is Kuma's behaviour.
-pub fn differences(source: &Side, target: &Side) -> Vec<Difference> {
+/// How Kuma behaves, for the shared settings whose default differs in Ikada.
+fn kumas_value(key: &str) -> Option<Value> {
+    match key {
+        "apiServer.authn.anonymousAccess" => Some(json!("write")),
+        AUTH => Some(json!("none")),
+        "access.type" => Some(json!("static")),
+        _ => None,
+    }
+}
+
+/// Each kind of client that the target would lock out, with the setting that keeps it.
+fn locked_out_clients(source: &Side, target: &Side, world: &World) -> Vec<Difference> {
+    let change = SettingsChange {
+        running: AccessSettings::of(&source.config),
+        next: AccessSettings::of(&target.config),
+    };
+
+    let items = change.locked_out_clients(world).into_iter();
+    Vec::from_iter(items.filter_map(|item| {
+        let (KeepingSetting::File { value, .. } | KeepingSetting::Variable { value, .. }) =
+            item.keep?;
+        Some(Difference {
+            message: format!(
+                "On the target, {}. If you need that, set this to {value} on each of its nodes",
+                item.message
+            ),
+            subjects: vec![item.subject],
+        })
+    }))
+}
+
+/// Compares the settings that decide who gets in, and those that the nodes of a cluster must share.
+/// A side that lacks one behaves as Kuma does.
+pub fn differences(source: &Side, target: &Side, world: &World) -> Vec<Difference> {
     let defaults = Config::load(None, [], &Flags::default())
         .map(|(config, _)| config.effective())
         .unwrap_or_default();
@@ -59,12 +93,18 @@ pub fn differences(source: &Side, target: &Side) -> Vec<Difference> {
             .chain([&other_role])
             .any(|prefix| key.starts_with(prefix))
     };
-    let mut found = Vec::new();
+    let mut found = locked_out_clients(source, target, world);
     for setting in SETTINGS
         .iter()
         .filter(|s| (s.sharing == Sharing::Value || LOCAL.contains(&s.key)) && !is_left_out(s.key))
     {
-        let default = find(&defaults, setting.key).unwrap_or(&Value::Null);
+        if found.iter().any(|it| it.subjects == [setting.key]) {
+            continue;
+        }
+
+        let of_kuma = kumas_value(setting.key);
+        let default = of_kuma.as_ref().or(find(&defaults, setting.key));
+        let default = default.unwrap_or(&Value::Null);
         let stated = find(&source.config, setting.key);
         let theirs = stated.unwrap_or(default);
         let ours = find(&target.config, setting.key).unwrap_or(default);
@@ -143,7 +183,6 @@ pub fn cut_off_zones(source: &Side, target: &Side) -> Option<String> {
 mod tests {
     use super::*;
     use ikada_model::Key;
-    use serde_json::json;
 
     fn side(config: Value) -> Side {
         let documents = ["west", "kube"]
@@ -169,18 +208,46 @@ mod tests {
             "access": {"rbac": {"restrictReads": true}},
             "multizone": {"global": {"kds": {"auth": {"type": "zoneToken"}}}},
         }));
-        let keys: Vec<String> = differences(&kuma, &ikada)
+        let keys: Vec<String> = differences(&kuma, &ikada, &World::empty())
             .into_iter()
             .flat_map(|difference| difference.subjects)
             .collect();
         assert_eq!(
             keys,
             [
-                "dnsServer.CIDR",
                 "apiServer.authn.anonymousAccess",
+                "dnsServer.CIDR",
                 "access.rbac.restrictReads"
             ]
         );
+    }
+
+    #[test]
+    fn only_the_open_values_that_the_target_lacks_are_named() {
+        let kuma = side(json!({"apiServer": {"http": {"interface": "0.0.0.0"}}}));
+        let named = |variables: &[(&str, &str)]| {
+            let variables = variables.iter();
+            let variables =
+                variables.map(|(name, value)| (format!("KUMA_{name}"), (*value).into()));
+            let ikada = side(ikada_config::files::effective_settings(None, variables).unwrap());
+            let found = locked_out_clients(&kuma, &ikada, &World::empty()).into_iter();
+            Vec::from_iter(found.flat_map(|difference| difference.subjects))
+        };
+
+        let by_default = named(&[]);
+        let with_open_api = named(&[
+            ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "write"),
+            ("ACCESS_TYPE", "static"),
+        ]);
+
+        let expected = [
+            "apiServer.authn.anonymousAccess",
+            "access.type",
+            "apiServer.http.interface",
+            "diagnostics.publicMetrics",
+        ];
+        assert_eq!(by_default, expected);
+        assert_eq!(with_open_api, ["apiServer.http.interface"]);
     }
 
     #[test]

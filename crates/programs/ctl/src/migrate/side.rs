@@ -9,7 +9,7 @@ use crate::base::{
 use anyhow::{Context, Result, ensure};
 use ikada_admission::import::is_copied;
 use ikada_api_types::system::ServerInfo;
-use ikada_model::{Key, Kind};
+use ikada_model::{Key, Kind, labels, mesh::MeshMode};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +84,33 @@ impl Side {
 
     pub fn is_global(&self) -> bool {
         lenient::read::<ServerConfig>(&self.config).is_global()
+    }
+
+    pub fn is_kuma(&self) -> bool {
+        lenient::read::<ServerConfig>(&self.config).raft.is_none()
+    }
+
+    /// Changes the document, and not the control plane.
+    pub fn set_label(&mut self, key: &Key, name: &str, value: &str) {
+        if let Some(document) = self.documents.get_mut(key) {
+            document["labels"][name] = value.into();
+        }
+    }
+
+    /// Gives each Mesh the label of its mode, with the value that a store has. A zone's copy of a
+    /// Mesh without it stays as the global sends it.
+    pub fn name_mesh_modes(&mut self) {
+        let is_global = self.is_global();
+        let modes = Vec::from_iter(self.of_kind(Kind::Mesh).filter_map(|(key, document)| {
+            let given = meta(document).labels;
+            let is_copy = !is_global && given.get(labels::ORIGIN).is_some_and(|it| it == "global");
+            let mode = MeshMode::named_by(&given).or((!is_copy).then_some(MeshMode::Kuma))?;
+            Some((key.clone(), mode))
+        }));
+
+        for (key, mode) in modes {
+            self.set_label(&key, labels::DEFAULTS, mode.stored_value());
+        }
     }
 
     fn meshes(&self) -> Vec<String> {

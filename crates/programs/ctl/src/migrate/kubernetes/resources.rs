@@ -7,7 +7,7 @@ use super::{
     route_backends,
     values::ENABLED_POLICIES,
 };
-use crate::migrate::differences;
+use crate::migrate::{differences, unsafe_calls};
 use anyhow::Result;
 use ikada_admission::{Context, WarningKind, default_policies};
 use ikada_k8s_resources::{
@@ -15,6 +15,7 @@ use ikada_k8s_resources::{
     webhooks::with_objects,
 };
 use ikada_model::{Key, Kind, Labels, Mode, labels};
+use ikada_policy::external::{SKIP, TLS_VERIFICATION};
 use ikada_world::World;
 use serde_json::Value;
 
@@ -84,10 +85,27 @@ fn is_disabled_in_kuma(kuma: &Kuma, kind: Kind) -> bool {
         && enabled.is_some_and(|list| !list.split(',').any(|name| name == plural(kind)))
 }
 
+fn report_unsafe_calls(world: &World, findings: &mut Findings) {
+    let message = format!(
+        "Ikada verifies these servers, and Kuma does not. Unless a public CA has signed their \
+         certificates, set caCert or add the label {TLS_VERIFICATION}={SKIP} before the switch"
+    );
+    for key in unsafe_calls::unverified_servers(world) {
+        findings.differs(&message, key.to_string());
+    }
+
+    let denied = unsafe_calls::denied_calls(world);
+    findings.differences.extend(denied);
+    let closed = unsafe_calls::closed_gateways(world);
+    findings.obstacles.extend(closed);
+}
+
 pub async fn examine(kuma: &Kuma, objects: &[Value], findings: &mut Findings) {
     let zone = zone_of(kuma);
     let world = with_objects(&zone, &World::empty(), objects);
     findings.obstacles.extend(differences::unusable_cas(&world));
+    report_unsafe_calls(&world, findings);
+
     let definitions = crds::all();
     for json in objects {
         let object = Object::of(json);
@@ -175,6 +193,36 @@ mod tests {
 
         let subjects = Vec::from_iter(findings.differences.into_iter().flat_map(|it| it.subjects));
         assert_eq!(subjects, ["MeshRetry kuma-system/mesh-retry-all-default"]);
+    }
+
+    #[tokio::test]
+    async fn a_server_that_kuma_does_not_verify_is_named_until_it_has_the_label() {
+        for (labels, is_named) in [(json!({}), true), (json!({TLS_VERIFICATION: SKIP}), false)] {
+            let mesh = json!({
+                "apiVersion": "kuma.io/v1alpha1",
+                "kind": "Mesh",
+                "metadata": {"name": "default"},
+            });
+            let service = json!({
+                "apiVersion": "kuma.io/v1alpha1",
+                "kind": "ExternalService",
+                "mesh": "default",
+                "metadata": {"name": "pay", "labels": labels},
+                "spec": {
+                    "tags": {"kuma.io/service": "pay"},
+                    "networking": {"address": "pay.test:443", "tls": {"enabled": true}},
+                },
+            });
+
+            let mut findings = Findings::default();
+            examine(&kuma(&[]), &[mesh, service], &mut findings).await;
+
+            let mut messages = findings.differences.iter().map(|it| &it.message);
+            assert_eq!(
+                messages.any(|it| it.starts_with("Ikada verifies")),
+                is_named
+            );
+        }
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@
 
 use super::{
     WaitOptions,
-    cluster::{Cluster, Metadata, Pod, Service},
+    cluster::{Cluster, Data, Metadata, Pod, Service},
     ikada::{IkadaInstallation, STATEFUL_SET, require_ready_check},
     kuma::Kuma,
     progress::StepProgress,
@@ -21,7 +21,8 @@ use ikada_api_types::{
     kubernetes::TakeoverFacts,
     zone::{ZoneLink, ZoneState},
 };
-use ikada_model::ProxyId;
+use ikada_k8s_resources::DEFAULTS_GENERATED;
+use ikada_model::{ProxyId, labels, mesh::MeshMode};
 use serde::Deserialize;
 use serde_json::json;
 use std::{
@@ -364,6 +365,28 @@ impl ZoneSwitch<'_> {
         Ok(format!("Ikada serves all {count} proxies. {time}."))
     }
 
+    /// Makes the mode explicit that Kuma's meshes keep. A copy stays as the global sends it.
+    async fn label_meshes(&self) -> Result<()> {
+        let patch = json!({"metadata": {"labels": {labels::DEFAULTS: MeshMode::Kuma.name()}}});
+        let meshes: Vec<Data> = self.cluster.poll(&["meshes.kuma.io"]).await?;
+        for Data { metadata, .. } in meshes {
+            let origin = metadata.labels.get(labels::ORIGIN);
+            if metadata.annotations.contains_key(DEFAULTS_GENERATED)
+                && !metadata.labels.contains_key(labels::DEFAULTS)
+                && origin.is_none_or(|it| it != "global")
+            {
+                let name = metadata.name;
+                let object = format!("meshes.kuma.io/{name}");
+                self.cluster.merge(&object, &patch).await?;
+                self.progress.say(&format!(
+                    "The Mesh {name} has got the label {}=kuma",
+                    labels::DEFAULTS
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn release(&self) -> &str {
         let annotations = &self.ikada.service.metadata.annotations;
         let name = annotations.get("meta.helm.sh/release-name");
@@ -465,7 +488,13 @@ pub async fn run(
         return Err(switch.abandon(error).await);
     }
     let summary = interruptible(switch.move_proxies(expected)).await;
-    output::line(&summary.map_err(|error| switch.unfinished(error))?)?;
+    let summary = summary.map_err(|error| switch.unfinished(error))?;
+    if let Err(error) = switch.label_meshes().await {
+        output::warn(&format!(
+            "Kuma's meshes keep their mode, but could not be labelled with it: {error:#}"
+        ));
+    }
+    output::line(&summary)?;
     if switch.ikada.has_annotation(TakeoverFacts::PASSIVE) {
         switch.print_next_commands()?;
     }

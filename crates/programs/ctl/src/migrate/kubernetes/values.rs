@@ -143,6 +143,22 @@ impl Settings<'_> {
     }
 }
 
+/// Roles would replace the lists of users and groups that Kuma's operator has written.
+fn keep_access_lists(config: &mut Value, variables: &Map<String, Value>, findings: &mut Findings) {
+    let has_lists = config["access"]["static"].is_object()
+        || variables.keys().any(|it| it.contains("_ACCESS_STATIC_"));
+    let has_type = config["access"]["type"].is_string()
+        || variables.keys().any(|it| it.ends_with("_ACCESS_TYPE"));
+
+    if has_lists && !has_type {
+        config["access"]["type"] = "static".into();
+        findings.differs(
+            "The values turn roles off, because Kuma has its own lists below access.static",
+            "controlPlane.config.access.type",
+        );
+    }
+}
+
 fn takeover(kuma: &Kuma, findings: &mut Findings) -> Value {
     let mut secret = |path: Option<String>, key: &str| {
         let file = path.and_then(|path| kuma.secret_file(&path));
@@ -207,12 +223,13 @@ fn examine_installation(kuma: &Kuma, findings: &mut Findings) {
         findings.differs(message, format!("service/{}", service.metadata.name));
     }
     findings.differs(
-        "Ikada's API needs a token, and other Pods reach it only over HTTPS",
+        "Ikada's API needs a token, other users than administrators need a role, and other Pods \
+         reach it only over HTTPS",
         format!("ports 5681 and 5682 of service/{}", kuma.service_name()),
     );
 }
 
-/// The port has no authentication, so the operator decides whether to open it.
+/// Only the operator knows whether Prometheus uses the port.
 fn report_mads(kuma: &Kuma, findings: &mut Findings) {
     if kuma
         .setting("monitoringAssignmentServer.enabled")
@@ -224,8 +241,8 @@ fn report_mads(kuma: &Kuma, findings: &mut Findings) {
     let port = kuma.setting("monitoringAssignmentServer.port");
     findings.differs(
         "Prometheus' discovery (MADS) is closed to other Pods. If you use it, set \
-         controlPlane.config.monitoringAssignmentServer.interface to 0.0.0.0, and point \
-         Prometheus at the Service ikada-peers before you uninstall Kuma",
+         controlPlane.config.monitoringAssignmentServer.interface to 0.0.0.0, give Prometheus a \
+         user token, and point it at the Service ikada-peers before you uninstall Kuma",
         format!(
             "port {} of service/{}",
             port.as_deref().unwrap_or("5676"),
@@ -241,7 +258,8 @@ fn report_scraping(kuma: &Kuma, findings: &mut Findings) {
     {
         findings.differs(
             "Ikada's Services lack the annotation prometheus.io/scrape. If you rely on it, scrape \
-             port 5680 of the Service ikada-peers",
+             port 5680 of the Service ikada-peers with a user token, or set \
+             controlPlane.config.diagnostics.publicMetrics",
             format!("service/{}", service.metadata.name),
         );
     }
@@ -359,7 +377,8 @@ pub fn of(kuma: &Kuma, release: Option<&Release>, findings: &mut Findings) -> Va
         secrets: BTreeSet::new(),
     };
     let variables = settings.variables();
-    let config = settings.section("", &kuma.config);
+    let mut config = Value::from(settings.section("", &kuma.config));
+    keep_access_lists(&mut config, &variables, settings.findings);
     let pod = &kuma.deployment.spec.template.spec;
     let mut values = json!({
         "controlPlane": {
@@ -525,6 +544,20 @@ pub(super) mod tests {
                 "dnsServer.unheardOf"
             ]
         );
+    }
+
+    #[test]
+    fn roles_are_turned_off_only_for_kumas_own_lists() {
+        let groups = json!({"name": "KUMA_ACCESS_STATIC_VIEW_STATS_GROUPS", "value": "ops"});
+
+        let with_lists = of(&kuma(&[groups]), None, &mut Findings::default());
+        let without = of(&kuma(&[]), None, &mut Findings::default());
+
+        assert_eq!(
+            with_lists["controlPlane"]["config"]["access"]["type"],
+            "static"
+        );
+        assert_eq!(without.pointer("/controlPlane/config/access"), None);
     }
 
     #[test]
