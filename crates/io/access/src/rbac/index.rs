@@ -38,6 +38,12 @@ pub(super) fn kinds_where(is_wanted: impl Fn(Kind) -> bool) -> Kinds {
         .fold(0, |all, kind| all | bit(kind))
 }
 
+static SECRETS: LazyLock<Kinds> =
+    LazyLock::new(|| kinds_where(|kind| kind.descriptor().admin_only));
+
+/// The accesses that make an administrator if nothing limits them.
+const WRITES: [Access; 3] = [Access::Create, Access::Update, Access::Delete];
+
 /// A compiled rule.
 pub(super) struct Grant {
     /// The kinds for each value of [`Access`]. An access that `types` does not limit has all kinds
@@ -51,8 +57,6 @@ pub(super) struct Grant {
 impl Grant {
     fn new(rule: &Rule) -> Grant {
         static IN_MESHES: LazyLock<Kinds> = LazyLock::new(|| kinds_where(belongs_to_a_mesh));
-        static SECRETS: LazyLock<Kinds> =
-            LazyLock::new(|| kinds_where(|kind| kind.descriptor().admin_only));
         let named = rule
             .types
             .iter()
@@ -65,7 +69,7 @@ impl Grant {
         };
         let types = in_scope
             & if rule.types.is_empty() {
-                Kinds::MAX
+                !*SECRETS
             } else {
                 named
             };
@@ -73,9 +77,6 @@ impl Grant {
         let mut kinds = [0; Access::ALL.len()];
         for &access in &rule.access {
             match access {
-                Access::Read if rule.types.is_empty() => {
-                    kinds[access as usize] |= types & !*SECRETS
-                }
                 // Who may write a resource may read it.
                 _ if access.is_for_resources() => {
                     kinds[access as usize] |= types;
@@ -130,15 +131,23 @@ pub(super) static EVERYTHING: LazyLock<Role> = LazyLock::new(|| {
 
 impl Role {
     fn new(rules: &[Rule]) -> Role {
-        let grants: Vec<Grant> = rules.iter().map(Grant::new).collect();
+        let mut grants: Vec<Grant> = rules.iter().map(Grant::new).collect();
         let is_unlimited = |access| {
             grants
                 .iter()
-                .any(|grant| grant.is_unconditional_in(None) && grant.kinds(access) == Kinds::MAX)
+                .any(|grant| grant.is_unconditional_in(None) && grant.kinds(access) == !*SECRETS)
         };
-        let is_administrator = [Access::Create, Access::Update, Access::Delete]
-            .into_iter()
-            .all(is_unlimited);
+        let is_administrator = WRITES.into_iter().all(is_unlimited);
+
+        // Any other role reaches secrets only by naming them. An administrator could add that.
+        if is_administrator {
+            let secrets = Kind::all().filter(|kind| bit(*kind) & *SECRETS != 0);
+            grants.push(Grant::new(&Rule {
+                types: secrets.map(|kind| kind.name().to_owned()).collect(),
+                access: WRITES.to_vec(),
+                ..Rule::default()
+            }));
+        }
         Role {
             grants,
             is_administrator,

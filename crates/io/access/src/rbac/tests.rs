@@ -132,7 +132,6 @@ fn an_update_must_meet_the_conditions_before_and_after() {
             );
             for kind in [
                 Kind::MeshTimeout,
-                Kind::Secret,
                 Kind::Mesh,
                 Kind::Dataplane,
                 Kind::TrafficRoute,
@@ -381,6 +380,37 @@ fn a_rule_for_every_mesh_reaches_no_global_kind() {
 }
 
 #[test]
+fn only_an_administrator_reaches_secrets_without_naming_them() {
+    let secret = unchecked(Kind::Secret, "m", "s", json!({}));
+    let global_secret = unchecked(Kind::GlobalSecret, "", "s", json!({}));
+    let names_secrets = role(
+        "r",
+        json!([{"mesh": "m", "types": ["Secret"], "access": WRITE}]),
+    );
+
+    for rules in [
+        json!([{"mesh": "m", "access": WRITE}]),
+        json!([{"mesh": "*", "access": WRITE}]),
+        json!([{"names": ["s", "r"], "access": WRITE}]),
+        json!([{"access": ["CREATE", "UPDATE", "READ"]}]),
+    ] {
+        with_rules(rules.clone(), |rights| {
+            for resource in [&secret, &global_secret] {
+                assert!(!rights.allows(Access::Read, resource), "{rules}");
+                assert!(create(rights, resource).is_err(), "{rules}");
+            }
+            assert!(create(rights, &names_secrets).is_err(), "{rules}");
+        });
+    }
+
+    let in_parts = json!([{"access": ["CREATE", "UPDATE"]}, {"access": ["DELETE"]}]);
+    with_rules(in_parts, |rights| {
+        assert!(rights.allows(Access::Read, &secret));
+        assert!(rights.allows(Access::Delete, &global_secret));
+    });
+}
+
+#[test]
 fn signing_keys_are_out_of_reach_of_lesser_roles() {
     let reads = |rights: &Rights<'_>, kind, name| {
         rights.allows(Access::Read, &unchecked(kind, "m", name, json!({})))
@@ -453,7 +483,10 @@ fn the_ca_of_a_mesh_or_an_identity_is_out_of_reach_under_any_name() {
         "id",
         json!({"provider": {"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}}),
     );
-    let team = role("team", json!([{"mesh": "m", "access": WRITE}]));
+    let team = role(
+        "team",
+        json!([{"mesh": "m", "types": ["Secret", "ExternalService", "Mesh"], "access": WRITE}]),
+    );
     let world = try_apply(
         &with_defaults(),
         [mesh(), identity, team, binding("team", "team", "team")]

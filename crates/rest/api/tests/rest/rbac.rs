@@ -688,6 +688,52 @@ async fn with_static_access_only_administrators_write_roles_and_audits() {
 }
 
 #[tokio::test]
+async fn a_role_without_types_has_no_way_to_a_secret() {
+    const DATA: &str = "Y2FuYXJ5LWRhdGE=";
+    let team = Team::start().await;
+    let role = json!({
+        "type": "AccessRole",
+        "name": "editor",
+        "rules": [{"mesh": "default", "access": ["CREATE", "UPDATE", "DELETE"]}],
+    });
+    let secret = json!({"type": "Secret", "mesh": "default", "name": "payment", "data": DATA});
+    for resource in [role, binding("editor", "web", "editor"), secret.clone()] {
+        team.app.store(&path(&resource), &resource).await;
+    }
+    let sends_secret = json!({
+        "type": "ExternalService",
+        "mesh": "default",
+        "name": "own",
+        "tags": {"kuma.io/service": "own"},
+        "networking": {
+            "address": "example.org:443",
+            "tls": {"enabled": true, "caCert": {"secret": "payment"}},
+        },
+    });
+    let batch = json!({"resources": [secret], "dryRun": true});
+
+    assert_eq!(team.put(policy("any", None)).await.status, 201);
+    for (method, path, body) in [
+        ("GET", path(&secret), Value::Null),
+        ("GET", "/meshes/default/secrets".to_owned(), Value::Null),
+        ("GET", "/secrets".to_owned(), Value::Null),
+        ("GET", "/_watch?kinds=Secret".to_owned(), Value::Null),
+        ("DELETE", path(&secret), Value::Null),
+        ("PUT", path(&secret), secret.clone()),
+        ("POST", "/_batch".to_owned(), batch),
+        ("PUT", path(&sends_secret), sends_secret.clone()),
+    ] {
+        let answer = team.send(method, &path, body).await;
+        assert_eq!(answer.status, 403, "{method} {path}: {}", answer.text);
+    }
+    let history = team
+        .send("GET", "/_history?mesh=default", Value::Null)
+        .await;
+    assert_eq!(history.status, 200);
+    assert!(!history.text.contains("payment"), "{}", history.text);
+}
+
+#[tokio::test]
 async fn a_role_for_secrets_shows_their_private_keys() {
     let team = Team::start().await;
     let role = json!({
