@@ -209,7 +209,7 @@ async fn a_zone_with_another_ca_waits_for_consent() {
     .unwrap();
     // An unedited mesh of the global would give way to that of its first zone.
     let mut edited = resources::mesh();
-    edited["networking"] = json!({"webSockets": true});
+    edited["networking"] = json!({"webSockets": false});
     global.cp.api.apply(&edited).await.unwrap();
     zone.cp.api.apply(&edited).await.unwrap();
     let any = json!([{"match": {"kuma.io/service": "*"}}]);
@@ -455,8 +455,7 @@ async fn a_join_by_the_api_and_the_deletion_of_the_zone_leave_what_is_not_theirs
     .await?;
     let deleted = ctl(Some(&global.cp), &["delete", "zone", "west"]).await;
     let warning = String::from_utf8(deleted.stderr)?;
-    assert!(warning.contains("registers again"), "{warning}");
-    assert!(warning.contains("ikadactl token revoke"), "{warning}");
+    assert!(warning.contains("revokes the token of zone"), "{warning}");
     get(&global.cp, "/meshes/default/meshtimeouts/slow").await;
     Ok(())
 }

@@ -205,6 +205,31 @@ async fn a_revocation_ends_the_link_and_the_next_token_is_read_without_a_restart
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_zone_stays_away_until_it_has_a_new_token() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    // Only this setting allows the deletion of a zone that is connected.
+    let global = Global::start(dir.path(), &[("KUMA_STORE_UNSAFE_DELETE", "true")]).await?;
+    let file = dir.path().join("east.token");
+    let mut east = global.zone(dir.path(), "east", &[]).await?;
+    let first_token = fs::read_to_string(&file)?;
+    fs::write(&file, global.token("east", "cp").await?)?;
+    east.cp.process.kill();
+    east.cp.restart().await?;
+    follows(&global.cp, &east.cp, "Deny").await?;
+
+    ikadactl(&global.cp, &["delete", "zone", "east"]).await?;
+
+    tells(&east.cp, "east", "error", "token is revoked").await?;
+    let revoked = ikadactl(&global.cp, &["token", "list"]).await?;
+    let first_id = &unverified_claims(&first_token).unwrap()["jti"];
+    assert!(revoked.contains(first_id.as_str().unwrap()), "{revoked}");
+    assert_eq!(global.cp.api.get("/zones").await?.json()?["total"], 0);
+
+    fs::write(&file, global.token("east", "cp").await?)?;
+    follows(&global.cp, &east.cp, "Allow").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_zone_outlives_its_first_token_and_a_restart_until_the_id_is_revoked() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let global = Global::start(dir.path(), &[]).await?;

@@ -10,7 +10,7 @@ use ikada_api_types::insights::PendingSync;
 use ikada_health::zone::ZoneConnection;
 use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, Timestamp, release::Release};
 use ikada_world::{Expect, Op, Put, World};
-use ikada_zone_state::{holds::NAME_CLAIMED, zones::Peer};
+use ikada_zone_state::{global_nodes::TOKEN_IDS, holds::NAME_CLAIMED, zones::Peer};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -250,6 +250,17 @@ impl Insight {
     /// Sets a field of `sync`.
     pub(crate) fn note(&mut self, name: &str, value: impl Into<Value>) {
         self.set("sync", name, value.into());
+    }
+
+    /// Adds the id of a token with which the zone has connected, so that its deletion revokes it.
+    pub(crate) fn note_token(&mut self, id: &str) {
+        const MAX_TOKENS: usize = 32;
+
+        let sync = self.fields.get("sync").unwrap_or(&Value::Null);
+        let mut ids: Vec<&str> = sync[TOKEN_IDS].texts().filter(|it| *it != id).collect();
+        ids.push(id);
+        let newest = json!(ids[ids.len().saturating_sub(MAX_TOKENS)..]);
+        self.note(TOKEN_IDS, newest);
     }
 
     /// Sets why there is no connection, and since when that is the reason. An empty text clears

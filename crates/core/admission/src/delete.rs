@@ -1,18 +1,19 @@
 //! Admits a deletion, by the rows of [`crate::table::DELETION`].
 
 use crate::{
-    AdmissionError, Context, Origin, Warning, certificates, table,
+    AdmissionError, Context, Origin, Warning, certificates, revocations, table,
     warnings::{WarningKind, of_frozen_zones, users_of},
 };
 use ikada_ca::rotation::Rotation;
 use ikada_model::{Kind, Mesh, Mode, Resource, Violations, labels};
+use ikada_pki::token::KeyScope;
 use ikada_world::{Expect, Op, World};
 use ikada_zone_state::{global_nodes, zone_online};
 
 /// A deletion that is allowed.
 pub struct Deletion {
-    /// The deletion of the resource, and then of what cannot stay without it. The store itself
-    /// deletes what the resource owns.
+    /// The deletion of the resource, and then of what cannot stay without it, such as a zone's
+    /// tokens. The store itself deletes what the resource owns.
     pub ops: Vec<Op>,
     /// What the caller should know.
     pub warnings: Vec<Warning>,
@@ -44,6 +45,10 @@ pub fn admit_deletion(
     if r.kind() == Kind::Mesh {
         ops.extend(strays(cx.world, r.name()));
     }
+    if r.kind() == Kind::Zone && cx.settings.mode == Mode::Global {
+        let ids = global_nodes::token_ids(cx.world, r.name());
+        ops.extend(revocations::revoke(cx.world, &KeyScope::Zone, &ids));
+    }
     let mut warnings = of_frozen_zones(cx, r.kind());
     warnings.extend(WarningKind::Certificate.about(
         r.mesh(),
@@ -59,29 +64,33 @@ pub fn admit_deletion(
     Ok(Deletion { ops, warnings })
 }
 
-/// Says how to keep a deleted zone away, if it has ever connected.
+/// Says whether a deleted zone can come back, if it has ever connected.
 fn of_returning_zone(cx: Context<'_>, r: &Resource) -> Option<String> {
     if cx.settings.mode != Mode::Global || r.kind() != Kind::Zone {
         return None;
     }
 
-    let insight = cx.world.find(Kind::ZoneInsight, "", r.name())?;
+    let zone = r.name();
+    let insight = cx.world.find(Kind::ZoneInsight, "", zone)?;
     let last = insight.spec.value()["subscriptions"].as_array()?.last()?;
-    let remedy = if last["authTokenProvided"] == true {
-        let id = global_nodes::report(cx.world, r.name()).and_then(|report| report.token_id);
-        let id = id.as_deref().unwrap_or("ID");
-        format!("revoke its token with `ikadactl token revoke {id} --kind zone`")
-    } else {
-        "require a token from it: set multizone.global.kds.auth.type to zoneToken, and remove the \
-         zone from exemptZones"
-            .to_owned()
-    };
+    let comes_back = format!(
+        "zone {zone:?} registers again, enabled and trusted, when one of its nodes connects. \
+         Unless it has left or is uninstalled,"
+    );
 
-    Some(format!(
-        "zone {:?} registers again, enabled and trusted, when one of its nodes connects. Unless it \
-         has left or is uninstalled, {remedy}",
-        r.name()
-    ))
+    Some(if last["authTokenProvided"] != true {
+        format!(
+            "{comes_back} require a token from it: set multizone.global.kds.auth.type to \
+             zoneToken, and remove the zone from exemptZones"
+        )
+    } else if global_nodes::token_ids(cx.world, zone).is_empty() {
+        format!("{comes_back} revoke its token with `ikadactl token revoke ID --kind zone`")
+    } else {
+        format!(
+            "this revokes the token of zone {zone:?}, so a zone of that name needs a new one from \
+             `ikadactl enroll --zone {zone}`"
+        )
+    })
 }
 
 pub(crate) fn origin_label(cx: &Context<'_>, r: &Resource, out: &mut Violations) {

@@ -2,9 +2,9 @@
 //! or is answered with a warning.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_model::{Json, Key, Kind, Resource, Violation};
+use ikada_model::{Json, Key, Kind, Labels, Resource, Violation};
 use ikada_pki::token::{KeyScope, RevocationEntry, Revocations};
-use ikada_world::{World, secrets};
+use ikada_world::{Expect, Op, Put, World, secrets};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -73,6 +73,33 @@ pub(crate) fn data(spec: &Value) -> Vec<u8> {
         .as_str()
         .and_then(|data| STANDARD.decode(data).ok())
         .unwrap_or_default()
+}
+
+/// Adds ids to the GlobalSecret that lists the revoked tokens of a scope. It is `None` if that has
+/// them all.
+pub(crate) fn revoke(world: &World, scope: &KeyScope, ids: &BTreeSet<String>) -> Option<Op> {
+    let key = Key::new(Kind::GlobalSecret, "", &scope.revocations_name());
+    let stored = world.get(&key);
+    let mut list = stored.and_then(|it| secrets::data(it)).unwrap_or_default();
+    let mut revoked = Revocations::default();
+    revoked.add(&list);
+
+    let length = list.len();
+    for id in ids.iter().filter(|id| !revoked.contains(id)) {
+        if !list.is_empty() {
+            list.push(b',');
+        }
+        list.extend(id.as_bytes());
+    }
+    if list.len() == length {
+        return None;
+    }
+
+    let labels = stored.map(|it| Labels::clone(&it.labels));
+    Some(Op::Put(Put {
+        expect: stored.map_or(Expect::Absent, |it| Expect::Version(it.version)),
+        ..Put::new(key, labels.unwrap_or_default(), secrets::spec(&list))
+    }))
 }
 
 /// Rejects a list of revoked tokens that would not do what it looks like.

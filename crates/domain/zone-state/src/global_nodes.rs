@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A zone forgets the former CAs of its global when it knows more than this many.
 pub const MAX_CAS: usize = 64;
 
+/// The field of a ZoneInsight's `sync` with the ids of the zone's tokens, oldest first.
+pub const TOKEN_IDS: &str = "tokenIds";
+
 /// The SHA-256 of the public keys of some CAs, in hexadecimal.
 pub type CaIds = BTreeSet<String>;
 
@@ -171,6 +174,17 @@ pub fn report(global: &World, zone: &str) -> Option<ZoneReport> {
     }
 
     read_record(global, &report_key(zone))
+}
+
+/// The ids of the tokens with which a zone has connected. Only its report has the one that it last
+/// used with a global of 0.6.0.
+pub fn token_ids(global: &World, zone: &str) -> BTreeSet<String> {
+    let insight = global.find(Kind::ZoneInsight, "", zone);
+    let noted = insight.map(|it| it.spec.value()["sync"][TOKEN_IDS].texts());
+    let report: Option<ZoneReport> = read_record(global, &report_key(zone));
+
+    let noted = noted.into_iter().flatten().map(str::to_owned);
+    noted.chain(report.and_then(|it| it.token_id)).collect()
 }
 
 /// Stores the report of a zone. Returns `None` if it is stored already.

@@ -363,9 +363,22 @@ impl Global {
             ..
         } = &self.node.options;
         let _turn = call.turn.insight.lock().await;
+
+        // The zone may have been deleted, and its token revoked, while the call waited.
+        let world = store.world();
+        let appears = world.find(Kind::Zone, "", zone).is_none();
+        if appears {
+            let claimed = (zone.as_str(), call.source);
+            let token = call.token.as_deref();
+            self.tokens
+                .borrow()
+                .check(&tokens::deciding(&world), claimed, token, call.opened)
+                .map_err(|why| unauthenticated(&why))?;
+        }
+
         let former = method
             .is_none()
-            .then(|| former_name(&store.world(), zone, &caller.cluster))
+            .then(|| former_name(&world, zone, &caller.cluster))
             .flatten();
         if let Some(former) = &former {
             tracing::warn!(
@@ -374,6 +387,7 @@ impl Global {
                  `ikadactl delete zone {former}`"
             );
         }
+        let token_id = call.token.as_deref().and_then(tokens::token_id);
         let note = |insight: &mut Insight| {
             insight.check_owner(
                 &store.world(),
@@ -384,6 +398,7 @@ impl Global {
             )?;
             insight
                 .admit(&caller.cluster, &caller.address, now())
+                .inspect(|()| token_id.iter().for_each(|id| insight.note_token(id)))
                 .map(|()| match method {
                     // A ZoneInsight has no field for these streams.
                     Some(Method::Admin(AdminRpc::Rollout) | Method::Nodes) => {}
@@ -400,7 +415,7 @@ impl Global {
                 })
         };
         self.node
-            .edit_insight(zone, true, note)
+            .edit_insight(zone, appears, note)
             .await
             .map_err(|e| Status::unavailable(e.0))?
             .map_err(|conflict| Status::already_exists(conflict.to_string()))
@@ -413,7 +428,7 @@ impl Global {
                 Err(Status::already_exists(format!(
                     "the name {zone:?} belongs to another cluster. Give this zone another \
                      multizone.zone.name; if it replaces that cluster, run `ikadactl delete zone \
-                     {zone}` on the global first"
+                     {zone}` on the global first, which revokes the token of that cluster"
                 )))
             }
             _ => Ok(()),

@@ -10,7 +10,7 @@ use crate::{
 use ikada_model::Kind;
 pub(super) use ikada_model::now;
 use ikada_trace::{SpanContext, Tracer};
-use ikada_world::{Command, Op, ProposeError, Replicator};
+use ikada_world::{Command, Op, ProposeError, Replicator, World};
 use ikada_zone_state::{
     history::{self, Histories},
     zones::Incarnation,
@@ -330,6 +330,15 @@ impl Node {
         }
     }
 
+    /// Fails on a global that has deleted the zone. Only a new call, whose token is checked, may
+    /// create it again.
+    pub fn require_zone(&self, world: &World, zone: &str) -> Result<(), LinkError> {
+        if self.direction == Direction::ToZone && world.find(Kind::Zone, "", zone).is_none() {
+            return Err("the zone was deleted".into());
+        }
+        Ok(())
+    }
+
     /// Changes the insight of a zone. With `appears` the global makes the Zone; without, one that
     /// was deleted stays so.
     pub async fn edit_insight<T>(
@@ -340,11 +349,8 @@ impl Node {
     ) -> Result<T, LinkError> {
         for _ in 0..ATTEMPTS {
             let world = self.options.store.world();
-            if !appears
-                && self.direction == Direction::ToZone
-                && world.find(Kind::Zone, "", zone).is_none()
-            {
-                return Err("the zone was deleted".into());
+            if !appears {
+                self.require_zone(&world, zone)?;
             }
             let mut insight = Insight::read(&world, zone);
             let result = edit(&mut insight);

@@ -41,6 +41,7 @@ async fn settle(
         let room = node.room().await?;
         receiver.lock().set_room(room);
         let world = node.options.store.world();
+        node.require_zone(&world, zone)?;
         let budget = node.options.store.quota().budget(&world);
         receiver.lock().set_quota(budget);
         let received = incoming.take();
