@@ -49,7 +49,7 @@ CONTROL_PLANE = Image(
     ),
     65532,
     DATA,
-    (f"IKADA_DATA_DIR=/{DATA}", "KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS=none"),
+    (f"IKADA_DATA_DIR=/{DATA}",),
     (5678, 5680, 5681, 5682, 5685, 5690),
 )
 PROXY = Image(

@@ -111,7 +111,7 @@ async fn a_leader_without_address_ca_and_token_syncs_with_those_of_the_others() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_the_global_without_the_setting_requires_tokens_too() -> Result<()> {
+async fn a_node_of_the_global_that_would_take_any_zone_requires_tokens_too() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let global = Global::start(dir.path(), &RAFT_TIMING).await?;
     let port = free_port()?.to_string();
@@ -122,6 +122,7 @@ async fn a_node_of_the_global_without_the_setting_requires_tokens_too() -> Resul
         &[
             ("KUMA_MODE", "global"),
             ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &port),
+            ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "none"),
         ],
     )
     .await?;

@@ -38,12 +38,17 @@ async fn bootstrap_refuses_what_is_wrong_with_a_clear_answer() {
     .await;
     assert_eq!(status, 422);
     assert!(text.starts_with("Dataplane Token is required."), "{text}");
+    let (status, text) = post(json!({"mesh": "default", "name": "a", "dataplaneToken": "x"})).await;
+    assert_eq!(status, 401);
+    assert!(text.contains("token is malformed"), "{text}");
+
+    let token = cp.api.dataplane_token("default", "a").await.unwrap();
     let mut elsewhere = dataplane("a");
     elsewhere["mesh"] = "nomesh".into();
     let (status, text) = post(json!({
         "mesh": "nomesh",
         "name": "a",
-        "dataplaneToken": "x",
+        "dataplaneToken": token,
         "dataplaneResource": elsewhere.to_string(),
     }))
     .await;
@@ -52,14 +57,14 @@ async fn bootstrap_refuses_what_is_wrong_with_a_clear_answer() {
         (422, "mesh: mesh \"nomesh\" does not exist")
     );
     let (status, _) =
-        post(json!({"mesh": "default", "name": "nobody", "dataplaneToken": "x"})).await;
+        post(json!({"mesh": "default", "name": "nobody", "dataplaneToken": token})).await;
     assert_eq!(status, 404);
     let mut bad = dataplane("a");
     bad["networking"]["inbound"][0]["port"] = 0.into();
     let (status, text) = post(json!({
         "mesh": "default",
         "name": "a",
-        "dataplaneToken": "x",
+        "dataplaneToken": token,
         "dataplaneResource": bad.to_string(),
     }))
     .await;
@@ -70,7 +75,7 @@ async fn bootstrap_refuses_what_is_wrong_with_a_clear_answer() {
         "{text}"
     );
     let (status, text) = post(
-        json!({"mesh": "default", "name": "a", "dataplaneToken": "x", "dataplaneResource": "{{{"}),
+        json!({"mesh": "default", "name": "a", "dataplaneToken": token, "dataplaneResource": "{{{"}),
     )
     .await;
     assert_eq!(status, 422, "{text}");
@@ -81,7 +86,9 @@ async fn bootstrap_refuses_what_is_wrong_with_a_clear_answer() {
 async fn streams_with_a_wrong_token_get_nothing() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
-    let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
+    // Otherwise the Envoy with a malformed token would get no bootstrap, and so open no stream.
+    let readable = ("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "read");
+    let cp = Node::start(dir.path(), &[readable], &[]).await.unwrap();
     cp.api
         .apply(&json!({"type": "Mesh", "name": "other"}))
         .await

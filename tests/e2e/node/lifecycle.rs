@@ -224,7 +224,7 @@ async fn a_start_that_cannot_work_says_so_in_one_line_and_changes_nothing() {
     let before = tree(&data);
     let log = before
         .iter()
-        .find(|(name, content)| name.contains("log") && !content.is_empty())
+        .find(|(name, content)| name.contains("/log/") && !content.is_empty())
         .expect("a log file")
         .0
         .clone();

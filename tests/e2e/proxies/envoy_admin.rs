@@ -156,7 +156,10 @@ async fn what_cannot_be_shown_says_why() {
     let zone = Zone::start(
         dir.path(),
         "east",
-        &[("KUMA_ACCESS_STATIC_VIEW_CLUSTERS_GROUPS", "operators")],
+        &[
+            ("KUMA_ACCESS_TYPE", "static"),
+            ("KUMA_ACCESS_STATIC_VIEW_CLUSTERS_GROUPS", "operators"),
+        ],
     )
     .await
     .unwrap();

@@ -41,6 +41,10 @@ def serves_metrics(node: Node) -> None:
     assert "# TYPE " in fetch(f"{node.diagnostics}/metrics", tls=tls_client())
 
 
+def serves_metrics_to_a_forwarded_request(node: Node) -> None:
+    assert request(f"{node.diagnostics}/metrics", headers={"via": "1.1 proxy"}).ok
+
+
 def serves_the_profile_index(node: Node) -> None:
     assert "goroutine" in fetch(f"{node.diagnostics}/debug/pprof/")
 
@@ -83,6 +87,7 @@ class Row:
 
 ROWS = {
     "serverPort": Row(PORT, serves_metrics),
+    "publicMetrics": Row("true", serves_metrics_to_a_forwarded_request),
     "debugEndpoints": Row("true", serves_the_profile_index),
     "debugPeers": Row("192.0.2.0/24", serves_the_profile_index, ("debugEndpoints",)),
     "coreDumps": Row("true", serves_metrics),

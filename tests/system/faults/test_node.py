@@ -137,9 +137,9 @@ def test_proxies_arrive_faster_than_the_rate_limit(node, fault):
 
 @row("no-backups", fix="Set backup.directory")
 def test_backups_are_off(node, fault):
-    node.restart(BACKUP_DIRECTORY="")
+    node.restart(BACKUP_INTERVAL="0s")
     fault.wait_until_reported()
-    node.restart(BACKUP_DIRECTORY=node.home / "backups")
+    node.restart(BACKUP_INTERVAL="")
     fault.wait_until_cleared()
 
 

@@ -12,6 +12,7 @@ from .site import INSTALL, REHEARSE, TWO_ZONES, UPGRADE
 
 # The suites for cloud identities and Kubernetes run the files in these folders.
 TESTED_ELSEWHERE = {ROOT / "deploy" / folder for folder in ("ecs", "helm", "kubernetes")}
+TESTED_ELSEWHERE.add(ROOT / "cluster-configs/kuma-compatible.yaml")
 
 
 @dataclass(frozen=True)
@@ -72,6 +73,6 @@ def must_run() -> set[str]:
         for folder in ("deploy", "cluster-configs")
         for file in (ROOT / folder).rglob("*")
         if file.is_file()
-        and TESTED_ELSEWHERE.isdisjoint(file.parents)
+        and TESTED_ELSEWHERE.isdisjoint([file, *file.parents])
         and (file.suffix != ".md" or "```sh" in file.read_text())
     }

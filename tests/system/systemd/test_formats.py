@@ -192,4 +192,6 @@ def test_the_image_serves_its_ikadactl_and_denies_others(packages: Path, folder:
     image.node.wait_while_running(
         lambda: "default" in image.run("ikadactl", "get", "meshes"), "the default mesh is listed"
     )
-    assert request(f"http://{GATEWAY}:5681/meshes").status in (401, 403)
+    assert request(f"http://{GATEWAY}:5680/metrics").status == 403
+    url = f"https://{GATEWAY}:5682/meshes"
+    assert run("curl", "-sk", "-o", "/dev/null", "-w", "%{http_code}", url) == "403"

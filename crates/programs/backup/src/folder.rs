@@ -299,7 +299,8 @@ mod tests {
         let store = RaftStore::open(options).await.unwrap();
         let plain = Folder::new(dir.path(), CLUSTER, 1, None);
         let (file, _) = plain.write(&next_archive(&store).await, day(0)).unwrap();
-        let keys = Keys::parse(&format!("k1 {}=", "A".repeat(43))).unwrap();
+        let keys =
+            Keys::parse(&Keys::line("a", std::array::from_fn(|i| (i * 7) as u8)).unwrap()).unwrap();
         let encrypting = Folder::new(dir.path(), CLUSTER, 2, Some(keys));
 
         encrypting.encrypt_all().unwrap();

@@ -285,8 +285,8 @@ fn reports(
         ));
     }
     if !has_backups && is_complete {
-        let fix =
-            "Set backup.directory. If another tool takes your backups, pass `--ignore backups`.";
+        let fix = "Set backup.directory, and a backup.interval other than 0s. If another tool takes \
+             your backups, pass `--ignore backups`.";
         all.push(Cause::NoBackups.finding(
             Warning,
             "cluster",

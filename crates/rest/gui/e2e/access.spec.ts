@@ -186,7 +186,8 @@ test.describe("a reverse proxy that the settings do not mention", () => {
   }) => {
     const [port, secondPort] = [await freePort(), await freePort()];
     const url = await bed.reverseProxy("/tools/mesh", port);
-    const first = await bed.node(port, {});
+    const apiServer = { authn: { anonymousAccess: "read" } };
+    const first = await bed.node(port, { apiServer });
     const networking = {
       address: "192.0.2.1",
       inbound: [{ port: 80, tags: { "kuma.io/service": "web" } }],
@@ -220,6 +221,7 @@ test.describe("a reverse proxy that the settings do not mention", () => {
       await admin(port, "POST", "/cluster/join-tokens", { voter: false }),
     );
     const second = await bed.node(secondPort, {
+      apiServer,
       raft: { name: "second", join: { token, addresses } },
     });
     const { items } = JSON.parse(await admin(port, "GET", "/cluster/members"));

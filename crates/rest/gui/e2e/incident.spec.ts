@@ -213,7 +213,11 @@ test.describe("on a zone without a global", () => {
   test("a reader gets an explanation, but no request and no rates", async ({ gui, page }) => {
     const port = await freePort();
     const url = await bed.reverseProxy("/mesh", port);
-    await bed.node(port, { access: { static: { viewStats: { groups: ["mesh-system:admin"] } } } });
+    await bed.node(port, {
+      apiServer: { authn: { anonymousAccess: "write" } },
+      defaults: { resources: [{ type: "Mesh", name: "default" }] },
+      access: { type: "static", static: { viewStats: { groups: ["mesh-system:admin"] } } },
+    });
     const proxy = (name: string, outbound: object[]) => ({
       ...{ type: "Dataplane", mesh: "default", name },
       networking: {

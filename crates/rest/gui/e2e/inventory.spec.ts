@@ -239,7 +239,7 @@ test("a standalone zone says what to do while it is empty, and shows services th
   const [bed, port] = [new Bed(), await freePort()];
   const open = (path: string) => gui.open(path, `http://127.0.0.1:${port}`);
   try {
-    await bed.node(port, {});
+    await bed.node(port, { defaults: { resources: [{ type: "Mesh", name: "default" }] } });
     await open(`${M}/overview`);
     await expect(page.getByText("mTLS is off")).toBeVisible();
     await gui.check("mesh-empty");

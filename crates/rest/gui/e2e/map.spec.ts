@@ -111,7 +111,7 @@ test.describe("on a node without traffic", () => {
     page,
   }) => {
     const port = await freePort();
-    await bed.node(port, {});
+    await bed.node(port, { defaults: { resources: [{ type: "Mesh", name: "default" }] } });
     await gui.open(MAP, `http://127.0.0.1:${port}`);
     await expect(page.getByText("This mesh has no services yet")).toBeVisible();
     await gui.check("map-empty");
