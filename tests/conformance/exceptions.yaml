@@ -69,6 +69,11 @@
   kuma: null
   ikada: {socketOptions: [{level: "6", name: "18", intValue: "20000"}]}
 
+- name: proxies-shed-load
+  reason: A proxy sheds load while its memory limit still has room for what is not Envoy's heap. Kuma's gateway waits until the heap has 98%.
+  cases: [bootstrap/http-gateway-heap]
+  paths: [overloadManager/actions, overloadManager/loadshedPoints, overloadManager/refreshInterval, maxHeapSizeBytes, metadata/shedsLoad]
+
 - name: ads-keepalive
   reason: Envoy sends HTTP/2 pings to the control plane, so that it leaves a node that has lost power within 30 seconds.
   cases: [bootstrap/*, live/*/bootstrap-*]
@@ -142,6 +147,12 @@
   cases: [gateway/*, gateway-*]
   paths: [virtualHosts]
   extra: misdirected
+
+- name: cross-mesh-permissions
+  reason: A crossMesh listener denies a client that no MeshTrafficPermission allows. Kuma accepts every mesh.
+  cases: [gateway/06-cross-mesh/*]
+  paths: [httpFilters]
+  extra: envoy.filters.http.rbac
 
 - name: gateway-redirect-to-the-port-of-https
   reason: A redirect to `https` without a port leads to port 443. Kuma keeps the listener's port.

@@ -48,7 +48,20 @@ def name_of(folder: pathlib.Path) -> str:
 
 
 def documents(pki: Any, folder: pathlib.Path) -> list[dict[str, Any]]:
-    return [d for d in yaml.safe_load_all(pki.fill((folder / "input.yaml").read_text())) if d]
+    written = yaml.safe_load_all(pki.fill((folder / "input.yaml").read_text()))
+    return [as_migrated(document) for document in written if document]
+
+
+def as_migrated(document: dict[str, Any]) -> dict[str, Any]:
+    """Marks a server that Kuma does not verify, as `ikadactl migrate` does."""
+    tls = document.get("networking", {}).get("tls", {})
+    is_unverified = document["type"] == "TrafficTrace" or (
+        document["type"] == "ExternalService" and tls.get("enabled") and "caCert" not in tls
+    )
+    if not is_unverified:
+        return document
+    labels = document.get("labels", {}) | {"ikada.io/tls-verification": "skip"}
+    return document | {"labels": labels}
 
 
 def comparable(value: Any, key: str = "") -> Any:

@@ -1,7 +1,10 @@
 //! What legacy policies do to traffic, and that `ikadactl convert` keeps it so. One mesh serves all
 //! of them, one after another.
 
-use crate::proxies::mesh::{LIMIT, dataplane, mesh};
+use crate::{
+    proxies::mesh::{LIMIT, dataplane, mesh},
+    zones::traffic::{behind_tls, in_mesh},
+};
 use ikada_harness::{
     Node,
     apps::{self, App},
@@ -21,7 +24,9 @@ struct Shop {
     /// The ports of the client's outbounds.
     web: u16,
     pay: u16,
-    _apps: [App; 2],
+    /// The server of `pay`.
+    outside: App,
+    _v1: App,
     _sidecars: Vec<StockEnvoy>,
 }
 
@@ -107,7 +112,8 @@ impl Shop {
             v2,
             web,
             pay,
-            _apps: [v1, outside],
+            outside,
+            _v1: v1,
             _sidecars: sidecars,
         }
     }
@@ -199,8 +205,10 @@ async fn routes_and_external_services(shop: &Shop) {
         &[("", 503)],
     )
     .await;
+    no_route_lifts_a_permission(shop).await;
     shop.apply("TrafficPermission", "pay", Value::Null).await;
     answered(shop.pay, "the permission opens it", "/", &[("pay", 200)]).await;
+    a_server_with_tls_is_verified(shop).await;
     shop.apply(
         "RateLimit",
         "pay",
@@ -221,6 +229,93 @@ async fn routes_and_external_services(shop: &Shop) {
         "traffic-routes/web",
     ] {
         shop.delete(path).await;
+    }
+}
+
+/// `cli` has no permission for `pay`.
+async fn no_route_lifts_a_permission(shop: &Shop) {
+    let pay = json!({"kind": "MeshService", "name": "pay", "weight": 1});
+    let v2 = json!({"kind": "MeshServiceSubset", "name": "web", "tags": {"version": "v2"}});
+    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": pay}});
+    let rule = |path: &str, default: Value| json!({"matches": [{"path": {"type": "PathPrefix", "value": path}}], "default": default});
+    let rules = [
+        rule("/routed", json!({"backendRefs": [pay]})),
+        rule(
+            "/mirrored",
+            json!({"backendRefs": [v2], "filters": [mirror]}),
+        ),
+    ];
+    let to = json!({"targetRef": {"kind": "MeshService", "name": "web"}, "rules": rules});
+    let route = in_mesh("MeshHTTPRoute", "to-pay", json!({"to": [to]}));
+    let received = shop.outside.requests();
+
+    shop.cp.api.apply(&route).await.unwrap();
+    answered(shop.web, "the route applies", "/mirrored", &[("v2", 200)]).await;
+    answered(shop.web, "its backend is closed", "/routed", &[("", 503)]).await;
+    answered(shop.pay, "the outbound is closed", "/", &[("", 503)]).await;
+    assert_eq!(shop.outside.requests(), received);
+
+    shop.apply("TrafficPermission", "pay", Value::Null).await;
+    answered(
+        shop.web,
+        "a permission opens it",
+        "/routed",
+        &[("pay", 200)],
+    )
+    .await;
+
+    let from = json!([{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]);
+    let spec = json!({"targetRef": {"kind": "MeshService", "name": "pay"}, "from": from});
+    let denial = in_mesh("MeshTrafficPermission", "pay", spec);
+    shop.cp.api.apply(&denial).await.unwrap();
+    answered(shop.web, "a newer denial wins", "/routed", &[("", 503)]).await;
+
+    for path in ["meshtrafficpermissions/pay", "meshhttproutes/to-pay"] {
+        shop.delete(path).await;
+    }
+}
+
+/// No CA of the machine has signed the server's certificate.
+async fn a_server_with_tls_is_verified(shop: &Shop) {
+    let (port, ca) = behind_tls(shop.outside.port, rustls::ALL_VERSIONS).await;
+    let skip = json!({"ikada.io/tls-verification": "skip"});
+    let trusted = json!({"inlineString": ca});
+
+    for (what, labels, ca, name, expected) in [
+        ("it is verified", json!({}), None, "localhost", ("", 503)),
+        (
+            "the label skips that",
+            skip.clone(),
+            None,
+            "other.test",
+            ("pay", 200),
+        ),
+        (
+            "caCert beats the label",
+            skip,
+            Some(&trusted),
+            "other.test",
+            ("", 503),
+        ),
+        (
+            "its CA is named",
+            json!({}),
+            Some(&trusted),
+            "localhost",
+            ("pay", 200),
+        ),
+    ] {
+        let tls = json!({"enabled": true, "serverName": name, "caCert": ca});
+        let external = json!({
+            "type": "ExternalService",
+            "mesh": "default",
+            "name": "pay",
+            "labels": labels,
+            "tags": {"kuma.io/service": "pay", "kuma.io/protocol": "http"},
+            "networking": {"address": format!("127.0.0.1:{port}"), "tls": tls},
+        });
+        shop.cp.api.apply(&external).await.unwrap();
+        answered(shop.pay, what, "/", &[expected]).await;
     }
 }
 

@@ -305,7 +305,35 @@ async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
     let mut visitor = dataplane("visitor", port(), app.port, &[outbound]).unwrap();
     visitor["mesh"] = "guest".into();
     let _visitor = west.sidecar(&envoy, &visitor).await.unwrap();
+    only_an_allowed_client_of_another_mesh_gets_in(&global.cp.api, out).await;
+}
+
+/// The gateway's mesh allows all of its own clients. `out` is an outbound of `visitor`.
+async fn only_an_allowed_client_of_another_mesh_gets_in(api: &Api, out: u16) {
+    let permission = |name: &str, list: &str, id: Value| {
+        let spec = json!({
+            "targetRef": {"kind": "MeshService", "name": "edge"},
+            "rules": [{"default": {list: [{"spiffeID": id}]}}],
+        });
+        in_mesh("MeshTrafficPermission", name, spec)
+    };
+    answers(out, 3, |answer| answer.status == 403)
+        .await
+        .unwrap();
+
+    let guests = json!({"type": "Prefix", "value": "spiffe://guest"});
+    api.apply(&permission("guests", "allow", guests))
+        .await
+        .unwrap();
     answers(out, 3, |answer| answer.app == "in-the-west")
+        .await
+        .unwrap();
+
+    let visitor = json!({"type": "Exact", "value": "spiffe://guest/visitor"});
+    api.apply(&permission("visitor", "deny", visitor))
+        .await
+        .unwrap();
+    answers(out, 3, |answer| answer.status == 403)
         .await
         .unwrap();
 }

@@ -51,6 +51,8 @@ pub enum Unconvertible {
     Unreadable,
     #[error("the Mesh does not have the backend that it names")]
     UnknownBackend,
+    #[error("it has the label ikada.io/tls-verification, and a MeshTrace always verifies")]
+    UnverifiedCollector,
     #[error("a MeshHealthCheck sends and expects only text, and this check has other bytes")]
     BinaryHealthCheck,
     #[error("a MeshRateLimit cannot select clients by their tags")]

@@ -28,7 +28,10 @@ use ikada_model::{
     },
     labels::TAG_SERVICE,
 };
-use ikada_policy::legacy::{destinations, rank, sources};
+use ikada_policy::{
+    external::skips_verification,
+    legacy::{destinations, rank, sources},
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -504,6 +507,7 @@ fn drafts_of(
         Kind::TrafficPermission => Ok(permission(policy)),
         Kind::FaultInjection => fault(policy),
         Kind::RateLimit => rate_limit(policy),
+        Kind::TrafficTrace if skips_verification(policy) => Err(Unconvertible::UnverifiedCollector),
         Kind::TrafficTrace => Ok(of_proxies(
             policy,
             kind,

@@ -13,6 +13,7 @@
 mod check;
 mod config;
 mod error;
+mod overload;
 mod params;
 mod request;
 mod respond;

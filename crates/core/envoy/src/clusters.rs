@@ -27,7 +27,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::cluster::v3::cluster::{DiscoveryType, EdsClusterConfig};
-use ikada_model::{Resource, Tags};
+use ikada_model::{Key, Resource, Tags};
 use ikada_policy::budget;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -53,6 +53,8 @@ struct ClusterKey {
     caller: Caller,
     resilience: Resilience,
     legacy: Option<Box<LegacyCluster>>,
+    /// The ExternalServices behind it that the proxy may not call.
+    closed: Vec<Key>,
     /// How the proxy groups the endpoints that the cluster contains.
     whereabouts: Tags,
     unified: bool,
@@ -108,15 +110,13 @@ fn cluster(
         caller: said.client.caller.clone(),
         resilience: said.client.resilience,
         legacy: legacy.cloned().map(Box::new),
+        closed: said.client.closed.behind(mesh_view, destination),
         whereabouts: said.whereabouts_of_cluster(mesh_view),
         unified: mesh_view.naming.unified,
         membership: mesh_view.membership.clone(),
     };
     let make = |mesh_view: &MeshView<'_>| {
-        let servers = legacy.map_or_else(
-            || destination.direct_servers(mesh_view),
-            LegacyCluster::servers,
-        );
+        let servers = said.client.closed.open_behind(mesh_view, destination);
         let of_legacy =
             (!servers.is_empty()).then(|| direct(mesh_view, said, destination, &servers));
         let item = of_legacy

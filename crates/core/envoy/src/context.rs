@@ -140,6 +140,10 @@ pub struct ProxyMetadata {
     pub spire_socket: String,
     /// `systemCaPath`: CAs of the machine; empty = not sent.
     pub system_ca: String,
+    /// An `ikada-dp` has found none. Other launchers may just not have looked.
+    pub lacks_system_ca: bool,
+    /// `shedsLoad`: the bootstrap has Envoy reject calls when it is short of memory.
+    pub sheds_load: bool,
     /// `metricsCertPath`, `metricsKeyPath`: files for the listener of metrics; empty = not sent.
     pub metrics_cert: String,
     /// See above.
@@ -216,6 +220,11 @@ impl ProxyMetadata {
             app_probe_proxy: text("dataplane.appProbeProxy.enabled") == "true",
             spire_socket: text("spireAgent.socketPath"),
             system_ca: text("systemCaPath"),
+            lacks_system_ca: v["systemCaPath"] == ""
+                && v["version"]["kumaDp"]["gitTag"]
+                    .text()
+                    .starts_with("ikada-dp"),
+            sheds_load: v["shedsLoad"] == true,
             metrics_cert: text("metricsCertPath"),
             metrics_key: text("metricsKeyPath"),
             ipv6_enabled: v

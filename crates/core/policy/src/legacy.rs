@@ -132,21 +132,6 @@ pub fn all_for_inbound<'a>(
     all
 }
 
-/// Whether the closest TrafficPermission of an ExternalService has the client among its sources.
-pub fn permits<'a>(
-    permissions: impl Iterator<Item = &'a Arc<Resource>>,
-    service: &Tags,
-    client: &[&Tags],
-) -> bool {
-    let charge = |policy: &&Resource| {
-        crate::budget::for_kind(policy.kind(), || {
-            crate::budget::steps(1 + policy.spec.text().len() / 128)
-        })
-    };
-    best_for_inbound(permissions.map(|policy| &**policy).inspect(charge), service)
-        .is_some_and(|policy| best_rank(sources(policy), client).is_some())
-}
-
 /// The selectors of a legacy policy.
 pub struct Selectors(Vec<Tags>);
 

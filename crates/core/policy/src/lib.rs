@@ -8,6 +8,7 @@ pub mod budget;
 pub mod deadline;
 pub mod derived;
 pub mod effect;
+pub mod external;
 pub mod gateway;
 mod groups;
 pub mod http_route;

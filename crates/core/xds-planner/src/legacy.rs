@@ -3,7 +3,10 @@
 use crate::{Planner, Wake, index::Fact};
 use ikada_envoy::Read;
 use ikada_model::{Key, Kind, Tags};
-use ikada_policy::legacy::{destinations, sources};
+use ikada_policy::{
+    external::selects_server,
+    legacy::{destinations, sources},
+};
 use ikada_world::{Change, World};
 
 impl Planner {
@@ -22,10 +25,7 @@ impl Planner {
         wake.add(self.index.of(&Fact::Gateway(key.mesh.clone())));
         wake.add(self.index.of(&Fact::Unknown(key.mesh.clone())));
         if key.kind == Kind::TrafficPermission {
-            wake.add(
-                self.index
-                    .of(&Fact::Read(key.mesh.clone(), Read::Permissions)),
-            );
+            self.permission_of_servers(wake, key, change);
         }
         let on_servers = matches!(
             key.kind,
@@ -42,6 +42,15 @@ impl Planner {
             {
                 self.with_tags(wake, key, selector);
             }
+        }
+    }
+
+    /// Wakes the proxies that call an ExternalService themselves, if a permission selects one.
+    pub(crate) fn permission_of_servers(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
+        let mut versions = change.before.iter().chain(&change.after);
+        if versions.any(|policy| selects_server(wake.after, policy)) {
+            let fact = Fact::Read(key.mesh.clone(), Read::Permissions);
+            wake.add(self.index.of(&fact));
         }
     }
 

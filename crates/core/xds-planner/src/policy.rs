@@ -216,6 +216,9 @@ impl Planner {
         if kind.needs_mtls && !has_certificates(wake.after, mesh) {
             return;
         }
+        if key.kind == Kind::MeshTrafficPermission {
+            self.permission_of_servers(wake, key, change);
+        }
         // One that cannot be read stops the whole mesh: it may close what the others open.
         let unreadable = |p: &Option<Arc<Resource>>| {
             p.as_ref()

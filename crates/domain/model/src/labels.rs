@@ -37,6 +37,11 @@ pub const DISABLED: &str = "disabled";
 pub const PRECEDENCE: &str = "ikada.io/precedence";
 /// The value that turns [`PRECEDENCE`] on.
 pub const LOWEST: &str = "lowest";
+/// With the value [`SKIP`], this label turns off the verification of the server of a TrafficTrace,
+/// or of an ExternalService without `caCert`.
+pub const TLS_VERIFICATION: &str = "ikada.io/tls-verification";
+/// The value that turns [`TLS_VERIFICATION`] off.
+pub const SKIP: &str = "skip";
 /// With the value [`FORBIDDEN`], this label of a Mesh makes the calls fail that would reach a
 /// Service's Pods without a sidecar in plain text.
 pub const PLAIN_TEXT: &str = "ikada.io/plain-text";

@@ -30,7 +30,7 @@ pub fn memory_limit() -> Option<u64> {
     const NO_LIMIT: u64 = 1 << 62;
     [
         "/sys/fs/cgroup/memory.max",
-        "/sys/fs/cgroup/memory.limit_in_bytes",
+        "/sys/fs/cgroup/memory/memory.limit_in_bytes",
     ]
     .iter()
     .find_map(|p| fs::read_to_string(p).ok())

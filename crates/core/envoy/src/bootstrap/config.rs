@@ -1,6 +1,6 @@
 //! The bootstrap itself.
 
-use super::{error::BootstrapError, params::BootstrapParams, request::BootstrapRequest};
+use super::{error::BootstrapError, overload, params::BootstrapParams, request::BootstrapRequest};
 use crate::wire::naming::socket_path;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{Dataplane, Mesh, ProxyKind, Resource, dataplane::Admin, mesh::MeshServicesMode};
@@ -76,8 +76,11 @@ pub fn generate(
     if let Some(admin) = g.admin() {
         root.insert("admin".into(), admin);
     }
-    if g.builtin_gateway {
-        root.insert("overloadManager".into(), g.overload_manager());
+    let connections = g
+        .builtin_gateway
+        .then_some(params.gateway_global_downstream_max_connections);
+    if let Some(manager) = overload::manager(request.resources.max_heap_size_bytes, connections) {
+        root.insert("overloadManager".into(), manager);
     }
     Ok(Value::Object(root))
 }
@@ -242,6 +245,9 @@ impl<'a> Generator<'a> {
         }
         if r.app_probe_proxy_disabled {
             m.insert("dataplane.appProbeProxy.enabled".into(), json!("true"));
+        }
+        if r.resources.max_heap_size_bytes > 0 {
+            m.insert("shedsLoad".into(), json!(true));
         }
         if !r.dynamic_metadata.is_empty() {
             m.insert("dynamicMetadata".into(), json!(r.dynamic_metadata));
@@ -445,40 +451,6 @@ impl<'a> Generator<'a> {
                 },
             }],
         }))
-    }
-
-    fn overload_manager(&self) -> Value {
-        const HEAP: &str = "envoy.resource_monitors.fixed_heap";
-        let mut monitors = vec![json!({
-            "name": "envoy.resource_monitors.global_downstream_max_connections",
-            "typedConfig": {
-                "@type": "type.googleapis.com/envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
-                "maxActiveDownstreamConnections": self.params.gateway_global_downstream_max_connections.to_string(),
-            },
-        })];
-        let mut manager = json!({"refreshInterval": "0.250s"});
-        let heap = self.request.resources.max_heap_size_bytes;
-        if heap > 0 {
-            monitors.push(json!({
-                "name": HEAP,
-                "typedConfig": {
-                    "@type": "type.googleapis.com/envoy.extensions.resource_monitors.fixed_heap.v3.FixedHeapConfig",
-                    "maxHeapSizeBytes": heap.to_string(),
-                },
-            }));
-            let action = |name: &str, at: f64| {
-                json!({
-                    "name": name,
-                    "triggers": [{"name": HEAP, "threshold": {"value": at}}],
-                })
-            };
-            manager["actions"] = json!([
-                action("envoy.overload_actions.shrink_heap", 0.95),
-                action("envoy.overload_actions.stop_accepting_requests", 0.98)
-            ]);
-        }
-        manager["resourceMonitors"] = json!(monitors);
-        manager
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     context::{GenerateError, Generated, type_urls},
-    policies,
+    policies::{self, traffic_permission::cross_mesh::control_port},
     view::{ProxyView, Refusal},
     wire::{
         hcm::{http, manager, tcp_proxy},
@@ -34,9 +34,9 @@ use envoy_types::pb::envoy::{
         },
     },
 };
-use ikada_model::{Resource, kinds::mesh_gateway::UdpListener};
+use ikada_model::{Kind, Resource, kinds::mesh_gateway::UdpListener};
 use ikada_policy::{
-    Matched,
+    Matched, budget,
     gateway::{Listener, Port, hostname},
     writer::GATEWAY_API_OWNER,
 };
@@ -64,7 +64,7 @@ impl Builder<'_, '_> {
     /// of an HTTPS port.
     pub(super) fn add_port(
         &mut self,
-        gateway: &Resource,
+        gateway: &Arc<Resource>,
         first: RoutedPort<'_>,
         tls: Option<RoutedPort<'_>>,
     ) -> Result<String, Refusal> {
@@ -104,7 +104,7 @@ impl Builder<'_, '_> {
 
     fn listener(
         &mut self,
-        gateway: &Resource,
+        gateway: &Arc<Resource>,
         RoutedPort { port, outlines }: RoutedPort<'_>,
     ) -> Result<ListenerItem, Refusal> {
         let proxy = self.proxy;
@@ -138,6 +138,11 @@ impl Builder<'_, '_> {
                 port.is_http(),
                 self.matched,
             );
+        }
+        if port.is_cross_mesh() {
+            budget::for_kind(Kind::MeshTrafficPermission, || {
+                control_port(proxy, &mut item, (gateway, port), self.matched)
+            });
         }
         Ok(item)
     }
@@ -248,6 +253,9 @@ impl Builder<'_, '_> {
         );
         edge::face_the_internet(&mut hcm.manager, first.spec);
         crate::parts::web_sockets::accept(self.proxy, &mut hcm);
+        if self.proxy.behaviour().is_ikada() {
+            crate::parts::http10::accept(self.proxy, &mut hcm);
+        }
         crate::parts::limits::raise_gateway(self.proxy, &mut hcm);
         hcm.routes.virtual_hosts.clear();
         if has_cors {

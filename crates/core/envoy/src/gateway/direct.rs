@@ -51,6 +51,8 @@ enum TlsError {
     NoCa,
     #[error("The gateway's backendClientCertificate is unusable")]
     NoClientCertificate,
+    #[error(transparent)]
+    NoSystemCas(#[from] tls::NoSystemCas),
 }
 
 /// A direct backend, as one listener calls it.
@@ -169,7 +171,7 @@ impl Direct {
             &conf.hostname,
             &settings,
             &credentials,
-        ))
+        )?)
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::{
     Read,
     destination::external::direct_services,
-    memo::ByPtr,
+    memo::{ByPtr, inputs::Input},
     policies::{
         Reporter,
         legacy::{circuit_breaker, health_check, log, rate_limit, retry, timeout, trace},
@@ -21,8 +21,9 @@ use ikada_model::{
 };
 use ikada_policy::{
     budget,
+    external::{GUARD_KINDS, ServerGuard},
     gateway::{CONNECTION_KINDS, Candidates, Listener},
-    legacy::{Connections, PASS_THROUGH, permits, tags_of},
+    legacy::{Connections, PASS_THROUGH, tags_of},
     select::tags_match,
 };
 use std::collections::BTreeMap;
@@ -134,18 +135,15 @@ pub(super) fn edit_chains(proxy: &ProxyView<'_>, chains: &mut [Chain]) {
     }
 }
 
-/// The ExternalServices with these tags that the gateway calls itself. It needs a TrafficPermission
-/// only in a mesh that has some.
+/// The ExternalServices with these tags that the gateway calls itself, and may call.
 pub(super) fn external_servers(proxy: &ProxyView<'_>, tags: &Tags) -> Vec<ByPtr<Resource>> {
-    let permissions = || {
-        proxy.world.reader.read(Read::Permissions);
-        proxy
-            .world
-            .list_in(Kind::TrafficPermission, proxy.mesh_name)
-    };
     let may_call = |service: &ExternalService| {
-        permissions().next().is_none()
-            || permits(permissions(), &service.tags, &tags_of(proxy.dataplane))
+        proxy.world.reader.read(Read::Permissions);
+        for kind in GUARD_KINDS {
+            proxy.world.note(Input::All(kind, proxy.mesh_name.into()));
+        }
+        let guard = ServerGuard::of(proxy.world.unrecorded(), proxy.mesh_name, &service.tags);
+        guard.denial(proxy.dataplane).is_none()
     };
     let all = tags
         .get(TAG_SERVICE)

@@ -52,7 +52,7 @@ pub enum Read {
     MeshGates,
     /// Other meshes, their CAs and their cross-mesh gateways.
     OtherMeshes,
-    /// The TrafficPermissions, which decide whether the proxy may call an ExternalService.
+    /// The permissions that decide whether the proxy may call an ExternalService.
     Permissions,
     /// A Secret by name.
     Secret(Arc<str>),

@@ -50,7 +50,9 @@ impl ClientClass {
             } else {
                 (matched_rules(proxy), None)
             };
-            let client = OutboundPolicies::of(proxy, &matched).client;
+            let client = OutboundPolicies::of(proxy, &matched)
+                .with_legacy(proxy, &matched)
+                .client;
 
             let confs = [Kind::MeshTrace, Kind::MeshProxyPatch]
                 .map(|kind| matched.of(kind).single.as_ref().map(|rule| &rule.conf));

@@ -207,6 +207,7 @@ pub(crate) fn generate(
             name: naming.admin(),
             address: socket(address, meta.admin_port),
             traffic_direction: TrafficDirection::Inbound as i32,
+            bypass_overload_manager: meta.sheds_load,
             enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),
             ..Default::default()
         },

@@ -80,6 +80,7 @@ impl DynamicConfig {
             let key = ListenerKey {
                 bodies: std::mem::take(&mut self.bodies),
                 socket: socket_path(&proxy.context.metadata.workdir, SOCKET),
+                sheds_load: proxy.context.metadata.sheds_load,
             };
             let generate =
                 |view: &MeshView<'_>, key: &ListenerKey| budget::temporary(|| listener(view, key));
@@ -96,6 +97,7 @@ impl DynamicConfig {
 struct ListenerKey {
     bodies: BTreeMap<&'static str, Body>,
     socket: String,
+    sheds_load: bool,
 }
 
 impl Remembered for ListenerKey {
@@ -130,6 +132,7 @@ fn listener(mesh_view: &MeshView<'_>, key: &ListenerKey) -> Generated {
             stat_prefix: mesh_view.naming.stat_prefix(&name),
             name: name.clone(),
             address,
+            bypass_overload_manager: key.sheds_load,
             ..Default::default()
         },
         chains: vec![Chain {

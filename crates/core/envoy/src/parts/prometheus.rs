@@ -250,6 +250,7 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
         name: LISTENER.to_owned(),
         address: socket(address, port),
         traffic_direction: TrafficDirection::Inbound as i32,
+        bypass_overload_manager: meta.sheds_load,
         enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),
         ..Default::default()
     };

@@ -159,7 +159,11 @@ impl Target {
                 item.cluster.dns_lookup_family = DnsLookupFamily::V4Only as i32;
             }
         }
-        if self.tls {
+        if self.tls && proxy.context.metadata.lacks_system_ca {
+            // Envoy would reject a whole update that names a missing file.
+            let assignments = item.cluster.load_assignment.iter_mut();
+            assignments.for_each(|assignment| assignment.endpoints.clear());
+        } else if self.tls {
             item.cluster.transport_socket =
                 Some(tls::external(&self.host, &proxy.context.metadata.system_ca));
         }

@@ -198,6 +198,7 @@ fn add_prometheus(proxy: &ProxyView<'_>, to: &mut Added<'_>, given: &Prometheus)
             name: listener,
             address: socket(proxy.world.resolve(address).unwrap_or(address), given.port),
             traffic_direction: TrafficDirection::Inbound as i32,
+            bypass_overload_manager: meta.sheds_load,
             enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),
             ..Default::default()
         },
@@ -257,6 +258,7 @@ fn add_collector(
         listener: Listener {
             name,
             address: pipe(&endpoint),
+            bypass_overload_manager: proxy.context.metadata.sheds_load,
             ..Default::default()
         },
         chains: vec![Chain {

@@ -33,7 +33,7 @@ pub(crate) mod tcp_route;
 mod timeout;
 pub(crate) mod tls;
 mod trace;
-mod traffic_permission;
+pub(crate) mod traffic_permission;
 pub(crate) mod zone_listener;
 
 pub use access_log::SCRIPT as ROUTE_LOG_SCRIPT;

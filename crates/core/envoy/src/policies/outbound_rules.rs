@@ -3,7 +3,7 @@
 use crate::{
     destination::{
         Destination,
-        external::Caller,
+        external::{Caller, closed::ClosedServers},
         kubernetes::{self, Nearby},
         spread::{self, Spread},
     },
@@ -227,6 +227,9 @@ pub(crate) struct Client {
     /// Its legacy policies, in a mesh that has a TrafficRoute.
     #[serde(skip)]
     pub(crate) legacy: Option<LegacyClient>,
+    /// Only the node generates the clusters of ExternalServices.
+    #[serde(skip)]
+    pub(crate) closed: ClosedServers,
 }
 
 fn no_rules() -> ByPtr<ListsId> {
@@ -265,6 +268,7 @@ impl Client {
             self.sender.is_empty(),
             &self.tls,
             &self.caller,
+            &self.closed,
             self.resilience,
             clusters,
         )
@@ -319,6 +323,7 @@ impl OutboundPolicies {
                 caller: Caller::of(proxy),
                 resilience: Resilience::of(proxy),
                 legacy: None,
+                closed: ClosedServers::default(),
             },
             lists,
         }
@@ -336,6 +341,7 @@ impl OutboundPolicies {
     /// The same with the legacy policies, which apply only to the outbounds of a sidecar.
     pub(crate) fn with_legacy(mut self, proxy: &ProxyView<'_>, matched: &Matched) -> Self {
         self.client.legacy = LegacyClient::of(proxy, matched);
+        self.client.closed = ClosedServers::of(proxy);
         self
     }
     /// Whether the `to` items of the kind Mesh make every destination expensive.

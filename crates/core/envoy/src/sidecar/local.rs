@@ -69,6 +69,7 @@ fn content(proxy: &ProxyView<'_>) -> u64 {
         &meta.workdir,
         meta.ipv6_enabled,
         meta.app_probe_proxy,
+        meta.sheds_load,
     )
         .hash(&mut h);
     (&secrets.admin_server, &secrets.admin_ca).hash(&mut h);

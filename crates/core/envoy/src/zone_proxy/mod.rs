@@ -9,6 +9,7 @@ use crate::{
     budget::COPIES,
     context::{Generated, type_urls},
     destination::Destination,
+    destination::external::Caller,
     memo::{ByPtr, Remembered, measure},
     parts::{limits, resilience},
     shares::{Payer, Survey},
@@ -90,7 +91,7 @@ struct PassageKey {
     membership: Arc<Membership>,
     /// The proxy has IPv6, and its address is of that family.
     ipv6: (bool, bool),
-    system_ca: String,
+    caller: Caller,
 }
 
 impl Remembered for PassageKey {
@@ -157,7 +158,7 @@ fn passage(proxy: &ProxyView<'_>, planned: &Planned<'_>) -> Arc<Passage> {
         goal: planned.goal.clone(),
         membership: proxy.membership.clone(),
         ipv6: (proxy.ipv6, proxy.dataplane.networking.address.contains(':')),
-        system_ca: proxy.context.metadata.system_ca.clone(),
+        caller: Caller::of(proxy),
     };
     if let Some((known, _)) = proxy.memo.get(proxy.tick, &key) {
         return known;

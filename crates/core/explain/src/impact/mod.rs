@@ -36,6 +36,7 @@ use ikada_api_types::{
 };
 use ikada_envoy::{Policy, legacy_kinds};
 use ikada_model::{Key, Kind, Timestamp};
+use ikada_policy::external::shapes_outbounds;
 use ikada_world::{Change, Command, EntryMeta, Expect, Op, Put, World};
 use permissions::Permissions;
 use plan::PlanInputs;
@@ -260,6 +261,15 @@ impl ChangePreview<'_> {
         }
     }
 
+    /// Whether a changed MeshTrafficPermission acts on clients, and not only on inbounds.
+    fn guards_external_service(&self) -> bool {
+        self.changes.iter().any(|change| {
+            [(self.before, &change.before), (self.after, &change.after)]
+                .into_iter()
+                .any(|(world, it)| it.as_ref().is_some_and(|it| shapes_outbounds(world, it)))
+        })
+    }
+
     fn new_comparison<'z>(&'z self, zones: &'z [[Zone; 2]]) -> ProxyComparison<'z> {
         let deletions = self.changes.iter().filter(|change| change.after.is_none());
         let compares_traffic = deletions
@@ -277,7 +287,9 @@ impl ChangePreview<'_> {
             permissions: Permissions::new(zones, self.changes, keeps_names, self.deadline),
             drains: Drains::default(),
             paths: match self.detail {
-                Detail::Everything => ChangedCallPaths::new(&self.keys),
+                Detail::Everything => {
+                    ChangedCallPaths::new(&self.keys, self.guards_external_service())
+                }
                 Detail::Drains => ChangedCallPaths::default(),
             },
         }
@@ -317,6 +329,7 @@ impl ChangePreview<'_> {
             let inputs = PlanInputs {
                 zones: sides,
                 keys: &self.keys,
+                guards_external_service: self.guards_external_service(),
                 shows_content: self.scope.shows_content,
                 max_listed_pairs: self.explainer.max_listed_pairs,
                 deadline: self.deadline,

@@ -155,6 +155,12 @@ impl<'a> Permissions<'a> {
                     .to_owned(),
             );
         }
+        if proxy
+            .view::<Dataplane>()
+            .is_some_and(Dataplane::is_builtin_gateway)
+        {
+            self.compare_gateway(proxy, changed);
+        }
         // An unchanged listener can decide differently only about a client whose certificate
         // changes.
         let are_renamed = !self.keeps_names
@@ -206,6 +212,31 @@ impl<'a> Permissions<'a> {
             }
         }
         self.compare_outside(zones, proxy, configurations, changed);
+    }
+
+    /// The clients of a `crossMesh` listener are in other meshes, which the scope may not include.
+    fn compare_gateway(&mut self, proxy: &Resource, changed: &[ResourcePair<'_>]) {
+        for pair in changed
+            .iter()
+            .filter(|it| it.type_url == type_urls::LISTENER)
+        {
+            let [Some(old), Some(new)] = pair.sides else {
+                continue;
+            };
+            let [old, new] = [old, new].map(|listener| {
+                let chains = self.read(proxy, listener).chains;
+                let guarded = chains.iter().filter(|it| it.rbac_rules().next().is_some());
+                Vec::from_iter(guarded.map(|chain| Access::of(chain).allows))
+            });
+
+            if old != new {
+                self.unknown.insert(format!(
+                    "The permissions of a crossMesh listener of {} change. Ask `ikadactl why` \
+                     about its clients.",
+                    proxy.name()
+                ));
+            }
+        }
     }
 
     fn read(&mut self, proxy: &Resource, listener: &Generated) -> ListenerView {

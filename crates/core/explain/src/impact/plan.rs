@@ -122,6 +122,8 @@ pub(super) struct PlanInputs<'a> {
     pub(super) zones: &'a [Zone; 2],
     /// The resources that the change writes or deletes.
     pub(super) keys: &'a [&'a Key],
+    /// One of them is a MeshTrafficPermission that changes outbounds.
+    pub(super) guards_external_service: bool,
     pub(super) shows_content: &'a dyn Fn(&Key) -> bool,
     pub(super) max_listed_pairs: usize,
     pub(super) deadline: Instant,
@@ -168,7 +170,7 @@ impl EditionServices {
 impl<'a> PlanInputs<'a> {
     pub(super) fn plan(&self, groups: Vec<Group<'a>>) -> Vec<PlannedComparison<'a>> {
         // A patch can single out any resource by its name.
-        if self.keys.iter().any(|key| is_patch(key.kind)) {
+        if self.guards_external_service || self.keys.iter().any(|key| is_patch(key.kind)) {
             return groups.into_iter().map(PlannedComparison::Whole).collect();
         }
 

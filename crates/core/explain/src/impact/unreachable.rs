@@ -89,11 +89,12 @@ fn path_fingerprint(class: &ClassChange) -> [u64; 2] {
 }
 
 impl ChangedCallPaths {
-    pub(super) fn new(changed: &[&Key]) -> ChangedCallPaths {
+    pub(super) fn new(changed: &[&Key], guards_external_service: bool) -> ChangedCallPaths {
         let is_fault =
             |key: &&Key| matches!(key.kind, Kind::FaultInjection | Kind::MeshFaultInjection);
         ChangedCallPaths {
-            is_possible: changed.iter().any(|key| !KEEP_THE_PATH.contains(&key.kind)),
+            is_possible: guards_external_service
+                || changed.iter().any(|key| !KEEP_THE_PATH.contains(&key.kind)),
             differs_by_client: changed.iter().any(is_fault),
             ..ChangedCallPaths::default()
         }

@@ -15,7 +15,7 @@ use ikada_model::{
     },
     labels::TRUST_OF_ZONE,
 };
-use ikada_policy::identity::trusts;
+use ikada_policy::{gateway::cross_mesh::is_offered, identity::trusts};
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     hash::{Hash, Hasher},
@@ -194,7 +194,7 @@ pub(super) fn why_unmatched(
 }
 
 /// Whether a trust domain may have clients that have no Dataplane here: those of other zones, of a
-/// foreign CA or of SPIRE.
+/// foreign CA, of SPIRE, or of a mesh that calls a `crossMesh` listener.
 fn has_unknown_clients(survey: &Survey<'_>, domain: &str) -> bool {
     let is_issued_here = survey
         .clients()
@@ -207,6 +207,9 @@ fn has_unknown_clients(survey: &Survey<'_>, domain: &str) -> bool {
         .filter_map(|identity| identity.view::<MeshIdentity>()?.provider.as_ref())
         .any(|provider| provider.kind == ProviderType::Spire);
     let is_of_mesh = domain == survey.name();
+    if !is_of_mesh && survey.all(Kind::MeshGateway).any(|it| is_offered(it)) {
+        return true;
+    }
     if survey.is_from_global(survey.resource) {
         return is_of_mesh || is_issued_here || has_spire || of_domain.next().is_some();
     }

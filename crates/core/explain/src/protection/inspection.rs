@@ -6,7 +6,7 @@ use super::{
     chains::IncomingListeners,
     flaw::{Flaw, Obstacle, Outcome},
     generation::ConfigFailure,
-    intent::{Means, confs, is_wide, means, passes_all, protects, restricts},
+    intent::{Means, confs, is_wide, means, passes_all, protects, restricts, targets},
     limits, opa, permissions,
     survey::Survey,
     zone_overrides,
@@ -24,8 +24,8 @@ use ikada_model::{
     kinds::{mesh_global_rate_limit, mesh_opa::Document},
 };
 use ikada_policy::{
-    InboundKey, PolicySpec, Proxy, Selection, index::candidate_policies, legacy, merge, order,
-    spec::is_shadow,
+    InboundKey, PolicySpec, Proxy, Selection, gateway::cross_mesh::listeners_of,
+    index::candidate_policies, legacy, merge, order, spec::is_shadow,
 };
 use serde_json::Value;
 use std::{
@@ -115,7 +115,10 @@ pub(super) fn inspect(survey: &Survey<'_>, proxy: &Resource) -> Vec<(Key, Outcom
     let mut subjects = Vec::new();
     for subject in applied.iter().filter(|it| restricts(it.policy)) {
         let has_no_place = match means(subject.policy.kind()) {
-            Some(Means::Tls | Means::Permission) => is_gateway,
+            Some(Means::Tls) => is_gateway,
+            Some(Means::Permission) => {
+                is_gateway && !subject.keys().any(|key| is_cross_mesh(site, proxy, key))
+            }
             Some(Means::Passthrough) => matched.dataplane.is_builtin_gateway(),
             _ => subject.selection.delegated,
         };
@@ -179,6 +182,11 @@ pub(super) fn inspect(survey: &Survey<'_>, proxy: &Resource) -> Vec<(Key, Outcom
     }
     all.extend(zone_overrides::find(&inspection));
     all
+}
+
+fn is_cross_mesh(site: &MeshSite, proxy: &Resource, key: &InboundKey) -> bool {
+    let listeners = listeners_of(&site.zone.world, proxy);
+    listeners.iter().any(|it| it.key.listener == *key)
 }
 
 /// A flaw that is expected of a default for all proxies, and is a mistake in a narrower policy.
@@ -294,6 +302,14 @@ impl Inspection<'_, '_> {
         for port in ports.take_while(|_| self.survey.has_time()) {
             match means {
                 Some(Means::Tls) => all.push(certificates::of_tls(self, policy, port)),
+                // An allow for a whole gateway is meant for its `crossMesh` listeners.
+                Some(Means::Permission)
+                    if port.inbound.is_none()
+                        && !is_cross_mesh(self.site, self.proxy, &port.key) =>
+                {
+                    let has_denials = !targets(policy).is_empty();
+                    all.extend(has_denials.then(|| unless_wide(policy, Flaw::OnGateway)));
+                }
                 Some(Means::Permission) => all.extend(permissions::examine(self, policy, port)),
                 Some(Means::Opa) => all.push(opa::examine(self, subject, port)?),
                 Some(Means::LocalLimit) => all.extend(limits::local(self, subject, port)?),

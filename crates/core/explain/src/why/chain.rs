@@ -540,6 +540,8 @@ impl<'c> ListenerMatch<'c> {
 
         for filter in &manager.filters {
             match &filter.config {
+                FilterConfig::Rbac(_) if self.chain.is_some_and(|it| hop.skips_permissions(it)) => {
+                }
                 FilterConfig::Opa(settings) => {
                     let client = caller.identities.first();
                     let passed = opa::decide(hop, settings, &request, client, proxied.is_http2)?;

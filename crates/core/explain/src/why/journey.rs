@@ -3,6 +3,7 @@
 use super::{
     CallExplainer,
     chain::{CallStop, ClientTls, ListenerMatch, ProxiedCall, UpstreamCluster},
+    external,
     ports::{PortIndex, ProxyPort},
     sources, zone_proxies,
 };
@@ -23,6 +24,7 @@ use ikada_api_types::{
 use ikada_envoy::type_urls;
 use ikada_health::ProxyHealth;
 use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound};
+use ikada_policy::gateway::cross_mesh::is_offered;
 use std::rc::Rc;
 
 /// The most endpoints of a cluster, and proxies of a decision, that an answer lists.
@@ -120,6 +122,11 @@ impl PathProxy<'_> {
     pub(super) fn is_gateway(&self) -> bool {
         let dataplane = self.proxy.view::<Dataplane>();
         dataplane.is_some_and(Dataplane::is_builtin_gateway)
+    }
+
+    /// A question that begins at a `crossMesh` listener does not say who calls it.
+    pub(super) fn skips_permissions(&self, chain: &ChainView) -> bool {
+        self.number == 0 && self.is_gateway() && chain.rbac_rules().next().is_some()
     }
 
     fn unknown(&self, reason: String) -> PermissionDecision {
@@ -323,7 +330,7 @@ impl PathProxy<'_> {
             let reason = if cluster.is_direct {
                 cluster.direct_flaw.clone()
             } else {
-                zone_proxies::missing(self, name)
+                external::denial(self, name).or_else(|| zone_proxies::missing(self, name))
             };
             return fails(503, reason.as_deref().unwrap_or(NO_ENDPOINT));
         }
@@ -492,14 +499,20 @@ impl PathProxy<'_> {
         let address = endpoint.address();
         let ports = PortIndex::of(self.site);
         let found = ports.by_address.get(&address);
+        if found.is_none()
+            && let Some(gateway) = self.cross_mesh_gateway(&address)
+        {
+            return Ok(gateway);
+        }
+
         let zone = match found.map(|port| (port, port.other_zone(here))) {
             Some((port, None)) => return Ok((Rc::clone(self.site), port.clone())),
             Some((_, Some(zone))) => zone,
             None if !endpoint.zone.is_empty() && endpoint.zone != here => endpoint.zone.as_str(),
             None => {
                 return Err(format!(
-                    "No inbound of this mesh has the address {}. It may be a gateway of another \
-                     mesh.",
+                    "No inbound of this mesh has the address {}. It may be a gateway of a mesh \
+                     that this answer may not read.",
                     address
                 ));
             }
@@ -513,6 +526,25 @@ impl PathProxy<'_> {
         let port = PortIndex::of(&site).ingress(&address).cloned();
         port.map(|port| (Rc::clone(&site), port))
             .ok_or_else(|| format!("Zone {zone} decides, and has synced no ingress."))
+    }
+
+    /// The gateway of this zone that has a `crossMesh` listener at an address.
+    fn cross_mesh_gateway(&self, address: &str) -> Option<(Rc<MeshSite>, ProxyPort)> {
+        let zone = &self.site.zone;
+        let readable = self.inquiry.readable_meshes.iter();
+        let meshes = std::iter::once(&self.site.mesh).chain(readable);
+
+        meshes
+            .filter(|mesh| {
+                zone.world
+                    .list_in(Kind::MeshGateway, mesh)
+                    .any(|it| is_offered(it))
+            })
+            .find_map(|mesh| {
+                let site = self.inquiry.site(zone.name(), mesh);
+                let port = ProxyPort::of_cross_mesh_listener(&site, address)?;
+                Some((site, port))
+            })
     }
 
     /// All ways in which a call to an endpoint can end.

@@ -9,6 +9,7 @@
 
 mod chain;
 mod doubts;
+mod external;
 mod journey;
 mod label_references;
 pub(crate) mod opa;
@@ -165,6 +166,8 @@ pub struct CallExplainer<'a> {
     never_connected: RefCell<BTreeSet<String>>,
     /// Only whether calls get through is of interest, as [`outcome`] describes.
     is_survey: bool,
+    /// The meshes into which a call is followed from another.
+    readable_meshes: BTreeSet<String>,
 }
 
 /// A question whose client has been found and generated.
@@ -194,6 +197,7 @@ impl Explainer {
             last_tracer,
             never_connected,
             is_survey: false,
+            readable_meshes: BTreeSet::new(),
         }
     }
 
@@ -331,6 +335,12 @@ impl CallExplainer<'_> {
 
     fn is_late(&self) -> bool {
         self.started.get().elapsed() >= self.explainer.time_limit
+    }
+
+    /// Follows calls into the gateways of these meshes. The answer then shows their policies.
+    pub fn with_readable_meshes(mut self, meshes: BTreeSet<String>) -> Self {
+        self.readable_meshes = meshes;
+        self
     }
 
     fn site(&self, zone: &str, mesh: &str) -> Rc<MeshSite> {
@@ -512,6 +522,9 @@ impl ClientQuestion<'_> {
             tls.requires_client_certificate
                 && tls.ca_secret.starts_with(ikada_envoy::CLIENT_CA_PREFIX)
         });
+        let has_unknown_client = entered
+            .chain
+            .is_some_and(|it| self.hop.skips_permissions(it));
         // A gateway that passes the client's TLS through sends it inside its own.
         let (backends, mut permissions) = self.hop.leave(
             &ProxiedCall {
@@ -539,6 +552,9 @@ impl ClientQuestion<'_> {
             reason.push_str(
                 " The listener closes a connection that does not begin with the PROXY protocol.",
             );
+        }
+        if has_unknown_client {
+            reason.push_str(" This assumes that a permission allows the gateway's client.");
         }
         let never_connected = inquiry.never_connected.take();
         if matches!(verdict, Verdict::Allowed | Verdict::Depends) {

@@ -9,6 +9,7 @@ use ikada_model::{
     dataplane::Inbound,
     kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
 };
+use ikada_policy::gateway::cross_mesh::listeners_of;
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
@@ -23,6 +24,7 @@ enum PortRole {
     Inbound(usize),
     Ingress,
     Egress,
+    CrossMeshListener,
 }
 
 /// An inbound of a Dataplane, or the port of a zone proxy.
@@ -41,6 +43,26 @@ impl ProxyPort {
             number,
             role,
         }
+    }
+
+    /// The `crossMesh` listener of a site's gateways that clients reach at an address.
+    pub(super) fn of_cross_mesh_listener(site: &MeshSite, address: &str) -> Option<ProxyPort> {
+        let world = &site.zone.world;
+        world
+            .list_in(Kind::Dataplane, &site.mesh)
+            .find_map(|proxy| {
+                let networking = &proxy.view::<Dataplane>()?.networking;
+                let advertised = Some(&networking.advertised_address).filter(|it| !it.is_empty());
+                let host = advertised.unwrap_or(&networking.address);
+                let resolved = site.zone.settings.hosts.get(host);
+                let ip = resolved.map_or(host.as_str(), |it| it.first());
+
+                let mut ports = listeners_of(world, proxy)
+                    .into_iter()
+                    .map(|it| it.spec.port);
+                let port = ports.find(|port| host_and_port(ip, *port) == address)?;
+                Some(ProxyPort::new(proxy, port, PortRole::CrossMeshListener))
+            })
     }
 
     pub(super) fn inbound(&self) -> Option<&Inbound> {

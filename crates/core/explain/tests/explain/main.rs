@@ -2,8 +2,10 @@
 
 mod classes;
 mod convert;
+mod cross_mesh;
 mod drains;
 mod effective;
+mod external;
 mod findings;
 mod impact;
 mod opa;
@@ -27,7 +29,8 @@ fn with(world: &World, resources: impl IntoIterator<Item = Value>) -> World {
     let put = |body: Value| {
         let kind = Kind::by_name(body["type"].as_str().unwrap()).unwrap();
         let decoded = decode::decode(kind, &body).unwrap();
-        let mesh = if kind.is_mesh_scoped() { "default" } else { "" };
+        let named = body["mesh"].as_str().unwrap_or("default");
+        let mesh = if kind.is_mesh_scoped() { named } else { "" };
         Op::Put(Put::new(
             Key::new(kind, mesh, &decoded.name),
             decoded.labels,

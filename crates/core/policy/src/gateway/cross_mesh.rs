@@ -1,13 +1,23 @@
 //! Listeners that a gateway offers to the proxies of other meshes.
 
 use super::{Listener, listener, weight_of_shared_tags};
-use crate::{budget::weight_of_tags, select::selected_gateway};
+use crate::{
+    PolicySpec,
+    budget::weight_of_tags,
+    permission::denies,
+    select::{selected_gateway, tags_match},
+    spec::{is_shadow, tags_of},
+};
 use ikada_model::{
-    Dataplane, Kind, Resource, Tags,
-    kinds::mesh_gateway::{self, MeshGateway},
+    Dataplane, Key, Kind, Mesh, Resource, Tags,
+    kinds::{
+        mesh_gateway::{self, MeshGateway},
+        mesh_traffic_permission::MeshTrafficPermission,
+    },
     labels,
 };
 use ikada_world::World;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The most bytes of listeners that a gateway, or a mesh, offers. Other meshes pay for them, so
@@ -129,4 +139,86 @@ pub fn trusted_meshes<'w>(world: &'w World, proxy: &Resource) -> BTreeSet<&'w st
     } else {
         world.list(Kind::Mesh).map(|mesh| mesh.name()).collect()
     }
+}
+
+/// A gateway with a cross-mesh listener that no permission opens to another mesh. In Kuma and in
+/// Ikada 0.6.0, every mesh could call it.
+pub struct ClosedGateway {
+    /// The MeshGateway.
+    pub gateway: Key,
+    /// The `kuma.io/service` that it selects.
+    pub service: String,
+    /// All meshes with mTLS, including its own.
+    pub meshes: BTreeSet<String>,
+}
+
+impl ClosedGateway {
+    /// The spec of a MeshTrafficPermission that allows all these meshes.
+    pub fn permission(&self) -> Value {
+        let of_mesh =
+            |mesh| json!({"spiffeID": {"type": "Prefix", "value": format!("spiffe://{mesh}")}});
+        json!({
+            "targetRef": {"kind": "MeshService", "name": self.service},
+            "rules": [{"default": {"allow": Vec::from_iter(self.meshes.iter().map(of_mesh))}}],
+        })
+    }
+}
+
+/// Finds the [`ClosedGateway`]s.
+pub fn closed_listeners(world: &World) -> Vec<ClosedGateway> {
+    let meshes: BTreeSet<String> = world
+        .list(Kind::Mesh)
+        .filter(|mesh| mesh.view::<Mesh>().is_some_and(Mesh::mtls_enabled))
+        .map(|mesh| mesh.name().to_owned())
+        .collect();
+
+    let closed = |gateway: &Resource| {
+        let mut room = MAX_OFFERED_BYTES;
+        let all = entrances(gateway, "", &mut room);
+        let closed = all
+            .iter()
+            .find(|entrance| !is_opened(world, gateway.mesh(), &entrance.tags, &meshes))?;
+        Some(ClosedGateway {
+            gateway: gateway.key.clone(),
+            service: closed.tags.get(labels::TAG_SERVICE)?.clone(),
+            meshes: meshes.clone(),
+        })
+    };
+    world
+        .list(Kind::MeshGateway)
+        .filter(|gateway| meshes.contains(gateway.mesh()))
+        .filter_map(|gateway| closed(gateway))
+        .collect()
+}
+
+/// Whether a permission of the listener with these tags allows a client of another mesh, or, where
+/// there is no other, of its own.
+fn is_opened(world: &World, own: &str, listener: &Tags, meshes: &BTreeSet<String>) -> bool {
+    let is_alone = meshes.len() == 1;
+    let is_of_caller = |id: &str| {
+        let callers = meshes.iter().filter(|mesh| is_alone || *mesh != own);
+        callers
+            .filter_map(|mesh| id.strip_prefix("spiffe://")?.strip_prefix(mesh.as_str()))
+            .any(|path| path.is_empty() || path.starts_with('/'))
+    };
+    let allows_by_rules = |policy: &Resource| {
+        let Ok(MeshTrafficPermission(spec)) = serde_json::from_str(policy.spec.text()) else {
+            return false;
+        };
+        let confs = spec.rules().iter().map(|rule| &rule.default);
+        confs
+            .flat_map(|conf| conf.allow.iter().chain(&conf.allow_with_shadow_deny))
+            .flatten()
+            .filter_map(|item| item.client.spiffe_id.as_ref())
+            .any(|id| is_of_caller(&id.value))
+    };
+
+    world
+        .list_in(Kind::MeshTrafficPermission, own)
+        .filter(|policy| !is_shadow(policy))
+        .filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?)))
+        .filter(|(_, spec)| tags_of(&spec.target_ref).is_some_and(|it| tags_match(&it, listener)))
+        .any(|(policy, spec)| {
+            allows_by_rules(policy) || (is_alone && spec.from.iter().any(|it| !denies(&it.conf)))
+        })
 }

@@ -2,7 +2,6 @@
 //! to say.
 
 use super::{best_for_inbound, destinations, rank};
-use crate::select::tags_match;
 use ikada_model::{
     Json, Key, Kind, Mesh, Resource, Tags,
     kinds::{
@@ -88,21 +87,6 @@ impl<'a> Write<'a> {
             self.warnings.push(format!(
                 "destinations: {name:?} may match an inbound as closely as this policy, and then \
                  only the newer one applies in each zone"
-            ));
-        }
-        let is_selected = |r: &&Resource| {
-            r.view::<ExternalService>()
-                .is_some_and(|spec| own.iter().any(|selector| tags_match(selector, &spec.tags)))
-        };
-        if let Some(service) = self
-            .all(Kind::ExternalService)
-            .find(is_selected)
-            .filter(|_| !self.has_routes() && !self.has_egress())
-        {
-            let name = service.name();
-            self.warnings.push(format!(
-                "destinations: the mesh has no TrafficRoute, so sidecars reach ExternalService \
-                 {name:?} without a permission"
             ));
         }
     }
@@ -246,12 +230,10 @@ impl<'a> Write<'a> {
         let Some(service) = self.resource.view::<ExternalService>() else {
             return;
         };
-        let tls = &service.networking.tls;
-        self.warn_if(
-            tls.enabled && tls.ca_cert.is_none(),
-            "networking.tls: without caCert, proxies do not verify the server's certificate",
-        );
         if self.has_egress() {
+            return;
+        }
+        if best_for_inbound(self.all(Kind::TrafficPermission), &service.tags).is_some() {
             return;
         }
         self.warn_if(
@@ -260,10 +242,8 @@ impl<'a> Write<'a> {
              a TrafficPermission",
         );
         self.warn_if(
-            self.has_routes()
-                && best_for_inbound(self.all(Kind::TrafficPermission), &service.tags).is_none(),
-            "ExternalService: no TrafficPermission selects it, so outbounds that follow a \
-             TrafficRoute cannot reach it",
+            self.has_routes(),
+            "ExternalService: no TrafficPermission selects it, so no sidecar can reach it",
         );
     }
 }
@@ -344,10 +324,7 @@ mod tests {
         let route = between(Kind::TrafficRoute, "*", json!({}));
         let permission = between(Kind::TrafficPermission, "pay", json!({}));
         assert!(warnings(&[], &pay).contains("every sidecar may reach it"));
-        assert!(
-            warnings(&[&pay], &permission)
-                .contains("reach ExternalService \"pay\" without a permission")
-        );
+        assert_eq!(warnings(&[&pay], &permission), "");
         assert!(warnings(&[&route], &pay).contains("no TrafficPermission selects it"));
         assert_eq!(
             [

@@ -62,8 +62,8 @@ pub struct Tls {
     /// Turns TLS on.
     #[proto(1)]
     pub enabled: bool,
-    /// The CAs that the server's certificate must come from. Without them the server is not
-    /// verified.
+    /// The CAs that the server's certificate must come from. The default is those of the proxy's
+    /// machine.
     #[proto(2)]
     pub ca_cert: Option<DataSource>,
     /// The certificate that the proxy presents.

@@ -60,6 +60,7 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::EFFECT, Setter::Writer),
     (labels::UNTRUSTED, Setter::Writer),
     (labels::PRECEDENCE, Setter::Writer),
+    (labels::TLS_VERIFICATION, Setter::Writer),
     ("kuma.io/service-name", Setter::Writer),
     ("ikada.io/observed", Setter::Writer),
     ("gateways.kuma.io/listener-name", Setter::Writer),

@@ -145,7 +145,9 @@ pub struct CredentialsFlaw {
 /// What is wrong with the certificates of a MeshExternalService or ExternalService.
 pub fn credentials_flaw(world: &World, service: &Resource) -> Option<CredentialsFlaw> {
     let tls = match service.kind() {
-        Kind::ExternalService => of_legacy(&service.view::<ExternalService>()?.networking.tls),
+        Kind::ExternalService => {
+            of_legacy(service, &service.view::<ExternalService>()?.networking.tls)
+        }
         _ => service.view::<MeshExternalService>()?.tls.clone()?,
     };
     let lacks_secret = Cell::new(false);

@@ -1,10 +1,12 @@
 //! Clusters of servers outside of the mesh. An egress calls them, and in a mesh without one each
 //! proxy calls the ExternalServices itself.
 
+pub(crate) mod closed;
 pub(crate) mod credentials;
 pub(crate) mod tls;
 
 use crate::{
+    DIRECT_BACKEND_METADATA,
     destination::{
         Destination, Target,
         endpoints::{lb_endpoint, place},
@@ -45,6 +47,9 @@ pub(crate) struct Caller {
     has_ipv6_address: bool,
     /// The file with the CAs of its machine; empty if it names none.
     system_ca: String,
+    /// It has reported that its machine has no such file.
+    #[serde(default)]
+    lacks_system_ca: bool,
     /// The configuration is for people.
     redacted: bool,
 }
@@ -56,6 +61,7 @@ impl Caller {
         Caller {
             has_ipv6_address,
             system_ca: context.metadata.system_ca.clone(),
+            lacks_system_ca: context.metadata.lacks_system_ca,
             redacted: context.secrets.redacted,
         }
     }
@@ -116,7 +122,7 @@ impl<'a> Server<'a> {
             place,
             tls: settings
                 .enabled
-                .then(|| (resource.name(), tls::of_legacy(settings))),
+                .then(|| (resource.name(), tls::of_legacy(resource, settings))),
         })
     }
 }
@@ -301,6 +307,7 @@ fn cluster<'a>(
     let mut places: BTreeMap<_, Vec<LbEndpoint>> = BTreeMap::new();
     let mut sockets = BTreeMap::new();
     let mut by_name = false;
+    let mut flaw = None;
     // The servers of a MeshExternalService have the same, and the check of an RSA key takes a
     // while.
     let mut loaded: Option<(Tls, Option<Credentials>)> = None;
@@ -322,7 +329,13 @@ fn cluster<'a>(
             let Some((_, Some(credentials))) = &loaded else {
                 continue;
             };
-            let socket = tls::upstream(caller, style, host, &settings, credentials);
+            let socket = match tls::upstream(caller, style, host, &settings, credentials) {
+                Ok(socket) => socket,
+                Err(error) => {
+                    flaw = Some(error);
+                    continue;
+                }
+            };
             tags.insert(TLS_TAG.to_owned(), id.to_owned());
             sockets.insert(
                 id,
@@ -339,6 +352,7 @@ fn cluster<'a>(
             .or_default()
             .push(lb_endpoint((host, port), &tags, &Tags::new(), 1));
     }
+    let flaw = flaw.filter(|_| places.is_empty());
     let endpoints = places
         .into_iter()
         .map(|((zone, sub_zone, priority), lb_endpoints)| {
@@ -366,6 +380,13 @@ fn cluster<'a>(
     );
     if by_name && !caller.has_ipv6_address {
         item.cluster.dns_lookup_family = DnsLookupFamily::V4Only as i32;
+    }
+    if let Some(flaw) = flaw {
+        let notes = Tags::from([("flaw".to_owned(), flaw.to_string())]);
+        let metadata = item.cluster.metadata.get_or_insert_default();
+        metadata
+            .filter_metadata
+            .insert(DIRECT_BACKEND_METADATA.to_owned(), string_struct(&notes));
     }
     item.cluster.transport_socket_matches = sockets.into_values().collect();
     item.cluster.load_assignment = Some(ClusterLoadAssignment {

@@ -13,19 +13,32 @@ use envoy_types::pb::envoy::{
         subject_alt_name_matcher::SanType, tls_parameters::TlsProtocol,
     },
 };
-use ikada_model::kinds::{
-    external_service,
-    mesh_external_service::{
-        SanMatchType, Tls, TlsVersion, TlsVersions, Verification, VerificationMode,
+use ikada_model::{
+    Resource,
+    kinds::{
+        external_service,
+        mesh_external_service::{
+            SanMatchType, Tls, TlsVersion, TlsVersions, Verification, VerificationMode,
+        },
     },
 };
+use ikada_policy::external::skips_verification;
 use std::net::IpAddr;
 
 /// For proxies that do not say where the CAs of their machine are.
 const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
+/// Why a server that needs the CAs of the proxy's machine is not called. Envoy would reject a whole
+/// update that names a missing file.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "The proxy's machine has no CA bundle to verify the server with. Install ca-certificates \
+     there, or name the server's CA. The server is left out"
+)]
+pub(crate) struct NoSystemCas;
+
 /// What an ExternalService says, in the words of a MeshExternalService.
-pub(super) fn of_legacy(tls: &external_service::Tls) -> Tls {
+pub(super) fn of_legacy(service: &Resource, tls: &external_service::Tls) -> Tls {
     let external_service::Tls {
         enabled,
         ca_cert,
@@ -35,10 +48,12 @@ pub(super) fn of_legacy(tls: &external_service::Tls) -> Tls {
         server_name,
         skip_hostname_verification,
     } = tls.clone();
-    let mode = match (&ca_cert, skip_hostname_verification) {
-        (None, _) => VerificationMode::SkipAll,
-        (Some(_), true) => VerificationMode::SkipSan,
-        (Some(_), false) => VerificationMode::Secured,
+    let mode = if ca_cert.is_none() && skips_verification(service) {
+        VerificationMode::SkipAll
+    } else if skip_hostname_verification {
+        VerificationMode::SkipSan
+    } else {
+        VerificationMode::Secured
     };
     let verification = Verification {
         mode,
@@ -71,7 +86,7 @@ pub(crate) fn upstream(
     host: &str,
     tls: &Tls,
     credentials: &Credentials,
-) -> TransportSocket {
+) -> Result<TransportSocket, NoSystemCas> {
     let verification = tls.verification.clone().unwrap_or_default();
     let name = verification.server_name.as_deref().unwrap_or(host);
     let mut common = CommonTlsContext {
@@ -94,10 +109,11 @@ pub(crate) fn upstream(
         verification.mode,
         VerificationMode::Secured | VerificationMode::SkipSan
     ) {
-        let trusted_ca = credentials
-            .ca
-            .as_ref()
-            .map_or_else(|| Some(system_ca(caller)), |ca| source(ca));
+        let trusted_ca = match &credentials.ca {
+            Some(ca) => source(ca),
+            None if caller.lacks_system_ca => return Err(NoSystemCas),
+            None => Some(system_ca(caller)),
+        };
         let match_typed_subject_alt_names = if verification.mode == VerificationMode::Secured {
             names(&verification, name)
         } else {
@@ -122,7 +138,7 @@ pub(crate) fn upstream(
         allow_renegotiation: tls.allow_renegotiation,
         ..Default::default()
     };
-    transport_socket(TLS, &context)
+    Ok(transport_socket(TLS, &context))
 }
 
 /// The server's certificate has to have one of them.

@@ -11,8 +11,8 @@ use super::{
     spec, trace,
 };
 use crate::{
-    destination::{Destination, Target, gates},
-    memo::{ByPtr, Remembered, reach::Read, weight},
+    destination::{Destination, Target, external::closed::ClosedServers, gates},
+    memo::{ByPtr, Remembered, weight},
     parts::{inbound::grpc_stats, web_sockets},
     policies::{POLICIES, Reporter, split::Split},
     view::{MeshView, ProxyView},
@@ -24,15 +24,12 @@ use crate::{
 };
 use ikada_model::{
     Kind, Resource, Tags, TargetRefKind,
-    kinds::{
-        external_service::ExternalService,
-        traffic_route::{TrafficRoute, resolve},
-    },
+    kinds::traffic_route::{TrafficRoute, resolve},
     labels::TAG_SERVICE,
 };
 use ikada_policy::{
     Matched, PolicySpec, TypedMatch, budget,
-    legacy::{Connections, permits, tags_of},
+    legacy::{Connections, tags_of},
     spec::{Role, role},
     writer::GATEWAY_API_OWNER,
 };
@@ -80,9 +77,8 @@ pub(crate) struct LegacyClient {
 /// The part of a [`LegacyClient`] that stays the same when legacy policies change.
 #[derive(PartialEq, Eq, Hash)]
 struct Source {
-    /// The tags of each inbound.
-    tags: Vec<Tags>,
-    /// The same as the value of a header.
+    closed: ClosedServers,
+    /// The tags of its inbounds, as the value of a header.
     header: String,
     reporter: Option<Reporter>,
     has_http_routes: bool,
@@ -110,7 +106,7 @@ impl LegacyClient {
         let [has_http_routes, has_tcp_routes] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute]
             .map(|kind| replaces_traffic_routes(matched.of(kind)));
         let source = Source {
-            tags: tags_of(proxy.dataplane).into_iter().cloned().collect(),
+            closed: ClosedServers::of(proxy),
             header: sender(proxy.dataplane),
             reporter,
             has_http_routes,
@@ -250,10 +246,7 @@ impl Choice<'_> {
             legacy.cluster.is_some() && (legacy.kind != Kind::TrafficRoute || !hop.is_external)
         };
         let winners = self.winners(outbound.label(), hop.destination.label(), applies);
-        LegacyCluster {
-            winners,
-            servers: hop.servers.clone(),
-        }
+        LegacyCluster { winners }
     }
 }
 
@@ -261,8 +254,6 @@ impl Choice<'_> {
 #[derive(Clone)]
 pub(crate) struct Hop {
     pub(crate) destination: Arc<Destination>,
-    /// The ExternalServices behind it that the proxy calls itself, and has a permission for.
-    servers: Vec<ByPtr<Resource>>,
     /// It leads to ExternalServices, directly or through an egress.
     is_external: bool,
 }
@@ -271,15 +262,9 @@ pub(crate) struct Hop {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct LegacyCluster {
     winners: Winners,
-    servers: Vec<ByPtr<Resource>>,
 }
 
 impl LegacyCluster {
-    /// The ExternalServices that the proxy may call itself.
-    pub(crate) fn servers(&self) -> Vec<&Arc<Resource>> {
-        self.servers.iter().map(|server| &server.0).collect()
-    }
-
     /// Applies the policies.
     pub(crate) fn edit(&self, item: &mut ClusterItem, protocol: Protocol) {
         for (legacy, winner) in self.winners.each() {
@@ -420,27 +405,10 @@ impl LegacyOutbound {
     }
 
     fn hop(&self, mesh_view: &MeshView<'_>, destination: Arc<Destination>) -> Hop {
-        let client: Vec<&Tags> = self.source.tags.iter().collect();
-        let is_permitted = |server: &&Arc<Resource>| {
-            mesh_view.world.reader.read(Read::Permissions);
-            let permissions = mesh_view
-                .world
-                .list_in(Kind::TrafficPermission, mesh_view.mesh_name);
-            server
-                .view::<ExternalService>()
-                .is_some_and(|spec| permits(permissions, &spec.tags, &client))
-        };
-        let servers: Vec<_> = destination
-            .direct_servers(mesh_view)
-            .into_iter()
-            .filter(is_permitted)
-            .cloned()
-            .map(ByPtr)
-            .collect();
+        let servers = self.source.closed.open_behind(mesh_view, &destination);
         let is_external = !servers.is_empty() || destination.is_external(mesh_view);
         Hop {
             destination,
-            servers,
             is_external,
         }
     }

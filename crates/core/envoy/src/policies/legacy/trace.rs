@@ -21,7 +21,7 @@ use ikada_model::{
     Kind, Mesh, Resource,
     kinds::{mesh_trace::Backend, traffic_trace::TrafficTrace},
 };
-use ikada_policy::legacy::for_proxy;
+use ikada_policy::{external::skips_verification, legacy::for_proxy};
 use std::{net::IpAddr, sync::Arc};
 
 pub(in crate::policies) const LEGACY: Legacy = Legacy {
@@ -149,7 +149,7 @@ pub(crate) fn gateway(proxy: &ProxyView<'_>, chain: &mut Chain) {
     }
 }
 
-/// Adds the cluster of the collector. As in Kuma, its certificate is not verified.
+/// Adds the cluster of the collector.
 pub(crate) fn add_cluster(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     let Some(Collector {
         cluster,
@@ -159,9 +159,11 @@ pub(crate) fn add_cluster(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     else {
         return;
     };
-    let uses_tls = std::mem::take(&mut target.tls);
+    let is_unverified = target.tls && policy(proxy).is_some_and(|it| skips_verification(it));
+    target.tls &= !is_unverified;
+
     let mut item = target.cluster(proxy, &cluster);
-    if uses_tls {
+    if is_unverified {
         let sni = if target.host.parse::<IpAddr>().is_ok() {
             String::new()
         } else {

@@ -1,5 +1,5 @@
-//! TrafficPermission on inbounds. `outbound` applies it to the ExternalServices that a sidecar
-//! calls itself.
+//! TrafficPermission on inbounds. [`ikada_policy::external`] applies it to the ExternalServices
+//! that a proxy calls itself.
 
 use super::{Legacy, OnInbounds, subset};
 use crate::{

@@ -1,6 +1,10 @@
 //! `rules`: clients by SPIFFE id and server name.
 
-use super::{Access, requests};
+use super::{
+    Access,
+    cross_mesh::{EVERY_MESH, with_whole_mesh_name},
+    requests,
+};
 use crate::wire::encode::pack;
 use envoy_types::pb::{
     envoy::{
@@ -176,7 +180,8 @@ fn of_item(
     is_http: bool,
     behaviour: MeshBehaviour,
 ) -> Option<Predicate> {
-    let client = all_of(mesh, m)?;
+    let bounded = (mesh == EVERY_MESH && !denies).then(|| with_whole_mesh_name(m.0));
+    let client = all_of(mesh, bounded.as_ref().map_or(m, Conf))?;
     match requests::predicates(m.0, denies, behaviour) {
         Some(none) if none.is_empty() => Some(client),
         Some(more) if is_http => Some(Predicate {
@@ -256,9 +261,11 @@ fn conditions(
 /// domains have one.
 fn one_of_names(mesh: &str, name: MatchPattern) -> Vec<MatchPattern> {
     let of_mesh = |id: &str| {
-        id.strip_prefix("spiffe://")
-            .and_then(|r| r.strip_prefix(mesh))
-            .is_some_and(|r| r.starts_with('/'))
+        mesh == EVERY_MESH
+            || id
+                .strip_prefix("spiffe://")
+                .and_then(|r| r.strip_prefix(mesh))
+                .is_some_and(|r| r.starts_with('/'))
     };
     match &name {
         MatchPattern::Exact(id) if of_mesh(id) => {

@@ -1,6 +1,7 @@
 //! MeshTrafficPermission.
 
 mod clients;
+pub(crate) mod cross_mesh;
 pub(super) mod matches;
 mod requests;
 

@@ -295,13 +295,21 @@ pub(super) async fn predict<T: Send + 'static>(
     let world = call.world();
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
     let visibility = Some(call.state.visibility().await);
+    let readable_meshes = world
+        .list(Kind::MeshGateway)
+        .map(|gateway| gateway.mesh())
+        .filter(|mesh| call.caller.may(Action::Inspect { mesh: Some(mesh) }))
+        .map(str::to_owned)
+        .collect();
 
     let why = move |explainer: &Explainer| {
         let explainer = Explainer {
             visibility,
             ..explainer.clone()
         };
-        let inquiry = explainer.inquiry(&world);
+        let inquiry = explainer
+            .inquiry(&world)
+            .with_readable_meshes(readable_meshes);
         let question = inquiry
             .resolve(question)
             .map_err(|e| unexplained(&world, &e))?;
