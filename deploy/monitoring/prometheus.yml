@@ -1,5 +1,7 @@
 # Scrapes a global, two zones and their proxies. Replace the host names with yours.
 # The dashboards and the alerts select by the two job names, as Kuma's dashboards do. See docs/operate/monitor.md.
+# The nodes need `diagnostics.publicMetrics: true`. Otherwise give each cluster its own job and its own entry below, with a user token:
+#   authorization: {credentials_file: /etc/prometheus/east.token}
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -20,7 +22,7 @@ scrape_configs:
 
   - job_name: kuma-dataplanes
     # One entry for each zone. Any node of a zone lists all of its proxies.
-    # If the API denies anonymous reads, this port is local to the node until you set monitoringAssignmentServer.interface.
+    # This port is local to the node until you set monitoringAssignmentServer.interface.
     http_sd_configs:
       - url: http://east-1.example.org:5676/http_sd
         refresh_interval: 15s

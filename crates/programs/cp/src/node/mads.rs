@@ -66,7 +66,7 @@ impl Node {
             .zip(mads.tls_rules.as_ref())
             .map(|(identity, rules)| identity.server(rules))
             .transpose()?;
-        // Its clients get a share of their own, and cannot take connections from proxies or the API.
+        // Its clients get a share of their own, and take no connections from proxies or the API.
         let connections = (outside.connections / 16).clamp(8, 256);
         let limiter = ConnectionLimiter::new(connections, None);
         let limit_setting = "the MADS limits in docs/reference/limits.md";
