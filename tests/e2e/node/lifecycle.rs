@@ -2,7 +2,8 @@
 
 use crate::support::streams::{self, AdsStream};
 use ikada_harness::{
-    Api, KUMA_DEFAULT_MESH, Node, NodeConfig, Ports, Process, Program, program, wait_until,
+    Api, KUMA_DEFAULT_MESH, Node, NodeConfig, Ports, Process, Program, WAIT_LIMIT, ctl_ok, program,
+    wait_until,
 };
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -528,4 +529,39 @@ async fn a_local_write_whose_client_gave_up_takes_effect_once_when_it_is_repeate
         .await
         .unwrap();
     assert_eq!(repeated.status, 201, "{}", repeated.text);
+}
+
+#[tokio::test]
+async fn the_default_backup_can_be_restored_where_it_lies() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cp = Node::start(dir.path(), &[], &[]).await.unwrap();
+    let data = cp.data();
+    let backup = || {
+        let files = fs::read_dir(data.join("backups")).ok()?.flatten();
+        let mut paths = files.map(|file| file.path());
+        paths.find(|path| path.extension().is_some_and(|ending| ending == "ikada"))
+    };
+    let is_written = || async { backup().is_some() };
+    wait_until("a backup is written", WAIT_LIMIT, is_written)
+        .await
+        .unwrap();
+    let mesh = cp.api.get("/meshes/default").await.unwrap().text;
+    cp.process.kill();
+
+    for entry in fs::read_dir(&data).unwrap().flatten() {
+        if entry.file_name() != "backups" && entry.file_name() != "audit" {
+            let path = entry.path();
+            fs::remove_file(&path)
+                .or_else(|_| fs::remove_dir_all(&path))
+                .unwrap();
+        }
+    }
+    let file = backup().unwrap().display().to_string();
+    let target = format!("--data-dir={}", data.display());
+    ctl_ok(None, &["cluster", "snapshot", "restore", &file, &target]).await;
+    cp.restart().await.unwrap();
+
+    assert_eq!(cp.api.get("/meshes/default").await.unwrap().text, mesh);
+    let audit = fs::read_to_string(data.join("audit/audit.log")).unwrap();
+    assert!(audit.contains(r#""type":"Mesh""#), "{audit}");
 }

@@ -19,7 +19,12 @@ def token_flag(node: Node, user: str) -> str:
 
 
 def test_only_the_permission_allows_it_and_each_attempt_is_audited(folder):
-    node = Node(folder, ACCESS_TYPE="static", XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s")
+    node = Node(
+        folder,
+        ACCESS_TYPE="static",
+        DEFAULTS_RESOURCES="[]",
+        XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s",
+    )
     log = node.home / "audit.log"
     audit = {"backends": [{"type": "file", "file": {"path": str(log)}}]}
     (node.home / "cp.yaml").write_text(json.dumps({"access": {"audit": audit}}))

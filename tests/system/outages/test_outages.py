@@ -309,10 +309,8 @@ def test_the_flag_turns_saving_off_and_removes_the_keys(spare: HubSidecar) -> No
 def test_a_revoked_proxy_loses_its_file(mesh: Mesh, spare: HubSidecar) -> None:
     run_until_saved(spare)
     mesh.cp.ctl("token", "revoke", "--file", spare.token)
-    spare.launch()
-    wait_for_log(spare, "the control plane has rejected the proxy")
+    assert_does_not_start(spare, "token is revoked")
     assert not saved_file(spare).exists()
-    assert not spare.is_ready()
 
 
 def test_a_deleted_dataplane_is_no_outage(mesh: Mesh, spare: HubSidecar) -> None:

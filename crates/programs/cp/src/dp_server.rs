@@ -329,8 +329,8 @@ impl DpServer {
         let status = self.proxies.check_credential(token).await.err()?;
         let text = format!("{}\n", status.message());
 
-        // The signing key may be newer than this node's resources.
-        if status.code() == tonic::Code::Unavailable || self.store.fitness().stale.is_some() {
+        // An unfit node may lack the signing key or have a wrong clock, and another may not.
+        if status.code() == tonic::Code::Unavailable || !self.store.fitness().is_fit() {
             return Some(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text));
         }
         let key = Key::new(request.proxy_type.resource(), &request.mesh, &request.name);

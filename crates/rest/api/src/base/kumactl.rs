@@ -26,6 +26,7 @@ fn other_release(call: &Call) -> Option<Release> {
 ///
 /// `kumactl export` warns of every listed kind that it does not know, in a comment that makes
 /// `kumactl apply` reject the file. That warning is right only if the export lacks a resource.
+/// Roles and audit rules do not count, because every cluster has its own.
 pub fn hidden_kinds(call: &Call) -> Vec<Kind> {
     let Some(release) = caller_release(call) else {
         return Vec::new();
@@ -36,7 +37,7 @@ pub fn hidden_kinds(call: &Call) -> Vec<Kind> {
 
     Kind::all()
         .filter(|kind| !kuma.has(Capability::Kind(*kind)) || missing.contains(kind))
-        .filter(|kind| world.list(*kind).next().is_none())
+        .filter(|kind| kind.is_access_control() || world.list(*kind).next().is_none())
         .collect()
 }
 

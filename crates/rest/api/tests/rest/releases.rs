@@ -99,6 +99,22 @@ async fn kumactl_is_shown_a_kind_that_it_lacks_only_while_that_is_in_use() {
 }
 
 #[tokio::test]
+async fn kumactl_is_not_shown_the_roles_that_every_cluster_has() {
+    let rbac = ikada_access::rbac::Rbac::default();
+    let options = ApiOptions {
+        rbac: Some(rbac.clone()),
+        ..ApiOptions::default()
+    };
+    let app = App::started(options).await;
+    app.store.apply(rbac.defaults(&ikada_world::World::empty()));
+
+    let hidden = kinds_hidden_from(&app, "2.14.3").await;
+
+    assert!(hidden.contains(&json!("AccessRole")));
+    assert!(hidden.contains(&json!("AccessRoleBinding")));
+}
+
+#[tokio::test]
 async fn kumactl_3_0_is_shown_no_service_tag() {
     let app = App::started(ApiOptions::default()).await;
     let spec =
