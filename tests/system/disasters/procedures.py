@@ -36,11 +36,9 @@ STOLEN_BACKUP = f"{COMPROMISE_PAGE}#A node, a backup or an administrator's token
 
 # The operator comes after sidecars have noticed the loss, and have reached their longest backoff.
 REACTION_SECONDS = 25
-# The certificates of the production profile, and how long they must outlast the control plane.
+# The certificates of `init --production`, and how long they must outlast the control plane.
 CERTIFICATE_HOURS = 120
 WEEKEND_HOURS = 60
-# A proxy needs this long to reconnect and renew, which the factor does not shorten.
-RENEWAL_SECONDS = 15
 
 
 @contextlib.contextmanager
@@ -142,9 +140,7 @@ def restore_on_new_machines(site: Site, observer: Observer, nodes: list[Host], n
     nodes[:] = new
 
     with procedure(name, observer):
-        # Only a run with the steps of 0.5.0 has this placeholder.
-        flags = "--global" if nodes is site.global_nodes else "--zone east"
-        site.follow(read_steps(RESTORE), old | as_manual_nodes(new, "new"), MODE=flags)
+        site.follow(read_steps(RESTORE), old | as_manual_nodes(new, "new"))
 
 
 def restored_zone(site: Site, observer: Observer) -> None:
@@ -188,22 +184,6 @@ def stolen_backup(site: Site, observer: Observer) -> None:
             user.get_token()
 
     stolen_keys.assert_all_are_rejected(site, loot)
-    observer.assert_nothing_went_wrong()
-
-
-def stolen_backup_with_old_release(site: Site, observer: Observer) -> None:
-    """Those of 0.5.0 cannot follow, so the command names them. Its wait for them does no harm."""
-    for node, old in [(site.east[0], "app-1"), (site.global_nodes[0], "zone west")]:
-        assert old in node.run("ikadactl ca rotate --cluster --dry-run 2>&1")
-
-        waited = node.attempt("ikadactl ca rotate --cluster --yes --timeout 20s")
-
-        assert waited.returncode
-        assert old in waited.stdout + waited.stderr
-
-    for user in observer.users:
-        user.get_token()
-    observer.change_permission()
     observer.assert_nothing_went_wrong()
 
 
@@ -258,13 +238,9 @@ def weekend_without_nodes(site: Site, observer: Observer) -> None:
         least = min(least, *remaining_lifetimes(site.east))
         time.sleep(2)
 
-    # A zone of 0.5.0 renews so late that it can be off only for a fifth of the lifetime.
-    head_start = weekend - lifetime / 5 + RENEWAL_SECONDS if site.old_programs else 0
-    for node in site.global_nodes + site.east:
+    for node in site.global_nodes + site.east + site.west:
         node.cut_power()
-    time.sleep(head_start)
-    site.west[0].cut_power()
-    time.sleep(weekend - head_start)
+    time.sleep(weekend)
 
     with procedure("a weekend without nodes", observer):
         for node in site.global_nodes + site.east + site.west:

@@ -9,7 +9,6 @@
 """
 
 import json
-import os
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -30,8 +29,6 @@ INGRESS_PORT = 10001
 ADVERTISE = "--advertise $(hostname -s).example.org"
 ENROLLMENT_TOKEN = re.compile(r"ikada1-[\w-]+")
 MACHINE_NAME = re.compile(r"\b(?:global|cp|west|new)-[0-9]\b")
-# A page whose sections replace those of the manual, for the programs of an earlier release.
-OTHER_MANUAL = os.environ.get("IKADA_PROCEDURES")
 
 
 def shortened(hours: float) -> int:
@@ -60,8 +57,6 @@ def apply(node: Host, *resources: Json) -> None:
 def read_steps(section: str) -> list[manual.Step]:
     """Returns the commands of PAGE#HEADING."""
     page, _, heading = section.partition("#")
-    if OTHER_MANUAL and heading in manual.sections(Path(OTHER_MANUAL)):
-        return manual.steps(Path(OTHER_MANUAL), heading)
     return manual.steps(ROOT / page, heading)
 
 

@@ -51,12 +51,9 @@ class TestThisRelease(Procedures):
 
 
 @pytest.mark.sandbox(renew_after_failure=True)
-class TestWithRelease05(Procedures):
-    """The zone west, its proxies, and a sidecar of east are of 0.5.0."""
+class TestWithLastRelease(Procedures):
+    """The zone west, its proxies, and a sidecar of east are of the last release."""
 
     @pytest.fixture(scope="class")
-    def site(self, folder: Path, programs_0_5: Path) -> Site:
-        return Site(folder, programs_0_5)
-
-    def test_a_stolen_backup(self, site: Site, observer: Observer) -> None:
-        procedures.stolen_backup_with_old_release(site, observer)
+    def site(self, folder: Path, old_programs: Path) -> Site:
+        return Site(folder, old_programs)

@@ -47,6 +47,11 @@ INSIGHTS = {
     "zoneingresses": "zoneIngressInsight",
     "zoneegresses": "zoneEgressInsight",
 }
+# The values without which the upgrade check fails. The last release behaves the same with them.
+UPGRADE_STEPS = (
+    "controlPlane.config.access.type=static",
+    "controlPlane.envVars.IKADA_DIAGNOSTICS_PUBLIC_METRICS=true",
+)
 
 
 def permission(action: str, *services: str) -> Json:
@@ -160,6 +165,7 @@ class ReleasedMesh:
             "controlPlane.mode=global,controlPlane.replicas=1",
             "controlPlane.externalService.enabled=true,controlPlane.externalService.type=NodePort",
             f"controlPlane.externalService.names={{{HOST}}}",
+            *UPGRADE_STEPS,
             chart=self.chart,
         )
         (port,) = self.api.get(f"{self.global_cp.path}/services/ikada-external")["spec"]["ports"]
@@ -208,6 +214,7 @@ class ReleasedMesh:
             "controlPlane.zone=east,controlPlane.kdsSecret=kds",
             f"controlPlane.kdsGlobalAddress={kds_address}",
             "ingress.enabled=true,ingress.service.type=NodePort,egress.enabled=true",
+            *UPGRADE_STEPS,
             chart=self.chart,
         )
         self.east.wait_for_three_voters()

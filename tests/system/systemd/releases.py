@@ -9,7 +9,12 @@ from tests.system.harness import (
     run,
 )
 from tests.system.harness.packages import ENVOY_PACKAGE, PACKAGE_NAMES
-from tests.system.harness.releases import LAST_RELEASE, build_release, last_release_programs
+from tests.system.harness.releases import (
+    LAST_RELEASE,
+    build_release,
+    last_release_programs,
+    printed_steps,
+)
 from tests.system.harness.systemd import (
     SystemdMachine,
 )
@@ -44,8 +49,6 @@ def package_last_release(current: Path, out: Path) -> None:
             else:
                 unit.unlink()
         (root / "DEBIAN/md5sums").unlink()
-        # It prepares an upgrade from that release.
-        (root / "DEBIAN/preinst").unlink(missing_ok=True)
         control = (root / "DEBIAN/control").read_text()
         [version] = re.findall(r"^Version: (.+)", control, re.MULTILINE)
         (root / "DEBIAN/control").write_text(control.replace(version, f"{version}~{LAST_RELEASE}"))
@@ -60,6 +63,18 @@ def copy_release_0_2(out: Path) -> None:
     for name in ("ikada-cp", "ikadactl"):
         shutil.copy(programs / name, out)
     (out / "ikada-cp.service").write_text(unit_of(RELEASE_0_2, "ikada-cp.service"))
+
+
+def follow_upgrade_check(node: SystemdMachine) -> None:
+    """Adds the settings that the new release's check prints, after which it must pass."""
+    check = "/opt/new/usr/bin/ikadactl check --upgrade"
+    node.run("dpkg-deb --extract /mnt/packages/ikadactl_*.deb /opt/new")
+
+    for file, text in printed_steps(node.run(f"{check} || test $? = 1") + "\n").items():
+        node.write("step", text)
+        node.run(f"mkdir -p $(dirname {file}) && cat step >> {file}")
+
+    assert node.run(check).startswith("OK: no resource or setting needs a step")
 
 
 def runs_program_of(machine: SystemdMachine, unit: str, packages: str) -> bool:

@@ -25,7 +25,7 @@ from .mesh import (
     apply_policy,
     wait_until_healthy,
 )
-from .releases import runs_program_of
+from .releases import follow_upgrade_check, runs_program_of
 from .site import Site
 from .workspace import ANSIBLE_VENV
 
@@ -72,8 +72,8 @@ def play(site: Site, inventory: str, packages: str = "packages") -> int:
     files = site.network.files
     variables = f"ikada_install_packages={files}/{packages}"
     if inventory == "cluster.yml":
-        # This cluster begins with the last release, which has neither the package nor the profile.
-        variables += f" ikada_install_envoy={files}/envoy ikada_cluster_production=false"
+        # This cluster begins with the last release, whose files have no package of Envoy.
+        variables += f" ikada_install_envoy={files}/envoy"
     output = run_tool(
         site,
         "ansible-playbook",
@@ -139,6 +139,13 @@ class TestPlaybook:
     def test_it_installs_the_last_release(self, site: Site, mesh: Mesh) -> None:
         play(site, "cluster.yml", "released")
         wait_until_healthy(mesh.nodes)
+
+    def test_a_new_default_stops_the_upgrade_until_it_is_kept(self, site: Site, mesh: Mesh) -> None:
+        with pytest.raises(Failure, match="public-metrics"):
+            play(site, "cluster.yml")
+
+        for node in mesh.nodes:
+            follow_upgrade_check(node)
 
     @pytest.mark.parametrize("is_degraded", [False, True])
     def test_a_bad_setting_of_one_node_stops_the_upgrade(

@@ -14,7 +14,7 @@ from .mesh import (
     join,
     start_mesh,
 )
-from .releases import runs_program_of
+from .releases import follow_upgrade_check, runs_program_of
 from .site import UPGRADE, Site
 
 pytestmark = pytest.mark.sandbox
@@ -35,6 +35,9 @@ class TestUpgrade:
 
     def test_the_nodes_upgrade_one_at_a_time(self, site: Site, mesh: Mesh) -> None:
         backup, install, restart = manual.steps(ROOT / UPGRADE, "Upgrade a cluster")
+        for node in mesh.nodes:
+            follow_upgrade_check(node)
+
         with site.traffic(mesh.app, WEB), site.writes(mesh.nodes):
             site.run_steps(mesh.nodes[0], backup)
             for node in reversed(mesh.nodes):
@@ -42,18 +45,6 @@ class TestUpgrade:
             site.covered.add(f"{UPGRADE}#Upgrade a cluster")
             for node in mesh.nodes:
                 assert runs_program_of(node, "ikada-cp", "packages")
-
-    def test_reload_or_restart_still_restarts_a_node(self, mesh: Mesh) -> None:
-        node = mesh.nodes[2]
-        process = "systemctl show --property MainPID --value ikada-cp"
-        first = node.run(process)
-
-        node.run("systemctl reload-or-restart ikada-cp")
-        second = node.run(process)
-        node.run("rm /etc/systemd/system/ikada-cp.service.d/00-no-reload.conf")
-        node.run("systemctl daemon-reload", "systemctl reload ikada-cp")
-
-        assert first != second == node.run(process)
 
     def test_an_old_sidecar_joins_the_upgraded_cluster(self, site: Site, mesh: Mesh) -> None:
         with site.traffic(mesh.app, WEB):

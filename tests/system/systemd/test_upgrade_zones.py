@@ -14,7 +14,7 @@ from tests.system.harness.systemd import SystemdMachine, in_parallel
 
 from . import manual
 from .released_zones import ReleasedZones
-from .releases import runs_program_of
+from .releases import follow_upgrade_check, runs_program_of
 from .site import UPGRADE, Site
 
 pytestmark = pytest.mark.sandbox
@@ -143,11 +143,9 @@ class TestUpgradeOfZones:
         assert not runs_program_of(zones.west.app, "ikada-dp@app", "packages")
         assert_mesh_works(zones, "before")
 
-    def test_the_new_ikadactl_finds_no_step(self, zones: ReleasedZones) -> None:
-        for node in (zones.global_cp, zones.east_node, zones.west.nodes[0]):
-            node.run("dpkg-deb --extract ikadactl_*.deb /opt/new")
-            report = node.run("/opt/new/usr/bin/ikadactl check --upgrade")
-            assert report.startswith("OK: no stored resource needs a step")
+    def test_each_node_follows_the_upgrade_check(self, zones: ReleasedZones) -> None:
+        for node in zones.nodes:
+            follow_upgrade_check(node)
 
     def test_a_zone_upgrades_before_the_global(self, site: Site, zones: ReleasedZones) -> None:
         upgrade_cluster(site, zones, [zones.east_node])
@@ -185,11 +183,10 @@ class TestUpgradeOfZones:
             ]
             writer.nodes[0].run(*deletions)
             writer.acknowledged.clear()
-        # So is a route that the MeshMultiZoneServices of this older mesh do not inherit.
+        # So is a route that a MeshMultiZoneService does not inherit.
         zones.global_cp.run("ikadactl delete meshhttproute stage")
         for node in zones.nodes:
-            # An upgrade schedules no backups.
-            node.wait_for("ikadactl check --ignore backups")
+            node.wait_for("ikadactl check")
         zones.check_requests()
 
     def test_the_sidecars_go_back(self, site: Site, zones: ReleasedZones) -> None:

@@ -41,7 +41,7 @@ from tests.system.harness.resources import secret
 from .examples import released_examples
 
 QUICK_START = "start-quick-start"
-WITHOUT_MESH = ("Zone", "AccessRole", "AccessRoleBinding", "AccessAudit")
+WITHOUT_MESH = ("Zone", "AccessRole", "AccessRoleBinding", "AccessAudit", "HostnameGenerator")
 LEGACY_POLICIES = ("TrafficPermission", "TrafficRoute", "Retry")
 ONLY_ON_GLOBAL = ("Mesh", "Secret", "MeshMultiZoneService", "MeshIdentity", *LEGACY_POLICIES)
 # The cluster's status counts a proxy as absent after this time.
@@ -179,7 +179,8 @@ class ExampleInstallation:
         self.offline += [one for one in in_zone if one["type"] == "Dataplane"]
 
         # That page previews a denial and a broken route, so `diff` has something to say.
-        changes = [of_zone(moved_to(mesh, one)) for one in self.examples["mesh-explain"]]
+        previewed = self.examples["operate-history"][:2]
+        changes = [of_zone(moved_to(mesh, one)) for one in previewed]
         file = self.east.write_resources(*in_zone, *(one for one in changes if one not in in_zone))
         self.files[mesh] = file.rename(file.with_stem(mesh))
 

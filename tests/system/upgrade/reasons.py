@@ -8,11 +8,11 @@ STATUS = r"/cluster status --check -ojson on"
 MEMBER = r"/cluster (status --check|members) -ojson on \w+/output/(members|items)/1 \w+"
 INSIGHT = r"/inspect [^/]+/output/items/[^/]+/\w+Insight"
 CLUSTER = r"/proxy \S+ in [\w-]+/Cluster/[^/]+"
-APPLICATION_CLUSTER = r"/proxy \S+ in [\w-]+/Cluster/localhost:\d+"
-INGRESS_CLUSTER = r"/proxy ingress/Cluster/[^/]+"
 HTTP_OPTIONS = rf"{CLUSTER}/typedExtensionProtocolOptions/[\w.]+HttpProtocolOptions"
-ROUTES = r"/proxy [^/]+/Listener/.+/routeConfig"
-RETRIED = "retriable-headers,connect-failure,refused-stream"
+HTTP_FILTER = r"/proxy \S+ in [\w-]+/Listener/.+http_connection_manager/typedConfig"
+EGRESS_CHAIN = r"/proxy egress/Listener/[^/]+/filter_chains/[^/]+"
+HSTS = r"/proxy edge-1 in mesh-gateways/RouteConfiguration/.+/responseHeadersToAdd/0"
+EXPORTED_LABELS = r"/export [^/]+/output/[\w-]+/labels"
 
 # These values change with the time, or with any restart of a node.
 VOLATILE = (
@@ -29,35 +29,36 @@ VOLATILE = (
 )
 
 REASONS = {
-    "An ejection no longer grows to 5 minutes": (
-        rf'{CLUSTER}/outlierDetection/maxEjectionTime: absent -> "10s"',
-        rf'{INGRESS_CLUSTER}/outlier_detection/max_ejection_time: absent -> "10s"',
+    "WebSockets pass in Ikada's mode": (
+        rf"{HTTP_OPTIONS}/explicitHttpConfig/http2ProtocolOptions/allowConnect: absent -> true",
+        rf'{HTTP_FILTER}/http2ProtocolOptions: absent -> \{{"allowConnect": true\}}',
+        rf"{HTTP_FILTER}/http2ProtocolOptions/allowConnect: absent -> true",
+        rf'{HTTP_FILTER}/upgradeConfigs: absent -> \[\{{"upgradeType": "websocket"\}}\]',
+        # A chain that changes gets a new name.
+        rf"{EGRESS_CHAIN}: (?!.*websocket).+ -> absent",
+        rf'{EGRESS_CHAIN}: absent -> .+"upgrade_type": "websocket".+',
     ),
-    "Every unreachable instance can be ejected, however many there are": (
-        rf"{CLUSTER}/outlierDetection/maxEjectionPercent: 50 -> 100",
+    "A gateway accepts HTTP/1.0 in Ikada's mode": (
+        rf"{HTTP_FILTER}/httpProtocolOptions/acceptHttp10: absent -> true",
+        rf'{HTTP_FILTER}/httpProtocolOptions/defaultHostForHttp10: absent -> "unknown.invalid"',
     ),
-    "Envoy's workers learn of an ejection at once, and not after a second": (
-        rf'{CLUSTER}/commonLbConfig: absent -> \{{"updateMergeWindow": "0s"\}}',
-        rf'{INGRESS_CLUSTER}/common_lb_config/update_merge_window: absent -> "0s"',
+    "A gateway keeps the application's HSTS header, and pins no subdomains": (
+        rf'{HSTS}/appendAction: "OVERWRITE_IF_EXISTS_OR_ADD" -> "ADD_IF_ABSENT"',
+        rf'{HSTS}/header/value: "max-age=31536000; includeSubDomains" -> "max-age=31536000"',
     ),
-    "The kernel's timeout finds a dead peer, because HTTP/2 pings cut long gRPC calls": (
-        rf"{HTTP_OPTIONS}/explicitHttpConfig/\w+/connectionKeepalive: .+ -> absent",
-        rf'{CLUSTER}/upstreamBindConfig: absent -> .+"20000", "level": "6", "name": "18".+',
+    "A mode is shown as a word, and not as a release": (
+        r'/(get meshes|history|export) .+/labels/ikada\.io/defaults: "0\.5\.0" -> "ikada"',
+        rf'{CHECK}/notes/\d+: "Mesh .+ lacks the defaults of .+" -> "Mesh .+ has Kuma\'s mode.+"',
     ),
-    "An application's own error is repeated once, and not five times": (
-        rf'{HTTP_OPTIONS}/httpFilters: absent -> \[\{{"name": "ikada\.attempt".+',
-        rf'{ROUTES}/responseHeadersToRemove/1: absent -> "x-ikada-attempt"',
-        rf"{ROUTES}/.+/retryPolicy/retriableHeaders/x-ikada-attempt: absent -> .+",
-        rf'{ROUTES}/.+/retryPolicy/retryOn: "{RETRIED},gateway-error" -> "{RETRIED},reset"',
-        rf'/why .+/retryOn: "{RETRIED},gateway-error" -> "{RETRIED},reset,first-gateway-error"',
+    "An export names the mode and the choices, because a new Mesh would get others": (
+        rf'{EXPORTED_LABELS}: absent -> \{{"ikada\.io/defaults": "kuma"\}}',
+        rf'{EXPORTED_LABELS}/ikada\.io/defaults: absent -> "kuma"',
+        rf'{EXPORTED_LABELS}/ikada\.io/plain-text: absent -> "allowed"',
     ),
-    "A sidecar closes an idle connection before its application does, which lost POSTs": (
-        rf'{APPLICATION_CLUSTER}/.+/commonHttpProtocolOptions/idleTimeout: "7200s" -> "1s"',
+    "There is no production profile that an installation could lack": (
+        rf'{CHECK}/notes(/\d+)?: \[?"This installation lacks parts of the production .+',
     ),
-    "A note, which leaves the exit code alone, lists what the production profile would add": (
-        rf'{CHECK}/notes(/\d+)?: absent -> \[?"This installation lacks parts of the production .+',
-    ),
-    "An insight says which keys its proxy depends on, for their rotation": (
-        rf"{INSIGHT}/metadata/ikada\.keys: absent -> .+",
+    "The global records a zone's tokens, to revoke them when the zone is deleted": (
+        rf"{INSIGHT}/sync/tokenIds: absent -> .+",
     ),
 }

@@ -16,8 +16,11 @@ pytestmark = pytest.mark.sandbox
 
 def contents(node: Node, token: str) -> Json:
     history = node.ctl("history", "--all-meshes", "--limit=1000", "-ojson")
+    # The API and the export now show this stored value as a word.
+    history = history.replace('"ikada.io/defaults": "0.5.0"', '"ikada.io/defaults": "ikada"')
+    export = ("export", "--include-secrets", "--include-proxies")
     return {
-        "resources": node.ctl("export", "--include-secrets", "--include-proxies"),
+        "resources": run(PROGRAMS / "ikadactl", *node.ctl_command(*export)[1:]),
         "history": json.loads(history)["items"],
         "user": node.ctl("--token", token, "auth", "whoami"),
         "certificate": node.ca.read_text(),
@@ -26,7 +29,7 @@ def contents(node: Node, token: str) -> Json:
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
 def test_everything_is_still_there(folder: Path, old_programs: Path, is_encrypted: bool):
-    node = Node(folder, f"cp-{is_encrypted}".lower())
+    node = Node(folder, f"cp-{is_encrypted}".lower(), ACCESS_TYPE="rbac")
     use_programs(node, old_programs)
     backups = node.home / "backups"
     keys = node.home / "keys"
@@ -36,7 +39,9 @@ def test_everything_is_still_there(folder: Path, old_programs: Path, is_encrypte
     key_flags = ["--encryption-key-file", keys] if is_encrypted else []
     node.start()
 
-    node.apply(*released_examples()[QUICK_START], *secrets_of_the_manual(node.home))
+    # With roles and audit rules, the new release has nothing to add.
+    audit = {"type": "AccessAudit", "name": "all", "rules": [{"accessAll": True}]}
+    node.apply(audit, *released_examples()[QUICK_START], *secrets_of_the_manual(node.home))
     token = node.ctl("generate", "user-token", "--name=jane", "--valid-for=1h").strip()
     node.restart(BACKUP_DIRECTORY=backups)
     scheduled = wait_until(lambda: list(backups.glob("*.ikada")), "a backup is written")[0]
