@@ -113,6 +113,7 @@ impl Builder<'_, '_> {
             address: socket(&self.ip()?, port.key.port),
             traffic_direction: TrafficDirection::Inbound as i32,
             per_connection_buffer_limit_bytes: u32v(BUFFER_BYTES),
+            max_connections_to_accept_per_socket_event: crate::parts::limits::accept_batch(proxy),
             enable_reuse_port: boolv(true),
             listener_filters: port
                 .has_proxy_protocol()

@@ -68,6 +68,7 @@ struct FrontKey {
     dataplane: (Key, String, Labels),
     workdir: String,
     features: Vec<String>,
+    sheds_load: bool,
     /// It also stands for all that the replicas have in common.
     basis: u64,
     outlines: Arc<Vec<Vec<Outline>>>,
@@ -93,6 +94,7 @@ impl FrontKey {
             ),
             workdir: metadata.workdir.clone(),
             features: metadata.features.iter().cloned().collect(),
+            sheds_load: metadata.sheds_load,
             basis: shared.basis,
             outlines: shared.outlines.clone(),
         }

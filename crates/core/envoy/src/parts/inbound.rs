@@ -322,6 +322,7 @@ fn add_listener(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, trans
             metadata: Some(metadata),
             stat_prefix: proxy.naming.stat_prefix(&i.listener),
             traffic_direction: TrafficDirection::Inbound as i32,
+            max_connections_to_accept_per_socket_event: crate::parts::limits::accept_batch(proxy),
             enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
             // A redirected connection has the socket options of the passthrough listener.
             tcp_keepalive: super::resilience::client_probes(proxy).filter(|_| !transparent),

@@ -12,12 +12,15 @@ use crate::{
         resources::{Chain, ClusterItem, Hcm, ProxyPart, ResourceSet},
     },
 };
-use envoy_types::pb::envoy::{
-    config::{cluster::v3::cluster::LbPolicy, core::v3::TrafficDirection},
-    extensions::upstreams::http::v3::http_protocol_options::{
-        UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+use envoy_types::pb::{
+    envoy::{
+        config::{cluster::v3::cluster::LbPolicy, core::v3::TrafficDirection},
+        extensions::upstreams::http::v3::http_protocol_options::{
+            UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+        },
+        r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
     },
-    r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
+    google::protobuf::UInt32Value,
 };
 
 /// The connections, requests and waiting requests of one cluster. This is more than the ports from
@@ -95,6 +98,13 @@ pub(crate) fn raise_own(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
             raise_forwarding(proxy, &mut item.chains);
         }
     }
+}
+
+/// How many connections a listener accepts at once. A worker learns of an overload only between two
+/// events, and by default it takes the kernel's whole queue in one, which can need 100 MiB.
+pub(crate) fn accept_batch(proxy: &ProxyView<'_>) -> Option<UInt32Value> {
+    const CONNECTIONS: u32 = 32;
+    u32v(CONNECTIONS).filter(|_| proxy.context.metadata.sheds_load)
 }
 
 fn is_passthrough(item: &ClusterItem) -> bool {

@@ -218,6 +218,7 @@ pub(crate) fn passthrough(
             stat_prefix: proxy.naming.stat_prefix(name),
             address: socket(address, port),
             use_original_dst: boolv(true),
+            max_connections_to_accept_per_socket_event: crate::parts::limits::accept_batch(proxy),
             traffic_direction: direction as i32,
             ..Default::default()
         },

@@ -109,6 +109,7 @@ fn listen(
         name,
         traffic_direction: TrafficDirection::Inbound as i32,
         tcp_keepalive: crate::parts::resilience::client_probes(proxy),
+        max_connections_to_accept_per_socket_event: crate::parts::limits::accept_batch(proxy),
         enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
         ..Default::default()
     };
