@@ -7,9 +7,6 @@ use ikada_harness::{find_envoy, init};
 use std::{path::Path, process::ExitCode};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The control planes of a demo listen on all addresses, so their API is closed to other machines.
-pub const CLOSED_API: &[(&str, &str)] = &[("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none")];
-
 /// Runs a demo with a temporary directory and the path of Envoy.
 pub async fn main(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> ExitCode {
     report(

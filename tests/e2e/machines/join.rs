@@ -522,7 +522,10 @@ async fn a_joining_node_does_not_lock_out_the_zones_and_users_of_its_cluster() -
     let settings = json!({
         "apiServer": {"authn": {"anonymousAccess": "read"}},
         "multizone": {"global": {"kds": {"auth": {"type": "none"}}}},
-        "access": {"static": {"adminResources": {"groups": ["mesh-system:admin", "ops"]}}},
+        "access": {
+            "type": "static",
+            "static": {"adminResources": {"groups": ["mesh-system:admin", "ops"]}},
+        },
     });
     fs::create_dir_all(first.root.join("etc/ikada"))?;
     fs::write(first.root.join("etc/ikada/cp.yaml"), settings.to_string())?;
@@ -531,6 +534,7 @@ async fn a_joining_node_does_not_lock_out_the_zones_and_users_of_its_cluster() -
         .await?
         .stderr;
     let file = second.read("etc/ikada/cp.yaml");
+    assert!(!file.contains("rbac"), "{file}");
     assert!(
         file.contains("ops") && !file.contains("zoneToken") && printed.contains("anonymousAccess"),
         "{file}{printed}"

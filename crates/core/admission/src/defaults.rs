@@ -183,14 +183,23 @@ pub(crate) fn is_unused_mesh(world: &World, mesh: &Resource) -> bool {
         && installed::is_mesh_spec(mesh.spec.value())
 }
 
-/// Tells the writer of such a mesh that it does not deny by default, as a new one would.
-pub(crate) fn remaining_permission(world: &World, written: &Key) -> Option<String> {
-    world.get(written).filter(|it| is_unused_mesh(world, it))?;
+/// The permission that was installed with the stored Mesh, if both are unedited and unused.
+pub(crate) fn unused_permission<'w>(world: &'w World, mesh: &Key) -> Option<&'w Resource> {
+    world.get(mesh).filter(|it| is_unused_mesh(world, it))?;
     let mut permissions = world.list_in(Kind::MeshTrafficPermission, installed::MESH);
-    let permission = permissions.find(|it| {
-        it.display_name() == installed::PERMISSION
-            && *it.spec.value() == installed::permission_spec()
-    })?;
+    let is_installed = |permission: &&std::sync::Arc<Resource>| {
+        permission.display_name() == installed::PERMISSION
+            && *permission.spec.value() == installed::permission_spec()
+    };
+    permissions.find(is_installed).map(|it| &**it)
+}
+
+/// Tells the writer of such a mesh that it does not deny by default, as a new one would.
+pub(crate) fn remaining_permission(world: &World, written: &Resource) -> Option<String> {
+    let permission = unused_permission(world, &written.key)?;
+    if crate::mesh::skips(written.view()?, Kind::MeshTrafficPermission) {
+        return None;
+    }
 
     Some(format!(
         "the MeshTrafficPermission {}, which was installed with this mesh, still lets all its \
@@ -534,26 +543,52 @@ mod tests {
         let o = options(Mode::Zone { federated: false });
         let unused = started(&o, World::empty()).await;
         let proxy = Key::new(Kind::Dataplane, "default", "web");
-        let used = unused.with_resource(Resource::new(proxy, Json::default()));
+        let used = unused
+            .clone()
+            .with_resource(Resource::new(proxy, Json::default()));
         let backends = json!([{"name": "own", "type": "builtin"}]);
         let spec = Json::from(json!({"mtls": {"enabledBackend": "own", "backends": backends}}));
         let key = mesh_key();
         let labels = Labels::new();
-        let write = |world| {
-            let cx = crate::Context {
-                settings: &o.settings,
-                world,
-                ..crate::Context::offline()
-            };
-            let request = || WriteRequest::new(Origin::Rest, &key, &labels, &spec);
-            crate::admit_blocking(cx, request()).map(|_| crate::warnings(cx, request(), None))
+        let request = || WriteRequest::new(Origin::Rest, &key, &labels, &spec);
+        let context = |world| crate::Context {
+            settings: &o.settings,
+            world,
+            now: NOW,
+            ..crate::Context::offline()
         };
 
-        let warnings = write(&unused).unwrap();
-        let rejection = write(&used).unwrap_err();
+        crate::admit(context(&unused), request()).await.unwrap();
+        let warnings = crate::warnings(context(&unused), request(), None);
+        let rejection = crate::admit(context(&used), request()).await.err();
 
         assert!(warnings.iter().any(|it| it.message.contains("allow-mesh")));
         assert!(format!("{rejection:?}").contains("Changing CA"));
+    }
+
+    #[tokio::test]
+    async fn an_exported_mesh_takes_the_unused_permission_away() {
+        let o = options(Mode::Zone { federated: false });
+        let world = started(&o, World::empty()).await;
+        let mut spec = installed::mesh_spec();
+        spec["skipCreatingInitialPolicies"] = json!(["*"]);
+        let spec = Json::from(spec);
+        let key = mesh_key();
+        let labels = Labels::new();
+        let cx = crate::Context {
+            settings: &o.settings,
+            world: &world,
+            now: NOW,
+            ..crate::Context::offline()
+        };
+
+        let request = WriteRequest::new(Origin::Rest, &key, &labels, &spec);
+        let admitted = crate::admit(cx, request).await.unwrap();
+
+        assert_eq!(admitted.warnings, []);
+        assert!(
+            matches!(&admitted.companions[..], [Op::Delete { key, .. }] if &*key.name == "allow-mesh")
+        );
     }
 
     #[tokio::test]

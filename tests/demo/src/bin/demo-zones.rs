@@ -87,13 +87,11 @@ async fn outage(global: &mut Global, port: u16) -> Result<()> {
 async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     step("1. A global and the zones east and west, each on its own embedded store");
     let start = Instant::now();
-    let mut global = Global::start(dir, ikada_demo::CLOSED_API).await?;
+    let mut global = Global::start(dir, &[]).await?;
     global.cp.api.apply(&resources::mesh()).await?;
     global.cp.api.apply(&permission("Allow")).await?;
-    let (east, west) = tokio::try_join!(
-        global.zone(dir, "east", ikada_demo::CLOSED_API),
-        global.zone(dir, "west", ikada_demo::CLOSED_API)
-    )?;
+    let (east, west) =
+        tokio::try_join!(global.zone(dir, "east", &[]), global.zone(dir, "west", &[]))?;
     fact(&format!(
         "after {} ms both zones have dialled the global (TLS, a token each) and have its mesh and \
          CA",

@@ -111,7 +111,7 @@ fn permission(action: &str) -> Value {
 async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
     step("1. A control plane on its embedded store, from nothing");
     let start = Instant::now();
-    let mut cp = Node::start(dir, ikada_demo::CLOSED_API, &[]).await?;
+    let mut cp = Node::start(dir, &[], &[]).await?;
     fact(&format!(
         "serving after {} ms: REST on port {}, proxies on {}, data in {}/data",
         start.elapsed().as_millis(),

@@ -19,10 +19,8 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use tokio::{net::TcpListener, task::JoinSet};
 use traffic::Application;
 
-/// The API is closed to other machines. Slow heartbeats keep an idle shop cheap, and let a busy
-/// machine keep its leaders.
-const SETTINGS: [(&str, &str); 6] = [
-    ("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none"),
+/// Slow heartbeats keep an idle shop cheap, and let a busy machine keep its leaders.
+const SETTINGS: [(&str, &str); 5] = [
     ("IKADA_RAFT_PROFILE", "custom"),
     ("IKADA_RAFT_HEARTBEAT", "2s"),
     ("IKADA_RAFT_ELECTION_MIN", "8s"),
