@@ -69,7 +69,12 @@ pub(crate) async fn companions(
         let rotation = world
             .find(Kind::Secret, &name, &ca_rotation_secret(&name))
             .filter(|_| !mesh.mtls_enabled());
-        ops.extend(rotation.map(|r| Op::Delete {
+        // An export of a mesh that denies by default must also do so in a new cluster.
+        let permission = crate::defaults::unused_permission(world, owner)
+            .filter(|_| skips(&mesh, Kind::MeshTrafficPermission));
+
+        let obsolete = rotation.map(|it| &**it).into_iter().chain(permission);
+        ops.extend(obsolete.map(|r| Op::Delete {
             key: r.key.clone(),
             expect: ikada_world::Expect::Version(r.version),
         }));
@@ -86,11 +91,10 @@ pub(crate) async fn companions(
             Some(owner.clone()),
         ));
     }
-    let skip = &mesh.skip_creating_initial_policies;
     let policies = default_policies(&name, labels, settings.create_mesh_routing_resources);
     for (kind, policy, spec) in policies {
         let key = Key::new(kind, &name, &policy);
-        if skip.iter().any(|s| s == "*" || s == kind.name()) || world.get(&key).is_some() {
+        if skips(&mesh, kind) || world.get(&key).is_some() {
             continue;
         }
         let labels = settings.computed_labels(&key, &default_policy_labels(labels), &spec);
@@ -138,6 +142,12 @@ pub(crate) fn check_enabled_backend(
         }
     };
     Err(Violation::new("mtls.enabledBackend", reason))
+}
+
+/// Whether a Mesh declines the initial policies of this kind.
+pub(crate) fn skips(mesh: &Mesh, kind: Kind) -> bool {
+    let skipped = &mesh.skip_creating_initial_policies;
+    skipped.iter().any(|it| it == "*" || it == kind.name())
 }
 
 fn view(spec: &Value) -> Mesh {

@@ -14,6 +14,7 @@ use crate::{
     time::{Timestamp, TimestampError},
 };
 use serde_json::{Map, Value, json};
+use std::borrow::Cow;
 
 /// The resource as REST shows it. `status` is the stored status merged with the fast-changing one.
 pub fn to_value(r: &Resource, status: &Value) -> Value {
@@ -51,11 +52,7 @@ pub fn meta(r: &Resource) -> Map<String, Value> {
         r.modification_time.to_string().into(),
     );
     if !r.labels.is_empty() {
-        let labels = match r.kind() {
-            Kind::Mesh => json!(kinds::mesh::shown_labels(&r.labels)),
-            _ => json!(r.labels),
-        };
-        m.insert("labels".into(), labels);
+        m.insert("labels".into(), json!(shown_labels(r)));
     }
     if !r.kind().descriptor().short.is_empty() {
         m.insert("kri".into(), Kri::of(r).to_string().into());
@@ -65,6 +62,14 @@ pub fn meta(r: &Resource) -> Map<String, Value> {
         m.insert("snis".into(), Value::Array(snis));
     }
     m
+}
+
+/// The labels of a resource as users see them.
+pub fn shown_labels(r: &Resource) -> Cow<'_, Labels> {
+    match r.kind() {
+        Kind::Mesh => Cow::Owned(kinds::mesh::shown_labels(&r.labels)),
+        _ => Cow::Borrowed(&r.labels),
+    }
 }
 
 /// Status fields that are present even when nothing is known.

@@ -50,6 +50,13 @@ pub struct LeakedCall {
 /// The calls that only the lack of a check let pass.
 pub fn leaked_calls(world: &World) -> Vec<LeakedCall> {
     let mut found = Vec::new();
+    let mut unchecked = BTreeMap::new();
+    let mut was_unchecked = |client: &Resource| {
+        *unchecked
+            .entry(client.key.clone())
+            .or_insert_with(|| was_unchecked(world, client))
+    };
+
     for resource in world.list(Kind::ExternalService) {
         let mesh = resource.mesh();
         let has_egress = world
@@ -67,7 +74,7 @@ pub fn leaked_calls(world: &World) -> Vec<LeakedCall> {
             if let Some(dataplane) = client.view::<Dataplane>()
                 && (is_routed_to || may_have_outbound(dataplane, server.service()))
                 && let Some(denial) = guard.denial(dataplane)
-                && (denial == ServerDenial::NotAllowed || was_unchecked(world, client))
+                && (denial == ServerDenial::NotAllowed || was_unchecked(client))
             {
                 let clients = by_denial.entry(denial.to_string()).or_default();
                 clients.insert(dataplane.identifying_service());

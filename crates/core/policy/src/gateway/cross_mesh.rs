@@ -141,14 +141,14 @@ pub fn trusted_meshes<'w>(world: &'w World, proxy: &Resource) -> BTreeSet<&'w st
     }
 }
 
-/// A gateway with a cross-mesh listener that no permission opens to another mesh. In Kuma and in
+/// A gateway with a cross-mesh listener that no permission opens to some mesh. In Kuma and in
 /// Ikada 0.6.0, every mesh could call it.
 pub struct ClosedGateway {
     /// The MeshGateway.
     pub gateway: Key,
     /// The `kuma.io/service` that it selects.
     pub service: String,
-    /// All meshes with mTLS, including its own.
+    /// The meshes with mTLS that no permission allows as a whole. Its own can be one of them.
     pub meshes: BTreeSet<String>,
 }
 
@@ -175,13 +175,14 @@ pub fn closed_listeners(world: &World) -> Vec<ClosedGateway> {
     let closed = |gateway: &Resource| {
         let mut room = MAX_OFFERED_BYTES;
         let all = entrances(gateway, "", &mut room);
-        let closed = all
-            .iter()
-            .find(|entrance| !is_opened(world, gateway.mesh(), &entrance.tags, &meshes))?;
-        Some(ClosedGateway {
+        let allowed = |entrance: &Entrance| allowed_meshes(world, gateway.mesh(), &entrance.tags);
+        let closed: BTreeSet<String> = all.iter().flat_map(|it| &meshes - &allowed(it)).collect();
+        let service = all.first()?.tags.get(labels::TAG_SERVICE)?;
+
+        (!closed.is_empty()).then(|| ClosedGateway {
             gateway: gateway.key.clone(),
-            service: closed.tags.get(labels::TAG_SERVICE)?.clone(),
-            meshes: meshes.clone(),
+            service: service.clone(),
+            meshes: closed,
         })
     };
     world
@@ -191,34 +192,36 @@ pub fn closed_listeners(world: &World) -> Vec<ClosedGateway> {
         .collect()
 }
 
-/// Whether a permission of the listener with these tags allows a client of another mesh, or, where
-/// there is no other, of its own.
-fn is_opened(world: &World, own: &str, listener: &Tags, meshes: &BTreeSet<String>) -> bool {
-    let is_alone = meshes.len() == 1;
-    let is_of_caller = |id: &str| {
-        let callers = meshes.iter().filter(|mesh| is_alone || *mesh != own);
-        callers
-            .filter_map(|mesh| id.strip_prefix("spiffe://")?.strip_prefix(mesh.as_str()))
-            .any(|path| path.is_empty() || path.starts_with('/'))
-    };
-    let allows_by_rules = |policy: &Resource| {
-        let Ok(MeshTrafficPermission(spec)) = serde_json::from_str(policy.spec.text()) else {
-            return false;
-        };
-        let confs = spec.rules().iter().map(|rule| &rule.default);
-        confs
-            .flat_map(|conf| conf.allow.iter().chain(&conf.allow_with_shadow_deny))
-            .flatten()
-            .filter_map(|item| item.client.spiffe_id.as_ref())
-            .any(|id| is_of_caller(&id.value))
-    };
-
-    world
+/// The meshes whose clients a permission of the listener with these tags all allows.
+fn allowed_meshes(world: &World, own: &str, listener: &Tags) -> BTreeSet<String> {
+    let selecting = world
         .list_in(Kind::MeshTrafficPermission, own)
         .filter(|policy| !is_shadow(policy))
         .filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?)))
-        .filter(|(_, spec)| tags_of(&spec.target_ref).is_some_and(|it| tags_match(&it, listener)))
-        .any(|(policy, spec)| {
-            allows_by_rules(policy) || (is_alone && spec.from.iter().any(|it| !denies(&it.conf)))
-        })
+        .filter(|(_, spec)| tags_of(&spec.target_ref).is_some_and(|it| tags_match(&it, listener)));
+
+    let mut allowed = BTreeSet::new();
+    for (policy, spec) in selecting {
+        if spec.from.iter().any(|it| !denies(&it.conf)) {
+            allowed.insert(own.to_owned());
+        }
+        allowed.extend(meshes_of_rules(policy));
+    }
+    allowed
+}
+
+fn meshes_of_rules(policy: &Resource) -> Vec<String> {
+    let Ok(MeshTrafficPermission(spec)) = serde_json::from_str(policy.spec.text()) else {
+        return Vec::new();
+    };
+
+    let confs = spec.rules().iter().map(|rule| &rule.default);
+    confs
+        .flat_map(|conf| conf.allow.iter().chain(&conf.allow_with_shadow_deny))
+        .flatten()
+        .filter_map(|item| item.client.spiffe_id.as_ref())
+        .filter_map(|id| id.value.trim_end_matches('/').strip_prefix("spiffe://"))
+        .filter(|trust_domain| !trust_domain.contains('/'))
+        .map(str::to_owned)
+        .collect()
 }

@@ -1,9 +1,6 @@
 //! Detects the calls that passed only because an omitted field or a route turned a check off.
 
-use super::{
-    AffectedItem,
-    UpgradeImpact::{Broken, Changed},
-};
+use super::{AffectedItem, UpgradeImpact::Changed};
 use ikada_policy::{external, gateway::cross_mesh};
 use ikada_world::World;
 use std::collections::BTreeSet;
@@ -30,12 +27,12 @@ pub(super) fn leaked_external_calls(world: &World) -> Vec<AffectedItem> {
 pub(super) fn closed_cross_mesh_listeners(world: &World) -> Vec<AffectedItem> {
     let affected = |closed: cross_mesh::ClosedGateway| {
         let message = format!(
-            "its crossMesh listener needs a MeshTrafficPermission for the service {} that allows \
-             its clients among the meshes {}",
+            "its crossMesh listener denies each client that no MeshTrafficPermission for the \
+             service {} allows, such as those of the meshes {}",
             closed.service,
             named(&closed.meshes)
         );
-        Broken.on(&closed.gateway, message)
+        Changed.on(&closed.gateway, message)
     };
     let all = cross_mesh::closed_listeners(world).into_iter();
     all.map(affected).collect()

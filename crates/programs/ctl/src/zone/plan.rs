@@ -2,7 +2,12 @@
 //! before, so that nothing is lost.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_model::{Kind, Labels, kind::kds, labels};
+use ikada_model::{
+    Kind, Labels,
+    kind::kds,
+    labels,
+    mesh::{MeshBehaviour, make_behaviour_explicit},
+};
 use serde_json::{Map, Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -83,7 +88,7 @@ impl Item {
             .contains(&label.as_str())
         });
         if self.kind == Kind::Mesh {
-            ikada_model::mesh::make_behaviour_explicit(&mut labels);
+            make_behaviour_explicit(&mut labels);
         }
 
         let mut body = Value::Object(self.content.clone());
@@ -108,6 +113,10 @@ impl Item {
         {
             self.content.clone_from(&whole.content);
         }
+    }
+
+    fn behaviour(&self) -> Option<MeshBehaviour> {
+        (self.kind == Kind::Mesh).then(|| MeshBehaviour::of(&self.labels))
     }
 
     fn is_revocation_list(&self) -> bool {
@@ -258,7 +267,10 @@ impl Plan {
 
     fn write(&mut self, item: &Item, offered: &GlobalItems<'_>) {
         let theirs = offered.get(&item.key());
-        if theirs.is_none_or(|theirs| theirs.content != item.content) {
+        let differs = |theirs: &&Item| {
+            theirs.content != item.content || theirs.behaviour() != item.behaviour()
+        };
+        if theirs.is_none_or(differs) {
             self.moves.push(format!(
                 "{item}{}",
                 if theirs.is_some() {
@@ -373,9 +385,13 @@ impl Plan {
             .keys()
             .chain(theirs.content.keys())
             .map(String::as_str);
-        let differing: BTreeSet<&str> = fields
+        let mut differing: BTreeSet<&str> = fields
             .filter(|field| item.content.get(*field) != theirs.content.get(*field))
             .collect();
+        if item.behaviour() != theirs.behaviour() {
+            differing.insert("its mode or its choices");
+        }
+
         if !differing.is_empty() {
             self.risks.push(format!(
                 "{item} is replaced by the global's, which differs in {}",
@@ -476,6 +492,17 @@ mod tests {
             assert_eq!(written(&rest), written(&plan)[done..]);
             assert!(rest.risks.is_empty() && rest.notes.is_empty(), "{rest:?}");
         }
+    }
+
+    #[test]
+    fn another_mode_on_the_global_is_a_risk() {
+        let mut global = mesh("same");
+        global[0].labels = ikada_model::mesh::labels_of_new_mesh();
+
+        let plan = Plan::of(&mesh("same"), &global, &BTreeSet::new());
+
+        assert_eq!(plan.risks.len(), 1);
+        assert!(plan.risks[0].ends_with("differs in its mode or its choices"));
     }
 
     #[test]

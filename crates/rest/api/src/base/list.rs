@@ -1,7 +1,7 @@
 //! Query parameters: pages and filters of lists.
 
 use crate::base::error::{ApiError, Parameter, title};
-use ikada_model::{Dataplane, Kind, Resource, dataplane::GatewayType, dataplane::Tags};
+use ikada_model::{Dataplane, Kind, Resource, dataplane::GatewayType, dataplane::Tags, rest};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -214,7 +214,7 @@ fn searched_text(resource: &Resource) -> String {
         resource.name(),
         address(resource).unwrap_or_default()
     );
-    for (key, value) in resource.labels.iter().chain(tags.flatten()) {
+    for (key, value) in rest::shown_labels(resource).iter().chain(tags.flatten()) {
         text.extend([
             "\n",
             key.as_str(),
@@ -309,10 +309,15 @@ impl Filter {
     /// Whether a resource is wanted.
     pub fn accepts(&self, r: &Resource) -> bool {
         self.name.as_deref().is_none_or(|n| r.name().contains(n))
-            && self.labels.iter().all(|(k, v)| r.label(k) == Some(v))
+            && (self.labels.is_empty() || self.accepts_labels(r))
             && (self.tags.is_empty() || self.accepts_tags(r))
             && self.accepts_gateway(r)
             && (self.words.is_empty() || self.accepts_words(r))
+    }
+
+    fn accepts_labels(&self, r: &Resource) -> bool {
+        let shown = rest::shown_labels(r);
+        self.labels.iter().all(|(k, v)| shown.get(k) == Some(v))
     }
 
     fn accepts_words(&self, r: &Resource) -> bool {

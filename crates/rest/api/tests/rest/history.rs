@@ -488,6 +488,8 @@ async fn a_rollback_gives_a_mesh_without_labels_kumas_mode_again() {
     assert!(!is_ikada());
     apply(&app, &[labelled(mesh, "ikada.io/defaults", "ikada")]).await;
     assert!(is_ikada());
+    let found = app.get("/meshes?name=old&filter[labels.ikada.io/defaults]=ikada");
+    assert_eq!(found.await.json()["total"], 1);
 
     assert_eq!(post(&app, "/_rollback", rollback.clone()).await.status, 200);
     assert!(!is_ikada());

@@ -105,13 +105,12 @@ pub fn labels_of_new_mesh() -> Labels {
     ])
 }
 
-/// Adds the labels with which a stored Mesh behaves the same when it is created somewhere else.
+/// Adds the labels with which a stored Mesh behaves the same when it is written somewhere else.
 pub fn make_behaviour_explicit(labels: &mut Labels) {
-    let mode = MeshBehaviour::of(labels).mode;
-    labels.insert(DEFAULTS.to_owned(), mode.name().to_owned());
-
-    if mode == MeshMode::Ikada && !labels.contains_key(PLAIN_TEXT) {
-        labels.insert(PLAIN_TEXT.to_owned(), ALLOWED.to_owned());
+    for (name, absent) in [(DEFAULTS, MeshMode::Kuma.name()), (PLAIN_TEXT, ALLOWED)] {
+        labels
+            .entry(name.to_owned())
+            .or_insert_with(|| absent.to_owned());
     }
 }
 
@@ -194,6 +193,17 @@ mod tests {
             let shown = shown_labels(&labels(&[(DEFAULTS, value)]));
 
             assert_eq!(shown[DEFAULTS], name, "{value}");
+        }
+    }
+
+    #[test]
+    fn explicit_labels_override_those_of_a_new_mesh() {
+        for stored in [Labels::new(), labels(&[(DEFAULTS, "ikada")])] {
+            let mut explicit = stored.clone();
+            make_behaviour_explicit(&mut explicit);
+            let written: Labels = labels_of_new_mesh().into_iter().chain(explicit).collect();
+
+            assert_eq!(MeshBehaviour::of(&written), MeshBehaviour::of(&stored));
         }
     }
 
