@@ -66,8 +66,8 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     },
     UpgradeNote {
         id: "role-secrets",
-        fix: "If the role needs them, add a rule that names them in `types`. Otherwise ignore this \
-              note.",
+        fix: "If the role needs them, add a copy of the rule with `types: [Secret]`, and \
+              GlobalSecret if it has no mesh. Otherwise ignore this note.",
         detector: Resources(access::unnamed_secrets),
     },
     UpgradeNote {
@@ -105,6 +105,15 @@ pub(super) const NOTES: &[UpgradeNote] = &[
         },
     },
     UpgradeNote {
+        id: "new-clusters",
+        fix: "If a script starts a new cluster and brings its own Mesh `default`, set \
+              defaults.skipMeshCreation.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
         id: "ikada-mode",
         fix: "If gRPC calls that may have been delivered should be repeated, set \
               `grpc.retryOn: [Unavailable]` in a MeshRetry.",
@@ -115,7 +124,7 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     },
     UpgradeNote {
         id: "proxy-overload",
-        fix: "If an idle proxy uses over 70% of its memory limit, raise the limit.",
+        fix: "If an idle proxy uses over 60% of its memory limit, raise the limit.",
         detector: Missing {
             reason: "the store does not record the memory of proxies",
             may_apply: always,
