@@ -54,17 +54,11 @@ async fn a_node_without_quorum_is_checked_and_backed_up() {
     let dir = tempfile::tempdir().unwrap();
     // Each node reports its own open ports, so this shows that the third was asked.
     check_shows(&cluster.nodes[0], 1, "ports", "(cp-3)").await;
-    check_shows(
-        &cluster.nodes[1],
-        1,
-        "backups",
-        "no node writes scheduled backups",
-    )
-    .await;
+    check_shows(&cluster.nodes[1], 1, "backups", r#""status":"ok""#).await;
     assert!(
         ctl_ok(
             Some(&cluster.nodes[2]),
-            &["check", "--ignore", "ports,backups,disks"]
+            &["check", "--ignore", "ports,disks"]
         )
         .await
         .starts_with("OK: ")
@@ -194,7 +188,7 @@ async fn encrypted_backups_recover_from_a_failure_and_restore() {
         .unwrap();
     check_shows(&cp, 1, "backups", "the last backup failed").await;
     fs::remove_file(&folder).unwrap();
-    check_shows(&cp, 1, "backups", r#""status":"ok""#).await;
+    check_shows(&cp, 0, "backups", r#""status":"ok""#).await;
     let first = backups(&folder).remove(0);
     wait_until("the first backup is pruned", WAIT_LIMIT, || async {
         !first.exists()

@@ -5,10 +5,10 @@ use anyhow::Result;
 use ikada_access::{audit::Audit, rbac::Rbac};
 use ikada_api::auth::AnonymousAccess;
 use ikada_config::Config;
-use ikada_model::Kind;
+use ikada_model::{Kind, labels};
 use ikada_profiler::Tasks;
 use ikada_raft::RaftStore;
-use ikada_world::{Command, ProposeError, Replicator};
+use ikada_world::{Command, Op, ProposeError, Replicator};
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -103,7 +103,7 @@ impl Node {
             return;
         }
         // A new leader may not have applied everything yet.
-        let Some(ops) = self
+        let Some(mut ops) = self
             .store
             .linearizable()
             .await
@@ -113,6 +113,16 @@ impl Node {
         else {
             return;
         };
+
+        // They get the labels of a client's write, so that applying an export changes nothing.
+        let config = self.agreement.current();
+        for op in &mut ops {
+            if let Op::Put(put) = op {
+                let spec = put.spec.value();
+                let kind = put.key.kind;
+                labels::compute(config.mode, &config.zone, kind, "", spec, &mut put.labels);
+            }
+        }
         match self
             .store
             .propose(Command {
