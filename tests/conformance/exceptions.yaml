@@ -150,7 +150,7 @@
 
 - name: cross-mesh-permissions
   reason: A crossMesh listener denies a client that no MeshTrafficPermission allows. Kuma accepts every mesh.
-  cases: [gateway/06-cross-mesh/*]
+  cases: [gateway/06-cross-mesh/*, gateway-routes/*.cross-mesh-gateway]
   paths: [httpFilters]
   extra: envoy.filters.http.rbac
 

@@ -32,6 +32,7 @@ from .differences import differences
 from .shared import ReplayNode, load_checker
 
 SUITES = ("legacy", "gateway")
+TLS_VERIFICATION = "ikada.io/tls-verification"
 # The other files in `rest/` are overviews and insights, which depend on the recorded connections.
 INSPECTION = re.compile(r"# GET (\S+/(?:policies|dataplanes|_rules)) -> (\d+)")
 
@@ -60,12 +61,14 @@ def as_migrated(document: dict[str, Any]) -> dict[str, Any]:
     )
     if not is_unverified:
         return document
-    labels = document.get("labels", {}) | {"ikada.io/tls-verification": "skip"}
+    labels = document.get("labels", {}) | {TLS_VERIFICATION: "skip"}
     return document | {"labels": labels}
 
 
 def comparable(value: Any, key: str = "") -> Any:
-    """Removes the times from an answer of the inspection, and sorts what Kuma takes from a map."""
+    """Removes the times and the mark of `as_migrated` from an answer of the inspection, and sorts
+    what Kuma takes from a map.
+    """
     if key == "conf":
         # The order of a route's rules decides which one wins.
         return value
@@ -73,7 +76,7 @@ def comparable(value: Any, key: str = "") -> Any:
         return {
             k: comparable(v, k)
             for k, v in value.items()
-            if k not in ("creationTime", "modificationTime")
+            if k not in ("creationTime", "modificationTime", TLS_VERIFICATION)
         }
     if isinstance(value, list):
         items = [comparable(v) for v in value]

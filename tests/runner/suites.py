@@ -266,8 +266,8 @@ SUITES = {
         short=(pytest("reactions", "-m", "short", seconds=45),),
     ),
     "connections": Suite(
-        FIREWALL,
-        full=(pytest("connections", seconds=65),),
+        (*FIREWALL, program("openssl")),
+        full=(pytest("connections", seconds=75),),
         short=(pytest("connections", "-m", "short", seconds=10),),
     ),
     "rate-limit": Suite(

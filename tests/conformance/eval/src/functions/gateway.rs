@@ -3,7 +3,9 @@
 use crate::corpus::{self, Case};
 use anyhow::{Context, Result};
 use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate, json, type_urls};
-use ikada_model::{Json, Key, Kind, Resource, kinds::spec_of};
+use ikada_model::{Json, Key, Kind, Labels, Resource, kinds::spec_of};
+use ikada_policy::external::{SKIP, TLS_VERIFICATION, newly_verified};
+use ikada_world::World;
 use serde_json::{Value, json};
 
 const SECTIONS: [(&str, &str); 6] = [
@@ -17,7 +19,7 @@ const SECTIONS: [(&str, &str); 6] = [
 
 /// `proxy-snapshot`.
 pub fn snapshot(case: &Case) -> Result<Value> {
-    let world = corpus::world(&resources(case)?)?;
+    let world = as_migrated(&corpus::world(&resources(case)?)?)?;
     let text = |field: &str| case.spec["proxy"][field].as_str().unwrap_or_default();
     let dataplane = world
         .find(Kind::Dataplane, text("mesh"), text("name"))
@@ -59,6 +61,20 @@ pub fn snapshot(case: &Case) -> Result<Value> {
         .filter(|bundle| **bundle == "Q0E=")
         .for_each(|bundle| *bundle = "Y29tYmluZWQ=".into());
     Ok(snapshot)
+}
+
+/// Marks the servers that Kuma does not verify, as `ikadactl migrate` does.
+fn as_migrated(world: &World) -> Result<World> {
+    let marked = newly_verified(world).into_iter().map(|server| {
+        let mut labels = Labels::clone(&server.labels);
+        labels.insert(TLS_VERIFICATION.to_owned(), SKIP.to_owned());
+        Resource::clone(server).with_labels(labels)
+    });
+    let marked = Vec::from_iter(marked);
+    if marked.is_empty() {
+        return Ok(world.clone());
+    }
+    corpus::written(world, &marked)
 }
 
 /// The resources of the case, and the default policies of its meshes that it does not delete.
