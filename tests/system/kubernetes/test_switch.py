@@ -211,3 +211,13 @@ class TestSwitch:
         assert "serves all 1 proxies" in ikada.ctl_exiting(0, "takeover", "switch")
         assert api.get(DEPLOYMENT)["metadata"]["annotations"]["ikada.io/former-replicas"] == "2"
         assert web.call(web.cluster_ip) == 404
+
+    def test_only_a_mesh_of_kuma_gets_the_label_of_its_mode(self, api, ikada):
+        meshes = "/apis/kuma.io/v1alpha1/meshes"
+        served = {"name": "older", "annotations": {"k8s.kuma.io/mesh-defaults-generated": "true"}}
+        api.post(meshes, {"apiVersion": "kuma.io/v1alpha1", "kind": "Mesh", "metadata": served})
+
+        ikada.ctl_exiting(0, "takeover", "switch")
+
+        for name, mode in (("older", "kuma"), ("shop", "ikada")):
+            assert api.get(f"{meshes}/{name}")["metadata"]["labels"]["ikada.io/defaults"] == mode

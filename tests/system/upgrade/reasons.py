@@ -51,7 +51,7 @@ REASONS = {
         rf'{CHECK}/notes/\d+: "Mesh .+ lacks the defaults of .+" -> "Mesh .+ has Kuma\'s mode.+"',
     ),
     "An export names the mode and the choices, because a new Mesh would get others": (
-        rf'{EXPORTED_LABELS}: absent -> \{{"ikada\.io/defaults": "kuma"\}}',
+        rf'{EXPORTED_LABELS}: absent -> \{{"ikada\.io/defaults": "kuma", "[^"]+": "allowed"\}}',
         rf'{EXPORTED_LABELS}/ikada\.io/defaults: absent -> "kuma"',
         rf'{EXPORTED_LABELS}/ikada\.io/plain-text: absent -> "allowed"',
     ),
