@@ -1,7 +1,7 @@
 #!/bin/sh
 # Only what `init`, `join`, the node and this package created goes, as with `ikada-cp leave`. Keys and cp.d are the operator's.
 if [ -f /etc/ikada/cp.env ]; then
-  sed -i -E '/^IKADA_RAFT_(ADVERTISE|JOIN_TOKEN)=/d' /etc/ikada/cp.env
+  sed -i -E '/^IKADA_(RAFT_(ADVERTISE|JOIN_TOKEN)|DEFAULTS_CERTIFICATE_LIFETIME)=/d' /etc/ikada/cp.env
 fi
 # These would tie a new node to the old cluster, and may have the operator's settings.
 for file in /etc/ikada/cp.yaml /etc/ikada/cp.env; do
@@ -31,9 +31,11 @@ for link in /var/lib/ikada-cp /var/log/ikada-cp; do
 done
 rmdir /etc/ikada /var/lib/ikada-cp /var/log/ikada-cp /var/backups/ikada 2> /dev/null || true
 
-if [ -d /var/backups/ikada ]; then
-  echo "The backups in /var/backups/ikada stay. They hold the private keys of the meshes."
-fi
+for backups in /var/backups/ikada /var/lib/ikada-cp/backups; do
+  if [ -d "$backups" ]; then
+    echo "The backups in $backups stay. They hold the private keys of the meshes."
+  fi
+done
 for kept in /etc/ikada /var/lib/ikada-cp /var/log/ikada-cp; do
   if [ -d "$kept" ]; then
     echo "$kept stays, because it may have your own data, such as encryption keys or the audit log."

@@ -146,3 +146,16 @@ def test_a_failed_check_changes_nothing_and_can_be_skipped(release):
 
     release.helm(*UPGRADE, "--no-hooks")
     assert release.api.get(MEMBERS)["spec"] != members
+
+
+def test_an_unchecked_upgrade_does_not_turn_on_roles(release):
+    release.helm(*UPGRADE, "--no-hooks", "--set=global.image.tag=0.6.0")
+    unchecked = "upgradeCheck.tokenSecret=missing"
+    release.api.patch(f"{MEMBERS}/status", {"status": {"replicas": 3, "readyReplicas": 3}})
+
+    with pytest.raises(Failure, match="would turn on roles"):
+        preview(release, unchecked)
+
+    assert pod_of_hook(preview(release))
+    for choice in ("production=true", "controlPlane.config.access.type=static"):
+        assert pod_of_hook(preview(release, unchecked, choice))

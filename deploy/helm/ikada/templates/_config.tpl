@@ -8,6 +8,9 @@ access:
   audit:
     # The image has no shell with which to read a file.
     backends: [{type: file, file: {path: /dev/stdout} }]
+{{- if not .Values.controlPlane.backups.enabled }}
+backup: {directory: ""}
+{{- end }}
 {{- end -}}
 
 {{/* The members' configuration file, as JSON. What controlPlane.config sets wins. */}}

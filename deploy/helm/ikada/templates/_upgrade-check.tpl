@@ -55,6 +55,15 @@ Decides what to check. The result is JSON with these fields, all of which can be
       {{- $notice = printf "The resources were not checked: the Secret %s was missing." $secret -}}
     {{- end -}}
   {{- end -}}
+
+  {{- /* Releases before 0.7 had no roles by default, and only the check would tell. */ -}}
+  {{- $cp := .Values.controlPlane -}}
+  {{- $variables := default dict $cp.envVars -}}
+  {{- $isChosen := or .Values.production (dig "access" "type" "" (default dict $cp.config)) $variables.KUMA_ACCESS_TYPE $variables.IKADA_ACCESS_TYPE -}}
+  {{- $staysOld := and $version (semverCompare "<0.7.0" $version) -}}
+  {{- if and (semverCompare "<0.7.0" $oldVersion) (not (or $staysOld $plan.tokenSecret $isChosen)) -}}
+    {{- fail (print $notice " It would turn on roles, so that only administrators can write. Set controlPlane.config.access.type to rbac to accept that, or to static to keep them off.") -}}
+  {{- end -}}
   {{- $_ := set $plan "notice" $notice -}}
 {{- end -}}
 {{ toJson $plan }}

@@ -119,8 +119,6 @@ spec:
         - {name: IKADA_GENERAL_TLS_NAMES, value: "{{ $cp.service.name }}.{{ .Release.Namespace }}.svc{{ range $cp.externalService.names }},{{ . }}{{ end }}"}
         {{- if $cp.backups.enabled }}
         - {name: IKADA_BACKUP_DIRECTORY, value: /var/backups/ikada}
-        {{- else }}
-        - {name: IKADA_BACKUP_INTERVAL, value: 0s}
         {{- end }}
         {{- if .Values.production }}
         - {name: IKADA_DEFAULTS_CERTIFICATE_LIFETIME, value: 120h}
