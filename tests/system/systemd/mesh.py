@@ -35,20 +35,11 @@ def start_mesh(site: Site, packages: str = "packages") -> Mesh:
     site.install(nodes, [web, app], packages)
     start_application(web)
     start_application(app, "app")
-    if packages == "released":
-        stop_application_after_drain(web)
     page = site.install_page(packages)
     site.follow(page, "Start the mesh")
     assert site.follow(page, "Verify") == "hello from web-1"
     wait_until_healthy(nodes)
     return Mesh(nodes, web, app)
-
-
-def stop_application_after_drain(machine: SystemdMachine) -> None:
-    """Orders the units as the manual did up to release 0.5.0."""
-    order = "[Unit]\nBefore=ikada-dp@web.service"
-    machine.write("/etc/systemd/system/web.service.d/order.conf", order)
-    machine.run("systemctl daemon-reload")
 
 
 def start_node_and_client(site: Site, *others: str) -> list[SystemdMachine]:
@@ -76,11 +67,7 @@ def add_web_instance(site: Site, node: SystemdMachine, packages: str = "packages
     [second] = site.network.add("web-2")
     site.install([], [second], packages)
     start_application(second)
-    if packages == "released":
-        stop_application_after_drain(second)
-        join(site, node, "web", second)
-    else:
-        join(site, node, "web", second, flags="--application-unit web")
+    join(site, node, "web", second, flags="--application-unit web")
 
 
 def apply_policy(node: SystemdMachine, kind: str, service: str, spec: Json) -> None:

@@ -65,10 +65,15 @@ def copy_release_0_2(out: Path) -> None:
     (out / "ikada-cp.service").write_text(unit_of(RELEASE_0_2, "ikada-cp.service"))
 
 
+def new_ikadactl(node: SystemdMachine) -> str:
+    """Unpacks this release's program beside the installed one, and returns its path."""
+    node.run("test -d /opt/new || dpkg-deb --extract /mnt/packages/ikadactl_*.deb /opt/new")
+    return "/opt/new/usr/bin/ikadactl"
+
+
 def follow_upgrade_check(node: SystemdMachine) -> None:
     """Adds the settings that the new release's check prints, after which it must pass."""
-    check = "/opt/new/usr/bin/ikadactl check --upgrade"
-    node.run("dpkg-deb --extract /mnt/packages/ikadactl_*.deb /opt/new")
+    check = f"{new_ikadactl(node)} check --upgrade"
 
     for file, text in printed_steps(node.run(f"{check} || test $? = 1") + "\n").items():
         node.write("step", text)

@@ -143,9 +143,8 @@ class Site:
         return outputs[-1]
 
     def download(self, machines: list[SystemdMachine], packages: str = "packages") -> None:
-        """Stands for the download of the packages. Releases up to 0.5.0 also need an Envoy."""
-        envoy = "/mnt/envoy" if packages == "released" else ""
-        command = f"rm -f ./*.deb; ln -sf /mnt/{packages}/*.deb {envoy} ."
+        """Stands for the download of the packages."""
+        command = f"rm -f ./*.deb; ln -sf /mnt/{packages}/*.deb ."
         in_parallel(lambda machine: machine.run(command), machines)
 
     def install_page(self, packages: str) -> str:

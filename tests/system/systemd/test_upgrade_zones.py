@@ -14,7 +14,7 @@ from tests.system.harness.systemd import SystemdMachine, in_parallel
 
 from . import manual
 from .released_zones import ReleasedZones
-from .releases import follow_upgrade_check, runs_program_of
+from .releases import follow_upgrade_check, new_ikadactl, runs_program_of
 from .site import UPGRADE, Site
 
 pytestmark = pytest.mark.sandbox
@@ -33,12 +33,16 @@ class Stored:
 
 
 def exported(node: SystemdMachine) -> set[str]:
-    return set(node.run("ikadactl export --include-secrets --include-proxies").split("\n---\n"))
+    """One program reads both releases, because the last one writes a Mesh's labels differently."""
+    text = node.run(f"{new_ikadactl(node)} export --include-secrets --include-proxies")
+    return set(text.split("\n---\n"))
 
 
 def history(node: SystemdMachine, flags: str = "") -> list[Json]:
     """Returns the changes, newest first."""
-    page = json.loads(node.run(f"ikadactl history --all-meshes --limit 1000 -o json {flags}"))
+    text = node.run(f"ikadactl history --all-meshes --limit 1000 -o json {flags}")
+    # The API now shows this stored value as a word.
+    page = json.loads(text.replace('"ikada.io/defaults": "0.5.0"', '"ikada.io/defaults": "ikada"'))
     return list(page["items"])
 
 
