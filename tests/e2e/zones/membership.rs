@@ -455,7 +455,7 @@ async fn a_join_by_the_api_and_the_deletion_of_the_zone_leave_what_is_not_theirs
     .await?;
     let deleted = ctl(Some(&global.cp), &["delete", "zone", "west"]).await;
     let warning = String::from_utf8(deleted.stderr)?;
-    assert!(warning.contains("revokes the token of zone"), "{warning}");
+    assert!(warning.contains("revokes the tokens"), "{warning}");
     get(&global.cp, "/meshes/default/meshtimeouts/slow").await;
     Ok(())
 }

@@ -3,6 +3,7 @@
 The nodes get no setting from the harness, so that they are what `run` and `init` give a user.
 """
 
+import base64
 import json
 import os
 import signal
@@ -144,6 +145,11 @@ class TestZone:
         assert bootstrap("web", "wrong")[0] == 401
         assert bootstrap("web", "wrong") == bootstrap("missing", "wrong")
         assert bootstrap("web", token)[0] == 200
+
+        # This is how a zone looks to its proxies before it has their mesh.
+        header, _, signature = token.split(".")
+        claims = base64.urlsafe_b64encode(b'{"Mesh":"later"}').decode().rstrip("=")
+        assert bootstrap("web", f"{header}.{claims}.{signature}")[0] == 503
         assert stranger.send("POST", "5678/ikada/check-in", "{}")[0] == 401
 
     def test_a_node_cannot_join_with_the_token_of_another_cluster(

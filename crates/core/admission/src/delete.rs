@@ -87,8 +87,8 @@ fn of_returning_zone(cx: Context<'_>, r: &Resource) -> Option<String> {
         format!("{comes_back} revoke its token with `ikadactl token revoke ID --kind zone`")
     } else {
         format!(
-            "this revokes the token of zone {zone:?}, so a zone of that name needs a new one from \
-             `ikadactl enroll --zone {zone}`"
+            "this revokes the tokens that zone {zone:?} has used. To let a zone of that name \
+             connect again, run `ikadactl enroll --zone {zone}`"
         )
     })
 }

@@ -148,7 +148,7 @@ impl Backups {
         stop.run_until_cancelled(schedule).await;
     }
 
-    /// `init` creates the mesh after the node's start. A first backup without it would be the only
+    /// A zone gets its meshes after the node's start. A first backup without them would be the only
     /// one for a whole interval.
     async fn has_content(&self, serving: &CancellationToken) {
         serving.cancelled().await;

@@ -326,18 +326,25 @@ impl DpServer {
             return None;
         }
         let token = Some(request.dataplane_token.trim());
-        let status = self.proxies.check_credential(token).await.err()?;
+        let kind = request.proxy_type;
+        let checked = self.proxies.check_bootstrap_credential(kind, token);
+        let status = checked.await.err()?;
         let text = format!("{}\n", status.message());
 
-        // An unfit node may lack the signing key or have a wrong clock, and another may not.
-        if status.code() == tonic::Code::Unavailable || !self.store.fitness().is_fit() {
+        // An unfit node may have a wrong clock or miss changes, and another may not.
+        if !self.store.fitness().is_fit() {
             return Some(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text));
         }
-        let key = Key::new(request.proxy_type.resource(), &request.mesh, &request.name);
+
+        let key = Key::new(kind.resource(), &request.mesh, &request.name);
         let id = ikada_model::ProxyId::of(&key);
         self.proxies
             .report_refusal(id.as_ref(), token, peer, &status);
-        Some(reply(StatusCode::UNAUTHORIZED, TEXT, text))
+        let code = match status.code() {
+            tonic::Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Some(reply(code, TEXT, text))
     }
 
     /// The resource that the request carries, validated; else the stored one.

@@ -36,11 +36,16 @@ impl Readers {
         if self.has_public_metrics {
             return None;
         }
-        self.reject(request).await
+        let advice = ". For Prometheus, you can also set diagnostics.publicMetrics";
+        self.reject_with(request, advice).await
     }
 
     /// Returns the rejection of a request, unless it is allowed.
     pub async fn reject(&self, request: &mut Parts) -> Option<Reply> {
+        self.reject_with(request, "").await
+    }
+
+    async fn reject_with(&self, request: &mut Parts, advice: &str) -> Option<Reply> {
         identify_client(request).await;
         if ikada_api::is_local(request) && !request.headers.contains_key(header::AUTHORIZATION) {
             return None;
@@ -52,10 +57,7 @@ impl Readers {
         };
         let checked = ikada_api::check_reader(api.load_full(), request).await;
         let error = checked.err()?;
-        let text = format!(
-            "{}. For Prometheus, you can also set diagnostics.publicMetrics\n",
-            error.detail
-        );
+        let text = format!("{}{advice}\n", error.detail);
         Some(reply(error.status, TEXT, text))
     }
 }

@@ -46,7 +46,7 @@ const ROOT_EXAMPLES: &str = "Every command that changes something takes --dry-ru
 Examples:
   ikadactl get meshes
   ikadactl apply -f policies/ --address \
-                             http://cp.example.org:5681
+                             https://cp.example.org:5682
   ikadactl generate dataplane-token --name web-1 \
                              --valid-for 24h > /tmp/web-1.token
   ikadactl config control-planes add \

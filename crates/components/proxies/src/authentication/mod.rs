@@ -197,18 +197,22 @@ impl Authentication {
             .map_err(|_| AuthError::Timeout)?
     }
 
-    /// Checks that a credential is valid for some proxy.
+    /// Checks that a credential is valid for some proxy, unless one of this kind needs none.
     pub async fn check_credential(
         &self,
         world: &World,
+        kind: Option<ProxyKind>,
         credential: Option<&str>,
     ) -> Result<(), AuthError> {
         let attempt = self.attempt(world, credential);
-        // Anybody can claim to be of a type that needs no token.
-        if !attempt.required.dataplane_token
-            || !attempt.required.zone_token
-            || self.pod(attempt.credential).await?.is_some()
-        {
+        let needs_token = match kind {
+            Some(ProxyKind::Dataplane) => attempt.required.dataplane_token,
+            Some(_) => attempt.required.zone_token,
+            // Anybody can claim to be of a type that needs no token.
+            None => attempt.required.dataplane_token && attempt.required.zone_token,
+        };
+
+        if !needs_token || self.pod(attempt.credential).await?.is_some() {
             return Ok(());
         }
         self.limited(self.authenticator.any_proxy(&attempt)).await
@@ -496,8 +500,31 @@ impl Proxies {
     pub async fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
         Ok(self
             .authentication
-            .check_credential(&self.store.world(), credential)
+            .check_credential(&self.store.world(), None, credential)
             .await?)
+    }
+
+    /// The same for the bootstrap request of a proxy of this kind.
+    ///
+    /// # Errors
+    /// Also `NOT_FOUND` without the signing key. A proxy can start before its zone has its mesh,
+    /// and must then try again.
+    pub async fn check_bootstrap_credential(
+        &self,
+        kind: ProxyKind,
+        credential: Option<&str>,
+    ) -> Result<(), Status> {
+        let world = self.store.world();
+        let checked = self
+            .authentication
+            .check_credential(&world, Some(kind), credential);
+
+        checked.await.map_err(|error| match error {
+            AuthError::Token(ikada_pki::token::TokenError::SigningKeyNotFound { .. }) => {
+                Status::not_found(unauthenticated(error).message())
+            }
+            _ => error.into(),
+        })
     }
 
     pub(crate) async fn authenticate(

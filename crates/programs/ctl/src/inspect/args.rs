@@ -257,4 +257,4 @@ Examples:
   ikadactl inspect propagation
   ikadactl inspect propagation --revision 1234
   ikadactl inspect propagation --last 128 -o json
-  ikadactl inspect propagation -o yaml --address http://cp-2.example.org:5681";
+  ikadactl inspect propagation -o yaml --address https://cp-2.example.org:5682";
