@@ -416,13 +416,23 @@ async fn a_token_is_renewed_for_one_name_until_its_id_is_revoked() -> Result<()>
 
 #[tokio::test]
 async fn an_unused_mesh_neither_opens_the_first_zone_nor_replaces_its_ca() -> Result<()> {
+    join_without_permission("--global", "--zone default --deny-by-default").await
+}
+
+#[tokio::test]
+async fn an_unused_zone_does_not_open_a_global_that_denies_by_default() -> Result<()> {
+    join_without_permission("--global --deny-by-default", "--zone default").await
+}
+
+/// Joins a zone to a global, of which only one has `allow-mesh`. Afterwards neither has it.
+async fn join_without_permission(global_flags: &str, zone_flags: &str) -> Result<()> {
     const GET_CA: &str = "ikadactl get secret default.ca-builtin-cert-ca-1 -o json";
     init();
     let dir = tempfile::tempdir()?;
     let global = Host::new(dir.path(), "global-1")?;
     let zone = Host::new(dir.path(), "cp-1")?;
-    global.run("ikada-cp init --global").await?;
-    zone.run("ikada-cp init --deny-by-default").await?;
+    global.run(&format!("ikada-cp init {global_flags}")).await?;
+    zone.run(&format!("ikada-cp init {zone_flags}")).await?;
     let ca: serde_json::Value = serde_json::from_str(&zone.run(GET_CA).await?.stdout)?;
     let ca = ca["data"].as_str().context("the Secret has no data")?;
     let token = global

@@ -225,6 +225,15 @@ mod tests {
     }
 
     #[test]
+    fn without_the_charts_backups_only_an_own_directory_gets_any() {
+        let off = "controlPlane.backups.enabled=false";
+        let own = format!("{off},controlPlane.config.backup.directory=/own");
+
+        assert!(config(off).backup.is_none());
+        assert!(config(&own).backup.is_some());
+    }
+
+    #[test]
     fn a_takeover_creates_no_mesh() {
         assert!(config("takeover.enabled=true").skip_mesh_creation);
     }

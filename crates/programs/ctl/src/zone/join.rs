@@ -153,6 +153,7 @@ async fn compare(
     global: &Client,
     support: &GlobalSupport,
     has_other_zones: bool,
+    zone_has_proxies: bool,
 ) -> Result<(Plan, OwnPolicies)> {
     let mut theirs = Vec::new();
     let mut in_use = BTreeSet::new();
@@ -186,6 +187,7 @@ async fn compare(
         }
     }
 
+    let opening = unused_mesh::opening_permission(own, &theirs);
     let deletions = if has_other_zones {
         Vec::new()
     } else {
@@ -201,13 +203,33 @@ async fn compare(
     }
     plan.deletions = deletions;
 
+    let mut remaining = own.to_vec();
+    if let Some(permission) = opening {
+        if zone_has_proxies
+            || permission
+                .labels
+                .contains_key(ikada_model::labels::KUBERNETES_UID)
+        {
+            plan.risks.push(format!(
+                "{permission} allows all calls, although the global lacks it: delete it to deny \
+                 by default"
+            ));
+        } else {
+            plan.notes.push(format!(
+                "the zone's unused {permission} is deleted, because the global lacks it"
+            ));
+            remaining.retain(|item| item.key() != permission.key());
+            plan.unused_permission = Some(permission.clone());
+        }
+    }
+
     for write in &plan.writes {
         if let Some(why) = support.obstacle(write) {
             plan.risks
                 .push(format!("{write} cannot move unchanged: {why}"));
         }
     }
-    Ok((plan, OwnPolicies::of(own, &theirs, support)))
+    Ok((plan, OwnPolicies::of(&remaining, &theirs, support)))
 }
 
 /// What else a zone that is no member yet has to agree to.
@@ -390,8 +412,19 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         .iter()
         .any(|other| other.name != name);
     let support = GlobalSupport::read(global, &config).await?;
-    let (mut plan, policies) =
-        compare(&own, &without_keys, global, &support, has_other_zones).await?;
+    let proxies: Total = get(zone, "/dataplanes?size=1").await?;
+    let has_proxies = proxies.total != 0;
+    let compare = || {
+        compare(
+            &own,
+            &without_keys,
+            global,
+            &support,
+            has_other_zones,
+            has_proxies,
+        )
+    };
+    let (mut plan, policies) = compare().await?;
     plan.notes.extend(notes.iter().cloned().chain(tested.notes));
     let reach = if has_other_zones {
         "They then apply to the other zones too."
@@ -460,7 +493,7 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
             .ok()
             .with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
     }
-    let (now, _) = compare(&own, &without_keys, global, &support, has_other_zones).await?;
+    let (now, _) = compare().await?;
     let keys_as_planned =
         now.overwritten.is_empty() && now.replaced_secrets == plan.replaced_secrets;
     ensure!(
@@ -477,6 +510,13 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     // Each deletion was among the risks to which the operator has agreed.
     let path = "/zone/join?deleteMissing=true";
     zone.post(path, &request).await?.ok()?;
+    if let Some(unused) = &plan.unused_permission {
+        let path = item(unused.kind, &unused.mesh, &unused.stored_name);
+        let answer = zone.call(Method::DELETE, &path, None).await?;
+        answer
+            .ok()
+            .with_context(|| format!("the zone has joined, but keeps {unused}: delete it"))?;
+    }
     if let Some(id) = TokenClaims::of(&request.global.token).id {
         output::line(&format!(
             "The zone's token has the id {}. Keep it to be able to revoke the token.",

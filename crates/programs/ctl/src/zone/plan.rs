@@ -191,6 +191,8 @@ type GlobalItems<'a> = BTreeMap<(Kind, &'a str, &'a str), &'a Item>;
 pub struct Plan {
     /// To be deleted on the global before the writes, so that an interrupted join finds the rest.
     pub deletions: Vec<Item>,
+    /// The zone's `allow-mesh`, if it is to be deleted there.
+    pub unused_permission: Option<Item>,
     /// To be written on the global, in this order.
     pub writes: Vec<Item>,
     /// Mesh and name of the zone's Secrets that give way to the global's.

@@ -19,6 +19,27 @@ fn gateway_timeout_of_0_6(spec: &Value) -> Option<Value> {
     Some(former)
 }
 
+/// The zone's unedited `allow-mesh`, if the global's mesh has mTLS and lacks that permission. It
+/// would stay in the zone, and allow what the global denies.
+pub fn opening_permission<'a>(zone: &'a [Item], global: &[Item]) -> Option<&'a Item> {
+    let is_permission = |item: &Item| {
+        let key = (
+            Kind::MeshTrafficPermission,
+            installed::MESH,
+            installed::PERMISSION,
+        );
+        item.key() == key && *item.spec() == installed::permission_spec()
+    };
+    let mesh_key = (Kind::Mesh, installed::MESH, installed::MESH);
+    let sent = || global.iter().filter(|item| item.is_sent());
+
+    let has_mtls = sent().any(|item| item.key() == mesh_key && item.content.contains_key("mtls"));
+    if !has_mtls || sent().any(is_permission) {
+        return None;
+    }
+    zone.iter().find(|item| item.stays() && is_permission(item))
+}
+
 /// If the global's mesh is as it was installed and has no proxies, removes it from `global`,
 /// so that the zone's moves there. Also removes its unedited policies, and returns those. A default
 /// policy that the zone has too stays for later zones. The global must have no other zone.
