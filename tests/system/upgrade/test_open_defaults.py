@@ -98,8 +98,8 @@ class OpenInstallation:
         self.globals = [self._new_global(folder, number) for number in (1, 2, 3)]
         Cluster(self.globals).start()
         first = self.globals[0]
-        no_retries = {"skipCreatingInitialPolicies": ["MeshRetry"]}
-        first.apply(kuma_mesh(labels=STORED_MODE, **no_retries), kuma_mesh("older"))
+        without_retries = kuma_mesh(labels=STORED_MODE, skipCreatingInitialPolicies=["MeshRetry"])
+        first.apply(without_retries, kuma_mesh("older"))
         first.apply(permission("client"))
 
         addresses = [f"grpcs://127.0.0.1:{self._kds_port(node)}" for node in self.globals]
