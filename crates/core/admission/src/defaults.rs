@@ -5,7 +5,9 @@ use crate::{
     mesh::default_policies,
 };
 use ikada_ca::{ADMIN_USER_TOKEN, ENVOY_ADMIN_CA, generate, version_key};
-use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp, labels, mesh::installed};
+use ikada_model::{
+    Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, labels, mesh::installed,
+};
 use ikada_pki::{
     ADMIN_CA_COMMON_NAME, DEFAULT_CA_EXPIRY, PemPair,
     token::{KeyScope, SigningKey, generate_signing_key},
@@ -184,7 +186,7 @@ pub(crate) fn is_unused_mesh(world: &World, mesh: &Resource) -> bool {
 }
 
 /// The permission that was installed with the stored Mesh, if both are unedited and unused.
-pub(crate) fn unused_permission<'w>(world: &'w World, mesh: &Key) -> Option<&'w Resource> {
+fn unused_permission<'w>(world: &'w World, mesh: &Key) -> Option<&'w Resource> {
     world.get(mesh).filter(|it| is_unused_mesh(world, it))?;
     let mut permissions = world.list_in(Kind::MeshTrafficPermission, installed::MESH);
     let is_installed = |permission: &&std::sync::Arc<Resource>| {
@@ -194,16 +196,39 @@ pub(crate) fn unused_permission<'w>(world: &'w World, mesh: &Key) -> Option<&'w 
     permissions.find(is_installed).map(|it| &**it)
 }
 
-/// Tells the writer of such a mesh that it does not deny by default, as a new one would.
-pub(crate) fn remaining_permission(world: &World, written: &Resource) -> Option<String> {
-    let permission = unused_permission(world, &written.key)?;
-    if crate::mesh::skips(written.view()?, Kind::MeshTrafficPermission) {
-        return None;
-    }
+/// The same, if `written` declines it. An export of a mesh that denies by default must also do so
+/// in a new cluster. A zone's copy and an object of Kubernetes have other names, and stay.
+pub(crate) fn declined_permission<'w>(
+    world: &'w World,
+    key: &Key,
+    written: &Mesh,
+) -> Option<&'w Resource> {
+    let permission = unused_permission(world, key)?;
+    let is_declined = crate::mesh::skips(written, Kind::MeshTrafficPermission);
+    (is_declined && permission.name() == installed::PERMISSION).then_some(permission)
+}
 
+/// Tells the writer of such a mesh what becomes of its permission. `after` is the world after the
+/// whole batch.
+pub(crate) fn fate_of_permission(
+    world: &World,
+    after: Option<&World>,
+    written: &Resource,
+) -> Option<String> {
+    let permission = unused_permission(world, &written.key)?;
+    let is_declined = declined_permission(world, &written.key, written.view()?).is_some();
+    let stays = after.map_or(!is_declined, |after| after.get(&permission.key).is_some());
+
+    let fate = match (is_declined, stays) {
+        (true, false) => "is deleted, because this Mesh skips its initial policies",
+        (false, true) => {
+            "still lets all its services call each other. Delete it to deny by default"
+        }
+        // The batch itself writes or deletes it.
+        _ => return None,
+    };
     Some(format!(
-        "the MeshTrafficPermission {}, which was installed with this mesh, still lets all its \
-         services call each other. Delete it to deny by default",
+        "the MeshTrafficPermission {}, which was installed with this mesh, {fate}",
         permission.name()
     ))
 }
@@ -585,7 +610,7 @@ mod tests {
         let request = WriteRequest::new(Origin::Rest, &key, &labels, &spec);
         let admitted = crate::admit(cx, request).await.unwrap();
 
-        assert_eq!(admitted.warnings, []);
+        assert!(admitted.warnings[0].message.contains("is deleted"));
         assert!(
             matches!(&admitted.companions[..], [Op::Delete { key, .. }] if &*key.name == "allow-mesh")
         );

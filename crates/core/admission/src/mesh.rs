@@ -69,9 +69,7 @@ pub(crate) async fn companions(
         let rotation = world
             .find(Kind::Secret, &name, &ca_rotation_secret(&name))
             .filter(|_| !mesh.mtls_enabled());
-        // An export of a mesh that denies by default must also do so in a new cluster.
-        let permission = crate::defaults::unused_permission(world, owner)
-            .filter(|_| skips(&mesh, Kind::MeshTrafficPermission));
+        let permission = crate::defaults::declined_permission(world, owner, &mesh);
 
         let obsolete = rotation.map(|it| &**it).into_iter().chain(permission);
         ops.extend(obsolete.map(|r| Op::Delete {

@@ -629,7 +629,7 @@ pub(crate) fn mesh_labels(s: &Subject<'_>) -> Vec<Warning> {
 }
 
 pub(crate) fn remaining_permission(s: &Subject<'_>) -> Vec<Warning> {
-    let message = crate::defaults::remaining_permission(s.cx.world, s.resource);
+    let message = crate::defaults::fate_of_permission(s.cx.world, s.after, s.resource);
     WarningKind::Conflict.about(s.resource.name(), &[Kind::MeshTrafficPermission], message)
 }
 

@@ -62,7 +62,7 @@ Decides what to check. The result is JSON with these fields, all of which can be
   {{- $isChosen := or .Values.production (dig "access" "type" "" (default dict $cp.config)) $variables.KUMA_ACCESS_TYPE $variables.IKADA_ACCESS_TYPE -}}
   {{- $staysOld := and $version (semverCompare "<0.7.0" $version) -}}
   {{- if and (semverCompare "<0.7.0" $oldVersion) (not (or $staysOld $plan.tokenSecret $isChosen)) -}}
-    {{- fail (print $notice " It would turn on roles, so that only administrators can write. Set controlPlane.config.access.type to rbac to accept that, or to static to keep them off.") -}}
+    {{- fail (print $notice " It would turn on roles, so that only administrators can write. Set controlPlane.config.access.type to rbac to accept that, or to static to keep them off. It also refuses API clients and zones without a token, so run `ikadactl check --upgrade` first.") -}}
   {{- end -}}
   {{- $_ := set $plan "notice" $notice -}}
 {{- end -}}

@@ -193,6 +193,13 @@ fn the_permission_that_an_upgrade_proposes_keeps_all_callers() {
     let before = with(&meshes(), [from_mesh("Allow")]);
     let closed = closed_listeners(&before);
     assert_eq!(closed.len(), 1);
+    let one_guest = rule("allow", "Exact", "spiffe://guest/visitor");
+    assert_eq!(
+        closed_listeners(&with(&before, [one_guest]))[0]
+            .meshes
+            .len(),
+        2
+    );
 
     let proposed = policy(KIND, "cross-mesh", closed[0].permission());
     assert!(closed_listeners(&with(&before, [proposed.clone()])).is_empty());

@@ -4,7 +4,6 @@ use super::{Listener, listener, weight_of_shared_tags};
 use crate::{
     PolicySpec,
     budget::weight_of_tags,
-    permission::denies,
     select::{selected_gateway, tags_match},
     spec::{is_shadow, tags_of},
 };
@@ -192,7 +191,8 @@ pub fn closed_listeners(world: &World) -> Vec<ClosedGateway> {
         .collect()
 }
 
-/// The meshes whose clients a permission of the listener with these tags all allows.
+/// The meshes whose clients the `rules` of the listener with these tags all allow. `from` does not
+/// count, because it loses its effect once there are `rules` for another mesh.
 fn allowed_meshes(world: &World, own: &str, listener: &Tags) -> BTreeSet<String> {
     let selecting = world
         .list_in(Kind::MeshTrafficPermission, own)
@@ -200,14 +200,9 @@ fn allowed_meshes(world: &World, own: &str, listener: &Tags) -> BTreeSet<String>
         .filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?)))
         .filter(|(_, spec)| tags_of(&spec.target_ref).is_some_and(|it| tags_match(&it, listener)));
 
-    let mut allowed = BTreeSet::new();
-    for (policy, spec) in selecting {
-        if spec.from.iter().any(|it| !denies(&it.conf)) {
-            allowed.insert(own.to_owned());
-        }
-        allowed.extend(meshes_of_rules(policy));
-    }
-    allowed
+    selecting
+        .flat_map(|(policy, _)| meshes_of_rules(policy))
+        .collect()
 }
 
 fn meshes_of_rules(policy: &Resource) -> Vec<String> {

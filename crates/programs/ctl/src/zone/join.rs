@@ -188,6 +188,8 @@ async fn compare(
     }
 
     let opening = unused_mesh::opening_permission(own, &theirs);
+    // An earlier join takes the global's permission away, without a choice to deny by default.
+    let follows_a_join = has_other_zones || unused_mesh::has_same_ca(own, &theirs);
     let deletions = if has_other_zones {
         Vec::new()
     } else {
@@ -206,6 +208,7 @@ async fn compare(
     let mut remaining = own.to_vec();
     if let Some(permission) = opening {
         if zone_has_proxies
+            || follows_a_join
             || permission
                 .labels
                 .contains_key(ikada_model::labels::KUBERNETES_UID)

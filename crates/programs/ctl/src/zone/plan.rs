@@ -14,7 +14,7 @@ use std::{
     fmt,
 };
 
-/// It counts only while a mesh is created, so meshes do not differ by it.
+/// It says nothing about a mesh in use, so meshes do not differ by it.
 const SKIP_POLICIES: &str = "skipCreatingInitialPolicies";
 
 /// A resource of the zone or the global.

@@ -40,6 +40,22 @@ pub fn opening_permission<'a>(zone: &'a [Item], global: &[Item]) -> Option<&'a I
     zone.iter().find(|item| item.stays() && is_permission(item))
 }
 
+/// With the zone's CA, the global's mesh is the zone's own, after an earlier join or a restore.
+pub fn has_same_ca(zone: &[Item], global: &[Item]) -> bool {
+    let key = (Kind::Mesh, installed::MESH, installed::MESH);
+    let Some(mesh) = global.iter().find(|item| item.key() == key) else {
+        return false;
+    };
+
+    global
+        .iter()
+        .filter(|item| item.kind == Kind::Secret && item.is_ca_of(mesh))
+        .any(|theirs| {
+            zone.iter()
+                .any(|own| own.key() == theirs.key() && own.content == theirs.content)
+        })
+}
+
 /// If the global's mesh is as it was installed and has no proxies, removes it from `global`,
 /// so that the zone's moves there. Also removes its unedited policies, and returns those. A default
 /// policy that the zone has too stays for later zones. The global must have no other zone.
@@ -54,15 +70,8 @@ pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) ->
         .any(|label| mesh.labels.contains_key(label))
         && !asks_for_v3(&mesh.labels)
         && installed::is_mesh_spec(&mesh.content.clone().into());
-    // With the zone's CA, it is the zone's own mesh after an earlier join or a restore.
-    let has_same_ca = global
-        .iter()
-        .filter(|item| item.kind == Kind::Secret && item.is_ca_of(mesh))
-        .any(|theirs| {
-            zone.iter()
-                .any(|own| own.key() == theirs.key() && own.content == theirs.content)
-        });
-    let is_unused = mesh.is_sent() && !has_same_ca && !in_use.contains(installed::MESH);
+    let is_unused =
+        mesh.is_sent() && !has_same_ca(zone, global) && !in_use.contains(installed::MESH);
     if !is_installed || !is_unused || zone.iter().all(|own| own.key() != key) {
         return Vec::new();
     }
