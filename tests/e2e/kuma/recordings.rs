@@ -3,7 +3,7 @@
 
 use crate::support::recordings::{Recording, bootstrap_masked, compare_configs, masked};
 use ikada_harness::{
-    KUMA_DEFAULT_MESH, Node, envoy, path_of,
+    INSTALLED_MESH, Node, envoy, path_of,
     resources::kuma_mesh,
     stock::{Features, StockEnvoy, bootstrap},
     wait_until,
@@ -40,15 +40,21 @@ const SCENARIOS: [(&str, &[&str]); 10] = [
     ("24-meshidentity", &["24-meshidentity.yaml"]),
 ];
 
+async fn start_as_kuma(dir: &std::path::Path) -> Node {
+    let settings = ikada_harness::workspace().join("cluster-configs/kuma-compatible.yaml");
+    let arguments = ["--config-file", settings.to_str().unwrap()];
+    Node::start(dir, &[INSTALLED_MESH], &arguments)
+        .await
+        .unwrap()
+}
+
 #[tokio::test]
 #[ignore = "needs shared"]
 async fn a_stock_control_plane_answered_the_same() {
     let envoy = envoy();
     let live = ikada_testkit::shared("live");
     let dir = tempfile::tempdir().unwrap();
-    let cp = Node::start(dir.path(), &[KUMA_DEFAULT_MESH], &[])
-        .await
-        .unwrap();
+    let cp = start_as_kuma(dir.path()).await;
     cp.api.apply(&kuma_mesh()).await.unwrap();
     let inputs = live.join("inputs");
     cp.api
@@ -246,9 +252,7 @@ fn recorded_config(path: &Path) -> Value {
 async fn the_dp_server_answers_as_stock() {
     let live = ikada_testkit::shared("live");
     let dir = tempfile::tempdir().unwrap();
-    let cp = Node::start(dir.path(), &[KUMA_DEFAULT_MESH], &[])
-        .await
-        .unwrap();
+    let cp = start_as_kuma(dir.path()).await;
     let dataplane = &yaml(&live.join("inputs/cli.yaml"))[0];
     let request = |features: Value| {
         json!({

@@ -406,6 +406,9 @@ async fn every_route_gives_the_same_errors_and_warnings() {
         .apply(&json!({"type": "Mesh", "name": "default", "constraints": constraints}))
         .await
         .unwrap();
+    let mut rival = timeout(json!({"http": {"requestTimeout": "3s"}}));
+    rival["name"] = "rival".into();
+    bed.zone.api.apply(&rival).await.unwrap();
     bed.zone
         .api
         .apply(&dataplane("web", "web", json!({})))
@@ -491,7 +494,7 @@ async fn every_route_gives_the_same_errors_and_warnings() {
         (first_route, "this is the first one in the mesh", offline),
         (
             timeout(json!({"http": {"requestTimeout": "7s"}})),
-            "overridden by mesh-timeout-all-default",
+            "overridden by rival",
             too_slow,
         ),
     ];

@@ -484,7 +484,7 @@ async fn the_link_moves_when_either_of_its_nodes_is_lost() -> Result<()> {
     let dirs = [tempfile::tempdir()?, tempfile::tempdir()?];
     let ports = [free_port()?, free_port()?, free_port()?];
     let addresses = ports.map(plain).join(",");
-    let of_global = [("KUMA_MODE", "global"), OPEN[0]];
+    let of_global = [("KUMA_MODE", "global"), OPEN[0], OPEN[1]];
     let of_zone = [(ADDRESS, addresses.as_str())];
     let (mut global, mut zone) = tokio::try_join!(
         three(dirs[0].path(), &of_global, ports),

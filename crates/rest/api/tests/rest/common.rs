@@ -100,7 +100,13 @@ impl App {
             bootstrap_admin_token: true,
         };
         let app = App::new(options);
-        let all = OPS
+        let own = OnceCell::new();
+        let cache = if o.settings.mesh_labels.is_empty() {
+            &OPS
+        } else {
+            &own
+        };
+        let all = cache
             .get_or_try_init(|| async {
                 ensure_defaults(&o, &World::empty(), ikada_model::now()).await
             })

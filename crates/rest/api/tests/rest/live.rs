@@ -46,6 +46,7 @@ async fn like_the_recording(inputs: &Path, rest_dir: &Path) -> App {
     let options = ApiOptions {
         mode: Mode::Zone { federated: false },
         index,
+        mesh_labels: [(ikada_model::labels::DEFAULTS.to_owned(), "kuma".to_owned())].into(),
         gui: ikada_config_types::api::Gui {
             enabled: true,
             ..Default::default()
