@@ -47,7 +47,9 @@ class Caller:
 
     def send(self, method: str, target: str, body: str) -> tuple[int, str]:
         header = "content-type: application/json"
-        return self.ask("https", target, "-X", method, "-H", header, "--data", body)
+        # Over HTTP/2, curl can drop an answer that arrives before it has sent the body.
+        flags = ("--http1.1", "-X", method, "-H", header, "--data", body)
+        return self.ask("https", target, *flags)
 
 
 ROOT = Caller((), "localhost")

@@ -19,8 +19,9 @@ def contents(node: Node, token: str) -> Json:
     # The API and the export now show this stored value as a word.
     history = history.replace('"ikada.io/defaults": "0.5.0"', '"ikada.io/defaults": "ikada"')
     export = ("export", "--include-secrets", "--include-proxies")
+    resources = run(PROGRAMS / "ikadactl", *node.ctl_command(*export)[1:])
     return {
-        "resources": run(PROGRAMS / "ikadactl", *node.ctl_command(*export)[1:]),
+        "resources": resources.replace('ikada.io/defaults: "0.5.0"', "ikada.io/defaults: ikada"),
         "history": json.loads(history)["items"],
         "user": node.ctl("--token", token, "auth", "whoami"),
         "certificate": node.ca.read_text(),

@@ -52,7 +52,7 @@ enum TlsError {
     #[error("The gateway's backendClientCertificate is unusable")]
     NoClientCertificate,
     #[error(transparent)]
-    NoSystemCas(#[from] tls::NoSystemCas),
+    SystemCas(#[from] tls::NoSystemCas),
 }
 
 /// A direct backend, as one listener calls it.
