@@ -35,6 +35,7 @@ class Stored:
 def exported(node: SystemdMachine) -> set[str]:
     """One program reads both releases, because the last one writes a Mesh's labels differently."""
     text = node.run(f"{new_ikadactl(node)} export --include-secrets --include-proxies")
+    text = text.replace('ikada.io/defaults: "0.5.0"', "ikada.io/defaults: ikada")
     return set(text.split("\n---\n"))
 
 
