@@ -55,6 +55,12 @@ pub struct HistoryEntry {
     /// The reason that the author gave.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
+    /// The revision that changed the resource next, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_revision: Option<u64>,
+    /// That revision returned the resource to what it was before this change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undone: bool,
     /// With `content=true`, the resource before the change. Inline keys are replaced by stand-ins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Value>,
@@ -73,6 +79,9 @@ pub struct HistoryPage {
     /// the cluster is upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_revision: Option<u64>,
+    /// No revision after this one exists yet, as far as the node knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_revision: Option<u64>,
     /// If there are older changes, the value of `before` for the next page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_before: Option<u64>,

@@ -99,6 +99,10 @@ pub struct ObservedProxy {
 pub struct PermissionPlan {
     /// How far the mesh has come.
     pub stage: PermissionStage,
+    /// Proposed permissions are stored, and none is a shadow policy. Unlike `stage`, it does not
+    /// depend on `keep`: those in `replaced` still allow every client.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_force: bool,
     /// In the shadow stage, the seconds since a proposed permission was last changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shadow_seconds: Option<u64>,

@@ -361,6 +361,7 @@ impl Explainer {
         };
         let mut plan = PermissionPlan {
             stage,
+            in_force: !stored.is_empty() && !own().any(is_shadow),
             shadow_seconds: last_change.map(|at| {
                 u64::try_from(ikada_model::now().0.saturating_sub(at) / 1_000_000_000)
                     .unwrap_or_default()

@@ -122,6 +122,11 @@ fn report(plan: &PermissionPlan) -> String {
         (PermissionStage::NotStarted, None) => "Nothing is stored yet. --shadow stores the \
                                                 proposal without any effect on traffic."
             .to_owned(),
+        (PermissionStage::Shadow, _) if plan.in_force => {
+            "The proposal is in force, but a permission still allows every client. --enforce \
+             removes that."
+                .to_owned()
+        }
         (PermissionStage::Shadow, _) => {
             format!(
                 "The proposal has been in shadow for {}. --enforce puts it in force.",

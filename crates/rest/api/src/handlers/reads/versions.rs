@@ -149,6 +149,8 @@ fn entry(edit: &Edit, after: Option<&Resource>, with_content: bool) -> HistoryEn
         },
         author: author.map(|author| author.name.clone()).unwrap_or_default(),
         message: author.map(|author| author.note.clone()).unwrap_or_default(),
+        next_revision: None,
+        undone: false,
         before: edit.before.as_deref().filter(|_| with_content).map(content),
         after: after.filter(|_| with_content).map(content),
     }
@@ -229,9 +231,29 @@ impl<'a> Filter<'a> {
 }
 
 /// An edit that the caller may see.
-struct Visible {
+struct Visible<'a> {
+    edit: &'a Edit,
     /// The version that it wrote.
     after: Option<Arc<Resource>>,
+    next_revision: Option<u64>,
+    is_undone: bool,
+}
+
+impl Visible<'_> {
+    fn entry(&self, with_content: bool) -> HistoryEntry {
+        HistoryEntry {
+            next_revision: self.next_revision,
+            undone: self.is_undone,
+            ..entry(self.edit, self.after.as_deref(), with_content)
+        }
+    }
+}
+
+/// The two edits of a resource that follow an older one.
+#[derive(Clone, Copy)]
+struct LaterEdits<'a> {
+    next: &'a Edit,
+    after_next: Option<&'a Edit>,
 }
 
 /// Goes back through the edits. An edit holds the version that it replaced, which is the version
@@ -239,7 +261,7 @@ struct Visible {
 struct Walk<'a> {
     call: &'a Call,
     world: &'a World,
-    versions: BTreeMap<&'a Key, Option<Arc<Resource>>>,
+    later: BTreeMap<&'a Key, LaterEdits<'a>>,
 }
 
 impl<'a> Walk<'a> {
@@ -247,26 +269,55 @@ impl<'a> Walk<'a> {
         Walk {
             call,
             world,
-            versions: BTreeMap::new(),
+            later: BTreeMap::new(),
+        }
+    }
+
+    fn written_by(&self, edit: &Edit, next: Option<&Edit>) -> Option<Arc<Resource>> {
+        match (&edit.after, next) {
+            (After::Next, Some(next)) => next.before.clone(),
+            (After::Next, None) => self.world.current_version(&edit.key),
+            (After::Kept(version), _) => version.clone(),
+            (After::Dropped, _) => None,
+        }
+    }
+
+    /// Whether the next edit wrote the version that `edit` replaced.
+    fn is_undone(&self, edit: &Edit, later: LaterEdits<'_>) -> bool {
+        if edit.after != After::Next || later.next.after == After::Dropped {
+            return false;
+        }
+
+        match (&edit.before, self.written_by(later.next, later.after_next)) {
+            (Some(old), Some(new)) => old.spec == new.spec && old.labels == new.labels,
+            (old, new) => old.is_none() && new.is_none(),
         }
     }
 
     /// Takes the next older edit. It is `None` if it is hidden, or not before the revision.
-    fn step(&mut self, edit: &'a Edit, before: u64) -> Option<Visible> {
-        let after = self.versions.insert(&edit.key, edit.before.clone());
+    fn step(&mut self, edit: &'a Edit, before: u64) -> Option<Visible<'a>> {
+        let later = self.later.get(&edit.key).copied();
+        let next = later.map(|later| later.next);
+        let passed = LaterEdits {
+            next: edit,
+            after_next: next,
+        };
+        self.later.insert(&edit.key, passed);
         if edit.revision >= before {
             return None;
         }
-        let after = match &edit.after {
-            After::Next => after.unwrap_or_else(|| self.world.current_version(&edit.key)),
-            After::Kept(version) => version.clone(),
-            After::Dropped => None,
-        };
+
+        let after = self.written_by(edit, next);
         // Without any version, nothing shows that the caller may see the change.
         let has_version = edit.before.is_some() || after.is_some();
         let mut versions = edit.before.iter().chain(&after);
         let is_shown = has_version && versions.all(|version| is_visible(self.call, version));
-        is_shown.then_some(Visible { after })
+        is_shown.then(|| Visible {
+            edit,
+            after,
+            next_revision: next.map(|next| next.revision),
+            is_undone: later.is_some_and(|later| self.is_undone(edit, later)),
+        })
     }
 }
 
@@ -284,8 +335,8 @@ pub fn changes<'a>(
     };
     let mut walk = Walk::new(call, world);
     filter.edits(world).filter_map(move |edit| {
-        let Visible { after } = walk.step(edit, u64::MAX)?;
-        Some(entry(edit, after.as_deref(), false))
+        let visible = walk.step(edit, u64::MAX)?;
+        Some(visible.entry(false))
     })
 }
 
@@ -299,12 +350,13 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
     let mut page = HistoryPage {
         items: Vec::new(),
         oldest_revision: world.versions().oldest_complete(filter.mesh),
+        newest_revision: Some(world.index()),
         next_before: None,
     };
     let mut walk = Walk::new(call, world);
     let mut bytes = 0;
     for edit in filter.edits(world) {
-        let Some(Visible { after }) = walk.step(edit, before) else {
+        let Some(visible) = walk.step(edit, before) else {
             continue;
         };
         let last = page.items.last().map(|last| last.revision);
@@ -315,18 +367,17 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
         bytes += edit
             .before
             .iter()
-            .chain(&after)
+            .chain(&visible.after)
             .filter(|_| with_content)
             .map(|version| version.spec.text().len())
             .sum::<usize>();
-        page.items.push(entry(edit, after.as_deref(), with_content));
+        page.items.push(visible.entry(with_content));
     }
     if let Some(key) = filter.key() {
-        let oldest = walk
-            .versions
-            .get(&key)
-            .cloned()
-            .unwrap_or_else(|| world.current_version(&key));
+        let oldest = match walk.later.get(&key) {
+            Some(later) => later.next.before.clone(),
+            None => world.current_version(&key),
+        };
         page.items.extend(
             oldest
                 .filter(|v| v.version < before && is_visible(call, v))
