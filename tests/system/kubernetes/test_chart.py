@@ -70,6 +70,7 @@ def test_the_service_monitor_has_its_labels_and_the_job_of_the_alerts():
     assert monitor in printed
     assert '"a": "b"' in monitor
     assert "targetLabel: job, replacement: kuma-control-plane" in monitor
+    assert "{action: labeldrop, regex: service}" in monitor
     assert "ServiceMonitor" not in chart.render()
 
 

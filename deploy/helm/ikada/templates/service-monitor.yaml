@@ -16,7 +16,10 @@ spec:
     matchLabels: {app.kubernetes.io/part-of: ikada}
   endpoints:
   - port: diagnostics
+    relabelings:
     # The dashboards and the alerts select by this name.
-    relabelings: [{action: replace, targetLabel: job, replacement: kuma-control-plane}]
+    - {action: replace, targetLabel: job, replacement: kuma-control-plane}
+    # The Operator's label of this name would replace the one by which the alerts group.
+    - {action: labeldrop, regex: service}
 {{- end }}
 {{- end }}
