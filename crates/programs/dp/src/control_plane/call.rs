@@ -5,7 +5,7 @@ use anyhow::bail;
 use ikada_cli::{ServerTrust, http_client};
 use ikada_enroll::check_in::{PATH, Request, Response};
 use ikada_net::http_client::read_body;
-use reqwest::{RequestBuilder, StatusCode};
+use reqwest::{RequestBuilder, StatusCode, header::HeaderMap};
 use std::time::Duration;
 
 pub const TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,10 +31,12 @@ pub async fn check_in(
     url: &str,
     trust: &ServerTrust,
     token: &str,
+    headers: HeaderMap,
     request: &Request,
 ) -> anyhow::Result<Response> {
     let request = http_client(url, trust, TIMEOUT)?
         .post(format!("{url}{PATH}"))
+        .headers(headers)
         .header("authorization", token)
         .json(request);
     Ok(serde_json::from_str(&send(request).await?)?)

@@ -1,8 +1,9 @@
 //! One HTTP/2 connection to a node, which carries all streams of a proxy.
 
 use super::{forwarder::body, incarnations::Incarnations, nodes::NodeAddress, token::Token};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::AUTHORIZATION};
+use http_body_util::{BodyExt, Limited};
 use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use ikada_api_types::incarnation::{self, Incarnation};
@@ -24,6 +25,9 @@ use tokio::{
     sync::{Notify, watch},
 };
 use tokio_rustls::TlsConnector;
+
+/// The most bytes of a node's reason for not serving this proxy.
+const MAX_REASON: usize = 4096;
 
 /// The values of [`KEYS_HEADER`] on one connection.
 #[derive(Default)]
@@ -60,11 +64,12 @@ fn state_in(headers: &HeaderMap) -> Option<NodeState> {
 }
 
 impl NodeConnection {
-    /// Connects, and fails unless the node is ready and its cluster was not replaced.
+    /// Connects, and fails unless the node is ready and belongs to the proxy's cluster.
     pub async fn open(
         address: NodeAddress,
         tls: &TlsConnector,
         incarnations: &Incarnations,
+        token: Option<&Token>,
     ) -> anyhow::Result<Arc<NodeConnection>> {
         // The kernel of a slow node answers at once.
         let tcp = within(PING, async {
@@ -102,10 +107,18 @@ impl NodeConnection {
         };
 
         // A node that has not caught up answers every request with 503. Kuma answers this with 404.
-        let probe = Request::get(CA_PATH)
+        let mut probe = Request::get(CA_PATH)
             .header(RETURN_HEADER, "1")
             .body(body(Vec::new()))?;
+        let token = token.map(Token::current);
+        let own_cluster = incarnations.request_headers(token.as_deref());
+        probe.headers_mut().extend(own_cluster);
         let answer = connection.send(probe, None).await?;
+        if answer.status() == StatusCode::MISDIRECTED_REQUEST {
+            let reason = Limited::new(answer.into_body(), MAX_REASON).collect().await;
+            let reason = reason.unwrap_or_default().to_bytes();
+            bail!("{}", String::from_utf8_lossy(&reason).trim());
+        }
         ensure!(
             answer.status() != StatusCode::SERVICE_UNAVAILABLE,
             "the node is not ready"

@@ -25,6 +25,7 @@ mod upstream;
 
 pub use forwarder::{StreamForwarder, park};
 pub use identity::Identity;
+pub use incarnations::Incarnations;
 pub use nodes::{Nodes, addresses};
 pub use reroute::{reroute, without_token};
 pub use revision::ReceivedRevision;

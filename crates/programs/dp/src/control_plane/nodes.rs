@@ -14,6 +14,7 @@ use std::{
     hash::{BuildHasher, RandomState},
     net::SocketAddr,
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 use tokio::time::{Instant, timeout_at};
@@ -58,8 +59,9 @@ async fn look_up(url: &str) -> anyhow::Result<Vec<NodeAddress>> {
         .host_str()
         .zip(url.port_or_known_default())
         .context("the address has no host")?;
-    let sockets = tokio::net::lookup_host(format!("{host}:{port}")).await?;
+    let sockets = ikada_net::lookup::resolve(host, port).await?;
     Ok(sockets
+        .into_iter()
         .map(|socket| NodeAddress {
             host: host.to_owned(),
             socket,
@@ -86,7 +88,7 @@ struct NodeAddresses {
 
 pub struct Nodes {
     known: Mutex<NodeAddresses>,
-    pub(super) incarnations: Incarnations,
+    pub(super) incarnations: Arc<Incarnations>,
     pub(super) cas: FollowedCas,
     follows: bool,
     file: Option<PathBuf>,
@@ -115,7 +117,7 @@ impl Nodes {
     /// directory. New CAs are saved only in the former.
     pub fn remembering(self, settings: &ControlPlaneSettings) -> Nodes {
         Nodes {
-            incarnations: Incarnations::load(settings.lasting_dir()),
+            incarnations: settings.incarnations.clone(),
             cas: FollowedCas::load(settings),
             ..self
         }
@@ -133,7 +135,7 @@ impl Nodes {
             });
         Nodes {
             known: Mutex::new(known),
-            incarnations: Incarnations::default(),
+            incarnations: Arc::default(),
             cas: FollowedCas::default(),
             follows,
             file,

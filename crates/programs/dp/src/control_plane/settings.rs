@@ -1,10 +1,11 @@
 //! Where the control plane is, and how it is verified.
 
-use super::FollowedCas;
+use super::{FollowedCas, Incarnations};
 use ikada_cli::ServerTrust;
 use ikada_dp_common::input::read_file;
 use std::{
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -21,6 +22,8 @@ pub struct ControlPlaneSettings {
     pub state_dir: Option<PathBuf>,
     /// It is `None` if the work directory is temporary.
     pub work_dir: Option<PathBuf>,
+    /// All parts of the proxy that call a node share it.
+    pub incarnations: Arc<Incarnations>,
 }
 
 impl ControlPlaneSettings {

@@ -327,7 +327,9 @@ impl Dialer for Search<'_> {
         self.dials.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%address, "dialling the control plane");
         let tls = connector(&upstream.nodes.cas.apply_to(&upstream.ca_pem))?;
-        let connection = NodeConnection::open(address, &tls, &upstream.nodes.incarnations).await?;
+        let incarnations = &upstream.nodes.incarnations;
+        let token = upstream.token.as_ref();
+        let connection = NodeConnection::open(address, &tls, incarnations, token).await?;
         if let Some(pause) = connection.return_after {
             return Ok(Offer::Later(pause));
         }

@@ -97,6 +97,7 @@ impl<'a> Candidates<'a> {
                 url,
                 &trust,
                 token,
+                http::HeaderMap::new(),
                 &check_in::Request {
                     renew_as,
                     ..Default::default()

@@ -425,6 +425,8 @@ pub async fn fetch(
         HEAD_START_WITH_RETRIES
     };
     let mut timeout = TIMEOUT;
+    let token = Some(request.dataplane_token.trim()).filter(|token| !token.is_empty());
+    let own_cluster = settings.incarnations.request_headers(token);
     loop {
         let round_start = Instant::now();
         let urls = nodes.in_order(failures);
@@ -440,6 +442,7 @@ pub async fn fetch(
                 let builder = client_builder(url, trust, timeout)
                     .context("cannot connect to the control plane")?;
                 let client = ikada_net::http_client::after_failures(builder, failures)
+                    .default_headers(own_cluster.clone())
                     .build()
                     .context("cannot create an HTTP client")?;
                 calls.push(async move { (url, call(&client, url, request).await) });
@@ -576,8 +579,8 @@ async fn call(
              is 5678, while 5681 and 5682 serve the REST API",
             text.trim()
         ))),
-        // An overloaded node or load balancer has not judged the request.
-        code @ 400..=499 if !matches!(code, 408 | 429) => {
+        // An overloaded node or load balancer has not judged the request, nor has another cluster.
+        code @ 400..=499 if !matches!(code, 408 | 421 | 429) => {
             let rejected = match text.trim() {
                 "" => Rejected::Status(code),
                 reason => Rejected::Reason(reason.to_owned()),

@@ -193,7 +193,8 @@ async fn ask(
     loop {
         let mut reasons = Vec::new();
         for url in Nodes::new(&settings.control_plane).in_order(0) {
-            match call::check_in(&url, &trust, &token.current(), request).await {
+            let own_cluster = settings.control_plane.incarnations.request_headers(None);
+            match call::check_in(&url, &trust, &token.current(), own_cluster, request).await {
                 Err(e) if !e.is::<Rejected>() => reasons.push(format!("{url}: {e:#}")),
                 result => return result,
             }

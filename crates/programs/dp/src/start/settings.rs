@@ -2,7 +2,7 @@
 
 use super::cli::Run;
 use crate::{
-    control_plane::{ControlPlaneSettings, token::TokenSettings},
+    control_plane::{ControlPlaneSettings, Incarnations, token::TokenSettings},
     envoy::library::LibrarySettings,
     join,
     plan::{BootstrapSettings, DefinitionSettings, PlanSettings, ProxySettings},
@@ -11,6 +11,7 @@ use crate::{
     xds::LoadServices,
 };
 use ikada_log::LogLevel;
+use std::sync::Arc;
 
 const LOG_TARGET: &str = "ikada_dp::proxy";
 
@@ -112,7 +113,9 @@ impl Run {
     }
 
     fn control_plane_settings(&self) -> ControlPlaneSettings {
+        let lasting_dir = self.state_dir.as_deref().or(self.work_dir.as_deref());
         ControlPlaneSettings {
+            incarnations: Arc::new(Incarnations::load(lasting_dir)),
             addresses: self.cp_address.clone(),
             follow_nodes: self.follow_nodes,
             ca_cert_file: self.ca_cert_file.clone(),

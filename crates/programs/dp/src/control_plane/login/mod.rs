@@ -125,6 +125,7 @@ impl Login {
         };
         let client = client_with(rules, url, &(self.trust)())?
             .tls_info(true)
+            .default_headers((self.nodes)().incarnations.request_headers(None))
             .build()?;
         let url = format!("{url}{PATH}");
         if let Some(jwt) = jwt {

@@ -1,8 +1,8 @@
 //! Starts an Envoy from the last good configuration while the control plane is down or hangs.
 //!
 //! The `writer` keeps that configuration in a `file` of the state directory. It is used only if the
-//! `inputs` show the same identity, and only after the control plane has failed to answer. A
-//! control plane that rejects the proxy has answered, and the file is then removed.
+//! `inputs` show the same identity, and only after the control plane has failed to answer. If the
+//! proxy's own cluster rejects it, the file is removed. An empty or foreign one is an outage.
 
 mod file;
 mod inputs;
@@ -83,6 +83,7 @@ pub async fn first_plan(
         anyhow::Ok((plan, None))
     };
     let Some((last, mut file)) = last.zip(StateFile::of(settings)) else {
+        settings.control_plane.incarnations.release();
         return wait_for_control_plane().await;
     };
     let inputs = Inputs::read(settings, proxy, binary, dir).await?;
@@ -98,6 +99,7 @@ pub async fn first_plan(
                 "the saved configuration is not used: {difference}"
             ),
         }
+        settings.control_plane.incarnations.release();
         return wait_for_control_plane().await;
     }
 
