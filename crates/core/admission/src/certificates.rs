@@ -159,7 +159,7 @@ pub(crate) fn of_write(
     };
     let of_ca = |mesh: &str| {
         Issuer::of(&after, mesh)
-            .map(|ca| ca.warnings(Issuer::of(world, mesh).as_ref(), now))
+            .map(|ca| ca.warnings(None, now))
             .unwrap_or_default()
     };
     // A global has no egress, and not the Secrets of its zones.
@@ -268,44 +268,6 @@ mod tests {
             "m",
             &json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}),
         )
-    }
-
-    #[test]
-    fn another_ca_under_the_same_name_is_warned_of() {
-        let world = &mut World::empty();
-        let first = pair();
-        let second = pair();
-        assert_eq!(
-            mesh(
-                world,
-                "provided",
-                &json!({"inlineString": first.cert_pem}),
-                &first.key_pem
-            ),
-            ""
-        );
-        assert!(
-            mesh(
-                world,
-                "provided",
-                &json!({"inlineString": second.cert_pem}),
-                &second.key_pem
-            )
-            .contains("without overlap")
-        );
-        assert_eq!(secret(world, "cert", &second.cert_pem), "");
-        assert_eq!(
-            mesh(
-                world,
-                "provided",
-                &json!({"secret": "cert"}),
-                &second.key_pem
-            ),
-            "",
-            "the same CA in another place"
-        );
-        assert!(secret(world, "cert", &first.cert_pem).contains("without overlap"));
-        assert!(mesh(world, "builtin", &Value::Null, "").contains("without overlap"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Every path of a write and every preview calls [`admit`] or [`admit_deletion`] with its
 //! [`Origin`]. The rules are the rows of `table.rs`, and no other crate calls one of them by
 //! itself. Operations carry preconditions, so that a command built from an older `World` is
-//! rejected as a whole and can be built again.
+//! rejected as a whole and can be built again. A user's whole write must also pass [`safeguards`].
 
 mod certificates;
 mod dataplane;
@@ -26,6 +26,7 @@ mod pipeline;
 pub mod restore;
 pub mod revocations;
 mod rules;
+pub mod safeguards;
 mod semantics;
 pub mod shares;
 mod signing_keys;

@@ -134,6 +134,10 @@ pub(crate) fn check_enabled_backend(
             "a rotation of the CA is under way: run `ikadactl ca switch`, and make the change that \
              it names"
         }
+        None if world.has_any(Kind::Dataplane, stored.name()) => {
+            "Changing CA when mTLS is enabled is forbidden. Keep the stored `mtls`, or run \
+             `ikadactl ca rotate`, which fails no call"
+        }
         None => {
             "Changing CA when mTLS is enabled is forbidden. Disable mTLS first and then change the \
              CA"

@@ -20,6 +20,15 @@ pub struct Issuer {
     flaw: Option<String>,
 }
 
+/// Why the certificate at this place of a chain is not valid now.
+fn invalidity(i: usize, certificate: &CertInfo, now: Timestamp) -> Option<String> {
+    let now = now.system_time();
+    if certificate.not_after < now {
+        return Some(format!("cert[{i}] has expired"));
+    }
+    (now < certificate.not_before).then(|| format!("cert[{i}] is not valid yet"))
+}
+
 impl Issuer {
     /// `None`: mTLS is off.
     pub fn of(world: &World, mesh: &str) -> Option<Issuer> {
@@ -43,7 +52,7 @@ impl Issuer {
 
     /// A certificate that is renewed with its key is no other CA, nor is another intermediate one
     /// under the same root.
-    fn replaces(&self, before: &Issuer) -> bool {
+    pub fn replaces(&self, before: &Issuer) -> bool {
         // The new root of an external CA is trusted before it is used.
         if self.is_external && before.is_external {
             return false;
@@ -59,24 +68,25 @@ impl Issuer {
             && !ends.into_iter().flatten().any(is_same)
     }
 
+    /// Why it cannot issue certificates that proxies accept at this time.
+    pub fn failure(&self, now: Timestamp) -> Option<String> {
+        let mut chain = self.chain.iter().enumerate();
+        let flaw = self.flaw.clone();
+        flaw.or_else(|| chain.find_map(|(i, certificate)| invalidity(i, certificate, now)))
+    }
+
     /// About its key and its dates, and that it has taken the place of another one without a
     /// rotation.
     pub fn warnings(&self, before: Option<&Issuer>, now: Timestamp) -> Vec<String> {
-        let now = now.system_time();
-        let untimely = |(i, certificate): (usize, &CertInfo)| match certificate
-            .not_after
-            .duration_since(now)
+        let notice = now.system_time() + Duration::from_secs(NOTICE_DAYS * 86_400);
+        let untimely = |(i, certificate): (usize, &CertInfo)| match invalidity(i, certificate, now)
         {
-            Err(_) => Some(format!(
-                "cert[{i}] has expired, so proxies reject certificates that depend on it"
+            Some(why) => Some(format!(
+                "{why}, so proxies reject certificates that depend on it"
             )),
-            Ok(_) if now < certificate.not_before => Some(format!(
-                "cert[{i}] is not valid yet, so proxies reject certificates that depend on it"
-            )),
-            Ok(left) if left < Duration::from_secs(NOTICE_DAYS * 86_400) => Some(format!(
-                "cert[{i}] expires within {NOTICE_DAYS} days: see `ikadactl ca status`"
-            )),
-            Ok(_) => None,
+            None => (certificate.not_after < notice).then(|| {
+                format!("cert[{i}] expires within {NOTICE_DAYS} days: see `ikadactl ca status`")
+            }),
         };
         let replaced = before.filter(|before| self.replaces(before)).map(|_| {
             "it is replaced without overlap, so requests fail until all proxies have the new one. \

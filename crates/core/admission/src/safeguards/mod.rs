@@ -1,0 +1,149 @@
+//! Rejects a user's write that would lift a protection as a side effect, or fail calls by editing
+//! the CA in use.
+//!
+//! These rules compare the world before a whole write with the one after it, so they are no rows of
+//! [`crate::table`]. They read only specs and generate nothing, so they need no time limit. The API
+//! and the webhook of Kubernetes ask them. Whatever copies resources does not, because its source
+//! has decided.
+
+mod ca;
+mod denials;
+mod issuers;
+mod permissions;
+mod plain_text;
+#[cfg(test)]
+mod tests;
+
+use crate::{AdmissionError, Context, Settings};
+use ikada_model::{Key, Kind, Timestamp, Violation};
+use ikada_world::{Change, Command, EntryMeta, Op, World};
+use issuers::MeshChange;
+use std::collections::BTreeMap;
+
+/// What a write is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Intent {
+    /// It changes the mesh, or returns to any earlier version.
+    #[default]
+    Change,
+    /// It takes back the write that has just made calls fail, as that write's author has asked. So
+    /// it may turn off the mTLS which that write has turned on.
+    UndoOfFailure,
+}
+
+/// Why a write is rejected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Harm {
+    /// The written or deleted resource that causes it.
+    pub key: Key,
+    /// The harm and the deliberate way. It names no other resource.
+    violation: Violation,
+    /// A sentence that names a permission or a proxy of the mesh.
+    example: Option<String>,
+}
+
+impl Harm {
+    fn new(key: &Key, field: &str, reason: impl Into<String>) -> Harm {
+        Harm {
+            key: key.clone(),
+            violation: Violation::new(field, reason.into()),
+            example: None,
+        }
+    }
+
+    fn with_example(self, example: Option<String>) -> Harm {
+        Harm { example, ..self }
+    }
+
+    /// The mesh that it would harm.
+    pub fn mesh(&self) -> &str {
+        mesh_of(&self.key)
+    }
+
+    /// The error for a writer who may or may not read the mesh's permissions and proxies.
+    pub fn into_error(self, reads_mesh: bool) -> AdmissionError {
+        let Violation { field, message } = self.violation;
+        let message = match self.example.filter(|_| reads_mesh) {
+            Some(example) => format!("{message}. {example}"),
+            None => message,
+        };
+        AdmissionError::Invalid(vec![Violation::new(field, message)])
+    }
+}
+
+fn mesh_of(key: &Key) -> &str {
+    if key.kind == Kind::Mesh {
+        &key.name
+    } else {
+        &key.mesh
+    }
+}
+
+/// Any other kind lifts a protection only by saying so.
+fn is_concerned(key: &Key) -> bool {
+    matches!(key.kind, Kind::Mesh | Kind::MeshIdentity | Kind::Secret)
+}
+
+/// Finds the harm of the admitted operations of one write.
+///
+/// # Errors
+/// The check has not ended, so the write must not be committed.
+pub async fn find_harm(
+    cx: Context<'_>,
+    ops: &[Op],
+    intent: Intent,
+) -> Result<Option<Harm>, AdmissionError> {
+    let is_relevant = |op: &Op| !matches!(op, Op::Require { .. }) && is_concerned(op.key());
+    if !ops.iter().any(is_relevant) {
+        return Ok(None);
+    }
+
+    let settings = cx.settings.clone();
+    let before = cx.world.clone();
+    let entry = EntryMeta {
+        index: before.index() + 1,
+        time: cx.now,
+    };
+    let command = Command {
+        id: uuid::Uuid::new_v4().into_bytes(),
+        ops: ops.to_vec(),
+    };
+    let compare = move || {
+        let (after, ..) = before.apply(entry, &command);
+        harm_between(&settings, &before, &after, intent, entry.time)
+    };
+    ikada_shares::spawn_blocking(compare)
+        .await
+        .map_err(|error| AdmissionError::Failed(error.to_string()))
+}
+
+/// [`find_harm`] for a write that leads from one world to the other.
+pub fn harm_between(
+    settings: &Settings,
+    before: &World,
+    after: &World,
+    intent: Intent,
+    now: Timestamp,
+) -> Option<Harm> {
+    let changes = after.changes_since(before).policy;
+    let mut by_mesh: BTreeMap<&str, Vec<&Change>> = BTreeMap::new();
+    for change in changes.iter().filter(|change| change.is_material()) {
+        if let Some(key) = change.key().filter(|key| is_concerned(key)) {
+            by_mesh.entry(mesh_of(key)).or_default().push(change);
+        }
+    }
+
+    by_mesh.into_iter().find_map(|(mesh, changes)| {
+        let change = MeshChange::new(settings, before, after, mesh, &changes)?;
+        ca::find_harm(&change, &changes, now)
+            .or_else(|| denials::of_lost_display_names(&change))
+            .or_else(|| {
+                let certificates = change.certificates()?;
+                let opened = match intent {
+                    Intent::Change => plain_text::find_harm(&change, &certificates),
+                    Intent::UndoOfFailure => None,
+                };
+                opened.or_else(|| denials::find_harm(&change, &certificates))
+            })
+    })
+}
