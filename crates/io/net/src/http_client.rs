@@ -1,6 +1,7 @@
 //! Helpers for the clients of [`outgoing`](crate::outgoing): another address after a failure, and
 //! bounded responses.
 
+use crate::lookup;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use reqwest::{
@@ -25,7 +26,7 @@ impl Resolve for Rotated {
     fn resolve(&self, name: Name) -> Resolving {
         let steps = self.0;
         Box::pin(async move {
-            let addresses = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+            let addresses = lookup::resolve(name.as_str(), 0).await?;
             Ok(Box::new(rotated(addresses, steps).into_iter()) as Addrs)
         })
     }

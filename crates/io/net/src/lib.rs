@@ -3,6 +3,7 @@
 pub mod backoff;
 pub mod connection_limiter;
 pub mod http_client;
+pub mod lookup;
 pub mod outgoing;
 pub mod proxy;
 pub mod reconnect;

@@ -3,6 +3,7 @@
 //! elsewhere.
 
 use crate::{
+    http_client::after_failures,
     proxy::{Proxies, ProxyError},
     retry::Retries,
 };
@@ -124,7 +125,7 @@ impl Rules {
     }
 
     fn builder_with(self, tls: rustls::ClientConfig, proxies: Arc<Proxies>) -> ClientBuilder {
-        let mut builder = reqwest::Client::builder()
+        let mut builder = after_failures(reqwest::Client::builder(), 0)
             .no_proxy()
             .use_preconfigured_tls(tls)
             .referer(false)

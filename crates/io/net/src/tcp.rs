@@ -4,20 +4,32 @@
 //! `TcpStream::connect` tries the addresses one after another. If the first belongs to a machine
 //! that is switched off, the caller's timeout passes before the second is tried, on every attempt.
 
+use crate::lookup;
 use futures::{StreamExt, stream::FuturesUnordered};
-use std::{io, time::Duration};
-use tokio::net::{TcpStream, ToSocketAddrs};
+use std::{io, net::SocketAddr, time::Duration};
+use tokio::net::TcpStream;
 
 /// The next address of a name is tried after this long, while the earlier attempts continue (RFC
 /// 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to the first address that accepts. The caller sets the timeout.
+/// Connects to the first address of `HOST:PORT` that accepts. The caller sets the timeout.
 ///
 /// # Errors
 /// The name cannot be resolved, or all its addresses fail.
-pub async fn connect(target: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let addresses: Vec<_> = tokio::net::lookup_host(target).await?.collect();
+pub async fn connect(target: &str) -> io::Result<TcpStream> {
+    let (host, port) = target
+        .rsplit_once(':')
+        .and_then(|(host, port)| Some((host, port.parse().ok()?)))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "invalid socket address"))?;
+    connect_to_first(lookup::resolve(host, port).await?).await
+}
+
+/// Connects to the first of these addresses that accepts.
+///
+/// # Errors
+/// All of them fail.
+pub async fn connect_to_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     first_success(addresses.into_iter().map(TcpStream::connect).collect()).await
 }
 

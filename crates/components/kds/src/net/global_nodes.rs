@@ -15,7 +15,9 @@ use crate::{
     proto::ikada::{GlobalNodes, GlobalNodesAck},
 };
 use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
 use ikada_config_types::kds::{Dialing, parse_address};
+use ikada_net::lookup;
 use ikada_pki::token::key_id;
 use ikada_zone_state::{
     global_nodes::{self, MAX_CAS, ZoneReport},
@@ -30,7 +32,6 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::lookup_host,
     sync::{mpsc, watch},
     time::{Instant, sleep, timeout},
 };
@@ -40,7 +41,6 @@ const MAX_ADDRESSES: usize = 32;
 const MAX_ADDRESS_BYTES: usize = 300;
 const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 const CA_ID_BYTES: usize = 64;
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A lookup may have failed, so a zone that has not found its node repeats them.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a zone reads its CA file again, and retries a write or the stream.
@@ -148,11 +148,8 @@ fn usable(addresses: Vec<String>) -> BTreeSet<String> {
 /// It is `None` if the name cannot be resolved.
 async fn leads_to(address: &str, socket: SocketAddr) -> Option<bool> {
     let address = parse_address(address).ok()?;
-    let host = address.host.trim_matches(['[', ']']);
-    match timeout(LOOKUP_TIMEOUT, lookup_host((host, address.port))).await {
-        Ok(Ok(mut found)) => Some(found.any(|it| it == socket)),
-        _ => None,
-    }
+    let found = lookup::resolve(&address.host, address.port).await.ok()?;
+    Some(found.contains(&socket))
 }
 
 /// What a zone takes of a [`GlobalNodes`].
@@ -233,10 +230,16 @@ impl NodeLearner<'_> {
             return Ok(was_direct);
         };
 
-        let lookups = nodes.iter().map(|it| leads_to(it, peer));
-        let found = futures::future::join_all(lookups).await;
+        let mut lookups = FuturesUnordered::from_iter(nodes.iter().map(|it| leads_to(it, peer)));
+        let mut has_failed = false;
+        while let Some(found) = lookups.next().await {
+            if found == Some(true) {
+                return Ok(true);
+            }
+            has_failed |= found.is_none();
+        }
         // A name server that fails must not make the zone forget the nodes.
-        Ok(found.contains(&Some(true)) || (was_direct && found.contains(&None)))
+        Ok(was_direct && has_failed)
     }
 
     async fn store_and_ack(

@@ -14,6 +14,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use ikada_config_types::kds::GlobalAddress;
 use ikada_net::{
+    lookup,
     outgoing::Route,
     proxy::{Proxy, ProxyError},
 };
@@ -22,7 +23,7 @@ use ikada_zone_state::zones::GlobalAccess;
 use parking_lot::Mutex;
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 use tokio::{
-    net::{TcpStream, lookup_host},
+    net::TcpStream,
     sync::Notify,
     time::{Instant, timeout, timeout_at},
 };
@@ -64,17 +65,16 @@ async fn connect_to_any(
 ) -> Result<TcpStream, LinkError> {
     let deadline = Instant::now() + limit;
     let host = host.trim_matches(['[', ']']);
-    let mut addresses: Vec<SocketAddr> = timeout_at(deadline, lookup_host((host, port)))
+    let mut addresses = timeout_at(deadline, lookup::resolve(host, port))
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-        .map_err(|error| LinkError(format!("cannot resolve {host}: {error}")))?
-        .collect();
+        .map_err(|error| LinkError(format!("cannot resolve {host}: {error}")))?;
 
     // The resolver's choice of a family stays, because the global may know the zone by its address.
     let prefers_ipv4 = addresses.first().is_some_and(|first| first.is_ipv4());
     addresses.sort_by_cached_key(|at| (at.is_ipv4() != prefers_ipv4, uuid::Uuid::new_v4()));
 
-    let tcp = timeout_at(deadline, ikada_net::tcp::connect(addresses.as_slice()))
+    let tcp = timeout_at(deadline, ikada_net::tcp::connect_to_first(addresses))
         .await
         .map_err(|_| diagnosis::NO_TCP_ANSWER)?
         .map_err(|error| explain(&error))?;

@@ -410,10 +410,9 @@ impl Scraper {
         } else {
             format!("{host}:{port}")
         };
-        let targets: Vec<SocketAddr> = tokio::net::lookup_host((host.as_str(), port))
+        let targets = ikada_net::lookup::resolve(host, port)
             .await
-            .with_context(|| format!("cannot resolve {host}"))?
-            .collect();
+            .with_context(|| format!("cannot resolve {host}"))?;
         // The scrape as a whole has a deadline.
         let rules = Rules {
             route: Route::Direct,
