@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-/// Retries reach a stopped application for this long, in case that it only restarts. Afterwards it
-/// gets calls only if no instance is ready.
+/// An application that has stopped may only restart for this long. Afterwards it counts as failing.
 pub const RESTART_TIME: Duration = Duration::from_secs(30);
 
 /// Which calls an instance should get.

@@ -13,7 +13,7 @@ use crate::{
 };
 use ikada_instance_health::{
     ApplicationWatch, CallCounts, InstanceHealth, PROBE_TIMEOUT, PortKind, PortReading,
-    ProbeOutcome, READING_INTERVAL, RESTART_TIME, ignores_suspicions,
+    ProbeOutcome, READING_INTERVAL, ignores_suspicions,
 };
 use std::{
     mem,
@@ -21,7 +21,6 @@ use std::{
 };
 
 const READING_SECONDS: Second = READING_INTERVAL.as_secs() as Second;
-const RESTART_SECONDS: Second = RESTART_TIME.as_secs() as Second;
 const PROBE_SECONDS: Second = PROBE_TIMEOUT.as_secs() as Second;
 /// Envoy reports this often while its node takes it for ready, and otherwise every second.
 const READY_REPORT_SECONDS: Second = 5;
@@ -55,8 +54,6 @@ struct SimulatedSidecar {
     stored: Option<InstanceHealth>,
     /// What the callers have.
     published: Option<InstanceHealth>,
-    /// For how long that has been [`InstanceHealth::Stopped`].
-    stopped_for: Second,
 }
 
 pub struct HealthModel<'a> {
@@ -90,7 +87,6 @@ impl<'a> HealthModel<'a> {
                 removed_until: 0,
                 stored: Some(InstanceHealth::Ready),
                 published: Some(InstanceHealth::Ready),
-                stopped_for: 0,
             }
         });
 
@@ -177,12 +173,7 @@ impl<'a> HealthModel<'a> {
             let is_cut = conditions.is_standby_cut && self.step.layout.standby.contains(instance);
             if !is_cut && sidecar.published != sidecar.stored {
                 sidecar.published = sidecar.stored;
-                sidecar.stopped_for = 0;
                 has_changed = true;
-            }
-            if sidecar.published == Some(InstanceHealth::Stopped) {
-                sidecar.stopped_for += 1;
-                has_changed |= sidecar.stopped_for == RESTART_SECONDS;
             }
         }
         if has_changed {
@@ -194,14 +185,10 @@ impl<'a> HealthModel<'a> {
         let mut ready = InstanceSet::EMPTY;
         let mut suspected = InstanceSet::EMPTY;
         let mut stopped = InstanceSet::EMPTY;
-        let mut restarting = InstanceSet::EMPTY;
         for (instance, sidecar) in self.sidecars.iter().enumerate() {
             match sidecar.published {
                 Some(InstanceHealth::Ready) => ready.insert(instance),
                 Some(InstanceHealth::Suspected(_)) => suspected.insert(instance),
-                Some(InstanceHealth::Stopped) if sidecar.stopped_for < RESTART_SECONDS => {
-                    restarting.insert(instance);
-                }
                 Some(InstanceHealth::Stopped) => stopped.insert(instance),
                 Some(InstanceHealth::Drained) | None => {}
             }
@@ -215,13 +202,13 @@ impl<'a> HealthModel<'a> {
                 first = first.union(local.intersection(suspected));
             }
 
-            let all = local.union(standby);
-            let retried = suspected.union(restarting);
-            let unready = if all.intersection(ready).is_empty() {
-                all.intersection(retried.union(stopped))
+            // Behind one ingress, the standby's last resorts count only if none is ready there.
+            let reachable = if standby.intersection(ready).is_empty() {
+                local.union(standby)
             } else {
-                local.intersection(retried)
+                local
             };
+            let unready = reachable.intersection(suspected.union(stopped));
             *priorities = [first, standby.intersection(ready), unready.without(first)];
         }
     }

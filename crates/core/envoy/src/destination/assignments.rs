@@ -308,8 +308,7 @@ pub(crate) fn endpoints(
             None => {
                 zone_shares::take_counts(&mut all);
                 all.policy = None;
-                let marked = last_resorts::take(&mut all);
-                last_resorts::append_for_client(&mut all, marked);
+                last_resorts::move_to_lowest_priority(&mut all);
                 all
             }
         };

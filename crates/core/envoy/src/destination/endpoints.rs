@@ -5,8 +5,7 @@ use crate::{
     destination::{
         Destination, Target, cross_mesh,
         gates::{self, Gate},
-        kubernetes,
-        last_resorts::{self, LastResortUse},
+        kubernetes, last_resorts,
         multi_address::{self, MultiAddressEndpoint},
         resource::{is_called_here, is_remote, members},
         zone_shares::{self, CountsByZone, INSTANCE_WEIGHT},
@@ -202,7 +201,7 @@ fn add_remote_members(
         for gate in ingresses {
             let mut endpoint = MultiAddressEndpoint::of(gate, &tags, share);
             if !zone.is_available {
-                last_resorts::mark(&mut endpoint.first, LastResortUse::IfNoneIsReady);
+                last_resorts::mark(&mut endpoint.first);
             }
             out.entry((name.to_owned(), 1)).or_default().push(endpoint);
         }
@@ -251,14 +250,6 @@ impl LocalInstance<'_> {
     fn is_suspected(&self) -> bool {
         self.availability == InboundAvailability::LastResort
             && self.resource.label(labels::SUSPECTED).is_some()
-    }
-
-    fn last_resort_use(&self) -> LastResortUse {
-        if self.is_suspected() || self.resource.label(labels::NOT_READY) == Some(labels::BY_WATCH) {
-            LastResortUse::ForRetries
-        } else {
-            LastResortUse::IfNoneIsReady
-        }
     }
 }
 
@@ -462,7 +453,7 @@ pub(crate) fn add_offer(
 ) {
     let mut endpoint = MultiAddressEndpoint::of(gate, tags, share);
     if offer.is_last_resort {
-        last_resorts::mark(&mut endpoint.first, LastResortUse::IfNoneIsReady);
+        last_resorts::mark(&mut endpoint.first);
     }
     let zone = tags.get(labels::ZONE).map_or("", String::as_str);
     out.entry(place(mesh_view, zone))
@@ -571,7 +562,7 @@ fn push(
         share,
     );
     if is_last_resort {
-        last_resorts::mark(&mut endpoint, instance.last_resort_use());
+        last_resorts::mark(&mut endpoint);
     }
     out.entry(place(mesh_view, zone))
         .or_default()

@@ -1,7 +1,8 @@
 //! Gives the lowest priority to endpoints that should get calls only if no other one answers.
 //!
 //! They are healthy for Envoy. Ring hash and Maglev never choose a degraded endpoint, and a retry
-//! can leave a priority but not a health status.
+//! can leave a priority but not a health status. A client always has them, because no control plane
+//! may be left to tell it when one returns.
 
 use crate::{
     destination::spread::tag,
@@ -19,27 +20,14 @@ use std::collections::BTreeSet;
 
 /// An endpoint has metadata of this name if it is a last resort.
 pub const LAST_RESORT_METADATA: &str = "io.ikada.last_resort";
+/// A sidecar of 0.6.0 keeps a last resort beside ready endpoints only if this field is `true`.
 const IS_RETRIED: &str = "retried";
 /// With this factor, a priority keeps all calls while one of 1,000 endpoints is healthy.
 const NO_SPILLOVER: u32 = 100_000;
 
-/// When a client has a last resort among its endpoints.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LastResortUse {
-    /// Always, because it may work again at any moment.
-    ForRetries,
-    /// Only without a ready endpoint. A client that has ejected those would otherwise send all its
-    /// calls here, instead of ignoring the ejections.
-    IfNoneIsReady,
-}
-
 /// Makes an endpoint a last resort, which [`move_to_lowest_priority`] then finds.
-pub(crate) fn mark(endpoint: &mut LbEndpoint, usage: LastResortUse) {
-    let is_retried = usage == LastResortUse::ForRetries;
-    let fields = string_struct(&Tags::from([(
-        IS_RETRIED.to_owned(),
-        is_retried.to_string(),
-    )]));
+pub(crate) fn mark(endpoint: &mut LbEndpoint) {
+    let fields = string_struct(&Tags::from([(IS_RETRIED.to_owned(), "true".to_owned())]));
     let metadata = &mut endpoint.metadata.get_or_insert_default().filter_metadata;
     metadata.insert(LAST_RESORT_METADATA.to_owned(), fields);
 }
@@ -77,23 +65,8 @@ pub(crate) fn take(assignment: &mut ClusterLoadAssignment) -> Vec<LocalityLbEndp
     taken
 }
 
-/// Adds those of the last resorts from [`take`] that a client should have.
-pub(crate) fn append_for_client(
-    assignment: &mut ClusterLoadAssignment,
-    mut taken: Vec<LocalityLbEndpoints>,
-) {
-    if !assignment.endpoints.is_empty() {
-        for group in &mut taken {
-            group.lb_endpoints.retain(|endpoint| {
-                tag(endpoint, LAST_RESORT_METADATA, IS_RETRIED).is_some_and(|it| it == "true")
-            });
-        }
-    }
-    append(assignment, taken);
-}
-
 /// Adds what [`take`] has returned, after all other endpoints.
-fn append(assignment: &mut ClusterLoadAssignment, mut taken: Vec<LocalityLbEndpoints>) {
+pub(crate) fn append(assignment: &mut ClusterLoadAssignment, mut taken: Vec<LocalityLbEndpoints>) {
     if taken.is_empty() {
         return;
     }

@@ -190,7 +190,7 @@ impl Spread {
         {
             zone_shares::apply_threshold(&mut assignment.endpoints, &counts, factor);
         }
-        last_resorts::append_for_client(&mut assignment, marked);
+        last_resorts::append(&mut assignment, marked);
         assignment
     }
 

@@ -189,7 +189,7 @@ fn a_zone_without_ready_instances_is_a_last_resort_unless_a_strategy_excludes_it
     zone.put_west(0);
 
     zone.put_strategy(json!({"disabled": true}));
-    zone.assert_both_names(&[(ONE, 0, 1)]);
+    zone.assert_endpoints("shop", MULTI_ZONE, &[(ONE, 0, 1), (WEST, 1, 1)]);
 
     zone.put_instance(ONE, InstanceState::TakenOut);
     zone.assert_endpoints("shop", MULTI_ZONE, &[(WEST, 1, 1)]);
@@ -210,10 +210,10 @@ fn a_suspected_instance_stays_an_endpoint_beside_a_ready_instance_or_zone() {
 }
 
 #[test]
-fn a_terminating_or_long_stopped_instance_is_an_endpoint_only_while_none_is_ready() {
+fn a_terminating_or_long_stopped_instance_stays_an_endpoint_beside_a_ready_one() {
     for state in [InstanceState::Terminating, InstanceState::LongStopped] {
         let mut zone = EastZone::new(false, state);
-        zone.assert_both_names(&[(ONE, 0, 1)]);
+        zone.assert_both_names(&[(ONE, 0, 1), (TWO, 1, 1)]);
 
         zone.put_instance(ONE, InstanceState::TakenOut);
         zone.assert_both_names(&[(TWO, 1, 1)]);
