@@ -413,7 +413,7 @@ async fn long_lists_are_copied_and_what_cannot_be_is_named() {
         "type": "MeshExternalService",
         "mesh": "m",
         "name": "db",
-        "status": {"vip": {"ip": "242.0.0.0"}},
+        "status": {"vip": {"ip": "242.253.137.206"}},
         "spec": {
             "match": {"port": 1, "protocol": "tcp"},
             "endpoints": [{"address": "192.0.2.1", "port": 1}],
@@ -511,19 +511,19 @@ async fn long_lists_are_copied_and_what_cannot_be_is_named() {
     };
     cp.api.apply(&own("before")).await.unwrap();
     shows(&cp, "/meshes/default/meshexternalservices/before", |s| {
-        s["status"]["vip"]["ip"] == "242.0.0.0"
+        s["status"]["vip"]["ip"] == "242.253.137.206"
     })
     .await
     .unwrap();
     migrate(&from, &cp, &["--keep-extra", "--skip-invalid"]).await;
     shows(&cp, "/meshes/default/meshexternalservices/before", |s| {
-        s["status"]["vip"]["ip"] == "242.0.0.1"
+        s["status"]["vip"]["ip"] == "242.100.185.134"
     })
     .await
     .unwrap();
     assert_eq!(
         get(&cp, "/meshes/m/meshexternalservices/db").await["status"]["vip"]["ip"],
-        "242.0.0.0"
+        "242.253.137.206"
     );
     assert_eq!(
         (

@@ -393,13 +393,13 @@ async fn bound_outbounds_need_no_firewall() -> Result<()> {
         )
         .await?;
     machine
-        .gets("http://127.1.0.0:8080", "URI=spiffe://default/web")
+        .gets("http://127.1.172.212:8080", "URI=spiffe://default/web")
         .await
         .unwrap();
     let listeners = machine
         .run("curl -sS --unix-socket work/kuma-envoy-admin.sock http://localhost/listeners")?;
     assert!(
-        listeners.contains("kri_msvc_default_default__web_8080::127.1.0.0:8080"),
+        listeners.contains("kri_msvc_default_default__web_8080::127.1.172.212:8080"),
         "{listeners}"
     );
     Ok(())

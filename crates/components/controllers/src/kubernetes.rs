@@ -289,7 +289,7 @@ mod tests {
         };
         for (name, ip, host) in [
             ("web.shop", "10.96.0.7", "web.shop.svc.mesh.local"),
-            ("web", "241.0.0.0", "web.svc.mesh.local"),
+            ("web", "241.14.157.226", "web.svc.mesh.local"),
         ] {
             let status = status(&world, Kind::MeshService, name);
             assert_eq!(

@@ -43,6 +43,8 @@ const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// Addresses of legacy services. Each mesh has the whole CIDR.
 pub struct LegacyVips {
     cidr: String,
+    /// The allocator with which each mesh begins.
+    unused: Allocator,
     /// `dnsServer.serviceVipEnabled`. Host names get addresses either way.
     for_services: bool,
     /// `dnsServer.domain`.
@@ -96,8 +98,8 @@ impl Claim {
 impl LegacyVips {
     /// For an IPv4 CIDR such as `240.0.0.0/4`.
     pub fn new(cidr: &str, for_services: bool, domain: &str) -> Result<Self, CidrError> {
-        Allocator::new(cidr)?;
         Ok(LegacyVips {
+            unused: Allocator::new(cidr)?,
             cidr: cidr.to_owned(),
             for_services,
             domain: domain.to_owned(),
@@ -106,12 +108,9 @@ impl LegacyVips {
         })
     }
 
-    /// [`Allocator::record`] for the addresses of a mesh.
-    pub fn record(&self, world: &World, mesh: &str) -> Option<ikada_world::Put> {
-        let allocator = &self.meshes.get(mesh)?.allocator;
-        let mut record = allocator.record(world, &range_name(mesh))?;
-        record.owner = Some(world.mesh(mesh)?.key.clone());
-        Some(record)
+    /// Leaves out the range of another kind of service, which the CIDR may include.
+    pub fn exclude(&mut self, other: &Allocator) {
+        self.unused.exclude(other);
     }
 
     /// Another node may have handed out addresses meanwhile.
@@ -171,18 +170,14 @@ impl LegacyVips {
         let mut of_others = Entries::new();
         add(&mut of_others, &mut sizes, admitted.claims, &mut plan);
 
-        let Addresses { allocator, settled } = match self.meshes.get_mut(name) {
-            Some(known) => known,
-            None => {
-                let mut new = Allocator::new(&self.cidr).ok()?;
-                new.start_over(stored.entries.values().map(|entry| entry.address.as_str()));
-                new.resume(world, &range_name(name));
-                self.meshes.entry(name.into()).or_insert(Addresses {
-                    allocator: new,
-                    settled: None,
-                })
-            }
-        };
+        let known = self.meshes.entry(name.into());
+        let Addresses { allocator, settled } = known.or_insert_with(|| Addresses {
+            allocator: self.unused.clone(),
+            settled: None,
+        });
+        let holder = |key: &str| Key::new(Kind::ServiceInsight, name, key);
+        let entries = stored.entries.iter();
+        allocator.reserve(entries.map(|(key, entry)| (holder(key), &entry.address)));
         let in_use = stored.entries.values().map(|entry| &entry.address);
         allocator.reclaim(in_use, std::time::Instant::now());
         let wanted = table.len() + of_others.len();
@@ -196,11 +191,11 @@ impl LegacyVips {
                     .entries
                     .get(key)
                     .map(|entry| entry.address.as_str())
-                    .filter(|address| allocator.reserve(address))
+                    .filter(|address| allocator.contains(address))
             });
             let found = known
                 .map(str::to_owned)
-                .or_else(|| allocator.allocate(&Key::new(Kind::ServiceInsight, name, key)));
+                .or_else(|| allocator.allocate(&holder(key)));
             plan.notes.extend(found.is_none().then(|| {
                 format!(
                     "no virtual IP is left for {}: widen dnsServer.CIDR",
@@ -214,7 +209,6 @@ impl LegacyVips {
         of_others.retain(&mut has_address);
         table.append(&mut of_others);
         let is_complete = table.len() == wanted;
-        allocator.forget_departed(table.len(), |key| table.contains_key(&*key.name));
         plan.effort.exhaustions = allocator.take_exhaustions();
         if !is_complete {
             plan.problems.insert(
@@ -248,10 +242,6 @@ pub fn lack_of_vips(why: String) -> Problem {
         stops: false,
         lacks_vips: true,
     }
-}
-
-fn range_name(mesh: &str) -> String {
-    format!("legacy-{mesh}")
 }
 
 fn describe(key: &str) -> String {
@@ -638,7 +628,7 @@ mod tests {
         };
         assert_eq!(
             view(&w),
-            json!({"0:db": entry("240.0.0.0", "db"), "0:web": entry("240.0.0.1", "web")})
+            json!({"0:db": entry("240.254.6.144", "db"), "0:web": entry("240.71.166.2", "web")})
         );
         assert!(
             plan(&mut vips, &w).is_none(),
@@ -655,7 +645,7 @@ mod tests {
         let again = apply(&gone, vec![plan(&mut vips, &gone).unwrap()]);
         assert_eq!(
             view(&again)["0:web"],
-            entry("240.0.0.1", "web"),
+            entry("240.71.166.2", "web"),
             "a service that lost its address gets the same one"
         );
 
@@ -673,13 +663,13 @@ mod tests {
         let there = apply(&w, vec![plan(&mut elsewhere, &w).unwrap()]);
         assert_eq!(
             view(&there),
-            json!({"0:api": entry("240.0.0.2", "api"), "0:web": entry("240.0.0.1", "web")}),
+            json!({"0:api": entry("240.66.9.136", "api"), "0:web": entry("240.71.166.2", "web")}),
             "another leader knows what is taken"
         );
 
         let mut moved = LegacyVips::new("10.0.0.0/8", true, "mesh").unwrap();
         let there = apply(&w, vec![plan(&mut moved, &w).unwrap()]);
-        assert_eq!(view(&there)["0:web"]["address"], "10.0.0.1");
+        assert_eq!(view(&there)["0:web"]["address"], "10.71.166.2");
     }
 
     #[test]
@@ -747,7 +737,7 @@ mod tests {
                 &view(&w)["2:web.v1.test"]["address"],
                 &view(&w)["2:web.v2.test"]["address"]
             ],
-            ["240.0.0.0", "240.0.0.1"]
+            ["240.68.185.227", "240.52.237.144"]
         );
     }
 }

@@ -394,7 +394,7 @@ impl Memory {
             ),
         ];
         let [vips, external, multi_zone] = vips::allocators(ranges, faults);
-        let legacy = options.legacy_cidr.as_deref().and_then(|cidr| {
+        let mut legacy = options.legacy_cidr.as_deref().and_then(|cidr| {
             LegacyVips::new(cidr, options.service_vips, &options.dns_domain)
                 .map_err(|e| {
                     faults.push(format!(
@@ -404,6 +404,12 @@ impl Memory {
                 })
                 .ok()
         });
+        if let Some(legacy) = &mut legacy {
+            for other in [&vips, &external, &multi_zone] {
+                legacy.exclude(other);
+            }
+        }
+
         Memory {
             vips,
             legacy,
@@ -417,8 +423,7 @@ impl Memory {
 
     fn start_over(&mut self, world: &World) {
         for (kind, allocator) in self.allocators() {
-            allocator.start_over(vips::stored(world, kind));
-            allocator.resume(world, kind.name());
+            allocator.reserve(vips::stored(world, kind));
         }
         self.legacy.iter_mut().for_each(LegacyVips::start_over);
         self.derived.start_over();
@@ -427,19 +432,6 @@ impl Memory {
 
     fn allocators(&mut self) -> impl Iterator<Item = (Kind, &mut Allocator)> {
         std::iter::once((Kind::MeshService, &mut self.vips)).chain(self.derived.allocators())
-    }
-
-    /// The writes that tell the next leader which addresses were handed out.
-    fn vip_records(&mut self, world: &World, mesh: &str) -> Vec<Op> {
-        let legacy = self
-            .legacy
-            .as_ref()
-            .and_then(|vips| vips.record(world, mesh));
-        self.allocators()
-            .filter_map(|(kind, allocator)| allocator.record(world, kind.name()))
-            .chain(legacy)
-            .map(Op::Put)
-            .collect()
     }
 
     fn is_stopped(&self, mesh: &str) -> bool {
@@ -659,7 +651,8 @@ pub async fn run_services(
         if reclaim_at <= Instant::now() {
             reclaim_at = Instant::now() + RECLAIM_INTERVAL;
             for (kind, allocator) in memory.allocators() {
-                allocator.reclaim(vips::stored(&world, kind), Instant::now());
+                let stored = vips::stored(&world, kind).map(|(_, address)| address);
+                allocator.reclaim(stored, Instant::now());
             }
         }
         let mut failed = Dirty::default();
@@ -708,7 +701,6 @@ pub async fn run_services(
             }
             plan.ops
                 .extend(stages::report(&world, "services", &mesh, &plan.problems));
-            plan.ops.extend(memory.vip_records(&store.world(), &mesh));
             if plan.effort.exhaustions > 0 {
                 let retry = identities::later(now(), VIP_RETRY);
                 plan.next = Some(plan.next.map_or(retry, |at| at.min(retry)));

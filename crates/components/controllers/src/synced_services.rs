@@ -82,7 +82,7 @@ mod tests {
 
     fn planned(world: &World, zone: &str) -> Vec<Op> {
         let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        vips.start_over(crate::vips::stored(world, Kind::MeshService));
+        vips.reserve(crate::vips::stored(world, Kind::MeshService));
         mesh_services::plan(
             world,
             "m",
@@ -142,8 +142,8 @@ mod tests {
             assert_eq!(
                 json!(found),
                 json!([
-                    ["241.0.0.0", "web.west"],
-                    ["241.0.0.1", format!("web.{zone}")]
+                    ["241.131.197.108", "web.west"],
+                    ["241.14.157.226", format!("web.{zone}")]
                 ])
             );
         }

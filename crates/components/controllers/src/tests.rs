@@ -351,25 +351,54 @@ async fn services_are_kept_with_a_range_that_cannot_be_used() {
     assert_eq!(
         found,
         (
-            serde_json::json!([{"ip": "242.0.0.0"}]),
+            serde_json::json!([{"ip": "242.14.157.226"}]),
             serde_json::json!({})
         )
     );
     stop.cancel();
     controller.await.unwrap();
+}
 
-    let key = Key::new(Kind::MeshService, "m", "web");
-    let expect = Expect::Exists;
-    let deleted = testing::apply(&store.world(), vec![Op::Delete { key, expect }]);
-    let mut restarted = Memory::new(&ServiceOptions::default(), &mut Vec::new());
-    restarted.vips = Allocator::new("242.0.0.0/8").unwrap();
-    restarted.start_over(&deleted);
-    assert_eq!(
-        restarted
-            .vips
-            .allocate(&Key::new(Kind::MeshService, "m", "db"))
-            .unwrap(),
-        "242.0.0.1",
-        "the next leader skips the address of a deleted service"
+#[test]
+fn after_a_restore_every_kind_of_service_has_the_address_that_it_had() {
+    let services = |name: &str| {
+        let external = serde_json::json!({"match": {"port": 80}});
+        let multi_zone = serde_json::json!({
+            "selector": {"meshService": {"matchLabels": {"team": name}}},
+            "ports": [{"port": 80}],
+        });
+        vec![
+            testing::dataplane(name, name, 80),
+            testing::put(Kind::MeshExternalService, "m", name, external),
+            testing::put(Kind::MeshMultiZoneService, "m", name, multi_zone),
+        ]
+    };
+    let mesh = serde_json::json!({"meshServices": {"mode": "Everywhere"}});
+    let backup = testing::apply(
+        &World::empty(),
+        vec![testing::put(Kind::Mesh, "", "m", mesh)],
     );
+
+    let addresses = |arrivals: [&str; 2]| {
+        let options = ServiceOptions::default();
+        let mut memory = Memory::new(&options, &mut Vec::new());
+        let mut world = backup.clone();
+        for name in arrivals {
+            world = testing::apply(&world, services(name));
+            let plan = memory.plan(&world, "m", &Work::WHOLE, &options);
+            world = testing::apply(&world, plan.ops);
+        }
+
+        let mut all = BTreeMap::new();
+        for (kind, _) in memory.allocators() {
+            all.extend(vips::stored(&world, kind).map(|(key, it)| (it, key.to_string())));
+        }
+        let legacy = ikada_policy::legacy::addresses::Table::of(&world, "m").entries;
+        all.extend(legacy.into_iter().map(|(key, entry)| (entry.address, key)));
+        all
+    };
+
+    let before = addresses(["orders", "billing"]);
+    assert_eq!(before.len(), 8, "{before:?}");
+    assert_eq!(addresses(["billing", "orders"]), before);
 }

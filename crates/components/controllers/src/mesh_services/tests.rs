@@ -252,7 +252,7 @@ fn generated_kept_retired_and_deleted() {
         json!([{"type": "ServiceTag", "value": "web"}])
     );
     assert_eq!(web.spec.value()["state"], "Available");
-    assert_eq!(w.status_of(&web)["vips"][0]["ip"], "241.0.0.0");
+    assert_eq!(w.status_of(&web)["vips"][0]["ip"], "241.14.157.226");
     assert_eq!(w.status_of(&web)["tls"]["status"], "NotReady");
     assert_eq!(
         w.status_of(&web)["dataplaneProxies"],
@@ -371,7 +371,7 @@ fn foreign_services_keep_their_spec() {
     let web = w.find(Kind::MeshService, "m", "web").unwrap();
     assert_eq!(web.spec.value()["ports"][0]["port"], 9);
     assert_eq!(web.spec.value()["identities"][0]["value"], "web");
-    assert_eq!(w.status_of(web)["vips"][0]["ip"], "241.0.0.0");
+    assert_eq!(w.status_of(web)["vips"][0]["ip"], "241.14.157.226");
 }
 
 /// Adds the service `web` to a mesh with `db`, and returns whether that took a whole plan.
