@@ -56,9 +56,13 @@ impl fmt::Display for ResourceId {
 pub struct Prune {
     /// A resource must have all of these labels. At least one of them must be outside `kuma.io/`.
     pub labels: BTreeMap<String, String>,
-    /// Limits pruning to one mesh.
+    /// Limits pruning to one mesh. Without it, the batch is rejected if it would prune in a mesh
+    /// that neither its resources nor `meshes` name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<String>,
+    /// Meshes that may be pruned although the batch has no resource of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub meshes: Vec<String>,
     /// Lets the batch replace resources that have one of these labels with another value, and so
     /// belong to another folder.
     #[serde(
@@ -92,7 +96,8 @@ pub struct BatchRequest {
     /// Also deletes the resources with these labels that are not among `resources`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prune: Option<Prune>,
-    /// The batch fails with 412 unless all of these hold.
+    /// The versions that `resources` are based on. The batch fails with 412 unless all of these
+    /// hold, or it repeats a write that the caller has made on them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub preconditions: Vec<Precondition>,
     /// Checks everything and writes nothing.
@@ -113,7 +118,8 @@ pub struct RollbackRequest {
     pub mesh: Option<String>,
     /// With `mesh`, leaves the Mesh resource itself as it is.
     pub keep_mesh: bool,
-    /// The revision to return to. Without it, the latest change of `resource` is undone.
+    /// The revision to return to. Without it, the latest change of `resource` is undone, unless
+    /// that is a rollback.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     /// Checks everything and writes nothing.
@@ -138,6 +144,13 @@ pub enum ItemOutcome {
     Skipped,
 }
 
+impl ItemOutcome {
+    /// Whether the resource is written or deleted.
+    pub fn is_change(self) -> bool {
+        !matches!(self, ItemOutcome::Unchanged | ItemOutcome::Skipped)
+    }
+}
+
 /// One resource of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BatchItem {
@@ -152,7 +165,7 @@ pub struct BatchItem {
 }
 
 /// What a batch or a rollback did, or would do.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BatchResult {
     /// Whether anything was written. It is false for a dry run, and when nothing had to change.
@@ -165,6 +178,29 @@ pub struct BatchResult {
     pub to_revision: Option<u64>,
     /// The resources, in the order in which they are applied.
     pub items: Vec<BatchItem>,
+    /// What else changes with them, such as the contents of a deleted mesh. Deletions come first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub companions: Vec<BatchItem>,
+    /// The number of further companions: those that the caller may not read, and those beyond
+    /// 10,000.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unlisted_companions: usize,
+    /// Stands for these changes. A write with it as the parameter `previewId` makes exactly them,
+    /// or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview_id: Option<String>,
+}
+
+pub(crate) fn is_zero(count: &usize) -> bool {
+    *count == 0
+}
+
+impl BatchResult {
+    /// Whether a resource is written or deleted.
+    pub fn has_changes(&self) -> bool {
+        let mut all = self.items.iter().chain(&self.companions);
+        self.unlisted_companions > 0 || all.any(|item| item.outcome.is_change())
+    }
 }
 
 /// Why a proxy does not have a revision.
@@ -237,11 +273,13 @@ pub struct ZoneRollout {
     pub reason: Option<String>,
 }
 
-/// Whether every proxy that some resources select has confirmed a revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// Whether every proxy that some resources select has confirmed a revision. The best comes first.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum Confirmation {
-    /// Each is connected, has acknowledged it, and can enforce a denial at once.
+    /// Each has acknowledged it, and can enforce it.
     Confirmed,
     /// Some have not confirmed it, but still may.
     Waiting,
@@ -293,6 +331,10 @@ pub struct Rollout {
     /// The answer to the parameter `confirm`, once the rollout is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmation: Option<Confirmation>,
+    /// Once the rollout is complete, and only if the revision takes access away: whether all
+    /// proxies that must enforce that have acknowledged it, and can enforce it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enforcement: Option<Confirmation>,
     /// The connected Dataplanes that have acknowledged everything up to the revision. A global has
     /// them by zone, and a zone has its own under the empty name. Only nodes and zones exchange
     /// this, and releases up to 0.5.0 leave it out.

@@ -1,5 +1,6 @@
 //! Bodies that several endpoints share.
 
+use crate::batch::BatchResult;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +56,9 @@ pub struct ErrorBody {
     /// The same as `invalid_parameters`, for older clients.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
+    /// If the request's `previewId` is outdated, what the write would do now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preview: Option<BatchResult>,
 }
 
 /// A field that was rejected.

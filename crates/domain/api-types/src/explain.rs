@@ -26,9 +26,21 @@ pub struct PreviewRequest {
 
 /// What a change would do. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct Preview {
     /// The resources of the change.
     pub resources: Vec<PreviewedResource>,
+    /// What else changes with them, such as the contents of a deleted mesh. Deletions come first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub companions: Vec<BatchItem>,
+    /// The number of further companions: those that the caller may not read, and those beyond
+    /// 10,000.
+    #[serde(default, skip_serializing_if = "crate::batch::is_zero")]
+    pub unlisted_companions: usize,
+    /// Stands for these changes. A write with it as the parameter `previewId` makes exactly them,
+    /// or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview_id: Option<String>,
     /// The effect on proxies and permissions.
     pub impact: Impact,
 }

@@ -3,8 +3,10 @@
 use crate::base::body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
-use ikada_api_types::common::{Cause, ErrorBody};
-use ikada_request_budget::Busy;
+use ikada_api_types::{
+    batch::BatchResult,
+    common::{Cause, ErrorBody},
+};
 use ikada_world::{ProposeError, Reason};
 use std::fmt;
 
@@ -21,6 +23,8 @@ pub struct ApiError {
     pub detail: String,
     /// Fields that were refused.
     pub parameters: Vec<Parameter>,
+    /// What a write whose preview is outdated would do now.
+    pub preview: Option<Box<BatchResult>>,
 }
 
 /// Error titles that depend on the caller.
@@ -57,6 +61,7 @@ impl ApiError {
             title: title.into(),
             detail: detail.into(),
             parameters: Vec::new(),
+            preview: None,
         }
     }
     /// 404 `Not found`.
@@ -93,14 +98,6 @@ impl ApiError {
             StatusCode::NOT_IMPLEMENTED,
             title,
             format!("{what} is not implemented by this control plane yet"),
-        )
-    }
-    /// 503: too many others want the same.
-    pub fn busy(e: Busy) -> Self {
-        Self::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            title::PROCESS,
-            e.to_string(),
         )
     }
     /// What a failed proposal or linearizable read means to the client. `title` is the caller's.
@@ -153,6 +150,7 @@ impl IntoResponse for ApiError {
                 })
                 .collect(),
             invalid_parameters: self.parameters,
+            preview: self.preview.map(|preview| *preview),
         };
         let mut response = body::json(self.status, &body);
         if self.status == StatusCode::SERVICE_UNAVAILABLE {

@@ -18,17 +18,21 @@ use ikada_model::{Kind, kinds::access::Access};
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
         Endpoint::post("/_batch", Permission::PerItem(None), batch::post)
+            .resources_at(2)
             .denied_as(Access::Update)
             .body_limit(batch::MAX_BODY)
+            .query(&[batch::PREVIEW_ID])
             .doc(
                 "applyBatch",
                 "Writes and deletes several resources atomically. The caller needs the permission \
                  for each of them.",
             ),
         Endpoint::post("/_batch/watch", Permission::PerItem(None), watched::post)
+            .resources_at(3)
             .denied_as(Access::Update)
             .body_limit(batch::MAX_BODY)
             .dialing_out()
+            .query(&[batch::PREVIEW_ID])
             .doc(
                 "applyWatchedBatch",
                 "Writes a batch, compares the affected calls with the time before, and rolls it \
@@ -37,6 +41,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             ),
         Endpoint::post("/_rollback", Permission::PerItem(None), rollback::post)
             .denied_as(Access::Update)
+            .query(&[batch::PREVIEW_ID])
             .doc(
                 "rollBack",
                 "Returns a resource or a mesh to an earlier revision, in one atomic write. The \

@@ -95,8 +95,6 @@ pub async fn preview(
     mut call: Call,
     body: Unparsed<Json<PreviewRequest>>,
 ) -> Result<Json<AboutZones<Preview>>, ApiError> {
-    let state = call.state.clone();
-    let bytes = body.0.clone();
     let check = Box::pin(async move {
         let before = call.fresh_world().await?;
         let Json(mut asked) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
@@ -119,17 +117,16 @@ pub async fn preview(
         };
         Ok((call, before, checked, asked))
     });
-    let (call, before, Checked { after, result, .. }, asked) = state
-        .load
-        .work(&bytes, check)
-        .await
-        .map_err(ApiError::busy)??;
+    let (call, before, Checked { after, result, .. }, asked) = check.await?;
     let answer = QUEUE.run(call.caller.holder(), move |abandoned| {
         let preview = Preview {
             resources: shown_items(&call, [&*before, &after], &asked, result.items)
                 .into_iter()
                 .map(|item| compared(&call, [&*before, &after], item))
                 .collect(),
+            companions: result.companions,
+            unlisted_companions: result.unlisted_companions,
+            preview_id: result.preview_id,
             impact: if asked.skip_impact {
                 Impact::default()
             } else {

@@ -1,12 +1,14 @@
 //! `POST /_batch`: writes and deletions that are validated together and committed as one command.
 //!
 //! A request becomes a [`Plan`], and [`check`] turns that into operations without proposing them.
-//! Rollbacks and previews use the same steps.
+//! Rollbacks and previews use the same steps, and [`outcome`] holds a write to its preview.
 
 mod check;
+mod outcome;
 mod plan;
 
 pub use check::{Checked, check_plan};
+pub use outcome::{PREVIEW_ID, preview_id, previewed, require_previewed};
 pub use plan::{Plan, Purpose, is_local, key_of};
 
 use crate::{
@@ -23,15 +25,21 @@ use crate::{
 };
 use http::StatusCode;
 use ikada_api_types::batch::{BatchRequest, BatchResult, Precondition, ResourceId};
-use ikada_world::World;
-use std::collections::BTreeSet;
+use ikada_model::Key;
+use ikada_world::{Via, World, versions::Edit};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// The title of errors.
 pub const TITLE: &str = "Nothing was written";
 /// The limit of a request body, in bytes.
-pub const MAX_BODY: usize = 4 << 20;
+pub const MAX_BODY: usize = 16 << 20;
 /// The limit of a message, in bytes.
 const MAX_MESSAGE: usize = 500;
+/// Begins the history's message of a rollback, before the revision.
+const ROLLBACK_NOTE: &str = "rollback to revision ";
 
 /// Checks access and validity of a request against a world. Nothing is proposed, and the result of
 /// a preview must never be.
@@ -53,19 +61,44 @@ pub async fn check(
         },
     )
     .await?;
-    check_preconditions(world, request, &checked.result)?;
-    Ok(checked)
+    check_preconditions(call, world, request, &checked.result)?;
+    previewed(call, world, checked).await
+}
+
+fn has_etag(version: u64, wanted: &str) -> bool {
+    etag(version).as_bytes() == wanted.as_bytes()
+}
+
+/// Whether the caller made this edit, on the version that a precondition demands.
+fn is_own_edit(call: &Call, edit: &Edit, wanted: Option<&str>) -> bool {
+    let author = edit.author.as_deref();
+    let is_own = author.is_some_and(|it| it.via == Via::Api && it.name == call.caller.user.name);
+    is_own
+        && match (&edit.before, wanted) {
+            (Some(before), Some(wanted)) => has_etag(before.version, wanted),
+            (before, wanted) => before.is_none() && wanted.is_none(),
+        }
 }
 
 /// The operations demand the versions of this world, so what holds here holds when they are
 /// applied. Only the batch's own resources may be named, because the caller's access to others is
 /// not checked.
+///
+/// A repeated batch passes: it changes nothing, and only its own first attempt has outdated its
+/// preconditions.
 fn check_preconditions(
+    call: &Call,
     world: &World,
     request: &BatchRequest,
     result: &BatchResult,
 ) -> Result<(), ApiError> {
     let own: BTreeSet<&ResourceId> = result.items.iter().map(|item| &item.id).collect();
+    let is_done = !result.has_changes();
+    let latest_edits = LazyCell::new(|| {
+        let edits = world.versions().edits().map(|edit| (&edit.key, &**edit));
+        edits.collect::<BTreeMap<&Key, &Edit>>()
+    });
+
     for Precondition { id, etag: wanted } in &request.preconditions {
         let key = key_of(id)?;
         let id = ResourceId::from(&key);
@@ -78,13 +111,14 @@ fn check_preconditions(
         let problem = match (world.get(&key), wanted) {
             (Some(_), None) => "exists already",
             (None, Some(_)) => "was deleted",
-            (Some(stored), Some(wanted))
-                if etag(stored.version).as_bytes() != wanted.as_bytes() =>
-            {
-                "has changed"
-            }
+            (Some(stored), Some(wanted)) if !has_etag(stored.version, wanted) => "has changed",
             _ => continue,
         };
+        let is_own = |edit: &&Edit| is_own_edit(call, edit, wanted.as_deref());
+        if is_done && latest_edits.get(&key).is_some_and(is_own) {
+            continue;
+        }
+
         return Err(ApiError::new(
             StatusCode::PRECONDITION_FAILED,
             TITLE,
@@ -103,6 +137,12 @@ pub fn check_message(message: &str) -> Result<(), ApiError> {
         )));
     }
     Ok(())
+}
+
+/// The revision that an edit returned to, if it is a rollback.
+pub fn rolled_back_to(edit: &Edit) -> Option<u64> {
+    let rest = edit.author.as_ref()?.note.strip_prefix(ROLLBACK_NOTE)?;
+    rest.split(':').next()?.parse().ok()
 }
 
 /// Commits what `checked` makes of the newest world, and starts over if another write came first.
@@ -136,8 +176,8 @@ where
             return Ok(result);
         }
         let note = match (result.to_revision, message) {
-            (Some(revision), "") => format!("rollback to revision {revision}"),
-            (Some(revision), _) => format!("rollback to revision {revision}: {message}"),
+            (Some(revision), "") => format!("{ROLLBACK_NOTE}{revision}"),
+            (Some(revision), _) => format!("{ROLLBACK_NOTE}{revision}: {message}"),
             (None, _) => message.to_owned(),
         };
         attempt += 1;
@@ -165,8 +205,6 @@ pub async fn post(
     call: Call,
     body: Unparsed<Json<BatchRequest>>,
 ) -> Result<Json<BatchResult>, ApiError> {
-    let state = call.state.clone();
-    let bytes = body.0.clone();
     let work = Box::pin(async move {
         let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
         let call = &call;
@@ -179,10 +217,5 @@ pub async fn post(
         )
         .await
     });
-    state
-        .load
-        .work(&bytes, work)
-        .await
-        .map_err(ApiError::busy)?
-        .map(Json)
+    work.await.map(Json)
 }

@@ -11,7 +11,10 @@ use crate::{
 use http::StatusCode;
 use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId, RollbackRequest};
 use ikada_model::{Decoded, Key, Kind, Resource};
-use ikada_world::{World, versions::After};
+use ikada_world::{
+    World,
+    versions::{After, Edit},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Resources as they were at a revision. `None` stands for one that did not exist.
@@ -21,10 +24,40 @@ fn refused(detail: String) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, TITLE, detail)
 }
 
+fn latest_edit<'w>(world: &'w World, key: &Key) -> Option<&'w Edit> {
+    let mut edits = world.versions().edits().rev();
+    edits.find(|edit| edit.key == *key).map(|edit| &**edit)
+}
+
+/// The answer to "undo the latest change" if that change is a rollback. The request is then likely
+/// a repetition, and undoing the rollback would bring back what it removed.
+async fn repeated(call: &Call, world: &World, key: &Key) -> Result<Option<Checked>, ApiError> {
+    call.caller
+        .require(Action::get(key.kind, &key.mesh, &key.name))?;
+    let edit = latest_edit(world, key).filter(|edit| edit.after == After::Next);
+    let Some((edit, to_revision)) = edit.zip(edit.and_then(batch::rolled_back_to)) else {
+        return Ok(None);
+    };
+
+    let mut checked = batch::check_plan(call, world, Plan::default()).await?;
+    checked.result.revision = edit.revision;
+    checked.result.to_revision = Some(to_revision);
+    checked.result.items.push(BatchItem {
+        id: ResourceId::from(key),
+        outcome: ItemOutcome::Unchanged,
+        warnings: vec![format!(
+            "revision {} has rolled it back already. To undo that, roll back to revision {}",
+            edit.revision,
+            edit.revision - 1
+        )],
+    });
+    Ok(Some(checked))
+}
+
 /// The revision just before the latest change of a resource.
 fn previous_revision(world: &World, key: &Key) -> Result<u64, ApiError> {
     let id = ResourceId::from(key);
-    match world.versions().edits().rev().find(|edit| edit.key == *key) {
+    match latest_edit(world, key) {
         None => Err(ApiError::new(
             StatusCode::NOT_FOUND,
             TITLE,
@@ -126,6 +159,12 @@ pub async fn check(
     request: &RollbackRequest,
     purpose: batch::Purpose,
 ) -> Result<Checked, ApiError> {
+    if let (Some(id), None, None) = (&request.resource, &request.mesh, request.revision)
+        && let Some(done) = repeated(call, world, &key_of(id)?).await?
+    {
+        return Ok(done);
+    }
+
     let (revision, targets) = match (&request.resource, &request.mesh, request.revision) {
         (Some(id), None, revision) => of_resource(call, world, key_of(id)?, revision)?,
         (None, Some(mesh), Some(revision)) => (
@@ -200,7 +239,7 @@ pub async fn check(
         );
     }
     checked.result.items.extend(skipped);
-    Ok(checked)
+    batch::previewed(call, world, checked).await
 }
 
 /// `POST /_rollback`

@@ -1,5 +1,6 @@
 //! PUT and DELETE.
 
+use super::batch::PREVIEW_ID;
 use crate::{
     base::{
         admission::{Admission, WarningTexts, parameters, put_title, rejected},
@@ -16,7 +17,7 @@ use crate::{
     },
     handlers::{
         reads::kind_bodies::{ResourceToWrite, Written},
-        writes::protection::{Examination, Warnings},
+        writes::protection::{Examination, Warnings, require_harmless},
     },
 };
 use axum::response::Response;
@@ -285,7 +286,12 @@ pub async fn delete(call: Call) -> Result<Prepared<Written>, ApiError> {
 
 /// Writes the body, or deletes the resource if there is none.
 async fn change(call: Call, body: Option<Bytes>) -> Result<Prepared<Written>, ApiError> {
-    let state = call.state.clone();
+    if call.query.get(PREVIEW_ID.name).is_some() {
+        return Err(ApiError::bad_request(
+            "bad request: only a batch or a rollback takes a previewId",
+        ));
+    }
+
     let key = call.target.key();
     let parts = &call.parts;
     let bytes = body.clone().unwrap_or_default();
@@ -316,11 +322,7 @@ async fn change(call: Call, body: Option<Bytes>) -> Result<Prepared<Written>, Ap
             None => remove(&call, &key, &ids, wanted).await,
         }
     });
-    let response = state
-        .load
-        .work(&bytes, written.instrument(span.clone()))
-        .await
-        .map_err(ApiError::busy)??;
+    let response = written.instrument(span.clone()).await?;
     span.record("status", response.status().as_u16());
     if let Some(revision) = response
         .headers()
@@ -394,6 +396,7 @@ async fn store(
         let warnings = std::mem::take(&mut admitted.warnings);
         let ops = admitted.into_ops();
         caller.check_lock_out(&world, &ops)?;
+        require_harmless(call, &world, &ops, title).await?;
         let examination = Examination::start(call, &world, &ops);
         // Writes that wait for the store keep no old worlds alive.
         drop((world, current));
@@ -475,6 +478,7 @@ async fn remove(
             }
         }
         caller.check_lock_out(&world, &ops)?;
+        require_harmless(call, &world, &ops, title::DELETE).await?;
         let examination = Examination::start(call, &world, &ops);
         match caller.commit(ids.id(state, attempt), ops).await {
             Ok(applied) => {

@@ -3,7 +3,8 @@
 
 use super::{
     Plan, Purpose, TITLE,
-    plan::{Mistakes, naming},
+    outcome::{Outcome, is_authored},
+    plan::{Mistakes, is_selected, naming},
 };
 use crate::base::{
     admission::{Admission, WarningTexts, put_title, rejected},
@@ -11,7 +12,7 @@ use crate::base::{
     call::Call,
     error::{ApiError, title},
 };
-use crate::handlers::writes::external_ca;
+use crate::handlers::writes::{external_ca, protection};
 use http::StatusCode;
 use ikada_admission::{
     Origin, Settings, Warning, WriteRequest, admit, admit_deletion, owned_by_kubernetes,
@@ -21,7 +22,7 @@ use ikada_issuers::ConfiguredCa;
 use ikada_model::{Decoded, Key, Kind, Resource, labels, now};
 use ikada_world::{
     Command, EntryMeta, Expect, Op, ProposeError, Put, World,
-    versions::{is_same_spec, is_versioned_kind},
+    versions::{Edit, is_same_spec, is_versioned_kind},
 };
 use std::{
     collections::BTreeSet,
@@ -267,6 +268,19 @@ fn encoded_size(ops: &[Op]) -> usize {
     ops.iter().map(size).sum()
 }
 
+/// Preconditions for the policies and Secrets that the store deletes with their owner, so that none
+/// changes between the check and the write.
+fn owned_versions(outcome: &Outcome<'_>, touched: &BTreeSet<Key>) -> Vec<Op> {
+    outcome
+        .deleted()
+        .filter(|stored| is_authored(stored) && !touched.contains(&stored.key))
+        .map(|stored| Op::Require {
+            key: stored.key.clone(),
+            expect: Expect::Version(stored.version),
+        })
+        .collect()
+}
+
 fn require_writes(
     call: &Call,
     settings: &Settings,
@@ -298,11 +312,13 @@ fn require_writes(
 /// The history is asked first, because a stored version also moves when a controller updates what
 /// it derives.
 fn latest_change(world: &World, plan: &Plan) -> u64 {
-    let edit = world
-        .versions()
-        .edits()
-        .rev()
-        .find(|edit| plan.puts.contains_key(&edit.key) || plan.deletes.contains(&edit.key));
+    let was_pruned = |edit: &Edit| {
+        let before = plan.prune.as_ref().zip(edit.before.as_deref());
+        before.is_some_and(|(prune, before)| is_selected(prune, before))
+    };
+    let edit = world.versions().edits().rfind(|edit| {
+        plan.puts.contains_key(&edit.key) || plan.deletes.contains(&edit.key) || was_pruned(edit)
+    });
     let others = plan
         .puts
         .keys()
@@ -368,6 +384,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
     let Draft {
         world: after,
         mut ops,
+        touched,
         untried,
         ..
     } = draft;
@@ -378,13 +395,35 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
         ops.clear();
     }
     call.caller.check_lock_out(world, &ops)?;
+    if let Some(harm) = protection::harm_of(call, world, &ops, plan.intent, TITLE).await? {
+        let id = ResourceId::from(&harm.key);
+        mistakes.add(id, protection::rejection(&call.caller, TITLE, harm))?;
+        mistakes.finish()?;
+    }
+    if encoded_size(&ops) > MAX_BYTES {
+        // A simultaneous write of what the batch leaves as it is then counts as the later one.
+        let unchanged = outcomes.iter().filter(|it| it.1 == ItemOutcome::Unchanged);
+        let unchanged = BTreeSet::from_iter(unchanged.map(|it| it.0));
+        ops.retain(|op| !matches!(op, Op::Require { key, .. } if unchanged.contains(key)));
+    }
     let size = encoded_size(&ops);
     if size > MAX_BYTES {
         let detail = format!(
-            "the changes have {size} bytes, and one atomic write may have {MAX_BYTES}: split them"
+            "the changes have {size} bytes, and one atomic write may have {MAX_BYTES}: write them \
+             in parts, with the denials first. Unchanged resources do not count"
         );
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, TITLE, detail));
     }
+
+    let outcome = Outcome::of(&plan, world, &after);
+    let guards = owned_versions(&outcome, &touched);
+    // A mesh that is too large for them must still be deletable.
+    if size + encoded_size(&guards) <= MAX_BYTES {
+        ops.splice(..0, guards);
+    }
+    let (companions, unlisted_companions) = outcome.companions(&call.caller);
+    let preview_id = Some(outcome.id(&call.caller));
+
     if plan.purpose == Purpose::Write {
         let tried = external_ca::try_secrets(world, &after, &admission.settings, &ops);
         if let Err((key, error)) = Box::pin(tried).await {
@@ -432,6 +471,9 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
             revision,
             to_revision: plan.to_revision,
             items,
+            companions,
+            unlisted_companions,
+            preview_id,
         },
     })
 }
