@@ -377,7 +377,9 @@ async fn a_permission_of_kubernetes_is_kept_and_the_user_is_told_how() {
             .unwrap()
             .contains("--keep all")
     );
+    assert!(!plan(&app, "").await.in_force);
     step(&app, "step=enforce&acceptRisks=true&keep=all").await;
+    assert!(plan(&app, "").await.in_force);
     let key = Key::new(Kind::MeshTrafficPermission, "default", "all");
     app.store.apply(vec![Op::Delete {
         key,
@@ -391,6 +393,42 @@ async fn a_permission_of_kubernetes_is_kept_and_the_user_is_told_how() {
         [true, false]
     );
     assert!(plan(&app, "step=rollback").await.batch.is_none());
+}
+
+#[tokio::test]
+async fn a_rollback_undoes_the_newest_enforcement_and_only_once() {
+    const ENFORCE: &str = "step=enforce&acceptRisks=true";
+    const KEEP: &str = "step=enforce&acceptRisks=true&keep=all";
+    const ROLLBACK: &str = "step=rollback";
+    let all = |name| permission(name, rules("allow", "Prefix", "spiffe://default"));
+    let permissions = |app: &App| {
+        let world = app.store.world();
+        let stored = world.list(Kind::MeshTrafficPermission);
+        Vec::from_iter(stored.map(|it| (it.name().to_owned(), Labels::clone(&it.labels))))
+    };
+
+    for (earlier, newest) in [
+        (&[ENFORCE, ROLLBACK, KEEP][..], ENFORCE),
+        (&[KEEP], ENFORCE),
+        (&[ENFORCE, ROLLBACK], ENFORCE),
+        (&[ENFORCE, ROLLBACK], KEEP),
+        (&[], KEEP),
+    ] {
+        for names in [&["all"][..], &["all", "other"]] {
+            let app = start(ZONE, names.iter().copied().map(all).collect()).await;
+            step(&app, "step=shadow").await;
+            for query in earlier {
+                step(&app, query).await;
+            }
+            let before = permissions(&app);
+
+            step(&app, newest).await;
+            step(&app, ROLLBACK).await;
+
+            assert_eq!(permissions(&app), before, "{earlier:?} {newest} {names:?}");
+            assert!(plan(&app, ROLLBACK).await.batch.is_none());
+        }
+    }
 }
 
 #[tokio::test]
