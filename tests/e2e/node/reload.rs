@@ -42,6 +42,12 @@ async fn reload(node: &Node, outcome: &str) -> Result<String> {
     Ok(node.process.output()[before..].to_owned())
 }
 
+/// Whether the node's checks mention a text.
+async fn is_reported(node: &Node, text: &str) -> Result<bool> {
+    let report = node.api.get("/_check").await?;
+    Ok(report.text.contains(text))
+}
+
 #[tokio::test]
 async fn a_reload_applies_what_it_can_names_the_rest_and_survives_mistakes() -> Result<()> {
     init();
@@ -67,12 +73,14 @@ async fn a_reload_applies_what_it_can_names_the_rest_and_survives_mistakes() -> 
     fs::write(&added, "log: {levle: info}")?;
     let log = reload(&node, "the settings are invalid").await?;
     assert!(log.contains("added.yaml, line 1"), "{log}");
+    assert!(is_reported(&node, "added.yaml, line 1").await?);
     assert_eq!(presented(&node).await?, first);
 
     fs::write(&added, "log: {level: info}\ndnsServer: {domain: other}")?;
     let log = reload(&node, "need a restart").await?;
     assert!(log.contains("get the new server certificate"), "{log}");
     assert!(log.contains("need a restart: dnsServer.domain\n"), "{log}");
+    assert!(!is_reported(&node, "reload-failed").await?);
     assert_eq!(presented(&node).await?, second);
 
     fs::write(dir.join("server.crt"), "half a certificate")?;

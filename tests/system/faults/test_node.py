@@ -1,8 +1,10 @@
 """Faults of a single node, and of the resources that it stores."""
 
 import contextlib
+import os
 import resource as limits
 import shutil
+import signal
 
 import grpc  # type: ignore[import-untyped]
 import pytest
@@ -155,6 +157,23 @@ def test_backups_fail(node, fault):
     backups.unlink()
     fault.wait_until_cleared()
     node.restart(BACKUP_INTERVAL="")
+
+
+@row("reload-failed", fix="reload the node again")
+def test_reload_fails(node, fault):
+    settings = node.home / "cp.yaml"
+    settings.write_text("{}")
+    usual = node.command
+    node.command = [*usual, "--config-file", settings]
+    node.restart()
+
+    settings.write_text("log: {levle: info}")
+    os.kill(node.pid, signal.SIGHUP)
+    fault.wait_until_reported()
+    settings.write_text("{}")
+    os.kill(node.pid, signal.SIGHUP)
+    fault.wait_until_cleared()
+    node.command = usual
 
 
 @row("open-port", fix="apiServer.authn.anonymousAccess")

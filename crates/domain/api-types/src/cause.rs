@@ -61,6 +61,7 @@ causes! {
     }
     Settings {
         SettingsDiffer = "settings-differ",
+        ReloadFailed = "reload-failed",
     }
     Certificates {
         PeerCertificateExpired = "peer-certificate-expired",

@@ -44,6 +44,8 @@ pub struct NodeFacts {
     /// `None` if the node writes no scheduled backups.
     pub backups: Option<BackupFacts>,
     pub open_ports: Vec<OpenPort>,
+    /// Why the last reload of the settings has failed.
+    pub reload_error: Option<String>,
     /// The certificates of its servers, the zone's token for the global, and the tokens of the
     /// connected proxies.
     pub credentials: Vec<Credential>,
@@ -192,6 +194,13 @@ pub(super) fn backup(backups: &BackupFacts) -> Option<Finding> {
     Some(Cause::BackupFailed.finding(if is_old { Critical } else { Warning }, "", message, fix))
 }
 
+fn reload(error: &str) -> Finding {
+    let message = format!("its last reload failed, so it keeps its former settings: {error}");
+    let fix = "Correct the settings, and reload the node again. Do not restart it before \
+               `ikada-cp run --check` passes.";
+    Cause::ReloadFailed.finding(Warning, "", message, fix)
+}
+
 impl NodeFacts {
     /// The node's findings about itself.
     pub fn report(mut self, now: Timestamp) -> NodeReport {
@@ -213,6 +222,7 @@ impl NodeFacts {
         }
         findings.extend(quota(self.store_size, self.store_quota));
         findings.extend(self.backups.as_ref().and_then(backup));
+        findings.extend(self.reload_error.as_deref().map(reload));
         for port in self.open_ports {
             findings.push(Cause::OpenPort.finding(
                 Warning,

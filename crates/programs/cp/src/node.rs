@@ -35,7 +35,7 @@ pub use settings_trial::try_settings;
 
 use crate::{
     RunArgs, bundle,
-    cluster::{self, Agreement, Monitor, Readiness, Reporter},
+    cluster::{self, Agreement, Monitor, Readiness, ReloadError, Reporter},
     diagnostics::Diagnostics,
     envoy_admin::EnvoyAdmin,
     listen,
@@ -177,6 +177,7 @@ async fn run_with(
         stop: CancellationToken::new(),
         connections,
         certificates,
+        reload_error: ReloadError::default(),
     };
     if let Some(hangups) = hangups {
         let reload = reload::Reload {
@@ -184,6 +185,7 @@ async fn run_with(
             variables: env,
             config: config.clone(),
             certificates: outside.certificates.files.clone(),
+            error: outside.reload_error.clone(),
         };
         let stop = outside.stop.clone();
         tokio::spawn(stop.run_until_cancelled_owned(reload.run(hangups)));
@@ -290,7 +292,7 @@ async fn with_store(
         stop: CancellationToken::new(),
         lost: CancellationToken::new(),
         proxy_runtime: proxy_runtime.handle.clone(),
-        load: Load::default(),
+        load: Load::new(crate::memory::ProcessMemory),
         cloud_failures: Arc::default(),
         kubernetes: Arc::default(),
         audit,
@@ -471,6 +473,7 @@ impl Node {
             api_only: args.api_only,
             envoys: self.envoy_admin(&proxies),
             reporter: self.run_checks_and_backups(
+                outside,
                 diagnostics,
                 &proxies,
                 monitor.clone(),

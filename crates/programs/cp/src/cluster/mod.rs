@@ -32,7 +32,7 @@ pub use monitor::Monitor;
 pub use overload::share_waiting_proxies;
 pub use readiness::{Readiness, watch};
 pub use rebalance::Rebalancer;
-pub use reporter::Reporter;
+pub use reporter::{ReloadError, Reporter};
 pub use rollout::Rollouts;
 
 use crate::listen;

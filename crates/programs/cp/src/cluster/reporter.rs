@@ -65,7 +65,11 @@ pub struct Reporter {
     /// On a global, asks the zones. The API sets it before it serves.
     pub zones: OnceLock<Arc<GlobalRollouts>>,
     kubernetes: OnceLock<Arc<dyn Fn() -> KubernetesFacts + Send + Sync>>,
+    reload_error: ReloadError,
 }
+
+/// Why the node's last reload of its settings has failed.
+pub type ReloadError = Arc<Mutex<Option<String>>>;
 
 impl Reporter {
     /// The name of the server whose certificate proxies must trust.
@@ -79,6 +83,7 @@ impl Reporter {
         monitor: Arc<Monitor>,
         backups: Option<Arc<Backups>>,
         cloud_failures: Arc<ikada_cloud::Failures>,
+        reload_error: ReloadError,
     ) -> Arc<Reporter> {
         let (servers, stored, running) = Default::default();
         let is_global = agreement.current().mode == Mode::Global;
@@ -97,6 +102,7 @@ impl Reporter {
             calls: OnceLock::new(),
             zones: OnceLock::new(),
             kubernetes: OnceLock::new(),
+            reload_error,
         });
         reporter
             .cluster
@@ -202,6 +208,7 @@ impl Reporter {
                     fix: port.fix,
                 })
                 .collect(),
+            reload_error: self.reload_error.lock().clone(),
             credentials: self.own_credentials(),
             failing_cas: self
                 .proxies

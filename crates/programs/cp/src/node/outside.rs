@@ -3,6 +3,7 @@
 
 use super::API_GRACE;
 use crate::{
+    cluster::ReloadError,
     diagnostics::Diagnostics,
     listen::{self, ConnectionLimiter},
     socket::{self, Socket},
@@ -130,6 +131,7 @@ pub(super) struct Outside {
     /// How many connections to take at a time.
     pub connections: usize,
     pub certificates: Certificates,
+    pub reload_error: ReloadError,
 }
 
 /// What servers show: files of the operator, their own or those for all, else what this node issues

@@ -5,7 +5,7 @@ use super::{
     load_config,
     settings_trial::{certificate_files, try_config},
 };
-use crate::{RunArgs, logging, tls::CertificateFiles};
+use crate::{RunArgs, cluster::ReloadError, logging, tls::CertificateFiles};
 use anyhow::Result;
 use ikada_config::Config;
 use std::sync::Arc;
@@ -22,6 +22,8 @@ pub(super) struct Reload {
     pub variables: Vec<(String, String)>,
     pub config: Config,
     pub certificates: CertificateFiles,
+    /// `ikadactl check` reports it.
+    pub error: ReloadError,
 }
 
 impl Reload {
@@ -30,7 +32,7 @@ impl Reload {
         let reload = Arc::new(self);
         while hangups.recv().await.is_some() {
             let reload = reload.clone();
-            tokio::task::spawn_blocking(move || report(reload.apply()))
+            tokio::task::spawn_blocking(move || reload.report(reload.apply()))
                 .await
                 .ok();
         }
@@ -55,28 +57,31 @@ impl Reload {
         changed.retain(|key| *key != LOG_LEVEL && !key.starts_with(JOIN_SETTINGS));
         Ok(changed)
     }
-}
 
-/// Tells the log and `systemctl status`.
-fn report(outcome: Result<Vec<&'static str>>) {
-    let status = match outcome {
-        Ok(pending) if pending.is_empty() => {
-            let status = "reloaded the settings; only a change of variables would need a restart";
-            tracing::info!("{status}");
-            status.to_owned()
-        }
-        Ok(pending) => {
-            let keys = pending.join(", ");
-            let status = format!("reloaded the settings; these changes need a restart: {keys}");
-            tracing::warn!("{status}");
-            status
-        }
-        Err(error) => {
-            let status = "the settings are invalid, so the node keeps its former ones";
-            tracing::error!("{status}: {error:#}");
-            status.to_owned()
-        }
-    };
+    /// Tells the log, `systemctl status` and the checks.
+    fn report(&self, outcome: Result<Vec<&'static str>>) {
+        *self.error.lock() = outcome.as_ref().err().map(|error| format!("{error:#}"));
 
-    sd_notify::notify(&[sd_notify::NotifyState::Status(&status)]).ok();
+        let status = match outcome {
+            Ok(pending) if pending.is_empty() => {
+                let status =
+                    "reloaded the settings; only a change of variables would need a restart";
+                tracing::info!("{status}");
+                status.to_owned()
+            }
+            Ok(pending) => {
+                let keys = pending.join(", ");
+                let status = format!("reloaded the settings; these changes need a restart: {keys}");
+                tracing::warn!("{status}");
+                status
+            }
+            Err(error) => {
+                let status = "the settings are invalid, so the node keeps its former ones";
+                tracing::error!("{status}: {error:#}");
+                status.to_owned()
+            }
+        };
+
+        sd_notify::notify(&[sd_notify::NotifyState::Status(&status)]).ok();
+    }
 }

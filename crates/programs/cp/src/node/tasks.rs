@@ -137,6 +137,7 @@ impl Node {
     /// `serving` is cancelled when that wait ends.
     pub(super) fn run_checks_and_backups(
         &self,
+        outside: &super::Outside,
         diagnostics: &Diagnostics,
         proxies: &Arc<Proxies>,
         monitor: Arc<Monitor>,
@@ -164,6 +165,7 @@ impl Node {
             monitor,
             backups,
             self.cloud_failures.clone(),
+            outside.reload_error.clone(),
         );
         diagnostics.reporting(reporter.clone());
         reporter
