@@ -412,6 +412,11 @@ impl Proxies {
             Err(GenerationError::Certificate(CertificateError::Awaited(None))) => {
                 return Some(outcome);
             }
+            Err(reason @ (GenerationError::IncompleteStore | GenerationError::RestoredStore)) => {
+                self.set_error(proxy, Some(reason.to_string()));
+                self.held(proxy);
+                Err(())
+            }
             Err(error) => {
                 self.set_error(proxy, Some(error.to_string()));
                 self.not_generated(proxy);

@@ -37,6 +37,10 @@ impl Proxies {
         // Read first: a change is noted with its proxies before it counts as planned.
         let is_planned = self.progress.commits.settled() >= revision;
         let batches = self.await_batches(revision, false);
+        let world = self.store.world();
+        let hold = (!self.is_store_complete(&world)).then(|| self.reason_to_hold(&world));
+        let hold = hold.map(|reason| reason.to_string());
+
         let pending = |proxy: &Arc<Proxy>| {
             let may_be_affected = is_in_meshes(proxy, meshes);
             let (waiting, rejection) = if is_planned {
@@ -51,7 +55,7 @@ impl Proxies {
                 may_be_affected.then_some((Waiting::Generate, None))?
             };
             let (state, reason) = match waiting {
-                Waiting::Generate => (ProxyState::Generating, None),
+                Waiting::Generate => (ProxyState::Generating, hold.clone()),
                 Waiting::Failed => (ProxyState::Failed, proxy.state.lock().error.clone()),
                 Waiting::Send | Waiting::Ack => (ProxyState::Unacknowledged, None),
                 Waiting::Rejected => (ProxyState::Rejected, rejection),

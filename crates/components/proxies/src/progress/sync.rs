@@ -199,6 +199,11 @@ impl State {
         self.failed_at = settled;
         self.close(settled);
     }
+    /// It gets nothing until the store is complete. No revision is to blame for that.
+    fn held(&mut self, settled: u64) {
+        self.failed(settled);
+        self.failed_at = 0;
+    }
     fn sent(&mut self, digest: u64) {
         if self.published == Some(digest) {
             let now = Instant::now();
@@ -452,6 +457,11 @@ impl Proxies {
     pub(crate) fn not_generated(&self, proxy: &Proxy) {
         let settled = self.progress.commits.settled();
         proxy.sync.lock().failed(settled);
+    }
+    /// Records that a proxy keeps its configuration until the store is complete.
+    pub(crate) fn held(&self, proxy: &Proxy) {
+        let settled = self.progress.commits.settled();
+        proxy.sync.lock().held(settled);
     }
     /// A response was sent.
     pub(crate) fn sent(&self, proxy: &Proxy, digest: u64) {

@@ -1,6 +1,7 @@
 //! What proxies get while the store is incomplete.
 
 use super::*;
+use ikada_api_types::batch::ProxyState;
 use ikada_world::restore;
 
 fn marker() -> Key {
@@ -34,6 +35,12 @@ async fn only_a_proxy_without_a_configuration_is_served_until_the_store_is_compl
     eventually("the old proxy shows why it waits", LIMIT, has_error).await;
     assert!(!is_served("old"));
     assert!(!b.proxy("old").handle.is_ended());
+
+    // For a write, that is a wait and no failure.
+    let rollout = b.proxies.rollout(1, &[], "here");
+    let held = rollout.proxies.iter().find(|it| it.name == "old").unwrap();
+    assert_eq!(held.state, ProxyState::Generating);
+    assert_eq!(held.reason, b.proxy("old").state.lock().error);
 
     make_complete(&b).await;
 
