@@ -38,7 +38,7 @@ const MAX_MESHES: usize = 16;
 /// The resources that it names. With more, it asks about all proxies of their meshes.
 const MAX_RESOURCES: usize = 16;
 
-/// The context of an error of `--require-all`. The program then exits with 3.
+/// The context of an error for a change that lacks a confirmation. The program then exits with 3.
 #[derive(Debug)]
 pub struct NotConfirmed;
 
@@ -182,6 +182,15 @@ pub struct RolloutWait<'a> {
 }
 
 impl RolloutWait<'_> {
+    /// A MeshTrust has no history, so the control plane cannot tell that a change withdraws trust.
+    fn needs_all(&self) -> bool {
+        let changes_trust = |item: &BatchItem| {
+            item.id.kind == Kind::MeshTrust.name()
+                && matches!(item.outcome, ItemOutcome::Updated | ItemOutcome::Deleted)
+        };
+        self.requires_all || self.result.items.iter().any(changes_trust)
+    }
+
     fn path(&self) -> String {
         let mut path = format!("/_rollout?revision={}", self.result.revision);
         if let Some(meshes) = meshes_of(self.result) {
@@ -190,7 +199,7 @@ impl RolloutWait<'_> {
         if let Some(since) = self.since {
             path += &format!("&since={since}");
         }
-        if self.requires_all {
+        if self.needs_all() {
             path += &format!("&confirm={}", encode(&resources_of(self.result)));
         }
         path
@@ -199,7 +208,7 @@ impl RolloutWait<'_> {
     /// Polls until the proxies have the write.
     ///
     /// # Errors
-    /// A proxy rejects it, the time is over, or `--require-all` is not met.
+    /// A proxy rejects it, the time is over, or a proxy that must confirm it has not.
     pub async fn run(&self) -> Result<()> {
         let path = self.path();
         let start = Instant::now();
@@ -242,24 +251,30 @@ impl RolloutWait<'_> {
 
     /// Decides about a rollout that has been complete for `age`. Returns `None` to keep waiting.
     fn conclude(&self, rollout: &Rollout, age: Duration, is_late: bool) -> Option<Result<()>> {
-        if !self.requires_all {
-            return Some(Ok(()));
-        }
+        let (confirmation, reason) = if self.needs_all() {
+            let reason = "the warnings name what has not confirmed it";
+            (rollout.confirmation, reason)
+        } else {
+            let reason = "it takes access away, and the warnings name what may still allow that";
+            let enforcement = rollout.enforcement;
+            if enforcement.is_none() {
+                return Some(Ok(()));
+            }
+            (enforcement, reason)
+        };
 
-        let reason = match rollout.confirmation {
+        match confirmation {
             Some(Confirmation::Confirmed) => {
                 let is_final = rollout.zones.is_empty() || age >= REFUSAL_DELAY;
-                return is_final.then_some(Ok(()));
+                is_final.then_some(Ok(()))
             }
-            Some(Confirmation::Waiting) if !is_late => return None,
-            Some(_) => "the warnings name what has not confirmed it",
-            None => {
-                "this control plane cannot say which proxies have it, as it runs 0.5.0 or older"
+            Some(Confirmation::Waiting) if !is_late => None,
+            _ => {
+                warn_of_exceptions(rollout);
+                let error = anyhow!("revision {} is stored, but {reason}", self.result.revision);
+                Some(Err(error.context(NotConfirmed)))
             }
-        };
-        warn_of_exceptions(rollout);
-        let error = anyhow!("revision {} is stored, but {reason}", self.result.revision);
-        Some(Err(self.unconfirmed(error)))
+        }
     }
 
     /// Whether the write has only policies, and none selects a proxy. In doubt it is false.
@@ -323,7 +338,9 @@ impl RolloutWait<'_> {
         };
         let items = self.result.items.iter();
         let mut changed = items.filter(|item| item.outcome != ItemOutcome::Unchanged);
-        let advice = if changed.all(has_history) {
+        let advice = if self.result.to_revision.is_some() {
+            "roll back to another revision"
+        } else if changed.all(has_history) {
             "`ikadactl rollback` undoes it"
         } else {
             "correct the resources, or delete the new ones"
@@ -353,7 +370,12 @@ impl RolloutWait<'_> {
 
 fn note_progress(rollout: &Rollout) {
     if !rollout.is_complete() {
-        output::note(format_args!("Waiting for {}.\n", outstanding(rollout)));
+        let reason = rollout.proxies.iter().find_map(|it| it.reason.as_deref());
+        let reason = output::shown(&after_colon(reason));
+        output::note(format_args!(
+            "Waiting for {}{reason}.\n",
+            outstanding(rollout)
+        ));
     } else if let Some(text) = rollout.warnings.first() {
         output::note(format_args!("Waiting: {}\n", output::shown(text)));
     }

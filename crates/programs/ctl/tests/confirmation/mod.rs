@@ -2,7 +2,7 @@
 
 use crate::support::{ApiServer, App, NoInspector, bundle, ikadactl, serve, text};
 use async_trait::async_trait;
-use axum::{Router, routing::get};
+use axum::Router;
 use ikada_api::{ApiOptions, ApiState, RolloutSource, handle};
 use ikada_api_types::batch::{ProxyDigest, Rollout, ZoneRollout, ZoneRolloutState};
 use ikada_fake_store::FakeStore;
@@ -21,6 +21,18 @@ spec:
   targetRef: {kind: Dataplane, labels: {app: db}}
   rules: [{default: {deny: [{spiffeID: {type: Exact, value: 'spiffe://default/web'}}]}}]
 ";
+const ALLOW: &str = "
+type: MeshTrafficPermission
+mesh: default
+name: allow
+spec: {rules: [{default: {allow: [{spiffeID: {type: Prefix, value: 'spiffe://default'}}]}}]}
+";
+const TIMEOUT: &str = "
+type: MeshTimeout
+mesh: default
+name: idle
+spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimeout: 1h}}]}
+";
 const APPLY: &str = "apply -f denial.yaml --wait";
 
 /// What happens to `db`, which the denial selects. The other proxy, `web`, has never connected.
@@ -35,6 +47,8 @@ enum Fate {
     Deleted,
     CannotCloseConnections,
     ZoneOffline,
+    /// It confirms, in a mesh without mTLS.
+    HasNoMtls,
 }
 
 struct SimulatedNodes {
@@ -75,7 +89,7 @@ impl RolloutSource for SimulatedNodes {
         }
 
         let has_acknowledged = match self.fate {
-            Fate::Confirms | Fate::CannotCloseConnections => true,
+            Fate::Confirms | Fate::CannotCloseConnections | Fate::HasNoMtls => true,
             Fate::ConfirmsLate => earlier >= 2,
             _ => false,
         };
@@ -102,8 +116,13 @@ fn resources(is_global: bool, fate: Fate) -> String {
         _ => DENIAL_FEATURE,
     };
 
+    let mtls = match fate {
+        Fate::HasNoMtls => "",
+        _ => ", mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}",
+    };
+
     let mut all = vec![
-        "{type: Mesh, name: default}".to_owned(),
+        format!("{{type: Mesh, name: default{mtls}}}"),
         format!(
             "{{type: DataplaneInsight, mesh: default, name: db, \
              subscriptions: [{{{stream}{end}}}], metadata: {{features: [{feature}]}}}}"
@@ -157,7 +176,9 @@ async fn zone(fate: Fate) -> ApiServer {
 /// Runs a command, and checks its exit code and a part of its output.
 async fn expect(server: &ApiServer, command: &str, code: i32, part: &str) {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("denial.yaml"), DENIAL).unwrap();
+    for (name, text) in [("denial", DENIAL), ("allow", ALLOW), ("timeout", TIMEOUT)] {
+        std::fs::write(dir.path().join(format!("{name}.yaml")), text).unwrap();
+    }
     let words = command.split(' ').chain(["--address", &server.url]);
 
     let output = ikadactl(dir.path(), &Vec::from_iter(words.map(str::to_owned))).await;
@@ -168,24 +189,71 @@ async fn expect(server: &ApiServer, command: &str, code: i32, part: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unconfirmed_proxy_is_named_and_fails_only_a_wait_that_requires_all() {
+async fn a_wait_for_a_denial_fails_for_a_proxy_that_lacks_it_or_cannot_enforce_it() {
+    // The last two end the wait by themselves.
     let cases = [
-        (Fate::Offline, "until it is: db"),
-        (Fate::JustDisconnected, "0.5.0 or older: db"),
-        (Fate::Deleted, "may keep its earlier policies: db"),
-        (Fate::CannotCloseConnections, "until it sends a byte: db"),
+        (Fate::Offline, "1ms", "until it is: db"),
+        (Fate::JustDisconnected, "1ms", "cannot say: db"),
+        (Fate::Deleted, "10m", "may keep its earlier policies: db"),
+        (Fate::HasNoMtls, "10m", "in their Mesh: db"),
     ];
-    for (fate, warning) in cases {
-        // These end the wait by themselves.
-        let timeout = match fate {
-            Fate::Deleted | Fate::CannotCloseConnections => "10m",
-            _ => "1ms",
-        };
-        let strict = format!("{APPLY} --require-all --timeout {timeout}");
-
-        expect(&zone(fate).await, APPLY, 0, warning).await;
-        expect(&zone(fate).await, &strict, 3, warning).await;
+    for (fate, timeout, warning) in cases {
+        for flag in ["", " --require-all"] {
+            let command = format!("{APPLY} --timeout {timeout}{flag}");
+            expect(&zone(fate).await, &command, 3, warning).await;
+        }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_ack_of_a_stock_sidecar_is_enough_unless_the_wait_requires_all() {
+    let server = zone(Fate::CannotCloseConnections).await;
+    let warning = "until it sends a byte: db";
+
+    expect(&server, APPLY, 0, warning).await;
+    expect(&server, &format!("{APPLY} --require-all"), 3, warning).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_offline_proxy_fails_only_the_waits_for_writes_that_take_access_away() {
+    let server = zone(Fate::Offline).await;
+
+    for (command, code) in [
+        ("apply -f timeout.yaml", 0),
+        ("apply -f allow.yaml", 0),
+        ("apply -f denial.yaml", 3),
+        ("delete -f denial.yaml", 0),
+        ("rollback meshtrafficpermission denial", 3),
+        ("delete -f allow.yaml", 3),
+        ("delete -f allow.yaml --ignore-not-found", 3),
+    ] {
+        let command = format!("{command} --wait --timeout 1ms");
+        expect(&server, &command, code, "until it is: db").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_prune_still_waits_for_what_the_first_has_deleted() {
+    let server = zone(Fate::Offline).await;
+    let prune = "apply -f timeout.yaml --prune repo=shop --wait --timeout 1ms";
+
+    expect(&server, &format!("{prune} -f allow.yaml"), 0, "Created").await;
+    expect(&server, prune, 3, "Deleted").await;
+    expect(&server, prune, 3, "Nothing had to change").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_that_has_never_connected_lacks_no_denial() {
+    let server = zone(Fate::Confirms).await;
+
+    expect(&server, "apply -f allow.yaml", 0, "Created").await;
+    expect(
+        &server,
+        "delete -f allow.yaml --wait",
+        0,
+        "until it is: web",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -233,13 +301,10 @@ async fn a_global_confirms_only_what_its_zones_confirm() {
     let strict = format!("{impatient} --require-all");
 
     expect(&global(Fate::Confirms).await, APPLY, 0, "a change).\n").await;
-    expect(
-        &global(Fate::JustDisconnected).await,
-        &strict,
-        3,
-        "older: db",
-    )
-    .await;
+    for command in [&impatient, &strict] {
+        let server = global(Fate::JustDisconnected).await;
+        expect(&server, command, 3, "cannot say: db").await;
+    }
     expect(&global(Fate::ZoneOffline).await, &strict, 3, "* zone east").await;
     expect(
         &global(Fate::ZoneOffline).await,
@@ -248,14 +313,4 @@ async fn a_global_confirms_only_what_its_zones_confirm() {
         "* zone east",
     )
     .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_control_plane_confirms_nothing() {
-    let mut app = app(false, Fate::Confirms).await;
-    let complete = r#"{"acknowledged": 1, "pending": 0, "proxies": []}"#;
-    app.router = app.router.route("/_rollout", get(async move || complete));
-    let server = serve(app).await;
-
-    expect(&server, &format!("{APPLY} --require-all"), 3, "cannot say").await;
 }

@@ -5,6 +5,7 @@ pub mod exports;
 mod external_ca;
 pub mod import;
 pub mod protection;
+mod restriction;
 pub mod rollback;
 pub mod rollout;
 mod selected_proxies;

@@ -1,7 +1,7 @@
 //! `GET /_rollout`: which proxies of the whole cluster, or of all zones, still lack a revision.
 
 use super::{
-    selected_proxies::{ConfirmedResources, SelectedProxies},
+    selected_proxies::{ConfirmedResources, RestrictedProxies, SelectedProxies},
     unconfirmed::{self, DeletedProxies},
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     },
     handlers::reads::versions::revision_param,
 };
-use ikada_api_types::batch::Rollout;
+use ikada_api_types::batch::{Confirmation, Rollout};
 use ikada_model::{Key, Kind, Mode};
 use ikada_shares::Pool;
 
@@ -58,7 +58,7 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
 
     let confirmed = std::mem::take(&mut rollout.confirmed);
     hide_unreadable(&call.caller, &mut rollout);
-    if !rollout.is_complete() || (!is_for_proxies && confirm.is_none()) {
+    if !rollout.is_complete() || revision == 0 {
         return Ok(Json(rollout));
     }
 
@@ -76,25 +76,31 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
             }
             None => SelectedProxies::of_revision(&world, revision),
         };
+        let restricted = RestrictedProxies::of_revision(&world, revision, &meshes);
         let search = unconfirmed::ProxySearch {
             world: &world,
             caller: &call.caller,
             visibility: &visibility,
             selected: &selected,
+            restricted: &restricted,
             confirmed: &confirmed,
         };
 
         let mut report = search.report(&deleted);
-        if is_confirming {
+        if is_confirming || !restricted.is_empty() {
             search.add_unknowns(revision, &meshes, &mut report);
         }
-        report
-    };
-    let report = ikada_shares::spawn_blocking(find).await;
-    let report = report.map_err(|error| ApiError::internal(title::GET, error))?;
+        if report.enforcement == Confirmation::Confirmed {
+            search.add_gaps(&call.state, &mut report);
+        }
 
-    rollout.confirmation = is_confirming.then(|| report.confirmation());
-    rollout.warnings = report.warnings;
+        rollout.confirmation = is_confirming.then_some(report.confirmation);
+        rollout.enforcement = (!restricted.is_empty()).then_some(report.enforcement);
+        rollout.warnings = report.warnings;
+        rollout
+    };
+    let rollout = ikada_shares::spawn_blocking(find).await;
+    let rollout = rollout.map_err(|error| ApiError::internal(title::GET, error))?;
     Ok(Json(rollout))
 }
 

@@ -1,5 +1,6 @@
 //! Finds the proxies that must confirm a write: those that its resources select or selected.
 
+use super::restriction::takes_access_away;
 use crate::base::{caller::Caller, error::ApiError};
 use ikada_model::{Dataplane, Key, Kind, Resource};
 use ikada_policy::{legacy, selection};
@@ -53,6 +54,10 @@ struct ProxySelectors {
 }
 
 impl ProxySelectors {
+    fn is_empty(&self) -> bool {
+        self.policies.is_empty() && self.meshes.is_empty()
+    }
+
     fn select(&self, world: &World, proxy: &Resource) -> bool {
         let mut meshes = self.meshes.iter();
         if meshes.any(|mesh| mesh.is_empty() || mesh == proxy.mesh()) {
@@ -80,10 +85,85 @@ fn has_selectors(kind: Kind) -> bool {
 
 /// A Mesh can enable the mTLS that its permissions need.
 fn may_deny(kind: Kind) -> bool {
-    matches!(
-        kind,
-        Kind::MeshTrafficPermission | Kind::TrafficPermission | Kind::Mesh
-    )
+    is_permission(kind) || kind == Kind::Mesh
+}
+
+fn is_permission(kind: Kind) -> bool {
+    matches!(kind, Kind::MeshTrafficPermission | Kind::TrafficPermission)
+}
+
+/// Whether the proxy has a listener at which a permission decides.
+fn takes_calls(proxy: &Resource) -> bool {
+    let networking = proxy.view::<Dataplane>().map(|it| &it.networking);
+    networking.is_some_and(|it| !it.inbound.is_empty() || it.gateway.is_some())
+}
+
+/// The proxies at which a revision may take access away.
+#[derive(Default)]
+pub(super) struct RestrictedProxies {
+    by_permissions: ProxySelectors,
+    by_others: ProxySelectors,
+    /// The versions that the revision wrote and that take access away.
+    written: Vec<Arc<Resource>>,
+}
+
+impl RestrictedProxies {
+    pub(super) fn of_revision(world: &World, revision: u64, meshes: &[String]) -> Self {
+        let mut restricted = RestrictedProxies::default();
+        let history = world.versions();
+
+        // Without a history, it is unknown what the revision did.
+        let is_forgotten = history.oldest_revision().is_none_or(|it| it >= revision);
+        if is_forgotten && history.edits().len() == 0 {
+            restricted.by_others.meshes = match meshes {
+                [] => vec![String::new()],
+                named => named.to_vec(),
+            };
+        }
+
+        let edits = history.edits_after(revision.saturating_sub(1));
+        for edit in edits.filter(|edit| edit.revision == revision) {
+            let after = world.version_at(&edit.key, revision).ok().flatten();
+            if takes_access_away(world, edit.before.as_deref(), after.as_deref()) {
+                restricted.add(edit, after);
+            }
+        }
+        restricted
+    }
+
+    fn add(&mut self, edit: &Edit, after: Option<Arc<Resource>>) {
+        let selectors = if is_permission(edit.key.kind) {
+            &mut self.by_permissions
+        } else {
+            &mut self.by_others
+        };
+        if has_selectors(edit.key.kind) {
+            selectors.policies.extend(edit.before.clone());
+            selectors.policies.extend(after.clone());
+        } else {
+            selectors.meshes.push(mesh_of(&edit.key).to_owned());
+        }
+        self.written.extend(after);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_permissions.is_empty() && self.by_others.is_empty()
+    }
+
+    pub(super) fn contains(&self, world: &World, proxy: &Resource) -> bool {
+        self.needs_mtls(world, proxy) || self.by_others.select(world, proxy)
+    }
+
+    /// Whether a permission takes access away there, which has no effect on plain text.
+    pub(super) fn needs_mtls(&self, world: &World, proxy: &Resource) -> bool {
+        takes_calls(proxy) && self.by_permissions.select(world, proxy)
+    }
+
+    /// The first of the policies that the revision wrote to take access away.
+    pub(super) fn written_policies(&self) -> impl Iterator<Item = &Arc<Resource>> {
+        let policies = self.written.iter().filter(|it| has_selectors(it.kind()));
+        policies.take(MAX_RESOURCES)
+    }
 }
 
 /// The proxies that a write selects.
@@ -158,7 +238,7 @@ impl SelectedProxies {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.all.policies.is_empty() && self.all.meshes.is_empty()
+        self.all.is_empty()
     }
 
     /// The policies that select them, in the versions before and after the write.

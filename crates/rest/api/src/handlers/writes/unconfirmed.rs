@@ -3,14 +3,19 @@
 //! A proxy has confirmed only if its node says so. Insights lag behind the streams, so they only
 //! supply the reason, and the programs that a proxy runs.
 
-use super::selected_proxies::SelectedProxies;
-use crate::base::{caller::Caller, feed::Feed};
+use super::selected_proxies::{RestrictedProxies, SelectedProxies};
+use crate::{
+    base::{caller::Caller, feed::Feed, state::ApiState},
+    handlers::inspection::gaps,
+};
 use ikada_api_types::{
     batch::{Confirmation, ProxyDigest},
+    protection::GapCause,
     zone::StaleCause,
 };
 use ikada_health::{ProxyHealth, Visibility, denials::DenialLimit, zone::stale_zones};
-use ikada_model::{Dataplane, Kind, Resource};
+use ikada_model::{Dataplane, Kind, Mesh, Resource};
+use ikada_policy::identity::{Selected, shown_identity};
 use ikada_world::World;
 use ikada_zone_state::sync::export::is_kept_local;
 use std::{
@@ -51,6 +56,7 @@ enum UnconfirmedReason {
     /// No node has named it, although its insight does not show it as offline.
     NotNamed,
     DuplicateName,
+    NoMtls,
     UnknownPrograms,
     Limit(DenialLimit),
 }
@@ -59,7 +65,16 @@ impl UnconfirmedReason {
     /// Whether it stays however long the caller waits.
     fn is_lasting(self) -> bool {
         match self {
-            UnconfirmedReason::Deleted => true,
+            UnconfirmedReason::Deleted | UnconfirmedReason::NoMtls => true,
+            UnconfirmedReason::Limit(limit) => limit != DenialLimit::NotConnected,
+            _ => false,
+        }
+    }
+
+    /// Whether the proxy enforces the write, and only may not close open connections at once.
+    fn is_about_open_connections(self) -> bool {
+        match self {
+            UnconfirmedReason::UnknownPrograms => true,
             UnconfirmedReason::Limit(limit) => limit != DenialLimit::NotConnected,
             _ => false,
         }
@@ -75,10 +90,13 @@ impl fmt::Display for UnconfirmedReason {
             }
             UnconfirmedReason::NotNamed => {
                 "have not confirmed it. They have just disconnected or lack an earlier change, or \
-                 their node or zone cannot say, as one of release 0.5.0 or older"
+                 their node or zone cannot say"
             }
             UnconfirmedReason::DuplicateName => {
                 "share their name with another proxy, and only one of the two has confirmed it"
+            }
+            UnconfirmedReason::NoMtls => {
+                "have no mTLS, so they enforce no permission. Enable mtls in their Mesh"
             }
             UnconfirmedReason::UnknownPrograms => {
                 "have no current insight, so it is unknown whether they close denied connections"
@@ -89,25 +107,20 @@ impl fmt::Display for UnconfirmedReason {
 }
 
 /// Why a revision is not confirmed.
-#[derive(Default)]
 pub(super) struct UnconfirmedReport {
     pub(super) warnings: Vec<String>,
-    has_lasting_reason: bool,
+    /// Every warning counts for this.
+    pub(super) confirmation: Confirmation,
+    /// Only those count that leave access open which the revision takes away.
+    pub(super) enforcement: Confirmation,
 }
 
 impl UnconfirmedReport {
-    fn add(&mut self, warning: String, is_lasting: bool) {
+    fn add(&mut self, warning: String, state: Confirmation, leaves_access: bool) {
         self.warnings.push(warning);
-        self.has_lasting_reason |= is_lasting;
-    }
-
-    pub(super) fn confirmation(&self) -> Confirmation {
-        if self.has_lasting_reason {
-            Confirmation::Impossible
-        } else if self.warnings.is_empty() {
-            Confirmation::Confirmed
-        } else {
-            Confirmation::Waiting
+        self.confirmation = self.confirmation.max(state);
+        if leaves_access {
+            self.enforcement = self.enforcement.max(state);
         }
     }
 }
@@ -118,6 +131,7 @@ pub(super) struct ProxySearch<'a> {
     pub(super) caller: &'a Caller,
     pub(super) visibility: &'a Visibility,
     pub(super) selected: &'a SelectedProxies,
+    pub(super) restricted: &'a RestrictedProxies,
     /// The field `confirmed` of the rollout.
     pub(super) confirmed: &'a BTreeMap<String, BTreeSet<ProxyDigest>>,
 }
@@ -137,30 +151,61 @@ impl ProxySearch<'_> {
         named.is_some_and(|all| all.contains(&digest))
     }
 
+    fn is_selected(&self, proxy: &Resource) -> bool {
+        self.selected.contains(self.world, proxy) || self.restricted.contains(self.world, proxy)
+    }
+
+    fn has_mtls(&self, proxy: &Resource) -> bool {
+        let mesh = self.world.mesh(proxy.mesh());
+        mesh.and_then(|it| it.view::<Mesh>()).is_some_and(|mesh| {
+            let identity = || shown_identity(self.world, mesh, proxy, proxy.zone(), true);
+            mesh.mtls_enabled() || !matches!(identity(), Selected::None)
+        })
+    }
+
     fn reason(&self, proxy: &Resource) -> Option<UnconfirmedReason> {
+        if self.restricted.needs_mtls(self.world, proxy) && !self.has_mtls(proxy) {
+            return Some(UnconfirmedReason::NoMtls);
+        }
+
         let health = self.visibility.proxy(self.world, proxy);
-        let is_offline = !health.is_connected() && !matches!(health, ProxyHealth::Unknown(_));
-        let is_named = self.is_named(proxy);
-        if !is_named && is_offline {
-            return Some(UnconfirmedReason::Limit(DenialLimit::NotConnected));
+        if !self.is_named(proxy) {
+            let is_offline = !health.is_connected() && !matches!(health, ProxyHealth::Unknown(_));
+            return Some(if is_offline {
+                UnconfirmedReason::Limit(DenialLimit::NotConnected)
+            } else {
+                UnconfirmedReason::NotNamed
+            });
+        }
+        if matches!(health, ProxyHealth::DuplicateName(_)) {
+            return Some(UnconfirmedReason::DuplicateName);
         }
 
         let dataplane = proxy.view::<Dataplane>();
         let has_inbounds = dataplane.is_some_and(|it| !it.networking.inbound.is_empty());
-        if has_inbounds && self.selected.may_deny_at(self.world, proxy) {
-            if health.is_connected() {
-                if let Some(limit) = DenialLimit::of_programs(self.world, proxy) {
-                    return Some(UnconfirmedReason::Limit(limit));
-                }
-            } else if is_named {
-                return Some(UnconfirmedReason::UnknownPrograms);
-            }
+        if !has_inbounds || !self.selected.may_deny_at(self.world, proxy) {
+            None
+        } else if health.is_connected() {
+            DenialLimit::of_programs(self.world, proxy).map(UnconfirmedReason::Limit)
+        } else {
+            Some(UnconfirmedReason::UnknownPrograms)
+        }
+    }
+
+    /// Whether the proxy may still allow what the revision takes away.
+    fn leaves_access(&self, reason: UnconfirmedReason, proxy: &Resource) -> bool {
+        if reason.is_about_open_connections() || !self.restricted.contains(self.world, proxy) {
+            return false;
         }
 
-        match health {
-            _ if !is_named => Some(UnconfirmedReason::NotNamed),
-            ProxyHealth::DuplicateName(_) => Some(UnconfirmedReason::DuplicateName),
-            _ => None,
+        match reason {
+            // Its Pod is gone.
+            UnconfirmedReason::Deleted => proxy.kubernetes_uid().is_none(),
+            // Without a first configuration, it serves no call.
+            UnconfirmedReason::Limit(_) => {
+                self.visibility.proxy(self.world, proxy) != ProxyHealth::NeverConnected
+            }
+            _ => true,
         }
     }
 
@@ -175,14 +220,18 @@ impl ProxySearch<'_> {
 
     /// The report has one warning for each reason.
     pub(super) fn report(&self, deleted: &DeletedProxies) -> UnconfirmedReport {
-        let mut report = UnconfirmedReport::default();
-        if self.selected.is_empty() {
+        let mut report = UnconfirmedReport {
+            warnings: Vec::new(),
+            confirmation: Confirmation::Confirmed,
+            enforcement: Confirmation::Confirmed,
+        };
+        if self.selected.is_empty() && self.restricted.is_empty() {
             return report;
         }
 
         let mut unconfirmed = BTreeMap::<UnconfirmedReason, Vec<&Resource>>::new();
         for proxy in self.world.list(Kind::Dataplane) {
-            if self.selected.contains(self.world, proxy)
+            if self.is_selected(proxy)
                 && let Some(reason) = self.reason(proxy)
             {
                 unconfirmed.entry(reason).or_default().push(proxy);
@@ -192,7 +241,7 @@ impl ProxySearch<'_> {
         match deleted {
             DeletedProxies::Known(all) => {
                 for proxy in all {
-                    if self.selected.contains(self.world, proxy) {
+                    if self.is_selected(proxy) {
                         let reason = UnconfirmedReason::Deleted;
                         unconfirmed.entry(reason).or_default().push(proxy);
                     }
@@ -200,14 +249,45 @@ impl ProxySearch<'_> {
             }
             DeletedProxies::Unknown => {
                 let text = "this node does not know whether proxies were deleted during the wait";
-                report.add(text.to_owned(), true);
+                report.add(text.to_owned(), Confirmation::Impossible, true);
             }
         }
 
         for (reason, proxies) in unconfirmed {
-            report.add(self.warning(reason, &proxies), reason.is_lasting());
+            let leaves_access = proxies.iter().any(|it| self.leaves_access(reason, it));
+            let state = if reason.is_lasting() {
+                Confirmation::Impossible
+            } else {
+                Confirmation::Waiting
+            };
+            report.add(self.warning(reason, &proxies), state, leaves_access);
         }
         report
+    }
+
+    /// Adds the policies that a selected proxy has, and cannot enforce.
+    pub(super) fn add_gaps(&self, state: &ApiState, report: &mut UnconfirmedReport) {
+        use GapCause::{NoFilter, NotHttp, WrongProxyType};
+
+        for written in self.restricted.written_policies() {
+            let Some(policy) = self.world.get(&written.key) else {
+                continue;
+            };
+            let mut all = gaps::of_resource(state, self.world, policy)
+                .gaps
+                .into_iter();
+            let Some(gap) = all.find(|it| matches!(it.cause, NotHttp | WrongProxyType | NoFilter))
+            else {
+                continue;
+            };
+
+            let gap = gaps::shown_to(self.caller, gap).filter(|_| self.caller.reads(&policy.key));
+            let warning = match gap {
+                Some(gap) => format!("{}: {}", gap.resource, gap.warning()),
+                None => "a policy that you may not read cannot be enforced".to_owned(),
+            };
+            report.add(warning, Confirmation::Impossible, true);
+        }
     }
 
     /// Adds why this node may not know all selected proxies, or why a zone may lack the resources.
@@ -218,7 +298,8 @@ impl ProxySearch<'_> {
         report: &mut UnconfirmedReport,
     ) {
         if !self.visibility.is_current || self.world.index() < revision {
-            report.add("this node's state may be old".to_owned(), false);
+            let text = "this node's state may be old";
+            report.add(text.to_owned(), Confirmation::Waiting, true);
         }
         if !self.is_global() {
             return;
@@ -230,7 +311,7 @@ impl ProxySearch<'_> {
         };
         for zone in stale_zones(self.world, only_mesh) {
             if zone.cause != StaleCause::LocalPolicies {
-                report.add(zone.message, false);
+                report.add(zone.message, Confirmation::Waiting, true);
             }
         }
 
@@ -238,7 +319,11 @@ impl ProxySearch<'_> {
         let mut stored = policies.filter_map(|policy| self.world.get(&policy.key));
         if let Some(policy) = stored.find(|policy| is_kept_local(policy)) {
             let text = "has the label kuma.io/kds-sync: disabled, so no zone gets it";
-            report.add(format!("{} {text}", policy.key), true);
+            report.add(
+                format!("{} {text}", policy.key),
+                Confirmation::Impossible,
+                true,
+            );
         }
     }
 }
