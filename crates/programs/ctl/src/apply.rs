@@ -1,38 +1,36 @@
 //! `apply`.
 
+mod kuma;
 mod objects;
+mod read;
 mod sources;
 mod watch;
+
+pub use read::{PreparedResource, gather, print_resources};
 
 use crate::base::{
     args::Root,
     batch::{self, WriteFlags},
-    client::{Client, item},
+    client::Client,
     consent::ConsentFlags,
     drains::Forecast,
-    effect::{split_warnings, warn_if_idle, warn_of_parts},
-    fields::meta,
-    output::{self, warn},
 };
-use anyhow::{anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
-use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_api_types::batch::{BatchRequest, Prune};
-use ikada_cli::{MustacheError, Pairs, render_checked, text_field, variables};
-use ikada_k8s_resources::{is_object, kind_of};
-use ikada_model::{
-    DecodeError, Key, Kind, Violation, blame, decode, go,
-    yaml::{AliasBudget, Document},
-};
-use objects::{Converted, Destination};
-use reqwest::{Method, StatusCode};
+use ikada_cli::Pairs;
 use serde_json::Value;
-use std::{cell::LazyCell, process::ExitCode, time::Duration};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+
+/// The mesh of resources that name none, unless `--mesh` does.
+pub const DEFAULT_MESH: &str = "default";
 
 /// `apply`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "For a directory, its .yaml, .yml and .json files are applied in name order. \
+    after_help = "All resources are written, or none of them is. Only Kuma's control plane gets \
+                  them one by one.
+For a directory, its .yaml, .yml and .json files are applied in name order. \
                   Subdirectories are not read.
 A file may hold several documents, or a list as `ikadactl get TYPE -o yaml` prints it.
 Resources may be in Kubernetes' form. Other objects, such as Deployments, are skipped.
@@ -43,7 +41,7 @@ With --watch, the exit code is 2 if the change did harm, and 3 if that is unknow
 
 Examples:
   ikadactl apply -f mesh.yaml
-  ikadactl apply -f policies/ --atomic --wait
+  ikadactl apply -f policies/ --wait
   ikadactl apply -f denial.yaml --wait --require-all
   ikadactl apply -f policies/ --watch 2m --rollback-on-error
   ikadactl apply -f policies/ --prune repo=platform --dry-run
@@ -51,8 +49,7 @@ Examples:
   cat mesh.yaml | ikadactl apply -f -"
 )]
 #[command(mut_arg("dry_run", |flag| flag.help(
-    "Print the resources instead of sending them. With --atomic, the control plane checks them \
-     and says what would change"
+    "Let the control plane check the resources and say what would change, and change nothing"
 )))]
 pub struct Apply {
     /// File, directory, http(s) URL, or - for standard input (repeatable)
@@ -63,12 +60,12 @@ pub struct Apply {
     pub vars: Vec<Pairs>,
     #[command(flatten)]
     pub consent: ConsentFlags,
-    /// Validate all resources together, and write all of them or none. --prune, --wait, --watch and
-    /// --message imply it
+    /// Fail if the control plane is Kuma's, which has no atomic writes. --prune, --wait, --watch
+    /// and --message imply it
     #[arg(long)]
     pub atomic: bool,
-    /// Set this label on the resources, and delete those in any mesh that have it and are not among
-    /// them
+    /// Set this label on the resources, and delete those that have it and are not among them. It
+    /// fails if one of those is in a mesh that neither the files nor --mesh name
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub prune: Option<Pairs>,
     /// With --prune, also replace resources that have the label with another value
@@ -83,423 +80,71 @@ pub struct Apply {
     /// With --watch, undo the change if a proxy rejects it or clearly more calls fail
     #[arg(long, requires = "watch")]
     pub rollback_on_error: bool,
-    /// Mesh for resources that do not specify one
-    #[arg(short, long, default_value = "default")]
-    pub mesh: String,
+    /// Mesh for resources that do not specify one [default: default]
+    #[arg(short, long)]
+    pub mesh: Option<String>,
 }
 
-/// A resource ready to be sent.
-pub struct PreparedResource {
-    pub kind: Kind,
-    pub mesh: String,
-    pub name: String,
-    pub body: Value,
-    /// What in it has no effect.
-    pub warnings: Vec<String>,
-    /// Whether it was written in Kubernetes' form.
-    pub is_object: bool,
-}
-
-/// Why a document cannot be read, with the line of the mistake where it is known.
-struct Unreadable {
-    line: Option<usize>,
-    text: String,
-}
-
-/// A document with its variables filled in, and its resources.
-fn resources(
-    document: &Document,
-    vars: &Value,
-    aliases: &mut AliasBudget,
-) -> Result<(Document, Vec<Value>), Unreadable> {
-    let mut document = document.clone();
-    let rendered = render_checked(&document.text, vars);
-    // Without -v nothing is rendered, as in kumactl. A name with a leading dot is then part of a Go
-    // template, such as a MeshIdentity's. Other punctuation is code, such as a set of sets in Rego.
-    let undefined = rendered
-        .as_ref()
-        .ok()
-        .and_then(|text| text.undefined.clone())
-        .filter(|name| !vars.is_null() || is_variable_name(name));
-    if !vars.is_null() {
-        let failed = |e: MustacheError| Unreadable {
-            line: Some(document.line + e.line - 1),
-            text: format!("template: {}", e.reason),
-        };
-        document.text = rendered.map_err(failed)?.text;
+impl Apply {
+    /// Whether it has only flags that kumactl has too. Then it prints what kumactl would, and works
+    /// with Kuma's API.
+    fn is_kumactl_command(&self) -> bool {
+        !self.atomic
+            && self.prune.is_none()
+            && self.watch.is_none()
+            && !self.write.wait
+            && self.write.message.is_none()
+            && self.write.preview_id.is_none()
     }
-    let all = document.resources_within(aliases).map_err(|e| Unreadable {
-        line: e.line,
-        text: invalid(&format!("error converting YAML to JSON: {e}")),
-    })?;
-    let security_kind = all
-        .iter()
-        .filter_map(|body| kind_of(body).or_else(|| Kind::by_name(&meta(body).r#type)))
-        .find(|kind| decides_access(*kind));
-    if let Some((name, kind)) = undefined.zip(security_kind) {
-        return Err(Unreadable {
-            line: None,
-            text: format!(
-                "template: the variable {name:?} has no value, which could open a {kind}: set it \
-                 with -v"
-            ),
-        });
-    }
-    Ok((document, all))
-}
-
-fn is_variable_name(name: &str) -> bool {
-    let is_part = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '/');
-    name.starts_with(|c: char| c.is_alphabetic() || c == '_') && name.chars().all(is_part)
-}
-
-/// Whether an empty value in such a resource can allow what its author meant to deny.
-fn decides_access(kind: Kind) -> bool {
-    use Kind::{
-        AccessAudit, AccessRole, AccessRoleBinding, Mesh, MeshIdentity, MeshPassthrough, MeshTrust,
-        TrafficPermission,
-    };
-    kind.guards_inbounds()
-        || matches!(
-            kind,
-            TrafficPermission
-                | MeshPassthrough
-                | Mesh
-                | MeshIdentity
-                | MeshTrust
-                | AccessRole
-                | AccessRoleBinding
-                | AccessAudit
-        )
-}
-
-/// Begins what is said of a resource that does not decode.
-const UNPARSED: &str = "failed to parse resource: ";
-
-fn invalid(e: &str) -> String {
-    format!("{UNPARSED}invalid meta type: {}", go::quote(e))
-}
-
-fn unknown_type(name: &str) -> String {
-    let meant = ikada_model::spelling::closest(name.trim(), Kind::all().map(Kind::name));
-    let hint = meant
-        .map(|kind| format!("; did you mean {kind}?"))
-        .unwrap_or_default();
-    format!("{UNPARSED}invalid resource type {}{hint}", go::quote(name))
-}
-
-/// A line for each violation, and for each misspelt field, which is often why another one seems to
-/// be missing.
-fn described(kind: Kind, body: &Value, violations: &[Violation]) -> Vec<String> {
-    let is_misspelt =
-        |field: &Violation| field.message.ends_with(" is known") && !violations.contains(field);
-    let misspelt = Vec::from_iter(
-        ikada_model::kinds::spec_of(kind)
-            .unknown(body)
-            .violations()
-            .into_iter()
-            .filter(is_misspelt),
-    );
-    violations
-        .iter()
-        .chain(&misspelt)
-        .map(ToString::to_string)
-        .collect()
-}
-
-/// Checks a resource as kumactl does before it sends one. Each mistake is one line.
-fn prepare(mut body: Value, default_mesh: &str) -> Result<PreparedResource, Vec<String>> {
-    let one = |line: String| vec![line];
-    let Some(fields) = body.as_object_mut() else {
-        return Err(one(invalid("a resource must be an object")));
-    };
-    if fields.contains_key("kind")
-        && fields.contains_key("metadata")
-        && !fields.contains_key("name")
-    {
-        return Err(one("apiVersion: must be defined, because the document \
-                        has the form of a Kubernetes object"
-            .to_owned()));
-    }
-    let type_name = text_field(fields, "type")
-        .map_err(|error| one(error.to_string()))?
-        .to_owned();
-    let Some(kind) = Kind::by_name(&type_name).filter(|k| !k.descriptor().path.is_empty()) else {
-        return Err(one(unknown_type(&type_name)));
-    };
-    let name = text_field(fields, "name")
-        .map_err(|error| one(error.to_string()))?
-        .to_owned();
-    if name.is_empty() {
-        return Err(one("name: cannot be empty".to_owned()));
-    }
-    let mut mesh = String::new();
-    if kind.is_mesh_scoped() {
-        let given = text_field(fields, "mesh").map_err(|error| one(error.to_string()))?;
-        mesh = if given.is_empty() {
-            default_mesh
-        } else {
-            given
-        }
-        .to_owned();
-        fields.insert("mesh".to_owned(), Value::String(mesh.clone()));
-    }
-    let warnings = match decode::decode(kind, &body) {
-        Ok(decoded) => {
-            let admitted = admit_blocking(
-                Context::offline(),
-                WriteRequest::decoded(Origin::Preflight, &Key::new(kind, &mesh, &name), &decoded),
-            );
-            let admitted = admitted.map_err(|e| described(kind, &body, &e.into_violations()))?;
-            admitted
-                .warnings
-                .into_iter()
-                .map(|warning| warning.message)
-                .collect()
-        }
-        Err(DecodeError::Malformed(reason)) => {
-            return Err(one(format!(
-                "{UNPARSED}{}",
-                blame::with_field(kind, &body, &reason)
-            )));
-        }
-        Err(DecodeError::Invalid(violations)) => return Err(described(kind, &body, &violations)),
-    };
-    Ok(PreparedResource {
-        kind,
-        mesh,
-        name,
-        body,
-        warnings,
-        is_object: false,
-    })
-}
-
-/// Every resource of the sources, checked. What is wrong is printed with its place, numbered as
-/// kumactl does. Objects of Kubernetes are read for the control plane of `root`, which is asked
-/// only if there are any.
-///
-/// # Errors
-/// A source cannot be read, or anything is wrong.
-pub async fn gather(
-    root: Option<&Root>,
-    files: &[String],
-    vars: &[Pairs],
-    mesh: &str,
-) -> anyhow::Result<Vec<PreparedResource>> {
-    if let Err(unread) = sources::check_complete(files) {
-        warn(&unread.to_string());
-    }
-    let mut all = Vec::new();
-    for source in files {
-        all.extend(sources::read(source).await?);
-    }
-    if all.is_empty() {
-        let names = Vec::from_iter(files.iter().map(|file| {
-            if file == "-" {
-                "standard input"
-            } else {
-                file.as_str()
-            }
-        }));
-        bail!("there are no resources in {}", names.join(", "));
-    }
-    vars.iter()
-        .filter_map(|v| v.split_note("--var"))
-        .for_each(|note| warn(&note));
-    let vars = match vars {
-        [] => Value::Null,
-        given => variables(Pairs::all(given)),
-    };
-    let mut ready = Vec::new();
-    let mut number = 0;
-    let mut failed = false;
-    let mut aliases = AliasBudget::default();
-    let mut destination = None;
-    let mut skipped = Vec::new();
-    for written in &all {
-        let first = written.document.first_line();
-        let mut complain = |number: usize, line: usize, item: &str, text: &str| {
-            failed = true;
-            output::note(format_args!(
-                "resource[{number}]: {} ({}, line {line}{item})\n",
-                output::shown(text),
-                output::shown(&written.source)
-            ));
-        };
-        match resources(&written.document, &vars, &mut aliases) {
-            Err(e) => {
-                complain(number, e.line.unwrap_or(first), "", &e.text);
-                number += 1;
-            }
-            Ok((document, bodies)) => {
-                if destination.is_none() && bodies.iter().any(is_object) {
-                    destination = Some(Destination::of(root).await?);
-                }
-                let lines = LazyCell::new(|| document.lines());
-                let many = bodies.len() > 1;
-                for (i, body) in bodies.into_iter().enumerate() {
-                    let item = if many {
-                        format!(", item {}", i + 1)
-                    } else {
-                        String::new()
-                    };
-                    let prepared = match destination
-                        .as_ref()
-                        .filter(|_| is_object(&body))
-                        .map(|destination| destination.convert(&body))
-                    {
-                        None => prepare(body, mesh),
-                        Some(Ok(Converted::Resource(body, warning))) => {
-                            prepare(body, mesh).map(|resource| {
-                                warning.iter().for_each(|text| {
-                                    warn(&format!("{} {:?}: {text}", resource.kind, resource.name))
-                                });
-                                PreparedResource {
-                                    is_object: true,
-                                    ..resource
-                                }
-                            })
-                        }
-                        Some(Ok(Converted::Skipped(name))) => {
-                            skipped.push(name);
-                            number += 1;
-                            continue;
-                        }
-                        Some(Err(texts)) => Err(texts),
-                    };
-                    match prepared {
-                        Ok(resource) => ready.push(resource),
-                        Err(texts) => {
-                            let line = |text: &str| {
-                                lines.get(i).map_or(first, |l| {
-                                    l.of(text.strip_prefix(UNPARSED).unwrap_or(text))
-                                })
-                            };
-                            texts
-                                .iter()
-                                .for_each(|text| complain(number, line(text), &item, text));
-                        }
-                    }
-                    number += 1;
-                }
-            }
-        }
-    }
-    if !skipped.is_empty() {
-        output::note(format_args!(
-            "{}\n",
-            output::shown(&objects::skipped_note(&skipped))
-        ));
-    }
-    if failed {
-        bail!("failed to validate some resources");
-    }
-    if root.is_some() && ready.is_empty() && !skipped.is_empty() {
-        bail!("the files have no resource of a mesh");
-    }
-    Ok(ready)
 }
 
 /// `ikadactl apply`.
 ///
 /// # Errors
-/// Nothing is sent when any document is wrong, as far as this program can tell; the first refusal
-/// of the control plane ends the rest.
-pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
-    let is_atomic = args.atomic
-        || args.prune.is_some()
-        || args.write.wait
-        || args.watch.is_some()
-        || args.write.message.is_some();
-    let ready = gather(
-        Some(root).filter(|_| is_atomic || !args.consent.dry_run),
-        &args.file,
-        &args.vars,
-        &args.mesh,
-    )
-    .await?;
-    if is_atomic {
-        let prune = pruning(args.prune.as_ref(), args.take_over, &args.file)?;
-        let request = batch_request(
-            ready.into_iter().map(|resource| resource.body).collect(),
-            prune,
-        )?;
-        let request = BatchRequest {
-            dry_run: args.consent.dry_run,
-            message: args.write.message.clone().unwrap_or_default(),
-            ..request
-        };
-        let client = Client::new(root)?;
-        let forecast = Forecast::ask(&client, request.clone()).await;
-        forecast.warn_of_drains();
-        let outcome = match args.watch {
-            Some(duration) => watch::run(&client, request, duration, args).await,
-            None => batch::write(
-                &client,
-                "/_batch",
-                &request,
-                args.consent.dry_run,
-                &args.write,
-            )
-            .await
-            .map(|()| ExitCode::SUCCESS),
-        };
-        return outcome.inspect(|_| forecast.warn_if_incomplete());
-    }
-    one_by_one(root, args, ready)
-        .await
-        .map(|()| ExitCode::SUCCESS)
-}
-
-async fn one_by_one(root: &Root, args: &Apply, ready: Vec<PreparedResource>) -> anyhow::Result<()> {
-    if args.consent.dry_run {
-        // Otherwise the control plane says so.
-        ready
-            .iter()
-            .flat_map(|r| &r.warnings)
-            .for_each(|text| warn(text));
-        let parts = ready
-            .iter()
-            .map(|d| output::resource_yaml(&d.body))
-            .collect::<anyhow::Result<Vec<_>>>()?;
-        return output::write(parts.join("---\n").as_bytes());
-    }
+/// A document is wrong, or the control plane rejects the write. Nothing is stored then, except by
+/// Kuma's control plane.
+pub async fn run(root: &Root, args: &Apply) -> Result<ExitCode> {
+    let mesh = args.mesh.as_deref().unwrap_or(DEFAULT_MESH);
+    let resources = gather(Some(root), &args.file, &args.vars, mesh).await?;
     let client = Client::new(root)?;
-    let bodies = ready.iter().map(|resource| resource.body.clone());
-    let forecast = Forecast::ask(&client, batch_request(bodies.collect(), None)?).await;
-    forecast.warn_of_drains();
-    let mut deferred: Vec<Vec<String>> = Vec::new();
-    for resource in &ready {
-        match send(&client, resource).await {
-            Ok(warnings) => deferred.push(warnings),
-            Err(e) => {
-                ready.iter().zip(&deferred).for_each(|(r, warnings)| {
-                    warn_of_parts(r.kind, &r.name, warnings.iter().map(String::as_str))
-                });
-                let (before, _) = ready.split_at(deferred.len());
-                if ready.len() > 1 {
-                    warn(&progress(before, ready.len()));
-                }
-                return Err(e);
-            }
+
+    if args.is_kumactl_command() && !kuma::has_batches(&client).await? {
+        if args.consent.dry_run {
+            kuma::dry_run(&resources)?;
+        } else {
+            kuma::write_one_by_one(&client, &resources).await?;
         }
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let prune = pruning(
+        args.prune.as_ref(),
+        args.take_over,
+        &args.file,
+        args.mesh.as_deref(),
+    )?;
+    let request = BatchRequest {
+        dry_run: args.consent.dry_run,
+        message: args.write.message.clone().unwrap_or_default(),
+        ..batch_request(&resources, prune)?
+    };
+    let forecast = Forecast::ask(&client, request.clone()).await;
+    forecast.warn_of_drains();
+
+    let mut code = ExitCode::SUCCESS;
+    if let Some(duration) = args.watch {
+        code = watch::run(&client, request, duration, args).await?;
+    } else if args.is_kumactl_command() && !args.consent.dry_run {
+        let result = batch::send(&client, "/_batch", &request, args.consent, &args.write).await?;
+        kuma::print_result(&resources, &result)?;
+    } else {
+        batch::write(&client, "/_batch", &request, args.consent, &args.write).await?;
     }
     forecast.warn_if_incomplete();
-    // Only now: what a resource refers to may come after it.
-    for (
-        PreparedResource {
-            kind, mesh, name, ..
-        },
-        warnings,
-    ) in ready.iter().zip(&deferred)
-    {
-        warn_if_idle(&client, *kind, name, &item(*kind, mesh, name), warnings).await;
-    }
-    Ok(())
+    Ok(code)
 }
 
-/// What `--prune` selects.
+/// What `--prune` selects. `mesh` is the flag `--mesh`.
 ///
 /// # Errors
 /// The files were not read completely, so a resource that is missing from them may still be wanted.
@@ -507,7 +152,8 @@ pub fn pruning(
     labels: Option<&Pairs>,
     take_over: bool,
     files: &[String],
-) -> anyhow::Result<Option<Prune>> {
+    mesh: Option<&str>,
+) -> Result<Option<Prune>> {
     let Some(labels) = labels else {
         return Ok(None);
     };
@@ -517,16 +163,32 @@ pub fn pruning(
     Ok(Some(Prune {
         labels: labels.0.iter().cloned().collect(),
         mesh: None,
+        meshes: Vec::from_iter(mesh.map(str::to_owned)),
         take_over,
     }))
 }
 
+/// The documents, each resource once. Several files may repeat one, such as their Mesh.
+fn distinct(resources: &[PreparedResource]) -> Result<Vec<Value>> {
+    let mut seen = BTreeMap::new();
+    let mut documents = Vec::new();
+    for resource in resources {
+        match seen.insert(resource.key(), &resource.body) {
+            None => documents.push(resource.body.clone()),
+            Some(earlier) if *earlier == resource.body => {}
+            Some(_) => bail!(
+                "nothing was written: the files have two different versions of {}",
+                resource.key()
+            ),
+        }
+    }
+    Ok(documents)
+}
+
 /// The resources as one atomic write. With `--prune`, each gets the labels by which a later run
 /// finds it.
-pub fn batch_request(
-    mut resources: Vec<Value>,
-    prune: Option<Prune>,
-) -> anyhow::Result<BatchRequest> {
+pub fn batch_request(resources: &[PreparedResource], prune: Option<Prune>) -> Result<BatchRequest> {
+    let mut resources = distinct(resources)?;
     for (label, value) in prune.iter().flat_map(|prune| &prune.labels) {
         for resource in &mut resources {
             if let Some(other) = resource["labels"][label]
@@ -548,214 +210,4 @@ pub fn batch_request(
         prune,
         ..BatchRequest::default()
     })
-}
-
-/// Writes one resource. Returns the warnings that a later write may resolve, and prints the others.
-async fn send(client: &Client, resource: &PreparedResource) -> anyhow::Result<Vec<String>> {
-    let PreparedResource {
-        kind,
-        mesh,
-        name,
-        body,
-        ..
-    } = resource;
-    let what = format!(
-        "resource type={:?} mesh={mesh:?} name={name:?}",
-        kind.name()
-    );
-    let answer = client
-        .call(Method::PUT, &item(*kind, mesh, name), Some(body))
-        .await?;
-    let created = answer.status == StatusCode::CREATED;
-    let answer = answer
-        .ok()
-        .map_err(|e| anyhow!("{what}: failed server side: {e:#}"))?;
-    let warnings = answer.body_warnings();
-    let (lasting, deferred) = split_warnings(&answer);
-    for warning in warnings.iter().map(String::as_str).chain(lasting) {
-        warn(warning);
-    }
-    output::line(&format!(
-        "{what} {}",
-        if created { "Created" } else { "Updated" }
-    ))?;
-    Ok(deferred)
-}
-
-/// What has become of resources when one fails.
-fn progress(applied: &[PreparedResource], all: usize) -> String {
-    const NAMED: usize = 20;
-    let mut names: Vec<String> = applied
-        .iter()
-        .take(NAMED)
-        .map(|r| Key::new(r.kind, &r.mesh, &r.name).to_string())
-        .collect();
-    if applied.len() > NAMED {
-        names.push(format!("{} more", applied.len() - NAMED));
-    }
-    let names = if names.is_empty() {
-        String::new()
-    } else {
-        format!(": {}", names.join(", "))
-    };
-    format!(
-        "{} of {all} resources have been applied{names}. The next one failed, and what comes \
-         after it was not sent",
-        applied.len()
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    fn read(text: &str, vars: &Value) -> Result<Vec<Value>, Unreadable> {
-        resources(
-            &Document {
-                line: 10,
-                text: text.to_owned(),
-            },
-            vars,
-            &mut AliasBudget::default(),
-        )
-        .map(|(_, all)| all)
-    }
-
-    fn ready(text: &str, mesh: &str) -> Result<PreparedResource, Vec<String>> {
-        let mut all = read(text, &Value::Null).map_err(|e| vec![e.text])?;
-        assert_eq!(all.len(), 1);
-        prepare(all.remove(0), mesh)
-    }
-
-    fn errors(text: &str) -> Vec<String> {
-        ready(text, "default").err().unwrap_or_default()
-    }
-
-    #[test]
-    fn resources_are_checked_before_they_are_sent() {
-        let mesh = ready("type: Mesh\nname: a\n", "default").ok().unwrap();
-        assert_eq!(
-            (mesh.kind, mesh.mesh.as_str(), mesh.name.as_str()),
-            (Kind::Mesh, "", "a")
-        );
-        assert!(mesh.body.get("mesh").is_none());
-        let secret = ready("type: Secret\nname: a\ndata: dGVzdAo=\n", "demo")
-            .ok()
-            .unwrap();
-        assert_eq!(secret.body["mesh"], "demo");
-        assert_eq!(
-            errors("type: Foo\nname: bam\n"),
-            ["failed to parse resource: invalid resource type \"Foo\""]
-        );
-        assert!(errors("\"gewfew\n")[0].starts_with(
-            "failed to parse resource: invalid meta type: \"error converting YAML to JSON: yaml: \
-             line 1"
-        ));
-        assert_eq!(errors("type: Mesh\n"), ["name: cannot be empty"]);
-        let timeout = "type: MeshTimeout\nname: a\nspec: {to: [{targetRef: {kind: Mesh}, default: \
-                       {idleTimeout: soon}}]}\n";
-        assert!(!errors(timeout).is_empty());
-        assert!(
-            errors(&timeout.replace("soon", "1h")).is_empty(),
-            "{:?}",
-            errors(&timeout.replace("soon", "1h"))
-        );
-        assert!(
-            errors(
-                &timeout
-                    .replace("soon", "1h")
-                    .replace("name: a", "name: A b")
-            )[0]
-            .starts_with("name: ")
-        );
-        let nothing =
-            "type: MeshTimeout\nname: a\nspec: {to: [{targetRef: {kind: Mesh}, default: {}}]}\n";
-        assert!(
-            errors(nothing)[0].starts_with("spec.to[0].default: "),
-            "{:?}",
-            errors(nothing)
-        );
-    }
-
-    #[test]
-    fn mistakes_that_would_go_unseen_are_told() {
-        assert_eq!(
-            errors("type: mesh\nname: a\n"),
-            ["failed to parse resource: invalid resource type \"mesh\"; did you mean Mesh?"]
-        );
-        // Without quotes these are a boolean and a number, and the default mesh would take their
-        // place.
-        assert_eq!(
-            errors("type: Secret\nname: a\nmesh: no\n"),
-            ["mesh: must be a string, not false: put it in quotes"]
-        );
-        assert_eq!(
-            errors("type: Mesh\nname: 12\n"),
-            ["name: must be a string, not 12: put it in quotes"]
-        );
-        let extra = ready("type: Mesh\nname: a\nremarks: checked\n", "default")
-            .ok()
-            .unwrap();
-        assert_eq!(extra.warnings, ["remarks: unknown field, it has no effect"]);
-    }
-
-    #[test]
-    fn variables_are_rendered() {
-        let vars = variables([("dp.name", "web-1")]);
-        assert_eq!(
-            read("type: Mesh\nname: {{ dp.name }}\n", &vars)
-                .ok()
-                .unwrap()[0]["name"],
-            "web-1"
-        );
-    }
-
-    #[test]
-    fn lines_are_those_of_the_file() {
-        let line = |text: &str| read(text, &json!({})).err().unwrap().line;
-        assert_eq!(line("type: Mesh\nname: a: b\n"), Some(11));
-        assert_eq!(line("type: Mesh\nname: {{ a\n"), Some(11));
-        assert_eq!(line("type: Mesh\nname: a\nname: b\n"), Some(12));
-    }
-
-    #[test]
-    fn an_undefined_variable_is_an_error_only_where_it_decides_access() {
-        let read = |text: &str, vars: &Value| {
-            let document = ikada_model::yaml::documents(text).remove(0);
-            resources(&document, vars, &mut AliasBudget::default())
-                .err()
-                .map(|e| e.text)
-        };
-        let none = Value::Null;
-        let some = variables([("team", "shop")]);
-        for vars in [&none, &some] {
-            assert!(
-                read("{type: MeshTrafficPermission, name: '{{ teem }}'}", vars)
-                    .unwrap()
-                    .contains("\"teem\" has no value")
-            );
-            assert_eq!(read("{type: MeshTimeout, name: 't{{ teem }}'}", vars), None);
-        }
-        assert_eq!(
-            read(
-                "{type: AccessRole, name: '{{ team }}{{#suffix}}-x{{/suffix}}'}",
-                &some
-            ),
-            None
-        );
-        assert_eq!(
-            read(
-                "{type: MeshIdentity, name: i, spec: {path: '{{ .Workload }}'}}",
-                &none
-            ),
-            None
-        );
-        for sets in [r#"{{"a"},{"b"}}"#, r#"{{"a":1}}"#, "{{1}}", "{{a},{b}}"] {
-            let policy = format!("{{type: MeshOPA, name: p, spec: {{rego: 'x := {sets}'}}}}");
-            assert_eq!(read(&policy, &none), None, "{sets}");
-            let misspelt = policy.replace("name: p", "name: '{{ teem }}'");
-            assert!(read(&misspelt, &none).is_some(), "{sets}");
-        }
-    }
 }

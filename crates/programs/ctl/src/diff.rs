@@ -11,6 +11,7 @@ use crate::{
         preview::{hide_keys_of, impact_text, preview},
     },
 };
+use anyhow::ensure;
 use clap::Args;
 use ikada_api_types::{
     batch::{ItemOutcome, ResourceId, RollbackRequest},
@@ -27,7 +28,8 @@ use std::process::ExitCode;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Nothing is written, but you need the permission to make the change.
-The exit code is 3 if it is unknown which permissions would change.
+The exit code is 1 if calls would become unreachable, and 3 if it is unknown which permissions \
+                  would change.
 
 Examples:
   ikadactl diff -f policies/
@@ -62,9 +64,9 @@ pub struct Diff {
     /// Show what a rollback to this revision would do
     #[arg(long, conflicts_with_all = ["file", "vars", "prune"])]
     pub revision: Option<u64>,
-    /// Mesh for resources that do not specify one, and for --revision
-    #[arg(short, long, default_value = "default")]
-    pub mesh: String,
+    /// Mesh for resources that do not specify one, and for --revision [default: default]
+    #[arg(short, long)]
+    pub mesh: Option<String>,
     /// Compare only the proxies whose names contain this text
     #[arg(long, value_name = "TEXT")]
     pub proxy: Option<String>,
@@ -85,19 +87,21 @@ pub struct Diff {
 /// `ikadactl diff`.
 ///
 /// # Errors
-/// A document is not valid, or the control plane would reject the change.
+/// A document is not valid, the control plane would reject the change, or calls would become
+/// unreachable.
 pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
     let mut request = PreviewRequest {
         proxy: args.proxy.clone().unwrap_or_default(),
         skip_impact: args.no_impact,
         ..PreviewRequest::default()
     };
+    let mesh = args.mesh.as_deref().unwrap_or(apply::DEFAULT_MESH);
     if args.revision.is_some() {
         let kind = args.kind.as_deref().map(client::kind).transpose()?;
         let resource = kind
             .zip(args.name.as_deref())
-            .map(|(kind, name)| ResourceId::from(&Key::new(kind, &args.mesh, name)));
-        let mesh = resource.is_none().then(|| args.mesh.clone());
+            .map(|(kind, name)| ResourceId::from(&Key::new(kind, mesh, name)));
+        let mesh = resource.is_none().then(|| mesh.to_owned());
         request.rollback = Some(RollbackRequest {
             resource,
             mesh,
@@ -105,15 +109,10 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
             ..RollbackRequest::default()
         });
     } else {
-        let resources = apply::gather(Some(root), &args.file, &args.vars, &args.mesh)
-            .await?
-            .into_iter()
-            .map(|resource| resource.body)
-            .collect();
-        request.batch = Some(apply::batch_request(
-            resources,
-            apply::pruning(args.prune.as_ref(), args.take_over, &args.file)?,
-        )?);
+        let resources = apply::gather(Some(root), &args.file, &args.vars, mesh).await?;
+        let named = args.mesh.as_deref();
+        let prune = apply::pruning(args.prune.as_ref(), args.take_over, &args.file, named)?;
+        request.batch = Some(apply::batch_request(&resources, prune)?);
     }
     let mut preview = preview(&Client::new(root)?, &request).await?;
     // The output often goes into the log of a CI job.
@@ -164,11 +163,20 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
             let scope = args.proxy.as_ref().map(|text| {
                 format!("Only the proxies whose names contain {text:?} were compared.\n")
             });
-            output::shown(&(resources + &impact + &scope.unwrap_or_default()))
+            let deleted = preview.companions.iter();
+            let deleted = deleted.filter(|item| item.outcome == ItemOutcome::Deleted);
+            let deleted = String::from_iter(
+                deleted.map(|item| format!("{} would be deleted too.\n\n", item.id)),
+            );
+            output::shown(&(resources + &deleted + &impact + &scope.unwrap_or_default()))
         }
     };
     output::write(text.as_bytes())?;
 
+    ensure!(
+        preview.impact.lost_calls().at_least().is_empty(),
+        "this change would make calls unreachable"
+    );
     Ok(match preview.impact.changed_permissions() {
         _ if changed.is_empty() => ExitCode::SUCCESS,
         PreviewFindings::Incomplete { .. } => ExitCode::from(exit::UNKNOWN),

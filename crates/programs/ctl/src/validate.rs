@@ -1,7 +1,7 @@
 //! `validate`: the control plane's rules for a write, without a control plane.
 
 use crate::{
-    apply::{PreparedResource, gather},
+    apply::{PreparedResource, gather, print_resources},
     base::output,
 };
 use anyhow::{Result, ensure};
@@ -18,12 +18,12 @@ use std::collections::BTreeSet;
 #[command(
     after_help = "The command needs no control plane. It checks each resource as a write would, \
                   and finds resources that are defined twice.
-It cannot check what depends on stored resources or on permissions; `apply --atomic --dry-run` \
-                  does.
+It cannot check what depends on stored resources or on permissions; `apply --dry-run` does.
 
 Examples:
   ikadactl validate -f policies/
-  ikadactl validate -f policies/ --strict"
+  ikadactl validate -f policies/ --strict
+  ikadactl validate -f dataplane.yaml -v name=web-1 --print"
 )]
 pub struct Validate {
     /// File, directory, http(s) URL, or - for standard input (repeatable)
@@ -38,6 +38,9 @@ pub struct Validate {
     /// Also fail on warnings, such as unknown or deprecated fields, and on what an upgrade breaks
     #[arg(long)]
     strict: bool,
+    /// Print the valid resources, with their variables filled in
+    #[arg(long)]
+    print: bool,
 }
 
 /// The errors and the warnings of a resource.
@@ -152,6 +155,10 @@ pub async fn run(args: &Validate) -> Result<()> {
         "{warned} of {} resources have warnings, which --strict rejects",
         resources.len()
     );
+
+    if args.print {
+        return print_resources(&resources);
+    }
     output::line(&format!(
         "{} valid",
         if resources.len() == 1 {

@@ -1,5 +1,6 @@
 //! `ikadactl` as a process against the real API over a store in memory.
 
+mod atomic_apply;
 mod confirmation;
 mod conversion;
 mod corpus;
@@ -8,5 +9,6 @@ mod exit_codes;
 mod kubernetes;
 mod plain_text;
 mod policy_warnings;
+mod previews;
 mod support;
 mod upgrade;

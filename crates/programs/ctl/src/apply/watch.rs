@@ -6,12 +6,12 @@ use crate::base::{
     client::Client,
     exit,
     output::{self, warn},
-    rollout::pending_list,
+    rollout::{RolloutWait, pending_list},
     table,
 };
 use anyhow::{Context, Result, bail, ensure};
 use ikada_api_types::{
-    batch::BatchRequest,
+    batch::{BatchRequest, BatchResult},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
 use reqwest::Method;
@@ -107,6 +107,21 @@ fn conclude(end: &WatchedWrite) -> Result<ExitCode> {
     })
 }
 
+/// The watch sees only calls, and not the proxies that lack the write.
+async fn confirm(client: &Client, result: Option<&BatchResult>, args: &Apply) -> Result<()> {
+    let Some(result) = result else {
+        return Ok(());
+    };
+    let wait = RolloutWait {
+        client,
+        result,
+        since: None,
+        timeout: args.write.timeout,
+        requires_all: false,
+    };
+    wait.run().await
+}
+
 /// Writes a batch, and follows the watch to its end.
 pub async fn run(
     client: &Client,
@@ -114,6 +129,8 @@ pub async fn run(
     duration: Duration,
     args: &Apply,
 ) -> Result<ExitCode> {
+    let query = batch::agreed_query(client, &batch, args.consent, &args.write).await?;
+    let path = format!("/_batch/watch{query}");
     let timeout_seconds = Some(args.write.timeout.as_secs().max(1));
     let request = WatchRequest {
         batch,
@@ -123,7 +140,7 @@ pub async fn run(
     };
     let body = serde_json::to_value(request)?;
     let mut response = client
-        .slow_call(Method::POST, "/_batch/watch", Some(&body), PREVIEW_TIME)
+        .slow_call(Method::POST, &path, Some(&body), PREVIEW_TIME)
         .await
         .context("cannot start the watch")?;
     let mut buffer = Vec::new();
@@ -150,7 +167,11 @@ pub async fn run(
                 serde_json::from_str(data).context("the control plane's event cannot be read")?;
             progress(&last, &now)?;
             if now.state.is_final() {
-                return conclude(&now);
+                let code = conclude(&now)?;
+                if args.write.wait && now.state == WatchState::Passed {
+                    confirm(client, now.result.as_ref(), args).await?;
+                }
+                return Ok(code);
             }
             last = now;
         }

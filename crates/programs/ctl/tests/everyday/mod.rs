@@ -113,12 +113,8 @@ async fn a_tour() {
             );
         }
     }
-    assert!(
-        run("apply -f one.yaml --dry-run")
-            .await
-            .1
-            .starts_with("mesh: default\nname: t\ntype: MeshTimeout\nspec:\n")
-    );
+    let printed = run("validate -f one.yaml --print").await.1;
+    assert!(printed.starts_with("mesh: default\nname: t\ntype: MeshTimeout\nspec:\n"));
     assert!(
         run("get meshtimeout t -o yaml")
             .await
@@ -140,12 +136,8 @@ async fn a_tour() {
         "{err}"
     );
     let (ok, _, err) = run("apply -f one.yaml -m nowhere").await;
-    assert!(
-        !ok && err.contains("failed server side: ") && err.contains("Not found"),
-        "{err}"
-    );
-    // Files whose names begin with a dot count; who has half of a directory applied is told which
-    // half.
+    assert!(!ok && err.contains("there is no mesh \"nowhere\""), "{err}");
+    // Files whose names begin with a dot count.
     let timeout = |name: &str, mesh: &str| {
         format!(
             "type: MeshTimeout\nname: {name}\nmesh: {mesh}\nspec: {{to: [{{targetRef: {{kind: \
@@ -156,22 +148,13 @@ async fn a_tour() {
     for (file, bytes) in [
         ("._a.yaml", vec![0, 5, 22, 7]),
         (".first.yaml", timeout("first", "default").into()),
-        ("second.yaml", timeout("second", "nowhere").into()),
+        ("second.yaml", timeout("second", "default").into()),
     ] {
         fs::write(dir.path().join("policies").join(file), bytes).unwrap();
     }
     let (ok, out, err) = run("apply -f policies").await;
-    assert!(
-        !ok && out == "resource type=\"MeshTimeout\" mesh=\"default\" name=\"first\" Created\n",
-        "{out}{err}"
-    );
-    assert!(
-        err.contains("._a.yaml is skipped")
-            && err.contains(
-                "1 of 2 resources have been applied: MeshTimeout \"first\" in mesh \"default\". "
-            ),
-        "{err}"
-    );
+    assert!(ok && out.contains("name=\"first\" Created\n"), "{out}{err}");
+    assert!(err.contains("._a.yaml is skipped"), "{err}");
 
     // Tokens that the API itself believes.
     let (ok, out, err) =

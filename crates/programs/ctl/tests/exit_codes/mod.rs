@@ -14,7 +14,7 @@ fn a_full_standard_error_changes_neither_the_output_nor_the_exit_status() {
         std::fs::write(dir.path().join("r.yaml"), resource).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_ikadactl"));
         command
-            .args(["--no-config", "apply", "--dry-run", "-f", "r.yaml"])
+            .args(["--no-config", "validate", "--print", "-f", "r.yaml"])
             .current_dir(dir.path());
         let result = command
             .stderr(

@@ -41,11 +41,9 @@ async fn a_policy_that_does_nothing_says_so() {
     let lost =
         "MeshTimeout \"second\" has no effect now: each of its fields is overridden by first";
     let applied = run("apply -f all.json").await;
-    assert!(
-        applied.contains(lost)
-            && applied.contains("\"typo\" has no effect now: its targetRef selects no proxy"),
-        "{applied}"
-    );
+    for warning in ["\"second\": it has no effect", "\"typo\": it has no effect"] {
+        assert!(applied.contains(warning), "{applied}");
+    }
     assert_eq!(applied.matches("has no effect").count(), 2, "{applied}");
     assert!(
         applied.contains("MeshTimeout \"typo\": spec.targetRef: Dataplane \"wbe\" does not exist"),

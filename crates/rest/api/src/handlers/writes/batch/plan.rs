@@ -11,17 +11,18 @@ use crate::{
     },
     handlers::writes::write::decode_error,
 };
+use ikada_admission::safeguards::Intent;
 use ikada_api_types::batch::{BatchRequest, Prune, ResourceId};
 use ikada_model::{Decoded, JsonExt, Key, Kind, Mode, Resource, decode, labels};
 use ikada_world::{
     World,
-    versions::{is_versioned, is_versioned_kind},
+    versions::{is_versioned, is_versioned_kind, mesh_of},
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most resources that a request may name.
-const MAX_ITEMS: usize = 5000;
+const MAX_ITEMS: usize = 50_000;
 /// The most mistakes that an error lists.
 const MAX_MISTAKES: usize = 100;
 
@@ -32,9 +33,12 @@ pub struct Plan {
     pub puts: BTreeMap<Key, Decoded>,
     /// The resources to delete.
     pub deletes: BTreeSet<Key>,
+    /// What has selected some of them.
+    pub prune: Option<Prune>,
     /// For a rollback, the revision that it returns to.
     pub to_revision: Option<u64>,
     pub purpose: Purpose,
+    pub intent: Intent,
 }
 
 /// Why a batch is checked.
@@ -159,6 +163,34 @@ pub fn is_local(state: &ApiState, resource: &Resource) -> bool {
         && !ikada_model::access::is_read_only(state.options.mode, resource.kind(), false)
 }
 
+/// Whether a resource has the labels of a selector, and is in its mesh.
+pub(super) fn is_selected(prune: &Prune, resource: &Resource) -> bool {
+    let mut labels = prune.labels.iter();
+    prune.mesh.as_deref().is_none_or(|it| it == resource.mesh())
+        && labels.all(|(label, value)| resource.label(label) == Some(value.as_str()))
+}
+
+/// A folder owns its label only in the meshes that the request names. In another one, the label may
+/// be that of another folder.
+fn check_pruned_meshes(plan: &Plan, prune: &Prune, pruned: &[Key]) -> Result<(), ApiError> {
+    let mut named = BTreeSet::from_iter(plan.puts.keys().map(mesh_of));
+    named.extend(prune.mesh.iter().chain(&prune.meshes).map(String::as_str));
+
+    let mut mistakes = Mistakes::default();
+    for key in pruned {
+        if key.kind.is_mesh_scoped() && !named.contains(&*key.mesh) {
+            let detail = format!(
+                "it has the label, but nothing names its mesh. If it is another folder's, give \
+                 each folder its own value, and add --take-over once. To prune it, add --mesh {} \
+                 (prune.meshes)",
+                key.mesh
+            );
+            mistakes.add(ResourceId::from(key), ApiError::bad_request(detail))?;
+        }
+    }
+    mistakes.finish()
+}
+
 /// The stored resources that a selector prunes, as far as the caller can see them.
 fn pruned(call: &Call, world: &World, prune: &Prune) -> Result<Vec<Key>, ApiError> {
     // The control plane sets these on everything, so they would select resources that nobody
@@ -181,16 +213,9 @@ fn pruned(call: &Call, world: &World, prune: &Prune) -> Result<Vec<Key>, ApiErro
     let is_secret = |kind| matches!(kind, Kind::Secret | Kind::GlobalSecret);
     let kinds = Kind::all()
         .filter(|kind| *kind != Kind::Mesh && (is_versioned_kind(*kind) || is_secret(*kind)));
-    let is_selected = |r: &Resource| {
-        prune.mesh.as_deref().is_none_or(|mesh| mesh == r.mesh())
-            && prune
-                .labels
-                .iter()
-                .all(|(label, value)| r.label(label) == Some(value.as_str()))
-    };
     let selected = kinds
         .flat_map(|kind| world.list(kind))
-        .filter(|r| is_selected(r) && (is_versioned(r) || is_secret(r.kind())));
+        .filter(|r| is_selected(prune, r) && (is_versioned(r) || is_secret(r.kind())));
     Ok(selected
         .filter(|r| is_local(&call.state, r) && call.caller.reads(&r.key))
         .map(|r| r.key.clone())
@@ -261,11 +286,11 @@ impl Plan {
         }
         mistakes.finish()?;
         if let Some(prune) = &request.prune {
-            plan.deletes.extend(
-                pruned(call, world, prune)?
-                    .into_iter()
-                    .filter(|key| !plan.puts.contains_key(key)),
-            );
+            let mut pruned = pruned(call, world, prune)?;
+            pruned.retain(|key| !plan.puts.contains_key(key));
+            check_pruned_meshes(&plan, prune, &pruned)?;
+            plan.deletes.extend(pruned);
+            plan.prune = Some(prune.clone());
         }
         Ok(plan)
     }

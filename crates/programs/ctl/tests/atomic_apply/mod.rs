@@ -1,0 +1,127 @@
+//! `apply` stores all of its files or nothing, and `--prune` stays within their meshes.
+
+use crate::support::{ApiServer, App, ikadactl, serve, text};
+use axum::{http::StatusCode, routing::any};
+use ikada_api::ApiOptions;
+use ikada_model::Kind;
+use ikada_world::Replicator;
+
+fn permission(mesh: &str, name: &str, list: &str) -> String {
+    format!(
+        "---\n{{type: MeshTrafficPermission, mesh: {mesh}, name: {name}, spec: {{rules: [{{default: \
+         {{{list}: [{{spiffeID: {{type: Prefix, value: 'spiffe://{mesh}'}}}}]}}}}]}}}}\n"
+    )
+}
+
+fn secret(mesh: &str, name: &str, bytes: usize) -> String {
+    let data = "AAAA".repeat(bytes / 4);
+    format!("---\n{{type: Secret, mesh: {mesh}, name: {name}, data: {data}}}\n")
+}
+
+async fn ikada() -> ApiServer {
+    serve(App::started(ApiOptions::default()).await).await
+}
+
+/// Applies a file. Returns whether that succeeded, and all output.
+async fn apply(server: &ApiServer, flags: &str, file: &str) -> (bool, String) {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("f.yaml"), file).unwrap();
+    let line = format!("apply -f f.yaml --address {} {flags}", server.url);
+    let words = Vec::from_iter(line.split_whitespace().map(str::to_owned));
+
+    let output = ikadactl(dir.path(), &words).await;
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    (output.status.success(), printed)
+}
+
+fn has(server: &ApiServer, kind: Kind, mesh: &str, name: &str) -> bool {
+    server.app.store.world().find(kind, mesh, name).is_some()
+}
+
+fn allow_with_misspelt_denial() -> String {
+    permission("default", "everybody", "allow") + &permission("defualt", "not-batch", "deny")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_allow_is_not_stored_without_its_denial() {
+    let server = ikada().await;
+    let before = server.app.store.world().revision();
+
+    for flags in ["--dry-run", ""] {
+        let (is_ok, printed) = apply(&server, flags, &allow_with_misspelt_denial()).await;
+
+        assert!(!is_ok, "{printed}");
+        assert!(printed.contains("no mesh \"defualt\""), "{printed}");
+    }
+    assert_eq!(server.app.store.world().revision(), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_api_without_batches_gets_single_writes_unless_a_flag_needs_one_write() {
+    let mut app = App::started(ApiOptions::default()).await;
+    app.router = app.router.route("/_batch", any(StatusCode::NOT_FOUND));
+    let server = serve(app).await;
+    let file = allow_with_misspelt_denial();
+    let is_stored = || has(&server, Kind::MeshTrafficPermission, "default", "everybody");
+
+    let (is_ok, printed) = apply(&server, "--atomic", &file).await;
+    assert!(!is_ok && printed.contains("has no /_batch"), "{printed}");
+    let (is_ok, printed) = apply(&server, "--dry-run", &file).await;
+    assert!(is_ok && printed.contains("has not checked"), "{printed}");
+    assert!(!is_stored());
+
+    let (is_ok, printed) = apply(&server, "", &file).await;
+    assert!(!is_ok && is_stored(), "{printed}");
+    assert!(printed.contains("1 of 2 resources have been"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_may_repeat_a_resource_but_not_contradict_each_other() {
+    let server = ikada().await;
+    let allow = permission("default", "twice", "allow");
+    let deny = permission("default", "twice", "deny");
+
+    let (is_ok, printed) = apply(&server, "", &format!("{allow}{deny}")).await;
+    assert!(!is_ok && printed.contains("two different"), "{printed}");
+
+    let (is_ok, printed) = apply(&server, "", &allow.repeat(2)).await;
+    assert!(is_ok, "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_changes_of_a_large_folder_must_fit_into_one_write() {
+    let server = ikada().await;
+    let part = |number: usize| secret("default", &format!("part-{number}"), 1 << 20);
+    let folder = String::from_iter((0..5).map(part));
+
+    let (is_ok, printed) = apply(&server, "", &folder).await;
+    assert!(!is_ok && printed.contains("in parts"), "{printed}");
+    assert!(!has(&server, Kind::Secret, "default", "part-0"));
+
+    for number in 0..4 {
+        assert!(apply(&server, "", &part(number)).await.0);
+    }
+    let (is_ok, printed) = apply(&server, "", &folder).await;
+    assert!(is_ok, "{printed}");
+    assert!(has(&server, Kind::Secret, "default", "part-4"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prune_deletes_only_in_the_meshes_that_its_command_names() {
+    let server = ikada().await;
+    let folder = |mesh: &str| format!("{{type: Mesh, name: {mesh}}}\n{}", secret(mesh, "key", 4));
+    let is_kept = || has(&server, Kind::Secret, "production", "key");
+    assert!(
+        apply(&server, "--prune repo=shop", &folder("production"))
+            .await
+            .0
+    );
+
+    let (is_ok, printed) = apply(&server, "--prune repo=shop", &folder("staging")).await;
+    assert!(!is_ok && printed.contains("--mesh production"), "{printed}");
+    assert!(is_kept() && !has(&server, Kind::Mesh, "", "staging"));
+
+    let named = "--prune repo=shop --mesh production";
+    let (is_ok, printed) = apply(&server, named, &folder("staging")).await;
+    assert!(is_ok && !is_kept(), "{printed}");
+}
