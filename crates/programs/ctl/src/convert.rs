@@ -32,7 +32,7 @@ use ikada_k8s_resources::{Zone, from_rest};
 use ikada_model::{Key, Kind, Mesh, Resource, decode, rest};
 use rights::Roles;
 use serde_json::Value;
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{cell::RefCell, collections::BTreeSet, path::PathBuf};
 
 /// `convert`.
 #[derive(Debug, Args)]
@@ -87,7 +87,7 @@ pub struct Convert {
     #[command(flatten)]
     consent: ConsentFlags,
     /// Plan the way to a MeshIdentity, labels and MeshServices, and keep its steps in this folder
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "apply", "require_all"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "apply", "require_all", "preview_id"])]
     steps: Option<PathBuf>,
     /// Apply this step of the folder's plan, and wait until the next one is safe
     #[arg(long, value_name = "NUMBER", requires = "steps", conflicts_with_all = ["apply", "file"])]
@@ -139,26 +139,34 @@ async fn read_mesh(client: &Client, name: &str) -> Result<Resource> {
     })
 }
 
-/// Converts the kinds whose successors keep the traffic, as the control plane predicts it.
+/// Converts the kinds whose successors keep the traffic, as the control plane predicts it. Also
+/// returns the ID of the preview that has this impact.
 async fn compare(
     client: &Client,
     mesh: &Mesh,
     all: &[Resource],
     args: &Convert,
-) -> Result<(Plan, Impact)> {
+) -> Result<(Plan, Impact, Option<String>)> {
+    let previews = RefCell::new(Vec::new());
     let impact_of = async |batch: BatchRequest| -> Result<Impact> {
         let mut preview = preview(
             client,
             &PreviewRequest {
-                batch: Some(batch),
+                batch: Some(batch.clone()),
                 ..Default::default()
             },
         )
         .await?;
         hide_keys_of(&mut preview.impact);
+        previews.borrow_mut().push((batch, preview.preview_id));
         Ok(preview.impact)
     };
-    ikada_convert::verified(mesh, all, args.accept_traffic_changes, impact_of).await
+    let (plan, impact) =
+        ikada_convert::verified(mesh, all, args.accept_traffic_changes, impact_of).await?;
+
+    let batch = plan.batch();
+    let last = previews.take().into_iter().rfind(|(it, _)| *it == batch);
+    Ok((plan, impact, last.and_then(|(_, id)| id)))
 }
 
 /// Fails if the successors have an impact that the flags do not accept.
@@ -214,6 +222,8 @@ struct Conversion {
     plan: Plan,
     /// It is `None` if nothing was compared.
     impact: Option<Impact>,
+    /// Holds the write to what was compared.
+    preview_id: Option<String>,
     /// The zone that the new policies are for, if they are printed as objects of Kubernetes.
     kubernetes: Option<Zone>,
 }
@@ -265,6 +275,7 @@ async fn of_files(args: &Convert) -> Result<Conversion> {
     Ok(Conversion {
         plan: Plan::of(mesh, &all),
         impact: None,
+        preview_id: None,
         kubernetes,
     })
 }
@@ -290,10 +301,11 @@ async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
         return Ok(Conversion {
             plan: Plan::of(mesh, &all),
             impact: None,
+            preview_id: None,
             kubernetes,
         });
     }
-    let (mut plan, impact) = compare(client, mesh, &all, args).await?;
+    let (mut plan, impact, preview_id) = compare(client, mesh, &all, args).await?;
     if !plan.deleted.is_empty() {
         let notes = match Roles::read(client).await {
             Ok(roles) => roles.conversion_notes(&plan, &all),
@@ -304,6 +316,7 @@ async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
     Ok(Conversion {
         plan,
         impact: Some(impact),
+        preview_id,
         kubernetes,
     })
 }
@@ -339,6 +352,7 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
     let Conversion {
         plan,
         impact,
+        preview_id,
         kubernetes,
     } = conversion;
     write_report(args, &plan)?;
@@ -374,16 +388,19 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         .message
         .clone()
         .unwrap_or_else(|| "Convert legacy policies".to_owned());
+    let flags = WriteFlags {
+        preview_id: args.write.preview_id.clone().or(preview_id),
+        ..args.write.clone()
+    };
     batch::write(
         &Client::new(root)?,
         "/_batch",
         &BatchRequest {
             message,
-            dry_run: args.consent.dry_run,
             ..plan.batch()
         },
-        args.consent.dry_run,
-        &args.write,
+        args.consent,
+        &flags,
     )
     .await
 }

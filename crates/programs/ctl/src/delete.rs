@@ -17,9 +17,10 @@ use clap::Args;
 use ikada_api_types::batch::{BatchRequest, ResourceId};
 use ikada_cli::Pairs;
 use ikada_model::{Key, Kind};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 
 const EXAMPLES: &str = "The resources of files are deleted together, or none of them is.
+On a terminal, deleting a mesh first shows what it holds, and asks.
 
 Examples:
   ikadactl delete mesh demo
@@ -94,7 +95,7 @@ impl Delete {
             if answer.is_absent() {
                 self.missing(client, &key, &meshes).await?;
                 // An earlier run may have deleted it without a confirmation.
-                if self.write.require_all {
+                if self.write.wait {
                     delete.push(ResourceId::from(&key));
                 }
             } else {
@@ -109,19 +110,17 @@ impl Delete {
         }
         let request = BatchRequest {
             delete,
-            dry_run: self.consent.dry_run,
             message: self.write.message.clone().unwrap_or_default(),
             ..Default::default()
         };
-        batch::write(
-            client,
-            "/_batch",
-            &request,
-            self.consent.dry_run,
-            &self.write,
-        )
-        .await
+        batch::write(client, "/_batch", &request, self.consent, &self.write).await
     }
+}
+
+/// Kuma has no batches, and so no preview to confirm.
+async fn has_batches(client: &Client) -> Result<bool> {
+    let answer = client.post("/_batch", &BatchRequest::default()).await?;
+    Ok(answer.status != StatusCode::NOT_FOUND)
 }
 
 /// `ikadactl delete`.
@@ -148,7 +147,11 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     let client = Client::new(root)?;
     let key = Key::new(kind, &args.mesh, name);
     let path = locate(&client, kind, &args.mesh, name).await?;
-    if args.consent.dry_run || args.write.wait || args.write.message.is_some() {
+    let write = &args.write;
+    let needs_batch =
+        args.consent.dry_run || write.wait || write.message.is_some() || write.preview_id.is_some();
+    let shows_contents = kind == Kind::Mesh && args.consent.can_ask();
+    if needs_batch || (shows_contents && has_batches(&client).await?) {
         return args.together(&client, vec![(key, path)]).await;
     }
     let answer = client.call(Method::DELETE, &path, None).await?;

@@ -53,7 +53,7 @@ pub struct History {
 #[derive(Debug, Args)]
 #[command(
     after_help = "A rollback is one atomic write and gets a new revision, so it can be rolled \
-                  back too.
+                  back too, with --revision. Repeating the command changes nothing.
 With --all, policies that were created after the revision are deleted. Secrets and proxies are \
                   never changed.
 
@@ -219,14 +219,14 @@ pub async fn rollback(root: &Root, args: &Rollback) -> anyhow::Result<()> {
         mesh: args.all.then(|| args.mesh.clone()),
         keep_mesh: args.keep_mesh,
         revision: args.revision,
-        dry_run: args.consent.dry_run,
         message: args.write.message.clone().unwrap_or_default(),
+        ..RollbackRequest::default()
     };
     batch::write(
         &Client::new(root)?,
         "/_rollback",
         &request,
-        args.consent.dry_run,
+        args.consent,
         &args.write,
     )
     .await

@@ -39,9 +39,14 @@ impl ConsentFlags {
         Ok(())
     }
 
+    /// Whether there is a person to ask, who has not agreed in advance.
+    pub fn can_ask(self) -> bool {
+        !self.yes && stdin().is_terminal()
+    }
+
     /// Asks a question that may be declined. The answer is no with `--yes`, and without a terminal.
     pub fn offer(self, question: &str) -> Result<bool> {
-        Ok(!self.yes && stdin().is_terminal() && is_agreed(question)?)
+        Ok(self.can_ask() && is_agreed(question)?)
     }
 }
 

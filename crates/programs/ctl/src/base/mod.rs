@@ -6,6 +6,7 @@ pub mod batch;
 pub mod claims;
 pub mod client;
 pub mod config;
+pub mod confirmed;
 pub mod consent;
 pub mod drains;
 pub mod effect;

@@ -145,7 +145,7 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>) -> Result
     ensure!(unfit.is_empty(), "no steps were planned:{unfit}");
     let all = read_all(client, steps::kinds(), &args.mesh).await?;
     let spec = mesh.view::<Mesh>().context("the Mesh cannot be read")?;
-    let (legacy, impact) = compare(client, spec, &steps::legacy_input(&all), args).await?;
+    let (legacy, impact, _) = compare(client, spec, &steps::legacy_input(&all), args).await?;
     super::ensure_harmless(&impact, args).context("the legacy policies cannot be replaced")?;
     let options = Options {
         home: place_of(&config),

@@ -330,7 +330,9 @@ impl Runner<'_> {
         }
 
         self.warn_of_changed_calls(&request).await;
-        batch::write(self.client, "/_batch", &request, true, &self.args.write).await
+        let body = serde_json::to_value(&request)?;
+        let result = batch::call(self.client, Method::POST, "/_batch", Some(&body)).await?;
+        batch::print(&result, true)
     }
 
     async fn wait_for_effect(&self) -> Result<()> {

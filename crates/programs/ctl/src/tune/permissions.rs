@@ -65,7 +65,7 @@ pub struct Permissions {
     #[arg(long, value_name = "NAME")]
     keep: Vec<String>,
     /// Write the step's permissions to this folder, one file each, instead of to the control plane
-    #[arg(long, value_name = "DIR", requires = "step", conflicts_with_all = ["wait", "require_all", "message"])]
+    #[arg(long, value_name = "DIR", requires = "step", conflicts_with_all = ["wait", "require_all", "message", "preview_id"])]
     output_dir: Option<PathBuf>,
     #[command(flatten)]
     consent: ConsentFlags,
@@ -334,16 +334,8 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
         }
         Some(folder) => save(folder, &request)?,
         None => {
-            request.dry_run = args.consent.dry_run;
             request.message = args.write.message.clone().unwrap_or(request.message);
-            batch::write(
-                client,
-                "/_batch",
-                &request,
-                args.consent.dry_run,
-                &args.write,
-            )
-            .await?;
+            batch::write(client, "/_batch", &request, args.consent, &args.write).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
