@@ -12,6 +12,7 @@ pub mod harm;
 pub mod history;
 pub mod http;
 pub mod judge;
+pub mod maintenance;
 pub mod mesh;
 pub mod nemesis;
 pub mod options;

@@ -13,6 +13,7 @@ use ikada_jepsen::{
     },
     history,
     judge::{Checker, judge_all},
+    maintenance::{self, Operation},
     nemesis::StepRequest,
     options::{MeshOptions, Options},
     remote::{self, RemoteArgs},
@@ -26,7 +27,7 @@ use std::{
     ops::Range,
     path::{Path, PathBuf},
     process::ExitCode,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 const EXAMPLES: &str = "Examples:
@@ -45,6 +46,10 @@ const HARM_EXAMPLES: &str = "Examples:
   ikada-chaos harm --time 1350
   ikada-chaos harm --zones --time 1350 --seed 7
   ikada-chaos harm --faults late-start@db-1:30,database-outage:40+restart@back-1:45-48";
+const MAINTENANCE_EXAMPLES: &str = "Examples:
+  ikada-chaos maintenance --time 1800           # one new seed after another
+  ikada-chaos maintenance --seed 7
+  ikada-chaos maintenance --steps backup,join,join,restore,rotate-cluster";
 const CHECK_EXAMPLES: &str = "Examples:
   ikada-chaos check history.edn
   ikada-chaos check history.edn --checker denials";
@@ -75,6 +80,11 @@ enum Command {
     /// that the mesh does no harm. Without --simulate, it needs root and Envoy.
     #[command(after_help = HARM_EXAMPLES)]
     Harm(HarmArgs),
+    /// Rotate keys and restore backups while machines reboot, lose power and have full disks. Check
+    /// that every machine connects, and that no call reaches a wrong service. It needs root and
+    /// Envoy.
+    #[command(after_help = MAINTENANCE_EXAMPLES)]
+    Maintenance(MaintenanceArgs),
     /// Check a history that was written before.
     #[command(after_help = CHECK_EXAMPLES)]
     Check {
@@ -206,6 +216,30 @@ struct HarmArgs {
     out: PathBuf,
 }
 
+#[derive(clap::Args)]
+struct MaintenanceArgs {
+    /// Begin a run with the next seed until this many seconds have passed, or one fails [default:
+    /// one run].
+    #[arg(long)]
+    time: Option<u64>,
+    /// The steps and the faults follow from it [default: another one each time].
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Run these steps, with the faults of the seed [default: as the seed chooses].
+    #[arg(long, value_delimiter = ',', conflicts_with = "time")]
+    steps: Vec<Operation>,
+    /// Take ikada-cp, ikada-dp and ikadactl from this directory [default: IKADA_BIN_DIR, or that of
+    /// this program].
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
+    /// Run this Envoy [default: IKADA_ENVOY, or envoy in PATH].
+    #[arg(long, value_name = "FILE")]
+    envoy: Option<PathBuf>,
+    /// Where the directory of the run is made.
+    #[arg(long, default_value = "target/chaos")]
+    out: PathBuf,
+}
+
 impl HarmArgs {
     fn plan_request(&self) -> PlanRequest {
         PlanRequest {
@@ -270,6 +304,10 @@ fn main() -> ExitCode {
         }
         Command::Harm(args) if args.simulate => simulate_harm(args),
         Command::Harm(args) => run_harm(&args),
+        Command::Maintenance(args) => match args.time {
+            Some(seconds) => repeat_maintenance(&args, Duration::from_secs(seconds)),
+            None => run_maintenance(&args),
+        },
         Command::Check { history, checker } => check(&history, &checker),
         Command::Table { histories } => print_table(&histories),
     };
@@ -400,14 +438,68 @@ fn run_harm(args: &HarmArgs) -> Result<ExitCode> {
         mesh: Some(find_mesh_programs(bin_dir, args.envoy.as_deref())?),
     };
     let report = harm::real::run(&options, &args.plan_request())?;
+    Ok(show_steps(&report))
+}
 
+fn run_maintenance(args: &MaintenanceArgs) -> Result<ExitCode> {
+    bed::prepare(true).context("a real mesh is not possible here")?;
+    bed::enter()?;
+    std::fs::create_dir_all(&args.out)?;
+
+    let bin_dir = args.bin_dir.as_deref();
+    let options = Options {
+        time: Duration::ZERO,
+        seed: args.seed.unwrap_or_else(new_seed),
+        topology: Topology::alone(1),
+        out: std::fs::canonicalize(&args.out)?,
+        programs: vec![find_program(bin_dir, "ikada-cp")?],
+        preload: None,
+        stale_reads: false,
+        faults: Vec::new(),
+        incident_count: None,
+        mesh: Some(find_mesh_programs(bin_dir, args.envoy.as_deref())?),
+    };
+    Ok(show_steps(&maintenance::run(&options, &args.steps)?))
+}
+
+/// Each seed gets a process of its own, and with it new namespaces.
+fn repeat_maintenance(args: &MaintenanceArgs, time: Duration) -> Result<ExitCode> {
+    let began = Instant::now();
+    let first = args.seed.unwrap_or_else(new_seed);
+    let mut seed = first;
+    loop {
+        let mut run = std::process::Command::new("setpriv");
+        run.args(["--pdeathsig", "KILL"]);
+        run.arg(std::env::current_exe()?);
+        run.args(["maintenance", "--seed", &seed.to_string()]);
+        run.arg("--out").arg(&args.out);
+        for (flag, path) in [("--bin-dir", &args.bin_dir), ("--envoy", &args.envoy)] {
+            if let Some(path) = path {
+                run.arg(flag).arg(path);
+            }
+        }
+
+        let status = run.status().context("setpriv")?;
+        if !status.success() {
+            println!("to repeat the plan, give --seed {seed} without --time");
+            return Ok(u8::try_from(status.code().unwrap_or(137))?.into());
+        }
+        if began.elapsed() >= time {
+            println!("the seeds from {first} to {seed} are valid");
+            return Ok(ExitCode::SUCCESS);
+        }
+        seed = seed.wrapping_add(1);
+    }
+}
+
+fn show_steps(report: &Report) -> ExitCode {
     println!("\n{}", report.table());
     println!("steps and logs: {}", report.dir.display());
     if report.interrupted {
         println!("stopped before its end");
-        return Ok(ExitCode::from(130));
+        return ExitCode::from(130);
     }
-    Ok(ExitCode::from(u8::from(!report.is_valid())))
+    ExitCode::from(u8::from(!report.is_valid()))
 }
 
 fn new_seed() -> u64 {

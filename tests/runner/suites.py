@@ -109,6 +109,18 @@ def harm(*options: str, seconds: int) -> Job:
     )
 
 
+def maintenance(name: str, *options: str, seconds: int, seed: str = "{seed}") -> Job:
+    command = ["{programs}/ikada-chaos", "maintenance", f"--seed={seed}", "--out={target}/chaos"]
+    return Job(
+        f"rotations and restores, {name}",
+        [*command, *options],
+        ROOT,
+        estimate=(seconds, seconds // 2),
+        timeout=2 * seconds + 900,
+        show_output=True,
+    )
+
+
 def browser(*files: str, seconds: int) -> Job:
     command = ["npm", "run", "--silent", "e2e", "--", *files]
     return Job(
@@ -207,6 +219,7 @@ SUITES = {
             mesh_chaos("incidents", "--failover", seconds=3000, incidents=60),
             harm(seconds=1350),
             harm("--zones", seconds=1350),
+            maintenance("30 minutes", "--time=1800", seconds=2000),
         ),
         short=(
             # With this seed all nodes lose their power, and a node with sidecars is cut off.
@@ -215,6 +228,9 @@ SUITES = {
             ),
             # A mesh with zones is too costly here, so this run checks sync and restores.
             chaos(15, zones=True),
+            maintenance(
+                "short", "--steps=backup,join,join,restore,rotate-cluster", seconds=240, seed="1"
+            ),
         ),
     ),
     "vault": Suite(

@@ -111,6 +111,24 @@ impl Node {
         fs::create_dir(self.data())?;
         std::os::unix::fs::symlink(self.data(), root.join("var/lib/ikada-cp"))?;
 
+        self.run_installer(args)?;
+        fs::copy(root.join("var/log/ikada-cp.service.log"), &self.log)?;
+
+        let run = self.log.parent().context("the run has no directory")?;
+        self.disk_delay = Some(DiskDelay::create(run, &self.name())?);
+        self.config_file = Some(root.join("etc/ikada/cp.yaml"));
+        Ok(())
+    }
+    /// Gives an installed node that is down an empty disk.
+    pub fn replace_disk(&self) -> Result<()> {
+        self.disk.wipe()?;
+        Ok(fs::create_dir(self.data())?)
+    }
+    /// Runs `ikada-cp init --restore`, and ends the process that it has started.
+    pub fn restore(&self, backup: &Path) -> Result<()> {
+        self.run_installer(&["init", "--restore", &backup.to_string_lossy()])
+    }
+    fn run_installer(&self, args: &[&str]) -> Result<()> {
         let mut command = machine::command(self.host, &self.program);
         command
             .args(args)
@@ -119,11 +137,6 @@ impl Node {
             .envs(self.settings.clone());
         super::output(&mut command)?;
         machine::kill_service(machine::service_pid(self.host, "ikada-cp")?);
-        fs::copy(root.join("var/log/ikada-cp.service.log"), &self.log)?;
-
-        let run = self.log.parent().context("the run has no directory")?;
-        self.disk_delay = Some(DiskDelay::create(run, &self.name())?);
-        self.config_file = Some(root.join("etc/ikada/cp.yaml"));
         Ok(())
     }
     fn config(&self) -> Result<NodeConfig> {

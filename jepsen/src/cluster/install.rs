@@ -2,18 +2,45 @@
 
 use super::{Cluster, READY};
 use crate::{
-    bed::{machine, net},
-    http::Ask,
+    bed::{
+        machine,
+        net::{self, Net},
+        sys::NetNs,
+    },
+    http::{Ask, Route},
     mesh::timeouts,
-    options::MeshOptions,
+    options::{MeshOptions, Options},
+    rng::Rng,
     topology::Site,
-    workload::put_mesh,
+    workload::{Shared, put_mesh},
 };
 use anyhow::Result;
+use std::path::Path;
+use tokio::runtime::Handle;
 
 impl Cluster {
-    /// Returns when all nodes vote, and zones have the meshes of their global.
-    pub fn install(&mut self, options: &MeshOptions) -> Result<()> {
+    /// Builds a network of so many hosts. The first ones have the nodes, which do not run yet.
+    pub fn with_hosts(
+        options: &Options,
+        hosts: usize,
+        dir: &Path,
+        runtime: &Handle,
+    ) -> Result<Cluster> {
+        let topology = &options.topology;
+        machine::mount_roots()?;
+        let net = Net::build(hosts)?;
+
+        let mut routes = Vec::new();
+        for host in 0..topology.hosts() {
+            routes.push(Route::Namespace(NetNs::open(&net::namespace(host))?));
+        }
+        let history = dir.join("history.edn");
+        let rng = Rng::new(options.seed);
+        let shared = Shared::new(&history, topology.clone(), routes, rng, false)?;
+        Cluster::new(net, dir, options, shared, runtime.clone())
+    }
+
+    pub(crate) fn configure_nodes(&mut self, options: &MeshOptions) {
         for node in &mut self.nodes {
             node.settings = timeouts::settings(options);
             // A token of the runner's clients would not be valid on a node with a wrong clock.
@@ -22,6 +49,11 @@ impl Cluster {
                 "true".to_owned(),
             ));
         }
+    }
+
+    /// Returns when all nodes vote, and zones have the meshes of their global.
+    pub fn install(&mut self, options: &MeshOptions) -> Result<()> {
+        self.configure_nodes(options);
 
         let topology = self.shared.topology.clone();
         let first = topology.main.hosts.start;
@@ -53,7 +85,7 @@ impl Cluster {
         self.whole(site)
     }
 
-    fn install_node(&mut self, host: usize, args: &[&str]) -> Result<()> {
+    pub(crate) fn install_node(&mut self, host: usize, args: &[&str]) -> Result<()> {
         self.nodes[host].install(args)?;
         self.start(host)?;
         self.until(host, READY, &Ask::get("/meshes/default"), |a| {

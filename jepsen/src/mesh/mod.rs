@@ -7,7 +7,7 @@ mod client;
 pub(crate) mod grpc;
 pub mod layout;
 pub(crate) mod multi_zone;
-mod name_server;
+pub(crate) mod name_server;
 pub(crate) mod permissions;
 mod proxy;
 pub mod rollout;

@@ -10,7 +10,11 @@ use crate::{
     topology::{PROXY_PORT, Site},
 };
 use anyhow::{Context, Result};
-use nix::unistd::Pid;
+use ikada_harness::{WAIT_LIMIT, Wait};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use serde_json::json;
 use std::{
     ffi::{OsStr, OsString},
@@ -18,6 +22,7 @@ use std::{
     os::unix::{ffi::OsStrExt, fs::chown},
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    time::Duration,
 };
 
 /// The proxies' user, whose traffic is not redirected.
@@ -26,15 +31,21 @@ const USER: u32 = 5678;
 /// The old Envoy of a reload outlasts the run, so that its exit ends no stream.
 const LINGER: &str = "168h";
 const RELOAD_TIMEOUT: &str = "90s";
+/// A sidecar that is stopped in good order drains for this long.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
 /// What `ikada-dp` logs when it starts without the control plane.
 const SAVED_START_LINE: &str = "the proxy starts from its saved configuration";
 
 /// Runs `ikada-dp` as that user, in a mount namespace. The user may be unable to enter the
 /// directories of the programs and the log. Copies of the nodes' mounts would keep their disks from
-/// losing power, and Envoys must not share memory.
+/// losing power, and Envoys must not share memory. A host that has a disk keeps its files there.
 const LAUNCH: &str = r#"set -e
-for disk in "$RUN_DIR"/n*/; do ! mountpoint -q "$disk" || umount --lazy "$disk"; done
 cd "$IKADA_ROOT"
+own="$RUN_DIR/${IKADA_ROOT##*/}"
+if mountpoint -q "$own"; then
+  for dir in etc var/lib; do mkdir -p "$own/$dir" "$dir"; mount --bind "$own/$dir" "$dir"; done
+fi
+for disk in "$RUN_DIR"/n*/; do ! mountpoint -q "$disk" || umount --lazy "$disk"; done
 mkdir -p var/log
 touch ikada-dp envoy "$UNIT_LOG"
 chown -R "$PROXY_USER" .
@@ -180,6 +191,35 @@ impl ProxyProcess {
         }
     }
 
+    /// Stops `ikada-dp` in good order. Its drain ends with the second signal.
+    pub fn stop(&mut self) -> Result<()> {
+        let pid = self.ikada_dp()?;
+        let wait = Wait::new("the proxy stops", WAIT_LIMIT);
+        while !self.has_exited() {
+            kill(pid, Signal::SIGTERM)?;
+            std::thread::sleep(DRAIN_TIME);
+            wait.retry_blocking(&self.last_line())?;
+        }
+        self.kill();
+        Ok(())
+    }
+
+    pub fn has_exited(&self) -> bool {
+        matches!(self.pid.and_then(bed::process_state), None | Some('Z'))
+    }
+
+    pub fn log(&self) -> &Path {
+        &self.log
+    }
+
+    /// Returns the last line of its log that is not Envoy's.
+    pub fn last_line(&self) -> String {
+        let log = fs::read(&self.log).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        let line = log.lines().rfind(|line| !line.starts_with('['));
+        line.unwrap_or_default().to_owned()
+    }
+
     /// Returns when the proxy is ready. A repeated `join` keeps the stored token.
     pub fn restart(&mut self) -> Result<()> {
         self.kill();
@@ -266,7 +306,7 @@ impl ProxyProcess {
     /// Lists its panics, and its exit if it has exited.
     pub fn failures(&self) -> Vec<String> {
         let mut failures = bed::panics(&self.name, &self.log);
-        if matches!(self.pid.and_then(bed::process_state), None | Some('Z')) {
+        if self.has_exited() {
             failures.push(format!(
                 "{} has exited: see {}",
                 self.name,

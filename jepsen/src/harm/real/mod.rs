@@ -14,14 +14,11 @@ use super::{
     scenario::{self, HarmStep, PlanRequest},
 };
 use crate::{
-    bed::{self, net::Net, sys::NetNs},
     check::Verdict,
     cluster::Cluster,
-    http::Route,
     options::Options,
     rng::Rng,
     run::{self, Report, Testbed},
-    workload::Shared,
 };
 use anyhow::{Context, Result, ensure};
 use side::RunningSide;
@@ -64,7 +61,8 @@ pub fn run(options: &Options, request: &PlanRequest) -> Result<Report> {
         .enable_all()
         .build()?;
     let interrupted = run::watch_signals(&runtime);
-    let mut cluster = build_cluster(options, &layout, &dir, runtime.handle())?;
+    let hosts = testbed::host_count(&options.topology, &layout);
+    let mut cluster = Cluster::with_hosts(options, hosts, &dir, runtime.handle())?;
     let mut runner = StepRunner {
         runtime: runtime.handle(),
         dir: &dir,
@@ -96,26 +94,6 @@ pub fn run(options: &Options, request: &PlanRequest) -> Result<Report> {
     let summary = format!("{plan_text}\n{}", report.table());
     fs::write(report.dir.join("summary.txt"), summary)?;
     Ok(report)
-}
-
-fn build_cluster(
-    options: &Options,
-    layout: &ChainLayout,
-    dir: &Path,
-    runtime: &Handle,
-) -> Result<Cluster> {
-    let topology = &options.topology;
-    bed::machine::mount_roots()?;
-    let net = Net::build(testbed::host_count(topology, layout))?;
-
-    let mut routes = Vec::new();
-    for host in 0..topology.hosts() {
-        routes.push(Route::Namespace(NetNs::open(&bed::net::namespace(host))?));
-    }
-    let history = dir.join("history.edn");
-    let rng = Rng::new(options.seed);
-    let shared = Shared::new(&history, topology.clone(), routes, rng, false)?;
-    Cluster::new(net, dir, options, shared, runtime.clone())
 }
 
 impl StepRunner<'_> {
