@@ -6,7 +6,8 @@
 use crate::{
     Context, InjectError, Injector, PROGRAM, Plan,
     containers::{
-        STATE_DIRECTORY, STATE_VARIABLE, read_only_mount, state_mount, state_volume, variable,
+        CA_DIRECTORY, CA_VARIABLE, STATE_DIRECTORY, STATE_VARIABLE, read_only_mount, state_mount,
+        state_volume, variable,
     },
     json::{field, fields, list_field},
     patches, repairs,
@@ -136,6 +137,10 @@ fn patched_sidecar(
 /// Leaves a directory or a mount alone that the user has given to the sidecar. This is not part of
 /// the plan, so a Pod that lacks it does not count as outdated.
 fn add_state_directory(spec: &mut Value, sidecar: &mut Value) {
+    if variable_names(sidecar).all(|name| name != CA_VARIABLE) {
+        list_field(sidecar, "env").push(json!(variable(CA_VARIABLE, CA_DIRECTORY)));
+    }
+
     let mount = state_mount();
     let mut mounts = sidecar["volumeMounts"].items().iter();
     if mounts.any(|present| present["mountPath"] == mount.mount_path)

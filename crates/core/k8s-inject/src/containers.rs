@@ -12,6 +12,11 @@ pub const STATE_VOLUME: &str = "ikada-dp-state";
 pub const STATE_VARIABLE: &str = "IKADA_DATAPLANE_STATE_DIR";
 /// It is below [`state_mount`], because only a directory that the proxy creates is private.
 pub const STATE_DIRECTORY: &str = "/var/lib/ikada-dp/state";
+/// The variable that names where a new CA of the control plane is saved.
+pub const CA_VARIABLE: &str = "IKADA_DATAPLANE_CA_DIR";
+/// It is below [`tmp_mount`], which is on the node's disk. After a reboot the kubelet starts the
+/// same Pod, with the CA of its creation and an empty [`state_volume`].
+pub const CA_DIRECTORY: &str = "/tmp/ikada-dp-cas";
 
 pub fn variable(name: &str, value: impl ToString) -> EnvVar {
     EnvVar {

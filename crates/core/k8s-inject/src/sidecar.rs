@@ -3,7 +3,8 @@
 use crate::{
     InjectError, Injector, Plan, SIDECAR,
     containers::{
-        PULL_POLICY, STATE_DIRECTORY, STATE_VARIABLE, read_only_mount, tmp_mount, variable,
+        CA_DIRECTORY, CA_VARIABLE, PULL_POLICY, STATE_DIRECTORY, STATE_VARIABLE, read_only_mount,
+        tmp_mount, variable,
     },
     resources::workers,
     settings::ProbeTiming,
@@ -262,8 +263,13 @@ impl Injector {
         let env = container.env.get_or_insert_default();
         env.retain(|variable| !variable.name.starts_with("KUMA_DNS_"));
         env.push(variable("KUMA_DNS_ENABLED", false));
-        if env.iter().all(|variable| variable.name != STATE_VARIABLE) {
-            env.push(variable(STATE_VARIABLE, STATE_DIRECTORY));
+        for (name, directory) in [
+            (STATE_VARIABLE, STATE_DIRECTORY),
+            (CA_VARIABLE, CA_DIRECTORY),
+        ] {
+            if env.iter().all(|variable| variable.name != name) {
+                env.push(variable(name, directory));
+            }
         }
         Ok(container)
     }

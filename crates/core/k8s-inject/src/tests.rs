@@ -191,6 +191,28 @@ fn the_state_directory_is_in_memory_whatever_a_patch_does_to_the_mounts() {
 }
 
 #[test]
+fn a_new_ca_is_saved_on_a_volume_that_outlives_a_reboot() {
+    let injected = injector(&[]).inject_json(&pod(json!({})), &context(json!({})));
+
+    let injected = injected.unwrap().unwrap();
+    let sidecar = sidecar_in(&injected).unwrap();
+    let named = |list: &Value, name: &Value| {
+        let found = list.items().iter().find(|item| item["name"] == *name);
+        found.unwrap().clone()
+    };
+    let directory = named(&sidecar["env"], &json!("IKADA_DATAPLANE_CA_DIR"));
+    let mut mounts = sidecar["volumeMounts"].items().iter();
+    let mount = mounts.find(|it| {
+        directory["value"]
+            .text()
+            .starts_with(it["mountPath"].text())
+    });
+    let volume = named(&injected["spec"]["volumes"], &mount.unwrap()["name"]);
+    assert!(volume["emptyDir"].is_object());
+    assert!(volume["emptyDir"]["medium"].is_null());
+}
+
+#[test]
 fn a_state_directory_of_the_user_gets_no_volume() {
     let pod = pod(json!({"kuma.io/sidecar-env-vars": "IKADA_DATAPLANE_STATE_DIR=/tmp/own"}));
 

@@ -18,6 +18,8 @@ pub const RETURN_HEADER: &str = "ikada-return-after";
 pub const KEYS_HEADER: &str = "ikada-keys";
 /// The feature of a sidecar that can save a new CA of the servers.
 pub const FOLLOWS_CA_FEATURE: &str = "ikada-follows-server-ca";
+/// The feature of a sidecar that saves it apart from its state directory, as a Pod must.
+pub const CA_DIR_FEATURE: &str = "ikada-server-ca-dir";
 /// `POST` takes a [`Request`] and the proxy's token in `authorization`, and returns a [`Response`].
 pub const PATH: &str = "/ikada/check-in";
 /// The request header of an xDS stream with the revision that the sidecar's configuration may have.
@@ -26,6 +28,8 @@ pub const REVISION_HEADER: &str = "ikada-revision";
 /// The claim that makes a token renewable. Its value is the lifetime of each renewed token, in
 /// seconds.
 pub const RENEW_FOR: &str = "RenewFor";
+/// The claim with the lifetime of the enrollment token, in seconds. Renewals keep it.
+pub const ENROLLED_FOR: &str = "EnrolledFor";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -38,6 +42,9 @@ pub struct Request {
     /// Says that this proxy stops. Nodes of 0.4.0 ignore it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopping: Option<ProxyName>,
+    /// With `stopping`: its credentials are being deleted, so it does not return.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub leaves: bool,
     /// Answers a new value of [`KEYS_HEADER`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<HeldKeys>,

@@ -63,6 +63,7 @@ spec:
         - {name: KUMA_DATAPLANE_RUNTIME_TOKEN_PATH, value: /var/run/secrets/kubernetes.io/serviceaccount/token}
         - {name: KUMA_DATAPLANE_PROXY_TYPE, value: {{ $type }} }
         - {name: IKADA_DATAPLANE_STATE_DIR, value: /var/lib/ikada-dp/state}
+        - {name: IKADA_DATAPLANE_CA_DIR, value: /tmp/ikada-dp-cas}
         volumeMounts:
         - {name: ca, mountPath: /etc/ikada, readOnly: true}
         - {name: tmp, mountPath: /tmp}

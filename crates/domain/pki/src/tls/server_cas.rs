@@ -32,6 +32,13 @@ fn without(all: Vec<KeyedCa>, removed: &[KeyedCa]) -> impl Iterator<Item = Keyed
         .filter(|ca| removed.iter().all(|other| other.key != ca.key))
 }
 
+/// Whether two bundles have a CA in common. One that cannot be read has none.
+fn overlap(one: &str, other: &str) -> bool {
+    let one = read(one).unwrap_or_default();
+    let other = read(other).unwrap_or_default();
+    one.iter().any(|ca| other.iter().any(|it| it.key == ca.key))
+}
+
 /// The CAs that clients are to trust, and those that they are to trust no longer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -54,6 +61,16 @@ impl ServerCas {
         let bytes: Vec<u8> = certificates.iter().flat_map(|der| der.to_vec()).collect();
         let hash = sha256(&bytes);
         hash.iter().take(8).map(|b| format!("{b:02x}")).collect()
+    }
+
+    /// Whether a bundle has a CA that is withdrawn.
+    pub fn has_withdrawn(&self, bundle: &str) -> bool {
+        overlap(&self.withdrawn, bundle)
+    }
+
+    /// Whether a bundle has a present or former CA of this cluster.
+    pub fn concerns(&self, bundle: &str) -> bool {
+        overlap(&self.trusted, bundle) || self.has_withdrawn(bundle)
     }
 
     /// Combines this with what a client was told `earlier`. Only a withdrawal ends the trust in a

@@ -1,7 +1,10 @@
 //! Asks the control plane for its nodes, for a renewed token when one is due, and for what a
 //! rotation of its keys has changed. Tells it when the proxy stops.
 
-use super::{StreamForwarder, forwarder, token::Lifetime};
+use super::{
+    StreamForwarder, forwarder,
+    token::{Lifetime, Token},
+};
 use anyhow::ensure;
 use http::{Request, StatusCode};
 use ikada_dp_common::{
@@ -21,6 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest time by which its notice delays a stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MAX_RESPONSE: usize = 256 << 10;
+/// `leave` creates this file in the work directory before it stops the proxy.
+pub const LEAVING_FILE: &str = "leaving";
 
 /// Checks in once a minute, after each new connection and when there are new keys, until dropped.
 pub async fn run(forwarder: Arc<StreamForwarder>, proxy: ProxyName) {
@@ -48,7 +53,8 @@ pub async fn run(forwarder: Arc<StreamForwarder>, proxy: ProxyName) {
         {
             warning.log(format_args!("cannot {task}, trying again: {e:#}"));
         }
-        if let Err(e) = within(TIMEOUT, follow_keys(&forwarder, &proxy)).await {
+        save(&forwarder, &warning);
+        if let Err(e) = within(TIMEOUT, follow_keys(&forwarder, &proxy, &warning)).await {
             warning.log(format_args!(
                 "cannot follow the new keys, trying again: {e:#}"
             ));
@@ -57,12 +63,27 @@ pub async fn run(forwarder: Arc<StreamForwarder>, proxy: ProxyName) {
     }
 }
 
+/// Saves what the responses have brought, and what could not be saved earlier.
+fn save(forwarder: &StreamForwarder, warning: &ThrottledWarning) {
+    if let Some(Err(e)) = forwarder.token().map(Token::save) {
+        warning.log(format_args!(
+            "cannot save the renewed token, trying again: {e:#}"
+        ));
+    }
+    if let Err(e) = forwarder.upstream.nodes.save() {
+        warning.log(format_args!(
+            "cannot save the list of nodes, trying again: {e:#}"
+        ));
+    }
+}
+
 pub(super) fn request(content: &check_in::Request) -> anyhow::Result<Request<Body>> {
     Ok(Request::post(check_in::PATH).body(forwarder::body(serde_json::to_vec(content)?))?)
 }
 
-/// Tells the proxy's node that the end of its xDS stream is final. Each node is told once.
-pub async fn announce_stop(forwarder: &StreamForwarder, proxy: ProxyName) {
+/// Tells the proxy's node that the end of its xDS stream is final. Each node is told once. A proxy
+/// that `leaves` does not return, so no rotation waits for it.
+pub async fn announce_stop(forwarder: &StreamForwarder, proxy: ProxyName, leaves: bool) {
     let Some(connection) = forwarder.upstream.current() else {
         return;
     };
@@ -73,6 +94,7 @@ pub async fn announce_stop(forwarder: &StreamForwarder, proxy: ProxyName) {
     let send = async {
         let request = request(&check_in::Request {
             stopping: Some(proxy),
+            leaves,
             ..Default::default()
         })?;
         Ok(connection.send(request, forwarder.token()).await?.status())
@@ -84,7 +106,11 @@ pub async fn announce_stop(forwarder: &StreamForwarder, proxy: ProxyName) {
 }
 
 /// Answers the node's notice of new keys, if there is one. The node repeats it at each poll.
-async fn follow_keys(forwarder: &StreamForwarder, proxy: &ProxyName) -> anyhow::Result<()> {
+async fn follow_keys(
+    forwarder: &StreamForwarder,
+    proxy: &ProxyName,
+    warning: &ThrottledWarning,
+) -> anyhow::Result<()> {
     let upstream = &forwarder.upstream;
     let Some(connection) = upstream.current() else {
         return Ok(());
@@ -98,20 +124,24 @@ async fn follow_keys(forwarder: &StreamForwarder, proxy: &ProxyName) -> anyhow::
         server_cas: upstream.nodes.cas.saved_id(),
     };
     let response = call(forwarder, None, Some(held)).await?;
+    save(forwarder, warning);
+    let has_new_token =
+        response.token.is_some() && !forwarder.token().is_some_and(Token::is_unsaved);
+    if response.has_old_key {
+        // Only a login or the user can provide another token, which a later check-in then shows.
+        forwarder
+            .token()
+            .inspect(|token| token.login_request.notify_one());
+    }
     let has_new_cas = match &response.server_cas {
         Some(told) => upstream.nodes.cas.update(told)?,
         None => false,
     };
 
-    if has_new_cas || response.token.is_some() {
+    if has_new_cas || has_new_token {
         // The next check-in shows the node that the proxy has them.
         upstream.needs_check_in.notify_one();
-    } else if response.has_old_key {
-        // Only a login or the user can provide another token, which a later check-in then shows.
-        forwarder
-            .token()
-            .inspect(|token| token.login_request.notify_one());
-    } else if response.is_recorded {
+    } else if response.is_recorded && response.token.is_none() && !response.has_old_key {
         connection.keys.lock().answered = Some(notice);
     }
     Ok(())
@@ -135,6 +165,10 @@ async fn call(
         // Kuma and earlier versions report no nodes.
         return Ok(Response::default());
     }
+    if head.status == StatusCode::UNAUTHORIZED {
+        // A rotation may have gone on without this proxy, so a renewal is better than no token.
+        forwarder.token().inspect(|token| token.use_renewal());
+    }
     ensure!(
         head.status.is_success(),
         "the control plane returned {}: {}",
@@ -143,9 +177,9 @@ async fn call(
     );
 
     let response: Response = serde_json::from_slice(&body)?;
-    let saved = forwarder.upstream.nodes.update(response.nodes.clone());
+    forwarder.upstream.nodes.update(response.nodes.clone());
     if let Some((token, renewed)) = forwarder.token().zip(response.token.clone()) {
-        token.renew(renewed)?;
+        token.renew(renewed);
     }
-    saved.map(|()| response)
+    Ok(response)
 }

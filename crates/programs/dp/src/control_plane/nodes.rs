@@ -84,6 +84,8 @@ struct NodeAddresses {
     /// cluster.
     configured: Vec<String>,
     reported: Vec<String>,
+    #[serde(skip)]
+    is_unsaved: bool,
 }
 
 pub struct Nodes {
@@ -114,7 +116,7 @@ impl Nodes {
     }
 
     /// Saves which cluster the proxy has reached in its state directory, or else in its work
-    /// directory. New CAs are saved only in the former.
+    /// directory. New CAs are never saved in the latter.
     pub fn remembering(self, settings: &ControlPlaneSettings) -> Nodes {
         Nodes {
             incarnations: settings.incarnations.clone(),
@@ -131,7 +133,7 @@ impl Nodes {
             .filter(|saved| saved.configured == configured)
             .unwrap_or(NodeAddresses {
                 configured,
-                reported: Vec::new(),
+                ..NodeAddresses::default()
             });
         Nodes {
             known: Mutex::new(known),
@@ -154,6 +156,7 @@ impl Nodes {
         let NodeAddresses {
             configured,
             reported,
+            ..
         } = self.known.lock().clone();
         let mut all = if reported.is_empty() {
             configured.clone()
@@ -199,22 +202,30 @@ impl Nodes {
         Ok(addresses)
     }
 
-    /// Takes the list that a node has reported, and saves it for the next start.
-    pub fn update(&self, mut reported: Vec<String>) -> anyhow::Result<()> {
+    /// Takes the list that a node has reported, which [`Nodes::save`] then saves.
+    pub fn update(&self, mut reported: Vec<String>) {
         reported.retain(|url| Url::parse(url).is_ok_and(|url| url.scheme() == "https"));
         reported.truncate(MAX_NODES);
         let mut known = self.known.lock();
         if !self.follows || reported.is_empty() || reported == known.reported {
-            return Ok(());
+            return;
         }
         tracing::info!(
             nodes = reported.join(","),
             "updated the list of the control plane's nodes"
         );
         known.reported = reported;
-        self.file.as_ref().map_or(Ok(()), |file| {
-            write_secret(file, &serde_json::to_vec(&*known)?)
-        })
+        known.is_unsaved = true;
+    }
+
+    /// Saves a changed list for the next start.
+    pub fn save(&self) -> anyhow::Result<()> {
+        let mut known = self.known.lock();
+        if let Some(file) = self.file.as_ref().filter(|_| known.is_unsaved) {
+            write_secret(file, &serde_json::to_vec(&*known)?)?;
+            known.is_unsaved = false;
+        }
+        Ok(())
     }
 }
 
@@ -244,11 +255,11 @@ mod tests {
                 Some(dir.path().join("nodes.json")),
             )
         };
-        open("https://a/, https://b")
-            .update(addresses("https://b,https://c,http://plain,nonsense"))
-            .unwrap();
+        let earlier = open("https://a/, https://b");
+        earlier.update(addresses("https://b,https://c,http://plain,nonsense"));
+        earlier.save().unwrap();
         let nodes = open("https://a,https://b");
-        nodes.update(Vec::new()).unwrap();
+        nodes.update(Vec::new());
         let orders: BTreeSet<String> = (0..2).map(|turn| nodes.in_order(turn).join(" ")).collect();
         assert_eq!(
             Vec::from_iter(orders),
@@ -259,7 +270,7 @@ mod tests {
         );
         assert_eq!(open("https://other").in_order(0), ["https://other"]);
         let fixed = Nodes::fixed(addresses("https://balancer"));
-        fixed.update(addresses("https://b")).unwrap();
+        fixed.update(addresses("https://b"));
         assert_eq!(fixed.in_order(0), ["https://balancer"]);
     }
 }

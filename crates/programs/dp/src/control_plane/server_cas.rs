@@ -1,10 +1,11 @@
 //! Follows the control plane to a new CA of its servers.
 //!
-//! What the nodes have said is saved in the state directory, and edits the configured CA at every
-//! start. It applies only while that CA is unchanged, so a new file of the user wins.
+//! What the nodes have said is saved, and edits the configured CA at every start. It applies while
+//! that has any present or former CA of the cluster, whatever else the user adds. So a withdrawn CA
+//! never returns, and the CA of another control plane is left as it is.
 
 use super::ControlPlaneSettings;
-use crate::host::workdir::write_secret;
+use crate::host::lasting;
 use anyhow::Context;
 use ikada_dp_common::input::read_file;
 use ikada_enroll::fingerprint;
@@ -13,31 +14,38 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The file in the state directory.
+/// The file in `--ca-dir`, or else in the state directory.
 pub const SERVER_CAS_FILE: &str = "server-cas.json";
 
 #[derive(Serialize, Deserialize)]
 struct SavedCas {
-    /// The fingerprint of the configured CA.
+    /// The fingerprint of the configured CA, or of the addresses if there is none.
     configured: String,
     cas: ServerCas,
 }
 
-fn read_saved(text: &str, configured: &str) -> Option<ServerCas> {
+/// Reads the content of a [`SERVER_CAS_FILE`], if it applies to a proxy with this CA.
+pub fn read_saved_cas(text: &str, configured: &str) -> Option<ServerCas> {
     let saved: SavedCas = serde_json::from_str(text).ok()?;
-    (saved.configured == fingerprint(configured.trim())).then_some(saved.cas)
-}
-
-/// Returns what a proxy with this CA and this content of its [`SERVER_CAS_FILE`] trusts, if that
-/// differs from the CA.
-pub fn with_saved_cas(configured: &str, saved: &str) -> Option<String> {
-    read_saved(saved, configured)?.apply_to(configured).ok()
+    let applies =
+        saved.configured == fingerprint(configured.trim()) || saved.cas.concerns(configured);
+    applies.then_some(saved.cas)
 }
 
 #[derive(Default)]
 struct Known {
     cas: Option<ServerCas>,
+    /// The id of the CAs that a node has last named, if the proxy trusts them all. It may also
+    /// trust one that a restore has made the cluster forget.
+    told_id: Option<String>,
     is_saved: bool,
+}
+
+impl Known {
+    fn saved_id(&self) -> Option<String> {
+        let cas = self.cas.as_ref().filter(|_| self.is_saved)?;
+        Some(self.told_id.clone().unwrap_or_else(|| cas.id()))
+    }
 }
 
 #[derive(Default)]
@@ -45,31 +53,33 @@ pub struct FollowedCas {
     known: Mutex<Known>,
     /// The configured CA, or the addresses if there is none.
     configured: String,
+    configured_file: Option<PathBuf>,
     file: Option<PathBuf>,
 }
 
 impl FollowedCas {
     pub fn load(settings: &ControlPlaneSettings) -> FollowedCas {
         let configured = settings.configured_ca().ok().flatten();
-        let file = settings
-            .state_dir
-            .as_ref()
-            .map(|dir| dir.join(SERVER_CAS_FILE));
-        FollowedCas::with(
-            configured.unwrap_or_else(|| settings.addresses.clone()),
-            file,
-        )
+        let configured = configured.unwrap_or_else(|| settings.addresses.clone());
+        let dir = settings.ca_dir.as_ref().or(settings.state_dir.as_ref());
+
+        FollowedCas {
+            configured_file: settings.ca_cert_file.clone(),
+            ..FollowedCas::with(configured, dir.map(|dir| dir.join(SERVER_CAS_FILE)))
+        }
     }
 
     fn with(configured: String, file: Option<PathBuf>) -> FollowedCas {
         let text = (file.as_ref()).and_then(|file| read_file(file, "list of CAs").ok());
-        let cas = text.and_then(|text| read_saved(&text, &configured));
+        let cas = text.and_then(|text| read_saved_cas(&text, &configured));
         FollowedCas {
             known: Mutex::new(Known {
                 cas,
+                told_id: None,
                 is_saved: true,
             }),
             configured,
+            configured_file: None,
             file,
         }
     }
@@ -81,17 +91,16 @@ impl FollowedCas {
         edited.unwrap_or_else(|| bundle.to_owned())
     }
 
-    /// The id of the CAs that the proxy would also trust after a restart.
+    /// The id of the CAs that the proxy would also trust after a power loss.
     pub fn saved_id(&self) -> Option<String> {
-        let known = self.known.lock();
-        let saved = known.cas.as_ref().filter(|_| known.is_saved);
-        saved.map(ServerCas::id)
+        self.known.lock().saved_id()
     }
 
-    /// Takes what a node has said, and returns whether that is saved now and was not before. After
-    /// an error the CAs may be in use without being saved.
+    /// Takes what a node has said, and returns whether the saved id has changed. After an error the
+    /// CAs may be in use without being saved, and the next call saves them.
     pub fn update(&self, told: &ServerCas) -> anyhow::Result<bool> {
         let mut known = self.known.lock();
+        let earlier_id = known.saved_id();
         let cas = told
             .after(&known.cas.clone().unwrap_or_default())
             .context("the control plane's CAs cannot be used")?;
@@ -100,8 +109,9 @@ impl FollowedCas {
             known.cas = Some(cas.clone());
             known.is_saved = false;
         }
+        known.told_id = (!cas.has_withdrawn(&told.trusted)).then(|| told.id());
         if known.is_saved {
-            return Ok(false);
+            return Ok(known.saved_id() != earlier_id);
         }
 
         let Some(file) = &self.file else {
@@ -109,7 +119,8 @@ impl FollowedCas {
             return Ok(false);
         };
         let configured = fingerprint(self.configured.trim());
-        write_secret(file, &serde_json::to_vec(&SavedCas { configured, cas })?)?;
+        let content = serde_json::to_vec(&SavedCas { configured, cas })?;
+        lasting::save(file, &content, self.configured_file.as_deref())?;
         known.is_saved = true;
         Ok(true)
     }
@@ -125,22 +136,77 @@ mod tests {
         ikada_pki::bundle_pem(&pair.cert_pem).unwrap()
     }
 
+    fn start(dir: &tempfile::TempDir, configured: &str) -> FollowedCas {
+        FollowedCas {
+            configured_file: Some(dir.path().to_owned()),
+            ..FollowedCas::with(configured.to_owned(), Some(dir.path().join("state/cas")))
+        }
+    }
+
+    fn replacement(old: &str, new: &str) -> ServerCas {
+        ServerCas {
+            trusted: new.to_owned(),
+            withdrawn: old.to_owned(),
+        }
+    }
+
     #[test]
-    fn a_new_ca_outlives_a_restart_but_not_another_configured_ca() {
+    fn a_new_ca_outlives_a_restart_but_not_the_ca_of_another_control_plane() {
         let [old, new, other] = ["old", "new", "other"].map(ca);
         let dir = tempfile::tempdir().unwrap();
-        let start = |ca: &str| FollowedCas::with(ca.to_owned(), Some(dir.path().join("cas")));
-        let told = ServerCas {
-            trusted: new.clone(),
-            withdrawn: old.clone(),
-        };
+        let told = replacement(&old, &new);
 
-        assert!(start(&old).update(&told).unwrap());
+        assert!(start(&dir, &old).update(&told).unwrap());
 
-        assert_eq!(start(&old).apply_to(&old), new);
-        assert_eq!(start(&old).saved_id(), Some(told.id()));
-        assert!(!start(&old).update(&told).unwrap());
-        assert_eq!(start(&other).apply_to(&other), other);
+        assert_eq!(start(&dir, &old).apply_to(&old), new);
+        assert_eq!(start(&dir, &old).saved_id(), Some(told.id()));
+        assert!(!start(&dir, &old).update(&told).unwrap());
+        assert_eq!(start(&dir, &other).apply_to(&other), other);
+    }
+
+    #[test]
+    fn an_edit_of_the_ca_file_neither_loses_the_new_ca_nor_brings_the_old_one_back() {
+        let [old, new, root] = ["old", "new", "root"].map(ca);
+        let dir = tempfile::tempdir().unwrap();
+        start(&dir, &old).update(&replacement(&old, &new)).unwrap();
+
+        for edited in [format!("{old}{root}"), format!("{root}{old}{new}")] {
+            let trusted = start(&dir, &edited).apply_to(&edited);
+
+            assert_eq!(trusted, format!("{new}{root}"));
+        }
+    }
+
+    #[test]
+    fn a_failed_save_is_repeated_and_only_then_acknowledged() {
+        let [old, new] = ["old", "new"].map(ca);
+        let dir = tempfile::tempdir().unwrap();
+        let told = replacement(&old, &new);
+        let followed = start(&dir, &old);
+        std::fs::write(dir.path().join("state"), "no directory").unwrap();
+
+        assert!(followed.update(&told).is_err());
+        assert_eq!(followed.saved_id(), None);
+
+        std::fs::remove_file(dir.path().join("state")).unwrap();
+        assert!(followed.update(&told).unwrap());
+        assert_eq!(followed.saved_id(), Some(told.id()));
+        assert_eq!(start(&dir, &old).apply_to(&old), new);
+    }
+
+    #[test]
+    fn a_ca_that_a_restored_cluster_has_forgotten_does_not_hold_up_its_next_rotation() {
+        let [old, forgotten, new] = ["old", "forgotten", "new"].map(ca);
+        let dir = tempfile::tempdir().unwrap();
+        let followed = start(&dir, &old);
+        followed
+            .update(&replacement("", &format!("{old}{forgotten}")))
+            .unwrap();
+        let told = replacement("", &format!("{old}{new}"));
+
+        assert!(followed.update(&told).unwrap());
+
+        assert_eq!(followed.saved_id(), Some(told.id()));
     }
 
     #[test]

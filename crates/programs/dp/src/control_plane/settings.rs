@@ -20,6 +20,8 @@ pub struct ControlPlaneSettings {
     pub retry_backoff: Duration,
     pub retry_max_duration: Duration,
     pub state_dir: Option<PathBuf>,
+    /// New CAs are saved here instead of the state directory.
+    pub ca_dir: Option<PathBuf>,
     /// It is `None` if the work directory is temporary.
     pub work_dir: Option<PathBuf>,
     /// All parts of the proxy that call a node share it.

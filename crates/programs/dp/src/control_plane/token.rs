@@ -6,12 +6,18 @@
 //!
 //! A renewed token is saved in the state directory. It replaces the user's only if it has the same
 //! id, so a new token in the user's file wins.
+//!
+//! A token of a new key is used only once it is saved, because its use tells a rotation that the
+//! old key can go.
 
-use crate::host::workdir::{WorkDir, write_secret};
+use crate::host::{
+    lasting,
+    workdir::{WorkDir, write_secret},
+};
 use anyhow::{Context, ensure};
 use ikada_dp_common::{input::read_file, logging::ThrottledWarning};
 use ikada_enroll::check_in::{RENEW_FOR, may_renew_as};
-use ikada_pki::token::unverified_claims;
+use ikada_pki::token::{key_id, unverified_claims};
 use parking_lot::Mutex;
 use std::{
     path::{Path, PathBuf},
@@ -105,6 +111,8 @@ pub struct TokenSettings {
 #[derive(Clone)]
 pub struct Token {
     value: Arc<Mutex<String>>,
+    /// A renewal that has yet to be saved.
+    unsaved: Arc<Mutex<Option<String>>>,
     /// The file that Envoy reads.
     pub copy: PathBuf,
     source: Option<PathBuf>,
@@ -137,6 +145,7 @@ impl Token {
                 renewed: None,
                 is_from_login: true,
                 login_request: Arc::default(),
+                unsaved: Arc::default(),
             }));
         }
         let value = match (&settings.file, &settings.value) {
@@ -157,6 +166,7 @@ impl Token {
             renewed,
             is_from_login: false,
             login_request: Arc::default(),
+            unsaved: Arc::default(),
         }))
     }
 
@@ -174,15 +184,41 @@ impl Token {
         self.value.lock().is_empty()
     }
 
-    /// Switches to a renewed token. An error means that it is in use, but was not saved.
-    pub fn renew(&self, renewed: String) -> anyhow::Result<()> {
-        let value = newest(self.current(), Some(renewed));
-        self.value.lock().clone_from(&value);
-        tracing::info!(target: LOG_TARGET, id = id(&value), "renewed the token");
-        let path = self.renewed.as_ref().context(
-            "the renewed token is lost at the next start, because --state-dir is not set",
-        )?;
-        write_secret(path, value.as_bytes())
+    /// Takes a renewed token, which [`Token::save`] then saves.
+    pub fn renew(&self, renewed: String) {
+        let current = self.current();
+        let has_same_key = key_id(&renewed) == key_id(&current);
+        *self.unsaved.lock() = Some(newest(current, Some(renewed)));
+        if has_same_key {
+            self.use_renewal();
+        }
+    }
+
+    /// Whether a renewal has yet to be saved.
+    pub fn is_unsaved(&self) -> bool {
+        self.unsaved.lock().is_some()
+    }
+
+    /// Saves the renewal, if there is one, and switches to it.
+    pub fn save(&self) -> anyhow::Result<()> {
+        let Some(value) = self.unsaved.lock().clone() else {
+            return Ok(());
+        };
+        let path = self.renewed.as_ref().context("--state-dir is not set")?;
+        lasting::save(path, value.as_bytes(), self.source.as_deref())?;
+
+        self.use_renewal();
+        *self.unsaved.lock() = None;
+        Ok(())
+    }
+
+    /// Switches to the renewal, even if it is not saved.
+    pub fn use_renewal(&self) {
+        let value = newest(self.current(), self.unsaved.lock().clone());
+        if value != self.current() {
+            tracing::info!(target: LOG_TARGET, id = id(&value), "renewed the token");
+            *self.value.lock() = value;
+        }
     }
 
     /// Switches to the token of a new login. An error means that it is in use, but its copy was not
@@ -254,6 +290,36 @@ mod tests {
     }
 
     #[test]
+    fn a_token_of_a_new_key_is_used_only_once_it_is_saved() {
+        let jwt = |kid: &str, iat: u64| {
+            let header = serde_json::json!({"alg": "RS256", "kid": kid});
+            let claims = serde_json::json!({"jti": "a", "iat": iat, "exp": 100, RENEW_FOR: 100});
+            let [header, claims] =
+                [header, claims].map(|it| URL_SAFE_NO_PAD.encode(it.to_string()));
+            format!("{header}.{claims}.c2ln")
+        };
+        let dir = WorkDir::open(None).unwrap();
+        let source = dir.path().join("web.token");
+        fs::write(&source, jwt("1", 0)).unwrap();
+        let token = load(&dir, &source);
+        let obstacle = dir.path().join(RENEWED_FILE);
+        fs::create_dir(&obstacle).unwrap();
+
+        token.renew(jwt("1", 1));
+        assert!(token.save().is_err());
+        assert_eq!(token.current(), jwt("1", 1));
+
+        token.renew(jwt("2", 2));
+        assert!(token.save().is_err());
+        assert_eq!(token.current(), jwt("1", 1));
+
+        fs::remove_dir(&obstacle).unwrap();
+        token.save().unwrap();
+        assert_eq!(token.current(), jwt("2", 2));
+        assert_eq!(load(&dir, &source).current(), jwt("2", 2));
+    }
+
+    #[test]
     fn a_renewed_token_outlives_a_restart_but_not_another_token() {
         let jwt = |id: &str, exp: u64| {
             format!(
@@ -268,7 +334,8 @@ mod tests {
         let source = dir.path().join("web.token");
         fs::write(&source, jwt("a", 100)).unwrap();
         let token = load(&dir, &source);
-        token.renew(jwt("a", 200)).unwrap();
+        token.renew(jwt("a", 200));
+        token.save().unwrap();
         token.reload().unwrap();
         assert_eq!(
             [token.current(), load(&dir, &source).current()],

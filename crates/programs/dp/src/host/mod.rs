@@ -4,5 +4,6 @@
 //! no process.
 
 pub mod descriptors;
+pub mod lasting;
 pub mod sockets;
 pub mod workdir;

@@ -3,7 +3,7 @@
 
 use crate::control_plane::{
     call::{self, Rejected},
-    token,
+    read_saved_cas, token,
 };
 use anyhow::{Context, bail, ensure};
 use ikada_cli::{ServerTrust, http_client};
@@ -23,6 +23,9 @@ pub struct Stored {
     pub ca_pem: Option<String>,
     pub token: Option<String>,
     pub renewed: Option<String>,
+    /// What rotations have told the proxy, and where that is.
+    pub saved_cas: String,
+    pub saved_cas_file: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -130,7 +133,7 @@ async fn with_node(
     hash: &str,
     tokens: &Candidates<'_>,
     given_ca: Option<&str>,
-    stored_ca: Option<&str>,
+    stored: &Stored,
 ) -> anyhow::Result<Credentials> {
     ensure!(
         url.starts_with("https://"),
@@ -140,13 +143,22 @@ async fn with_node(
         return tokens.try_with(url, given).await;
     }
     // The stored CA may be one that an earlier join of this enrollment was given.
-    if let Some(stored) = stored_ca.filter(|_| tokens.current.is_some()) {
-        let outcome = tokens.try_with(url, stored).await;
+    if let Some(ca_pem) = stored.ca_pem.as_ref().filter(|_| tokens.current.is_some()) {
+        let outcome = tokens.try_with(url, ca_pem).await;
         if !outcome.as_ref().is_err_and(|e| !e.is::<Rejected>()) {
             return outcome;
         }
     }
-    tokens.try_with(url, &fetch_ca(url, hash).await?).await
+
+    let ca_pem = fetch_ca(url, hash).await?;
+    let saved = read_saved_cas(&stored.saved_cas, &ca_pem);
+    ensure!(
+        saved.is_none_or(|cas| !cas.has_withdrawn(&ca_pem)),
+        "it has a CA that a rotation has withdrawn. If you have restored a backup from before that \
+         rotation, stop the proxy, delete {}, and join again",
+        stored.saved_cas_file
+    );
+    tokens.try_with(url, &ca_pem).await
 }
 
 fn is_unexpired(token: &str) -> bool {
@@ -170,15 +182,7 @@ pub async fn exchange(
     let mut reasons = String::new();
     let mut is_other_cluster = false;
     for url in &invitation.addresses {
-        match with_node(
-            url,
-            &invitation.ca_hash,
-            &tokens,
-            given_ca,
-            stored.ca_pem.as_deref(),
-        )
-        .await
-        {
+        match with_node(url, &invitation.ca_hash, &tokens, given_ca, stored).await {
             Err(e) if !e.is::<Rejected>() => {
                 is_other_cluster |= e.is::<OtherCa>();
                 reasons += &format!("\n* {url}: {e:#}");

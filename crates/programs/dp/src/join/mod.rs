@@ -15,7 +15,7 @@ mod outbounds;
 mod transparent;
 
 use crate::{
-    control_plane::{SERVER_CAS_FILE, token, with_saved_cas},
+    control_plane::{SERVER_CAS_FILE, check_in::LEAVING_FILE, read_saved_cas, token},
     envoy,
     plan::{clone, own_address::address_towards},
 };
@@ -105,21 +105,30 @@ impl Instance<'_> {
 
     /// A file that cannot be read counts as missing.
     fn stored(&self) -> Stored {
+        let saved_cas_file = self.state_file(SERVER_CAS_FILE);
         let [ca_pem, token, renewed, saved_cas] = [
             self.file("ca.pem"),
             self.file("token"),
             self.state_file(token::RENEWED_FILE),
-            self.state_file(SERVER_CAS_FILE),
+            saved_cas_file.clone(),
         ]
         .map(|file| self.machine.read(&file).ok().flatten());
 
-        let both = ca_pem.as_deref().zip(saved_cas.as_deref());
-        let followed = both.and_then(|(ca_pem, saved)| with_saved_cas(ca_pem, saved));
         Stored {
-            ca_pem: followed.or(ca_pem),
+            ca_pem: ca_pem.map(|pem| self.follow_rotations(pem)),
             token,
             renewed,
+            saved_cas: saved_cas.unwrap_or_default(),
+            saved_cas_file,
         }
+    }
+
+    /// Returns what the proxy would trust with this CA file.
+    fn follow_rotations(&self, ca_pem: String) -> String {
+        let saved = self.machine.read(&self.state_file(SERVER_CAS_FILE));
+        let cas = (saved.ok().flatten()).and_then(|text| read_saved_cas(&text, &ca_pem));
+        cas.and_then(|cas| cas.apply_to(&ca_pem).ok())
+            .unwrap_or(ca_pem)
     }
 
     /// Writes what has changed of the credentials, also over a file that is damaged.
@@ -138,13 +147,12 @@ impl Instance<'_> {
             write("ca.pem", &credentials.ca_pem, 0o644)?;
         }
         if let Some(token) = &credentials.token {
-            // The proxy might prefer the renewed token that was not accepted, or the CAs of a
-            // cluster that has been restored since. It must not write those again either.
-            for file in [token::RENEWED_FILE, SERVER_CAS_FILE].map(|name| self.state_file(name)) {
-                if self.machine.path(&file).exists() {
-                    self.machine.stop(&self.unit())?;
-                    self.machine.remove(&file)?;
-                }
+            // The proxy might prefer the renewed token that was not accepted. It must not write
+            // that again either.
+            let renewed = self.state_file(token::RENEWED_FILE);
+            if self.machine.path(&renewed).exists() {
+                self.machine.stop(&self.unit())?;
+                self.machine.remove(&renewed)?;
             }
             write("token", token, 0o600)?;
         }
@@ -363,25 +371,35 @@ pub fn default_envoy_log_level(own: LogLevel) -> String {
     }
 }
 
+/// Reads `--ca-cert-file`, as the rotations that this machine has followed have changed it. A
+/// script may give the same file at every boot.
+fn read_given_ca(args: &Join, machine: &Machine) -> anyhow::Result<Option<String>> {
+    let Some(file) = &args.ca_cert_file else {
+        return Ok(None);
+    };
+
+    let mut ca_pem = read_file(file, "CA certificate")?;
+    for name in instances(machine)?.keys() {
+        ca_pem = Instance { machine, name }.follow_rotations(ca_pem);
+    }
+    Ok(Some(ca_pem))
+}
+
 pub async fn join(args: &Join) -> anyhow::Result<()> {
-    let given_ca = args
-        .ca_cert_file
-        .as_deref()
-        .map(|file| read_file(file, "CA certificate"))
-        .transpose()?;
-    let invitation = match args
-        .token
-        .as_deref()
-        .map(Invitation::from_argument)
-        .transpose()?
-    {
-        Some(Invitation::Proxy(invitation)) => invitation,
+    let given = args.token.as_deref().map(Invitation::from_argument);
+    let given = match given.transpose()? {
+        Some(Invitation::Proxy(invitation)) => Some(invitation),
         Some(other) => bail!(other.wrong_command()),
+        None => None,
+    };
+    let machine = &Machine::open(&args.machine)?;
+    let given_ca = read_given_ca(args, machine)?;
+    let invitation = match given {
+        Some(invitation) => invitation,
         None => cloud::invitation(args, given_ca.as_deref()).await?,
     };
     let role = &invitation.role;
     let is_sidecar = matches!(role, ikada_enroll::ProxyRole::Sidecar { .. });
-    let machine = &Machine::open(&args.machine)?;
     let instance = Instance {
         machine,
         name: definition::instance(role),
@@ -646,13 +664,22 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
         machine,
         name: &name,
     };
+    let work_dir = format!("/run/ikada-dp-{name}");
+    if machine.is_running(&instance.unit())? && machine.path(&work_dir).is_dir() {
+        machine.write(&format!("{work_dir}/{LEAVING_FILE}"), "", 0o644)?;
+    } else {
+        machine.say(
+            "The proxy does not run, so the control plane does not learn that it has left. If a \
+             rotation of its keys waits for it, give that --skip NAME.",
+        );
+    }
     machine.disable(&instance.unit())?;
     ordering::remove(&instance, all.is_empty())?;
     if environment.get(REDIRECT).is_some() {
         transparent::remove(machine)?;
     }
     instance.remove_state()?;
-    machine.remove(&format!("/run/ikada-dp-{name}"))?;
+    machine.remove(&work_dir)?;
     if all.is_empty() {
         machine.uninstall_unit(UNIT.0)?;
     }

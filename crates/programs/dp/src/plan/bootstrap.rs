@@ -51,6 +51,8 @@ pub struct BootstrapSettings {
     pub allows_library: bool,
     /// The proxy learns of a new CA of the control plane, and saves it.
     pub follows_cas: bool,
+    /// It saves that CA apart from its state directory.
+    pub has_ca_dir: bool,
     pub readiness_port: u16,
     pub has_probe_proxy: bool,
     pub host_ip: Option<String>,
@@ -266,6 +268,7 @@ fn features(settings: &BootstrapSettings, proxy: &Proxy) -> Vec<&'static str> {
             settings.follows_cas,
             ikada_enroll::check_in::FOLLOWS_CA_FEATURE,
         ),
+        (settings.has_ca_dir, ikada_enroll::check_in::CA_DIR_FEATURE),
         (true, ikada_envoy::RESILIENCE_FEATURE),
         (true, ikada_envoy::RETRY_PRIORITY_FEATURE),
         (true, ikada_envoy::SUSPICION_FEATURE),

@@ -363,7 +363,8 @@ pub async fn settle(
             renewed.with_context(|| {
                 format!("this clone of {defined} cannot get a token of its own")
             })?,
-        )?;
+        );
+        token.save()?;
     }
     Ok(may_be_copy)
 }

@@ -38,7 +38,7 @@ use ikada_relay::{
 };
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Instant,
 };
@@ -62,6 +62,7 @@ pub struct Prepared {
     /// The previous Envoy can reach the control plane until this is taken. It is sent the process
     /// ids of the earlier Envoys.
     pub predecessor: Option<oneshot::Sender<Vec<i32>>>,
+    leaving_file: PathBuf,
 }
 
 impl Prepared {
@@ -73,7 +74,7 @@ impl Prepared {
                 mesh: self.plan.identity.mesh.clone(),
                 name: self.plan.identity.name.clone(),
             };
-            check_in::announce_stop(forwarder, proxy).await;
+            check_in::announce_stop(forwarder, proxy, self.leaving_file.exists()).await;
         }
     }
 }
@@ -473,6 +474,7 @@ pub async fn prepare(
         config,
         library,
         predecessor: Some(predecessor),
+        leaving_file: dir.path().join(check_in::LEAVING_FILE),
     })
 }
 

@@ -139,6 +139,9 @@ pub struct Run {
     /// configuration in this directory
     #[arg(long, env = "IKADA_DATAPLANE_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
+    /// Save a new CA of the control plane in this directory, if a reboot empties --state-dir
+    #[arg(long, env = "IKADA_DATAPLANE_CA_DIR", value_name = "DIR")]
+    pub ca_dir: Option<PathBuf>,
     /// Keep the last good configuration with its private keys in --state-dir, and start from it
     /// while the control plane is down
     #[arg(long, env = "IKADA_DP_SAVE_CONFIGURATION", switch = true)]
@@ -624,6 +627,39 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Erro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pod_has_only_the_new_ca_after_a_reboot_has_emptied_its_state_directory() {
+        let [old, new] = ["old", "new"].map(|name| {
+            let pair = ikada_pki::server_ca(name, std::time::SystemTime::now()).unwrap();
+            ikada_pki::bundle_pem(&pair.cert_pem).unwrap()
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().display();
+        std::fs::write(dir.path().join("ca.pem"), &old).unwrap();
+        std::fs::create_dir(dir.path().join("memory")).unwrap();
+        let flags = format!(
+            "ikada-dp run --ca-cert-file {path}/ca.pem --state-dir {path}/memory \
+             --ca-dir {path}/disk"
+        );
+        let settings = || {
+            run(&flags)
+                .settings(ikada_log::LogLevel::Info)
+                .plan
+                .control_plane
+        };
+        let told = ikada_pki::tls::ServerCas {
+            trusted: new.clone(),
+            withdrawn: old,
+        };
+        crate::control_plane::FollowedCas::load(&settings())
+            .update(&told)
+            .unwrap();
+
+        std::fs::remove_dir_all(dir.path().join("memory")).unwrap();
+
+        assert_eq!(settings().trust().unwrap().ca_pem, Some(new));
+    }
 
     fn run(line: &str) -> Run {
         match parse(line.split(' ').map(OsString::from))

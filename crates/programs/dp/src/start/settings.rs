@@ -123,6 +123,7 @@ impl Run {
             skip_verify: self.skip_verify,
             retry_backoff: self.retry_backoff,
             retry_max_duration: self.retry_max_duration,
+            ca_dir: self.ca_dir.clone(),
             state_dir: self.state_dir.clone(),
             work_dir: self.work_dir.clone(),
         }
@@ -151,6 +152,7 @@ impl Run {
 
     fn bootstrap_settings(&self) -> BootstrapSettings {
         let is_delta = self.xds_variant == "DELTA_GRPC";
+        let saves_cas = self.state_dir.is_some() || self.ca_dir.is_some();
         BootstrapSettings {
             is_delta,
             load_services: if self.envoy_library {
@@ -160,7 +162,8 @@ impl Run {
             },
             allows_library: self.envoy_library,
             // Only the relay learns of a new CA.
-            follows_cas: self.state_dir.is_some() && (is_delta || self.hot_restart),
+            follows_cas: saves_cas && (is_delta || self.hot_restart),
+            has_ca_dir: self.ca_dir.is_some(),
             readiness_port: self.readiness_port,
             has_probe_proxy: self.probe_port().is_some(),
             host_ip: self.host_ip.clone(),
