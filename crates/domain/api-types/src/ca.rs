@@ -6,12 +6,20 @@ use std::fmt;
 
 /// A step of a CA rotation.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RotationRequest {
     /// The step to take.
     pub step: RotationStep,
     /// The proxies that the step does not wait for.
     pub skip: Option<RotationSkip>,
+    /// More proxies and zones that it does not wait for, as the status names them. A final `*`
+    /// stands for any text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skip_names: Vec<String>,
+    /// For the keys of a cluster: the `position` of the status by which this step was chosen. With
+    /// it, a repeated step has no effect, and a step of a rotation that was aborted gets 412.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub position: Option<RotationPosition>,
     /// The name of the new backend.
     pub name: Option<String>,
     /// The new CA. Without it, the control plane creates one.
@@ -27,11 +35,30 @@ impl RotationRequest {
         RotationRequest {
             step,
             skip,
+            skip_names: Vec::new(),
+            position: None,
             name: None,
             provided: None,
             external: None,
         }
     }
+}
+
+/// Whether one of the `skip_names` of a request stands for this proxy or zone.
+pub fn is_skipped(skip_names: &[String], name: &str) -> bool {
+    skip_names.iter().any(|it| match it.strip_suffix('*') {
+        Some(start) => name.starts_with(start),
+        None => it == name,
+    })
+}
+
+/// The rotation of a cluster's keys that a step belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RotationPosition {
+    /// The id of the rotation that is under way, or else one for the next.
+    pub id: String,
+    /// The keys that are being replaced. It is absent before the first step.
+    pub keys: Option<KeySet>,
 }
 
 /// An external CA, as in `mtls.backends` of a Mesh.
@@ -156,6 +183,16 @@ pub struct ClusterKeyStatus {
     pub obstacles: Vec<String>,
     /// The keys that this rotation does not replace.
     pub remaining: Vec<String>,
+    /// Who may hold a credential without being registered, and whether a rotation waits for them.
+    pub absent: Vec<String>,
+    /// The Secrets and GlobalSecrets that the remaining steps delete.
+    pub deletes: Vec<String>,
+    /// In the answer of a step: those whom it has not waited for, by what they need now.
+    #[serde(rename = "leftBehind", skip_serializing_if = "Vec::is_empty")]
+    pub left_behind: Vec<String>,
+    /// What the request of the next step repeats.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub position: Option<RotationPosition>,
     /// The proxies whose Dataplane was deleted although they may still run. No step waits for them.
     pub deleted: Awaited,
 }
@@ -200,6 +237,10 @@ pub struct CaSummary {
     pub subject: String,
     /// When its chain expires.
     pub expires: String,
+    /// The Secrets that a rotation deletes when it drops this CA. Only those that the control plane
+    /// has created are.
+    #[serde(rename = "ownSecrets", skip_serializing_if = "Vec::is_empty")]
+    pub own_secrets: Vec<String>,
     /// Why it cannot be read.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,

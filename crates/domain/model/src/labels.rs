@@ -23,6 +23,8 @@ pub const ORIGIN: &str = "kuma.io/origin";
 pub const TRUST_OF_ZONE: &str = "ikada.io/trust-of-zone";
 /// On a Zone, any value but `false` withdraws the CAs of that zone from all others.
 pub const UNTRUSTED: &str = "ikada.io/untrusted";
+/// On a Secret that a rotation has created for a `provided` CA. It is deleted with that CA.
+pub const CREATED_BY_ROTATION: &str = "ikada.io/created-by-rotation";
 /// With the value `v3`, this label gives a Mesh the meanings of Kuma 3.0.
 pub const SEMANTICS: &str = "ikada.io/semantics";
 /// This label of a Mesh names its [`MeshMode`](crate::mesh::MeshMode).

@@ -211,6 +211,11 @@ pub fn renewed_token(world: &World) -> Option<String> {
     )
 }
 
+/// The records with the CA and the token by which a zone reaches its global.
+pub fn credential_keys() -> [Key; 2] {
+    [membership_key(), Key::new(Kind::Config, "", RENEWED_TOKEN)]
+}
+
 /// Stores the [`renewed_token`].
 pub fn write_renewed_token(token: &str) -> Op {
     Op::Put(put(

@@ -3,6 +3,10 @@
 //!
 //! While the process runs, the schedule follows the monotonic clock. The wall clock only decides
 //! whether a backup is due at the start.
+//!
+//! A backup is also due when a rotation has changed the keys, because proxies and zones would
+//! reject a cluster that is restored from an earlier one. That is so even before the rotation ends,
+//! and it may wait for days.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -12,11 +16,12 @@ mod folder;
 pub use folder::disk_space;
 
 use folder::{BackupError, Folder};
+use ikada_ca::rotation::KeyVersions;
 use ikada_config::Backup;
 use ikada_metrics::BackupMetrics;
 use ikada_model::{Kind, Timestamp, now};
 use ikada_raft::{Keys, RaftStore};
-use ikada_world::Replicator;
+use ikada_world::{ChangeSet, Replicator};
 use parking_lot::Mutex;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -30,6 +35,10 @@ const CLOCK_CHECK: Duration = Duration::from_secs(30);
 const CATCH_UP: Duration = Duration::from_secs(30);
 /// How often a new node looks for a mesh meanwhile.
 const MESH_CHECK: Duration = Duration::from_secs(2);
+/// How long the keys must be unchanged before they are backed up. Most steps follow sooner.
+const STEADY_KEYS: Duration = Duration::from_secs(3);
+/// For this long, one backup of new keys replaces the other, so that they displace no history.
+const KEY_SERIES: Duration = Duration::from_secs(3600);
 
 /// How this node's backups are doing.
 #[derive(Clone, Debug)]
@@ -57,6 +66,11 @@ fn time_until_due(newest: Timestamp, now: Timestamp, interval: Duration) -> Dura
     u64::try_from(now.0.saturating_sub(newest.0)).map_or(Duration::ZERO, |age| {
         interval.saturating_sub(Duration::from_nanos(age))
     })
+}
+
+fn may_change_keys(changes: &ChangeSet) -> bool {
+    let mut keys = changes.policy.iter().filter_map(|change| change.key());
+    keys.any(|key| matches!(key.kind, Kind::Secret | Kind::Config))
 }
 
 /// Runs file operations off the runtime. The thread is detached, so that a hung network mount
@@ -125,12 +139,29 @@ impl Backups {
     pub async fn run(self: Arc<Self>, serving: CancellationToken, stop: CancellationToken) {
         let schedule = async {
             self.encrypt_earlier().await;
-            let mut pause = self.resume().await;
+            let (mut pause, resumed_index) = self.resume().await;
             timeout(CATCH_UP, self.has_content(&serving)).await.ok();
+
+            let mut saved_keys = KeyVersions::of(&self.store.world());
+            if saved_keys.newest > resumed_index {
+                saved_keys = KeyVersions::default();
+            }
             let mut written = None;
+            // When the first backup for new keys was written, if the newest one is such a backup.
+            let mut key_series: Option<Instant> = None;
             loop {
-                timeout(pause, self.follow_clock(written)).await.ok();
-                let error = self.take().await.err().map(|error| error.to_string());
+                let has_new_keys = tokio::select! {
+                    _ = timeout(pause, self.follow_clock(written)) => false,
+                    () = self.until_keys_differ(saved_keys) => true,
+                };
+                saved_keys = KeyVersions::of(&self.store.world());
+                key_series.take_if(|began| !has_new_keys || began.elapsed() > KEY_SERIES);
+
+                let superseded = key_series.and(self.status().newest);
+                let error = self.take(superseded).await.err().map(|e| e.to_string());
+                if has_new_keys && error.is_none() {
+                    key_series.get_or_insert_with(Instant::now);
+                }
                 pause = if error.is_none() {
                     written = Some(Instant::now());
                     self.settings.interval
@@ -146,6 +177,24 @@ impl Backups {
             }
         };
         stop.run_until_cancelled(schedule).await;
+    }
+
+    /// Returns when the keys have changed, and have then stayed as they are for a moment.
+    async fn until_keys_differ(&self, saved: KeyVersions) {
+        let mut seen = saved;
+        loop {
+            let mut changes = self.store.subscribe();
+            let present = KeyVersions::of(&self.store.world());
+            if present == saved {
+                while changes.recv().await.is_ok_and(|set| !may_change_keys(&set)) {}
+            } else if present == seen {
+                return;
+            }
+            drop(changes);
+
+            seen = KeyVersions::of(&self.store.world());
+            sleep(STEADY_KEYS).await;
+        }
     }
 
     /// A zone gets its meshes after the node's start. A first backup without them would be the only
@@ -183,8 +232,8 @@ impl Backups {
     }
 
     /// Finds the backup of an earlier run, so that a node that restarts often does not rotate its
-    /// older backups away.
-    async fn resume(&self) -> Duration {
+    /// older backups away. Returns the time until the next one, and the last log entry in it.
+    async fn resume(&self) -> (Duration, u64) {
         let folder = self.folder.clone();
         let newest = detached(move || {
             folder
@@ -197,16 +246,17 @@ impl Backups {
         match newest {
             Ok(Some((size, file))) => {
                 let pause = time_until_due(file.time, now(), self.settings.interval);
+                let index = file.index;
                 self.succeeded(file, size, pause.max(CATCH_UP));
-                pause
+                (pause, index)
             }
-            Ok(None) => Duration::ZERO,
+            Ok(None) => (Duration::ZERO, 0),
             Err(error) => {
                 tracing::warn!(
                     error = error.to_string(),
                     "the newest backup cannot be verified, so a new one is written"
                 );
-                Duration::ZERO
+                (Duration::ZERO, 0)
             }
         }
     }
@@ -221,7 +271,8 @@ impl Backups {
         };
     }
 
-    async fn take(&self) -> Result<(), BackupError> {
+    /// Writes a backup, and then deletes the one that is `superseded`.
+    async fn take(&self, superseded: Option<PathBuf>) -> Result<(), BackupError> {
         let (archive, has_quorum) = match self.store.archive().await {
             Ok(archive) => (archive, true),
             Err(_) => (self.store.local_archive(), false),
@@ -245,7 +296,14 @@ impl Backups {
         self.succeeded(file.clone(), size, self.settings.interval);
         let folder = self.folder.clone();
         let keep = self.settings.keep;
-        detached(move || folder.prune(&file, keep)).await
+        detached(move || {
+            if let Some(path) = superseded.filter(|path| *path != file.path) {
+                // One that stays is pruned like any other.
+                std::fs::remove_file(path).ok();
+            }
+            folder.prune(&file, keep)
+        })
+        .await
     }
 }
 

@@ -129,9 +129,10 @@ async fn announce_stop(
     proxy: &check_in::ProxyName,
     token: Option<&str>,
     peer: Option<std::net::SocketAddr>,
+    leaves: bool,
 ) -> Result<Reply, tonic::Status> {
     proxies
-        .announce_stop(&proxy_id(proxy)?, token, peer)
+        .announce_stop(&proxy_id(proxy)?, token, peer, leaves)
         .await?;
     Ok(reply(StatusCode::OK, "application/json", "{}"))
 }
@@ -191,7 +192,7 @@ pub async fn answer(
     if let Ok(request) = &request
         && let Some(proxy) = &request.stopping
     {
-        let announced = announce_stop(proxies, proxy, token, peer).await;
+        let announced = announce_stop(proxies, proxy, token, peer, request.leaves).await;
         return announced.unwrap_or_else(|status| rejection(&status));
     }
 

@@ -8,7 +8,7 @@
 use super::{AuthError, zone_proxy_keys::ZoneProxyKey};
 use crate::{Proxies, Proxy, secret_data};
 use ikada_access::lifetimes::Limit;
-use ikada_enroll::check_in::{RENEW_FOR, may_renew_as};
+use ikada_enroll::check_in::{ENROLLED_FOR, RENEW_FOR, may_renew_as};
 use ikada_model::{Kind, ProxyId, ProxyKind, ident::name_error};
 use ikada_pki::token::{Claims, KeyScope, SigningKey, issue_with_id, unverified_claims};
 use ikada_world::{ProposeError, World};
@@ -21,6 +21,8 @@ use std::{
 };
 
 const NAME: &str = "Name";
+/// An enrollment token that lasts this long is taken for that of an autoscaling group.
+const GROUP_ENROLLMENT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollmentError {
@@ -91,6 +93,11 @@ pub(crate) fn renewable_validity(token: &str) -> Option<(i64, i64)> {
     claims["iat"].as_i64().zip(claims["exp"].as_i64())
 }
 
+pub(crate) fn has_group_enrollment(token: &str) -> bool {
+    let seconds = unverified_claims(token).and_then(|claims| claims[ENROLLED_FOR].as_u64());
+    seconds >= Some(GROUP_ENROLLMENT.as_secs())
+}
+
 impl Proxies {
     pub(super) fn signing_key(
         &self,
@@ -149,15 +156,19 @@ impl Proxies {
             self.create_zone_proxy_key(None).await?;
         }
         claims.insert(RENEW_FOR.to_owned(), renew_for.as_secs().into());
+        claims.insert(ENROLLED_FOR.to_owned(), valid_for.as_secs().into());
         let key = self.signing_key(&*self.store.linearizable().await?, &scope)?;
-        issue_with_id(
+        let token = issue_with_id(
             &AnyClaims(claims),
             &key,
             uuid::Uuid::new_v4().to_string(),
             valid_for,
             SystemTime::now(),
         )
-        .map_err(|e| SigningError::from(e).into())
+        .map_err(SigningError::from)?;
+
+        self.record_enrollment(&scope, &token).await;
+        Ok(token)
     }
 
     /// The name of an enrolled proxy whose token has an older key than the newest. It is renewed
@@ -223,6 +234,8 @@ impl Proxies {
         for proxy in self.connected_as(scope, name) {
             let mut validity = proxy.renewable_validity.lock();
             *validity = validity.and(renewable_validity(renewed));
+            drop(validity);
+            self.insight_changed(&proxy);
         }
     }
 

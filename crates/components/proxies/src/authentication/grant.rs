@@ -131,6 +131,11 @@ impl Grant {
         }
     }
 
+    /// The id by which the token is revoked.
+    pub fn token_id(&self) -> Option<&str> {
+        self.token_id.as_deref()
+    }
+
     /// The stored key that has verified the token.
     pub fn signing_key(&self) -> Option<&Resource> {
         self.signing_key.as_deref()

@@ -5,13 +5,13 @@
 //! The old key can then be deleted without any effect.
 
 use super::{enrollment::bound_name, zone_proxy_keys::ZoneProxyKey};
-use crate::{Proxies, Proxy, ProxyId};
+use crate::{Proxies, Proxy, ProxyId, progress::insight::Subscription};
 use ikada_api_types::ca::Awaited;
-use ikada_ca::rotation::{DeletedProxies, KeyReceipt};
-use ikada_enroll::check_in::FOLLOWS_CA_FEATURE;
-use ikada_model::{Key, Kind, now};
-use ikada_pki::token::{KeyScope, key_id, unverified_claims};
-use ikada_world::{Change, World};
+use ikada_ca::rotation::{DeletedProxies, KeyReceipt, absent};
+use ikada_enroll::check_in::{CA_DIR_FEATURE, FOLLOWS_CA_FEATURE};
+use ikada_model::{Key, Kind, Timestamp, labels, now};
+use ikada_pki::token::{KeyScope, key_id, unverified_claims, unverified_validity};
+use ikada_world::{Change, Command, World};
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
@@ -40,6 +40,10 @@ fn scope_of(secret: &Key) -> KeyScope {
     KeyScope::Dataplane {
         mesh: secret.mesh.to_string(),
     }
+}
+
+fn expiry((_, end): (i64, i64)) -> Timestamp {
+    Timestamp(end.saturating_mul(1_000_000_000))
 }
 
 impl NewKeys {
@@ -71,17 +75,27 @@ impl NewKeys {
 }
 
 impl Proxy {
-    /// What its insight says about its keys. The caller has the lock of its state.
-    pub(crate) fn key_receipt(&self, server_cas: Option<&str>, is_stopping: bool) -> KeyReceipt {
+    /// What its insight says about its keys.
+    pub(crate) fn key_receipt(&self, subscription: &Subscription) -> KeyReceipt {
         let signed_by = self.grant.signing_key().map(|key| key.name().to_owned());
         // Only the token of a login has a stored key and no validity.
         let logs_in = signed_by.is_some() && self.token_validity.is_none();
+        let renewable_validity = *self.renewable_validity.lock();
+        let is_pod = self.grant.pod.is_some();
+        let features = &self.metadata().features;
+
         KeyReceipt {
             signed_by,
-            renews: logs_in || self.renewable_validity.lock().is_some(),
-            follows_ca: self.metadata().features.contains(FOLLOWS_CA_FEATURE),
-            server_cas: server_cas.map(str::to_owned),
-            ends_with_resource: is_stopping || self.grant.pod.is_some(),
+            token_id: self.grant.token_id().map(str::to_owned),
+            token_expiry: renewable_validity.or(self.token_validity).map(expiry),
+            logs_in,
+            is_of_group: logs_in,
+            renews: logs_in || renewable_validity.is_some(),
+            follows_ca: features.contains(FOLLOWS_CA_FEATURE),
+            has_ca_dir: features.contains(CA_DIR_FEATURE),
+            server_cas: subscription.server_cas.clone(),
+            ends_with_resource: subscription.is_stopping || is_pod,
+            never_returns: subscription.leaves || is_pod,
         }
     }
 }
@@ -94,8 +108,52 @@ impl Proxies {
 
     /// The proxies of one mesh, or of all, whose Dataplane was deleted although they may still run.
     pub fn deleted_with_certificate(&self, mesh: Option<&str>) -> Awaited {
+        let world = self.store.world();
+        let counts = |insight: &Key| match mesh {
+            Some(mesh) => *insight.mesh == *mesh,
+            // A rotation of the cluster's keys says more about those that have a record.
+            None => ProxyId::of(insight).is_none_or(|id| world.get(&absent::key(&id)).is_none()),
+        };
+
         let deleted = self.authentication.new_keys.deleted.lock();
-        deleted.with_certificate(mesh, now())
+        deleted.with_certificate(counts, now())
+    }
+
+    /// Stores the id of an enrollment token, so that a rotation can name it. The token works
+    /// without that, as it must while the store accepts no writes.
+    pub(super) async fn record_enrollment(&self, scope: &KeyScope, token: &str) {
+        let claims = unverified_claims(token).unwrap_or_default();
+        let kid = key_id(token).unwrap_or_default();
+        let id = claims["jti"].as_str().unwrap_or_default();
+        let (mesh, signed_by) = match scope {
+            KeyScope::Dataplane { mesh } => (mesh.clone(), Some(scope.secret_name(&kid))),
+            _ => {
+                let world = self.store.world();
+                let key = ZoneProxyKey::find(&world, &kid);
+                (String::new(), key.map(|it| it.stored.name().to_owned()))
+            }
+        };
+        let purposes = [
+            &claims["Tags"][labels::TAG_SERVICE][0],
+            &claims["Workload"],
+            &claims["Scope"][0],
+        ];
+        let purpose = purposes.iter().find_map(|it| it.as_str());
+
+        let name = format!("{id} ({})", purpose.unwrap_or(&mesh));
+        let receipt = KeyReceipt {
+            signed_by,
+            token_id: Some(id.to_owned()),
+            token_expiry: unverified_validity(token).map(expiry),
+            ..KeyReceipt::default()
+        };
+        let command = Command {
+            id: self.store.new_id(),
+            ops: Vec::from_iter(absent::on_enrollment(name, mesh, receipt)),
+        };
+        if let Err(error) = self.store.propose(command).await {
+            tracing::warn!(id, %error, "no rotation will name this enrollment token");
+        }
     }
 
     /// Whether this control plane would now sign a token with a newer stored key.

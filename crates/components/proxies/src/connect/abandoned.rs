@@ -7,7 +7,8 @@
 
 use super::replicas::{OnlineShare, ReplicaShares, is_online};
 use crate::{Proxies, ProxyId, subscriptions};
-use ikada_model::{Json, ProxyKind, Resource};
+use ikada_ca::rotation::absent;
+use ikada_model::{Json, Mode, ProxyKind, Resource};
 use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
 use serde::Deserialize;
 use std::{
@@ -108,7 +109,7 @@ impl Absences {
             let Some(id) = ProxyId::of(&insight.key) else {
                 continue;
             };
-            if subscriptions(insight).is_empty() || deletion(world, &id).is_none() {
+            if subscriptions(insight).is_empty() || deletable(world, &id).is_none() {
                 continue;
             }
 
@@ -130,14 +131,18 @@ impl Absences {
     }
 }
 
-/// The operations that delete a proxy, unless it has connected since this world. `None` if it is
-/// gone, or belongs to Kubernetes.
+/// The resource of a proxy, unless it is gone or belongs to Kubernetes.
+fn deletable<'w>(world: &'w World, id: &ProxyId) -> Option<&'w Arc<Resource>> {
+    let proxy = world.get(&id.key());
+    proxy.filter(|r| r.kubernetes_uid().is_none())
+}
+
+/// The operations that delete a proxy, unless it has connected since this world. They record that
+/// it may return, for a rotation of the cluster's keys.
 pub(super) fn deletion(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
-    let proxy = world
-        .get(&id.key())
-        .filter(|r| r.kubernetes_uid().is_none())?;
+    let proxy = deletable(world, id)?;
     let insight = world.get(&id.insight());
-    Some(vec![
+    let mut ops = vec![
         Op::Require {
             key: id.insight(),
             expect: insight.map_or(Expect::Absent, |i| Expect::Version(i.version)),
@@ -146,7 +151,12 @@ pub(super) fn deletion(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
             key: id.key(),
             expect: Expect::Version(proxy.version),
         },
-    ])
+    ];
+
+    // It makes no difference whether the zone has a global.
+    let mode = Mode::Zone { federated: false };
+    ops.extend(absent::on_deletion(world, mode, id));
+    Some(ops)
 }
 
 impl Proxies {

@@ -71,7 +71,8 @@ fn is_drained(world: &World, id: &ProxyId) -> bool {
 
 impl Proxies {
     /// Records that a proxy stops. That applies to its stream on this node, which may have just
-    /// closed. A notice from another `peer`, such as a rejected clone, has no effect.
+    /// closed. A notice from another `peer`, such as a rejected clone, has no effect. With
+    /// `leaves`, the proxy says that it does not return.
     ///
     /// # Errors
     /// The token could not open a stream of this proxy.
@@ -80,6 +81,7 @@ impl Proxies {
         id: &ProxyId,
         token: Option<&str>,
         peer: Option<SocketAddr>,
+        leaves: bool,
     ) -> Result<(), Status> {
         let principal = self.authenticate(id, token).await?;
         self.authorize(id, &principal, None)?;
@@ -91,6 +93,11 @@ impl Proxies {
                 return Ok(());
             }
             proxy.state.lock().subscription.is_stopping = true;
+            if leaves {
+                proxy.state.lock().subscription.leaves = true;
+                // A global must have this before the deletion.
+                self.insight_changed(&proxy);
+            }
         }
         if let Some(pending) = self.connect.deregistrations.lock().get(id) {
             if peer.is_some_and(|peer| pending.source != Some(peer.ip())) {

@@ -88,6 +88,8 @@ pub struct Subscription {
     unanswered: Option<(String, String)>,
     /// The proxy has said that it stops.
     pub is_stopping: bool,
+    /// It has also said that it does not return.
+    pub leaves: bool,
     /// The id of the server CAs that the proxy has saved.
     pub server_cas: Option<String>,
 }
@@ -127,6 +129,7 @@ impl Subscription {
             last_nack: None,
             unanswered: None,
             is_stopping: false,
+            leaves: false,
             server_cas: None,
         }
     }
@@ -417,8 +420,7 @@ impl Proxies {
             }
             _ => {}
         }
-        let server_cas = state.subscription.server_cas.as_deref();
-        metadata[KEY_RECEIPT] = json!(last.key_receipt(server_cas, state.subscription.is_stopping));
+        metadata[KEY_RECEIPT] = json!(last.key_receipt(&state.subscription));
         spec["metadata"] = metadata;
         if let Some(source) = last.peer {
             let registered = || {

@@ -57,7 +57,7 @@ async fn a_stop_counts_only_from_the_connection_of_the_stream() {
 
     for (port, counts) in [(2, false), (1, true)] {
         b.proxies
-            .announce_stop(&id, None, Some(client(port)))
+            .announce_stop(&id, None, Some(client(port)), false)
             .await
             .unwrap();
         assert_eq!(

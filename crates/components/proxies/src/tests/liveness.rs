@@ -116,7 +116,7 @@ impl Cluster {
     async fn announce(&self, machine: usize) {
         let id = self.bench.id(&format!("p{machine}"));
         self.node(machine)
-            .announce_stop(&id, None, None)
+            .announce_stop(&id, None, None, false)
             .await
             .unwrap();
     }
@@ -184,7 +184,10 @@ async fn announced_stops_take_the_delay_and_are_no_crowd() {
 async fn a_stop_cannot_be_announced_without_a_valid_token() {
     let b = grants::bench().await;
     for token in [None, Some("x")] {
-        let answer = b.proxies.announce_stop(&b.id("web"), token, None).await;
+        let answer = b
+            .proxies
+            .announce_stop(&b.id("web"), token, None, false)
+            .await;
         assert_eq!(answer.unwrap_err().code(), tonic::Code::Unauthenticated);
     }
 }

@@ -1,7 +1,8 @@
 //! Remembers the proxies whose Dataplane was deleted while they may still run.
 //!
 //! A rotation names them and does not wait, because most are machines that are gone, or that were
-//! deleted to shut them out. Each node remembers what it has seen since its start.
+//! deleted to shut them out. Each node remembers what it has seen since its start. Those that may
+//! start again, and then need the cluster's keys, are [stored](super::absent).
 
 use super::KeyReceipt;
 use ikada_api_types::ca::Awaited;
@@ -62,11 +63,11 @@ impl DeletedProxies {
         }
     }
 
-    /// Those of one mesh, or of all, whose certificates are still valid.
-    pub fn with_certificate(&self, mesh: Option<&str>, now: Timestamp) -> Awaited {
+    /// Those whose certificates are still valid, and whose insight had a key that `counts`.
+    pub fn with_certificate(&self, counts: impl Fn(&Key) -> bool, now: Timestamp) -> Awaited {
         let mut all = Awaited::default();
         for (key, proxy) in &self.0 {
-            if proxy.certificate_end > now && mesh.is_none_or(|mesh| *key.mesh == *mesh) {
+            if proxy.certificate_end > now && counts(key) {
                 all.add(|| proxy.name.clone());
             }
         }
@@ -113,10 +114,10 @@ mod tests {
 
         let earlier = Timestamp(END.0 - 1);
         assert_eq!(
-            deleted.with_certificate(Some("m"), earlier).names,
+            deleted.with_certificate(|_| true, earlier).names,
             ["silent"]
         );
-        assert_eq!(deleted.with_certificate(Some("other"), earlier).count, 0);
-        assert_eq!(deleted.with_certificate(None, END).count, 0);
+        assert_eq!(deleted.with_certificate(|_| false, earlier).count, 0);
+        assert_eq!(deleted.with_certificate(|_| true, END).count, 0);
     }
 }

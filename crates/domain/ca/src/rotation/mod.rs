@@ -3,8 +3,10 @@
 //! keeps its length, as stock zones refuse a second entry. `cluster` takes the same steps
 //! for the keys of the cluster itself.
 
+pub mod absent;
 mod cluster;
 mod deleted;
+mod key_versions;
 pub(crate) mod progress;
 mod receipt;
 mod record;
@@ -12,8 +14,9 @@ mod record;
 mod tests;
 mod usable;
 
-pub use cluster::{ClusterKeys, ClusterRotation, NodeProgress};
+pub use cluster::{ClusterKeys, ClusterRotation, NodeProgress, PlannedStep};
 pub use deleted::DeletedProxies;
+pub use key_versions::{KeyVersions, mark_end_of_mesh_rotation};
 pub use progress::EGRESS_RECEIPTS;
 pub use receipt::{KEY_RECEIPT, KeyReceipt};
 pub use record::{Authority, Rotation};
@@ -29,7 +32,7 @@ use ikada_api_types::ca::{
 };
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violation, ident,
-    kinds::mesh_identity::MeshIdentity, mesh::CaBackend, pem::certificates,
+    kinds::mesh_identity::MeshIdentity, labels, mesh::CaBackend, pem::certificates,
 };
 use ikada_pki::PemPair;
 use ikada_world::{Expect, Op, Put, World, secrets};
@@ -43,6 +46,9 @@ pub enum Obstacle {
     /// It can be when proxies have acknowledged the one before.
     #[error("{0}")]
     Early(String),
+    /// Another command has ended the rotation that the step was meant for, or has begun one.
+    #[error("{0}")]
+    Superseded(&'static str),
     /// Waiting does not help.
     #[error(transparent)]
     Refused(#[from] CaError),
@@ -50,6 +56,17 @@ pub enum Obstacle {
 
 fn invalid(field: &str, why: impl std::fmt::Display) -> Obstacle {
     CaError::Invalid(vec![Violation::new(field, why)]).into()
+}
+
+fn check_skip_names(request: &RotationRequest) -> Result<(), Obstacle> {
+    /// Each is compared with every proxy that a step waits for.
+    const MAX_NAMES: usize = 1000;
+
+    if request.skip_names.len() > MAX_NAMES {
+        let why = format!("has more than {MAX_NAMES} names: end one with * to skip several");
+        return Err(invalid("skipNames", why));
+    }
+    Ok(())
 }
 
 /// Fails while a step has to wait for somebody whom it does not skip.
@@ -156,7 +173,11 @@ impl<'w> SecuredMesh<'w> {
 
     /// Its CAs, and how far a rotation is.
     pub fn status(&self) -> CaStatus {
-        progress::status(self.world, self.mode, self.name(), self.issuer)
+        let own_secrets = |backend: &CaBackend| {
+            let keys = self.own_secrets(backend).into_iter();
+            keys.map(|key| key.name.to_string()).collect()
+        };
+        progress::status(self.world, self.mode, self.name(), self.issuer, own_secrets)
     }
 
     /// Operations of a step; none for a switch that is done already.
@@ -169,6 +190,7 @@ impl<'w> SecuredMesh<'w> {
         now: Timestamp,
         check: MeshCheck,
     ) -> Result<Vec<Op>, Obstacle> {
+        check_skip_names(request)?;
         let Some(rotation) = Rotation::of(self.world, self.name(), &self.issuer.name) else {
             return if request.step == Step::Start {
                 self.start(request, now, check).await
@@ -193,7 +215,7 @@ impl<'w> SecuredMesh<'w> {
             )),
             (Step::Switch, true) | (Step::SwitchBack, false) => Ok(Vec::new()),
             (Step::Switch, false) => {
-                self.check_progress(&rotation, request.skip)?;
+                self.check_progress(&rotation, request)?;
                 self.switch(&rotation, now, check).await
             }
             // Nobody has stopped accepting the old one.
@@ -201,7 +223,7 @@ impl<'w> SecuredMesh<'w> {
             // Nobody ever had a certificate of the new one.
             (Step::Abort, false) if !rotation.has_issued => Ok(self.end(&rotation)),
             (Step::Finish, true) | (Step::Abort, false) => {
-                self.check_progress(&rotation, request.skip)?;
+                self.check_progress(&rotation, request)?;
                 self.check_issuer(now).await?;
                 Ok(self.end(&rotation))
             }
@@ -416,8 +438,12 @@ impl<'w> SecuredMesh<'w> {
         if pair.cert_pem == old.certificates && !self.issuer.is_external() {
             return Err(invalid("provided.cert", "the mesh has this CA already"));
         }
+        let mut mark = Labels::new();
+        if request.provided.is_some() {
+            mark.insert(labels::CREATED_BY_ROTATION.to_owned(), "true".to_owned());
+        }
         let secret = |(key, pem): (Key, &String)| {
-            let put = Put::new(key, Labels::new(), secrets::spec(pem.as_bytes()));
+            let put = Put::new(key, mark.clone(), secrets::spec(pem.as_bytes()));
             Op::Put(Put {
                 owner: Some(self.resource.key.clone()),
                 expect: Expect::Absent,
@@ -433,7 +459,11 @@ impl<'w> SecuredMesh<'w> {
         Ok((pair.cert_pem, secrets))
     }
 
-    fn check_progress(&self, rotation: &Rotation, skip: Option<Skip>) -> Result<(), Obstacle> {
+    fn check_progress(
+        &self,
+        rotation: &Rotation,
+        request: &RotationRequest,
+    ) -> Result<(), Obstacle> {
         let RotationProgress {
             behind, offline, ..
         } = progress::progress(
@@ -442,8 +472,9 @@ impl<'w> SecuredMesh<'w> {
             self.name(),
             rotation,
             &self.issuer.name,
+            &request.skip_names,
         );
-        check_acknowledged(&behind, &offline, skip)
+        check_acknowledged(&behind, &offline, request.skip)
     }
 
     /// The spec of the Mesh with this CA in the place of the one that issues. Mode and life of
@@ -537,34 +568,41 @@ impl<'w> SecuredMesh<'w> {
         Ok(ops)
     }
 
-    /// The CA that does not issue goes, with the Secrets that a control plane made for it and
-    /// nothing else uses.
-    fn end(&self, rotation: &Rotation) -> Vec<Op> {
+    /// The Secrets of a CA that a control plane has created, and that no other CA uses.
+    fn own_secrets(&self, backend: &CaBackend) -> Vec<Key> {
         let mesh = self.name();
         let identities = self
             .world
             .list_in(Kind::MeshIdentity, mesh)
             .filter_map(|r| Some(r.view::<MeshIdentity>()?.ca_secrets(r.name())));
+        // A rotation puts its other CA in the place of the issuer's entry.
+        let others = self
+            .backends
+            .iter()
+            .filter(|it| it.name != backend.name || it.name != self.issuer.name);
         let used: Vec<String> = identities
-            .chain(self.backends.iter().map(|b| b.secrets(mesh)))
+            .chain(others.map(|it| it.secrets(mesh)))
             .flatten()
             .collect();
-        let is_made = |key: &Key| {
-            ["builtin", "provided"]
-                .iter()
-                .any(|kind| key.name.starts_with(&format!("{mesh}.ca-{kind}-")))
+        let is_own = |secret: &Resource| {
+            secret.kubernetes_uid().is_none()
+                && (backend.kind == "builtin"
+                    || secret.label(labels::CREATED_BY_ROTATION).is_some())
         };
-        let is_ours = |key: &Key| {
-            self.world
-                .get(key)
-                .is_some_and(|secret| secret.kubernetes_uid().is_none())
-        };
-        let mut gone = self.secret_keys(&rotation.idle(&self.issuer.name).backend());
-        gone.retain(|key| {
-            is_made(key) && is_ours(key) && used.iter().all(|name| **name != *key.name)
+
+        let mut keys = self.secret_keys(backend);
+        keys.retain(|key| {
+            self.world.get(key).is_some_and(|secret| is_own(secret))
+                && used.iter().all(|name| **name != *key.name)
         });
-        gone.dedup();
-        gone.push(Rotation::key(mesh));
+        keys.dedup();
+        keys
+    }
+
+    /// The CA that does not issue goes.
+    fn end(&self, rotation: &Rotation) -> Vec<Op> {
+        let mut gone = self.own_secrets(&rotation.idle(&self.issuer.name).backend());
+        gone.push(Rotation::key(self.name()));
         let deletions = gone.into_iter().map(|key| Op::Delete {
             expect: self.as_stored(&key),
             key,

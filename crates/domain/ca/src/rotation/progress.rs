@@ -2,7 +2,7 @@
 
 use super::record::Rotation;
 use crate::{external::External, mesh_ca};
-use ikada_api_types::ca::{Awaited, CaStatus, CaSummary, RotationProgress};
+use ikada_api_types::ca::{Awaited, CaStatus, CaSummary, RotationProgress, is_skipped};
 use ikada_model::{
     DataplaneInsight, Kind, Mode, Resource, Timestamp, kinds::zone_proxy_insight::ZoneProxyInsight,
     mesh::CaBackend,
@@ -18,6 +18,7 @@ pub const EGRESS_RECEIPTS: &str = "ikada.caRotations";
 fn summary(
     backend: &CaBackend,
     issues: bool,
+    own_secrets: Vec<String>,
     pem: Result<String, mesh_ca::MeshCaError>,
 ) -> CaSummary {
     let chain = pem
@@ -32,6 +33,7 @@ fn summary(
         name: backend.name.clone(),
         kind: backend.kind.clone(),
         issues,
+        own_secrets,
         subject: chain
             .iter()
             .flatten()
@@ -46,18 +48,26 @@ fn summary(
 }
 
 /// The CAs of a mesh in which this backend issues.
-pub(super) fn status(world: &World, mode: Mode, mesh: &str, backend: &CaBackend) -> CaStatus {
+pub(super) fn status(
+    world: &World,
+    mode: Mode,
+    mesh: &str,
+    backend: &CaBackend,
+    own_secrets: impl Fn(&CaBackend) -> Vec<String>,
+) -> CaStatus {
     let rotation = Rotation::of(world, mesh, &backend.name);
-    let mut authorities = vec![summary(backend, true, mesh_ca::chain(world, mesh, backend))];
+    let chain = mesh_ca::chain(world, mesh, backend);
+    let mut authorities = vec![summary(backend, true, own_secrets(backend), chain)];
     if let Some(idle) = rotation.as_ref().map(|r| r.idle(&backend.name)) {
         let chain = External::of_mesh(mesh, &idle.backend())
             .and_then(|external| external.certificates(world))
             .unwrap_or_else(|| idle.pem());
-        authorities.push(summary(&idle.backend(), false, Ok(chain)));
+        let idle = idle.backend();
+        authorities.push(summary(&idle, false, own_secrets(&idle), Ok(chain)));
     }
     CaStatus {
         authorities,
-        rotation: rotation.map(|r| progress(world, mode, mesh, &r, &backend.name)),
+        rotation: rotation.map(|r| progress(world, mode, mesh, &r, &backend.name, &[])),
         deleted: Awaited::default(),
     }
 }
@@ -143,6 +153,7 @@ pub(super) fn progress(
     mesh: &str,
     rotation: &Rotation,
     issuer: &str,
+    skip_names: &[String],
 ) -> RotationProgress {
     let old = rotation.old.name.clone();
     let new = rotation.new.name.clone();
@@ -154,8 +165,12 @@ pub(super) fn progress(
         ..RotationProgress::default()
     };
     let away = absent_zones(world, mode);
-    away.iter()
-        .for_each(|zone| progress.offline.add(|| format!("zone {zone}")));
+    for name in away.iter().map(|zone| format!("zone {zone}")) {
+        if !is_skipped(skip_names, &name) {
+            progress.offline.add(|| name);
+        }
+    }
+
     for Holder {
         proxy,
         is_online,
@@ -165,10 +180,17 @@ pub(super) fn progress(
     {
         if has_acknowledged {
             progress.acknowledged += 1;
-        } else if is_online && !away.contains(&proxy.zone()) {
-            progress.behind.add(|| shown_name(proxy, mode));
+            continue;
+        }
+
+        let name = shown_name(proxy, mode);
+        if is_skipped(skip_names, &name) {
+            continue;
+        }
+        if is_online && !away.contains(&proxy.zone()) {
+            progress.behind.add(|| name);
         } else {
-            progress.offline.add(|| shown_name(proxy, mode));
+            progress.offline.add(|| name);
         }
     }
     progress

@@ -173,14 +173,17 @@ async fn every_step_waits_for_the_one_before() {
 async fn the_secrets_of_a_ca_that_the_operator_has_provided_outlive_its_rotation() {
     let mut global = Global::new().await;
     let pair = ikada_pki::builtin_ca("m", 0, Duration::from_secs(3600), NOW.system_time()).unwrap();
-    for (name, pem) in [("our-cert", pair.cert_pem), ("our-key", pair.key_pem)] {
+    // The names look like those that a rotation chooses.
+    let [cert, key] = ["m.ca-provided-cert-ours", "m.ca-provided-key-ours"];
+    for (name, pem) in [(cert, pair.cert_pem), (key, pair.key_pem)] {
         let spec = secrets::spec(pem.as_bytes()).parsed();
         global.put(Kind::Secret, "m", name, spec);
     }
-    let conf = json!({"cert": {"secret": "our-cert"}, "key": {"secret": "our-key"}});
+    let conf = json!({"cert": {"secret": cert}, "key": {"secret": key}});
     let backend = json!({"name": "ours", "type": "provided", "conf": conf});
     let spec = json!({"mtls": {"enabledBackend": "ours", "backends": [backend]}});
     global.put(Kind::Mesh, "", "m", spec);
+    assert!(global.mesh().status().authorities[0].own_secrets.is_empty());
 
     global.step("start").await.unwrap();
     for step in ["switch", "finish"] {
@@ -189,9 +192,52 @@ async fn the_secrets_of_a_ca_that_the_operator_has_provided_outlive_its_rotation
     }
 
     assert_ne!(global.mesh().issuer.name, "ours");
-    for name in ["our-cert", "our-key", "m.ca-builtin-key-ca"] {
+    for name in [cert, key, "m.ca-builtin-key-ca"] {
         assert!(global.0.find(Kind::Secret, "m", name).is_some(), "{name}");
     }
+}
+
+#[tokio::test]
+async fn a_rotation_deletes_the_secrets_that_the_status_lists_for_the_old_ca() {
+    let mut global = Global::new().await;
+    let pair = ikada_pki::builtin_ca("m", 0, Duration::from_secs(3600), NOW.system_time()).unwrap();
+    let provided = json!({"cert": pair.cert_pem, "key": pair.key_pem});
+
+    for (start, old) in [
+        (
+            json!({"step": "start", "provided": provided}),
+            ["builtin-cert-ca", "builtin-key-ca"],
+        ),
+        (
+            json!({"step": "start"}),
+            ["provided-cert-ca-2", "provided-key-ca-2"],
+        ),
+    ] {
+        let listed = global.mesh().status().authorities.remove(0).own_secrets;
+        assert_eq!(listed, old.map(|name| format!("m.ca-{name}")));
+
+        global.ask(start).await.unwrap();
+        for step in ["switch", "finish"] {
+            global.acknowledge();
+            global.step(step).await.unwrap();
+        }
+
+        assert!(old.iter().all(|name| !global.secrets().contains(name)));
+        assert_eq!(global.secrets().len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_step_skips_only_the_named_proxies_and_zones() {
+    let mut global = Global::new().await;
+    global.put(Kind::Zone, "", "west", json!({}));
+    global.step("start").await.unwrap();
+    let switch = |names: &[&str]| json!({"step": "switch", "skipNames": names});
+
+    let why = global.ask(switch(&["/w*", "west"])).await.unwrap_err();
+    assert!(why.ends_with("1 offline (zone west)"), "{why}");
+
+    global.ask(switch(&["/web", "zone west"])).await.unwrap();
 }
 
 #[tokio::test]

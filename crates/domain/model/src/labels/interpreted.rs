@@ -59,6 +59,7 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::TAG_INSTANCE, Setter::Writer),
     (labels::EFFECT, Setter::Writer),
     (labels::UNTRUSTED, Setter::Writer),
+    (labels::CREATED_BY_ROTATION, Setter::Writer),
     (labels::PRECEDENCE, Setter::Writer),
     (labels::TLS_VERIFICATION, Setter::Writer),
     ("kuma.io/service-name", Setter::Writer),

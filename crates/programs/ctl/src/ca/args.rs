@@ -2,7 +2,7 @@
 
 use crate::base::{args::Output, consent::ConsentFlags};
 use clap::{Args, Subcommand};
-use ikada_api_types::ca::RotationSkip;
+use ikada_api_types::ca::{RotationRequest, RotationSkip, RotationStep};
 use std::{path::PathBuf, time::Duration};
 
 /// `ca`.
@@ -111,6 +111,10 @@ pub struct Wait {
     /// Timeout of each step; after it the rotation stays at its current step
     #[arg(long, value_parser = ikada_cli::duration, default_value = "5m", value_name = "DURATION")]
     pub timeout: Duration,
+    /// Do not wait for this proxy or zone, as `ca status` names it; a final * stands for any text,
+    /// and commas separate several
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub skip: Vec<String>,
     /// Do not wait for proxies and zones that are offline: if they still run, their requests fail
     /// until they connect
     #[arg(long)]
@@ -125,6 +129,7 @@ impl Default for Wait {
     fn default() -> Wait {
         Wait {
             timeout: Duration::from_mins(5),
+            skip: Vec::new(),
             skip_offline: false,
             force: false,
         }
@@ -132,12 +137,16 @@ impl Default for Wait {
 }
 
 impl Wait {
-    /// Whom a step does not wait for.
-    pub fn skip(&self) -> Option<RotationSkip> {
-        if self.force {
+    /// The request of a step that waits in this way.
+    pub fn request(&self, step: RotationStep) -> RotationRequest {
+        let skip = if self.force {
             Some(RotationSkip::All)
         } else {
             self.skip_offline.then_some(RotationSkip::Offline)
+        };
+        RotationRequest {
+            skip_names: self.skip.clone(),
+            ..RotationRequest::of(step, skip)
         }
     }
 }

@@ -63,6 +63,13 @@ fn obstacles(status: &ClusterKeyStatus) -> Option<String> {
     list(title, &status.obstacles)
 }
 
+fn absent(status: &ClusterKeyStatus) -> Option<String> {
+    list(
+        "These are not registered, but may hold a credential:",
+        &status.absent,
+    )
+}
+
 fn remaining(status: &ClusterKeyStatus) -> Option<String> {
     list("This command does not replace:", &status.remaining)
 }
@@ -83,6 +90,7 @@ fn described(status: &ClusterKeyStatus) -> String {
         None => vec!["No rotation is under way.".to_owned()],
     };
     lines.extend(obstacles(status));
+    lines.extend(absent(status));
     lines.join("\n") + "\n"
 }
 
@@ -130,7 +138,10 @@ impl ClusterKeys {
             return report_dry_run(&format!("Would stop, and keep {keys} and all later keys."));
         }
 
-        let request = RotationRequest::of(RotationStep::Abort, None);
+        let request = RotationRequest {
+            position: status.position.clone(),
+            ..RotationRequest::of(RotationStep::Abort, None)
+        };
         self.0.post(PATH, &request).await?.ok()?;
         output::line(&format!(
             "The rotation has ended without replacing {keys} and all later keys."
@@ -163,10 +174,15 @@ impl ClusterKeys {
                 }
             };
             let text = format!("{}{what}", described(&status));
-            let parts: Vec<_> = [text].into_iter().chain(remaining(&status)).collect();
+            let deletes = list("By its end, the rotation would delete:", &status.deletes);
+            let parts = [Some(text), deletes, remaining(&status)];
+            let parts: Vec<_> = parts.into_iter().flatten().collect();
             return report_dry_run(&parts.join("\n"));
         }
-        if let Some(text) = obstacles(&status) {
+        if first.is_some() && only.is_none() {
+            output::line("A rotation is under way. This command continues it.")?;
+        }
+        for text in [obstacles(&status), absent(&status)].into_iter().flatten() {
             output::line(&text)?;
         }
         if first.is_none() {
@@ -177,11 +193,15 @@ impl ClusterKeys {
 
         loop {
             let stage = stage_of(&status);
-            status = self.leave(stage, wait).await?;
+            status = self.leave(&status, wait).await?;
             output::line(&effect(stage, wait.force))?;
+            if let Some(text) = list("That step has not waited for these:", &status.left_behind) {
+                output::line(&text)?;
+            }
             if status.rotation.is_none() {
                 output::line(
-                    "The rotation has ended. Take a new backup when all keys are replaced.",
+                    "The rotation has ended. Nodes with scheduled backups write one now: copy it \
+                     off the machines, because earlier ones have the old keys.",
                 )?;
                 return remaining(&status).map_or(Ok(()), |text| output::line(&text));
             }
@@ -205,28 +225,26 @@ impl ClusterKeys {
         })
     }
 
-    /// Asks for the step of a stage until the rotation has left that stage. The answer of a step
-    /// can be lost, because a new peer CA closes the connections between nodes.
-    async fn leave(&self, stage: Stage, wait: &Wait) -> Result<ClusterKeyStatus> {
-        let request = RotationRequest::of(due_step(stage), wait.skip());
+    /// Asks for the step that is due until the rotation has left its stage. The answer of a step
+    /// can be lost, because a new peer CA closes the connections between nodes. Its position makes
+    /// the step harmless to repeat.
+    async fn leave(&self, seen: &ClusterKeyStatus, wait: &Wait) -> Result<ClusterKeyStatus> {
+        let stage = stage_of(seen);
+        let request = RotationRequest {
+            position: seen.position.clone(),
+            ..wait.request(due_step(stage))
+        };
         let mut began = Instant::now();
         let mut said = String::new();
-        let mut is_in_doubt = false;
         loop {
-            let answer = match is_in_doubt {
-                true => self.0.get(PATH).await,
-                false => self.0.post(PATH, &request).await,
-            };
-            let why = match answer {
+            let why = match self.0.post(PATH, &request).await {
                 Ok(answer) if answer.status.is_success() => {
-                    let status = answer.decode()?;
-                    if stage_of(&status) != stage {
+                    let status: ClusterKeyStatus = answer.decode()?;
+                    if stage.is_none() || stage_of(&status) != stage {
                         return Ok(status);
                     }
-                    if !std::mem::take(&mut is_in_doubt) {
-                        output::line("Made the keys of some more meshes.")?;
-                        began = Instant::now();
-                    }
+                    output::line("Made the keys of some more meshes.")?;
+                    began = Instant::now();
                     continue;
                 }
                 Ok(answer) if answer.status == StatusCode::CONFLICT => {
@@ -236,7 +254,6 @@ impl ClusterKeys {
                     return answer.ok().map(|_| ClusterKeyStatus::default());
                 }
                 failed => {
-                    is_in_doubt = true;
                     let error = failed.and_then(|answer| answer.ok()).err();
                     error.map(|e| format!("{e:#}")).unwrap_or_default()
                 }
@@ -245,7 +262,8 @@ impl ClusterKeys {
             if began.elapsed() >= wait.timeout {
                 bail!(
                     "{why}. The old keys are still accepted. Continue with `ikadactl ca rotate \
-                     --cluster`; its --skip-offline does not wait for those that are offline"
+                     --cluster`. With --skip NAME or --skip-offline it goes on without proxies and \
+                     zones, and says what they need then"
                 );
             }
             if why != said {

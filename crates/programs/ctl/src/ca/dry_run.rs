@@ -5,16 +5,18 @@ use super::{
     args::{Command, NewCa, Wait},
     start_request, warn_of_deleted,
 };
+use crate::base::output::shown;
 use anyhow::{Context, Result, bail, ensure};
-use ikada_api_types::ca::{CaStatus, RotationProgress};
+use ikada_api_types::ca::{CaStatus, RotationProgress, is_skipped};
 
 /// Returns the effect of the command if it has `--dry-run`.
 pub async fn describe(ca: &MeshCa, command: &Command) -> Result<Option<String>> {
     let effect = match command {
         Command::Start { new, consent } if consent.dry_run => describe_start(ca, new).await?,
         Command::Rotate { new, consent, .. } if consent.dry_run => format!(
-            "{}\nWould then issue certificates from the new CA, and delete the old one.",
-            describe_start(ca, new).await?
+            "{}\nWould then issue certificates from the new CA, and delete the old one.{}",
+            describe_start(ca, new).await?,
+            describe_deletions(ca, None).await?
         ),
         Command::Switch { wait, consent } if consent.dry_run => {
             let rotation = read_rotation(ca).await?;
@@ -35,11 +37,16 @@ pub async fn describe(ca: &MeshCa, command: &Command) -> Result<Option<String>> 
                 rotation.switched,
                 "{old} still issues the certificates: switch first"
             );
-            format!("{}Would delete {old}.", describe_wait(&rotation, wait))
+            let deletions = describe_deletions(ca, Some(old)).await?;
+            format!(
+                "{}Would delete {old}.{deletions}",
+                describe_wait(&rotation, wait)
+            )
         }
         Command::Abort { consent, .. } if consent.dry_run => {
             let RotationProgress { old, new, .. } = read_rotation(ca).await?;
-            format!("Would issue certificates from {old}, and delete {new}.")
+            let deletions = describe_deletions(ca, Some(&new)).await?;
+            format!("Would issue certificates from {old}, and delete {new}.{deletions}")
         }
         _ => return Ok(None),
     };
@@ -53,6 +60,18 @@ async fn read_status(ca: &MeshCa) -> Result<CaStatus> {
 async fn read_rotation(ca: &MeshCa) -> Result<RotationProgress> {
     let status = read_status(ca).await?;
     status.rotation.context("no rotation is under way")
+}
+
+/// Returns a line for each Secret that goes with the CA of this name, or else with the issuer.
+async fn describe_deletions(ca: &MeshCa, name: Option<&str>) -> Result<String> {
+    let status = read_status(ca).await?;
+    let mut authorities = status.authorities.iter();
+    let dropped = authorities.find(|it| name.is_none_or(|name| it.name == name));
+
+    let secrets = dropped.into_iter().flat_map(|it| &it.own_secrets);
+    Ok(secrets
+        .map(|secret| format!("\nWould delete the Secret {}.", shown(secret)))
+        .collect())
 }
 
 async fn describe_start(ca: &MeshCa, new: &NewCa) -> Result<String> {
@@ -93,11 +112,16 @@ fn describe_wait(rotation: &RotationProgress, wait: &Wait) -> String {
     ];
 
     let mut lines = String::new();
-    for (state, group, is_skipped) in groups {
-        if group.count > 0 {
-            let action = if is_skipped { "not wait" } else { "wait" };
-            let names = group.names.join(", ");
-            lines += &format!("Would {action} for {} {state}: {names}.\n", group.count);
+    for (state, group, is_all_skipped) in groups {
+        let (skipped, awaited): (Vec<&str>, Vec<&str>) = (group.names.iter())
+            .map(String::as_str)
+            .partition(|name| is_all_skipped || is_skipped(&wait.skip, name));
+        for (action, names) in [("wait", awaited), ("not wait", skipped)] {
+            if !names.is_empty() {
+                let count = group.count;
+                let names = names.join(", ");
+                lines += &format!("Of {count} {state}, would {action} for {names}.\n");
+            }
         }
     }
     lines

@@ -131,11 +131,10 @@ fn start_request(new: &NewCa) -> anyhow::Result<RotationRequest> {
         .unzip();
 
     Ok(RotationRequest {
-        step: RotationStep::Start,
-        skip: None,
         name: new.name.clone().or(name.flatten()),
         provided,
         external,
+        ..RotationRequest::of(RotationStep::Start, None)
     })
 }
 
@@ -181,12 +180,20 @@ impl MeshCa {
 
     async fn end(&self, step: RotationStep, wait: &Wait) -> anyhow::Result<()> {
         let issuer = self.take(step, wait).await?;
-        output::line(&format!("The rotation has ended: {issuer} is the only CA."))
+        output::line(&format!("The rotation has ended: {issuer} is the only CA."))?;
+
+        if wait.force || wait.skip_offline || !wait.skip.is_empty() {
+            output::line(
+                "Skipped proxies and zones get it by themselves when they connect. If one still \
+                 runs, its calls fail until then.",
+            )?;
+        }
+        Ok(())
     }
 
     /// Takes a step when it can be taken. Gives the name of the CA that issues then.
     async fn take(&self, step: RotationStep, wait: &Wait) -> anyhow::Result<String> {
-        let request = RotationRequest::of(step, wait.skip());
+        let request = wait.request(step);
         let began = Instant::now();
         let mut said = String::new();
         loop {
@@ -206,7 +213,7 @@ impl MeshCa {
                 let mesh = &self.mesh;
                 bail!(
                     "{why}. Both CAs stay trusted. Continue with `ikadactl ca {step} --mesh \
-                     {mesh}`; its --skip-offline and --force do not wait for these"
+                     {mesh}`; its --skip NAME, --skip-offline and --force do not wait for these"
                 );
             }
             if why != said {

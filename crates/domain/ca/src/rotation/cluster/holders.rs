@@ -3,12 +3,13 @@
 use super::{
     super::{
         KeyReceipt,
+        absent::{self, Standing},
         progress::{absent_zones, shown_name},
     },
-    ClusterKeys, ClusterRotation, SigningKeys,
+    ClusterKeys, SigningKeys,
 };
 use crate::node_ca::{NodeCa, NodeCaRole};
-use ikada_api_types::ca::{Awaited, KeyRotationProgress, KeySet, RotationStep as Step};
+use ikada_api_types::ca::Awaited;
 use ikada_model::{
     DataplaneInsight, Kind, Mesh, Mode, ProxyKind, Resource,
     kinds::{mesh_identity::MeshIdentity, zone_proxy_insight::ZoneProxyInsight},
@@ -17,11 +18,11 @@ use ikada_pki::token::KeyScope;
 use ikada_zone_state::global_nodes;
 use std::collections::BTreeSet;
 
-struct ProxyHolder<'w> {
-    proxy: &'w Resource,
-    is_online: bool,
+pub(super) struct ProxyHolder<'w> {
+    pub proxy: &'w Resource,
+    pub is_online: bool,
     /// Without one, nothing is known of its token and its trust.
-    receipt: Option<KeyReceipt>,
+    pub receipt: Option<KeyReceipt>,
 }
 
 impl ProxyHolder<'_> {
@@ -29,33 +30,44 @@ impl ProxyHolder<'_> {
         self.proxy.kind() == Kind::Dataplane
     }
 
+    pub fn is_pod(&self) -> bool {
+        self.proxy.kubernetes_uid().is_some()
+    }
+
     /// Whether its token may be signed by one of these keys.
-    fn may_depend_on(&self, keys: &KeyNames) -> bool {
+    pub fn may_depend_on(&self, keys: &KeyNames) -> bool {
         let mesh = self.proxy.mesh();
         match &self.receipt {
-            Some(receipt) => (receipt.signed_by.iter())
-                .any(|name| keys.0.contains(&(mesh.to_owned(), name.clone()))),
+            Some(receipt) => keys.has_signed(mesh, receipt),
             // A Pod has a token of Kubernetes.
-            None => {
-                self.proxy.kubernetes_uid().is_none() && keys.0.iter().any(|(of, _)| of == mesh)
-            }
+            None => !self.is_pod() && keys.0.iter().any(|(of, _)| of == mesh),
         }
     }
 }
 
 /// The meshes and the names under which the nodes of proxies store some signing keys.
 #[derive(Default)]
-struct KeyNames(BTreeSet<(String, String)>);
+pub(super) struct KeyNames(BTreeSet<(String, String)>);
+
+impl KeyNames {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn has_signed(&self, mesh: &str, receipt: &KeyReceipt) -> bool {
+        (receipt.signed_by.iter()).any(|name| self.0.contains(&(mesh.to_owned(), name.clone())))
+    }
+}
 
 /// Whether a step is about the keys that it withdraws, or a rotation about all of them.
 #[derive(Clone, Copy)]
-enum Which {
+pub(super) enum Which {
     Old,
     All,
 }
 
 impl ClusterKeys<'_> {
-    fn proxies(&self) -> impl Iterator<Item = ProxyHolder<'_>> {
+    pub(super) fn proxies(&self) -> impl Iterator<Item = ProxyHolder<'_>> {
         let of_kind = move |kind: ProxyKind| {
             self.world.list(kind.resource()).map(move |proxy| {
                 let insight = self.world.find(kind.insight(), proxy.mesh(), proxy.name());
@@ -83,7 +95,7 @@ impl ClusterKeys<'_> {
         !zone.is_empty() && self.world.find(Kind::Zone, "", zone).is_none()
     }
 
-    fn zones(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn zones(&self) -> impl Iterator<Item = &str> {
         let zones = self.world.list(Kind::Zone).map(|zone| zone.name());
         zones.filter(|_| self.mode == Mode::Global)
     }
@@ -104,7 +116,7 @@ impl ClusterKeys<'_> {
         }
     }
 
-    fn zone_key_names(&self, which: Which) -> KeyNames {
+    pub(super) fn zone_key_names(&self, which: Which) -> KeyNames {
         let mut names = KeyNames::default();
         for keys in self.zone_keys() {
             self.add_names(&mut names, &keys, which);
@@ -112,7 +124,7 @@ impl ClusterKeys<'_> {
         names
     }
 
-    fn dataplane_key_names(&self, which: Which) -> KeyNames {
+    pub(super) fn dataplane_key_names(&self, which: Which) -> KeyNames {
         let mut names = KeyNames::default();
         for mesh in self.mesh_names() {
             self.add_names(&mut names, &self.dataplane_keys(mesh), which);
@@ -121,84 +133,47 @@ impl ClusterKeys<'_> {
     }
 
     /// The server CA, if proxies or zones depend on it.
-    fn server_ca(&self) -> Option<NodeCa> {
+    pub(super) fn server_ca(&self) -> Option<NodeCa> {
         NodeCa::read(self.world, NodeCaRole::Servers).filter(|_| self.nodes.serves_own_ca)
     }
 
-    /// Who has not acknowledged the last step.
-    pub(super) fn progress(&self, rotation: &ClusterRotation) -> KeyRotationProgress {
-        let stage = (rotation.keys, rotation.next_step);
-        let is_last = stage == (KeySet::DataplaneTokens, Step::Finish);
-        let old_keys = match stage {
-            (KeySet::ZoneTokens, Step::Finish) => self.zone_key_names(Which::Old),
-            (KeySet::DataplaneTokens, Step::Finish) => self.dataplane_key_names(Which::Old),
-            _ => KeyNames::default(),
-        };
-        // The last step also waits until nobody trusts the old server CA. An earlier wait for that
-        // would only keep the old tokens valid for longer.
-        let server_ca = self.server_ca();
-        let server_ca = server_ca.filter(|_| is_last || stage == (KeySet::ServerCa, Step::Switch));
+    /// A sentence for each group that holds credentials without being registered.
+    pub(super) fn absent(&self) -> Vec<String> {
+        let titles = [
+            (
+                Standing::Awaited,
+                "Away, and awaited until they return or their tokens end (if one is gone for good, \
+                 give --skip NAME)",
+            ),
+            (
+                Standing::Named,
+                "Away and not awaited, because they were probably scaled in, or could not follow",
+            ),
+            (
+                Standing::Enrollment,
+                "Enrollment tokens that are still valid, and end with a rotation",
+            ),
+        ];
+        let holders = absent::holders(self.world, self.now);
 
-        let mut progress = KeyRotationProgress {
-            keys: rotation.keys,
-            next_step: rotation.next_step,
-            behind: Awaited::default(),
-            offline: Awaited::default(),
-        };
-        for node in &self.nodes.behind {
-            progress.behind.add(|| node.clone());
-        }
-        for node in &self.nodes.silent {
-            progress.offline.add(|| node.clone());
-        }
-
-        let absent = absent_zones(self.world, self.mode);
-        for zone in self.zones() {
-            let is_absent = absent.contains(&zone);
-            let lacks_ca = (server_ca.as_ref()).is_some_and(|ca| self.lacks_server_ca(zone, ca));
-            let has_old_token =
-                stage == (KeySet::ZoneTokens, Step::Finish) && self.may_have_old_token(zone);
-            if lacks_ca || has_old_token || (is_last && is_absent) {
-                progress.group(!is_absent).add(|| format!("zone {zone}"));
+        let mut all = Vec::new();
+        for (standing, title) in titles {
+            let mut group = Awaited::default();
+            for holder in holders.iter().filter(|it| it.standing == standing) {
+                group.add(|| holder.name.clone());
+            }
+            if !group.is_empty() {
+                all.push(format!("{title}: {group}"));
             }
         }
 
-        let cas_id = server_ca
-            .filter(|_| self.mode != Mode::Global)
-            .map(|ca| ca.for_clients().id());
-        if cas_id.is_none() && old_keys.0.is_empty() {
-            return progress;
-        }
-        for holder in self.proxies() {
-            let saved = holder
-                .receipt
-                .as_ref()
-                .and_then(|it| it.server_cas.as_ref());
-            let lacks_ca = cas_id.is_some() && saved != cas_id.as_ref();
-            if lacks_ca || holder.may_depend_on(&old_keys) {
-                let is_online = holder.is_online && !absent.contains(&holder.proxy.zone());
-                let group = progress.group(is_online);
-                group.add(|| shown_name(holder.proxy, self.mode));
-            }
-        }
-        progress
-    }
-
-    fn lacks_server_ca(&self, zone: &str, ca: &NodeCa) -> bool {
-        match (ca.idle(), ca.withdrawn.last()) {
-            (Some(next), _) => global_nodes::may_reject(self.world, zone, next),
-            (None, Some(old)) => global_nodes::still_trusts(self.world, zone, old),
-            (None, None) => false,
-        }
-    }
-
-    fn may_have_old_token(&self, zone: &str) -> bool {
-        let keys = SigningKeys::of(self.world, self.mode, KeyScope::Zone);
-        let Some(report) = global_nodes::report(self.world, zone) else {
-            return !keys.old().is_empty();
-        };
-        let mut old = keys.old().iter().map(|(serial, _)| serial.to_string());
-        old.any(|kid| Some(kid) == report.token_key)
+        all.push(
+            "Ikada cannot know of unused tokens from `generate` or `enroll --zone`, of disk \
+             images, of proxies whose Dataplane you have deleted, or of those that have been away \
+             since release 0.6.0. They need new tokens and the new CA"
+                .to_owned(),
+        );
+        all
     }
 
     /// A sentence for each group of nodes, zones and proxies that cannot follow a rotation by
@@ -209,6 +184,7 @@ impl ClusterKeys<'_> {
         let mut unknown = Awaited::default();
         let mut fixed_ca = Awaited::default();
         let mut fixed_token = Awaited::default();
+        let mut old_pods = Awaited::default();
         for node in &self.nodes.silent {
             silent_nodes.add(|| node.clone());
         }
@@ -245,6 +221,8 @@ impl ClusterKeys<'_> {
             };
             if needs_ca && !receipt.follows_ca {
                 fixed_ca.add(name);
+            } else if needs_ca && holder.is_pod() && !receipt.has_ca_dir {
+                old_pods.add(name);
             }
             if needs_token && !receipt.renews {
                 fixed_token.add(name);
@@ -261,6 +239,10 @@ impl ClusterKeys<'_> {
                 fixed_ca,
                 "Cannot save a new server CA (kuma-dp, ikada-dp 0.5.0 or earlier, no --state-dir, \
                  or a zone's rootCaFile)",
+            ),
+            (
+                old_pods,
+                "Would lose a new server CA at a reboot of its machine, so create the Pod again",
             ),
             (fixed_token, "Cannot renew its token"),
         ];

@@ -12,11 +12,15 @@
 //! | Tokens | Signs with a new key, and accepts both | | Withdraws the old keys |
 
 mod holders;
+mod laggards;
+mod position;
 mod signing_keys;
 #[cfg(test)]
 mod tests;
 
-use super::{Obstacle, check_acknowledged, invalid};
+pub(super) use position::RotationEnd;
+
+use super::{Obstacle, check_acknowledged, check_skip_names, invalid};
 use crate::{
     ADMIN_USER_TOKEN, CaError, ENVOY_ADMIN_CA, admin_token, generate,
     node_ca::{JOIN_TOKEN_PREFIX, NodeCa, NodeCaRole},
@@ -40,6 +44,9 @@ const MESHES_PER_STEP: usize = 8;
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRotation {
+    /// It is empty after a step on a node of 0.6.0.
+    #[serde(default)]
+    id: String,
     keys: KeySet,
     next_step: Step,
     /// The meshes up to this name have their new key of dataplane tokens.
@@ -60,6 +67,7 @@ impl ClusterRotation {
 
     fn at(keys: KeySet, next_step: Step) -> ClusterRotation {
         ClusterRotation {
+            id: String::new(),
             keys,
             next_step,
             last_mesh: String::new(),
@@ -96,6 +104,17 @@ pub struct ClusterKeys<'w> {
     pub mode: Mode,
     /// How far the nodes are with this world.
     pub nodes: NodeProgress,
+    /// The time of the request.
+    pub now: Timestamp,
+}
+
+/// A step that can be taken.
+#[derive(Default)]
+pub struct PlannedStep {
+    /// It has none if it has been taken already.
+    pub ops: Vec<Op>,
+    /// Those whom it does not wait for, in a sentence for each thing that they need then.
+    pub left_behind: Vec<String>,
 }
 
 fn failed(error: ikada_pki::Error) -> Obstacle {
@@ -113,76 +132,117 @@ fn overwrite(stored: &Resource, spec: Json) -> Result<Op, Obstacle> {
 impl ClusterKeys<'_> {
     /// How far a rotation is, who cannot follow one, and what it leaves to the operator.
     pub fn status(&self) -> ClusterKeyStatus {
+        let rotation = ClusterRotation::read(self.world);
         ClusterKeyStatus {
-            rotation: ClusterRotation::read(self.world).map(|it| self.progress(&it)),
+            rotation: (rotation.as_ref()).map(|it| self.progress(it, &self.laggards(it), &[])),
             obstacles: self.obstacles(),
             remaining: self.remaining(),
+            absent: self.absent(),
+            deletes: self.doomed_secrets(rotation.as_ref()),
+            left_behind: Vec::new(),
+            position: Some(position::of(rotation.as_ref())),
             deleted: Awaited::default(),
         }
     }
 
-    /// The operations of a step.
+    /// Plans a step.
     ///
     /// # Errors
     /// It cannot be taken, or not yet.
-    pub async fn step(
-        &self,
-        request: &RotationRequest,
-        now: Timestamp,
-    ) -> Result<Vec<Op>, Obstacle> {
+    pub async fn step(&self, request: &RotationRequest) -> Result<PlannedStep, Obstacle> {
         if request.name.is_some() || request.provided.is_some() || request.external.is_some() {
             return Err(invalid("step", "the cluster generates its own keys"));
         }
-        let Some(rotation) = ClusterRotation::read(self.world) else {
-            if request.step != Step::Start {
-                return Err(invalid("step", "no rotation is under way"));
-            }
-            let mut ops = self.replace_user_keys(now).await?;
-            ops.push(self.record(Some(ClusterRotation::at(KeySet::PeerCa, Step::Start))));
-            return Ok(ops);
-        };
-
-        if request.step == Step::Abort {
-            return self.abort(&rotation);
+        check_skip_names(request)?;
+        if self.is_taken(request)? {
+            return Ok(PlannedStep::default());
         }
+
+        let ops = match (ClusterRotation::read(self.world), request.step) {
+            (None, Step::Start) => self.begin(request).await?,
+            (None, _) => return Err(invalid("step", "no rotation is under way")),
+            (Some(rotation), Step::Abort) => self.abort(&rotation)?,
+            (Some(rotation), _) => return self.advance(&rotation, request).await,
+        };
+        Ok(PlannedStep {
+            ops,
+            left_behind: Vec::new(),
+        })
+    }
+
+    async fn begin(&self, request: &RotationRequest) -> Result<Vec<Op>, Obstacle> {
+        let position = request.position.clone();
+        let id = position.unwrap_or_else(|| position::of(None)).id;
+
+        let mut ops = self.replace_user_keys(self.now).await?;
+        ops.push(self.record(&id, ClusterRotation::at(KeySet::PeerCa, Step::Start)));
+        Ok(ops)
+    }
+
+    async fn advance(
+        &self,
+        rotation: &ClusterRotation,
+        request: &RotationRequest,
+    ) -> Result<PlannedStep, Obstacle> {
         if request.step != rotation.next_step {
             let next = rotation.next_step.command();
             let why = format!("the next step for {} is {next}", rotation.keys);
             return Err(invalid("step", why));
         }
-        self.check_progress(&rotation, request.skip)?;
+
+        self.check_nodes(rotation)?;
+        let laggards = self.laggards(rotation);
+        let KeyRotationProgress {
+            behind, offline, ..
+        } = self.progress(rotation, &laggards, &request.skip_names);
+        check_acknowledged(&behind, &offline, request.skip)?;
 
         let at_once = request.skip == Some(Skip::All);
         let (mut ops, next) = match rotation.keys {
-            KeySet::PeerCa => self.step_of_ca(&rotation, NodeCaRole::Peers, now)?,
-            KeySet::ServerCa => self.step_of_ca(&rotation, NodeCaRole::Servers, now)?,
+            KeySet::PeerCa => self.step_of_ca(rotation, NodeCaRole::Peers, self.now)?,
+            KeySet::ServerCa => self.step_of_ca(rotation, NodeCaRole::Servers, self.now)?,
             KeySet::ZoneTokens | KeySet::DataplaneTokens => {
-                self.step_of_tokens(&rotation, at_once).await?
+                self.step_of_tokens(rotation, at_once).await?
             }
         };
-        ops.push(self.record(next));
-        Ok(ops)
-    }
-
-    fn record(&self, rotation: Option<ClusterRotation>) -> Op {
-        let key = ClusterRotation::key();
-        let stored = self.world.get(&key);
-        let expect = stored.map_or(Expect::Absent, |r| Expect::Version(r.version));
-        match rotation {
-            Some(rotation) => Op::Put(Put {
-                expect,
-                ..Put::new(key, Labels::new(), Json::from_value(&json!(rotation)))
-            }),
-            None => Op::Delete { key, expect },
+        match next {
+            Some(next) => ops.push(self.record(&rotation.id, next)),
+            None => {
+                ops.extend(self.end(rotation, false));
+                ops.extend(laggards.iter().filter_map(laggards::Laggard::forget));
+            }
         }
+
+        Ok(PlannedStep {
+            ops,
+            left_behind: laggards::advice(&laggards),
+        })
     }
 
-    fn check_progress(
-        &self,
-        rotation: &ClusterRotation,
-        skip: Option<Skip>,
-    ) -> Result<(), Obstacle> {
-        // No flag skips a node that answers, nor one that would be cut off from the others.
+    fn as_stored(&self) -> Expect {
+        let stored = self.world.get(&ClusterRotation::key());
+        stored.map_or(Expect::Absent, |r| Expect::Version(r.version))
+    }
+
+    fn record(&self, id: &str, stage: ClusterRotation) -> Op {
+        let id = id.to_owned();
+        let spec = Json::from_value(&json!(ClusterRotation { id, ..stage }));
+        Op::Put(Put {
+            expect: self.as_stored(),
+            ..Put::new(ClusterRotation::key(), Labels::new(), spec)
+        })
+    }
+
+    fn end(&self, rotation: &ClusterRotation, is_aborted: bool) -> Vec<Op> {
+        let deletion = Op::Delete {
+            key: ClusterRotation::key(),
+            expect: self.as_stored(),
+        };
+        vec![deletion, RotationEnd::write(rotation, is_aborted)]
+    }
+
+    /// No flag skips a node that answers, nor one that would be cut off from the others.
+    fn check_nodes(&self, rotation: &ClusterRotation) -> Result<(), Obstacle> {
         let nodes = &self.nodes;
         if !nodes.behind.is_empty() {
             let names = nodes.behind.join(", ");
@@ -197,11 +257,31 @@ impl ClusterKeys<'_> {
                 nodes.silent.join(", ")
             )));
         }
+        Ok(())
+    }
 
-        let KeyRotationProgress {
-            behind, offline, ..
-        } = self.progress(rotation);
-        check_acknowledged(&behind, &offline, skip)
+    /// The signing keys in Secrets and GlobalSecrets that the remaining steps delete.
+    fn doomed_secrets(&self, rotation: Option<&ClusterRotation>) -> Vec<String> {
+        let stage = rotation.map(|it| (it.keys, it.next_step));
+        let last_mesh = rotation.map_or("", |it| it.last_mesh.as_str());
+        let users = SigningKeys::of(self.world, self.mode, KeyScope::User);
+        let zones = SigningKeys::of(self.world, self.mode, KeyScope::Zone);
+
+        let mut doomed = match stage {
+            None => [users.all(), zones.all()].concat(),
+            Some((KeySet::ZoneTokens, Step::Finish)) => zones.old().to_vec(),
+            Some((KeySet::DataplaneTokens, _)) => Vec::new(),
+            Some(_) => zones.all().to_vec(),
+        };
+        for mesh in self.mesh_names() {
+            let keys = self.dataplane_keys(mesh);
+            let has_new_key =
+                stage == Some((KeySet::DataplaneTokens, Step::Finish)) || mesh <= last_mesh;
+            doomed.extend(if has_new_key { keys.old() } else { keys.all() });
+        }
+
+        let names = doomed.iter().map(|(_, key)| (key.kind(), key.name()));
+        names.map(|(kind, name)| format!("{kind} {name}")).collect()
     }
 
     /// No call depends on these keys, and whoever has the old ones could read the new ones. So they
@@ -341,7 +421,7 @@ impl ClusterKeys<'_> {
             return Err(invalid("step", why));
         }
 
-        let mut ops = vec![self.record(None)];
+        let mut ops = self.end(rotation, true);
         for role in [NodeCaRole::Peers, NodeCaRole::Servers] {
             if let Some(mut ca) = NodeCa::read(self.world, role)
                 && ca.next.is_some()

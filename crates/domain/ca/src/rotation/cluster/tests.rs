@@ -1,6 +1,8 @@
+mod absent;
+
 use super::*;
 use crate::{
-    rotation::{KEY_RECEIPT, KeyReceipt},
+    rotation::{KEY_RECEIPT, KeyReceipt, KeyVersions},
     zone_proxy_key,
 };
 use ikada_model::labels;
@@ -19,6 +21,9 @@ struct Cluster {
     world: World,
     mode: Mode,
     nodes: NodeProgress,
+    now: Timestamp,
+    /// What the latest step has said of those whom it skipped.
+    left_behind: Vec<String>,
 }
 
 impl Cluster {
@@ -31,6 +36,8 @@ impl Cluster {
                 serves_own_ca: true,
                 ..NodeProgress::default()
             },
+            now: NOW,
+            left_behind: Vec::new(),
         };
         cluster.put(Kind::Mesh, "", "m", json!({}));
         cluster.put(Kind::Secret, "m", OLD_KEY, secrets::spec(b"old").parsed());
@@ -44,7 +51,10 @@ impl Cluster {
     fn apply(&mut self, ops: Vec<Op>) {
         let index = self.world.index() + 1;
         let id = u128::from(index).to_le_bytes();
-        let entry = EntryMeta { index, time: NOW };
+        let entry = EntryMeta {
+            index,
+            time: self.now,
+        };
         self.world.advance(entry, &Command { id, ops }).1.unwrap();
     }
 
@@ -69,7 +79,7 @@ impl Cluster {
             renews: true,
             follows_ca: true,
             server_cas: Some(self.ca(NodeCaRole::Servers).for_clients().id()),
-            ends_with_resource: false,
+            ..KeyReceipt::default()
         };
         self.report("web", receipt);
     }
@@ -79,6 +89,7 @@ impl Cluster {
             world: &self.world,
             mode: self.mode,
             nodes: self.nodes.clone(),
+            now: self.now,
         }
     }
 
@@ -90,22 +101,47 @@ impl Cluster {
         self.world.find(Kind::Secret, "m", name).is_some()
     }
 
-    async fn step(&mut self, step: Step, skip: Option<Skip>) -> Result<(), String> {
-        let request = RotationRequest::of(step, skip);
-        let ops = self.keys().step(&request, NOW).await;
-        self.apply(ops.map_err(|obstacle| obstacle.to_string())?);
+    async fn ask(&mut self, request: &RotationRequest) -> Result<(), String> {
+        let planned = self.keys().step(request).await;
+        let planned = planned.map_err(|obstacle| obstacle.to_string())?;
+        if !planned.ops.is_empty() {
+            self.apply(planned.ops);
+        }
+        self.left_behind = planned.left_behind;
         Ok(())
     }
 
+    async fn step(&mut self, step: Step, skip: Option<Skip>) -> Result<(), String> {
+        self.ask(&RotationRequest::of(step, skip)).await
+    }
+
+    /// The request of a command that has just read the status.
+    fn due_request(&self) -> RotationRequest {
+        let status = self.keys().status();
+        let due = status.rotation.map_or(Step::Start, |it| it.next_step);
+        RotationRequest {
+            position: status.position,
+            ..RotationRequest::of(due, None)
+        }
+    }
+
     /// Takes the steps that are due, until one fails or the rotation has ended.
-    async fn rotate(&mut self, skip: Option<Skip>) -> Result<(), String> {
+    async fn rotate_without(&mut self, skip: Option<Skip>, names: &[&str]) -> Result<(), String> {
         loop {
-            let due = ClusterRotation::read(&self.world).map_or(Step::Start, |it| it.next_step);
-            self.step(due, skip).await?;
+            let request = RotationRequest {
+                skip,
+                skip_names: names.iter().map(|name| (*name).to_owned()).collect(),
+                ..self.due_request()
+            };
+            self.ask(&request).await?;
             if ClusterRotation::read(&self.world).is_none() {
                 return Ok(());
             }
         }
+    }
+
+    async fn rotate(&mut self, skip: Option<Skip>) -> Result<(), String> {
+        self.rotate_without(skip, &[]).await
     }
 }
 
@@ -127,9 +163,19 @@ async fn no_secret_of_the_cluster_is_left_after_a_rotation() {
     }
     cluster.put(Kind::Config, "", JOIN_TOKEN, stolen.clone());
     let old_cas = [NodeCaRole::Peers, NodeCaRole::Servers].map(|role| (role, cluster.ca(role)));
+    let doomed = cluster.keys().status().deletes;
 
     cluster.rotate(None).await.unwrap();
 
+    assert_eq!(
+        doomed,
+        [
+            "GlobalSecret user-token-signing-key",
+            "GlobalSecret user-token-signing-key-7",
+            "GlobalSecret zone-token-signing-key-1",
+            "Secret dataplane-token-signing-key-m-1",
+        ]
+    );
     let kinds = [Kind::Secret, Kind::GlobalSecret, Kind::Config];
     for resource in kinds.into_iter().flat_map(|kind| cluster.world.list(kind)) {
         assert_ne!(resource.spec.parsed(), stolen, "{}", resource.key);
@@ -216,6 +262,82 @@ async fn an_abort_withdraws_a_ca_that_has_not_issued_and_no_other() {
     for step in [Step::Abort, Step::Start, Step::Switch] {
         assert!(cluster.step(step, None).await.is_err(), "{step:?}");
     }
+}
+
+#[tokio::test]
+async fn a_waiting_command_does_not_begin_an_aborted_rotation_again() {
+    let mut cluster = Cluster::new(STANDALONE);
+    let first = cluster.due_request();
+    cluster.ask(&first).await.unwrap();
+    let waiting = cluster.due_request();
+
+    cluster.step(Step::Abort, None).await.unwrap();
+
+    for request in [&first, &waiting] {
+        let error = cluster.ask(request).await.unwrap_err();
+        assert!(error.starts_with("the rotation was aborted"), "{error}");
+    }
+    assert!(ClusterRotation::read(&cluster.world).is_none());
+
+    cluster.step(Step::Start, None).await.unwrap();
+    assert!(cluster.ask(&waiting).await.is_err());
+}
+
+#[tokio::test]
+async fn of_two_commands_that_begin_together_the_second_stops() {
+    let mut cluster = Cluster::new(STANDALONE);
+    let [first, second] = [(); 2].map(|()| cluster.due_request());
+
+    cluster.ask(&first).await.unwrap();
+    let error = cluster.ask(&second).await.unwrap_err();
+
+    assert!(error.starts_with("another command has begun"), "{error}");
+}
+
+#[tokio::test]
+async fn each_step_changes_the_key_versions_and_its_repetition_changes_nothing() {
+    let mut cluster = Cluster::new(STANDALONE);
+    assert_eq!(KeyVersions::of(&cluster.world), KeyVersions::default());
+
+    loop {
+        let request = cluster.due_request();
+        cluster.ask(&request).await.unwrap();
+        let index = cluster.world.index();
+        assert_eq!(KeyVersions::of(&cluster.world).newest, index);
+
+        cluster.ask(&request).await.unwrap();
+
+        assert_eq!(cluster.world.index(), index);
+        if ClusterRotation::read(&cluster.world).is_none() {
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_receipt_of_a_pod_counts_only_if_it_saves_the_ca_outside_its_state_directory() {
+    let mut cluster = Cluster::new(STANDALONE);
+    let report = |cluster: &mut Cluster, has_ca_dir| {
+        let receipt = KeyReceipt {
+            follows_ca: true,
+            has_ca_dir,
+            server_cas: Some(cluster.ca(NodeCaRole::Servers).for_clients().id()),
+            ..KeyReceipt::default()
+        };
+        cluster.report("pod", receipt);
+        let labels = Labels::from([(labels::KUBERNETES_UID.to_owned(), "1".to_owned())]);
+        let key = Key::new(Kind::Dataplane, "m", "pod");
+        cluster.apply(vec![Op::Put(Put::new(key, labels, json!({}).into()))]);
+    };
+    report(&mut cluster, false);
+    assert!(cluster.keys().status().obstacles[0].ends_with("create the Pod again: pod"));
+    cluster.rotate(None).await.unwrap_err();
+
+    report(&mut cluster, false);
+    cluster.step(Step::Switch, None).await.unwrap_err();
+
+    report(&mut cluster, true);
+    cluster.step(Step::Switch, None).await.unwrap();
 }
 
 #[tokio::test]

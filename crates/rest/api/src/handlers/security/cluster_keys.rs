@@ -1,6 +1,6 @@
 //! `/cluster/keys`, not in Kuma: the steps that replace the keys of the cluster itself.
 
-use super::mesh_ca::error;
+use super::mesh_ca::{commit_error, error};
 use crate::base::{call::Call, error::ApiError, reply::Json, state::ApiState};
 use http::StatusCode;
 use ikada_api_types::ca::{ClusterKeyStatus, RotationRequest};
@@ -24,7 +24,16 @@ async fn keys_of<'w>(state: &ApiState, world: &'w World) -> Result<ClusterKeys<'
         world,
         mode: state.options.mode,
         nodes: holders.nodes(world.revision()).await,
+        now: now(),
     })
+}
+
+fn status_of(state: &ApiState, keys: &ClusterKeys<'_>) -> ClusterKeyStatus {
+    let mut status = keys.status();
+    if let Some(holders) = &state.key_holders {
+        status.deleted = holders.deleted_proxies(None);
+    }
+    status
 }
 
 /// `GET /cluster/keys`
@@ -32,11 +41,8 @@ pub async fn status(call: Call) -> Result<Json<ClusterKeyStatus>, ApiError> {
     let state = &call.state;
     let world = latest_world(state).await?;
 
-    let mut status = keys_of(state, &world).await?.status();
-    if let Some(holders) = &state.key_holders {
-        status.deleted = holders.deleted_proxies(None);
-    }
-    Ok(Json(status))
+    let keys = keys_of(state, &world).await?;
+    Ok(Json(status_of(state, &keys)))
 }
 
 /// `POST /cluster/keys`: takes a step, and gives the status after it.
@@ -52,15 +58,33 @@ pub async fn step(
 
     let world = latest_world(state).await?;
     let keys = keys_of(state, &world).await?;
-    let ops = keys.step(&request, now()).await;
-    let ops = ops.map_err(|obstacle| error(TITLE, obstacle))?;
+    let planned = keys.step(&request).await;
+    let planned = planned.map_err(|obstacle| error(TITLE, obstacle))?;
 
-    let committed = call.caller.commit(state.replicator.new_id(), ops).await;
-    committed.map_err(|e| ApiError::from_store(TITLE, &e))?;
-    tracing::info!(
-        step = request.step.command(),
-        "took a step of the rotation of the cluster's keys"
-    );
+    if !planned.ops.is_empty() {
+        let id = state.replicator.new_id();
+        let committed = call.caller.commit(id, planned.ops).await;
+        committed.map_err(|e| commit_error(TITLE, &e))?;
+        tracing::info!(
+            step = request.step.command(),
+            "took a step of the rotation of the cluster's keys"
+        );
+    }
+    for advice in &planned.left_behind {
+        tracing::warn!(
+            advice,
+            "a step of the rotation has not waited for everybody"
+        );
+    }
 
-    status(call).await
+    // After an abort, the status alone would look like that of a finished rotation.
+    let world = latest_world(state).await?;
+    let keys = keys_of(state, &world).await?;
+    keys.is_taken(&request)
+        .map_err(|obstacle| error(TITLE, obstacle))?;
+
+    Ok(Json(ClusterKeyStatus {
+        left_behind: planned.left_behind,
+        ..status_of(state, &keys)
+    }))
 }

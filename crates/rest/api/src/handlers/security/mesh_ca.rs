@@ -11,13 +11,13 @@ use crate::base::{
 };
 use http::StatusCode;
 use ikada_admission::{AdmissionError, Context, Origin, WriteRequest, admit_blocking};
-use ikada_api_types::ca::{CaStatus, RotationRequest};
+use ikada_api_types::ca::{CaStatus, RotationRequest, RotationStep};
 use ikada_ca::{
     CaError,
-    rotation::{Obstacle, Rotation, SecuredMesh},
+    rotation::{Obstacle, Rotation, SecuredMesh, mark_end_of_mesh_rotation},
 };
 use ikada_model::{Kind, Resource, Violation, now};
-use ikada_world::World;
+use ikada_world::{ProposeError, World};
 use serde_json::json;
 
 const ROTATE: &str = "Could not rotate the CA";
@@ -27,6 +27,7 @@ pub const LARGEST_REQUEST: usize = 128 << 10;
 pub(super) fn error(title: &str, obstacle: Obstacle) -> ApiError {
     match obstacle {
         Obstacle::Early(why) => ApiError::new(StatusCode::CONFLICT, title, why),
+        Obstacle::Superseded(why) => ApiError::new(StatusCode::PRECONDITION_FAILED, title, why),
         Obstacle::Refused(CaError::Invalid(all)) => ApiError::invalid(
             title,
             all.into_iter()
@@ -37,6 +38,18 @@ pub(super) fn error(title: &str, obstacle: Obstacle) -> ApiError {
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string())
         }
         Obstacle::Refused(e) => ApiError::internal(title, e),
+    }
+}
+
+/// The preconditions of a step fail if another command has taken one since it was planned.
+pub(super) fn commit_error(title: &str, error: &ProposeError) -> ApiError {
+    match error {
+        ProposeError::Rejected(_) => ApiError::new(
+            StatusCode::CONFLICT,
+            title,
+            "another command has taken a step or changed the keys at the same time",
+        ),
+        _ => ApiError::from_store(title, error),
     }
 }
 
@@ -151,16 +164,19 @@ pub async fn step(
         })?;
     }
     let mesh = secured(state, &world, call.target.mesh(), ROTATE)?;
-    let ops = mesh
+    let mut ops = mesh
         .step(&request, now(), check_mesh)
         .await
         .map_err(|e| error(ROTATE, e))?;
     if !ops.is_empty() {
         call.caller.require_writes(&world, &ops)?;
+        if matches!(request.step, RotationStep::Finish | RotationStep::Abort) {
+            ops.push(mark_end_of_mesh_rotation());
+        }
         call.caller
             .commit(state.replicator.new_id(), ops)
             .await
-            .map_err(|e| ApiError::from_store(ROTATE, &e))?;
+            .map_err(|e| commit_error(ROTATE, &e))?;
     }
     if let Some(advice) = mesh.left_to_kubectl(request.step) {
         // A client would repeat the step after a 409.
