@@ -16,7 +16,7 @@ const NODE: [&str; 8] = [
 ];
 
 /// The files that may create a plain semaphore, because no user's request holds it.
-const PLAIN_SEMAPHORES: [&str; 14] = [
+const PLAIN_SEMAPHORES: [&str; 15] = [
     // The caller is not known yet. Connections have a limit for each address.
     "io/net/src/connection_limiter.rs",
     "io/request-budget/src/load.rs",
@@ -32,7 +32,8 @@ const PLAIN_SEMAPHORES: [&str; 14] = [
     // Only a zone's global sends these requests, and it gives each of its users a share.
     "programs/cp/src/envoy_admin/send.rs",
     "programs/cp/src/envoy_admin/zone.rs",
-    // The node takes these for its own work, once for each export, revision or mesh.
+    // The node takes these for its own work, once for each export, revision, name or mesh.
+    "components/proxies/src/configure/hosts/lookups.rs",
     "io/otlp-client/src/client.rs",
     "components/proxies/src/progress/traces.rs",
     "rest/api/src/handlers/inspection/service_map/collection.rs",

@@ -61,7 +61,7 @@ pub(crate) struct Configure {
     #[cfg(test)]
     pub(super) before_follow: Mutex<Option<catalogues::FollowHook>>,
     pub(super) wake: Notify,
-    /// Signals that a round of DNS lookups has ended.
+    /// Signals that the names which were stored at the start have their addresses.
     pub(super) looked_up: Notify,
     /// Stores equal resources of all proxies once.
     pub(super) interner: Interner,

@@ -76,12 +76,13 @@ impl Node {
         self.tracker.spawn_on(task, &self.proxy_runtime);
 
         if has_proxies {
+            let file = self.config.data_dir.join("hosts.json");
             self.tracker.spawn(
                 tasks.named(
                     "DNS names in dataplanes",
                     proxies
                         .clone()
-                        .run_hosts(self.config.dns_cache_ttl, self.stop.clone()),
+                        .run_hosts(self.config.dns_cache_ttl, file, self.stop.clone()),
                 ),
             );
         }
