@@ -142,6 +142,24 @@ def test_the_row_of_a_denied_client_names_the_permission(mesh):
         wait_until_equal(named, {"block"})
 
 
+def test_a_health_check_that_removes_all_endpoints_is_named_by_every_tool(mesh):
+    check = {
+        "interval": "1s",
+        "unhealthyThreshold": 1,
+        "failTrafficOnPanic": True,
+        "http": {"path": "/", "expectedStatuses": [204]},
+    }
+    near = {"kind": "MeshService", "labels": {"kuma.io/display-name": "near"}}
+    rule = {"targetRef": near, "default": check}
+
+    with mesh.applied(resource("MeshHealthCheck", "probe", {"to": [rule]})):
+        wait_for_causes(mesh, "health-check client")
+        sent = send(mesh.global_cp, "near")
+
+    assert causes(sent) == ["health-check client"]
+    assert [policy["name"] for policy in sent["incidents"][0]["policies"]] == ["probe"]
+
+
 def test_a_chain_is_one_incident_of_its_deepest_service(mesh):
     def affected(query: str) -> list[list[str]]:
         incidents = mesh.global_cp.get(f"/meshes/default/_top?{query}")["incidents"]

@@ -30,6 +30,7 @@ pub(crate) struct LoggedEndpoint<'a> {
     pub(crate) zone: &'a str,
     /// It has carried a call at some time.
     pub(crate) has_worked: bool,
+    pub(crate) fails_health_check: bool,
     pub(crate) last: Option<LastConnection>,
 }
 
@@ -99,6 +100,7 @@ impl ConnectionLog {
                 address: &key.1,
                 zone: &endpoint.zone,
                 has_worked: endpoint.calls > 0,
+                fails_health_check: endpoint.fails_health_check,
                 last: self.outcomes.get(key).copied(),
             })
     }

@@ -98,6 +98,8 @@ pub enum IncidentCause {
     UnknownPort,
     /// A proxy rejects calls by itself, such as upgrades or what passthrough does not allow.
     ProxyRejects,
+    /// So many endpoints fail an active health check that the calls find none.
+    HealthCheck,
     /// The evidence does not decide, or this is a cause of a later version.
     #[serde(other)]
     Unknown,

@@ -97,7 +97,8 @@ fn of_zone(zone: &str, proxies: &ZoneProxies, is_overloaded: bool) -> Option<Fin
             "Set metrics.dataplane.subscriptionLimit above 0 on all nodes, and restart them."
         }
         Some(UnknownReason::ZoneOffline) => {
-            "Run `ikadactl check` in the zone. If the zone is retired, delete it on the global."
+            "Run `ikadactl zone status` in the zone. If the zone is retired, delete it on the \
+             global."
         }
         None => {
             let message = format!("none of its {} proxies is connected", proxies.total);

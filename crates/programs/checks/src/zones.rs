@@ -112,8 +112,8 @@ fn disconnection(health: &ZoneHealth<'_>, now: Timestamp) -> (String, &'static s
 
     if health.connection.is_open {
         let message = format!("it has a connection, but has not synced with the global{since}");
-        let fix = "A slow line can need minutes. If this lasts, run `ikadactl check` on the other \
-                   side, and `ikadactl zone status` in the zone.";
+        let fix = "A slow line can need minutes. If this lasts, read the log of the other side, \
+                   and run `ikadactl zone status` in the zone.";
         return (message, fix);
     }
 
@@ -142,7 +142,7 @@ fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> 
         let (message, fix) = disconnection(health, now);
         add(Cause::ZoneDisconnected, Critical, message, fix);
     } else if let Some(lag) = behind_since.map(age).filter(|lag| *lag > MAX_LAG) {
-        let fix = "Run `ikadactl check` on the other side, and check the network.";
+        let fix = "Read the log of the other side, and check the network.";
         add(
             Cause::ZoneBehind,
             Warning,

@@ -484,6 +484,13 @@ impl<'a> Analysis<'a> {
             }
         }
 
+        // An egress without an endpoint answers as an application does, or closes the connection.
+        if matches!(
+            symptom,
+            Symptom::NoEndpoint | Symptom::Application | Symptom::Unknown | Symptom::Closed
+        ) {
+            self.explain_by_health_check(calls.client, calls.node, false, &mut found);
+        }
         if found.is_empty() {
             found.extend(self.fault_at_client(calls, service, symptom));
         }
@@ -633,9 +640,6 @@ impl<'a> Analysis<'a> {
         let fault = self.fault(position);
         fault.add_place(place);
         fault.may_follow |= !is_unconnected;
-        if evidence.sent.is_some() {
-            fault.incident.fix = "Run `ikadactl top` on the global.".to_owned();
-        }
 
         // The last probe of an ingress may be older than the fault.
         let may_be_of_path = causes_of(seen).contains(&Cause::ZoneUnreachable);

@@ -32,6 +32,7 @@ impl<'a> Analysis<'a> {
     pub(super) fn examine_connections(&mut self) {
         for (caller, reading) in self.callers.clone() {
             self.examine_clusters(caller, reading);
+            self.note_health_checks(caller, reading);
 
             for endpoint in reading.connections.endpoints() {
                 let Some(last) = endpoint.last else { continue };

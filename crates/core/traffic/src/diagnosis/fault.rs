@@ -190,6 +190,7 @@ impl Analysis<'_> {
     pub(super) fn add(&mut self, cause: Cause, subject: &str, summary: String) -> usize {
         let faults = &mut self.result.faults;
         let mesh = self.evidence.mesh;
+        let is_call_sent = self.evidence.sent.is_some();
 
         *self
             .positions
@@ -209,7 +210,7 @@ impl Analysis<'_> {
                         policies: Vec::new(),
                         summary,
                         evidence: Vec::new(),
-                        fix: usual_fix(cause).to_owned(),
+                        fix: usual_fix(cause, is_call_sent).to_owned(),
                         calls: 0.0,
                         failed: 0.0,
                         since: 0,
@@ -300,7 +301,7 @@ pub(super) fn place_of_zone_proxy(proxy: &ZoneProxy) -> Hop {
     }
 }
 
-fn usual_fix(cause: Cause) -> &'static str {
+fn usual_fix(cause: Cause, is_call_sent: bool) -> &'static str {
     match cause {
         Cause::Denied => "If the calls are wanted, change the permission or roll it back.",
         Cause::Timeout => "Raise the timeout, or find out why the service has become slow.",
@@ -327,7 +328,9 @@ fn usual_fix(cause: Cause) -> &'static str {
              \"fragmentation needed\" through."
         }
         Cause::ZoneDrained => "When its maintenance is over, enable the Zone on the global.",
-        Cause::ZoneUnreachable => "Repair the zone's network. Run `ikadactl check` in the zone.",
+        Cause::ZoneUnreachable => {
+            "Repair the zone's network. Run `ikadactl zone status` in the zone."
+        }
         Cause::WrongClock => "Synchronise the machine's clock with NTP.",
         Cause::CertificateRejected => {
             "Check that both proxies have a current certificate, and trust each other's CA."
@@ -335,6 +338,13 @@ fn usual_fix(cause: Cause) -> &'static str {
         Cause::UnknownName => "Look the name up on that machine, and read the answer.",
         Cause::ProxyRejects => "If the calls are wanted, change what the proxy accepts.",
         Cause::UnknownPort => "Correct the port in the application, or add it to the service.",
+        Cause::HealthCheck => {
+            "Correct what the health check asks and expects, or make the instances pass it."
+        }
+        Cause::Unknown if is_call_sent => {
+            "Read the logs of the proxies on the call's path, and that of the application. A \
+             MeshAccessLog with %RESPONSE_CODE_DETAILS% shows why Envoy ends each request."
+        }
         Cause::Unknown => "Send one call with `ikadactl why CLIENT SERVICE --send` on the global.",
     }
 }

@@ -10,6 +10,7 @@ mod chains;
 mod connections;
 mod evidence;
 mod fault;
+mod health_checks;
 mod instances;
 mod proxies;
 mod rejections;
@@ -23,6 +24,7 @@ pub use zones::ZonePair;
 
 use crate::{Directory, Meter, meter::MeterWindow, top::tally::Tally};
 use chains::OwnFailures;
+use health_checks::{CheckedCalls, FailedHealthCheck};
 use ikada_api_types::{incident::IncidentCause, service_map::ZoneCoverage, top::FailingEndpoint};
 use std::{
     cmp::Reverse,
@@ -79,6 +81,7 @@ struct Analysis<'a> {
     of_proxy: BTreeMap<usize, BTreeSet<usize>>,
     /// The failed calls that each proxy has made.
     own_failures: BTreeMap<usize, OwnFailures>,
+    failed_health_checks: BTreeMap<CheckedCalls<'a>, FailedHealthCheck>,
     result: MeshDiagnosis,
 }
 
@@ -166,6 +169,7 @@ pub fn diagnose(evidence: &MeshEvidence<'_>) -> MeshDiagnosis {
         of_node: BTreeMap::new(),
         of_proxy: BTreeMap::new(),
         own_failures: BTreeMap::new(),
+        failed_health_checks: BTreeMap::new(),
         result: MeshDiagnosis::default(),
     };
 

@@ -30,7 +30,7 @@ fn fix_of_failed_read(error: &str) -> &'static str {
     if CONNECT_ERRORS.iter().any(|text| error.contains(text)) {
         OPEN_ADMIN_PORT
     } else {
-        "Run `ikadactl check` in the zone. If the proxy is not read there either, read its log."
+        "Read the log of the proxy, and those of its zone's nodes."
     }
 }
 
@@ -313,7 +313,7 @@ impl<'a> Analysis<'a> {
                 let fault = self.fault(position);
                 fault.is_general = true;
                 fault.is_in_health = true;
-                fault.incident.fix = "Run `ikadactl check` in the zone.".to_owned();
+                fault.incident.fix = "Run `ikadactl zone status` in the zone.".to_owned();
                 fault.add_place(place_in_zone(HopRole::Ingress, zone));
             }
         }

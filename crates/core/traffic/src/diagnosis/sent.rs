@@ -1,7 +1,7 @@
 //! Names the cause of one call of `ikadactl why --send`. Envoy's answer says where that call ended,
 //! and the faults on its path say why.
 
-use super::{Analysis, calls::causes_of};
+use super::{Analysis, CallingProxy, calls::causes_of};
 use crate::{Route, top::tally::Symptom};
 use ikada_api_types::{
     incident::IncidentCause as Cause,
@@ -16,6 +16,15 @@ pub struct FailedCall {
 }
 
 impl FailedCall {
+    fn has_found_no_endpoint(&self) -> bool {
+        self.end.cause == Some(FailureCause::NoHealthyEndpoint)
+    }
+
+    /// Whether the endpoints of a proxy may explain it, even if no other call fails there.
+    pub fn needs_endpoints_of(&self, proxy: CallingProxy<'_>) -> bool {
+        self.has_found_no_endpoint() && proxy.index.is_none_or(|it| it == self.route.client)
+    }
+
     /// The cause, if the end of the call shows it.
     fn own_cause(&self) -> Option<Cause> {
         let role = self.end.hop.as_ref()?.role;
@@ -79,6 +88,9 @@ impl Analysis<'_> {
         found.retain(|it| {
             symptom.is_none_or(|symptom| self.is_met(*it, call.route.client, &service, symptom))
         });
+        if call.has_found_no_endpoint() {
+            self.explain_by_health_check(call.route.client, node, true, &mut found);
+        }
 
         // An unknown end may be that of a call which has succeeded.
         if found.is_empty() && call.end.cause.is_some() {
@@ -91,9 +103,6 @@ impl Analysis<'_> {
 
             let incident = &mut self.fault(position).incident;
             incident.places.extend(call.end.hop.clone());
-            if symptom.is_some() && own_cause.is_none() {
-                incident.fix = "Run `ikadactl check` on the global.".to_owned();
-            }
             found.insert(position);
         }
 

@@ -2,12 +2,15 @@
 //! gives for each fault.
 
 use crate::{synced, top::sidecar, world};
-use ikada_api_types::check::Severity;
+use ikada_api_types::{
+    check::Severity,
+    send::{Diagnosis, FailureCause, SendOutcome},
+};
 use ikada_traffic::{
-    Directory, Endpoints, Meter, ProxyStats,
+    Directory, Endpoints, Meter, ProxyStats, Route,
     diagnosis::{
-        CallingProxy, MeshDiagnosis, MeshEvidence, ProxyEvidence, ProxyReading, ProxyState,
-        diagnose,
+        CallingProxy, FailedCall, MeshDiagnosis, MeshEvidence, ProxyEvidence, ProxyReading,
+        ProxyState, diagnose,
     },
     report::{ApplicationState, ProbeOutcome, ProxyReport, SidecarReport},
     top::Focus,
@@ -57,6 +60,8 @@ struct Case {
     shares_address: bool,
     /// The time since the last reading.
     age: Duration,
+    /// How the call of `why --send` has ended.
+    sent: Option<FailureCause>,
 }
 
 impl Counted {
@@ -160,6 +165,22 @@ impl Case {
             shop.ingresses = caller.ingresses(&shop.connections);
         }
 
+        let sent = self.sent.map(|cause| FailedCall {
+            route: Route {
+                client: 0,
+                destination: directory.destinations("web")[0].clone(),
+            },
+            end: Diagnosis {
+                outcome: SendOutcome::Failed,
+                hop: None,
+                cause: Some(cause),
+                summary: "The call failed.".to_owned(),
+                evidence: Vec::new(),
+                unknown: Vec::new(),
+                difference: None,
+            },
+        });
+
         let known = |counted: &Counted, reading| ProxyEvidence {
             state: counted.state,
             reading: Some(reading),
@@ -172,7 +193,7 @@ impl Case {
             proxies: vec![known(&self.shop, &shop), known(&self.web, &web)],
             zone_proxies: vec![known(&self.ingress, &ingress); directory.zone_proxies.all.len()],
             offline_zones: [].into(),
-            sent: None,
+            sent: sent.as_ref(),
             now: start + Duration::from_secs(6) + self.age,
         })
     }
@@ -386,6 +407,47 @@ fn a_proxy_that_cannot_be_read_is_reported_and_blamed_only_with_a_second_sign() 
 
     unread.shop.clock_offset = -7200;
     assert_eq!(unread.causes(), ["wrong-clock shop"]);
+}
+
+#[test]
+fn a_health_check_that_leaves_no_endpoint_is_the_cause_or_part_of_the_evidence() {
+    let removed = "health_flags=/failed_active_hc";
+    let shop = counted("rq_completed=N rq_5xx=M cx_none_healthy=M", removed);
+    let mut busy = case(shop, Counted::default());
+    assert_eq!(busy.causes(), ["health-check shop"]);
+
+    busy.web = Counted::default().with_application(ApplicationState::Down);
+    let evidence = busy.diagnose().faults.remove(0).incident.evidence.join(" ");
+    assert_eq!(busy.causes(), ["application-down web-1"]);
+    assert!(evidence.contains("health check fails"), "{evidence}");
+
+    let mut idle = case(counted("cx_none_healthy=1", removed), Counted::default());
+    assert!(idle.causes().is_empty());
+    idle.sent = Some(FailureCause::NoHealthyEndpoint);
+    assert_eq!(idle.causes(), ["health-check shop"]);
+}
+
+#[test]
+fn an_unknown_cause_leads_to_a_sent_call_and_from_there_to_no_command() {
+    let fixes = |shop: &Counted, sent| {
+        let faults = Case {
+            sent,
+            ..case(shop.clone(), Counted::default())
+        }
+        .diagnose()
+        .faults;
+        Vec::from_iter(faults.into_iter().map(|it| it.incident.fix))
+    };
+    let failing = counted(ERRORS, "");
+    assert!(fixes(&failing, None)[0].contains("--send"));
+
+    for cause in [FailureCause::NoHealthyEndpoint, FailureCause::ProxyAnswer] {
+        for shop in [&failing, &Counted::default()] {
+            let fixes = fixes(shop, Some(cause));
+            assert_eq!(fixes.len(), 1);
+            assert!(!fixes[0].contains("ikadactl"), "{fixes:?}");
+        }
+    }
 }
 
 #[test]

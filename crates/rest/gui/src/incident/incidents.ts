@@ -32,6 +32,7 @@ const CAUSES: Record<IncidentCause, string> = {
   "unknown-name": "Unknown name",
   "unknown-port": "Unknown port",
   "proxy-rejects": "Rejected by a proxy",
+  "health-check": "Health check fails",
   unknown: "Cause unknown",
 };
 

@@ -102,7 +102,7 @@ fn is_of_policy(cause: IncidentCause) -> bool {
     use IncidentCause::*;
     matches!(
         cause,
-        Denied | Timeout | CircuitBreaker | RateLimit | FaultInjection | NoRoute
+        Denied | Timeout | CircuitBreaker | RateLimit | FaultInjection | NoRoute | HealthCheck
     )
 }
 
@@ -150,6 +150,10 @@ fn explain_fault(
     let Some(call) = route.and_then(|route| worst_call(inquiry, directory, route)) else {
         return;
     };
+    if incident.cause == IncidentCause::HealthCheck {
+        incident.policies = strongest_of_kind(&call, "HealthCheck");
+        return;
+    }
 
     let mut failure = Failure {
         cause,
@@ -248,6 +252,13 @@ fn explain_line(line: &mut Line, call: Option<&CallPath>, at_instances: &[&Failu
     }
 }
 
+/// The client's policies of a legacy kind and of its successor, the strongest first.
+fn strongest_of_kind(call: &CallPath, kind: &str) -> Vec<ResourceId> {
+    let strongest_first = call.policies.iter().rev();
+    let of_kind = strongest_first.filter(|it| it.kind.ends_with(kind));
+    of_kind.take(MAX_POLICIES).cloned().collect()
+}
+
 fn explain_call(call: &CallPath, failure: &mut Failure) {
     let route = call.route.as_ref();
     match failure.cause {
@@ -281,11 +292,7 @@ fn explain_call(call: &CallPath, failure: &mut Failure) {
                 failure.detail = Some(format!("{what} may take {limit:?}."));
             }
         }
-        Cause::CircuitBreaker => {
-            let strongest_first = call.policies.iter().rev();
-            let breakers = strongest_first.filter(|it| it.kind.ends_with("CircuitBreaker"));
-            failure.policies = breakers.take(MAX_POLICIES).cloned().collect();
-        }
+        Cause::CircuitBreaker => failure.policies = strongest_of_kind(call, "CircuitBreaker"),
         Cause::NoHealthyEndpoint | Cause::ConnectionFailed => {
             failure.detail = (call.verdict == Verdict::Unreachable).then(|| call.reason.clone());
         }

@@ -265,8 +265,10 @@ impl ProxyRead {
 
         // Half of the pages are left for second readings.
         let limit = MAX_ENDPOINT_PAGES / if log.read_at().is_none() { 2 } else { 1 };
-        let is_failing =
-            caller.may_fail_to_connect() && round.endpoint_pages.fetch_add(1, Relaxed) < limit;
+        let sent = round.scope.sent.as_ref();
+        let may_fail =
+            caller.may_fail_to_connect() || sent.is_some_and(|it| it.needs_endpoints_of(caller));
+        let is_failing = may_fail && round.endpoint_pages.fetch_add(1, Relaxed) < limit;
         let is_recent = log
             .read_at()
             .is_some_and(|at| at + WATCH_INTERVAL > meter.read_at());
