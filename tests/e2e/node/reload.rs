@@ -5,13 +5,23 @@ use ikada_harness::{Node, NodeConfig, init, wait_until};
 use nix::sys::signal::Signal;
 use std::{
     fs,
+    net::IpAddr,
     path::Path,
     time::{Duration, SystemTime},
 };
 
 /// Writes `server.crt` and `server.key`, and returns the certificate as DER.
 fn write_certificate(dir: &Path) -> Result<Vec<u8>> {
-    let pair = ikada_pki::self_signed_server(&["localhost".to_owned()], &[], SystemTime::now())?;
+    write_certificate_for(dir, "localhost", SystemTime::now())
+}
+
+/// The same, with these names and addresses and this time of issue.
+fn write_certificate_for(dir: &Path, hosts: &str, issued_at: SystemTime) -> Result<Vec<u8>> {
+    let hosts = hosts.split(' ').map(str::to_owned);
+    let (addresses, names): (Vec<_>, Vec<_>) = hosts.partition(|it| it.parse::<IpAddr>().is_ok());
+    let addresses = Vec::from_iter(addresses.iter().flat_map(|it| it.parse::<IpAddr>()));
+
+    let pair = ikada_pki::self_signed_server(&names, &addresses, issued_at)?;
     fs::write(dir.join("server.crt"), &pair.cert_pem)?;
     fs::write(dir.join("server.key"), &pair.key_pem)?;
     Ok(ikada_pki::certificates_der(&pair.cert_pem)?[0].to_vec())
@@ -19,12 +29,16 @@ fn write_certificate(dir: &Path) -> Result<Vec<u8>> {
 
 /// The certificate that a new connection of a proxy gets.
 async fn presented(node: &Node) -> Result<Vec<u8>> {
+    presented_at("127.0.0.1", node).await
+}
+
+async fn presented_at(host: &str, node: &Node) -> Result<Vec<u8>> {
     let client = reqwest::Client::builder()
         .no_proxy()
         .danger_accept_invalid_certs(true)
         .tls_info(true)
         .build()?;
-    let url = format!("https://127.0.0.1:{}/", node.ports.dp);
+    let url = format!("https://{host}:{}/", node.ports.dp);
     let response = client.get(url).send().await?;
 
     let info = response.extensions().get::<reqwest::tls::TlsInfo>();
@@ -87,5 +101,48 @@ async fn a_reload_applies_what_it_can_names_the_rest_and_survives_mistakes() -> 
     let log = reload(&node, "the settings are invalid").await?;
     assert!(log.contains("server.crt"), "{log}");
     assert_eq!(presented(&node).await?, second);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_reload_keeps_a_working_certificate_if_clients_would_reject_the_new_one() -> Result<()> {
+    init();
+    let folder = tempfile::tempdir()?;
+    let dir = folder.path();
+    let now = SystemTime::now();
+    let day = Duration::from_secs(86_400);
+    let long_ago = now - ikada_pki::DEFAULT_CA_EXPIRY - day;
+    let working = write_certificate_for(dir, "127.0.0.1 localhost retired", now)?;
+    let settings = serde_json::json!({
+        "log": {"level": "info"},
+        "general": {"tlsCertFile": dir.join("server.crt"), "tlsKeyFile": dir.join("server.key")},
+    });
+    fs::write(dir.join("cp.yaml"), settings.to_string())?;
+    let config = NodeConfig::new(dir)?.flag("--config-file", dir.join("cp.yaml"));
+    let mut check = config.command();
+    check.arg("--check");
+    let node = config.start().await?;
+
+    for (hosts, issued_at, reason) in [
+        ("127.0.0.1 localhost", long_ago, "has expired"),
+        ("127.0.0.1 localhost", now + day, "is not valid yet"),
+        ("localhost", now, "lacks 127.0.0.1"),
+    ] {
+        write_certificate_for(dir, hosts, issued_at)?;
+
+        let error = String::from_utf8(check.output()?.stderr)?;
+        assert!(error.contains(reason), "{error}");
+        reload(&node, reason).await?;
+        assert_eq!(presented_at("localhost", &node).await?, working);
+    }
+
+    // Only its clients have told the node of this name.
+    write_certificate_for(dir, "127.0.0.1", now)?;
+    reload(&node, "lacks localhost").await?;
+
+    let renewed = write_certificate_for(dir, "127.0.0.1 localhost", now)?;
+    assert!(check.output()?.status.success());
+    reload(&node, "get the new server certificate").await?;
+    assert_eq!(presented(&node).await?, renewed);
     Ok(())
 }

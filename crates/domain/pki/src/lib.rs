@@ -21,6 +21,7 @@ mod mac;
 mod pem;
 mod provided;
 mod renewal;
+mod replacement;
 mod server;
 mod signer;
 pub mod tls;
@@ -47,6 +48,7 @@ pub use listener::{BundleFlaw, ServerKey, server_bundle};
 pub use mac::MacKey;
 pub use provided::{CaViolation, validate_provided};
 pub use renewal::{RENEWAL_CHECK_INTERVAL, Renewal};
+pub use replacement::{UnfitReplacement, check_replacement};
 pub use server::server_ca;
 pub use trial::verify_trial_certificate;
 

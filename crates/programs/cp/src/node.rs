@@ -244,6 +244,7 @@ async fn with_store(
             "stopping before the store was open"
         ); return Ok(()) }
     };
+    outside.certificates.files.record_in(&config.data_dir);
     if is_audit_in_data_dir {
         audit = access::open_audit(&config, &hostname)?;
     }

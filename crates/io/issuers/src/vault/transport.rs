@@ -11,6 +11,7 @@ use ikada_model::{
 };
 use ikada_net::{
     http_client::read_body,
+    lookup,
     outgoing::{Redirects, Route, Rules, is_downgrade},
 };
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
@@ -25,7 +26,11 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use serde_json::Value;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 const MAX_RESPONSE: usize = 1 << 20;
 /// The caller has a shorter deadline. This one ends the calls that nobody waits for.
@@ -55,6 +60,39 @@ impl From<Failure> for IssueError {
 /// The texts of the trusted CAs, the client certificate and its key.
 type TlsTexts = [Option<String>; 3];
 
+/// The client certificate in use, and its key.
+#[derive(Default)]
+struct ClientPair {
+    cert: Option<String>,
+    key: Option<String>,
+    /// Its file has a certificate that must not replace it.
+    is_file_rejected: bool,
+}
+
+impl ClientPair {
+    /// Takes what the files have now, unless that would replace a working certificate by one that
+    /// is not valid. Returns the certificate and the key to use.
+    fn follow(&mut self, cert: Option<String>, key: Option<String>) -> [Option<String>; 2] {
+        let outcome = match (&self.cert, &cert) {
+            (Some(current), Some(new)) if current != new => {
+                ikada_pki::check_replacement(current, new, &[], SystemTime::now())
+            }
+            _ => Ok(()),
+        };
+
+        match &outcome {
+            Ok(()) => {
+                self.cert = cert;
+                self.key = key;
+            }
+            Err(_) if self.is_file_rejected => {}
+            Err(error) => tracing::warn!(%error, "keeping the former client certificate for Vault"),
+        }
+        self.is_file_rejected = outcome.is_err();
+        [self.cert.clone(), self.key.clone()]
+    }
+}
+
 pub struct Transport {
     address: Url,
     /// The other nodes to which a standby may redirect.
@@ -65,6 +103,7 @@ pub struct Transport {
     tls: [Option<Source>; 3],
     /// The client of each node, by its origin. It is replaced when a file has changed.
     clients: Mutex<BTreeMap<String, (TlsTexts, Client)>>,
+    client_pair: Mutex<ClientPair>,
 }
 
 /// Resolves `tls.serverName`, which stands in the URL, to the host of the address.
@@ -73,7 +112,7 @@ struct FixedHost(String);
 impl Resolve for FixedHost {
     fn resolve(&self, _: Name) -> Resolving {
         let host = self.0.clone();
-        Box::pin(async move { Ok(Box::new(tokio::net::lookup_host((host, 0)).await?) as Addrs) })
+        Box::pin(async move { Ok(Box::new(lookup::resolve(&host, 0).await?.into_iter()) as Addrs) })
     }
 }
 
@@ -117,6 +156,7 @@ impl Transport {
             skip_verify: conf.tls.skip_verify,
             tls,
             clients: Mutex::default(),
+            client_pair: Mutex::default(),
         })
     }
 
@@ -144,7 +184,8 @@ impl Transport {
             .tls
             .each_ref()
             .map(|source| source.as_ref().map(Source::read).transpose());
-        let texts = [ca?, cert?, key?];
+        let [cert, key] = self.client_pair.lock().follow(cert?, key?);
+        let texts = [ca?, cert, key];
         let origin = url.origin().ascii_serialization();
         let mut kept = self.clients.lock();
         if let Some((_, client)) = kept.get(&origin).filter(|(before, _)| *before == texts) {
@@ -349,6 +390,7 @@ mod tests {
             skip_verify: false,
             tls: [None, None, None],
             clients: Mutex::default(),
+            client_pair: Mutex::default(),
         }
     }
 
@@ -378,6 +420,21 @@ mod tests {
             assert!(request.contains("token: s.1") && request.contains("namespace: team"));
             assert!(request.contains(all[0].authority()));
         }
+    }
+
+    #[test]
+    fn a_client_certificate_that_is_not_valid_does_not_replace_a_working_one() {
+        let now = SystemTime::now();
+        let [first, early, second] = [now, now + Duration::from_secs(86_400), now].map(|at| {
+            let pair = ikada_pki::self_signed_server(&["cp".to_owned()], &[], at).unwrap();
+            [Some(pair.cert_pem), Some(pair.key_pem)]
+        });
+        let mut pair = ClientPair::default();
+        let mut follow = |[cert, key]: [Option<String>; 2]| pair.follow(cert, key);
+
+        assert_eq!(follow(first.clone()), first);
+        assert_eq!(follow(early), first);
+        assert_eq!(follow(second.clone()), second);
     }
 
     #[test]

@@ -149,7 +149,8 @@ impl Certificates {
         let (shown, issued) = Identity::pending();
         Certificates {
             general: c.tls.clone(),
-            files: CertificateFiles::default(),
+            // The host name counts only if a client dials it.
+            files: CertificateFiles::new(known_as(c, "")),
             issued,
             shown,
         }

@@ -10,12 +10,14 @@ use ikada_checks::upgrade::{MachineFacts, UpgradeReport};
 use ikada_config::{Config, TlsFiles, TlsRules};
 use std::path::{Path, PathBuf};
 
-/// Returns the warnings about the settings, or the error that would end a start.
+/// Returns the warnings about the settings, or the error that would end a start or a reload.
 pub fn try_settings(args: &RunArgs) -> Result<Vec<String>> {
     let variables = process_variables();
     let (config, mut warnings) = load_config(args, variables.clone())?;
 
     try_config(&config)?;
+    let certificates = Certificates::new(&config).files;
+    certificates.try_reload(&certificate_files(&config), &config.data_dir)?;
     if let Some(path) = &args.load {
         bundle::read(path)?;
     }

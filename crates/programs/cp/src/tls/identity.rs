@@ -3,7 +3,8 @@
 use anyhow::{Context, Result, anyhow};
 use ikada_config::{Takeover, TlsFiles, TlsRules};
 use ikada_pki::{CertInfo, tls::ServerCas};
-use std::{fmt, path::Path, sync::Arc};
+use parking_lot::Mutex;
+use std::{collections::BTreeSet, fmt, path::Path, sync::Arc};
 use tokio::sync::watch;
 use tokio_rustls::rustls::{
     ServerConfig, SignatureAlgorithm,
@@ -12,6 +13,9 @@ use tokio_rustls::rustls::{
     server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
     sign::CertifiedKey,
 };
+
+/// Further names that clients dial are not noted. Only a wildcard covers so many.
+const MAX_DIALLED_NAMES: usize = 1000;
 
 /// A certificate chain with its key, ready to be shown.
 pub struct Certificate {
@@ -92,9 +96,35 @@ impl Certificate {
         self.key.cert == other.key.cert
     }
 
+    /// The certificates that it presents.
+    pub fn chain_pem(&self) -> String {
+        let chain = self.key.cert.iter();
+        chain.map(|it| ikada_pki::certificate_pem(it)).collect()
+    }
+
     /// The server's own certificate, as DER.
     pub fn leaf(&self) -> &[u8] {
         self.key.cert.first().map_or(&[], |leaf| leaf)
+    }
+}
+
+/// The names and addresses of a server's certificates that clients have dialled since its start.
+#[derive(Clone, Default)]
+pub(super) struct DialledNames(Arc<Mutex<BTreeSet<String>>>);
+
+impl DialledNames {
+    /// A client that dials an address sends no name, so it stands for all addresses.
+    fn note(&self, server_name: &str, certificate: &CertInfo) {
+        let mut names = self.0.lock();
+        if server_name.is_empty() {
+            names.extend(certificate.ip_addresses.iter().map(ToString::to_string));
+        } else if names.len() < MAX_DIALLED_NAMES && certificate.covers_host(server_name) {
+            names.insert(server_name.to_owned());
+        }
+    }
+
+    pub(super) fn list(&self) -> Vec<String> {
+        self.0.lock().iter().cloned().collect()
     }
 }
 
@@ -104,6 +134,7 @@ pub struct Identity {
     own: watch::Receiver<Option<Arc<Certificate>>>,
     /// Kuma's certificate, for the clients that dial Kuma's name.
     kumas: Option<(Arc<Takeover>, Arc<Certificate>)>,
+    pub(super) dialled: DialledNames,
 }
 
 impl fmt::Debug for Identity {
@@ -120,7 +151,12 @@ impl Identity {
     /// One that is given later, through the sender.
     pub fn pending() -> (watch::Sender<Option<Arc<Certificate>>>, Identity) {
         let (to, own) = watch::channel(None);
-        (to, Identity { own, kumas: None })
+        let identity = Identity {
+            own,
+            kumas: None,
+            dialled: DialledNames::default(),
+        };
+        (to, identity)
     }
     /// Adds the certificate of the Kuma that this control plane replaces, if it replaces one.
     pub fn with_takeover(mut self, takeover: Option<&Takeover>) -> Result<Identity> {
@@ -176,7 +212,11 @@ impl Identity {
 impl ResolvesServerCert for Identity {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let host = hello.server_name().unwrap_or_default();
-        self.for_host(host).map(|c| c.key.clone())
+        let certificate = self.for_host(host)?;
+        if let Some(info) = &certificate.info {
+            self.dialled.note(host, info);
+        }
+        Some(certificate.key.clone())
     }
 }
 

@@ -10,6 +10,7 @@
 //!    program goes on with the old Envoy. Otherwise the new Envoy stops the old one after
 //!    `--hot-restart-linger`. Nobody else may: it aborts if its predecessor does not answer.
 
+use super::metrics_certificate::MetricsCertificate;
 use crate::{
     envoy::library::Closer,
     host::{descriptors, workdir::write_secret},
@@ -132,12 +133,17 @@ pub struct Handover {
     /// The path is taken at the start, because `/proc/self/exe` names the old file after an
     /// upgrade.
     program: PathBuf,
+    metrics_certificate: Option<MetricsCertificate>,
     pub state: State,
 }
 
 impl Handover {
     /// Call this once, after the signal handlers are installed.
-    pub fn begin(dir: &Path, step: Option<ReloadStep>) -> anyhow::Result<Handover> {
+    pub fn begin(
+        dir: &Path,
+        step: Option<ReloadStep>,
+        metrics_cert_path: Option<&str>,
+    ) -> anyhow::Result<Handover> {
         let state: State = match step {
             Some(_) => {
                 serde_json::from_str(&read_file(&dir.join(STATE_FILE), "state of the reload")?)?
@@ -157,6 +163,7 @@ impl Handover {
         Ok(Handover {
             dir: dir.to_owned(),
             program: called_as.map_or_else(std::env::current_exe, Ok)?,
+            metrics_certificate: metrics_cert_path.map(MetricsCertificate::read),
             state,
         })
     }
@@ -235,6 +242,9 @@ impl Handover {
         serving: &Plan,
         driver: &RelayDriver,
     ) -> anyhow::Result<std::convert::Infallible> {
+        if let Some(certificate) = &self.metrics_certificate {
+            certificate.check_file()?;
+        }
         self.write_state(envoy, serving)?;
         let reads_catalogue = self.dir.join(READS_CATALOGUE);
         let _ = std::fs::remove_file(&reads_catalogue);

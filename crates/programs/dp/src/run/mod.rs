@@ -9,6 +9,7 @@
 pub mod drain;
 pub mod handover;
 mod machine;
+mod metrics_certificate;
 pub mod pod;
 mod prepare;
 mod runner;

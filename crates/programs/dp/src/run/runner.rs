@@ -79,7 +79,11 @@ pub async fn run(settings: RunSettings) -> anyhow::Result<()> {
     }
     let binary = envoy::find(&settings.envoy.binary)?;
     let handover = match (settings.hot_restart, &settings.work_dir) {
-        (true, Some(dir)) => Some(Handover::begin(dir, settings.reload_step)?),
+        (true, Some(dir)) => Some(Handover::begin(
+            dir,
+            settings.reload_step,
+            settings.plan.bootstrap.metrics_cert_path.as_deref(),
+        )?),
         (true, None) => bail!("--hot-restart needs --work-dir"),
         (false, _) => None,
     };
