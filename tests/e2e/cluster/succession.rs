@@ -1,13 +1,13 @@
 //! Sidecars, zones and globals stay away from a replaced cluster, also where its nodes never meet
-//! their successor.
+//! their successor. Sidecars also stay away from an empty one.
 
 use anyhow::Result;
 use ikada_harness::{
-    Global, Node, Sidecar, WAIT_LIMIT, Zone, ctl_ok, envoy, free_port, ikadactl,
+    Global, Node, Sidecar, WAIT_LIMIT, Zone, ctl_ok, envoy, free_port, ikadactl, program,
     resources::{dataplane, mesh, permission},
     shows, wait_until,
 };
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::SystemTime};
 
 const OPEN: [(&str, &str); 2] = [
     ("KUMA_MULTIZONE_GLOBAL_KDS_TLS_ENABLED", "false"),
@@ -88,6 +88,94 @@ async fn a_sidecar_goes_back_to_old_data_only_after_a_recovery_of_it() -> Result
     shows(&old, "/meshes/default/dataplanes/web", |_| true)
         .await
         .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_is_an_outage_but_a_copy_serves_and_its_restore_rejects() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let envoy = envoy();
+    let home = |name: &str| dir.path().join(name);
+    let pair = ikada_pki::self_signed_server(&["localhost".to_owned()], &[], SystemTime::now())?;
+    let [certificate, key] = ["cp.crt", "cp.key"].map(|name| home(name).display().to_string());
+    fs::write(&certificate, pair.cert_pem)?;
+    fs::write(&key, pair.key_pem)?;
+    let tls = [
+        ("KUMA_GENERAL_TLS_CERT_FILE", &*certificate),
+        ("KUMA_GENERAL_TLS_KEY_FILE", &*key),
+    ];
+
+    let mut own = Zone::start(dir.path(), "default", &tls).await?.cp;
+    let token = own.api.dataplane_token("default", "web").await?;
+    let web = dataplane("web", free_port()?, 80, &[])?.to_string();
+    restore(&own, &home("copy"), &["--copy"]).await?;
+
+    let no_tokens = [
+        tls[0],
+        tls[1],
+        ("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none"),
+    ];
+    let mut accepting =
+        Node::start(&home("accepting"), &no_tokens, &["--log-level", "debug"]).await?;
+    let mut rejecting = Node::start(&home("rejecting"), &tls, &[]).await?;
+    let mut copy = Node::start(&home("copy"), &tls, &[]).await?;
+    restore(&copy, &home("restored"), &[]).await?;
+    let mut restored = Node::start(&home("restored"), &tls, &[]).await?;
+    for node in [&mut accepting, &mut rejecting, &mut copy, &mut restored] {
+        node.process.kill();
+    }
+
+    let nodes = [&own, &accepting, &rejecting, &copy, &restored];
+    let addresses = nodes.map(|node| format!("https://localhost:{}", node.ports.dp));
+    let saved = home("state").join("configuration");
+    let start_sidecar = || {
+        let mut command = std::process::Command::new(program("ikada-dp")?);
+        command
+            .args(["run", "--cp-address", &addresses.join(","), "--skip-verify"])
+            .args([
+                "--concurrency",
+                "1",
+                "--follow-nodes=false",
+                "--binary-path",
+            ])
+            .arg(&envoy)
+            .arg("--state-dir")
+            .arg(home("state"))
+            .env("KUMA_READINESS_PORT", free_port()?.to_string());
+        Sidecar::spawn_with_files(command, dir.path(), "web", &web, &token)
+    };
+    let logs = async |sidecar: &Sidecar, text: &str| {
+        let has_text = || async { sidecar.process.output().contains(text) };
+        wait_until(text, WAIT_LIMIT, has_text).await
+    };
+    let mut sidecar = start_sidecar()?;
+    wait_until("it has saved", WAIT_LIMIT, || async { saved.exists() }).await?;
+
+    accepting.restart().await?;
+    rejecting.restart().await?;
+    own.process.kill();
+    wait_until("the running sidecar is turned away", WAIT_LIMIT, || async {
+        accepting.process.output().contains("turned away a proxy")
+    })
+    .await?;
+    sidecar.process.kill();
+    let mut sidecar = start_sidecar()?;
+    logs(&sidecar, "starts from its saved configuration").await?;
+    logs(&sidecar, "does not have the data of the proxy's cluster").await?;
+    assert!(saved.exists());
+    assert_eq!(accepting.api.get("/dataplanes").await?.json()?["total"], 0);
+
+    copy.restart().await?;
+    shows(&copy, "/meshes/default/dataplanes/web", |_| true).await?;
+    sidecar.process.kill();
+    copy.process.kill();
+
+    restored.restart().await?;
+    let token_file = home("web.token").display().to_string();
+    ikadactl(&restored, &["token", "revoke", "--file", &token_file]).await?;
+    let sidecar = start_sidecar()?;
+    logs(&sidecar, "token is revoked").await?;
+    assert!(!saved.exists());
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

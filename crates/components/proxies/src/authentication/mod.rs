@@ -37,6 +37,7 @@ pub(crate) use zone_proxy_keys::is_zone_proxy_key;
 use crate::{Proxies, ProxiesOptions};
 use async_trait::async_trait;
 use ikada_access::audit::Audit;
+use ikada_config::TokenKeys;
 use ikada_model::{
     Dataplane, Kind, Labels, Mesh, Mode, ProxyId, ProxyKind, Resource,
     kinds::mesh_identity::issuing_specs, labels,
@@ -118,6 +119,8 @@ pub(crate) struct Authentication {
     required: Mutex<Required>,
     /// It also has the revocation lists, and only its tokens are renewed.
     tokens: Arc<TokenAuthenticator>,
+    /// It lacks the keys of the settings, which an empty node has too.
+    stored_tokens: TokenAuthenticator,
     authenticator: Arc<dyn Authenticator>,
     pods: OnceLock<Arc<dyn PodAuthenticator>>,
     pending: Semaphore,
@@ -167,6 +170,7 @@ impl Authentication {
             required: Mutex::new(Required::of(options)),
             authenticator: wrap(tokens.clone()),
             tokens,
+            stored_tokens: TokenAuthenticator::new(TokenKeys::default(), TokenKeys::default()),
             pods: OnceLock::new(),
             pending: Semaphore::new(MAX_PENDING),
             waiting: Semaphore::new(pods::MAX_WAITING),
@@ -493,6 +497,20 @@ impl Authentication {
 }
 
 impl Proxies {
+    /// Whether a credential shows that this cluster has the proxy's mesh: it is that of a Pod, or a
+    /// stored key has signed it.
+    pub async fn recognizes_credential(&self, credential: Option<&str>) -> bool {
+        let authentication = &self.authentication;
+        let world = self.store.world();
+        let attempt = authentication.attempt(&world, credential);
+
+        if let Ok(Some(_)) = authentication.pod(attempt.credential).await {
+            return true;
+        }
+        let verification = authentication.stored_tokens.any_proxy(&attempt);
+        authentication.limited(verification).await.is_ok()
+    }
+
     /// Checks that a credential is valid for some proxy. It needs only the headers of a request.
     ///
     /// # Errors

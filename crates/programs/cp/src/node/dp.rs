@@ -1,5 +1,7 @@
 //! The listener to which proxies connect.
 
+mod misdirected;
+
 use super::{NOT_YET, Node, Services, outside::shown};
 use crate::{
     cluster::Reporter,
@@ -59,15 +61,25 @@ impl Node {
         ));
         let is_open = services.is_open.clone();
         let cluster = self.cluster.clone();
+        let proxies = services.proxies.clone();
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let measured = DpRequest::begin(&metrics, &request);
             let incarnation = (request.uri().path() == CA_PATH && request.method() != Method::HEAD)
                 .then(|| cluster.incarnation())
                 .flatten();
+            let cluster = cluster.clone();
+            let proxies = proxies.clone();
             async move {
                 let mut response = match server {
-                    Some(server) => server.handle(request).await,
+                    Some(server) => {
+                        let answer = misdirected::answer(request.headers(), &cluster, &proxies);
+                        let answer = answer.await;
+                        match answer {
+                            Some(answer) => answer,
+                            None => server.handle(request).await,
+                        }
+                    }
                     None => reply(
                         StatusCode::SERVICE_UNAVAILABLE,
                         "text/plain; charset=utf-8",
