@@ -22,7 +22,7 @@ pub enum StoreError {
         message: String,
     },
     /// The file system has no room left. The operation had no effect.
-    #[error("no space left on the disk that holds {}: free some space, writes resume by themselves", path.display())]
+    #[error("no space left on the disk that holds {}: free some space and try again", path.display())]
     Full {
         /// The file that could not grow.
         path: PathBuf,
