@@ -101,6 +101,30 @@ async fn a_browser_logs_in_and_out(nodes: &[Node]) {
     }
 }
 
+async fn a_pasted_token_logs_in_and_out_on_all_nodes(nodes: &[Node], token: &str) {
+    let mut browser = Browser::new(nodes);
+    let login = browser
+        .request(Method::POST, &url("/auth/session"))
+        .header("x-requested-with", "fetch")
+        .json(&json!({"token": token}));
+    assert_eq!(browser.send(login).await.status(), 200);
+    let cookie = browser.set_cookies["ikada_session"].clone();
+    for _ in nodes {
+        assert_eq!(browser.get(&url("/meshes")).await.status(), 200);
+    }
+
+    let logout = browser
+        .request(Method::DELETE, &url("/auth/session"))
+        .header("x-requested-with", "fetch");
+    assert_eq!(browser.send(logout).await.status(), 200);
+
+    let session = cookie.split(['=', ';']).nth(1).unwrap();
+    for node in nodes {
+        answers(node, "/meshes", session, 401).await;
+        answers(node, "/meshes", token, 200).await;
+    }
+}
+
 fn ikadactl(config: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(program("ikadactl").unwrap());
     // `true` stands for a browser that opens: the test visits the address itself.
@@ -220,6 +244,8 @@ async fn users_log_in_on_any_node_through_key_rotations_and_outages_of_the_provi
         "{with_address:?}"
     );
 
+    a_pasted_token_logs_in_and_out_on_all_nodes(&nodes, &session).await;
+
     // An outage prevents new logins, and nothing else.
     drop(provider);
     answers(&nodes[2], "/auth/login", "", 503).await;
@@ -236,6 +262,7 @@ async fn users_log_in_on_any_node_through_key_rotations_and_outages_of_the_provi
         .await;
     answers(&nodes[0], "/meshes", &first, 200).await;
     answers(&nodes[0], "/meshes", &foreign, 401).await;
+    a_pasted_token_logs_in_and_out_on_all_nodes(&nodes, &first).await;
     let wrong_signature = format!(
         "{}.{}",
         first.rsplit_once('.').unwrap().0,

@@ -4,8 +4,14 @@
 //! A session token is `ikada-session.VERIFIER.CODE`. The client chooses the verifier, and the
 //! control plane chooses the code after the login. Neither part is of use alone, so the code can
 //! travel through a browser. The state holds only a hash of both.
+//!
+//! A login with a pasted token stores that token, encrypted with a key that follows from the
+//! session token. Each request verifies it again, so that its expiry and revocation apply. Neither
+//! the state nor the cookie reveals it alone.
 
 use super::{Identity, challenge};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ikada_model::{Json, Key, Kind, Labels, Resource};
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize};
@@ -25,9 +31,49 @@ const MAX_DELETED: usize = 200;
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
-    /// A change of the provider ends the sessions of the former one.
-    issuer: String,
+    #[serde(flatten)]
+    origin: Origin,
     user: Identity,
+}
+
+/// What has confirmed the user of a session.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Origin {
+    /// A change of the provider ends the sessions of the former one. It is empty for a pasted
+    /// token, so that a release which would not verify that token rejects the session.
+    issuer: String,
+    /// The nonce and the encrypted token, in base64url.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pasted: Option<String>,
+}
+
+impl Origin {
+    /// A login at this OIDC provider.
+    pub fn provider(issuer: &str) -> Origin {
+        Origin {
+            issuer: issuer.to_owned(),
+            pasted: None,
+        }
+    }
+
+    /// A login with a pasted token. It is `None` if the cryptographic library fails.
+    pub fn pasted(pasted: &str, session_token: &str) -> Option<Origin> {
+        let mut text = pasted.as_bytes().to_vec();
+        let nonce = cipher(session_token)?
+            .seal_in_place_append_tag(Aad::empty(), &mut text)
+            .ok()?;
+        let nonce: &[u8; NONCE_LEN] = nonce.as_ref();
+
+        Some(Origin {
+            issuer: String::new(),
+            pasted: Some(URL_SAFE_NO_PAD.encode([nonce.as_slice(), text.as_slice()].concat())),
+        })
+    }
+}
+
+fn cipher(session_token: &str) -> Option<RandomizedNonceKey> {
+    let key = ikada_pki::sha256(format!("pasted token of {session_token}").as_bytes());
+    RandomizedNonceKey::new(&AES_256_GCM, &key).ok()
 }
 
 fn read(resource: &Resource) -> Option<Stored> {
@@ -60,11 +106,35 @@ pub fn key_of(token: &str) -> Option<Key> {
     Some(key(&challenge(verifier), code))
 }
 
-/// The user of a session that has not expired. `now` is in seconds since 1970.
+/// The user of a session from this provider, unless it has expired. `now` is in seconds since 1970.
 pub fn find(world: &World, key: &Key, issuer: &str, now: u64) -> Option<Identity> {
     read(world.get(key)?)
-        .filter(|stored| stored.issuer == issuer && stored.user.expires > now)
+        .filter(|stored| stored.origin.issuer == issuer && stored.user.expires > now)
         .map(|stored| stored.user)
+}
+
+/// The token with which a session was started. The caller must verify it.
+pub struct Pasted {
+    /// The token.
+    pub token: String,
+    /// When the session ends, in seconds since 1970.
+    pub expires: u64,
+}
+
+/// The pasted token of a session that has not expired.
+pub fn find_pasted(world: &World, session_token: &str, now: u64) -> Option<Pasted> {
+    let stored = read(world.get(&key_of(session_token)?)?).filter(|it| it.user.expires > now)?;
+
+    let mut sealed = URL_SAFE_NO_PAD.decode(stored.origin.pasted?).ok()?;
+    let (nonce, text) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
+    let token = cipher(session_token)?
+        .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), text)
+        .ok()?;
+
+    Some(Pasted {
+        token: String::from_utf8(token.to_vec()).ok()?,
+        expires: stored.user.expires,
+    })
 }
 
 /// The operations that start a session. They also delete expired sessions, and those above the
@@ -73,7 +143,7 @@ pub fn start(
     world: &World,
     challenge: &str,
     code: &str,
-    issuer: &str,
+    origin: Origin,
     user: &Identity,
     now: u64,
 ) -> Vec<Op> {
@@ -92,14 +162,11 @@ pub fn start(
         {
             kept += 1;
         } else if ops.len() < MAX_DELETED {
-            ops.push(Op::Delete {
-                key: key.clone(),
-                expect: Expect::Any,
-            });
+            ops.push(end(key.clone()));
         }
     }
     let stored = json!(Stored {
-        issuer: issuer.to_owned(),
+        origin,
         user: user.clone()
     })
     .to_string();
@@ -111,6 +178,14 @@ pub fn start(
     ops
 }
 
+/// The operation that ends a session, if it exists.
+pub fn end(key: Key) -> Op {
+    Op::Delete {
+        key,
+        expect: Expect::Any,
+    }
+}
+
 /// The operations that end all sessions of a user.
 pub fn end_all(world: &World, name: &str) -> Vec<Op> {
     let own = all(world).filter(|(_, stored)| {
@@ -118,11 +193,7 @@ pub fn end_all(world: &World, name: &str) -> Vec<Op> {
             .as_ref()
             .is_some_and(|stored| stored.user.name == name)
     });
-    own.map(|(key, _)| Op::Delete {
-        key: key.clone(),
-        expect: Expect::Any,
-    })
-    .collect()
+    own.map(|(key, _)| end(key.clone())).collect()
 }
 
 #[cfg(test)]
@@ -152,9 +223,10 @@ mod tests {
             groups: Vec::new(),
             expires: now + 100,
         };
+        let origin = Origin::provider("issuer");
         apply(
             world,
-            start(world, &challenge(verifier), "code", "issuer", &user, now),
+            start(world, &challenge(verifier), "code", origin, &user, now),
         )
     }
 
@@ -193,6 +265,50 @@ mod tests {
             login(&world, "bob", "w", 100).len(),
             1,
             "a login deletes expired sessions"
+        );
+    }
+
+    #[test]
+    fn a_pasted_token_is_stored_encrypted_and_counts_for_no_provider() {
+        let session = token("v", "code");
+        let key = key_of(&session).unwrap();
+        let ann = Identity {
+            name: "ann".into(),
+            groups: Vec::new(),
+            expires: 100,
+        };
+        let origin = Origin::pasted("the.user.token", &session).unwrap();
+        let empty = World::empty();
+
+        let world = apply(
+            &empty,
+            start(&empty, &challenge("v"), "code", origin, &ann, 0),
+        );
+
+        assert_eq!(
+            find_pasted(&world, &session, 99).unwrap().token,
+            "the.user.token"
+        );
+        assert!(find_pasted(&world, &session, 100).is_none());
+        assert!(find_pasted(&world, &token("v", "other"), 0).is_none());
+        assert_eq!(find(&world, &key, "issuer", 0), None);
+        let stored = world.get(&key).unwrap().spec.parsed().to_string();
+        assert!(!stored.contains("the.user.token"), "{stored}");
+    }
+
+    #[test]
+    fn a_session_of_a_provider_is_stored_as_every_release_reads_it() {
+        let world = login(&World::empty(), "ann", "v", 0);
+
+        let key = key_of(&token("v", "code")).unwrap();
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(
+                world.get(&key).unwrap().spec.parsed()["config"]
+                    .as_str()
+                    .unwrap()
+            )
+            .unwrap(),
+            json!({"issuer": "issuer", "user": {"name": "ann", "groups": [], "expires": 100}})
         );
     }
 

@@ -12,7 +12,7 @@ use crate::base::{
 use axum::response::Response;
 use http::{HeaderValue, header, request::Parts};
 
-/// The cookie with the credential.
+/// The cookie with the session token.
 pub const SESSION: &str = "ikada_session";
 /// The header that a browser's write must have.
 const CSRF_HEADER: &str = "x-requested-with";

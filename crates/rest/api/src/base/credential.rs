@@ -11,7 +11,7 @@ use http::StatusCode;
 use ikada_access::login::{Identity, LoginError, Provider, session};
 use ikada_model::{Kind, now};
 use ikada_pki::token::{
-    KeyScope, Revocations, UserClaims, VerificationKeys, unverified_claims, validate,
+    KeyScope, Revocations, TokenError, UserClaims, VerificationKeys, unverified_claims, validate,
 };
 use ikada_world::{World, secrets};
 use std::{sync::Arc, time::Duration};
@@ -29,6 +29,8 @@ pub struct Credential {
     pub expires: Option<u64>,
     /// The versions of the resources that its validity depended on at that time.
     versions: Vec<u64>,
+    /// For a session, the token with which it was started.
+    pasted: Option<Box<Credential>>,
 }
 
 fn versions(world: &World, token: &str) -> Vec<u64> {
@@ -55,15 +57,7 @@ impl Credential {
     /// Verifies a token. The error is a 401, or a 503 if that takes the provider or a quorum and
     /// there is none.
     pub async fn verify(state: &ApiState, token: &str) -> Result<(User, Credential), ApiError> {
-        if let Some(provider) = issuer(state, token) {
-            // It is boxed, because every request would carry its state around.
-            Box::pin(provider.fetch_keys_for(token))
-                .await
-                .map_err(|e| login_error(&e))?;
-        } else if state.options.oidc.is_some()
-            && session::key_of(token)
-                .is_some_and(|key| state.replicator.world().get(&key).is_none())
-        {
+        if session::key_of(token).is_some_and(|key| state.replicator.world().get(&key).is_none()) {
             // The login may have happened on another node a moment ago.
             state
                 .replicator
@@ -71,7 +65,26 @@ impl Credential {
                 .await
                 .map_err(|e| ApiError::from_store("Could not find the session", &e))?;
         }
+
+        if state.options.oidc.is_some() {
+            let pasted = session::find_pasted(&state.replicator.world(), token, seconds());
+            let signed = pasted
+                .as_ref()
+                .map_or(token, |pasted| pasted.token.as_str());
+            if let Some(provider) = issuer(state, signed) {
+                // It is boxed, because every request would carry its state around.
+                Box::pin(provider.fetch_keys_for(signed))
+                    .await
+                    .map_err(|e| login_error(&e))?;
+            }
+        }
+
         Credential::verify_with_known_keys(state, token)
+    }
+
+    /// Whether it is a session that was started with a pasted token.
+    pub fn has_pasted_token(&self) -> bool {
+        self.pasted.is_some()
     }
 
     fn verify_with_known_keys(
@@ -79,13 +92,17 @@ impl Credential {
         token: &str,
     ) -> Result<(User, Credential), ApiError> {
         let world = state.replicator.world();
-        let invalid = |detail: String| {
-            ApiError::new(
-                StatusCode::UNAUTHORIZED,
-                "Invalid authentication data",
-                detail,
-            )
-        };
+        if let Some(pasted) = session::find_pasted(&world, token, seconds()) {
+            let (user, inner) = Credential::verify_with_known_keys(state, &pasted.token)?;
+            let credential = Credential {
+                token: token.to_owned(),
+                expires: Some(pasted.expires),
+                versions: versions(&world, token),
+                pasted: Some(Box::new(inner)),
+            };
+            return Ok((user, credential));
+        }
+
         let logged_in = |identity: Identity| {
             (
                 User::authenticated(identity.name, identity.groups),
@@ -110,14 +127,21 @@ impl Credential {
                 token: token.to_owned(),
                 expires,
                 versions: versions(&world, token),
+                pasted: None,
             },
         ))
     }
 
+    /// Whether another verification could have another result.
+    fn is_outdated(&self, world: &World) -> bool {
+        self.expires.is_some_and(|end| seconds() >= end)
+            || self.versions != versions(world, &self.token)
+            || self.pasted.as_ref().is_some_and(|it| it.is_outdated(world))
+    }
+
     /// Verifies the signature again only if the result can be different.
     fn recheck(&mut self, state: &ApiState) -> Result<(), ApiError> {
-        let is_expired = self.expires.is_some_and(|end| seconds() >= end);
-        if is_expired || self.versions != versions(&state.replicator.world(), &self.token) {
+        if self.is_outdated(&state.replicator.world()) {
             *self = Credential::verify_with_known_keys(state, &self.token)?.1;
         }
         Ok(())
@@ -169,19 +193,51 @@ pub fn signing_keys(world: &World, scope: &KeyScope) -> Vec<(String, Vec<u8>)> {
         .collect()
 }
 
-/// The user of a bearer token, and when the token expires. Errors with 401; why is only logged.
+fn invalid(detail: String) -> ApiError {
+    ApiError::new(
+        StatusCode::UNAUTHORIZED,
+        "Invalid authentication data",
+        detail,
+    )
+}
+
+/// Why a user token was rejected, in words for its holder. Expiry and revocation are checked after
+/// the signature, so only the holder of a real token learns of them.
+fn cause_of(error: &TokenError, token: &str) -> &'static str {
+    let scope = unverified_claims(token).and_then(|claims| KeyScope::of_claims(&claims));
+    let is_for_others = scope.is_some_and(|scope| scope != KeyScope::User);
+    match error {
+        TokenError::Revoked => "the token was revoked: ask for a new one",
+        TokenError::Parse(text) if text.ends_with("token is expired") => {
+            "the token has expired: ask for a new one"
+        }
+        TokenError::Parse(text) if text.ends_with("token is not valid yet") => {
+            "the token is not valid yet: check the clocks of the nodes"
+        }
+        _ if is_for_others => "the token is for a proxy or a zone: use a user token",
+        TokenError::SigningKeyNotFound { .. } => {
+            "the token's signing key is unknown here: it was removed, or the token is from another \
+             control plane"
+        }
+        TokenError::Parse(text) if text.starts_with("token is malformed") => {
+            "the token is cut off or is no JWT: copy all of it"
+        }
+        TokenError::Parse(_) | TokenError::Denied(_) => {
+            "the token's signature does not match: it is cut off, was changed, or is from another \
+             control plane"
+        }
+    }
+}
+
+/// The user of a bearer token, and when the token expires. The error is a 401.
 fn authenticate(
     state: &ApiState,
     world: &World,
     token: &str,
 ) -> Result<(User, Option<u64>), ApiError> {
-    let refused = |why: &dyn std::fmt::Display| {
+    let refused = |why: &dyn std::fmt::Display, cause: &str| {
         tracing::info!(target: "ikada_api::tokens", reason = %why, "a user token was refused");
-        ApiError::new(
-            StatusCode::UNAUTHORIZED,
-            "Invalid authentication data",
-            "Unauthenticated",
-        )
+        invalid(cause.to_owned())
     };
     let o = &state.options;
     let stored = if o.user_token_secrets {
@@ -196,7 +252,7 @@ fn authenticate(
     for (kid, pem) in &o.user_token_public_keys {
         verification
             .add_static(kid, pem.as_bytes())
-            .map_err(|e| refused(&e))?;
+            .map_err(|e| refused(&e, "a public key in the node's settings is invalid"))?;
     }
     let mut revoked = Revocations::default();
     let list = world
@@ -206,7 +262,7 @@ fn authenticate(
         revoked.add(&data);
     }
     let valid = validate::<UserClaims>(token, &verification, &revoked, now().system_time())
-        .map_err(|e| refused(&e))?;
+        .map_err(|e| refused(&e, cause_of(&e, token)))?;
     Ok((
         User::authenticated(valid.claims.name, valid.claims.groups),
         valid.expires,

@@ -49,10 +49,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
                 "Any value. It shows that a script sent the request, and not a form.",
             )
             .required()])
-            .doc(
-                "createSession",
-                "Stores a token in the browser's session cookie.",
-            ),
+            .doc("createSession", "Starts a browser's session with a token."),
         Endpoint::delete("/auth/session", Unauthenticated, login::logout).doc(
             "deleteSession",
             "Ends the caller's session and deletes its cookie.",
@@ -62,7 +59,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             Permission::Do(Action::Cluster),
             login::end_sessions,
         )
-        .doc("deleteSessionsOfUser", "Ends all OIDC sessions of a user."),
+        .doc("deleteSessionsOfUser", "Ends all sessions of a user."),
         Endpoint::post(
             "/auth/can-i",
             Permission::Do(Action::Catalog),

@@ -18,19 +18,22 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderValue, StatusCode, header};
 use ikada_access::{
     audit::{Activity, Outcome, Record},
-    login::{LoginError, Provider, challenge, random_secret, session},
+    login::{
+        Identity, LoginError, Provider, challenge, random_secret,
+        session::{self, Origin},
+    },
 };
 use ikada_api_types::auth::{EndedSessions, LoginMethods, PastedToken, Principal};
-use ikada_world::{Expect, Op};
+use ikada_world::ProposeError;
 use serde::{Deserialize, Serialize};
 
 const LOGOUT: &str = "Could not log out";
 const CALLBACK: &str = "/auth/callback";
 /// The time that a user has at the provider, in seconds.
 const ATTEMPT_LIFETIME: u64 = 600;
-/// The longest that a browser keeps a pasted token, in seconds.
+/// The longest that a session with a pasted token lasts, in seconds.
 const PASTED_LIFETIME: u64 = 12 * 3600;
-/// Browsers drop cookies of more than 4096 bytes without an error.
+/// The session stores the token, so this bounds its size.
 const MAX_PASTED: usize = 3800;
 
 /// A redirect of the browser, or a page for the user.
@@ -238,7 +241,7 @@ async fn finish(call: &Call, url: &PublicUrl, attempt: Attempt) -> Result<Respon
         &call.world(),
         &client_half,
         &code,
-        &options.issuer,
+        Origin::provider(&options.issuer),
         &identity,
         now,
     );
@@ -272,48 +275,116 @@ async fn finish(call: &Call, url: &PublicUrl, attempt: Attempt) -> Result<Respon
     }
 }
 
-/// `POST /auth/session`: the cookie holds the token itself, so that its revocation and expiry apply
-/// as usual.
+/// The user of a pasted token, and when the session with it must end.
+async fn verify_pasted(call: &Call, token: &str) -> Result<(User, u64), ApiError> {
+    if token.len() > MAX_PASTED {
+        return Err(ApiError::bad_request(format!(
+            "bad request: the token must be a JWT of at most {MAX_PASTED} characters"
+        )));
+    }
+
+    let (user, credential) = Credential::verify(&call.state, token).await?;
+    // Sessions would otherwise form chains, which each request has to follow.
+    if credential.has_pasted_token() {
+        return Err(ApiError::bad_request(
+            "bad request: this is the cookie of another login: paste a user token",
+        ));
+    }
+
+    let latest = seconds().saturating_add(PASTED_LIFETIME);
+    Ok((user, credential.expires.unwrap_or(latest).min(latest)))
+}
+
+fn not_stored(error: &ProposeError) -> ApiError {
+    let mut answer = ApiError::from_store(LOGIN_TITLE, error);
+    answer.detail = format!(
+        "the token is valid, but the session cannot be stored: {}. Until it can, use the token \
+         with ikadactl",
+        answer.detail
+    );
+    answer
+}
+
+/// `POST /auth/session`: the cookie holds a session token, so that a logout can end the login and
+/// leave the pasted token valid.
 pub async fn with_token(
     call: Call,
     Json(pasted): Json<PastedToken>,
 ) -> Result<Prepared<Json<Principal>>, ApiError> {
     cookies::check_write(&call.state.options, &call.parts)?;
-    let token = pasted.token.trim();
-    if token.len() > MAX_PASTED
-        || !token
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte))
-    {
-        return Err(ApiError::bad_request(format!(
-            "bad request: the token must be a JWT of at most {MAX_PASTED} characters"
-        )));
-    }
-    let verified = Credential::verify(&call.state, token).await;
-    let (user, credential) = verified.inspect_err(|_| {
-        call.caller
-            .record(Record::new(Activity::Login, Outcome::Denied))
+    let pasted = pasted.token.trim();
+    let (user, expires) = verify_pasted(&call, pasted).await.inspect_err(|error| {
+        call.caller.record(Record {
+            reason: &error.detail,
+            ..Record::new(Activity::Login, Outcome::Denied)
+        });
     })?;
-    let mut response = body::json(
-        StatusCode::OK,
-        &Principal {
-            name: user.name.clone(),
-            groups: user.groups.clone(),
-        },
+
+    let verifier = random_secret();
+    let code = random_secret();
+    let token = session::token(&verifier, &code);
+    let origin = Origin::pasted(pasted, &token)
+        .ok_or_else(|| ApiError::internal(LOGIN_TITLE, "the token cannot be encrypted"))?;
+    // Each request takes the groups from the token.
+    let identity = Identity {
+        name: user.name.clone(),
+        groups: Vec::new(),
+        expires,
+    };
+    let now = seconds();
+    let mut ops = session::start(
+        &call.world(),
+        &challenge(&verifier),
+        &code,
+        origin,
+        &identity,
+        now,
     );
-    let lifetime = credential.expires.map_or(PASTED_LIFETIME, |end| {
-        end.saturating_sub(seconds()).min(PASTED_LIFETIME)
-    });
-    PublicUrl::of(&call.state.options, &call.parts).set_cookie(
-        &mut response,
-        SESSION,
-        token,
-        lifetime,
-    );
-    call.caller
-        .as_user(user)
-        .record(Record::new(Activity::Login, Outcome::Allowed));
+    // No logout could end the session whose cookie this login replaces.
+    let replaced = cookies::get(&call.parts, SESSION).filter(|cookie| *cookie != pasted);
+    ops.extend(replaced.and_then(session::key_of).map(session::end));
+
+    let principal = Principal {
+        name: user.name.clone(),
+        groups: user.groups.clone(),
+    };
+    let caller = call.caller.as_user(user);
+    caller
+        .commit(call.state.replicator.new_id(), ops)
+        .await
+        .map_err(|e| not_stored(&e))?;
+    caller.record(Record::new(Activity::Login, Outcome::Allowed));
+
+    let mut response = body::json(StatusCode::OK, &principal);
+    let url = PublicUrl::of(&call.state.options, &call.parts);
+    url.set_cookie(&mut response, SESSION, &token, expires.saturating_sub(now));
     Ok(response.into())
+}
+
+/// Deletes the session of a token, and returns whether there was one.
+async fn end_session(call: &Call, token: &str) -> Result<bool, ApiError> {
+    let verified = Credential::verify(&call.state, token).await;
+    let Some(key) = session::key_of(token) else {
+        return Ok(false);
+    };
+    if call.state.replicator.world().get(&key).is_none() {
+        return match verified {
+            Err(error) if error.status.is_server_error() => Err(error),
+            _ => Ok(false),
+        };
+    }
+
+    // A session whose token fails now is ended too, because that token may work again later.
+    let caller = verified.map_or_else(
+        |_| call.caller.clone(),
+        |(user, _)| call.caller.as_user(user),
+    );
+    caller
+        .commit(call.state.replicator.new_id(), vec![session::end(key)])
+        .await
+        .map_err(|e| ApiError::from_store(LOGOUT, &e))?;
+    caller.record(Record::new(Activity::Logout, Outcome::Allowed));
+    Ok(true)
 }
 
 /// `DELETE /auth/session`: it also succeeds for a credential that is no longer valid, so that a
@@ -323,30 +394,11 @@ pub async fn logout(call: Call) -> Result<Prepared<Json<EndedSessions>>, ApiErro
         Some(token) => Some(token),
         None => cookies::session(&call.state.options, &call.parts)?,
     };
-    let mut ended = 0;
-    if let Some(token) = token {
-        match Credential::verify(&call.state, token).await {
-            Ok((user, _)) => {
-                let caller = call.caller.as_user(user);
-                if let Some(key) = session::key_of(token) {
-                    let ops = vec![Op::Delete {
-                        key,
-                        expect: Expect::Any,
-                    }];
-                    caller
-                        .commit(call.state.replicator.new_id(), ops)
-                        .await
-                        .map_err(|e| ApiError::from_store(LOGOUT, &e))?;
-                    ended = 1;
-                }
-                caller.record(Record::new(Activity::Logout, Outcome::Allowed));
-            }
-            Err(error) if error.status.is_server_error() && session::key_of(token).is_some() => {
-                return Err(error);
-            }
-            Err(_) => {}
-        }
-    }
+    let ended = match token {
+        Some(token) => usize::from(end_session(&call, token).await?),
+        None => 0,
+    };
+
     let mut response = body::json(StatusCode::OK, &EndedSessions { ended });
     PublicUrl::of(&call.state.options, &call.parts).set_cookie(&mut response, SESSION, "", 0);
     Ok(response.into())
