@@ -196,9 +196,17 @@ pub fn address(resource: &Resource) -> Option<&str> {
     }
 }
 
-/// The text that `search` looks at, in lower case. It has a line for the name, the address, and
+/// The name that a search looks into. It lacks the hash that lists do not show.
+pub fn searched_name(resource: &Resource) -> String {
+    match resource.namespace() {
+        "" => resource.display_name().to_lowercase(),
+        namespace => format!("{}.{namespace}", resource.display_name()).to_lowercase(),
+    }
+}
+
+/// The text that a search looks at, in lower case. It has a line for the name, the address, and
 /// each label and tag in both spellings.
-fn searched_text(resource: &Resource) -> String {
+pub fn searched_text(resource: &Resource) -> String {
     let networking = (resource.kind() == Kind::Dataplane)
         .then(|| resource.view::<Dataplane>())
         .flatten()
@@ -211,7 +219,7 @@ fn searched_text(resource: &Resource) -> String {
     });
     let mut text = format!(
         "{}\n{}",
-        resource.name(),
+        searched_name(resource),
         address(resource).unwrap_or_default()
     );
     for (key, value) in rest::shown_labels(resource).iter().chain(tags.flatten()) {
@@ -322,7 +330,9 @@ impl Filter {
 
     fn accepts_words(&self, r: &Resource) -> bool {
         let text = searched_text(r);
-        self.words.iter().all(|word| text.contains(word.as_str()))
+        self.words
+            .iter()
+            .all(|word| text.contains(word.as_str()) || word == r.name())
     }
 
     /// It accepts everything.

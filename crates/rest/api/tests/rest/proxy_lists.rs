@@ -124,6 +124,68 @@ async fn proxies_are_filtered_by_status_and_service_before_paging() {
 }
 
 #[tokio::test]
+async fn a_search_finds_what_a_filter_finds_and_neither_looks_into_a_hash() {
+    let app = App::started(ApiOptions::default()).await;
+    let networking = json!({
+        "address": "10.0.0.9",
+        "inbound": [{"port": 80, "tags": {"kuma.io/service": "shop", "version": "v2"}}],
+    });
+    let stored = "web-x4cz7wv2bb9f6d8w";
+    let labels = [("kuma.io/zone", "west"), ("kuma.io/display-name", "web")];
+    let proxy = resource(
+        Kind::Dataplane,
+        stored,
+        "west",
+        json!({"networking": networking}),
+    )
+    .with_labels(
+        labels
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .into(),
+    );
+    let external = json!({
+        "match": {"type": "HostnameGenerator", "port": 443, "protocol": "tcp"},
+        "endpoints": [{"address": "api.bank.example", "port": 443}],
+    });
+    let bank = resource(Kind::MeshExternalService, "bank", "east", external);
+    app.store.preload(vec![proxy, bank]).await;
+    let spec = json!({"template": "{{ .Name }}.out.test", "selector": {"meshExternalService": {}}});
+    let generator = json!({"type": "HostnameGenerator", "name": "out", "spec": spec});
+    app.store("/hostnamegenerators/out", &generator).await;
+    let names = async |path: String| {
+        let page = app.get(&path).await.json();
+        let items = page["items"].as_array().unwrap().iter();
+        Vec::from_iter(items.map(|item| item["name"].as_str().unwrap().to_owned()))
+    };
+
+    for (word, is_found) in [
+        ("web", true),
+        (stored, true),
+        ("zone:west", true),
+        ("version%3Dv2", true),
+        ("10.0.0.9", true),
+        ("x4cz", false),
+        ("version%3Dv1", false),
+    ] {
+        let expected = Vec::from_iter(is_found.then_some(stored));
+        let filtered = names(format!("/meshes/default/dataplanes?search={word}")).await;
+        assert_eq!(filtered, expected, "{word}");
+        assert_eq!(
+            names(format!("/_search?q={word}")).await,
+            expected,
+            "{word}"
+        );
+    }
+    for host in ["bank.out.test", "api.bank.example"] {
+        assert_eq!(
+            names(format!("/_search?q={host}")).await,
+            ["bank"],
+            "{host}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn lists_are_searched_and_sorted_before_paging() {
     let app = App::started(ApiOptions::default()).await;
     let proxy = |(name, zone, address, version): (&str, &str, &str, &str)| {

@@ -232,18 +232,17 @@ pub async fn no_hostnames(_: Call) -> Result<Json<Hostnames>, ApiError> {
     ))
 }
 
-/// `GET …/{services}/{name}/_hostnames`: what HostnameGenerators make of a service, and in which
-/// zones.
-pub fn hostnames(call: &Call, world: &World) -> Result<Json<Hostnames>, ApiError> {
-    let (kind, mesh, name) = call.target.id();
-    require_mesh(world, kind, mesh)?;
-    let service = world
-        .find(kind, mesh, name)
-        .ok_or_else(|| ApiError::not_found(title::SERVICE))?;
-    let field = match kind {
+/// What HostnameGenerators make of a service, in any zone. Other kinds have no host names.
+pub(crate) fn generated_hostnames(
+    call: &Call,
+    world: &World,
+    service: &Resource,
+) -> BTreeSet<String> {
+    let field = match service.kind() {
         Kind::MeshExternalService => "meshExternalService",
         Kind::MeshMultiZoneService => "meshMultiZoneService",
-        _ => "meshService",
+        Kind::MeshService => "meshService",
+        _ => return BTreeSet::new(),
     };
     let with_origin = |origin: &str| {
         let mut all = service.labels.clone();
@@ -255,11 +254,8 @@ pub fn hostnames(call: &Call, world: &World) -> Result<Json<Hostnames>, ApiError
         Mode::Global => ["zone", "global"].map(with_origin).into(),
         Mode::Zone { .. } => vec![service.labels.clone()],
     };
-    let zone = Some(service.zone())
-        .filter(|z| !z.is_empty())
-        .or_else(|| name.split('.').next())
-        .unwrap_or(name);
-    let mut names: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+
+    let mut names = BTreeSet::new();
     for generator in world.list(Kind::HostnameGenerator) {
         let template = generator
             .spec
@@ -273,18 +269,31 @@ pub fn hostnames(call: &Call, world: &World) -> Result<Json<Hostnames>, ApiError
         {
             // A template that this service's labels cannot fill gives no name.
             if let Ok(name) = hostname::expand(template, service, labels) {
-                names.entry(name).or_default().insert(zone);
+                names.insert(name);
             }
         }
     }
-    let item = |(hostname, zones): (String, BTreeSet<&str>)| Hostname {
+    names
+}
+
+/// `GET …/{services}/{name}/_hostnames`: the host names of a service, and its zone.
+pub fn hostnames(call: &Call, world: &World) -> Result<Json<Hostnames>, ApiError> {
+    let (kind, mesh, name) = call.target.id();
+    require_mesh(world, kind, mesh)?;
+    let service = world
+        .find(kind, mesh, name)
+        .ok_or_else(|| ApiError::not_found(title::SERVICE))?;
+    let zone = Some(service.zone())
+        .filter(|z| !z.is_empty())
+        .or_else(|| name.split('.').next())
+        .unwrap_or(name);
+
+    let names = generated_hostnames(call, world, service);
+    let item = |hostname: String| Hostname {
         hostname,
-        zones: zones
-            .into_iter()
-            .map(|zone| ZoneName {
-                name: zone.to_owned(),
-            })
-            .collect(),
+        zones: vec![ZoneName {
+            name: zone.to_owned(),
+        }],
     };
     let items: Vec<_> = names.into_iter().map(item).collect();
     Ok(Json(Hostnames {

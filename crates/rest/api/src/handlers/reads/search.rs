@@ -1,13 +1,23 @@
-//! `GET /_search`: finds resources of all kinds by parts of their names.
+//! `GET /_search`: finds resources of all kinds by parts of their names, labels and addresses.
 
-use crate::base::{auth::Action, call::Call, error::ApiError, reply::Json};
+use crate::{
+    base::{
+        auth::Action,
+        call::Call,
+        error::ApiError,
+        list::{searched_name, searched_text},
+        reply::Json,
+    },
+    handlers::inspection::destinations::generated_hostnames,
+};
 use ikada_api_types::search::{SearchHit, SearchResult};
 use ikada_model::{
-    Kind, Resource,
+    JsonExt, Kind, Resource,
     labels::{DISPLAY_NAME, ZONE},
 };
 use ikada_traffic::insights;
 use ikada_world::World;
+use std::cell::LazyCell;
 
 const MOST_HITS: usize = 30;
 /// The longest text to search for, in bytes.
@@ -19,30 +29,50 @@ fn is_searched(kind: Kind) -> bool {
     !descriptor.path.is_empty() && !descriptor.insight && !descriptor.admin_only
 }
 
+/// What the filter of a list looks at, and the addresses under which a service is called.
+fn details_of(call: &Call, world: &World, resource: &Resource) -> String {
+    let mut lines = vec![searched_text(resource)];
+    lines.extend(generated_hostnames(call, world, resource));
+    if resource.kind() == Kind::MeshExternalService {
+        let endpoints = resource.spec.value()["endpoints"].items().iter();
+        lines.extend(endpoints.map(|endpoint| endpoint["address"].text().to_lowercase()));
+    }
+    lines.join("\n")
+}
+
+/// Something that can be found, in lower case.
+struct Candidate<'a> {
+    kind: &'a str,
+    mesh: &'a str,
+    /// The name that lists show.
+    name: &'a str,
+    /// The display name and the stored name, which match only as a whole.
+    other_names: [&'a str; 2],
+}
+
+/// The words of a search, in lower case.
 struct Words(Vec<String>);
 
 impl Words {
     /// How well something matches, where less is better. Each word must be in its name or type, or
-    /// be its mesh or one of its labels as `key=value`.
-    fn rank(
-        &self,
-        kind: &str,
-        mesh: &str,
-        name: &str,
-        resource: Option<&Resource>,
-    ) -> Option<usize> {
-        let name = name.to_lowercase();
-        let display_name = resource.and_then(|resource| resource.label(DISPLAY_NAME));
-        let rank = |word: &String| -> Option<usize> {
-            match word.split_once('=') {
-                Some((key, value)) => (resource?.label(key) == Some(value)).then_some(0),
-                None if name == *word || display_name == Some(word.as_str()) => Some(0),
-                None if name.starts_with(word.as_str()) => Some(1),
-                None if name.contains(word.as_str()) => Some(2),
-                None => (kind.contains(word.as_str()) || mesh == word.as_str()).then_some(3),
+    /// be its mesh. A word that looks like a pair or an address may be in its details instead.
+    fn rank(&self, candidate: &Candidate<'_>, details: impl FnOnce() -> String) -> Option<usize> {
+        let details = LazyCell::new(details);
+        let rank = |word: &str| {
+            if candidate.name == word || candidate.other_names.contains(&word) {
+                Some(0)
+            } else if candidate.name.starts_with(word) {
+                Some(1)
+            } else if candidate.name.contains(word) {
+                Some(2)
+            } else if word.contains(['=', ':', '.']) && details.contains(word) {
+                let is_whole = details.lines().any(|line| line == word);
+                Some(if is_whole { 0 } else { 3 })
+            } else {
+                (candidate.kind.contains(word) || candidate.mesh == word).then_some(3)
             }
         };
-        self.0.iter().map(rank).sum()
+        self.0.iter().map(|word| rank(word)).sum()
     }
 }
 
@@ -62,17 +92,7 @@ pub fn answer(call: &Call, world: &World) -> Result<Json<SearchResult>, ApiError
             "bad request: \"q\" must have between 1 and {LONGEST} bytes"
         )));
     }
-    let words = Words(
-        text.split_whitespace()
-            .map(|word| {
-                if word.contains('=') {
-                    word.to_owned()
-                } else {
-                    word.to_lowercase()
-                }
-            })
-            .collect(),
-    );
+    let words = Words(text.split_whitespace().map(str::to_lowercase).collect());
 
     let mut found: Vec<(usize, SearchHit)> = Vec::new();
     let hit = |kind: Kind, mesh: &str, name: &str, resource: Option<&Resource>| SearchHit {
@@ -97,9 +117,15 @@ pub fn answer(call: &Call, world: &World) -> Result<Json<SearchResult>, ApiError
             .iter()
             .filter(|(_, service)| service.kind == "internal")
         {
+            let candidate = Candidate {
+                kind: "service",
+                mesh: mesh.name(),
+                name: &name.to_lowercase(),
+                other_names: [""; 2],
+            };
             found.extend(
                 words
-                    .rank("service", mesh.name(), name, None)
+                    .rank(&candidate, String::new)
                     .map(|rank| (rank, hit(Kind::ServiceInsight, mesh.name(), name, None))),
             );
         }
@@ -108,12 +134,13 @@ pub fn answer(call: &Call, world: &World) -> Result<Json<SearchResult>, ApiError
         let kind_name = kind.name().to_lowercase();
         let reads_all = caller.reads_all(kind, None);
         for resource in world.list(kind) {
-            let rank = words.rank(
-                &kind_name,
-                &resource.key.mesh,
-                resource.name(),
-                Some(resource.as_ref()),
-            );
+            let candidate = Candidate {
+                kind: &kind_name,
+                mesh: &resource.key.mesh,
+                name: &searched_name(resource),
+                other_names: [resource.display_name(), resource.name()],
+            };
+            let rank = words.rank(&candidate, || details_of(call, world, resource));
             if let Some(rank) = rank.filter(|_| reads_all || caller.sees(resource)) {
                 found.push((
                     rank,
