@@ -44,6 +44,7 @@ use ikada_policy::{
     no_effect::is_default_policy,
     provenance::{Layer, Source},
 };
+use serde_json::{Value, json};
 
 /// The `numRetries` of a mesh's initial policy.
 const INITIAL_RETRIES: u32 = 5;
@@ -54,13 +55,68 @@ pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
     cluster: None,
 };
 
-/// The values of the fields that a conf with `http` or `grpc` leaves out.
-pub(super) fn defaults(part: &str) -> serde_json::Value {
-    let mut conf = serde_json::json!({"numRetries": 1, "backOff": {"baseInterval": "25ms"}});
-    if part == "http" {
-        conf["retryOn"] = serde_json::json!(["GatewayError", "ConnectFailure", "RefusedStream"]);
+const RETRIES_UNDELIVERED: &str = "A call is retried only if the application has certainly not got \
+    it: the connection failed, the stream was refused, or the server's proxy could not deliver it.";
+const RETRIES_FIRST_ERROR: &str = "Any request is retried if the application has certainly not got \
+    it. An idempotent one, so no POST or PATCH, is also retried after a reset, and after a 502, \
+    503 or 504 to its first attempt.";
+const RETRIES_ERRORS: &str = "Any request is retried if the application has certainly not got it. \
+    An idempotent one, so no POST or PATCH, is also retried after a reset, a 502, a 503 or a 504.";
+const RETRIES_UNLISTED: &str = "`retryOn` names no kind of failure, so GatewayError, \
+    ConnectFailure and RefusedStream apply as well.";
+
+/// What Envoy gets beyond the fields that the policies set.
+pub(super) struct Implied {
+    /// The values of the fields that they leave out.
+    pub(super) conf: Value,
+    /// The conditions that no value of `retryOn` stands for.
+    pub(super) note: Option<&'static str>,
+}
+
+/// It follows from the retries that these layers generate, and is `None` if there are none.
+pub(super) fn implied(
+    behaviour: MeshBehaviour,
+    protocol: Protocol,
+    layers: &[Layer],
+) -> Option<Implied> {
+    if layers.is_empty() {
+        return None;
     }
-    serde_json::json!({ part: conf })
+
+    let confs = Vec::from_iter(layers.iter().map(|layer| layer.conf.clone()));
+    let conf: Conf = super::conf::read(&ikada_policy::merge(&confs));
+    let is_initial = has_initial_number(layers, protocol);
+    let retries = policy_in_mesh(behaviour, protocol, &conf, is_initial)?;
+
+    let mut fields = json!({"numRetries": 1, "backOff": {"baseInterval": "25ms"}});
+    if protocol == Protocol::Grpc {
+        let is_default = retries.retry_on == delivery::RETRY_ON_UNDELIVERED;
+        if !is_default {
+            fields["retryOn"] = json!(["Canceled", "ResourceExhausted", "Unavailable"]);
+        }
+        return Some(Implied {
+            conf: json!({"grpc": fields}),
+            note: is_default.then_some(RETRIES_UNDELIVERED),
+        });
+    }
+
+    let note = if delivery::needs_copy(&retries.retry_on) {
+        fields["retryOn"] = json!(["ConnectFailure", "RefusedStream"]);
+        Some(if delivery::retries_first_error(&retries) {
+            RETRIES_FIRST_ERROR
+        } else {
+            RETRIES_ERRORS
+        })
+    } else {
+        fields["retryOn"] = json!(["GatewayError", "ConnectFailure", "RefusedStream"]);
+        let written = conf.http.as_ref().and_then(|http| http.retry_on.as_ref());
+        let is_unlisted = written.is_some_and(|words| words.iter().all(|it| it != "GatewayError"));
+        (is_unlisted && retries.retry_on.contains("gateway-error")).then_some(RETRIES_UNLISTED)
+    };
+    Some(Implied {
+        conf: json!({"http": fields}),
+        note,
+    })
 }
 
 /// Edits the filter chain of an outbound.

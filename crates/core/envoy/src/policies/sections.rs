@@ -60,7 +60,7 @@ pub struct Section {
     pub condition: Condition,
     /// The confs, weakest first.
     pub layers: Vec<Layer>,
-    /// What limits its effect.
+    /// What limits or extends its effect.
     pub note: Option<&'static str>,
 }
 
@@ -632,8 +632,12 @@ impl Sections<'_, '_> {
                 mesh,
             );
             let section = Section::new(kind, Condition::Always, layers).for_protocol(protocol);
-            let weaker = self.defaults_to(&section, destination, !legacy.is_empty());
-            all.push(section.above(weaker));
+            if kind == Kind::MeshRetry {
+                all.push(self.with_implied_retries(section, protocol));
+            } else {
+                let weaker = self.defaults_to(&section, destination, !legacy.is_empty());
+                all.push(section.above(weaker));
+            }
             if chain.is_some() {
                 all.extend(
                     routes
@@ -651,6 +655,15 @@ impl Sections<'_, '_> {
         all
     }
 
+    fn with_implied_retries(&self, section: Section, protocol: Protocol) -> Section {
+        match retry::implied(self.proxy.behaviour(), protocol, &section.layers) {
+            Some(implied) => section
+                .above([Layer::defaults(implied.conf)])
+                .noted(implied.note),
+            None => section,
+        }
+    }
+
     /// The layers below the policies of a destination.
     fn defaults_to(
         &self,
@@ -665,19 +678,6 @@ impl Sections<'_, '_> {
                 has_policy || destination.kri.is_some(),
             ))],
             Kind::MeshHealthCheck if has_policy => vec![Layer::defaults(health_check::defaults())],
-            Kind::MeshRetry => {
-                let is_set = |part: &&str| {
-                    section
-                        .layers
-                        .iter()
-                        .any(|layer| layer.conf.get(*part).is_some())
-                };
-                ["http", "grpc"]
-                    .into_iter()
-                    .filter(is_set)
-                    .map(|part| Layer::defaults(retry::defaults(part)))
-                    .collect()
-            }
             _ if has_legacy_policies => Vec::new(),
             Kind::MeshCircuitBreaker => vec![Layer::defaults(connection_limits())],
             Kind::MeshLoadBalancingStrategy => {

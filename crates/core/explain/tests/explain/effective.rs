@@ -2,7 +2,7 @@ use crate::{mesh, permission, policy, shop, sidecar, synced, two_zones, with};
 use ikada_api_types::effective::{EffectiveConfig, EffectiveSection, PortRole, ProxyPort};
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_envoy::ports::{PortDirection, PortQuery};
-use ikada_explain::{EffectiveError, Explainer, Question, gateway_routes};
+use ikada_explain::{EffectiveError, Explainer, Question, Request, gateway_routes};
 use ikada_model::Kind;
 use ikada_world::World;
 use serde_json::{Value, json};
@@ -136,6 +136,60 @@ fn each_value_of_an_outbound_names_its_policy_or_default() {
         call.contains(r#""2s""#) && call.contains(r#""5s""#),
         "{call}"
     );
+}
+
+#[test]
+fn the_retry_conditions_are_those_that_envoy_has() {
+    let safe = r#"["ConnectFailure","RefusedStream"] -"#;
+    let kuma = r#"["GatewayError","ConnectFailure","RefusedStream"] -"#;
+    let initial = "mesh-retry-all-default";
+    let five = json!({"numRetries": 5});
+    let by_status = json!({"retryOn": ["409"]});
+
+    for (mode, name, http, shown, note, repeats_post) in [
+        ("ikada", initial, &five, safe, "to its first attempt", false),
+        ("ikada", "own", &five, safe, "a 503 or a 504", false),
+        (
+            "ikada",
+            "own",
+            &by_status,
+            r#"["409"] own > -"#,
+            "GatewayError",
+            true,
+        ),
+        ("kuma", "own", &five, kuma, "", true),
+    ] {
+        let mut labelled = mesh(true);
+        labelled["labels"] = json!({"ikada.io/defaults": mode});
+        let retry = policy(
+            "MeshRetry",
+            name,
+            to(json!({"kind": "Mesh"}), json!({"http": http})),
+        );
+        let world = with(&shop(true), [labelled, retry]);
+        let explainer = Explainer::default();
+        let question = Question {
+            mesh: "default".into(),
+            client: "web-1".into(),
+            service: "backend".into(),
+            request: Request {
+                method: "POST".into(),
+                ..Request::default()
+            },
+            ..Question::default()
+        };
+
+        let config = effective(&explainer, &world, "web-1", PortRole::Outbound);
+        let post = json!(explainer.why(&world, &question).unwrap().calls[0]).to_string();
+
+        let section = sections(&config, "MeshRetry")[0];
+        assert_eq!(setting(section, "/http/retryOn"), shown, "{mode} {name}");
+        assert!(
+            section.note.as_deref().unwrap_or("").contains(note),
+            "{section:?}"
+        );
+        assert_eq!(post.contains("gateway-error"), repeats_post, "{post}");
+    }
 }
 
 #[test]
