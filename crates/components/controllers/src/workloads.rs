@@ -98,10 +98,19 @@ impl Workloads {
             else {
                 continue;
             };
-            proxies.total += 1;
-            proxies.healthy += u32::from(dp.networking.inbound.iter().any(|i| i.is_healthy()));
             let insight = world.find(Kind::DataplaneInsight, mesh.name(), name);
-            proxies.connected += u32::from(insight.is_some_and(|i| proxy_facts(i).online));
+            let is_connected = insight.is_some_and(|i| proxy_facts(i).online);
+            let inbounds = &dp.networking.inbound;
+            // A gateway has no inbound that could be ready.
+            let is_healthy = if inbounds.is_empty() {
+                is_connected
+            } else {
+                inbounds.iter().any(|i| i.is_healthy())
+            };
+
+            proxies.total += 1;
+            proxies.healthy += u32::from(is_healthy);
+            proxies.connected += u32::from(is_connected);
         }
         let mut ops = Vec::new();
         match stored {

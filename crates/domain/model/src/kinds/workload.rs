@@ -29,7 +29,7 @@ pub struct WorkloadStatus {
 pub struct DataplaneProxies {
     /// The proxies that are connected to a control plane.
     pub connected: u32,
-    /// The proxies that have a ready inbound.
+    /// The proxies that have a ready inbound, and the connected ones that have no inbounds.
     pub healthy: u32,
     /// All proxies.
     pub total: u32,
