@@ -25,6 +25,7 @@ function chromium(): string {
 
 export default defineConfig({
   testDir: "e2e",
+  testIgnore: process.env.KUMA_DIR ? [] : ["kuma.spec.ts"],
   // All tests share one mesh, and some change it.
   workers: 1,
   forbidOnly: !!process.env.CI,

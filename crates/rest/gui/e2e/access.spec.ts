@@ -3,7 +3,8 @@
 import AxeBuilder from "@axe-core/playwright";
 import { expect, type Page, test } from "@playwright/test";
 import { editorOf, rewrite } from "./editing";
-import { admin, Bed, freePort } from "./node";
+import { chooseLogOut, logIn, logInAtProvider } from "./login";
+import { admin, Bed, freePort, kill, userToken } from "./node";
 
 const HOSTILE = '<img src=x onerror="document.title=1"><script>document.title=1</script>';
 
@@ -54,12 +55,13 @@ test.describe("a closed API with roles", () => {
   let port: number;
   let url: string;
 
-  const token = (name: string, group: string) =>
-    admin(port, "POST", "/tokens/user", { name, groups: [group], validFor: "1h" });
+  const token = (name: string, group: string) => userToken(port, name, group);
+  const statusWith = async (headers: Record<string, string>) =>
+    (await fetch(`${url}/who-am-i`, { headers })).status;
 
-  async function logIn(page: Page, token: string) {
-    await page.getByLabel("User token").fill(token);
-    await page.getByRole("button", { name: "Log in with the token" }).click();
+  async function cookieOf(page: Page) {
+    const cookies = await page.context().cookies();
+    return `ikada_session=${cookies.find(({ name }) => name === "ikada_session")?.value}`;
   }
 
   test.beforeAll(async () => {
@@ -98,7 +100,7 @@ test.describe("a closed API with roles", () => {
   test("a token logs in at a deep link, and a logout ends the session", async ({ page }) => {
     await page.goto(`${url}/gui/configuration?q=anonymousAccess`);
     await logIn(page, "not-a-token");
-    await expect(page.getByRole("alert")).toContainText(/\w/);
+    await expect(page.getByRole("alert")).toContainText("The token is cut off or is no JWT");
     await expectAccessible(page);
     await page.route("**/auth/permissions", (route) => route.fulfill({ status: 503, json: {} }), {
       times: 1,
@@ -115,6 +117,46 @@ test.describe("a closed API with roles", () => {
     await expect(heading(page)).toHaveText("Log in to Ikada");
     await page.goto(`${url}/gui/cluster`);
     await expect(heading(page)).toHaveText("Log in to Ikada");
+  });
+
+  test("a logout asks before it drops a draft, and then applies to all tabs and copies", async ({
+    page,
+    context,
+  }) => {
+    const own = await token("root", "mesh-system:admin");
+    const editor = `${url}/gui/meshes/default/edit/meshretries/shared-by-web`;
+    await page.goto(editor);
+    await logIn(page, own);
+    await expect(editorOf(page)).toBeVisible();
+    const cookie = await cookieOf(page);
+    const [second, away] = [await context.newPage(), await context.newPage()];
+    await second.goto(editor);
+    await away.goto(editor);
+    const tabs = [page, second, away];
+    for (const tab of tabs) {
+      await rewrite(tab, (text) => text.replace("numRetries: 2", "numRetries: 7"));
+      await expect
+        .poll(() => tab.evaluate(() => JSON.stringify(sessionStorage)))
+        .toContain("numRetries");
+    }
+    away.once("dialog", (question) => question.accept());
+    await away.goto(`${url}/auth`);
+
+    await chooseLogOut(page);
+    await page.getByRole("button", { name: "Cancel" }).click();
+    expect(await statusWith({ cookie })).toBe(200);
+    await expect(editorOf(page)).toContainText("numRetries: 7");
+
+    await chooseLogOut(page);
+    await page.getByRole("button", { name: "Discard and log out" }).click();
+    await expect(heading(page)).toHaveText("Log in to Ikada");
+    await away.goBack();
+    for (const tab of tabs) {
+      await expect(heading(tab)).toHaveText("Log in to Ikada");
+      expect(await tab.evaluate(() => JSON.stringify(sessionStorage))).not.toContain("numRetries");
+    }
+    expect(await statusWith({ cookie })).toBe(401);
+    expect(await statusWith({ authorization: `Bearer ${own}` })).toBe(200);
   });
 
   test("a revoked token leads back to the login by itself, and unsaved text survives", async ({
@@ -143,11 +185,7 @@ test.describe("a closed API with roles", () => {
 
   test("a user of the OIDC provider sees only what the roles permit", async ({ page }) => {
     await page.goto(`${url}/gui/cluster`);
-    await page.getByRole("link", { name: "Log in with single sign-on" }).click();
-    await page.locator("[name=login]").fill("ann+web");
-    await page.locator("[name=password]").fill("any");
-    await page.getByRole("button", { name: "Sign-in" }).click();
-    await page.getByRole("button", { name: "Continue" }).click();
+    await logInAtProvider(page, "ann+web");
     await expect(page.getByRole("button", { name: "Account of ann@example.com" })).toBeVisible();
     await expect(page.getByText("Only an administrator may see the cluster")).toBeVisible();
     errors = [];
@@ -171,6 +209,44 @@ test.describe("a closed API with roles", () => {
     await expect(heading(page)).toHaveText("shared-by-web");
     await expect(page.getByRole("link", { name: "Edit" })).toHaveCount(0);
     expect(errors, "the GUI sends no request that the roles refuse").toEqual([]);
+
+    const cookie = await cookieOf(page);
+    expect(await statusWith({ cookie })).toBe(200);
+    await chooseLogOut(page);
+    await expect(heading(page)).toHaveText("Log in to Ikada");
+    expect(await statusWith({ cookie })).toBe(401);
+  });
+});
+
+test.describe("over TLS", () => {
+  test.use({ ignoreHTTPSErrors: true });
+  let bed: Bed;
+  test.beforeAll(() => {
+    bed = new Bed();
+  });
+  test.afterAll(() => bed.close());
+
+  test("the cookie is secure and not the token, and its session outlasts a restart", async ({
+    page,
+    context,
+  }) => {
+    const [port, tlsPort] = [await freePort(), await freePort()];
+    const https = { enabled: true, interface: "127.0.0.1", port: tlsPort };
+    const node = await bed.node(port, { apiServer: { https } });
+    const token = await userToken(port, "root", "mesh-system:admin");
+    const account = page.getByRole("button", { name: "Account of root" });
+
+    await page.goto(`https://127.0.0.1:${tlsPort}/gui/login`);
+    await logIn(page, token);
+    await expect(account).toBeVisible();
+    const cookies = await context.cookies();
+    expect(cookies).toMatchObject([{ secure: true, httpOnly: true, sameSite: "Strict" }]);
+    expect(cookies[0]?.value).not.toContain(token.split(".")[2]);
+
+    await kill(node);
+    await bed.restart(node);
+    await page.reload();
+    await expect(account).toBeVisible();
   });
 });
 

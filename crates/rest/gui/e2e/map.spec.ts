@@ -82,6 +82,41 @@ test("the tables have the same calls, and the form explains any pair", async ({ 
   await gui.check("map-table");
 });
 
+test("Back returns to the fields and the verdict of the earlier call", async ({ gui, page }) => {
+  const panel = page.getByRole("region", { name: "Explain a call" });
+  const client = page.getByLabel("Client", { exact: true });
+  await gui.open(`${MAP}?panel=why&client=frontend&service=catalog`);
+  await expect(panel).toContainText("allows the client");
+  await client.fill("recommendations");
+  await page.getByLabel("Path", { exact: true }).fill("/denied");
+  await page.keyboard.press("Enter");
+  await expect(panel).toContainText("No permission allows the client");
+
+  await page.goBack();
+
+  await expect(client).toHaveValue("frontend");
+  await expect(page.getByLabel("Path", { exact: true })).toHaveValue("");
+  await expect(panel).not.toContainText("No permission allows the client");
+});
+
+test("beside a panel on a small screen, the selected card is whole and legible", async ({
+  gui,
+  page,
+}) => {
+  await page.setViewportSize({ width: 1280, height: 800 });
+  await gui.open(MAP);
+  for (const name of [/^Service payments in west/, /^Gateway edge/]) {
+    const card = button(page, name);
+    await card.click();
+    await expect(card).toHaveAttribute("aria-pressed", "true");
+    await expect(card).toBeInViewport({ ratio: 0.99 });
+    const scale = (card: HTMLElement) => card.getBoundingClientRect().width / card.offsetWidth;
+    expect(await card.evaluate(scale)).toBeGreaterThan(0.74);
+    await gui.check("map-small");
+    await page.keyboard.press("Escape");
+  }
+});
+
 test("a zone maps its own calls, and leaves the verdicts of other zones open", async ({ shop }) => {
   const calls = async () => {
     const { edges } = await shop.api<Schemas["ServiceMap"]>(

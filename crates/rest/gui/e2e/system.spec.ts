@@ -83,3 +83,23 @@ test("the keyboard alone finds a page, a setting and a policy", async ({ page, g
   await page.keyboard.press("Enter");
   await expect(page).toHaveURL(/meshes\/default\/policies\/meshtrafficpermissions\/catalog/);
 });
+
+test("the search finds by zone and by host name, and says when it waits", async ({ page, gui }) => {
+  const results = page.getByRole("listbox").getByRole("option");
+  const box = page.getByRole("combobox", { name: "Search resources and pages" });
+  let release = () => {};
+  const isReleased = new Promise<void>((resolve) => {
+    release = resolve;
+  });
+  await page.route("**/_search?*", (route) => isReleased.then(() => route.continue()));
+  await gui.open("/");
+  await page.getByRole("button", { name: "Search" }).click();
+
+  await box.fill("dataplane zone:west payments");
+  await expect(page.getByText("Searching…")).toBeVisible();
+  release();
+  await expect(results).toHaveText([/^payments.*west.*Dataplane/]);
+
+  await box.fill("catalog.svc.");
+  await expect(results).toHaveText([/^catalog.*MeshService/]);
+});

@@ -12,6 +12,7 @@ import { routes as inventory } from "./inventory/routes";
 import { queryClient } from "./live/hooks";
 import { routes as map } from "./map/routes";
 import { routes as policies } from "./policies/routes";
+import { followLogouts } from "./session/logout";
 import { App } from "./shell/App";
 import { Crashed, NotFound } from "./shell/Problems";
 import { routes as system } from "./system/routes";
@@ -36,6 +37,7 @@ const router = createBrowserRouter(
   { basename: basePath || "/" },
 );
 
+followLogouts();
 createRoot(document.getElementById("root") ?? document.body).render(
   <QueryClientProvider client={queryClient}>
     <RouterProvider router={router} />

@@ -43,6 +43,10 @@ export class ApiError extends Error {
   }
 }
 
+/** Whether the same request may succeed when the control plane is back. */
+export const isOutage = (error: unknown) =>
+  error instanceof ApiError && [0, 429, 502, 503, 504].includes(error.status);
+
 /**
  * It receives `refused` when a request gets 401 or 403, which may mean that the session has ended.
  */

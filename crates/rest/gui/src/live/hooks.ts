@@ -8,7 +8,7 @@ import {
   useQuery,
 } from "@tanstack/react-query";
 import type { ClientPathsWithMethod, FetchOptions, MethodResponse } from "openapi-fetch";
-import { ApiError, api, getJson, ok, type Query } from "../api/client";
+import { ApiError, api, getJson, isOutage, ok, type Query } from "../api/client";
 import type { paths } from "../api/schema";
 
 export interface Live {
@@ -45,6 +45,9 @@ export const queryClient = new QueryClient({
   },
 });
 
+/** A read that met an outage is repeated at this interval, since no change announces its end. */
+const OUTAGE_POLL = 10_000;
+
 /** Any read. The key must hold everything on which the result depends. */
 export function useLive<T>(
   key: readonly unknown[],
@@ -55,7 +58,8 @@ export function useLive<T>(
     queryKey: key,
     queryFn: ({ signal }) => read(signal),
     meta: { watch: live.watch, mesh: live.mesh, poll: live.poll },
-    refetchInterval: live.poll,
+    refetchInterval: ({ state }) =>
+      isOutage(state.error) ? Math.min(OUTAGE_POLL, live.poll ?? OUTAGE_POLL) : live.poll,
     // Several components of a page may ask for the same.
     staleTime: live.poll ?? 1000,
     enabled: live.enabled,

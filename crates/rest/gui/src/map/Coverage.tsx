@@ -3,6 +3,7 @@
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { count, plural } from "../format";
+import { withAge } from "../inventory/common/counts";
 import { Notice, Status, Table } from "../ui";
 import type { ServiceMap } from "./model";
 import { Panel } from "./Panel";
@@ -45,7 +46,7 @@ export function CoverageNotice({ map }: { map: ServiceMap }) {
   const offline = map.zones.filter((zone) => !zone.connected).map((zone) => zone.name);
   const gaps = [
     offline.length > 0 &&
-      `${offline.length > 1 ? `Zones ${offline.join(", ")} are` : `Zone ${offline[0]} is`} offline, so calls from there have no rates.`,
+      `${offline.length > 1 ? `Zones ${offline.join(", ")} are` : `Zone ${offline[0]} is`} offline, so calls from there are missing or have no rates.`,
     total(map, "failed") > 0 &&
       `The statistics of ${proxies(total(map, "failed"))} cannot be read.`,
     total(map, "truncated") > 0 &&
@@ -61,7 +62,7 @@ export function CoverageNotice({ map }: { map: ServiceMap }) {
 }
 
 export function CoveragePanel({ map, onClose }: { map: ServiceMap; onClose(): void }) {
-  const figure = (header: string, field: "online" | "sampled" | "read" | "failed") => ({
+  const figure = (header: string, field: "sampled" | "read" | "failed") => ({
     header,
     numeric: true,
     cell: (zone: Zone) => count(zone[field]),
@@ -71,7 +72,11 @@ export function CoveragePanel({ map, onClose }: { map: ServiceMap; onClose(): vo
   );
   const columns = [
     { header: "Zone", cell: name },
-    figure("Online", "online"),
+    {
+      header: "Online",
+      numeric: true,
+      cell: ({ online, connected }: Zone) => withAge(count(online), !connected),
+    },
     figure("Chosen", "sampled"),
     figure("Read", "read"),
     figure("Failed", "failed"),

@@ -21,7 +21,6 @@ interface Props {
   /** The id of the selected card or line. */
   selected?: string;
   /** A panel takes some of the room. */
-  hasPanel: boolean;
   onCard(card: Card): void;
   onZoneProxies(id: string): void;
   onLine(line: Line): void;
@@ -84,7 +83,6 @@ export function MapCanvas({
   scene,
   figure,
   selected,
-  hasPanel,
   onCard,
   onZoneProxies,
   onLine,
@@ -125,7 +123,6 @@ export function MapCanvas({
     const [enter, leave] = [() => setPointed(id), () => setPointed(undefined)];
     return { onPointerEnter: enter, onPointerLeave: leave, onFocus: enter, onBlur: leave };
   };
-  const cutOff = index.map.zones.filter((zone) => !zone.connected).map((zone) => zone.name);
 
   return (
     <>
@@ -133,18 +130,17 @@ export function MapCanvas({
         width={layout.width}
         height={layout.height}
         selected={selected}
-        isNarrow={hasPanel}
         onBackground={onBackground}
       >
         {[...layout.zones].map(([name, { x, y, width, height }]) => (
           <div
             key={name}
-            className={classes({ "map-zone": true, offline: cutOff.includes(name) })}
+            className={classes({ "map-zone": true, offline: index.isCutOff(name) })}
             style={{ left: x, top: y, width, height }}
           >
             <span>
               {name}
-              {cutOff.includes(name) && " · offline"}
+              {index.isCutOff(name) && " · offline"}
             </span>
           </div>
         ))}

@@ -190,7 +190,6 @@ function MapView({ mesh, index }: { mesh: string; index: Index }) {
             <MapCanvas
               key={JSON.stringify([filters, drawn === scope])}
               {...{ index, scene, selected, onCard }}
-              hasPanel={!!(selected ?? params.get("panel"))}
               figure={params.get("figure") ?? "rate"}
               onZoneProxies={(node) => select({ node })}
               onLine={({ from, to }) => select({ from, to })}

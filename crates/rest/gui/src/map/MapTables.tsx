@@ -1,6 +1,7 @@
 // The map as tables, which have every service and call of the scope without grouping.
 
 import type { ReactNode } from "react";
+import { withAge } from "../inventory/common/counts";
 import { Badge, type Column, Empty, Pager, Table } from "../ui";
 import { useListParams, useParam } from "../url";
 import { CallState } from "./CallList";
@@ -144,7 +145,8 @@ export function ServicesTable({ index, scope, selected, onSelect }: Props) {
     {
       header: "Proxies online",
       numeric: true,
-      cell: ({ proxies }) => (proxies.total ? `${proxies.online} of ${proxies.total}` : NONE),
+      cell: ({ zone, proxies: { online, total } }) =>
+        total ? withAge(`${online} of ${total}`, index.isCutOff(zone)) : NONE,
     },
   ];
   const rows = scope.services.filter(({ id }) => scope.matches.has(id));

@@ -5,6 +5,7 @@ import { count, plural } from "../format";
 import { CallFailures } from "../incident/CallFailures";
 import { topLink } from "../incident/top";
 import { maySeeRates } from "../incident/useTop";
+import { withAge } from "../inventory/common/counts";
 import { useAccess } from "../policies/ownership";
 import type { CallEnds } from "../policies/permissions/AllowDialog";
 import { useCan } from "../session/permissions";
@@ -37,6 +38,8 @@ interface Props {
   onClose(): void;
 }
 
+const CUT_OFF = "The client's zone is offline, so its calls are not measured.";
+
 /** Says so if the rates of a service are scaled up from some of its proxies. */
 function Estimate({ service: { name, proxies } }: { service: Service }) {
   if (!proxies.read || proxies.read >= proxies.online) return null;
@@ -60,7 +63,10 @@ function ServicePanel({ mesh, index, service, onClose }: Props & { service: Serv
   };
   const online =
     proxies.total > 0 &&
-    `${count(proxies.online)} of ${plural(proxies.total, "proxy", "proxies")} online`;
+    withAge(
+      `${count(proxies.online)} of ${plural(proxies.total, "proxy", "proxies")} online`,
+      index.isCutOff(zone),
+    );
   const subtitle = [`${KINDS[service.kind].name}${zone && ` in ${zone}`}`, online]
     .filter(Boolean)
     .join(" · ");
@@ -118,7 +124,12 @@ function ServicePanel({ mesh, index, service, onClose }: Props & { service: Serv
       {proxies.total > 0 && (
         <div className="map-section">
           <h3>Calls</h3>
-          <CallList {...list} calls={callees} end="to" />
+          <CallList
+            {...list}
+            calls={callees}
+            end="to"
+            empty={index.isCutOff(zone) ? CUT_OFF : list.empty}
+          />
         </div>
       )}
       {traffic && (traffic.http || isBusy(traffic)) && <Charts id={id} traffic={traffic} />}
@@ -216,7 +227,8 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
       ) : (
         traffic && <Figures traffic={traffic} />
       )}
-      {call.state === "declared" && !call.rates && (
+      {call.isCutOff && <p className="muted">{CUT_OFF}</p>}
+      {call.state === "declared" && !call.rates && !call.isCutOff && (
         <p className="muted">The client lists this outbound, but no call was seen.</p>
       )}
       {traffic && <Estimate service={from} />}

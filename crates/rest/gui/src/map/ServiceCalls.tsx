@@ -35,8 +35,11 @@ function Calls({ mesh, service, zone }: Props) {
   const calls = index && callsOf(index, new Set(named.map((node) => node.id)));
   const isMeasured =
     index?.map.statistics !== "forbidden" && index?.map.zones.some(({ read }) => read > 0);
+  const offline = index?.map.zones.filter(({ connected }) => !connected).map(({ name }) => name);
   const empty = isMeasured
-    ? "No call was seen."
+    ? offline?.length
+      ? `No call is known. Calls from offline zones are not measured: ${offline.join(", ")}.`
+      : "No call was seen."
     : "No outbound is declared, and there are no statistics.";
   const action = (
     <LinkButton to={onMap}>

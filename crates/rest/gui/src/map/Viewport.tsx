@@ -11,18 +11,14 @@ import { Button } from "../ui";
 
 const MIN_SCALE = 0.2;
 const MAX_SCALE = 2;
-/**
- * A fitted drawing is neither blown up, nor shrunk until its text cannot be read. It scrolls
- * instead, but less readily beside a panel.
- */
-const FIT = { min: 0.7, narrow: 0.5, max: 1.1 };
+/** A fitted drawing is neither blown up, nor shrunk until its text cannot be read. It scrolls. */
+const FIT = { min: 0.75, max: 1.1 };
 
 interface Props {
   width: number;
   height: number;
   /** When this changes, the pressed button is scrolled into view. */
   selected?: string;
-  isNarrow: boolean;
   onBackground(): void;
   children: ReactNode;
 }
@@ -33,17 +29,13 @@ const clamp = (value: number, min: number, max: number) => Math.min(max, Math.ma
  * Shows a drawing in a scroll area, so that the keyboard, touch and scroll bars work as usual.
  * Dragging pans, and Ctrl with the wheel zooms.
  */
-export function Viewport({ width, height, selected, isNarrow, onBackground, children }: Props) {
+export function Viewport({ width, height, selected, onBackground, children }: Props) {
   const area = useRef<HTMLElement>(null);
   const [room, setRoom] = useState({ width, height });
   const [chosen, setChosen] = useState<number>();
   const scale =
     chosen ??
-    clamp(
-      Math.min((room.width - 2) / width, (room.height - 2) / height),
-      isNarrow ? FIT.narrow : FIT.min,
-      FIT.max,
-    );
+    clamp(Math.min((room.width - 2) / width, (room.height - 2) / height), FIT.min, FIT.max);
   const shownScale = useRef(scale);
   const dragged = useRef<number>(undefined);
 
@@ -65,12 +57,12 @@ export function Viewport({ width, height, selected, isNarrow, onBackground, chil
     element.scrollTo((element.scrollLeft + x) * factor - x, (element.scrollTop + y) * factor - y);
   }, [scale, chosen]);
   useEffect(() => {
-    // The panel of the selection takes some of the room.
-    if (selected && room.width)
+    // The panel of the selection takes some of the room, and the drawing grows with new calls.
+    if (selected && room.width && room.height && width && height)
       area.current
         ?.querySelector('[aria-pressed="true"]')
         ?.scrollIntoView({ block: "nearest", inline: "nearest" });
-  }, [selected, room.width]);
+  }, [selected, room.width, room.height, width, height]);
   useEffect(() => {
     const element = area.current;
     const onWheel = (event: WheelEvent) => {

@@ -1,4 +1,4 @@
-import { type SyntheticEvent, useId } from "react";
+import { type SyntheticEvent, useEffect, useId, useRef } from "react";
 import { useSearchParams } from "react-router";
 import { Button } from "../ui";
 import { useSetParams } from "../url";
@@ -29,6 +29,10 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
   const [client = "", service = "", port, method, path] = QUESTION.map(
     (name) => params.get(name) ?? undefined,
   );
+  const fields = useRef<HTMLFormElement>(null);
+  const asked = JSON.stringify([client, service, port, method, path]);
+  // Back and Forward change the question, and an edited field no longer follows its default.
+  useEffect(() => void (asked && fields.current?.reset()), [asked]);
   const callers = index.map.nodes.filter((node) => node.proxy);
   const clientName = (node: Service) =>
     index.map.zones.length > 1 ? `${node.name} in ${node.zone}` : node.name;
@@ -44,7 +48,13 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
       subtitle="The explanation sends no request to the service."
       onClose={onClose}
     >
-      <form className="map-form" onSubmit={onSubmit} autoComplete="off" spellCheck={false}>
+      <form
+        ref={fields}
+        className="map-form"
+        onSubmit={onSubmit}
+        autoComplete="off"
+        spellCheck={false}
+      >
         <label className="field wide">
           Client
           <input
@@ -72,19 +82,19 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
             type="number"
             min={1}
             max={65535}
-            defaultValue={port}
+            defaultValue={port ?? ""}
             placeholder="All"
           />
         </label>
         <label className="field">
           Method
-          <input name="method" defaultValue={method} placeholder="GET" />
+          <input name="method" defaultValue={method ?? ""} placeholder="GET" />
         </label>
         <label className="field">
           Path
           <input
             name="path"
-            defaultValue={path}
+            defaultValue={path ?? ""}
             placeholder="/"
             pattern="\/.*"
             title="A path begins with a slash."

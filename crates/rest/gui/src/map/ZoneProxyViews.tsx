@@ -5,6 +5,7 @@ import type { ComponentProps } from "react";
 import { Link } from "react-router";
 import { plural } from "../format";
 import { causeName } from "../incident/incidents";
+import { toneOf, withAge } from "../inventory/common/counts";
 import { Badge, Notice, ResourceLink, Status } from "../ui";
 import { CallList } from "./CallList";
 import { amount, type Call, type Index, isBusy, isProblem } from "./model";
@@ -84,6 +85,7 @@ export function ZoneProxyPanel({ index, group, onClose }: Props & { onClose(): v
   const { id, role, zone, total, proxies } = group;
   const health = zoneProxyHealth(index.map, group);
   const traffic = forwarded(group);
+  const isOld = index.isCutOff(zone);
   const subtitle = (
     <span className="row">
       {plural(total, "proxy", "proxies")} <Badge tone={health.tone}>{health.text}</Badge>
@@ -108,7 +110,9 @@ export function ZoneProxyPanel({ index, group, onClose }: Props & { onClose(): v
               </span>
               {fault && <Status tone="bad">{causeName(fault)}</Status>}
               {!fault && typeof online === "boolean" && (
-                <Status tone={online ? "ok" : "bad"}>{online ? "Online" : "Offline"}</Status>
+                <Status tone={toneOf(Number(online), 1, isOld)}>
+                  {withAge(online ? "Online" : "Offline", isOld)}
+                </Status>
               )}
             </li>
           ))}

@@ -335,6 +335,19 @@ test("a client that calls a service in two ways is listed once, with its worst c
   ]);
 });
 
+test("a call from an offline zone is unknown, and not one that was never made", () => {
+  const coverage = { proxies: 1, online: 1, sampled: 0, read: 0, failed: 0, truncated: 0 };
+  const unseen = { state: "declared", traffic: undefined } as const;
+  const { map } = indexOf({
+    ...mapOf(
+      [service("web"), service("api", "west")],
+      [call("api", "web", unseen), call("web", "api", unseen)],
+    ),
+    zones: [{ name: "west", connected: false, ...coverage }],
+  });
+  expect(map.edges.map((call) => callHealth(call).text)).toEqual(["zone offline", "declared"]);
+});
+
 describe("ingresses and egresses", () => {
   const group = (
     id: string,
@@ -373,6 +386,13 @@ describe("ingresses and egresses", () => {
     expect(text([true])).toBe("healthy");
     expect(text([undefined]), "that of another zone").toBe("state unknown");
     expect(text([], 2), "hidden by roles").toBe("state unknown");
+  });
+
+  test("the failures of a service behind one are not its own", () => {
+    const ingresses = group("ingress/west", [true]);
+    const traffic = { ...http(0), http: undefined, connections: 5, failedConnections: 5 };
+    Object.assign(ingresses.proxies[0] ?? {}, { traffic });
+    expect(zoneProxyHealth(map, ingresses)).toEqual({ tone: "ok", text: "healthy" });
   });
 
   test("a filtered map has only those that its calls pass", () => {

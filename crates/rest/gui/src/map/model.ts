@@ -7,7 +7,10 @@ import type { Tone } from "../ui";
 
 export type ServiceMap = Schemas["ServiceMap"];
 export type Service = Schemas["MapNode"];
-export type Call = Schemas["MapEdge"];
+export type Call = Schemas["MapEdge"] & {
+  /** The client's zone is offline, so nothing is known about its calls. `indexOf` sets it. */
+  isCutOff?: boolean;
+};
 export type Traffic = Schemas["Traffic"];
 
 /**
@@ -108,6 +111,7 @@ export function callHealth(call: Call): Health {
   if (call.verdict === "denied")
     return { tone: call.state === "declared" && !trouble ? "neutral" : "bad", text: "denied" };
   if (trouble) return trouble;
+  if (call.isCutOff) return { tone: "neutral", text: "zone offline" };
   if (call.state === "declared") return { tone: "neutral", text: "declared" };
   // A denied connection is closed without an error, so the statistics alone can show it as idle or
   // healthy.
@@ -173,15 +177,20 @@ export interface Index {
   map: ServiceMap;
   services: ReadonlyMap<string, Service>;
   health(service: Service): Health;
+  /** Whether the zone is offline, so that the map has only its last report. */
+  isCutOff(zone: string): boolean;
 }
 
 export function indexOf(map: ServiceMap): Index {
   const cutOff = new Set(map.zones.filter((zone) => !zone.connected).map((zone) => zone.name));
   const services = new Map(map.nodes.map((node) => [node.id, node]));
   const faults = faultsByService(map, services);
+  const marked = (call: Call): Call =>
+    cutOff.has(services.get(call.from)?.zone ?? "") ? { ...call, isCutOff: true } : call;
   return {
-    map,
+    map: cutOff.size ? { ...map, edges: map.edges.map(marked) } : map,
     services,
+    isCutOff: (zone) => cutOff.has(zone),
     health: (service) => serviceHealth(service, cutOff.has(service.zone), faults.get(service.id)),
   };
 }

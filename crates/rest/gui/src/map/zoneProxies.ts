@@ -3,7 +3,6 @@
 import type { Schemas } from "../api/client";
 import {
   type Call,
-  failures,
   faultText,
   type Health,
   isBusy,
@@ -21,6 +20,10 @@ export const ROLES: Record<ZoneProxies["role"], string> = { ingress: "Ingress", 
 
 export const forwarded = ({ proxies }: ZoneProxies) => sum(proxies.map(({ traffic }) => traffic));
 
+/**
+ * Only the control plane can blame a zone proxy. Its errors may all be those of one service, whose
+ * clients connect again and again while the others keep their connections.
+ */
 export function zoneProxyHealth(map: ServiceMap, group: ZoneProxies): Health {
   const { zone, total, proxies } = group;
   const faults = proxies.flatMap(({ fault }) => fault ?? []);
@@ -34,10 +37,8 @@ export function zoneProxyHealth(map: ServiceMap, group: ZoneProxies): Health {
   if (!known.length) return { tone: "neutral", text: "state unknown" };
   // Those that the user may not read can be online.
   if (!online && proxies.length === total) return { tone: "bad", text: "offline" };
-  const traffic = forwarded(group);
-  const failing = failures(traffic);
-  if (failing) return failing;
   if (online < known.length) return { tone: "warn", text: `${online} of ${known.length} online` };
+  const traffic = forwarded(group);
   if (isBusy(traffic)) return { tone: "ok", text: "healthy" };
   return { tone: "neutral", text: traffic ? "idle" : "no statistics" };
 }

@@ -1,24 +1,19 @@
 import { useMutation } from "@tanstack/react-query";
 import { type FormEvent, useEffect, useState } from "react";
-import { ApiError, api, ok, queryString } from "../api/client";
+import { api, ok, queryString } from "../api/client";
 import { apiUrl } from "../config";
+import { sentence } from "../policies/summary";
 import { Button, Command, Notice } from "../ui";
 import { browserPath, restartAt, type Session } from "./session";
-import { bareToken, expiryOf } from "./token";
+import { bareToken } from "./token";
 
 async function logIn(token: string) {
-  const started = ok(
+  const { name } = await ok(
     api.POST("/auth/session", {
       params: { header: { "X-Requested-With": "ikada-gui" } },
       body: { token },
     }),
   );
-  const { name } = await started.catch((error: unknown) => {
-    const expiry = error instanceof ApiError && error.status === 401 ? expiryOf(token) : undefined;
-    throw expiry && expiry.getTime() < Date.now()
-      ? new Error(`This token expired on ${expiry.toLocaleString()}. Ask for a new one.`)
-      : error;
-  });
   if ((await ok(api.GET("/who-am-i"))).name !== name) {
     throw new Error(
       `The token is valid, but the session cookie had no effect. Allow cookies, and open the GUI on the API's host, ${apiUrl}.`,
@@ -77,7 +72,7 @@ export function Login({
           />
         </label>
         <div role="alert" hidden={!login.error}>
-          {login.error && <Notice tone="bad">{login.error.message}</Notice>}
+          {login.error && <Notice tone="bad">{sentence(login.error.message)}</Notice>}
         </div>
         <Button
           type="submit"

@@ -55,8 +55,3 @@ export const browserPath = (path: string) =>
 
 /** Loads the GUI again, so that nothing of the previous user stays in memory. */
 export const restartAt = (path: string) => window.location.assign(browserPath(path));
-
-export async function logOut() {
-  await ok(api.DELETE("/auth/session"));
-  restartAt("/login");
-}

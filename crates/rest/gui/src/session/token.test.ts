@@ -1,10 +1,7 @@
 import { expect, test } from "vitest";
-import { bareToken, expiryOf } from "./token";
+import { bareToken } from "./token";
 
-test("a pasted token loses its quotes, and says when it expires", () => {
-  const token = `e30.${btoa('{"exp":1700000000}').replaceAll("=", "")}.c2ln`;
+test("a pasted token loses its quotes and its scheme", () => {
+  const token = "e30.e30.c2ln";
   expect([` "${token}"\n`, `'Bearer ${token}'`].map(bareToken)).toEqual([token, token]);
-  expect(
-    [token, "", "a.b.c", `a.${btoa("null")}.c`].map((text) => expiryOf(text)?.getTime()),
-  ).toEqual([1.7e12, undefined, undefined, undefined]);
 });

@@ -3,6 +3,7 @@ import { useLocation } from "react-router";
 import { apiUrl } from "../config";
 import { queryClient } from "../live/hooks";
 import { Login } from "../session/Login";
+import { useLogout } from "../session/logout";
 import { type Session, useSession } from "../session/session";
 import { Loaded, Notice } from "../ui";
 import { Shell } from "./Shell";
@@ -28,6 +29,10 @@ function Gate({ session }: { session: Session }) {
 }
 
 export function App() {
+  return useLogout() ? null : <WithSession />;
+}
+
+function WithSession() {
   const session = useSession();
   if (session.data) return <Gate session={session.data} />;
   return (

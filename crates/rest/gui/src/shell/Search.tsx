@@ -127,8 +127,9 @@ function Palette({ onClose }: { onClose: () => void }) {
   };
   const summary = () => {
     if (text && search.error) return search.error.message;
-    if (isCurrent && !options.length)
-      return "Nothing matches. Try a part of a name, a type, or label=value.";
+    if (!isCurrent) return "Searching…";
+    if (!options.length)
+      return "Nothing matches. Try a part of a name, a type, an address, or label=value.";
     if (result && result.total > hits.length)
       return `These are the best of ${count(result.total)} matches. Add a type, a mesh or label=value.`;
     return "Choose with ↑ and ↓, and open with Enter.";
@@ -166,6 +167,7 @@ function Palette({ onClose }: { onClose: () => void }) {
         id="search-options"
         role="listbox"
         aria-label="Results"
+        aria-busy={!isCurrent}
         hidden={!options.length}
       >
         {options.map((option, index) => (

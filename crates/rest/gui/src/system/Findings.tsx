@@ -8,7 +8,7 @@ import { displayName, zoneOf } from "../inventory/common/names";
 import { useJson } from "../live/hooks";
 import { Badge, Button, Card, Loaded, ResourceLink, Sentence, Time, type Tone } from "../ui";
 import type { Dismissed } from "./dismissed";
-import type { Finding, Report } from "./report";
+import { type Finding, findingKey, findingsOf, type Report } from "./report";
 import { subjectResource } from "./subject";
 
 const TONES: Record<Schemas["Severity"], Tone> = { ok: "ok", warning: "warn", critical: "bad" };
@@ -78,9 +78,7 @@ function Item({
 
 /** The result of all checks in a few words. */
 export function Verdict({ report, dismissed }: { report: Report; dismissed: Dismissed }) {
-  const all = report.checks
-    .flatMap(({ findings }) => findings)
-    .filter((finding) => !dismissed.has(finding));
+  const all = findingsOf(report).filter((finding) => !dismissed.has(finding));
   const number = (severity: string) =>
     all.filter((finding) => finding.severity === severity).length;
   const more = report.checks.some(({ omitted }) => omitted) ? " or more" : "";
@@ -120,7 +118,7 @@ export function Findings({
       <Loaded query={query}>
         {() => {
           const checks = report?.checks ?? [];
-          const found = checks.flatMap(({ findings }) => findings);
+          const found = findingsOf(report);
           const all = found.filter((finding) => !dismissed.has(finding));
           const worstFirst = [
             ...all.filter(({ severity }) => severity === "critical"),
@@ -134,7 +132,7 @@ export function Findings({
                 <ul className="system-list system-findings" aria-label="Findings" tabIndex={0}>
                   {worstFirst.map((finding) => (
                     <Item
-                      key={`${finding.zone} ${finding.subject} ${finding.message}`}
+                      key={findingKey(finding)}
                       finding={finding}
                       onDismiss={() => dismissed.add(finding)}
                     />

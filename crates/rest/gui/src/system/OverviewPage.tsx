@@ -3,6 +3,8 @@ import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { config } from "../config";
 import { count, plural } from "../format";
+import { toneOf, withAge } from "../inventory/common/counts";
+import { useIsOld } from "../inventory/common/OfflineZones";
 import { meshLink } from "../links";
 import { useGet } from "../live/hooks";
 import { useCan } from "../session/permissions";
@@ -27,7 +29,7 @@ import { globalLinkOf, type Link as KdsLink, linksOf } from "./kds";
 import { Meter } from "./Meter";
 import { RecentChanges } from "./RecentChanges";
 import { paceOf, useChecks, useCluster, useOwnZone, useZoneChecks, useZones } from "./reads";
-import { withoutIncidentFindings, withZones } from "./report";
+import { findingsOf, withoutIncidentFindings, withZones } from "./report";
 import { ServiceProblems, useServiceProblems } from "./Services";
 import { ZonePaths } from "./ZonePaths";
 import "./system.css";
@@ -205,7 +207,7 @@ function OnlineStat({ label, total = 0, online = 0, to, isUncertain }: OnlinePro
     <Stat
       label={label}
       value={count(total)}
-      note={total ? note : "None yet"}
+      note={total ? withAge(note, !!isUncertain) : "None yet"}
       tone={total ? (total === online ? "ok" : "warn") : undefined}
       to={to}
     />
@@ -225,10 +227,14 @@ function Totals({
   // A mesh that is moving to MeshServices has each service in both forms.
   const internal =
     Math.max(services.internal.total ?? 0, stored("MeshService")) + stored("MeshMultiZoneService");
-  const isOld = report?.checks.some(({ findings }) =>
-    findings.some(({ id }) => id === "proxy-offline" || id === "state-unknown"),
-  );
-  const isUncertain = isOld || zones.controlPlanes.online !== zones.controlPlanes.total;
+  const hasFinding = (wanted: string) => findingsOf(report).some(({ id }) => id === wanted);
+  const isOld =
+    hasFinding("state-unknown") || zones.controlPlanes.online !== zones.controlPlanes.total;
+  // The checks know before the insights that a dead node's proxies are offline.
+  const withCertainty = (counts: { total: number; online: number }) => ({
+    ...counts,
+    isUncertain: isOld || (hasFinding("proxy-offline") && counts.online === counts.total),
+  });
   const [ingresses, egresses] = [zones.zoneIngresses, zones.zoneEgresses];
   const zoneProxies = {
     total: (ingresses.total ?? 0) + (egresses.total ?? 0),
@@ -240,14 +246,9 @@ function Totals({
         <OnlineStat label="Zones" {...zones.controlPlanes} to="/zones" />
       )}
       {zoneProxies.total > 0 && (
-        <OnlineStat
-          label="Zone proxies"
-          {...zoneProxies}
-          isUncertain={isUncertain}
-          to="/zone-proxies"
-        />
+        <OnlineStat label="Zone proxies" {...withCertainty(zoneProxies)} to="/zone-proxies" />
       )}
-      <OnlineStat label="Proxies" {...proxiesOf(totals)} isUncertain={isUncertain} to="/meshes" />
+      <OnlineStat label="Proxies" {...withCertainty(proxiesOf(totals))} to="/meshes" />
       <Stat
         label="Services"
         value={count(internal + external)}
@@ -287,17 +288,20 @@ const ZONE_COLUMNS: Column<KdsLink>[] = [
   { header: "Since", cell: ({ since }) => <Time value={since} /> },
 ];
 
+function ProxiesOnline({ mesh: { name, dataplanes } }: { mesh: Schemas["MeshInsight"] }) {
+  const { online = 0, total = 0 } = dataplanes ?? {};
+  const isOld = useIsOld(name);
+  return (
+    <Link className="nowrap" to={meshLink(name, "data-planes")}>
+      <Meter share={online / total} tone={toneOf(online, total, isOld)} />
+      {withAge(`${count(online)} of ${count(total)}`, isOld)}
+    </Link>
+  );
+}
+
 const MESH_COLUMNS: Column<Schemas["MeshInsight"]>[] = [
   { header: "Name", cell: ({ name }) => <ResourceLink to={{ type: "Mesh", name }} /> },
-  {
-    header: "Proxies online",
-    cell: ({ name, dataplanes: { online = 0, total = 0 } = {} }) => (
-      <Link className="nowrap" to={meshLink(name, "data-planes")}>
-        <Meter share={online / total} tone={online === total ? "ok" : "warn"} />
-        {count(online)} of {count(total)}
-      </Link>
-    ),
-  },
+  { header: "Proxies online", cell: (mesh) => <ProxiesOnline mesh={mesh} /> },
   {
     header: "Policies",
     numeric: true,

@@ -6,6 +6,7 @@ import { api, ok } from "../api/client";
 import { config } from "../config";
 import { useGet } from "../live/hooks";
 import { useCan } from "../session/permissions";
+import { isUnsettled, type Report } from "./report";
 
 /** Members are not resources, so no change announces that one has failed. */
 export const useCluster = (poll: number) =>
@@ -67,8 +68,10 @@ export function useZoneChecks(connected: readonly string[], pace: number) {
       queryKey: ["zone-check", zone],
       queryFn: ({ signal }: { signal: AbortSignal }) =>
         ok(api.GET("/_check", { params: { query: { zone } }, signal })),
-      refetchInterval: zoneCheckInterval(pace),
-      staleTime: zoneCheckInterval(pace),
+      // A zone's finding must not outlast the global's own view of the same fault.
+      refetchInterval: ({ state }: { state: { data?: Report } }) =>
+        isUnsettled(state.data) ? incidentInterval(pace) : zoneCheckInterval(pace),
+      staleTime: incidentInterval(pace),
     })),
   });
   const reports = connected.flatMap((zone, index) => {

@@ -13,6 +13,7 @@ export type Report = Omit<Schemas["CheckReport"], "checks"> & {
 
 /** A global checks these topics for its zones too, from what they sync. */
 const SHARED: readonly Check["topic"][] = ["zones", "proxies", "policies"];
+const VOLATILE: readonly Check["topic"][] = ["quorum", "zones", "proxies"];
 /** A global ends a message with the name that a synced resource has in its zone. */
 const ORIGIN = / \(it is "[^"]*" in zone "[^"]*"\)$/;
 const SEVERITIES = ["ok", "warning", "critical"] as const;
@@ -43,6 +44,22 @@ export function withZones(own: Report, zones: readonly { zone: string; report: R
   const all = [...checks.values()];
   return { ...own, checks: all, status: all.map(({ status }) => status).reduce(worse, own.status) };
 }
+
+export const findingKey = ({ zone, subject, message }: Finding) =>
+  JSON.stringify([zone, subject, message]);
+
+/** Each finding once. A node without a quorum says so under several topics. */
+export function findingsOf(report?: Report): Finding[] {
+  const all = report?.checks.flatMap(({ findings }) => findings) ?? [];
+  return [...new Map(all.map((finding) => [findingKey(finding), finding])).values()];
+}
+
+/** Whether a report has findings that can end at any moment, as those about calls and proxies do. */
+export const isUnsettled = (report?: Report) =>
+  !!report?.incidents?.length ||
+  !!report?.checks.some(
+    ({ topic, status }) => status === "critical" || (status !== "ok" && VOLATILE.includes(topic)),
+  );
 
 const INCIDENT_FINDINGS = ["calls-failing", "calls-rejected", "calls-unknown", "proxy-clock"];
 

@@ -1,7 +1,14 @@
 import { expect, test } from "vitest";
 import type { Incident } from "../incident/incidents";
 import { globalLinkOf, linkOf } from "./kds";
-import { type Finding, type Report, withoutIncidentFindings, withZones } from "./report";
+import {
+  type Finding,
+  findingsOf,
+  isUnsettled,
+  type Report,
+  withoutIncidentFindings,
+  withZones,
+} from "./report";
 import { flatten } from "./settings";
 import { subjectResource } from "./subject";
 
@@ -72,6 +79,25 @@ test("a global's report gains the findings of its zones, without repeating its o
     ["policies", undefined],
     ["disks", "west"],
   ]);
+});
+
+const reportOf = (...topics: Finding["topic"][]): Report => ({
+  ...{ status: "warning", time: "", stale: false },
+  checks: topics.map((topic) => ({
+    topic,
+    status: "warning",
+    findings: [{ id: "id", topic, severity: "warning", subject: "x", message: "m", fix: "" }],
+    omitted: 0,
+  })),
+});
+
+test("a finding that several topics repeat is listed once", () => {
+  expect(findingsOf(reportOf("zones", "proxies", "policies"))).toHaveLength(1);
+});
+
+test("a zone is checked as often as its global while it has findings about proxies", () => {
+  expect(isUnsettled(reportOf("backups", "proxies"))).toBe(true);
+  expect(isUnsettled(reportOf("backups"))).toBe(false);
 });
 
 test("a finding about calls is dropped only if incidents are shown in its place", () => {

@@ -1,7 +1,7 @@
 import type { UseQueryResult } from "@tanstack/react-query";
 import { CircleAlert, CircleCheck, Inbox, Info, Lock, SearchX, TriangleAlert } from "lucide-react";
 import type { ReactNode } from "react";
-import { ApiError } from "../api/client";
+import { ApiError, isOutage } from "../api/client";
 import type { Tone } from "./Badge";
 import { Button } from "./Button";
 
@@ -102,8 +102,7 @@ export function Loaded<T>({
   children: (data: T) => ReactNode;
 }) {
   const { data, error, refetch } = query;
-  const isOutage = error instanceof ApiError && [0, 429, 502, 503, 504].includes(error.status);
-  if (error && !(isOutage && data !== undefined))
+  if (error && !(isOutage(error) && data !== undefined))
     return <ErrorState error={error} retry={() => refetch()} />;
   return data === undefined ? <Loading /> : children(data);
 }

@@ -76,7 +76,7 @@ export function DetailPage<T extends Named>({
   );
   const allNotices = (
     <>
-      {zoneOf(data) && <OfflineZones of={[data]} />}
+      {zoneOf(data) && <OfflineZones mesh={data.mesh} of={[data]} />}
       {notices}
     </>
   );

@@ -107,7 +107,7 @@ export function ResourceList<T extends Named>({
   );
   return (
     <>
-      {byZone && <OfflineZones of={query.data?.items ?? []} />}
+      {byZone && <OfflineZones mesh={mesh} of={query.data?.items ?? []} />}
       <PagedTable
         label={kindByName(type)?.pluralDisplayName ?? type}
         list={list}

@@ -3,18 +3,36 @@ import { useGet } from "../../live/hooks";
 import { useCan } from "../../session/permissions";
 import { Status, type Tone } from "../../ui";
 import { None } from "./names";
+import { useIsOld } from "./OfflineZones";
 
-export const toneOf = (good: number, total: number): Tone =>
-  !total ? "neutral" : good >= total ? "ok" : good ? "warn" : "bad";
+/** An old figure cannot prove that all is well. */
+export const toneOf = (good: number, total: number, isOld = false): Tone =>
+  !total || (isOld && good >= total) ? "neutral" : good >= total ? "ok" : good ? "warn" : "bad";
+
+export const withAge = (text: string, isOld: boolean) => (isOld ? `${text} at last report` : text);
+
+interface Counts {
+  good?: number;
+  total?: number;
+}
 
 /** How many proxies of a group are well, as in "2 of 3". */
-export function Share({ good = 0, total = 0 }: { good?: number; total?: number }) {
+export function Share({ good = 0, total = 0, isOld = false }: Counts & { isOld?: boolean }) {
   if (!total) return <None />;
   return (
-    <Status tone={toneOf(good, total)}>
-      {count(good)} of {count(total)}
+    <Status tone={toneOf(good, total, isOld)}>
+      {withAge(`${count(good)} of ${count(total)}`, isOld)}
     </Status>
   );
+}
+
+/** A share from insights or from a status, which stay as they are while their zone is offline. */
+export function ReportedShare({
+  mesh,
+  zone,
+  ...counts
+}: Counts & { mesh?: string; zone?: string }) {
+  return <Share {...counts} isOld={useIsOld(mesh, zone)} />;
 }
 
 /**

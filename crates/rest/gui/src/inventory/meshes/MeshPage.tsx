@@ -4,8 +4,9 @@ import { listLink, meshLink } from "../../links";
 import { ResourceActions } from "../../policies/ResourceActions";
 import { Card, Facts, LinkButton, Loaded, Notice, Page, Stat, Status, Table } from "../../ui";
 import { usePathParam } from "../../url";
-import { Share, toneOf, useMesh, useMeshInsight } from "../common/counts";
+import { ReportedShare, toneOf, useMesh, useMeshInsight, withAge } from "../common/counts";
 import { metaFacts, yamlTab } from "../common/DetailPage";
+import { OfflineZones, useIsOld } from "../common/OfflineZones";
 import { TabbedPage } from "../common/TabbedPage";
 import {
   enabledCa,
@@ -48,6 +49,7 @@ function Warnings({ mesh, insight }: Props) {
 
 function Numbers({ mesh: { name }, insight }: Props) {
   const { total = 0, online = 0, offline = 0, partiallyDegraded = 0 } = insight.dataplanes ?? {};
+  const isOld = useIsOld(name);
   const unwell = [
     offline && `${count(offline)} offline`,
     partiallyDegraded && `${count(partiallyDegraded)} degraded`,
@@ -62,8 +64,8 @@ function Numbers({ mesh: { name }, insight }: Props) {
       <Stat
         label="Proxies"
         value={count(total)}
-        note={total > 0 && (unwell || "All online")}
-        tone={toneOf(online, total)}
+        note={total > 0 && withAge(unwell || (isOld ? "Online" : "All online"), isOld)}
+        tone={toneOf(online, total, isOld)}
         to={meshLink(name, "data-planes")}
       />
       <Stat
@@ -139,7 +141,7 @@ function Features({ mesh, insight }: Props) {
   );
 }
 
-function Versions({ insight: { dpVersions } }: { insight: MeshInsight }) {
+function Versions({ insight: { name, dpVersions } }: { insight: MeshInsight }) {
   const of = (program: string, versions: NonNullable<MeshInsight["dpVersions"]>["envoy"] = {}) =>
     Object.entries(versions).flatMap(([version, proxies]) =>
       version === "unknown" ? [] : [{ program, version, ...proxies }],
@@ -160,7 +162,9 @@ function Versions({ insight: { dpVersions } }: { insight: MeshInsight }) {
             { header: "Version", cell: ({ version }) => version },
             {
               header: "Online proxies",
-              cell: ({ online, total }) => <Share good={online} total={total} />,
+              cell: ({ online, total }) => (
+                <ReportedShare mesh={name} good={online} total={total} />
+              ),
             },
           ]}
         />
@@ -174,6 +178,7 @@ function Overview({ mesh }: { mesh: Mesh }) {
     <Loaded query={useMeshInsight(mesh.name, true)}>
       {(insight) => (
         <>
+          <OfflineZones mesh={mesh.name} />
           <Warnings mesh={mesh} insight={insight} />
           <Numbers mesh={mesh} insight={insight} />
           <div className="columns">

@@ -4,8 +4,9 @@ import { CreateButton } from "../../policies/ResourceActions";
 import { useCan } from "../../session/permissions";
 import { type Column, Empty, Page, PagedTable, ResourceLink, Status } from "../../ui";
 import { useListParams } from "../../url";
-import { Share } from "../common/counts";
+import { ReportedShare } from "../common/counts";
 import { None } from "../common/names";
+import { OfflineZones } from "../common/OfflineZones";
 import { type Mesh, type MeshInsight, mtlsMode, policyTotal, serviceTotal } from "./features";
 
 export function MeshesPage() {
@@ -42,7 +43,8 @@ export function MeshesPage() {
     {
       header: "Online proxies",
       cell: (mesh) => (
-        <Share
+        <ReportedShare
+          mesh={mesh.name}
           good={insightOf(mesh)?.dataplanes?.online}
           total={insightOf(mesh)?.dataplanes?.total}
         />
@@ -58,6 +60,7 @@ export function MeshesPage() {
   );
   return (
     <Page title="Meshes" actions={<CreateButton type="Mesh" />}>
+      <OfflineZones />
       <PagedTable
         label="Meshes"
         searchLabel="Filter by name"

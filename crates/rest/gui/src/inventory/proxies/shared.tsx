@@ -6,6 +6,7 @@ import type { ReactNode } from "react";
 import type { ResourceRef } from "../../api/kinds";
 import { Button, download, Status, Time } from "../../ui";
 import type { PageTab } from "../common/TabbedPage";
+import { bundle } from "./bundle";
 import { Connections, type Stream } from "./Connections";
 import { type Insight, isConnected, sidecarVersion } from "./status";
 
@@ -65,8 +66,7 @@ export function connectionFacts(insight?: Insight): [string, ReactNode][] {
 /** Downloads everything that is known about a proxy as one archive. */
 export function BundleButton({ proxy }: { proxy: ResourceRef }) {
   const { mutate, isPending, isError } = useMutation({
-    mutationFn: async () =>
-      download(`${proxy.name}.zip`, await (await import("./bundle")).bundle(proxy)),
+    mutationFn: async () => download(`${proxy.name}.zip`, await bundle(proxy)),
   });
   return (
     <Button onClick={() => mutate()} disabled={isPending} aria-live="polite">

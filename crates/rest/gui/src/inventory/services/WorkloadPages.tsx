@@ -3,7 +3,7 @@ import { config } from "../../config";
 import { useGet } from "../../live/hooks";
 import { Card, type Column, Empty, Facts, Page, Time } from "../../ui";
 import { usePathParam } from "../../url";
-import { Share } from "../common/counts";
+import { ReportedShare } from "../common/counts";
 import { DetailPage, metaFacts, useRouteResource, yamlTab } from "../common/DetailPage";
 import { displayName, WORKLOAD, ZONE, zoneOf } from "../common/names";
 import { ResourceList } from "../common/ResourceList";
@@ -11,20 +11,19 @@ import { ProxyList } from "../proxies/ProxyList";
 
 type Workload = Schemas["Workload"];
 
-const COUNTS: Column<Workload>[] = [
-  {
-    header: "Connected proxies",
-    cell: ({ status }) => (
-      <Share good={status?.dataplaneProxies?.connected} total={status?.dataplaneProxies?.total} />
-    ),
-  },
-  {
-    header: "Healthy proxies",
-    cell: ({ status }) => (
-      <Share good={status?.dataplaneProxies?.healthy} total={status?.dataplaneProxies?.total} />
-    ),
-  },
-];
+const share = (header: string, field: "connected" | "healthy"): Column<Workload> => ({
+  header,
+  cell: (workload) => (
+    <ReportedShare
+      mesh={workload.mesh}
+      zone={zoneOf(workload)}
+      good={workload.status?.dataplaneProxies?.[field]}
+      total={workload.status?.dataplaneProxies?.total}
+    />
+  ),
+});
+
+const COUNTS = [share("Connected proxies", "connected"), share("Healthy proxies", "healthy")];
 
 export function WorkloadsPage() {
   const mesh = usePathParam("mesh");
