@@ -162,7 +162,7 @@ SUITES = {
     "long": Suite((), "long", full=(GUI_TYPES,), short=(GUI_TYPES,)),
     "browser": Suite(
         (CHROMIUM,),
-        full=(browser(seconds=540),),
+        full=(browser(seconds=720),),
         short=(browser("access", "journeys", "visit", seconds=240),),
     ),
     "systemd": Suite(
@@ -397,8 +397,9 @@ SUITES = {
     ),
     # It has no short form, so CI does not need Kuma.
     "kuma": Suite(
-        (STOCK_KUMA, POSTGRES, *GATEWAY_API),
+        (STOCK_KUMA, POSTGRES, CHROMIUM, *GATEWAY_API),
         full=(
+            browser("kuma.spec", seconds=40),
             pytest("stock_kuma/test_kumactl.py", seconds=30),
             pytest("stock_kuma/test_kuma_dp.py", seconds=60),
             pytest("stock_kuma/test_zones.py", seconds=150),
