@@ -131,12 +131,15 @@ impl Display for Place<'_> {
 /// Most violations that are listed. A body of a megabyte can hold a hundred thousand faults; nobody
 /// reads the answer to it.
 pub const MAX_VIOLATIONS: usize = 1000;
+/// No further violation is listed after this many bytes. Each may repeat the same long value.
+const MAX_LISTED_BYTES: usize = 256 << 10;
 
 /// Collects violations in the order in which they are found: the first [`MAX_VIOLATIONS`], then one
 /// that tells how many more there are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Violations {
     listed: Vec<Violation>,
+    listed_bytes: usize,
     /// Found but not listed.
     more: usize,
 }
@@ -148,11 +151,10 @@ impl Violations {
     }
     /// Adds one.
     pub fn add(&mut self, path: impl Display, message: impl Display) {
-        if self.listed.len() < MAX_VIOLATIONS {
-            self.listed.push(Violation {
-                field: path.to_string(),
-                message: message.to_string(),
-            });
+        if self.listed.len() < MAX_VIOLATIONS && self.listed_bytes < MAX_LISTED_BYTES {
+            let violation = Violation::new(path.to_string(), message);
+            self.listed_bytes += violation.field.len() + violation.message.len();
+            self.listed.push(violation);
         } else {
             self.more += 1;
         }
@@ -229,6 +231,16 @@ mod tests {
         all.add_under(&Path::of("top"), inner);
         let fields: Vec<_> = all.as_slice().iter().map(|v| v.field.as_str()).collect();
         assert_eq!(fields, ["top[1].a", "top.b", "top"]);
+    }
+
+    #[test]
+    fn a_long_value_is_not_repeated_for_each_fault() {
+        let long = "x".repeat(MAX_LISTED_BYTES);
+        let mut all = Violations::new();
+
+        (0..100).for_each(|index| all.add(Path::root().index(index), &long));
+
+        assert_eq!(all.as_slice().len(), 1);
     }
 
     #[test]

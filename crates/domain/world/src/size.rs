@@ -11,6 +11,8 @@ const RESOURCE_BYTES: usize = 768;
 /// An object in a parsed tree, and one in the typed view of a Dataplane.
 const OBJECT_BYTES: usize = 512;
 const TYPED_OBJECT_BYTES: usize = 192;
+/// A list in a list, with room for four items. Only untyped fields can have one.
+const NESTED_LIST_BYTES: usize = 128;
 /// A label, a field, or an item of a list.
 const ITEM_BYTES: usize = 32;
 /// A string is held in the text, and again once that is parsed.
@@ -25,7 +27,11 @@ fn json_size(kind: Kind, json: &Json) -> usize {
         Kind::Dataplane => TYPED_OBJECT_BYTES,
         _ => OBJECT_BYTES,
     };
-    strings + object_bytes * text.matches('{').count() + ITEM_BYTES * text.matches(',').count()
+    let nested_lists = text.matches('[').count() - text.matches(":[").count();
+    strings
+        + object_bytes * text.matches('{').count()
+        + NESTED_LIST_BYTES * nested_lists
+        + ITEM_BYTES * text.matches(',').count()
 }
 
 pub(crate) fn estimate(kind: Kind, labels: &Labels, spec: &Json, status: Option<&Json>) -> u64 {
