@@ -8,9 +8,10 @@ use std::{
     alloc::{GlobalAlloc, Layout},
     cell::Cell,
     ffi::c_int,
+    ptr::null_mut,
     sync::LazyLock,
 };
-use tikv_jemalloc_sys::{MALLOCX_ARENA, MALLOCX_TCACHE_NONE, mallocx};
+use tikv_jemalloc_sys::{MALLOCX_ARENA, MALLOCX_TCACHE_NONE, mallctl, mallocx};
 use tikv_jemallocator::Jemalloc;
 
 /// jemalloc gives an allocation of this size pages of its own.
@@ -86,6 +87,15 @@ pub fn return_free_pages_in_background() {
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::debug!(%error, "the allocator has no background threads on this platform");
     }
+}
+
+/// Has jemalloc return its free pages now, and not within ten seconds.
+#[expect(unsafe_code, reason = "the allocator's controls are untyped")]
+pub fn return_free_pages() {
+    // The number stands for all arenas.
+    let name = c"arena.4096.purge";
+    // SAFETY: this control reads and writes no value.
+    unsafe { mallctl(name.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
 }
 
 /// Runs `create`, and takes its large allocations from the arena for almost empty buffers.
