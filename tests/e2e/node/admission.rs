@@ -141,6 +141,7 @@ fn sync(resource: &Value, kind: Kind) -> Answer {
             session,
             introduction,
             max_message: 1 << 20,
+            max_resource_cost: 448 << 20,
             capabilities: Default::default(),
         }
     };

@@ -3,6 +3,7 @@
 mod admission;
 mod hostile;
 pub mod intake;
+mod large_requests;
 mod lifecycle;
 mod memory;
 mod products;

@@ -16,6 +16,7 @@ use crate::{
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking, revocations};
 use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
+use ikada_request_budget::cost;
 use ikada_world::{Expect, Op, Put, QuotaBudget, StoreGrowth, World};
 use ikada_zone_state::{
     history,
@@ -143,6 +144,8 @@ pub(crate) enum Rejection {
     NotSynced,
     #[error("has {size} bytes, the limit is {MAX_COMMAND}")]
     TooLarge { size: usize },
+    #[error(transparent)]
+    TooCostly(#[from] cost::Oversized),
     #[error("is no JSON: {cause}")]
     NotJson { cause: serde_json::Error },
     #[error(transparent)]
@@ -354,11 +357,9 @@ impl Intake {
     }
 
     pub fn report(&self) -> Report {
-        let held = self.hold.report(|key| {
-            self.planned
-                .as_ref()
-                .is_some_and(|world| world.get(key).is_some())
-        });
+        let world = self.planned.as_ref();
+        let exists = |key: &Key| world.is_some_and(|world| world.get(key).is_some());
+        let held = self.hold.report(exists);
         let refused = self
             .unsynced
             .reasons()
@@ -368,6 +369,7 @@ impl Intake {
         Report {
             refused,
             refused_count: (self.unsynced.count() + self.passed_over.len()) as u64,
+            held_resources: held.is_some().then(|| self.hold.resources(exists)),
             held,
         }
     }
@@ -792,10 +794,13 @@ pub(crate) fn create_zone(world: &World, zone: &str) -> Option<Op> {
 }
 
 /// Reads JSON of the other side; nothing is `null`.
-pub(crate) fn parse_json(text: &[u8]) -> Result<Value, Rejection> {
+pub(crate) fn parse_json(text: &[u8], max_cost: usize) -> Result<Value, Rejection> {
     match text.len() {
         0 => Ok(Value::Null),
         size if size > MAX_COMMAND => Err(Rejection::TooLarge { size }),
-        _ => serde_json::from_slice(text).map_err(|cause| Rejection::NotJson { cause }),
+        _ => {
+            cost::of_json(text, 0).check_resource_costs(max_cost)?;
+            serde_json::from_slice(text).map_err(|cause| Rejection::NotJson { cause })
+        }
     }
 }

@@ -70,6 +70,8 @@ pub struct End {
     pub introduction: Introduction,
     /// Bytes of a message.
     pub max_message: usize,
+    /// The estimated bytes that checking one received resource may take.
+    pub max_resource_cost: usize,
     /// What every member of this cluster read when the stream began. A receiver announces it.
     pub capabilities: Capabilities,
 }
@@ -141,6 +143,8 @@ pub struct Report {
     pub refused_count: u64,
     /// Changes that it holds back.
     pub held: Option<Held>,
+    /// What those changes delete or replace. It is not sent to the other side.
+    pub held_resources: Option<ikada_zone_state::holds::HeldResources>,
 }
 
 /// How far a sender is.

@@ -8,7 +8,9 @@ pub use ikada_zone_state::sync::item::size;
 /// The most bytes of a resource that another control plane sends, by [`size`]. It is below the
 /// limit of one command of the store.
 pub const MAX_SYNCED_BYTES: usize = 1900 * 1024;
-/// The most bytes of its labels.
+/// The most bytes of a resource that a client or a proxy writes.
+pub const MAX_WRITTEN_BYTES: usize = MAX_SYNCED_BYTES - 20 * 1024;
+/// The most bytes of the labels of a synced one.
 const MAX_SYNCED_LABEL_BYTES: usize = 64 * 1024;
 
 /// The limits at one entrance.
@@ -26,7 +28,7 @@ impl Limits {
     };
     /// For what a client or a proxy writes.
     const WRITTEN: Limits = Limits {
-        bytes: MAX_SYNCED_BYTES - 20 * 1024,
+        bytes: MAX_WRITTEN_BYTES,
         label_bytes: MAX_SYNCED_LABEL_BYTES - 2 * 1024,
     };
 

@@ -1,166 +1,111 @@
-//! Estimates how much memory a request takes once it is decoded, without decoding it.
+//! Estimates how much memory a request takes while it is processed, without decoding it.
+//!
+//! Length says little: the two bytes of `{}` become a struct, and a node of a B-tree in each copy
+//! of the parsed tree. So the estimate counts what the text consists of. The weights are upper
+//! bounds for every kind, which `rest/api/tests/growth/memory.rs` compares with real allocations.
+//! They leave out the generation of proxies from a policy, which has its own budget.
 
-/// Copies of the request's bytes that exist while it is processed.
-pub(crate) const COPIES: usize = 4;
-/// Memory of one JSON value in all its forms, in bytes.
-const JSON_VALUE: usize = 160;
-/// Memory of one string, map entry or nested message of protobuf, in bytes. An empty one has two
-/// bytes on the wire.
-const FIELD: usize = 256;
-/// JSON inside a protobuf field is counted when it has this many bytes. Less is negligible, and no
-/// service parses more.
-const EMBEDDED_JSON: std::ops::RangeInclusive<usize> = (4 << 10)..=(2 << 20);
+mod json;
+pub(crate) mod protobuf;
 
-/// Memory that parsing this JSON text takes, in bytes. Every value but the first follows one of the
-/// counted characters. The backslash counts the lines of YAML that is embedded in a string.
-pub fn of_json(text: &[u8]) -> usize {
-    let values = text
-        .iter()
-        .filter(|b| matches!(b, b',' | b':' | b'[' | b'{' | b'\\'))
-        .count();
-    text.len()
-        .saturating_mul(COPIES)
-        .saturating_add(values.saturating_mul(JSON_VALUE))
+pub use json::{JsonCost, Oversized, of_json};
+pub use protobuf::{Fields, of_protobuf};
+
+/// The most that a written resource may cost, in bytes. It fits the budget of a node with 1 GiB.
+pub const MAX_RESOURCE_COST: usize = 448 << 20;
+
+/// How many there are of each part of a document, or what each takes in bytes.
+#[derive(Clone, Copy, Default)]
+struct Parts {
+    bytes: usize,
+    /// The fields of objects and the items of lists.
+    values: usize,
+    lists: usize,
+    objects: usize,
+    /// The objects in lists. They also count as objects. Each gets room for all fields of its type,
+    /// and its defaults.
+    listed_objects: usize,
+    /// The entries of maps, such as labels. They also count as values. Few fields fit into their
+    /// object's first node, but these need further ones, and are copied into indexes.
+    entries: usize,
 }
 
-/// Memory that decoding this protobuf message takes, in bytes, or `None` if its fields alone take
-/// more than `limit`.
-///
-/// The schema is unknown, so every length-delimited field down to `max_depth` is read as a nested
-/// message for as long as it looks like one. That can overestimate a string, but it never
-/// underestimates a message.
-pub fn of_protobuf(message: &[u8], max_depth: usize, limit: usize) -> Option<usize> {
-    let mut scan = Scan {
-        fields: 0,
-        max_fields: limit / FIELD,
-        largest_json: 0,
-    };
-    scan.message(message, max_depth, false);
-    let bytes = message
-        .len()
-        .saturating_mul(COPIES)
-        .saturating_add(scan.fields.saturating_mul(FIELD));
-    (scan.fields <= scan.max_fields).then_some(bytes.saturating_add(scan.largest_json))
-}
+/// What a request holds until it is answered.
+const HELD: Parts = Parts {
+    bytes: 6,
+    values: 220,
+    lists: 300,
+    objects: 1600,
+    listed_objects: 600,
+    entries: 300,
+};
+/// What a resource takes in addition while it is decoded and checked. That is one at a time.
+const CHECKED: Parts = Parts {
+    bytes: 10,
+    values: 500,
+    lists: 400,
+    objects: 1700,
+    listed_objects: 1500,
+    entries: 300,
+};
 
-struct Scan {
-    fields: usize,
-    max_fields: usize,
-    /// Embedded documents are parsed one at a time, so only the most expensive one counts.
-    largest_json: usize,
-}
-
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..70).step_by(7) {
-        let byte = *bytes.split_off_first()?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
-}
-
-impl Scan {
-    /// Counts fields up to the first byte that is not protobuf, because a decoder has allocated
-    /// those by the time it fails.
-    fn message(&mut self, mut rest: &[u8], depth: usize, is_in_json: bool) -> Option<()> {
-        while depth > 0 && self.fields <= self.max_fields {
-            let key = varint(&mut rest).filter(|key| key >> 3 != 0)?;
-            match key & 7 {
-                0 => _ = varint(&mut rest)?,
-                1 => rest = rest.get(8..)?,
-                2 => {
-                    let len = usize::try_from(varint(&mut rest)?).ok()?;
-                    let payload = rest.split_off(..len)?;
-                    self.fields += 1;
-                    let is_json = !is_in_json
-                        && EMBEDDED_JSON.contains(&len)
-                        && matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['));
-                    if is_json {
-                        self.largest_json = self.largest_json.max(of_json(payload));
-                    }
-                    self.message(payload, depth - 1, is_in_json || is_json);
-                }
-                // Decoders skip unknown groups and continue behind them.
-                3 | 4 => {}
-                5 => rest = rest.get(4..)?,
-                _ => return None,
-            }
-        }
-        Some(())
-    }
-}
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use super::*;
-
-    /// A length-delimited field.
-    pub(crate) fn field(number: u8, payload: &[u8]) -> Vec<u8> {
-        let mut out = vec![number << 3 | 2];
-        let mut len = payload.len();
-        while len >= 0x80 {
-            out.push(len as u8 | 0x80);
-            len >>= 7;
-        }
-        out.push(len as u8);
-        out.extend(payload);
-        out
-    }
-
-    fn cost(message: &[u8]) -> usize {
-        of_protobuf(message, 100, usize::MAX).unwrap()
-    }
-
-    #[test]
-    fn empty_items_count_wherever_they_are() {
-        let items = b"\x1a\x00".repeat(1000);
-        let after_scalars_and_a_group = [
-            b"\x08\x96\x01\x11abcdefgh\x1dabcd\x7b\x08\x01\x7c",
-            &items[..],
+impl Parts {
+    fn cost(self, each: Parts) -> usize {
+        [
+            (self.bytes, each.bytes),
+            (self.values, each.values),
+            (self.lists, each.lists),
+            (self.objects, each.objects),
+            (self.listed_objects, each.listed_objects),
+            (self.entries, each.entries),
         ]
-        .concat();
-        let before_garbage = [&items[..], b"\xff"].concat();
-        for message in [
-            &items,
-            &field(2, &field(1, &items)),
-            &after_scalars_and_a_group,
-            &field(1, &before_garbage),
-        ] {
-            assert!(cost(message) >= 1000 * FIELD, "{}", cost(message));
-            assert_eq!(of_protobuf(message, 100, 999 * FIELD), None);
+        .into_iter()
+        .fold(0, |sum, (count, bytes)| {
+            count.saturating_mul(bytes).saturating_add(sum)
+        })
+    }
+
+    /// That of a single resource.
+    fn whole_cost(self) -> usize {
+        self.cost(HELD).saturating_add(self.cost(CHECKED))
+    }
+
+    fn since(self, earlier: Parts) -> Parts {
+        Parts {
+            bytes: self.bytes - earlier.bytes,
+            values: self.values - earlier.values,
+            lists: self.lists - earlier.lists,
+            objects: self.objects - earlier.objects,
+            listed_objects: self.listed_objects - earlier.listed_objects,
+            entries: self.entries - earlier.entries,
         }
-        assert!(
-            of_protobuf(&field(2, &field(1, &items)), 2, 999 * FIELD).is_some(),
-            "nothing below the depth is decoded"
-        );
     }
+}
 
-    #[test]
-    fn ordinary_text_costs_little_more_than_its_bytes() {
-        let text = "cluster.backend_svc_8080.upstream_rq_total: 12345\n".repeat(2000);
-        assert!(cost(&field(3, text.as_bytes())) < 2 * COPIES * text.len());
-    }
+/// Counts the parts that a string would have as YAML or JSON. Patches and proxies send such
+/// documents, and the estimate does not know which strings they are. A patch also becomes one of
+/// Envoy's messages, in which each list is an object, and each item takes as much as a list.
+#[derive(Default)]
+struct EmbeddedDocument {
+    parts: Parts,
+    previous: u8,
+}
 
-    #[test]
-    fn the_most_expensive_embedded_json_counts_once() {
-        let spec = field(5, format!(" [{}0]", "0,".repeat(10_000)).as_bytes());
-        assert!(cost(&spec) > 10_000 * JSON_VALUE);
-        assert!(cost(&spec.repeat(4)) < 2 * cost(&spec));
-    }
-
-    #[test]
-    fn truncated_and_deep_messages_are_scanned_without_a_panic() {
-        let deep = (0..2000).fold(Vec::new(), |inner, _| field(1, &inner));
-        assert!(
-            of_protobuf(&deep, 100, 100 * FIELD).is_some()
-                && of_protobuf(&deep, 100, 99 * FIELD).is_none()
-        );
-        let whole = [field(1, b"abc"), vec![0x0a], vec![0xff; 12]].concat();
-        for end in 0..=whole.len() {
-            assert!(cost(&whole[..end]) <= end * COPIES + FIELD);
+impl EmbeddedDocument {
+    #[inline(always)]
+    fn push(&mut self, byte: u8) {
+        match byte {
+            b'{' | b'[' | b':' | b'?' => self.parts.objects += 1,
+            b',' => self.add_item(),
+            // An item of a list, or the start of another document.
+            b' ' | b'\t' | b'\n' | b'\r' if self.previous == b'-' => self.add_item(),
+            _ => {}
         }
+        self.previous = byte;
+    }
+
+    fn add_item(&mut self) {
+        self.parts.lists += 1;
+        self.parts.values += 1;
     }
 }

@@ -7,7 +7,7 @@ mod tests;
 
 pub use messages::Messages;
 
-use crate::Load;
+use crate::{Load, cost::Fields};
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use tonic::Status;
 
@@ -22,6 +22,8 @@ pub struct Intake {
     max_message: usize,
     max_depth: usize,
     accepts_gzip: bool,
+    is_within_budget: bool,
+    fields: Fields,
 }
 
 /// The answer to a request that is rejected for its headers.
@@ -69,6 +71,8 @@ impl Intake {
             max_message,
             max_depth: MAX_DEPTH,
             accepts_gzip: false,
+            is_within_budget: false,
+            fields: Fields::Data,
         }
     }
 
@@ -77,6 +81,26 @@ impl Intake {
     pub fn with_gzip(self) -> Intake {
         Intake {
             accepts_gzip: true,
+            ..self
+        }
+    }
+
+    /// Rejects a message that costs more than the whole budget. Without this it runs alone, because
+    /// replication and sync could never get past a message that is rejected.
+    #[must_use]
+    pub fn within_budget(self) -> Intake {
+        Intake {
+            is_within_budget: true,
+            ..self
+        }
+    }
+
+    /// For messages whose fields are resources in protobuf, which the service checks one at a
+    /// time. It must itself reject each that is too expensive.
+    #[must_use]
+    pub fn with_resources(self) -> Intake {
+        Intake {
+            fields: Fields::Resources,
             ..self
         }
     }

@@ -3,7 +3,7 @@
 //! A service authenticates the caller from the headers first. It then reads the request with
 //! [`read_body`] or [`grpc::Messages`], which reserve room in the process's [`Load`] before they
 //! buffer or decompress anything large. The budget counts the estimated size of the decoded request
-//! ([`cost`]), which can be a hundred times its size on the wire.
+//! ([`cost`]), which can be a thousand times its size on the wire.
 #![forbid(unsafe_code)]
 
 mod body;
@@ -12,6 +12,6 @@ pub mod grpc;
 mod load;
 
 pub use body::{BodyError, Received, read_body};
-pub use load::{Busy, Load, SMALL};
+pub use load::{Busy, Load, Memory, SMALL, WorkError};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

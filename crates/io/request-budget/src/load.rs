@@ -1,9 +1,14 @@
 //! The memory budget that all requests of a process share. Large requests wait for their share of
 //! it. Nearly all requests are small and never touch it.
+//!
+//! The budget follows the memory limit, which can change while the process runs. So the pools count
+//! fractions, and a request takes its fraction of the budget, or of the free memory if that is less.
 
-use crate::cost;
+use futures::future::{Either, select};
 use ikada_shares::{Holder, Permit, Pool, spawn_blocking};
 use std::{
+    fmt::Debug,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -12,20 +17,26 @@ use std::{
 };
 use tokio::{
     runtime::Handle,
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::{Instant, timeout},
 };
 
-/// An HTTP body up to this size is read and parsed without a reservation, in bytes.
+/// An HTTP body up to this size is read without a reservation, in bytes.
 pub const SMALL: usize = 64 << 10;
-/// The total size of the requests that are being received, in bytes.
+/// The most that the requests which are being received may have together, in bytes. It is at most
+/// an eighth of the budget.
 const READ: usize = 64 << 20;
-/// The total estimated size of the requests that are being decoded and processed, in bytes.
-const WORK: usize = 512 << 20;
-/// A JSON body with a smaller estimate is not charged, in bytes.
+/// The budget is half of the memory beyond this many bytes. The other half is for the reserves of
+/// the pools, and for what the node holds itself.
+const BASE_BYTES: u64 = 64 << 20;
+/// The budget without a known limit, in bytes.
+const DEFAULT_BUDGET: usize = 512 << 20;
+/// So many bytes always count as free, so that a full node can still be told to make room.
+const MIN_BUDGET: usize = 32 << 20;
+/// An HTTP body with a smaller estimate is not charged, in bytes.
 const UNCOUNTED: usize = 4 << 20;
-/// The bytes that one permit stands for.
-const UNIT: usize = 64 << 10;
+/// The number of permits of each pool.
+const UNITS: usize = 8192;
 /// How many callers without a valid credential have a message read and decoded at a time.
 const UNAUTHENTICATED_CALLERS: usize = 8;
 /// How long an HTTP body waits for the budget.
@@ -37,12 +48,23 @@ const GRACE: Duration = Duration::from_secs(2);
 /// The least rate of a request without a deadline while others wait, in bytes per second.
 const PACE: f64 = 131_072.0;
 
-/// The budget of a process. Clones share it.
+/// The memory of the process. Its methods are called only for large requests.
+pub trait Memory: Debug + Send + Sync {
+    /// The most that the process may have, in bytes, if that is known.
+    fn limit(&self) -> Option<u64>;
+    /// How much more it can take now, in bytes, if that is known.
+    fn free(&self) -> Option<u64>;
+    /// Has the allocator return what earlier requests have freed.
+    fn reclaim(&self);
+}
+
+/// The budget of a process. Clones share it. The default knows no limit.
 #[derive(Clone, Debug, Default)]
 pub struct Load(Arc<Pools>);
 
 #[derive(Debug)]
 struct Pools {
+    memory: Option<Box<dyn Memory>>,
     read: Pool,
     work: Pool,
     unauthenticated: Arc<Semaphore>,
@@ -53,8 +75,9 @@ struct Pools {
 impl Default for Pools {
     fn default() -> Self {
         Pools {
-            read: Pool::new(READ / UNIT),
-            work: Pool::new(WORK / UNIT),
+            memory: None,
+            read: Pool::new(UNITS),
+            work: Pool::new(UNITS),
             unauthenticated: Arc::new(Semaphore::new(UNAUTHENTICATED_CALLERS)),
             waiting: AtomicUsize::new(0),
         }
@@ -89,12 +112,16 @@ impl Room {
 
 /// The reservation of a request that is being decoded and processed.
 #[derive(Debug)]
-pub(crate) struct Charge(Permit);
+pub(crate) struct Charge {
+    permit: Permit,
+    /// The bytes that the whole pool stood for.
+    available: usize,
+}
 
 impl Charge {
     /// Raises the reservation to `bytes` if the budget has them now.
     pub fn try_raise_to(&mut self, bytes: usize) -> bool {
-        self.0.try_raise_to(units(bytes, WORK))
+        self.permit.try_raise_to(units(bytes, self.available))
     }
 }
 
@@ -119,9 +146,59 @@ impl Drop for Waiting<'_> {
 #[error("too many large requests at the moment, try again")]
 pub struct Busy;
 
-/// A request that is larger than the pool takes all of it, and so runs alone.
+/// Why a request is not processed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WorkError {
+    /// It costs more than the whole budget.
+    #[error(
+        "the request would take an estimated {} MiB, and this node has {} MiB for all requests: \
+         split it, or give the node more memory",
+        .cost.div_ceil(1 << 20),
+        .budget >> 20
+    )]
+    OverBudget {
+        /// Its estimate in bytes.
+        cost: usize,
+        /// The budget in bytes.
+        budget: usize,
+    },
+    /// The store, proxies or other programs have taken the memory that it needs.
+    #[error(
+        "the request would take an estimated {} MiB, and this node has only {} MiB free: try \
+         again, split it, or give the node more memory",
+        .cost.div_ceil(1 << 20),
+        .free >> 20
+    )]
+    NoMemory {
+        /// Its estimate in bytes.
+        cost: usize,
+        /// The free memory in bytes.
+        free: usize,
+    },
+    /// Other requests have the budget.
+    #[error(transparent)]
+    Busy(#[from] Busy),
+}
+
+impl WorkError {
+    /// The HTTP status of the answer.
+    pub fn status(self) -> http::StatusCode {
+        match self {
+            WorkError::OverBudget { .. } => http::StatusCode::PAYLOAD_TOO_LARGE,
+            WorkError::NoMemory { .. } | WorkError::Busy(_) => {
+                http::StatusCode::SERVICE_UNAVAILABLE
+            }
+        }
+    }
+}
+
+/// The permits of a pool that stands for `pool` bytes. A larger request takes all of them.
 fn units(bytes: usize, pool: usize) -> usize {
-    bytes.min(pool).div_ceil(UNIT)
+    bytes.div_ceil(pool / UNITS).min(UNITS)
+}
+
+fn at_least_min_budget(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX).max(MIN_BUDGET)
 }
 
 async fn take(from: &Pool, units: usize, wait: Duration) -> Result<Permit, Busy> {
@@ -131,10 +208,53 @@ async fn take(from: &Pool, units: usize, wait: Duration) -> Result<Permit, Busy>
 }
 
 impl Load {
+    /// The budget of a process with this memory.
+    pub fn new(memory: impl Memory + 'static) -> Load {
+        Load(Arc::new(Pools {
+            memory: Some(Box::new(memory)),
+            ..Pools::default()
+        }))
+    }
+
+    /// The estimated bytes that all requests may take together.
+    pub fn budget(&self) -> usize {
+        let limit = self.0.memory.as_ref().and_then(|memory| memory.limit());
+        limit.map_or(DEFAULT_BUDGET, |limit| {
+            at_least_min_budget(limit.saturating_sub(BASE_BYTES) / 2)
+        })
+    }
+
+    pub(crate) fn check_budget(&self, cost: usize) -> Result<(), WorkError> {
+        let budget = self.budget();
+        if cost > budget {
+            return Err(WorkError::OverBudget { cost, budget });
+        }
+        Ok(())
+    }
+
+    fn free(&self) -> usize {
+        let free = self.0.memory.as_ref().and_then(|memory| memory.free());
+        free.map_or(usize::MAX, at_least_min_budget)
+    }
+
+    fn check_free(&self, cost: usize) -> Result<(), WorkError> {
+        let Some(memory) = self.0.memory.as_ref().filter(|_| cost > self.free()) else {
+            return Ok(());
+        };
+
+        memory.reclaim();
+        let free = self.free();
+        if cost > free {
+            return Err(WorkError::NoMemory { cost, free });
+        }
+        Ok(())
+    }
+
     /// Reserves room to receive this many bytes.
     pub(crate) async fn room(&self, bytes: usize, wait: Duration) -> Result<Room, Busy> {
         let _waiting = Waiting::new(&self.0.waiting);
-        let permit = take(&self.0.read, units(bytes, READ), wait).await?;
+        let available = READ.min(self.budget() / 8);
+        let permit = take(&self.0.read, units(bytes, available), wait).await?;
         Ok(Room {
             _permit: permit,
             bytes,
@@ -145,63 +265,143 @@ impl Load {
 
     /// Reserves this many bytes for a decoded request.
     pub(crate) async fn charge(&self, bytes: usize, wait: Duration) -> Result<Charge, Busy> {
-        take(&self.0.work, units(bytes, WORK), wait)
-            .await
-            .map(Charge)
+        let available = self.budget().min(self.free());
+        let permit = take(&self.0.work, units(bytes, available), wait).await?;
+        Ok(Charge { permit, available })
     }
 
     pub(crate) async fn unauthenticated_turn(&self) -> Option<OwnedSemaphorePermit> {
         self.0.unauthenticated.clone().acquire_owned().await.ok()
     }
 
-    /// Runs work that begins with parsing this JSON text. Expensive work is charged, and runs off
-    /// the threads that serve requests.
+    /// Runs work with this estimate in bytes. Expensive work is charged, and runs off the threads
+    /// that serve requests. Like any future, it ends at its next `await` when this one is dropped.
     ///
     /// # Errors
-    /// The budget had no room for it within five seconds.
+    /// See [`WorkError`]. It waits five seconds for other requests.
     pub async fn work<T: Send + 'static>(
         &self,
-        json: &[u8],
+        cost: usize,
         work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Busy> {
-        let bytes = if json.len() <= SMALL {
-            0
-        } else {
-            cost::of_json(json)
-        };
-        if bytes <= UNCOUNTED {
+    ) -> Result<T, WorkError> {
+        if cost <= UNCOUNTED {
             return Ok(work.await);
         }
-        let charge = self.charge(bytes, WAIT).await?;
+        self.check_budget(cost)?;
+        let charge = self.charge(cost, WAIT).await?;
+
+        let load = self.clone();
         let runtime = Handle::current();
-        let done = spawn_blocking(move || {
+        let (_is_awaited, abandoned) = oneshot::channel::<()>();
+        let done = spawn_blocking(move || -> Result<T, WorkError> {
             let _charge = charge;
-            runtime.block_on(work)
+            load.check_free(cost)?;
+            let work = pin!(work);
+            match runtime.block_on(select(abandoned, work)) {
+                Either::Left(_) => Err(Busy.into()),
+                Either::Right((done, _)) => Ok(done),
+            }
         });
         match done.await {
-            Ok(done) => Ok(done),
+            Ok(done) => done,
             Err(e) => match e.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => Err(Busy),
+                Err(_) => Err(Busy.into()),
             },
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use std::sync::atomic::AtomicU64;
+
+    const MIB: usize = 1 << 20;
+
+    /// The allocator holds 100 MiB that it can return.
+    #[derive(Debug)]
+    pub(crate) struct FixedMemory {
+        limit: u64,
+        free: u64,
+        reclaimed: AtomicU64,
+    }
+
+    impl FixedMemory {
+        pub(crate) fn of_mib(limit: u64, free: u64) -> FixedMemory {
+            FixedMemory {
+                limit: limit << 20,
+                free: free << 20,
+                reclaimed: AtomicU64::new(0),
+            }
+        }
+    }
+
+    impl Memory for FixedMemory {
+        fn limit(&self) -> Option<u64> {
+            Some(self.limit)
+        }
+
+        fn free(&self) -> Option<u64> {
+            Some(self.free + self.reclaimed.load(Ordering::SeqCst))
+        }
+
+        fn reclaim(&self) {
+            self.reclaimed.store(100 << 20, Ordering::SeqCst);
+        }
+    }
+
+    #[test]
+    fn the_budget_is_that_of_the_manual() {
+        let budget = |mib| Load::new(FixedMemory::of_mib(mib, 0)).budget() / MIB;
+
+        assert_eq!([64, 512, 1024, 2048].map(budget), [32, 224, 480, 992]);
+    }
+
+    #[tokio::test]
+    async fn a_request_must_fit_the_budget_and_the_free_memory() {
+        let load = Load::new(FixedMemory::of_mib(1024, 200));
+        let status = async |mib| {
+            let done = load.work(mib * MIB, async {}).await;
+            done.map_err(|error| error.status().as_u16())
+        };
+
+        assert_eq!(status(300).await, Ok(()));
+        assert_eq!(status(301).await, Err(503));
+        assert_eq!(status(481).await, Err(413));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_share_only_the_free_memory_of_a_full_node() {
+        let load = Load::new(FixedMemory::of_mib(1024, 200));
+
+        let _held = load.charge(150 * MIB, WAIT).await.unwrap();
+
+        assert!(load.charge(150 * MIB, WAIT).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn abandoned_work_returns_its_share() {
+        let load = Load::default();
+        let (started, has_started) = oneshot::channel();
+        let endless = load.work(DEFAULT_BUDGET, async {
+            started.send(()).unwrap();
+            std::future::pending::<()>().await;
+        });
+
+        drop(select(Box::pin(endless), has_started).await);
+
+        let wait = Duration::from_secs(60);
+        assert!(load.charge(DEFAULT_BUDGET, wait).await.is_ok());
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn large_bodies_take_turns_and_small_ones_do_not_wait() {
         let load = Load::default();
-        let large: Arc<Vec<u8>> = Arc::new([b"[0", ",0".repeat(4 << 20).as_bytes(), b"]"].concat());
-        assert!(cost::of_json(&large) > WORK);
         let now = Arc::new(AtomicUsize::new(0));
         let most = Arc::new(AtomicUsize::new(0));
         let all = (0..6).map(|_| {
             let load = load.clone();
-            let large = large.clone();
             let now = now.clone();
             let most = most.clone();
             tokio::spawn(async move {
@@ -210,12 +410,12 @@ mod tests {
                     std::thread::sleep(Duration::from_millis(20));
                     now.fetch_sub(1, Ordering::SeqCst);
                 };
-                load.work(&large, work).await
+                load.work(DEFAULT_BUDGET, work).await
             })
         });
         let all: Vec<_> = all.collect();
         for _ in 0..100 {
-            assert_eq!(load.work(b"{}", async { 1 }).await, Ok(1));
+            assert_eq!(load.work(UNCOUNTED, async { 1 }).await, Ok(1));
         }
         for done in all {
             assert_eq!(done.await.unwrap(), Ok(()));

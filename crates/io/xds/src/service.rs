@@ -55,7 +55,7 @@ impl<S> Clone for Ads<S> {
 
 /// The service over a source.
 pub fn service<S: Source>(source: Arc<S>, options: Options) -> Ads<S> {
-    let intake = Intake::new(options.load.clone(), options.max_request_bytes);
+    let intake = Intake::new(options.load.clone(), options.max_request_bytes).within_budget();
     Ads(Arc::new(Inner {
         source,
         options: Arc::new(options),

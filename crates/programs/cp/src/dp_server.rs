@@ -12,6 +12,7 @@ use envoy_types::pb::envoy::service::health::v3::health_discovery_service_server
 use http::{HeaderMap, Request, StatusCode, Version, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use ikada_admission::limits::MAX_WRITTEN_BYTES;
 use ikada_api::auth::AnonymousAccess;
 use ikada_envoy::bootstrap::{
     self, BootstrapError, BootstrapParams, BootstrapRequest, ServerCertificate, Subject,
@@ -27,7 +28,7 @@ use ikada_proxies::{
     health::{self, Hds},
 };
 use ikada_request_budget::{
-    BodyError, Load,
+    BodyError, Load, cost,
     grpc::{Intake, Rejection, has_grpc_content_type},
     read_body,
 };
@@ -152,12 +153,12 @@ impl DpServer {
         let of = body.clone();
         match self
             .load
-            .work(&body, async move {
+            .work(cost::of_json(&body, 0).bytes, async move {
                 me.bootstrap(&parts.headers, authority, peer, &of).await
             })
             .await
         {
-            Err(busy) => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{busy}\n")),
+            Err(error) => reply(error.status(), TEXT, format!("{error}\n")),
             Ok(Ok(r)) => r,
             Ok(Err(error)) => {
                 tracing::info!(status = error.status(), %error, "bootstrap request refused");
@@ -223,7 +224,10 @@ impl DpServer {
         request: Request<Incoming>,
     ) -> Reply {
         let credential = self.check_credential(request.headers()).await;
-        match Intake::new(self.load.clone(), health::MAX_REQUEST).accept(request) {
+        match Intake::new(self.load.clone(), health::MAX_REQUEST)
+            .within_budget()
+            .accept(request)
+        {
             Ok(request) => infallible(
                 service
                     .oneshot(request.map(|messages| messages.into_body_with(credential)))
@@ -351,6 +355,9 @@ impl DpServer {
     fn resource(&self, request: &BootstrapRequest) -> Result<Arc<Resource>, BootstrapError> {
         let world = self.store.world();
         let kind = request.proxy_type.resource();
+        cost::of_json(request.dataplane_resource.as_bytes(), 0)
+            .check_resources(MAX_WRITTEN_BYTES)
+            .map_err(|error| BootstrapError::Invalid(error.to_string()))?;
         let Some(body) = request.inline_resource()? else {
             if kind == Kind::Dataplane && world.mesh(&request.mesh).is_none() {
                 return Err(BootstrapError::NotFound);

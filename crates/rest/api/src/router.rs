@@ -36,7 +36,6 @@ use guard::Guarded;
 use http::{HeaderValue, Method, StatusCode, header, request::Parts};
 use ikada_access::audit::{Activity, Outcome, Record};
 use ikada_model::Kind;
-use receive::read_body;
 use route::Route;
 use std::{sync::Arc, time::Instant};
 
@@ -261,11 +260,7 @@ async fn serve(mut call: Call, body: Body) -> Result<Response, ApiError> {
         // It is boxed because its state is large, and every write would carry it around.
         Some(interest) => Box::pin(read(call, interest)).await?,
         None if endpoint.request.is_none() => (endpoint.handler)(call, Bytes::new()).await?,
-        None => {
-            // The body keeps its share of the memory budget until the handler is done.
-            let received = read_body(&call.state, &call.parts, body, endpoint.max_body).await?;
-            (endpoint.handler)(call, received.bytes.clone()).await?
-        }
+        None => receive::handle_with_body(call, body).await?,
     };
     if response.status().is_success() && caller.is_undecided() {
         return Err(ApiError::internal(

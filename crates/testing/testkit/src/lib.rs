@@ -16,6 +16,8 @@
 //! | `#[ignore = "needs shared"]` | `make conformance`; only these tests may call [`shared`] |
 //! | `#[ignore = "soak"]` | `make soak` |
 
+#[cfg(test)]
+mod advice;
 pub mod edits;
 pub mod exceptions;
 #[cfg(test)]
@@ -29,6 +31,7 @@ mod platforms;
 #[cfg(test)]
 mod pools;
 mod ports;
+pub mod shapes;
 
 pub use ports::free_port;
 

@@ -188,10 +188,11 @@ impl BatchReceiver {
                 self.intake.pass_over(&r.kind);
                 continue;
             };
-            let sent = parse_json(r.spec.as_bytes()).and_then(|spec| {
+            let max_cost = self.intake.end.max_resource_cost;
+            let sent = parse_json(r.spec.as_bytes(), max_cost).and_then(|spec| {
                 Ok(Sent {
                     spec,
-                    status: parse_json(r.status.as_bytes())?,
+                    status: parse_json(r.status.as_bytes(), max_cost)?,
                     labels: r.labels,
                 })
             });

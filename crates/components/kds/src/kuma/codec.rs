@@ -13,6 +13,7 @@ use ikada_model::{
     protobuf::{Message, Type, field, wire},
     rest,
 };
+use ikada_request_budget::{SMALL, cost};
 use prost::Message as _;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -149,7 +150,7 @@ pub fn encode_resource(item: &Item) -> Result<Bytes, EncodeError> {
     .into())
 }
 
-fn decode_spec(kind: Kind, spec: &Any) -> Result<Value, Rejection> {
+fn decode_spec(kind: Kind, spec: &Any, max_cost: usize) -> Result<Value, Rejection> {
     match message_of(kind) {
         Some(message) if spec.type_url.rsplit('/').next() != Some(message.name) => {
             Err(Rejection::WrongMessage {
@@ -159,8 +160,15 @@ fn decode_spec(kind: Kind, spec: &Any) -> Result<Value, Rejection> {
         Some(_) if spec.value.len() > MAX_COMMAND => Err(Rejection::TooLarge {
             size: spec.value.len(),
         }),
-        Some(message) => wire::decode(message, &spec.value).map_err(Rejection::Wire),
-        None => parse_json(&spec.value),
+        Some(message) => {
+            // Protobuf does not show what is an object. One tree is a fraction of the whole cost.
+            let tree = wire::decode(message, &spec.value)?;
+            if spec.value.len() > SMALL {
+                cost::of_json(tree.to_string().as_bytes(), 0).check_resource_costs(max_cost)?;
+            }
+            Ok(tree)
+        }
+        None => parse_json(&spec.value, max_cost),
     }
 }
 
@@ -168,6 +176,7 @@ fn decode_spec(kind: Kind, spec: &Any) -> Result<Value, Rejection> {
 pub(crate) fn decode_resource(
     kind: Kind,
     bytes: Bytes,
+    max_cost: usize,
 ) -> Result<(Key, Result<Sent, Rejection>), LinkError> {
     let any = Named::decode(bytes)?
         .resource
@@ -176,14 +185,14 @@ pub(crate) fn decode_resource(
     let KumaResource { meta, spec, status } = KumaResource::decode(any.value)?;
     let meta = meta.ok_or("a resource has no name")?;
     let key = Key::new(kind, &meta.mesh, &meta.name);
-    let spec = decode_spec(kind, &spec.unwrap_or_default());
+    let spec = decode_spec(kind, &spec.unwrap_or_default(), max_cost);
     Ok((
         key,
         spec.and_then(|spec| {
             Ok(Sent {
                 labels: meta.labels,
                 spec,
-                status: parse_json(&status.unwrap_or_default().value)?,
+                status: parse_json(&status.unwrap_or_default().value, max_cost)?,
             })
         }),
     ))

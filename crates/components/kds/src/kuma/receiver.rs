@@ -192,7 +192,8 @@ impl Receiver for DeltaReceiver {
             }
         }
         for bytes in response.resources {
-            let (key, sent) = codec::decode_resource(kind, bytes)?;
+            let (key, sent) =
+                codec::decode_resource(kind, bytes, self.intake.end.max_resource_cost)?;
             if let (Direction::ToZone, Ok(sent)) = (direction, &sent) {
                 if let Authority::Zone(zone) = Authority::of(kind, &sent.labels) {
                     self.intake.hold.offered([zone]);

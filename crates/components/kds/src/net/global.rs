@@ -531,7 +531,11 @@ impl Global {
         }));
         let gzip = CompressionEncoding::Gzip;
         let request = http::Request::from_parts(head, body);
-        let request = match self.node.options.intake().accept(request) {
+        let intake = match method {
+            Some(Method::Sync(protocol, _)) => self.node.options.sync_intake(protocol),
+            _ => self.node.options.intake(),
+        };
+        let request = match intake.accept(request) {
             Ok(request) => request,
             Err(rejection) => return rejection.into_http(),
         };

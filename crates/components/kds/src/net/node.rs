@@ -5,10 +5,12 @@ use crate::{
     catalog::{Catalog, Snapshot},
     insight::Insight,
     machine::{EXAMPLES, End, Event, Introduction, LinkError},
+    protocol::Protocol,
     rules::Direction,
 };
 use ikada_model::Kind;
 pub(super) use ikada_model::now;
+use ikada_request_budget::cost::MAX_RESOURCE_COST;
 use ikada_trace::{SpanContext, Tracer};
 use ikada_world::{Command, Op, ProposeError, Replicator, World};
 use ikada_zone_state::{
@@ -76,6 +78,14 @@ impl Options {
     /// The rules for incoming messages, on both sides and in both protocols.
     pub(super) fn intake(&self) -> ikada_request_budget::grpc::Intake {
         ikada_request_budget::grpc::Intake::new(self.load.clone(), self.max_message).with_gzip()
+    }
+
+    /// The same for a stream of resources. Ikada's protocol has them as JSON, which always counts.
+    pub(super) fn sync_intake(&self, protocol: Protocol) -> ikada_request_budget::grpc::Intake {
+        match protocol {
+            Protocol::Kuma => self.intake().with_resources(),
+            Protocol::Ikada => self.intake(),
+        }
     }
 }
 
@@ -157,6 +167,9 @@ impl Node {
             session,
             introduction,
             max_message,
+            // A small node takes whatever may be written, and a large one also what an earlier
+            // release has stored.
+            max_resource_cost: self.options.load.budget().max(MAX_RESOURCE_COST),
             capabilities,
         }
     }

@@ -247,6 +247,7 @@ mod tests {
             session,
             introduction: Introduction::default(),
             max_message: 1 << 20,
+            max_resource_cost: 448 << 20,
             capabilities: Default::default(),
         }
     }

@@ -424,7 +424,8 @@ impl Zone<'_> {
         let node = &self.node;
         let known = Notify::new();
         let wire = |direction| {
-            let (tx, opened) = connection.stream(protocol.path(direction), node.options.intake());
+            let (tx, opened) =
+                connection.stream(protocol.path(direction), node.options.sync_intake(protocol));
             Wire::new(protocol, connection.activity.clone(), tx, opened)
         };
         let caller = Caller {

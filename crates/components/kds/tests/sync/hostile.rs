@@ -52,6 +52,26 @@ fn push(
 }
 
 #[test]
+fn a_resource_with_too_many_values_is_rejected_and_its_stored_version_stays() {
+    let mut global = Site::global();
+    let name = synced_name("default", "web", Some("evil"), None);
+    for (mut body, list) in [
+        (service(&name, 80), "/spec/ports"),
+        (dataplane(&name, 80), "/networking/inbound"),
+    ] {
+        let mut send = |body: &Value| push(&mut global, Direction::ToGlobal, body, &[]).unwrap();
+        assert_eq!(send(&body), "");
+
+        *body.pointer_mut(list).unwrap() = vec![json!({}); 80_000].into();
+        let objection = send(&body);
+
+        assert!(objection.contains("so many values"), "{objection}");
+        let key = rest::from_value_verbatim(&body).unwrap().key;
+        assert!(global.world.get(&key).is_some());
+    }
+}
+
+#[test]
 fn a_zone_changes_only_what_is_its_own() {
     let mut global = Site::global();
     let mut west = Site::new("west");

@@ -190,6 +190,7 @@ impl Site {
             session,
             introduction,
             max_message: self.max_message,
+            max_resource_cost: 448 << 20,
             capabilities: self.capabilities.clone(),
         }
     }

@@ -90,7 +90,8 @@ impl Source for ProxySource {
         let refused = |status: &Status| report(status, false);
         let sent = match metadata.dataplane_resource.clone() {
             Some(text) => {
-                // A large resource is parsed only after authentication.
+                // A large resource is parsed only after authentication. The stream's first message
+                // holds the memory for that.
                 if text.len() > ikada_request_budget::SMALL {
                     principal = Some(
                         self.0
@@ -98,19 +99,13 @@ impl Source for ProxySource {
                             .await
                             .inspect_err(refused)?,
                     );
+                    let of = id.clone();
+                    let read =
+                        ikada_shares::spawn_blocking(move || read_resource(&of, &text)).await;
+                    Some(read.map_err(|e| Status::internal(e.to_string()))??)
+                } else {
+                    Some(read_resource(&id, &text)?)
                 }
-                let of = id.clone();
-                let text = Arc::<str>::from(text);
-                let read = self
-                    .0
-                    .options
-                    .load
-                    .work(
-                        text.clone().as_bytes(),
-                        async move { read_resource(&of, &text) },
-                    )
-                    .await;
-                Some(read.map_err(|e| Status::unavailable(e.to_string()))??)
             }
             None => None,
         };

@@ -9,7 +9,7 @@ use tonic::Status;
 /// A message up to this size is buffered and decompressed without a reservation, in bytes. Envoy's
 /// first request has 62 KB, more when it resumes.
 pub(super) const SMALL_MESSAGE: usize = 256 << 10;
-/// A message up to this size cannot decode to more than [`UNCOUNTED`], so it is not scanned.
+/// A message up to this size decodes to a few MiB at most, so it is not scanned.
 pub(super) const TINY_MESSAGE: usize = 4 << 10;
 /// A small message that decodes to at most this many bytes is not charged.
 const UNCOUNTED: usize = 2 << 20;
@@ -80,7 +80,14 @@ impl Intake {
                 "the message has so many fields that it would decode to more than {limit} bytes"
             ))
         };
-        cost::of_protobuf(message, self.max_depth, limit).ok_or_else(too_dense)
+        let bytes =
+            cost::of_protobuf(message, self.fields, self.max_depth, limit).ok_or_else(too_dense)?;
+
+        if self.is_within_budget && bytes > UNCOUNTED {
+            let fits = self.load.check_budget(bytes);
+            fits.map_err(|error| Status::resource_exhausted(error.to_string()))?;
+        }
+        Ok(bytes)
     }
 
     /// Returns the message as it is decoded. It holds its share of the budget until it is dropped.
@@ -109,7 +116,7 @@ impl Intake {
     }
 
     async fn admit_large_gzip(self, packed: Bytes, size: usize) -> Result<Bytes, Status> {
-        let mut cost = size.saturating_mul(cost::COPIES);
+        let mut cost = size.saturating_mul(cost::protobuf::COPIES);
         loop {
             let charge = self.load.charge(cost, WAIT).await?;
             let intake = self.clone();

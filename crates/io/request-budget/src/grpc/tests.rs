@@ -1,5 +1,5 @@
 use super::*;
-use crate::cost::tests::field;
+use crate::{cost::protobuf::tests::field, load::tests::FixedMemory};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use http_body::Frame;
@@ -102,6 +102,24 @@ async fn too_large_in_any_form_is_resource_exhausted() {
         error_of(&framed(1, &gzip(&empty_items))).await,
         Code::ResourceExhausted
     );
+}
+
+#[tokio::test]
+async fn a_message_beyond_the_whole_budget_is_rejected_unless_it_has_resources_to_sync() {
+    let small_node = Load::new(FixedMemory::of_mib(256, 200));
+    for bytes in [framed(0, &expensive()), framed(1, &gzip(&expensive()))] {
+        let read = async |intake: Intake| {
+            let body = StreamBody::new(frames(&bytes, 16 << 10));
+            let message = intake.messages(body).message().await;
+            message.map(drop).map_err(|status| status.code())
+        };
+
+        assert_eq!(
+            read(intake(&small_node).within_budget()).await,
+            Err(Code::ResourceExhausted)
+        );
+        assert_eq!(read(intake(&small_node).with_resources()).await, Ok(()));
+    }
 }
 
 #[tokio::test]

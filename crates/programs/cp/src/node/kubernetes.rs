@@ -10,6 +10,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use http::{Method, Request, StatusCode, header, request::Parts};
 use hyper::body::Incoming;
+use ikada_admission::limits::MAX_WRITTEN_BYTES;
 use ikada_api::WriteExaminer;
 use ikada_api_types::protection::ProtectionChange;
 use ikada_config::Takeover;
@@ -17,10 +18,11 @@ use ikada_k8s::{
     Anchor, Api, GapFinder, KnownGaps, Options, Runtime, Webhook, authentication::ServiceAccounts,
 };
 use ikada_model::Key;
-use ikada_request_budget::{Load, SMALL, read_body};
+use ikada_request_budget::{Load, SMALL, WorkError, cost, read_body};
 use ikada_shares::{Holder, Pool};
 use ikada_world::World;
 use serde::Deserialize;
+use serde_json::{json, value::RawValue};
 use std::{
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
@@ -50,15 +52,19 @@ const TIMEOUTS: Timeouts = Timeouts {
     write: REVIEW_TIMEOUT,
 };
 
-/// The part of an AdmissionReview that tells who writes, and whose share it takes.
+/// The part of an AdmissionReview that tells who writes how much, and whose share it takes.
 #[derive(Default, Deserialize)]
-struct Review {
-    request: ReviewRequest,
+struct Review<'a> {
+    #[serde(borrow)]
+    request: ReviewRequest<'a>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct ReviewRequest {
+struct ReviewRequest<'a> {
+    uid: String,
+    #[serde(borrow)]
+    object: Option<&'a RawValue>,
     namespace: String,
     user_info: UserInfo,
 }
@@ -71,8 +77,19 @@ struct UserInfo {
 
 /// Anybody can name any namespace, so a namespace has its own share for each address. The objects
 /// without a namespace have one together.
-fn tenant_of(address: IpAddr, review: &Review) -> Holder {
+fn tenant_of(address: IpAddr, review: &Review<'_>) -> Holder {
     Holder::Tenant(format!("{address} {:.63}", review.request.namespace).into())
+}
+
+/// Rejects an object that is not decoded. kubectl shows a denial, but not the body of an error.
+fn too_large(review: &Review<'_>, reason: impl ToString) -> Reply {
+    let status = json!({"code": 413, "message": reason.to_string()});
+    let answer = json!({
+        "apiVersion": "admission.k8s.io/v1",
+        "kind": "AdmissionReview",
+        "response": {"uid": review.request.uid, "allowed": false, "status": status},
+    });
+    reply(StatusCode::OK, "application/json", answer.to_string())
 }
 
 struct WebhookServer {
@@ -130,7 +147,7 @@ impl WebhookServer {
             Ok(received) => received,
             Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
         };
-        let review: Review = serde_json::from_slice(&received.bytes).unwrap_or_default();
+        let review: Review<'_> = serde_json::from_slice(&received.bytes).unwrap_or_default();
         let tenant = tenant_of(address, &review);
 
         // Kuma's configurations do not exempt the control planes, as the chart's do.
@@ -142,6 +159,14 @@ impl WebhookServer {
         if is_kumas && is_of_system && webhook != Webhook::Inject {
             webhook = Webhook::Pass;
         }
+        if webhook != Webhook::Pass
+            && let Some(object) = review.request.object
+            && let Err(error) =
+                cost::of_json(object.get().as_bytes(), 0).check_resources(MAX_WRITTEN_BYTES)
+        {
+            return too_large(&review, error);
+        }
+
         // A large body must not wait for its namespace, because it holds memory of its sender.
         let limit = if received.bytes.len() > SMALL {
             REVIEWS_PER_NAMESPACE
@@ -168,7 +193,9 @@ impl WebhookServer {
                     .to_string(),
             )
         };
-        let work = self.load.work(&received.bytes, Box::pin(reviewed));
+        // The old and the new object are decoded at the same time.
+        let cost = cost::of_json(&received.bytes, 0).bytes;
+        let work = self.load.work(cost, Box::pin(reviewed));
         match tenant.scope(work).await {
             Ok(Some(answer)) => reply(StatusCode::OK, "application/json", answer),
             Ok(None) => reply(
@@ -176,7 +203,8 @@ impl WebhookServer {
                 TEXT,
                 "the body must be an AdmissionReview with a request\n",
             ),
-            Err(busy) => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{busy}\n")),
+            Err(error @ WorkError::OverBudget { .. }) => too_large(&review, error),
+            Err(error) => reply(error.status(), TEXT, format!("{error}\n")),
         }
     }
 }

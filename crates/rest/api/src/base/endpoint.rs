@@ -148,6 +148,7 @@ pub struct Endpoint {
     pub(crate) attempt: Option<Access>,
     pub(crate) validate: fn(&Call) -> Result<(), ApiError>,
     pub(crate) max_body: usize,
+    pub(crate) resource_depth: Option<usize>,
     pub(crate) runs: Cost,
     pub(crate) handler: Handler,
 }
@@ -194,6 +195,7 @@ impl Endpoint {
             attempt: None,
             validate: |_| Ok(()),
             max_body: SMALL_REQUEST,
+            resource_depth: None,
             runs: Cost::Large,
             handler,
         }
@@ -399,6 +401,14 @@ impl Endpoint {
     /// Sets the limit of the request body in bytes. The limit of the server applies as well.
     pub(crate) fn body_limit(self, max_body: usize) -> Self {
         Endpoint { max_body, ..self }
+    }
+    /// Says in how many objects and lists the resources of the body are nested. Their limits are
+    /// then checked before the body is decoded.
+    pub(crate) fn resources_at(self, depth: usize) -> Self {
+        Endpoint {
+            resource_depth: Some(depth),
+            ..self
+        }
     }
     pub(crate) fn cost(self, runs: Cost) -> Self {
         Endpoint { runs, ..self }

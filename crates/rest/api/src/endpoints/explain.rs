@@ -15,6 +15,7 @@ use crate::{
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
         Endpoint::post("/_preview", Permission::PerItem(None), explain::preview)
+            .resources_at(3)
             .reading_only()
             .body_limit(batch::MAX_BODY)
             .doc(

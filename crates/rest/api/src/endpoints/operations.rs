@@ -81,6 +81,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .reading_only()
             .title(trial_config::TITLE),
         Endpoint::post("/_import", ADMIN, import::answer)
+            .resources_at(2)
             .doc(
                 "importResources",
                 "Stores resources of another control plane in one write, with their labels, times \

@@ -184,6 +184,7 @@ fn overview(path: &'static str) -> Endpoint {
 fn single(path: &'static str, [stored, counted, writable, read_only]: [Kinds; 4]) -> Vec<Endpoint> {
     let put = || {
         Endpoint::put(path, Permission::Put, write::put)
+            .resources_at(0)
             .body_limit(usize::MAX)
             .headers(WRITE_HEADERS)
     };
@@ -331,8 +332,8 @@ pub(super) fn rows() -> Vec<Endpoint> {
         )
         .query(&[Param::text(
             "q",
-            "Words that must each be in the name or the type, or be the mesh or a label as \
-             `key=value`.",
+            "Words that must each be in the name or the type, or be the mesh. A word with `=`, \
+             `:` or `.` may also be in a label, a tag, an address or a host name.",
         )
         .required()])
         .doc(

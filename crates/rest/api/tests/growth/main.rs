@@ -1,9 +1,12 @@
 //! Counts the generation steps of every endpoint among 100 and 400 services. A new endpoint needs a
 //! class in `requests`. `--nocapture` shows the counts.
 //!
-//! The counter belongs to the process, so these tests have their own program, and run one by one.
+//! `memory` counts allocations.
+//!
+//! The counters belong to the process, so these tests have their own program, and run one by one.
 
 mod backends;
+mod memory;
 mod mesh;
 mod requests;
 

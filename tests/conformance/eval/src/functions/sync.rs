@@ -50,6 +50,7 @@ fn stream(
         session: name(),
         introduction: own.clone(),
         max_message: 10 << 20,
+        max_resource_cost: 448 << 20,
         capabilities: Default::default(),
     };
     // A store that finds the id of another cluster in its data takes itself for restored.
