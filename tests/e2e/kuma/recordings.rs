@@ -40,6 +40,16 @@ const SCENARIOS: [(&str, &[&str]); 10] = [
     ("24-meshidentity", &["24-meshidentity.yaml"]),
 ];
 
+/// Unlike Kuma, Ikada rejects a Mesh that only omits the `mtls` which its proxies use.
+async fn turn_off_mtls(cp: &Node) {
+    let mut mesh = kuma_mesh();
+    mesh["mtls"]["backends"][0]["mode"] = "PERMISSIVE".into();
+    cp.api.apply(&mesh).await.unwrap();
+
+    mesh["mtls"]["enabledBackend"].take();
+    cp.api.apply(&mesh).await.unwrap();
+}
+
 async fn start_as_kuma(dir: &std::path::Path) -> Node {
     let settings = ikada_harness::workspace().join("cluster-configs/kuma-compatible.yaml");
     let arguments = ["--config-file", settings.to_str().unwrap()];
@@ -171,6 +181,9 @@ async fn a_stock_control_plane_answered_the_same() {
         let mut applied = Vec::new();
         for file in files {
             for resource in yaml(&inputs.join(file)) {
+                if resource["type"] == "Mesh" && resource["mtls"].is_null() {
+                    turn_off_mtls(&cp).await;
+                }
                 last = cp.api.apply(&resource).await.unwrap();
                 applied.push(resource);
             }

@@ -10,7 +10,7 @@ use ikada_harness::{
     resources::{dataplane, mesh, outbound},
 };
 use serde_json::{Value, json};
-use std::fs;
+use std::{fs, process::Output};
 
 const NEW_DOMAIN: &str = "spiffe://default.default.mesh.local";
 
@@ -33,11 +33,16 @@ struct Bed {
 }
 
 impl Bed {
-    /// Runs a command of `ikadactl` on a resource, and returns its warnings.
-    async fn run(&self, command: &str, resource: &Value) -> Result<String> {
+    /// Runs a command of `ikadactl` on a resource.
+    async fn output(&self, command: &str, resource: &Value) -> Result<Output> {
         let file = self.cp.dir().join("resource.json");
         fs::write(&file, resource.to_string())?;
-        let output = ctl(Some(&self.cp), &[command, "-f", file.to_str().unwrap()]).await;
+        Ok(ctl(Some(&self.cp), &[command, "-f", file.to_str().unwrap()]).await)
+    }
+
+    /// The same for a command that succeeds. It returns the warnings.
+    async fn run(&self, command: &str, resource: &Value) -> Result<String> {
+        let output = self.output(command, resource).await?;
         let warnings = String::from_utf8(output.stderr)?;
         // `diff` exits with 3 if it cannot tell all effects on permissions.
         assert!(matches!(output.status.code(), Some(0 | 3)), "{warnings}");
@@ -125,7 +130,7 @@ async fn a_proxy_that_loses_its_protocol_loses_its_rego(bed: &Bed) -> Result<()>
     Ok(())
 }
 
-async fn an_identity_switches_off_a_denial_by_tags(bed: &Bed) -> Result<()> {
+async fn an_identity_waits_until_a_denial_by_tags_is_repeated(bed: &Bed) -> Result<()> {
     let shop = json!({"kind": "MeshSubset", "tags": {"kuma.io/service": "shop"}});
     let from = json!({"from": [{"targetRef": shop, "default": {"action": "Deny"}}]});
     let by_tags = for_web("MeshTrafficPermission", "by-tags", from);
@@ -140,18 +145,20 @@ async fn an_identity_switches_off_a_denial_by_tags(bed: &Bed) -> Result<()> {
     bed.wait_for_status(403).await?;
     assert_eq!(bed.gaps().await?, [""; 0]);
 
+    for command in ["diff", "apply"] {
+        let output = bed.output(command, &identity()).await?;
+        let error = String::from_utf8(output.stderr)?;
+        assert_eq!(output.status.code(), Some(1), "{command}: {error}");
+        assert!(error.contains(r#""by-tags" denies"#), "{command}: {error}");
+    }
+
     // This is the first step of the manual, with which the identity opens no call.
     let by_id = permission("by-id", "deny", &format!("{NEW_DOMAIN}/app/shop"));
     bed.cp.api.apply(&by_id).await?;
-    let warnings = bed.run("diff", &identity()).await?;
+    let warnings = bed.run("apply", &identity()).await?;
     assert!(!warnings.contains("were denied"), "{warnings}");
-    bed.run("delete", &by_id).await?;
 
-    for command in ["diff", "apply"] {
-        let warnings = bed.run(command, &identity()).await?;
-        let opened = r#"from "shop" to "web" were denied by MeshTrafficPermission "by-tags""#;
-        assert!(warnings.contains(opened), "{command}: {warnings}");
-    }
+    bed.run("delete", &by_id).await?;
     bed.wait_for_status(200).await?;
     assert_eq!(bed.gaps().await?, ["by-tags"]);
 
@@ -188,5 +195,5 @@ async fn a_protection_that_lets_a_request_pass_is_reported() -> Result<()> {
     bed.wait_for_status(200).await?;
     an_identity_without_exclusive_mode_leaves_plain_text(&bed).await?;
     a_proxy_that_loses_its_protocol_loses_its_rego(&bed).await?;
-    an_identity_switches_off_a_denial_by_tags(&bed).await
+    an_identity_waits_until_a_denial_by_tags_is_repeated(&bed).await
 }

@@ -354,8 +354,14 @@ def test_ca_has_the_wrong_key(mesh, folder, monitor, fault):
         "the proxy has a certificate",
     )
     monitor.wait_until_silent()
-    mesh.node.apply(secret("ca-key", certificate(folder, "other", is_ca=True).key.read_text()))
+    # A user's write of this key would be rejected.
+    wrong_key = secret("ca-key", certificate(folder, "other", is_ca=True).key.read_text())
+    mesh.node.fetch("/_import", "POST", {"resources": [wrong_key]})
     fault.wait_until_reported()
     mesh.node.apply(*ca.secrets("ca"))
     fault.wait_until_cleared()
+
+    permissive = provided_ca("default", mode="PERMISSIVE")
+    mesh.node.apply(permissive)
+    mesh.node.apply(plain_mesh(mtls={"backends": permissive["mtls"]["backends"]}))
     mesh.node.apply(plain_mesh())

@@ -74,8 +74,11 @@ fn of_mesh(change: &MeshChange<'_>, certificates: &Certificates<'_>) -> Option<H
     let mesh = change.after.mesh;
     let key = &change.after.resource.key;
     let permissions = Permission::all(change.after.world, change.name());
-    // Without proxies, only permissions show that somebody relies on mTLS.
-    let is_awaited = !change.has_proxies() && !permissions.iter().all(Permission::allows_everyone);
+    // Without proxies, only a stored permission shows that somebody relies on mTLS.
+    let is_relied_on = |permission: &Permission<'_>| {
+        !permission.allows_everyone() && change.before.world.get(&permission.policy.key).is_some()
+    };
+    let is_awaited = !change.has_proxies() && permissions.iter().any(is_relied_on);
     let mut proxies = certificates.proxies.iter();
     let mut absent = certificates.absent.iter().filter(|_| is_awaited);
 

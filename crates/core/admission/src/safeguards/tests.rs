@@ -183,6 +183,8 @@ fn without_proxies_only_a_restricting_permission_keeps_mtls() {
     ] {
         let awaited = unused.with(&[permission]);
         awaited.rejects(&awaited.with(&[mesh(None)]), "would turn off mTLS");
+        // A folder for a mesh without mTLS may replace the unused one.
+        unused.accepts(&awaited.with(&[mesh(None)]));
     }
 }
 

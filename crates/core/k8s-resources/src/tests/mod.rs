@@ -584,3 +584,47 @@ async fn a_mesh_that_the_store_lacks_is_new_unless_it_has_been_served() {
         assert_eq!(behaviour.forbids_plain_text, is_new);
     }
 }
+
+#[tokio::test]
+async fn a_webhook_lets_no_write_or_deletion_take_the_certificates_of_proxies() {
+    let zone = Zone::default();
+    let mesh = |spec: &str| {
+        let mut mesh = object("Mesh", "", spec);
+        mesh["metadata"]["name"] = json!("default");
+        mesh
+    };
+    let proxy =
+        "{networking: {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: a}}]}}";
+    let proxy = Resource::new(
+        Key::new(Kind::Dataplane, "default", "a"),
+        Json::from_value(&yaml::parse(proxy).unwrap()),
+    );
+    let secured = mesh("{mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}}");
+    let exclusive = mesh("{meshServices: {mode: Exclusive}}");
+    let identity = object(
+        "MeshIdentity",
+        "kuma-system",
+        "{selector: {dataplane: {matchLabels: {}}}, spiffeID: {path: /all}, provider: {type: Spire}}",
+    );
+
+    for (stored, operation, object) in [
+        (vec![secured], "UPDATE", &exclusive),
+        (
+            vec![exclusive.clone(), identity.clone()],
+            "DELETE",
+            &identity,
+        ),
+    ] {
+        let unused = webhooks::with_objects(&zone, &World::empty(), &stored);
+        let request = request(operation, object);
+        let response = validation(&zone, &unused, &request).await;
+        assert_eq!(response["allowed"], true, "{response}");
+
+        let response = validation(&zone, &unused.with_resource(proxy.clone()), &request).await;
+        assert_eq!(response["allowed"], false, "{response}");
+        assert!(
+            response.to_string().contains("all permissions"),
+            "{response}"
+        );
+    }
+}

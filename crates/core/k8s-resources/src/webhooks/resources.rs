@@ -7,14 +7,15 @@ use crate::{
     wanted::{decoded, owned, read_object},
 };
 use ikada_admission::{
-    Candidate, Context, Origin, WriteRequest, admit_deletion, deprecations, unproven_tags,
-    with_defaults,
+    Candidate, Context, Origin, WriteRequest, admit_deletion, deprecations,
+    safeguards::{Intent, find_harm},
+    unproven_tags, with_defaults,
 };
 use ikada_model::{
-    Json, Kind, Resource, Violation, Violations, decode, ident, kinds,
+    Json, Kind, Labels, Resource, Violation, Violations, decode, ident, kinds,
     labels::{MESH, ORIGIN},
 };
-use ikada_world::World;
+use ikada_world::{Op, Put, World};
 use serde_json::Value;
 
 async fn check(cx: Context<'_>, kind: Kind, write: WriteRequest<'_>) -> Result<(), Refusal> {
@@ -25,18 +26,34 @@ async fn check(cx: Context<'_>, kind: Kind, write: WriteRequest<'_>) -> Result<(
         .map_err(|e| Refusal::of_admission(kind, e))
 }
 
-fn check_deletion(zone: &Zone, cx: Context<'_>, request: &Request<'_>) -> Result<(), Refusal> {
+/// The writers of the kinds that can do harm are the mesh's administrators, so the error may name
+/// its permissions and proxies.
+async fn check_harm(cx: Context<'_>, ops: &[Op]) -> Result<(), Refusal> {
+    match find_harm(cx, ops, Intent::Change).await {
+        Ok(None) => Ok(()),
+        Ok(Some(harm)) => Err(Refusal::of_admission(harm.key.kind, harm.into_error(true))),
+        Err(error) => Err(Refusal::Unavailable(error.to_string())),
+    }
+}
+
+async fn check_deletion(
+    zone: &Zone,
+    cx: Context<'_>,
+    request: &Request<'_>,
+) -> Result<(), Refusal> {
     let object = request.placed_object();
     let stored = object
         .key()
         .and_then(|key| cx.world.get(&key))
         .filter(|stored| stored.kubernetes_uid().is_some());
-    match stored.filter(|_| !request.is_privileged(zone) && !object.is_copy(zone)) {
-        Some(stored) => admit_deletion(cx, Origin::Kubernetes, stored)
-            .map(drop)
-            .map_err(|e| Refusal::Invalid(e.into_violations())),
-        None => Ok(()),
-    }
+    let Some(stored) = stored.filter(|_| !request.is_privileged(zone) && !object.is_copy(zone))
+    else {
+        return Ok(());
+    };
+
+    let deletion = admit_deletion(cx, Origin::Kubernetes, stored)
+        .map_err(|e| Refusal::Invalid(e.into_violations()))?;
+    check_harm(cx, &deletion.ops).await
 }
 
 /// Checks an object that is written, and returns the warnings that tell nothing about other
@@ -92,6 +109,10 @@ async fn check_write(
         if request.is(Operation::Create) {
             wanted.check_mesh(cx.world)?;
         }
+        let written = wanted.resource();
+        let put = Put::new(written.key, Labels::clone(&written.labels), written.spec);
+        check_harm(cx, &[Op::Put(put)]).await?;
+
         shown = wanted.labels;
         wanted.spec
     };
@@ -120,7 +141,7 @@ async fn resource(
     };
     request.check_operation(zone, kind)?;
     if request.is(Operation::Delete) {
-        check_deletion(zone, cx, request).map(|()| Vec::new())
+        check_deletion(zone, cx, request).await.map(|()| Vec::new())
     } else {
         check_write(zone, cx, kind, request).await
     }
@@ -144,7 +165,7 @@ async fn secret(
         return Ok(Vec::new());
     };
     if request.is(Operation::Delete) {
-        return check_deletion(zone, cx, request).map(|()| Vec::new());
+        return check_deletion(zone, cx, request).await.map(|()| Vec::new());
     }
     let of_mesh = match kind {
         Kind::GlobalSecret => object

@@ -1,4 +1,4 @@
-//! Gaps in protections, in the answers to writes and to inspection.
+//! Writes that would lift a protection, and gaps in the answers to writes and to inspection.
 
 use crate::{
     common::{App, LOCAL},
@@ -91,13 +91,8 @@ async fn only_kumactl_gets_the_warning_in_the_body() {
 }
 
 #[tokio::test]
-async fn deleting_the_only_identity_names_the_policy_that_needs_it() {
-    let bundled = json!({"autogenerate": {"enabled": true}, "insecureAllowSelfSigned": true});
-    let identity = json!({"type": "MeshIdentity", "mesh": "default", "name": "all", "spec": {
-        "selector": {"dataplane": {"matchLabels": {}}},
-        "spiffeID": {"path": "/app/{{ label \"app\" }}"},
-        "provider": {"type": "Bundled", "bundled": bundled},
-    }});
+async fn the_only_identity_of_strict_proxies_is_not_deleted() {
+    let identity = identity();
     let strict = json!({"rules": [{"default": {"mode": "Strict"}}]});
     let app = mesh_with(&[
         json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}}),
@@ -106,13 +101,120 @@ async fn deleting_the_only_identity_names_the_policy_that_needs_it() {
         json!({"type": "MeshTLS", "mesh": "default", "name": "strict", "spec": strict}),
     ])
     .await;
+
     let answer = app.send("DELETE", &path(&identity), None).await;
-    assert!(
-        answer
-            .header("ikada-warning")
-            .contains("weakens MeshTLS default/strict"),
-        "{answer:?}"
-    );
+
+    assert_eq!(answer.status, 400, "{answer:?}");
+    assert!(answer.text.contains("mode: Permissive"), "{answer:?}");
+    assert_eq!(app.get(&path(&identity)).await.status, 200);
+}
+
+fn secured(mode: &str) -> Value {
+    let backend = json!({"name": "ca", "type": "builtin", "mode": mode});
+    json!({
+        "type": "Mesh",
+        "name": "default",
+        "meshServices": {"mode": "Exclusive"},
+        "mtls": {"enabledBackend": "ca", "backends": [backend]},
+    })
+}
+
+fn permission(name: &str, list: &str, prefix: &str) -> Value {
+    let clients = json!([{"spiffeID": {"type": "Prefix", "value": prefix}}]);
+    let spec = json!({"rules": [{"default": {list: clients}}]});
+    json!({"type": "MeshTrafficPermission", "mesh": "default", "name": name, "spec": spec})
+}
+
+fn identity() -> Value {
+    let bundled = json!({"autogenerate": {"enabled": true}, "insecureAllowSelfSigned": true});
+    json!({"type": "MeshIdentity", "mesh": "default", "name": "all", "spec": {
+        "selector": {"dataplane": {"matchLabels": {}}},
+        "spiffeID": {"trustDomain": "apps", "path": "/app/{{ label \"app\" }}"},
+        "provider": {"type": "Bundled", "bundled": bundled},
+    }})
+}
+
+async fn assert_rejected(app: &App, route: &str, body: Value, expected: &str) {
+    let body = body.to_string();
+    let answer = app.send("POST", route, Some(body.as_bytes())).await;
+    assert_eq!(answer.status, 400, "{route} {body}: {}", answer.text);
+    assert!(answer.text.contains(expected), "{route}: {}", answer.text);
+}
+
+#[tokio::test]
+async fn no_route_of_a_user_turns_off_mtls_by_omitting_it() {
+    const REASON: &str = "would turn off mTLS";
+    let app = mesh_with(&[secured("STRICT"), proxy("web", "http")]).await;
+    let plain = json!({"type": "Mesh", "name": "default"});
+
+    let answer = app.put("/meshes/default", &plain).await;
+    assert_eq!(answer.status, 400, "{answer:?}");
+    assert!(answer.text.contains(REASON), "{answer:?}");
+    for (route, body) in [
+        ("/_batch", json!({"resources": [plain]})),
+        ("/_batch", json!({"resources": [plain], "dryRun": true})),
+        ("/_preview", json!({"batch": {"resources": [plain]}})),
+        ("/_rollback", json!({"resource": plain})),
+    ] {
+        assert_rejected(&app, route, body, REASON).await;
+    }
+    assert!(app.get("/meshes/default").await.json()["mtls"].is_object());
+
+    // The way that the error names needs only PUTs.
+    let mut permissive = secured("PERMISSIVE");
+    app.store("/meshes/default", &permissive).await;
+    permissive["mtls"]["enabledBackend"].take();
+    app.store("/meshes/default", &permissive).await;
+}
+
+#[tokio::test]
+async fn an_import_may_turn_off_mtls() {
+    let app = mesh_with(&[secured("STRICT"), proxy("web", "http")]).await;
+    let plain = json!({"type": "Mesh", "name": "default"});
+
+    post(&app, "/_import", json!({"resources": [plain]})).await;
+
+    assert!(app.get("/meshes/default").await.json()["mtls"].is_null());
+}
+
+#[tokio::test]
+async fn a_batch_may_repeat_the_denial_that_its_identity_would_void() {
+    let app = mesh_with(&[
+        secured("STRICT"),
+        proxy("web", "http"),
+        permission("new-ids", "allow", "spiffe://apps"),
+        permission("not-web", "deny", "spiffe://default/web"),
+    ])
+    .await;
+    assert_rejected(
+        &app,
+        "/_batch",
+        json!({"resources": [identity()]}),
+        "not-web",
+    )
+    .await;
+
+    let by_id = permission("by-id", "deny", "spiffe://apps/app/web");
+    post(&app, "/_batch", json!({"resources": [identity(), by_id]})).await;
+}
+
+#[tokio::test]
+async fn the_secrets_of_the_ca_in_use_are_not_overwritten() {
+    let app = mesh_with(&[secured("STRICT"), proxy("web", "http")]).await;
+    let other = ikada_pki::identity_ca("default", std::time::SystemTime::now()).unwrap();
+    let secrets = [("cert", other.cert_pem), ("key", other.key_pem)].map(|(part, pem)| {
+        let mut secret = ikada_world::secrets::spec(pem.as_bytes()).parsed();
+        secret["type"] = json!("Secret");
+        secret["mesh"] = json!("default");
+        secret["name"] = json!(format!("default.ca-builtin-{part}-ca"));
+        secret
+    });
+
+    for secret in &secrets {
+        let answer = app.put(&path(secret), secret).await;
+        assert_eq!(answer.status, 400, "{answer:?}");
+    }
+    assert_rejected(&app, "/_batch", json!({"resources": secrets}), "ca rotate").await;
 }
 
 #[tokio::test]

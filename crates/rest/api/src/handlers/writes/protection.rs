@@ -1,21 +1,24 @@
-//! Warns a writer of protections that do not hold after the write, and of calls that it allows as a
-//! side effect.
+//! Rejects a write that lifts a protection by accident. Any other writer is warned of protections
+//! that do not hold after the write, and of calls that it allows as a side effect.
 
 use crate::{
     base::{
+        admission::{Admission, rejected},
         auth::Action,
         call::Call,
         caller::Caller,
+        error::ApiError,
         write_examiner::{Skipped, WriteExaminer},
     },
     handlers::inspection::{explain::explainer, gaps},
 };
+use ikada_admission::safeguards::{Harm, Intent, find_harm};
 use ikada_api_types::{
     batch::{BatchItem, ItemOutcome, ResourceId},
     protection::{Gap, ProtectionChange},
 };
 use ikada_explain::may_change_protection;
-use ikada_model::{Key, now};
+use ikada_model::{Key, Kind, now};
 use ikada_world::{Command, EntryMeta, Op, World};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
@@ -24,6 +27,38 @@ use tokio::task::JoinSet;
 const NAMED: usize = 5;
 const HIDDEN: &str = "this change weakens a protection that you may not read. Ask an \
                       administrator to run `ikadactl check`";
+
+/// The harm that operations would do, which were built from this world.
+pub async fn harm_of(
+    call: &Call,
+    world: &World,
+    ops: &[Op],
+    intent: Intent,
+    title: &str,
+) -> Result<Option<Harm>, ApiError> {
+    let admission = Admission::of(&call.state);
+    let found = find_harm(admission.context(world), ops, intent).await;
+    found.map_err(|error| rejected(title, error))
+}
+
+/// The error names a permission or a proxy only to a caller who may read them all.
+pub fn rejection(caller: &Caller, title: &str, harm: Harm) -> ApiError {
+    let reads_mesh = [Kind::MeshTrafficPermission, Kind::Dataplane]
+        .into_iter()
+        .all(|kind| caller.reads_all(kind, Some(harm.mesh())));
+    rejected(title, harm.into_error(reads_mesh))
+}
+
+/// Rejects the PUT or DELETE of one resource if it would do harm.
+pub async fn require_harmless(
+    call: &Call,
+    world: &World,
+    ops: &[Op],
+    title: &str,
+) -> Result<(), ApiError> {
+    let harm = harm_of(call, world, ops, Intent::Change, title).await?;
+    harm.map_or(Ok(()), |harm| Err(rejection(&call.caller, title, harm)))
+}
 
 /// The examination of a write. It runs beside the commit, so proxies never wait for it, and a write
 /// that waits long for the store keeps no world alive.

@@ -15,6 +15,7 @@ use super::{
     planes::{Deployment, EAST, GLOBAL, WEST, settle},
     proxies::{self, Generator},
 };
+use ikada_admission::safeguards::{Intent, harm_between};
 use ikada_convert::steps::{self, Condition, Options, Place, Step, Steps};
 use ikada_explain::Explainer;
 use ikada_model::{Kind, Mesh, Resource, rest};
@@ -203,6 +204,7 @@ impl Oracle {
     fn apply(&mut self, run: &mut Run<'_>, step: &Step) {
         run.assert_holds(step, &step.requires);
         let plane = run.deployment.at(name_of(&step.place));
+        let before = plane.world.clone();
         for change in &step.changes {
             match &change.after {
                 Some(body) => plane
@@ -211,6 +213,16 @@ impl Oracle {
                 None => plane.delete(&json!(change.id)),
             }
         }
+        let now = ikada_model::now();
+        let harm = harm_between(
+            &plane.settings(),
+            &before,
+            &plane.world,
+            Intent::Change,
+            now,
+        );
+        assert_eq!(harm, None, "seed {}: {}", run.seed, step.title);
+
         let next = self.generate(&mut run.deployment);
         run.assert_holds(step, &step.awaits);
         let early = [EAST, WEST][usize::from(run.seed % 2 == 1)];

@@ -85,19 +85,23 @@ impl Plane {
         }
     }
 
-    /// Writes a resource as a user would. One with a namespace comes from Kubernetes.
-    pub(crate) fn write(&mut self, body: &Value) -> Result<(), String> {
-        let key = key_of(body);
-        let decoded = decode::decode(key.kind, body).map_err(|error| format!("{error:?}"))?;
+    pub fn settings(&self) -> Settings {
         let (mode, zone) = match self.name {
             GLOBAL => (Mode::Global, ""),
             zone => (Mode::Zone { federated: true }, zone),
         };
-        let settings = Settings {
+        Settings {
             mode,
             zone: zone.to_owned(),
             ..Settings::default()
-        };
+        }
+    }
+
+    /// Writes a resource as a user would. One with a namespace comes from Kubernetes.
+    pub(crate) fn write(&mut self, body: &Value) -> Result<(), String> {
+        let key = key_of(body);
+        let decoded = decode::decode(key.kind, body).map_err(|error| format!("{error:?}"))?;
+        let settings = self.settings();
         let context = Context {
             settings: &settings,
             world: &self.world,
@@ -134,6 +138,7 @@ impl Plane {
             session: format!("{zone}-{direction:?}"),
             introduction: Introduction::default(),
             max_message: 10 << 20,
+            max_resource_cost: 448 << 20,
             capabilities: Capabilities::default(),
         }
     }
