@@ -224,6 +224,10 @@ async fn holds_that_commit_26aac69_has_stored_last_until_they_are_confirmed() ->
     .await?;
     let preview = ikadactl(&east.cp, &["zone", "confirm", "--dry-run", "--yes"]).await?;
     assert!(preview.contains("Would confirm: the held"), "{preview}");
+    assert!(
+        preview.contains("Replaced here:\n  MeshTrafficPermission"),
+        "{preview}"
+    );
     syncs(&east.cp, "east", |sync| sync["held"]["frozen"] == true).await?;
     has_action(&east.cp, "Deny").await?;
     assert_eq!(global.cp.api.get("/dataplanes").await?.json()?["total"], 1);

@@ -21,7 +21,7 @@ use crate::{
 use ikada_model::{Key, Kind, Resource, ident, labels};
 use ikada_world::World;
 use ikada_zone_state::{
-    holds::{Authority, HoldReason, OWN_RESOURCES},
+    holds::{Authority, HeldResources, HoldReason, OWN_RESOURCES},
     zones::{self, Peer},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,8 +77,8 @@ pub(crate) fn refuse(world: &World, other: &str) -> Result<Step, LinkError> {
             "this is another global than before (kuma-cluster-id {other}), so nothing is synced \
              with it. Check that multizone.zone.globalAddress and DNS lead to the right global. \
              If it was set up again, restore it from a backup; or give it this zone's meshes with \
-             `ikadactl zone leave` and `ikadactl zone join`; or replace them by its own with \
-             `ikadactl zone confirm`"
+             `ikadactl zone leave` and `ikadactl zone join`; or, if none has Dataplanes, replace \
+             them by its own with `ikadactl zone confirm`"
         ))),
     }
 }
@@ -381,6 +381,13 @@ impl Hold {
     /// The record of the last review is stored.
     pub fn committed(&mut self) {
         self.is_judged = self.source.is_some();
+    }
+
+    pub fn resources(&self, exists: impl Fn(&Key) -> bool) -> HeldResources {
+        let waiting = || self.waiting.iter();
+        let deleted = waiting().filter(|(_, item)| item.is_none());
+        let replaced = waiting().filter(|(key, item)| item.is_some() && exists(key));
+        HeldResources::new(deleted.map(|(key, _)| key), replaced.map(|(key, _)| key))
     }
 
     pub fn report(&self, exists: impl Fn(&Key) -> bool) -> Option<Held> {

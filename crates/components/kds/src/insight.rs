@@ -10,7 +10,11 @@ use ikada_api_types::insights::PendingSync;
 use ikada_health::zone::ZoneConnection;
 use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, Timestamp, release::Release};
 use ikada_world::{Expect, Op, Put, World};
-use ikada_zone_state::{global_nodes::TOKEN_IDS, holds::NAME_CLAIMED, zones::Peer};
+use ikada_zone_state::{
+    global_nodes::TOKEN_IDS,
+    holds::{HELD_RESOURCES, NAME_CLAIMED},
+    zones::Peer,
+};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -299,6 +303,9 @@ impl Insight {
         self.note(&format!("refused{by}"), report.refused.clone());
         self.note(&format!("refusedCount{by}"), report.refused_count);
         self.note(&format!("held{by}"), report.held.as_ref().map(shown));
+        if by.is_empty() {
+            self.note(HELD_RESOURCES, json!(report.held_resources));
+        }
     }
 
     /// The zone has called the health check.

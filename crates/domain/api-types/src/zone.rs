@@ -143,6 +143,9 @@ pub struct ConfirmRequest {
     /// here.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub release: bool,
+    /// Lists what the confirmation would delete or replace, and changes nothing.
+    #[serde(rename = "dryRun", skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// The meshes, keys and policies of a global, as one control plane has them.

@@ -1,8 +1,10 @@
 //! Why a control plane holds back what the other side of a KDS connection sends, and which
 //! resources that applies to.
 
-use ikada_model::{Kind, Labels, Resource, kind::kds, labels};
+use ikada_api_types::batch::ResourceId;
+use ikada_model::{Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_world::World;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Why changes wait.
@@ -92,6 +94,48 @@ pub const OWN_RESOURCES: &str = "ownResources";
 
 /// `cause` of `sync.held` on a global while a cluster asks for the name of a zone that is offline.
 pub const NAME_CLAIMED: &str = "nameClaimed";
+
+/// The field of a ZoneInsight's `sync` that has the [`HeldResources`] of this side.
+pub const HELD_RESOURCES: &str = "heldResources";
+
+/// The stored resources that a confirmation deletes or replaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldResources {
+    /// Meshes come first, so the limit leaves none out.
+    pub deleted: Vec<ResourceId>,
+    pub replaced: Vec<ResourceId>,
+    /// How many more there are than the limit allows to list.
+    pub unlisted: usize,
+}
+
+impl HeldResources {
+    /// An insight is written as a whole, so the lists end at about this size.
+    const MAX_BYTES: usize = 512 << 10;
+
+    /// Both lists are in the order of their keys.
+    pub fn new<'k>(
+        deleted: impl Iterator<Item = &'k Key>,
+        replaced: impl Iterator<Item = &'k Key>,
+    ) -> HeldResources {
+        const PUNCTUATION_BYTES: usize = 32;
+
+        let mut bytes = 0;
+        let mut unlisted = 0;
+        let mut list = |key: &Key| {
+            bytes += key.kind.name().len() + key.mesh.len() + key.name.len() + PUNCTUATION_BYTES;
+            unlisted += usize::from(bytes > Self::MAX_BYTES);
+            (bytes <= Self::MAX_BYTES).then(|| ResourceId::from(key))
+        };
+        let deleted = deleted.filter_map(&mut list).collect();
+        let replaced = replaced.filter_map(&mut list).collect();
+        HeldResources {
+            deleted,
+            replaced,
+            unlisted,
+        }
+    }
+}
 
 /// Who decides about a resource that a global sends to its zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -312,6 +312,7 @@ impl BatchSender {
             refused: texts(&ack.refused),
             refused_count: ack.refused_count.max(ack.refused.len() as u64),
             held,
+            held_resources: None,
         };
         if let (true, State::AwaitsAck(kinds, ..)) =
             (ack.applied && self.pieces.is_empty(), &self.state)

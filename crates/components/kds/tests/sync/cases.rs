@@ -241,6 +241,9 @@ fn a_join_keeps_what_the_global_lacks_until_an_operator_confirms() {
         let held = stream.receiver.report().held.unwrap();
         assert_eq!(held.count, 2, "{held:?}");
         assert!(held.reason.contains("before it joined"));
+        let listed = stream.receiver.report().held_resources.unwrap();
+        let deleted = Vec::from_iter(listed.deleted.iter().map(|id| id.name.as_str()));
+        assert_eq!(deleted, ["own", "forgotten"]);
         assert_eq!(zone.names(Kind::Mesh), ["default", "own"]);
         assert_eq!(zone.names(Kind::ExternalService), ["forgotten", "moved"]);
         assert_eq!(zone.names(Kind::MeshTimeout), ["new"]);

@@ -9,6 +9,7 @@ use crate::{
     base::{
         args::Root,
         client::{Client, item},
+        confirmed,
         consent::{ConsentFlags, NOTHING_CHANGED, report_dry_run},
         output,
         typed::decode,
@@ -17,6 +18,7 @@ use crate::{
 };
 use anyhow::{Context, Result, ensure};
 use ikada_api_types::{
+    batch::{BatchResult, ItemOutcome},
     overview::Overview,
     zone::{ConfirmRequest, RestoreChange, RestoreRequest, SyncedResource, SyncedResources},
 };
@@ -180,8 +182,39 @@ pub async fn restore_global(root: &Root, zone: &Client, args: &RestoreGlobal) ->
     )
 }
 
+/// What kind of decision a confirmation is, which the control plane says with its first item.
+fn effects(preview: &BatchResult) -> String {
+    let zone = preview.items.first();
+    zone.map(|zone| zone.warnings.join("; "))
+        .unwrap_or_default()
+}
+
+/// Prints every resource that a confirmation deletes or replaces.
+fn print_changes(preview: &BatchResult) -> Result<()> {
+    for (title, outcome) in [
+        ("Deleted here:", ItemOutcome::Deleted),
+        ("Replaced here:", ItemOutcome::Updated),
+    ] {
+        let all = preview.items.iter().skip(1).chain(&preview.companions);
+        let items = Vec::from_iter(all.filter(|item| item.outcome == outcome));
+        if !items.is_empty() {
+            output::line(title)?;
+        }
+        for item in items {
+            output::line(&output::shown(&format!("  {}", item.id)))?;
+        }
+    }
+
+    match preview.unlisted_companions {
+        0 => Ok(()),
+        more => output::line(&format!("{more} more resources are deleted or replaced.")),
+    }
+}
+
 /// `ikadactl zone confirm`.
 pub async fn confirm(client: &Client, zone: Option<&str>, consent: ConsentFlags) -> Result<()> {
+    const PATH: &str = "/zone/confirm";
+
     let path = zone.map_or_else(
         || "/zone".to_owned(),
         |zone| format!("{}/_overview", item(Kind::Zone, "", zone)),
@@ -191,62 +224,57 @@ pub async fn confirm(client: &Client, zone: Option<&str>, consent: ConsentFlags)
         shown.status != StatusCode::BAD_REQUEST,
         "on a global control plane the zone has to be named: ikadactl zone confirm ZONE"
     );
-    let shown = shown.ok()?.json()?;
-    let overview: Overview = decode(&shown)?;
+    let overview: Overview = decode(&shown.ok()?.json()?)?;
     output::write(
         links(std::slice::from_ref(&overview))
             .trim_start()
             .as_bytes(),
     )?;
-    let name = overview.name;
-    let sync = overview.insight.sync.unwrap_or_default();
-    let is_withheld = sync.withheld.is_some();
-    let mut questions = Vec::new();
-    let mut effects = Vec::new();
-    // The control plane compares the hold with its own, so it goes back exactly as it came.
-    let seen = shown["zoneInsight"]["sync"]["held"].clone();
+
     let request = ConfirmRequest {
         zone: zone.map(str::to_owned),
-        held: Some(seen),
-        release: is_withheld,
+        release: overview
+            .insight
+            .sync
+            .is_some_and(|sync| sync.withheld.is_some()),
+        ..ConfirmRequest::default()
     };
-    if is_withheld {
-        questions.push(
-            "Accept the state of this control plane? Every connected Kuma control plane deletes \
-             the resources that are missing here."
-                .to_owned(),
-        );
-        effects.push("connected Kuma control planes receive the state of this one");
-    }
-    if let Some(held) = sync.held.as_ref().filter(|held| held.claimant.is_some()) {
-        questions.push(format!(
-            "Move the name {name:?} to the cluster that asks for it? Its resources replace the {} \
-             of the former one.",
-            held.count
-        ));
-        effects.push("the name belongs to the new cluster, and the former one is refused");
-    } else if !is_withheld || sync.held.is_some() {
-        questions.push(
-            "Accept the state of the other side? Resources that it lacks are deleted here, and a \
-             global's meshes, keys and policies replace the zone's."
-                .to_owned(),
-        );
-        effects.push("the held deletions and changes are applied");
-    }
+    let dry_run = ConfirmRequest {
+        dry_run: true,
+        ..request.clone()
+    };
+    let answer = client.post(PATH, &dry_run).await?;
+    ensure!(
+        answer.status != StatusCode::BAD_REQUEST || !answer.body.contains("dryRun"),
+        "nothing was changed: {} cannot list what this deletes. Upgrade it first",
+        client.address()
+    );
+    let preview: BatchResult = answer.ok()?.decode()?;
 
     if consent.dry_run {
-        return report_dry_run(&if is_withheld || sync.held.is_some() {
-            format!("Would confirm: {}.", effects.join("; "))
+        print_changes(&preview)?;
+        return report_dry_run(&if preview.has_changes() {
+            output::shown(&format!("Would confirm: {}.", effects(&preview)))
         } else {
             "Nothing waits for a confirmation.".to_owned()
         });
     }
+    ensure!(
+        preview.has_changes(),
+        "this control plane holds nothing back"
+    );
 
-    for question in &questions {
-        consent.ask(question)?;
-    }
-    client.post("/zone/confirm", &request).await?.ok()?;
-    output::line(&format!("Confirmed: {}.", effects.join("; ")))
+    let agree = |preview: &BatchResult| {
+        print_changes(preview)?;
+        consent.ask(&output::shown(&format!(
+            "Confirm that {}?",
+            effects(preview)
+        )))
+    };
+    let body = serde_json::to_value(&request)?;
+    let answer = confirmed::send(client, PATH, &body, preview, consent, agree).await?;
+    let done: BatchResult = answer.ok()?.decode()?;
+    output::line(&output::shown(&format!("Confirmed: {}.", effects(&done))))
 }
 
 #[cfg(test)]

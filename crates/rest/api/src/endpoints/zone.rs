@@ -6,7 +6,10 @@ use crate::{
         endpoint::{Endpoint, Param},
         permission::Permission,
     },
-    handlers::zone::{errors::TITLE, membership},
+    handlers::{
+        writes::batch::PREVIEW_ID,
+        zone::{errors::TITLE, membership},
+    },
 };
 
 const ADMIN: Permission = Permission::Do(Action::Cluster);
@@ -39,10 +42,13 @@ pub(super) fn rows() -> Vec<Endpoint> {
             "leaveGlobal",
             "Makes this zone standalone. It keeps its resources.",
         ),
-        Endpoint::post("/zone/confirm", ADMIN, membership::post_confirm).doc(
-            "confirmSync",
-            "Accepts the changes that zone sync holds back.",
-        ),
+        Endpoint::post("/zone/confirm", ADMIN, membership::post_confirm)
+            .query(&[PREVIEW_ID])
+            .doc(
+                "confirmSync",
+                "Accepts the changes that zone sync holds back, and lists what they delete or \
+                 replace. It fails if that could be a mesh with Dataplanes.",
+            ),
         Endpoint::get("/zone/synced", ADMIN, membership::get_synced).doc(
             "listSynced",
             "Gets the global's resources as this control plane has them.",

@@ -2,7 +2,8 @@
 
 use crate::common::{App, REMOTE};
 use ikada_api::ApiOptions;
-use ikada_model::Mode;
+use ikada_model::{Json, Key, Kind, Labels, Mode};
+use ikada_world::{Op, Put};
 use serde_json::{Value, json};
 
 async fn post(app: &App, path: &str, body: Value) -> u16 {
@@ -182,4 +183,97 @@ async fn a_restore_writes_only_what_zones_have_copies_of_and_only_over_what_was_
         .await,
         400
     );
+}
+
+fn record(kind: Kind, name: &str, spec: &Value) -> Op {
+    let key = Key::new(kind, "", name);
+    Op::Put(Put::new(key, Labels::new(), Json::from_value(spec)))
+}
+
+/// What the link of a frozen zone writes, whose global lacks these meshes.
+fn freeze(app: &App, meshes: &[&str]) {
+    let deleted = Vec::from_iter(
+        meshes
+            .iter()
+            .map(|name| json!({"type": "Mesh", "name": name})),
+    );
+    let sync = json!({"held": {"cause": "restored"}, "heldResources": {"deleted": deleted}});
+    app.store.apply(vec![
+        record(
+            Kind::Config,
+            "ikada-sync-global",
+            &json!({"doubt": "restored"}),
+        ),
+        record(Kind::ZoneInsight, "default", &json!({"sync": sync})),
+    ]);
+}
+
+async fn confirm(app: &App, query: &str, body: Value) -> (u16, Value) {
+    let path = format!("/zone/confirm{query}");
+    let answer = app
+        .send("POST", &path, Some(body.to_string().as_bytes()))
+        .await;
+    (answer.status, answer.json())
+}
+
+async fn zone_with_a_mesh() -> App {
+    let app = App::new(ApiOptions::default());
+    app.store("/meshes/m", &json!({"type": "Mesh", "name": "m"}))
+        .await;
+    app
+}
+
+#[tokio::test]
+async fn a_confirmation_deletes_only_what_its_dry_run_has_listed() {
+    let app = zone_with_a_mesh().await;
+    freeze(&app, &["a"]);
+    let (_, shown) = confirm(&app, "", json!({"dryRun": true})).await;
+    assert_eq!(
+        shown["items"][1],
+        json!({"type": "Mesh", "name": "a", "outcome": "deleted"})
+    );
+    let query = |preview: &Value| format!("?previewId={}", preview["previewId"].as_str().unwrap());
+
+    freeze(&app, &["a", "m"]);
+    let proposals = app.store.proposals();
+    let (status, error) = confirm(&app, &query(&shown), json!({})).await;
+    assert_eq!(status, 409);
+    assert_eq!(error["preview"]["items"][2]["name"], "m");
+    assert_eq!(app.store.proposals(), proposals);
+
+    let (status, done) = confirm(&app, &query(&error["preview"]), json!({})).await;
+    assert_eq!(status, 200, "{done}");
+    assert_eq!(done["written"], true);
+}
+
+#[tokio::test]
+async fn a_confirmation_drops_no_mesh_that_has_dataplanes() {
+    const PROXY: &str = "/meshes/m/dataplanes/web";
+    let inbound = json!({"port": 80, "tags": {"kuma.io/service": "web"}});
+    let networking = json!({"address": "192.0.2.1", "inbound": [inbound]});
+    let proxy = json!({"type": "Dataplane", "mesh": "m", "name": "web", "networking": networking});
+
+    for is_other_global in [false, true] {
+        let app = zone_with_a_mesh().await;
+        app.store(PROXY, &proxy).await;
+        if is_other_global {
+            let peer = json!({"deployment": "a", "stranger": "b"});
+            app.store
+                .apply(vec![record(Kind::Config, "ikada-sync-global", &peer)]);
+        } else {
+            freeze(&app, &["m"]);
+        }
+
+        for body in [json!({}), json!({"dryRun": true})] {
+            let (status, error) = confirm(&app, "", body).await;
+            assert_eq!(status, 409, "{error}");
+            assert!(error.to_string().contains("has Dataplanes"), "{error}");
+        }
+
+        assert_eq!(app.send("DELETE", PROXY, None).await.status, 200);
+        let (status, done) = confirm(&app, "", json!({})).await;
+        assert_eq!(status, 200, "{done}");
+        let mesh = json!({"type": "Mesh", "name": "m", "outcome": "deleted"});
+        assert!(done["items"].as_array().unwrap().contains(&mesh), "{done}");
+    }
 }

@@ -7,14 +7,19 @@ use crate::{
         reply::{Json, Unparsed},
         state::ApiState,
     },
-    handlers::zone::{
-        errors::{TITLE, conflict, invalid},
-        probe, recovery,
+    handlers::{
+        writes::batch::{PREVIEW_ID, require_previewed},
+        zone::{
+            confirm::{self, Decision},
+            errors::{TITLE, conflict, invalid},
+            probe, recovery,
+        },
     },
 };
 use http::{StatusCode, Uri};
 use ikada_admission::hidden;
 use ikada_api_types::{
+    batch::BatchResult,
     common::{Empty, WriteResult},
     zone::{
         ConfirmRequest, JoinRequest, ProbeRequest, ProbeResults, RestoreRequest, SyncedResources,
@@ -136,14 +141,30 @@ pub async fn post_leave(call: Call, _: Unparsed<Json<Empty>>) -> Result<Json<Emp
 pub async fn post_confirm(
     call: Call,
     body: Unparsed<Json<ConfirmRequest>>,
-) -> Result<Json<Empty>, ApiError> {
+) -> Result<Json<BatchResult>, ApiError> {
     let world = begin_write(&call).await?;
-    propose(
-        &call,
-        recovery::confirm(&call.state, &world, parse(&body)?)?,
-    )
-    .await?;
-    Ok(decided("Confirm"))
+    let request = parse(&body)?;
+    let is_previewed = request.dry_run || call.query.get(PREVIEW_ID.name).is_some();
+    let Decision { ops, mut preview } =
+        confirm::decide(&call.state, &world, &request, is_previewed)?;
+    if request.dry_run {
+        return Ok(Json(preview));
+    }
+    if ops.is_empty() {
+        return Err(conflict("this control plane holds nothing back"));
+    }
+
+    require_previewed(&call, &preview)?;
+    let committed = call
+        .caller
+        .commit(call.state.replicator.new_id(), ops)
+        .await;
+    preview.revision = committed
+        .map_err(|e| ApiError::from_store(TITLE, &e))?
+        .index;
+    preview.written = true;
+    decided("Confirm");
+    Ok(Json(preview))
 }
 
 pub async fn post_restore(

@@ -1,83 +1,16 @@
-//! An operator's decision after a loss of data: `/zone/confirm`, `/zone/synced` and
-//! `/zone/restore`. Not in Kuma.
+//! `/zone/synced` and `/zone/restore`: a global gets back what it has lost from a zone. Not in Kuma.
 
 use crate::{
     base::{admission::Admission, error::ApiError, state::ApiState},
     handlers::zone::errors::{TITLE, conflict, invalid},
 };
 use ikada_admission::restore;
-use ikada_api_types::zone::{ConfirmRequest, RestoreRequest, SyncedResources};
+use ikada_api_types::zone::{RestoreRequest, SyncedResources};
 use ikada_model::{Kind, Mode};
 use ikada_world::{Op, World};
-use ikada_zone_state::{CLUSTER_ID, holds::NAME_CLAIMED, zone_online, zones};
+use ikada_zone_state::CLUSTER_ID;
 use serde_json::Value;
 use std::sync::Arc;
-
-/// Takes the other side as it is. On a global that may move the name of a zone to the cluster that
-/// asks for it.
-pub fn confirm(
-    state: &ApiState,
-    world: &World,
-    request: ConfirmRequest,
-) -> Result<Vec<Op>, ApiError> {
-    let zone = match (state.options.mode, request.zone.as_deref()) {
-        (Mode::Global, None) => {
-            return Err(invalid(
-                "on a global control plane the zone has to be named",
-            ));
-        }
-        (Mode::Global, zone) => zone,
-        (_, Some(other)) if other != state.options.zone => {
-            return Err(invalid(format!(
-                "this is the zone {:?}",
-                state.options.zone
-            )));
-        }
-        _ => None,
-    };
-    let insight = world
-        .find(Kind::ZoneInsight, "", zone.unwrap_or(&state.options.zone))
-        .map(|i| i.spec.parsed())
-        .unwrap_or_default();
-    let held = &insight["sync"]["held"];
-    if request.held.as_ref().is_some_and(|seen| seen != held) {
-        return Err(conflict(
-            "what is held back has changed since it was shown: look again",
-        ));
-    }
-    let release = zones::release(world).filter(|_| request.release);
-    // Who releases and has seen no hold was not asked about one that the insight does not show yet.
-    let was_asked = !request.release || request.held.is_some_and(|seen| !seen.is_null());
-    // Until then, nobody can have seen what a join would delete.
-    let is_before_first_sync = zones::Peer::read(world, zone)
-        .is_some_and(|peer| peer.keeps_own && peer.heard_by.is_empty() && peer.stranger.is_empty());
-    let decision = match zone
-        .zip(held["claimant"].as_str())
-        .filter(|_| held["cause"] == NAME_CLAIMED)
-    {
-        _ if !was_asked => None,
-        Some((zone, _)) if zone_online(world, zone) => {
-            return Err(conflict(
-                "the cluster that has this name is connected: stop it first",
-            ));
-        }
-        Some((zone, claimant)) => Some(zones::move_name(world, zone, claimant)),
-        None if is_before_first_sync => None,
-        None => zones::confirm(world, zone),
-    };
-    let ops: Vec<Op> = release.into_iter().chain(decision).collect();
-    match (
-        ops.is_empty(),
-        insight["sync"]["withheld"].is_string() && !request.release,
-    ) {
-        (false, _) => Ok(ops),
-        (true, true) => Err(conflict(
-            "this control plane was restored: \"release\": true lets every Kuma delete what is \
-             missing here",
-        )),
-        (true, false) => Err(conflict("this control plane holds nothing back")),
-    }
-}
 
 fn global_id(world: &World) -> &str {
     world
