@@ -22,6 +22,8 @@ const SHORTEST_WAIT: Duration = Duration::from_secs(60);
 const LONGEST_DIRECT_WAIT: Duration = Duration::from_secs(300);
 /// The most former roots that stay trusted.
 const MOST_FORMER: usize = 8;
+/// How much of the digest of a backend's name is in the name of its Secret.
+const DIGEST_BYTES: usize = 8;
 
 /// The roots of one external CA, in PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,12 +37,15 @@ pub struct Roots {
     former: Vec<(String, Timestamp)>,
 }
 
+/// Whether the control plane has named this Secret. A user's, such as one with the credentials for
+/// the CA, may have the same prefix.
 pub(super) fn is_of_a_mesh(key: &Key) -> bool {
+    let rest = key.name.strip_prefix(&*key.mesh);
+    let hash = rest.and_then(|rest| rest.strip_prefix(".ca-external-"));
     key.kind == Kind::Secret
-        && key
-            .name
-            .strip_prefix(&*key.mesh)
-            .is_some_and(|rest| rest.starts_with(".ca-external-"))
+        && hash.is_some_and(|hash| {
+            hash.len() == 2 * DIGEST_BYTES && hash.bytes().all(|it| it.is_ascii_hexdigit())
+        })
 }
 
 impl Roots {
@@ -90,7 +95,7 @@ impl External {
             &format!(
                 "{}.ca-external-{}",
                 self.mesh(),
-                digest(&self.backend.name, 8)
+                digest(&self.backend.name, DIGEST_BYTES)
             ),
         )
     }
@@ -205,5 +210,25 @@ impl External {
             || (self.lifetime(world) / 10).clamp(SHORTEST_WAIT, LONGEST_DIRECT_WAIT),
             |life| life / 4,
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::Resource;
+
+    #[test]
+    fn a_users_secret_with_the_prefix_of_the_roots_is_no_leftover() {
+        let own = format!("m.ca-external-{}", digest("gone", DIGEST_BYTES));
+        let world = [own.as_str(), "m.ca-external-token"]
+            .map(|name| Resource::new(Key::new(Kind::Secret, "m", name), Json::default()))
+            .into_iter()
+            .fold(World::empty(), World::with_resource);
+
+        let deletions = External::leftovers(&world, Mode::Global, &[]);
+
+        let names = Vec::from_iter(deletions.iter().map(|op| &*op.key().name));
+        assert_eq!(names, [own.as_str()]);
     }
 }
