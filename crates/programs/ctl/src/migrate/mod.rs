@@ -231,11 +231,12 @@ impl Report {
             &rows,
         );
         out += &section("Replaced on the target", &self.replaced, LISTED);
-        out += &section("Only on the target", &self.only_on_target, LISTED);
+        // What may be deleted is listed in full.
+        out += &section("Only on the target", &self.only_on_target, usize::MAX);
         out += &section(
             "Deleted with the target's own mesh of that name",
             &self.displaced,
-            LISTED,
+            usize::MAX,
         );
         out += &section("Ikada cannot store or use", &self.invalid, LISTED);
         for Difference { message, subjects } in &self.differences {

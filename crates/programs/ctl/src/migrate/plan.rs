@@ -3,7 +3,7 @@
 use super::side::Side;
 use crate::base::{fields::meta, inventory::write_order};
 use ikada_admission::{
-    Context,
+    Context, default_policies,
     import::{self, vip},
 };
 use ikada_api_types::import::{ImportRequest, ImportedName};
@@ -12,6 +12,7 @@ use ikada_model::{
     mesh::{installed, shown_labels},
     rest,
 };
+use ikada_pki::token::KeyScope;
 use serde_json::Value;
 
 /// The most JSON in one request, unless one resource is larger. A Raft entry holds nearly twice as
@@ -80,6 +81,24 @@ fn stored(side: &Side, key: &Key) -> Option<Resource> {
     rest::from_value_verbatim(side.documents.get(key)?).ok()
 }
 
+/// Whether a new mesh gets a resource of this name. What a user applies together with the Mesh has
+/// its creation time too.
+fn is_companion(mesh: &Resource, key: &Key) -> bool {
+    let name = mesh.name();
+    if key.kind != Kind::Secret {
+        let policies = default_policies(name, &mesh.labels, true);
+        return policies
+            .iter()
+            .any(|(kind, policy, _)| *kind == key.kind && **policy == *key.name);
+    }
+
+    let signing_key = KeyScope::Dataplane {
+        mesh: name.to_owned(),
+    };
+    *key.name == *signing_key.default_secret_name()
+        || key.name.starts_with(&format!("{name}.ca-builtin-"))
+}
+
 /// Whether a new control plane, or a new mesh, has got this resource by itself, and nobody has
 /// edited it.
 fn is_initial(target: &Side, key: &Key) -> bool {
@@ -88,7 +107,9 @@ fn is_initial(target: &Side, key: &Key) -> bool {
     };
     let came_with_mesh = || {
         let mesh = stored(target, &Key::new(Kind::Mesh, "", &key.mesh));
-        mesh.is_some_and(|mesh| mesh.creation_time == resource.creation_time)
+        mesh.is_some_and(|mesh| {
+            mesh.creation_time == resource.creation_time && is_companion(&mesh, key)
+        })
     };
 
     let name = &*key.name;
@@ -239,5 +260,57 @@ impl Plan {
         last.delete.extend(late.into_iter().map(name));
         requests.push(last);
         requests
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn side(time: &str, resources: &[(Kind, &str)]) -> Side {
+        let mut side = Side {
+            kinds: Kind::all().collect(),
+            ..Side::default()
+        };
+        for (kind, name) in resources {
+            let mesh = if kind.is_mesh_scoped() { "shop" } else { "" };
+            let mut document = json!({
+                "type": kind.name(),
+                "name": name,
+                "creationTime": time,
+                "modificationTime": time,
+            });
+            if kind.is_mesh_scoped() {
+                document["mesh"] = json!(mesh);
+            }
+            side.documents.insert(Key::new(*kind, mesh, name), document);
+        }
+        side
+    }
+
+    #[test]
+    fn what_a_user_applied_together_with_a_mesh_is_not_displaced_with_it() {
+        let source = side("2025-01-01T00:00:00Z", &[(Kind::Mesh, "shop")]);
+        let target = side(
+            "2026-01-01T00:00:00Z",
+            &[
+                (Kind::Mesh, "shop"),
+                (Kind::Secret, "shop.ca-builtin-key-ca"),
+                (Kind::Secret, "database"),
+                (Kind::MeshRetry, "mesh-retry-all-shop"),
+                (Kind::MeshRetry, "own"),
+            ],
+        );
+
+        let plan = Plan::of(&source, &target);
+
+        let names = |keys: &[Key]| Vec::from_iter(keys.iter().map(|key| key.name.to_string()));
+        assert_eq!(
+            names(&plan.displaced),
+            ["shop.ca-builtin-key-ca", "mesh-retry-all-shop"]
+        );
+        assert_eq!(names(&plan.extra), ["database", "own"]);
+        assert!(plan.has_written_extra);
     }
 }
