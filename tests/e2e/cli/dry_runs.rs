@@ -151,7 +151,11 @@ async fn dry_runs_change_no_resource_token_or_ca() {
         ("enroll --rotate-key", "Would create a new key"),
         ("enroll --delete-old-keys", "Would delete the old keys"),
         ("ca start", "a new builtin CA beside ca-1"),
-        ("ca rotate", "delete the old one"),
+        ("ca rotate", "the Secret default.ca-builtin-key-ca-1"),
+        (
+            "ca rotate --cluster",
+            "GlobalSecret user-token-signing-key-1",
+        ),
     ];
     shell.assert_dry_runs(0, &accepted).await;
     let rejected = [
