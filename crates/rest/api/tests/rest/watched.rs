@@ -1,14 +1,19 @@
 //! The verdict of a watched write when proxies misbehave. They are simulated here, and real in
 //! `tests/system/observed`.
 
-use crate::observed::{ZONE, permission, rules, start_with};
+use crate::{
+    common::App,
+    observed::{ZONE, permission, rules, start_with},
+};
 use async_trait::async_trait;
-use ikada_api::{ApiState, EnvoyError, EnvoyQuestion, Envoys, RolloutSource};
+use ikada_admission::{DefaultsOptions, ensure_defaults};
+use ikada_api::{ApiOptions, ApiState, EnvoyError, EnvoyQuestion, Envoys, RolloutSource};
 use ikada_api_types::{
     batch::{PendingProxy, ProxyState, Rollout, ZoneRollout, ZoneRolloutState},
     watched_write::{WatchState, WatchedWrite},
 };
-use ikada_model::{Mode, Resource};
+use ikada_model::{Key, Kind, Mode, Resource, mesh::installed};
+use ikada_world::World;
 use serde_json::{Value, json};
 use std::sync::{
     Arc,
@@ -20,6 +25,7 @@ enum Fault {
     None,
     QuietClient,
     UnreadClient,
+    Rejection,
     LateRejection,
     KumaZone,
 }
@@ -54,7 +60,7 @@ impl RolloutSource for Proxies {
     async fn rollout(&self, _: u64, _: Vec<String>) -> Rollout {
         // The first question comes before the write, and the second finds it acknowledged.
         match (self.fault, self.rollouts.fetch_add(1, SeqCst)) {
-            (Fault::LateRejection, 2..) => {
+            (Fault::Rejection, 1) | (Fault::LateRejection, 2..) => {
                 let [mesh, name, node, zone] = ["default", "api", "cp", ""].map(str::to_owned);
                 vec![PendingProxy {
                     state: ProxyState::Rejected,
@@ -104,6 +110,10 @@ async fn watch(mode: Mode, fault: Fault, resource: Value) -> WatchedWrite {
         "batch": {"resources": [resource]},
         "seconds": 1,
     });
+    last_event(&app, &request).await
+}
+
+async fn last_event(app: &App, request: &Value) -> WatchedWrite {
     let answer = app
         .send(
             "POST",
@@ -157,6 +167,47 @@ async fn a_write_passes_only_with_evidence() {
         ),
     ];
     futures::future::join_all(cases.map(check)).await;
+}
+
+#[tokio::test]
+async fn a_rollback_restores_the_permission_that_a_mesh_took_with_it() {
+    let proxies = Arc::new(Proxies {
+        fault: Fault::Rejection,
+        readings: AtomicU64::new(0),
+        rollouts: AtomicU64::new(0),
+    });
+    let app = App::of(ApiOptions::default(), |mut state: ApiState| {
+        state.rollouts = Some(proxies.clone());
+        state.with_envoys(proxies.clone())
+    });
+    let mesh = Key::new(Kind::Mesh, "", "default");
+    let permission = Key::new(Kind::MeshTrafficPermission, "default", "allow-mesh");
+    let defaults = DefaultsOptions {
+        settings: ApiOptions::default().admission(),
+        skip_tenant_resources: false,
+        skip_mesh_creation: false,
+        resources: vec![
+            Resource::new(mesh, installed::mesh_spec().into()),
+            Resource::new(permission, installed::permission_spec().into()),
+        ],
+        skip_hostname_generators: true,
+        user_tokens: false,
+        bootstrap_admin_token: false,
+    };
+    let installed = ensure_defaults(&defaults, &World::empty(), ikada_model::now()).await;
+    for step in installed.unwrap() {
+        app.store.apply(step.ops);
+    }
+    let mut mesh = app.get("/meshes/default").await.json();
+    mesh["skipCreatingInitialPolicies"] = json!(["*"]);
+    let request = json!({"batch": {"resources": [mesh]}, "seconds": 1, "rollbackOnError": true});
+
+    let end = last_event(&app, &request).await;
+
+    assert_eq!(end.state, WatchState::RolledBack, "{end:#?}");
+    assert_eq!(end.result.unwrap().companions[0].id.name, "allow-mesh");
+    let permission = "/meshes/default/meshtrafficpermissions/allow-mesh";
+    assert_eq!(app.get(permission).await.status, 200);
 }
 
 #[tokio::test]

@@ -9,9 +9,13 @@ use crate::{
     },
 };
 use http::StatusCode;
+use ikada_admission::safeguards::Intent;
 use ikada_api_types::batch::{BatchResult, ItemOutcome, ResourceId};
 use ikada_model::{Key, Kind, Resource};
-use ikada_world::{World, versions::is_same_spec};
+use ikada_world::{
+    World,
+    versions::{is_same_spec, is_versioned},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The limit of the reason in bytes, so that it fits into a message of the history.
@@ -23,12 +27,19 @@ pub(super) struct Undo(BTreeMap<Key, [Option<Arc<Resource>>; 2]>);
 
 impl Undo {
     pub(super) fn of(before: &World, checked: &Checked) -> Undo {
-        let changed = checked
+        let named = checked
             .result
             .items
             .iter()
             .filter(|item| item.outcome != ItemOutcome::Unchanged)
             .filter_map(|item| key_of(&item.id).ok());
+        // Such as the permission that a Mesh's write deletes. Keys and insights have no author.
+        let companions = checked.result.companions.iter();
+        let authored = companions
+            .filter_map(|item| item.id.key())
+            .filter(|key| before.get(key).is_some_and(|stored| is_versioned(stored)));
+
+        let changed = named.chain(authored);
         Undo(
             changed
                 .map(|key| {
@@ -44,6 +55,7 @@ impl Undo {
     fn plan(&self, to_revision: u64) -> Plan {
         let mut plan = Plan {
             to_revision: Some(to_revision),
+            intent: Intent::UndoOfFailure,
             ..Plan::default()
         };
         for (key, [before, _]) in &self.0 {
