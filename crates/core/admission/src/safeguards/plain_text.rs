@@ -25,16 +25,17 @@ const DROPS_MTLS: &str = "this would turn off mTLS, and with it all permissions.
                           `mtls` in the Mesh. To turn it off on purpose, first set its backend to \
                           `mode: PERMISSIVE` and remove all denials. Then remove only \
                           `enabledBackend`";
-const DROPS_IDENTITIES: &str = "this would turn off the MeshIdentities, and with them mTLS and all \
-                                permissions. Keep the mode Exclusive, or first delete the identities";
+const DROPS_IDENTITIES: &str = "this would turn off the MeshIdentities, and with them mTLS and \
+                                all permissions. Keep the mode Exclusive, or first delete the \
+                                identities";
 const DROPS_IDENTITY: &str = "proxies would lose their certificates, and with them mTLS and all \
                               permissions. First enable `mtls` in the Mesh, or give them another \
                               identity. To turn mTLS off on purpose, first select them with a \
                               MeshTLS that has `mode: Permissive`, and remove their denials";
-const BECOMES_PERMISSIVE: &str = "proxies would lose their identity and accept plain text, to which \
-                                  no permission applies, because the Mesh's `mtls` is PERMISSIVE. \
-                                  First make it STRICT, or select them with a MeshTLS that sets \
-                                  their `mode`";
+const BECOMES_PERMISSIVE: &str = "proxies would lose their identity and accept plain text, to \
+                                  which no permission applies, because the Mesh's `mtls` is \
+                                  PERMISSIVE. First make it STRICT, or select them with a MeshTLS \
+                                  that sets their `mode`";
 
 fn is_permissive(mesh: &Mesh) -> bool {
     let backend = mesh.enabled_backend();

@@ -604,7 +604,8 @@ async fn a_webhook_lets_no_write_or_deletion_take_the_certificates_of_proxies() 
     let identity = object(
         "MeshIdentity",
         "kuma-system",
-        "{selector: {dataplane: {matchLabels: {}}}, spiffeID: {path: /all}, provider: {type: Spire}}",
+        "{selector: {dataplane: {matchLabels: {}}}, spiffeID: {path: /all}, \
+         provider: {type: Spire}}",
     );
 
     for (stored, operation, object) in [

@@ -26,10 +26,10 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-const RELEASES: &str = "connected Kuma control planes receive the state of this one, and delete the \
-                        resources that are missing here";
-const MOVES_NAME: &str = "the name belongs to the new cluster, whose resources replace those of the \
-                          former one, and the former one is refused";
+const RELEASES: &str = "connected Kuma control planes receive the state of this one, and delete \
+                        the resources that are missing here";
+const MOVES_NAME: &str = "the name belongs to the new cluster, whose resources replace those of \
+                          the former one, and the former one is refused";
 const ACCEPTS_GLOBAL: &str = "the zone follows another global, and keeps a listed resource only if \
                               that has one of the same name, which replaces it";
 const APPLIES_HELD: &str = "the held deletions and changes are applied";

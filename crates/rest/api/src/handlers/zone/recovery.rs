@@ -1,4 +1,5 @@
-//! `/zone/synced` and `/zone/restore`: a global gets back what it has lost from a zone. Not in Kuma.
+//! `/zone/synced` and `/zone/restore`: a global gets back what it has lost from a zone. Not in
+//! Kuma.
 
 use crate::{
     base::{admission::Admission, error::ApiError, state::ApiState},
