@@ -11,8 +11,9 @@ import { Loaded } from "./States";
  * Strings that YAML 1.1 would read as something else, such as `on`, are quoted, because kumactl
  * reads that version.
  */
-export const toYaml = (value: unknown) =>
-  stringify(value, { lineWidth: 0, aliasDuplicateObjects: false, compat: "yaml-1.1" }) ?? "";
+export const YAML_OPTIONS = { lineWidth: 0, aliasDuplicateObjects: false, compat: "yaml-1.1" };
+
+export const toYaml = (value: unknown) => stringify(value, YAML_OPTIONS) ?? "";
 
 /** Any value as YAML. */
 export function YamlView({ value, label = "YAML" }: { value: unknown; label?: string }) {

@@ -1,6 +1,6 @@
 // Turns a resource into the text of the editor, and that text back into a resource.
 
-import { type Document, isMap, isNode, isScalar, isSeq, parseDocument } from "yaml";
+import { type Document, isMap, isNode, isScalar, isSeq, parseDocument, visit } from "yaml";
 import { toYaml } from "../../ui/YamlView";
 import type { Path } from "./schema";
 
@@ -44,6 +44,9 @@ function ordered(value: unknown): unknown {
   return Object.fromEntries(keys.map((key) => [key, ordered(value[key])]));
 }
 
+/** The same text for equal values, whatever the order of their fields. */
+export const canonical = (value: unknown) => JSON.stringify(ordered(value)) ?? "";
+
 /** The fields that a user writes, always in the same order. */
 export const editable = (resource: object) =>
   ordered(
@@ -75,6 +78,25 @@ const PLAIN_ERRORS: Record<string, string> = {
   MULTIPLE_DOCS: "The editor takes one resource. Apply several with ikadactl apply --atomic.",
 };
 
+/**
+ * The offset of a quote that does not close on its line, if that leads to the error at `offset`.
+ * The parser notices it only at the next quote, or at the end of the text.
+ */
+function unclosedQuote(document: Document, text: string, offset: number): number | undefined {
+  let found: number | undefined;
+  visit(document, {
+    Scalar(_, { type, range }) {
+      const [from = 0, to = 0] = range ?? [];
+      if (!type?.startsWith("QUOTE") || offset < from || offset > to) return undefined;
+      const quoted = text.slice(from, to);
+      const isClosed = quoted.length > 1 && quoted.at(-1) === quoted[0];
+      if (!isClosed || quoted.includes("\n")) found = from;
+      return visit.BREAK;
+    },
+  });
+  return found;
+}
+
 export function parse(text: string): Parsed {
   const document = parseDocument(text, { prettyErrors: false, logLevel: "error" });
   const mistake = (message: string, from = 0, to = from): Parsed => ({
@@ -83,6 +105,8 @@ export function parse(text: string): Parsed {
   });
   // Later errors usually follow from the first.
   const [error] = document.errors;
+  const quote = error && unclosedQuote(document, text, error.pos[0]);
+  if (quote !== undefined) return mistake("This quote is not closed.", quote, quote + 1);
   if (error)
     return mistake(
       PLAIN_ERRORS[error.message] ?? PLAIN_ERRORS[error.code] ?? `${error.message}.`,

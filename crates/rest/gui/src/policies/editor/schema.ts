@@ -36,10 +36,26 @@ export const pathText = (path: Path) =>
     .map((step, index) => (typeof step === "number" ? `[${step}]` : index ? `.${step}` : step))
     .join("");
 
-export const parsePath = (text: string): Path =>
+const parsePath = (text: string): Path =>
   [...text.matchAll(/\[(\d+)\]|\["([^"]*)"\]|([^.[\]]+)/g)].map(([, index, quoted, name]) =>
     index ? Number(index) : (quoted ?? name ?? ""),
   );
+
+/** The path that a text means in `root`, whose names may contain dots, as those of labels do. */
+export function resolvePath(text: string, root: unknown): Path {
+  const path: (string | number)[] = [];
+  let value = root;
+  for (let rest = parsePath(text); rest.length; ) {
+    const fields = Object(value) as Record<string, unknown>;
+    const joined = rest.join(".");
+    const isDottedName = rest.length > 1 && Object.hasOwn(fields, joined);
+    const step = isDottedName ? joined : (rest[0] ?? "");
+    path.push(step);
+    value = fields[step];
+    rest = isDottedName ? [] : rest.slice(1);
+  }
+  return path;
+}
 
 const TYPE_NAMES: Record<string, string> = {
   object: "a mapping",

@@ -1,14 +1,14 @@
 // Finds the mistakes in the editor's text. The schema gives an answer at once, and the control
 // plane has the last word.
 
-import { CONFLICT } from "../change/lines";
 import { isFields, locate, type Parsed, type Problem, parse } from "./document";
+import { CONFLICT } from "./merge";
 import {
   childOf,
   describeType,
   type Path,
-  parsePath,
   pathText,
+  resolvePath,
   type Schema,
   typesOf,
 } from "./schema";
@@ -178,18 +178,21 @@ function fieldIn(warning: string): string {
  * only warnings.
  */
 export function withVerdict(
-  { document, problems }: Parsed,
+  { document, resource, problems }: Parsed,
   { errors, warnings }: Verdict,
 ): Problem[] {
   const at = (field: string, severity: Problem["severity"], message: string) => ({
-    ...locate(document, parsePath(field)),
+    ...locate(document, resolvePath(field, resource)),
     severity,
     message,
     field,
   });
   const theirs = [
-    // A batch names the resource before the field.
-    ...errors.map(({ field, reason }) => at(/: (.*)$/.exec(field)?.[1] ?? "", "error", reason)),
+    ...errors.map(({ field, reason }) => {
+      // A batch names the resource before the field. An error of a label has it in its reason.
+      const [, path = ""] = /: (.*)$/.exec(field) ?? /^(\S+) in body /.exec(reason) ?? [];
+      return at(path, "error", reason);
+    }),
     ...warnings.map((text) => {
       const [, field = fieldIn(text), message = text] =
         /^([a-z][\w.[\]"/-]*): (.*)$/s.exec(text) ?? [];
