@@ -148,7 +148,7 @@ test("a change by somebody else is merged with unsaved text", async ({ page, gui
   await review(page);
   // The other write comes after the editor has sent its own, so only the control plane can notice.
   await page.route(
-    "**/_batch",
+    "**/_batch?previewId=*",
     async (route) => {
       await expect(
         page.locator(".policy-code"),

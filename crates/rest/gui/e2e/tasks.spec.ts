@@ -131,6 +131,20 @@ test("a mesh goes from allowing all to least privilege, and no legitimate reques
     await confirm(page, "Run in shadow");
     await expect(steps).toContainText("No call that was seen would have been denied");
 
+    // What was kept is still known after a reload, and the enforcement can be rolled back.
+    await keep.check();
+    await steps.getByRole("button", { name: "Enforce" }).click();
+    await page.getByLabel("I accept these risks").check();
+    await confirm(page, "Enforce");
+    await expect(steps).toContainText("still allow every client");
+    await page.reload();
+    await expect(page.getByRole("button", { name: "Stop keeping allow-all" })).toBeVisible();
+    await expect(steps.getByRole("button", { name: "Enforce" })).toHaveCount(0);
+    await expect(rolloutOf(page)).toContainText("Rolled out");
+    await gui.check("permissions-kept");
+    await steps.getByRole("button", { name: "Roll back" }).click();
+    await confirm(page, "Roll back");
+
     await steps.getByRole("button", { name: "Enforce" }).click();
     await expect(page.getByRole("dialog")).toContainText(
       /Every call that was seen and is allowed stays allowed.*calls would no longer get through/,
@@ -139,7 +153,7 @@ test("a mesh goes from allowing all to least privilege, and no legitimate reques
     await gui.check("permissions-enforce");
     await page.getByLabel("I accept these risks").check();
     await confirm(page, "Enforce");
-    await expect(steps).toContainText("The permissions are in force");
+    await expect(steps).toContainText("denies the calls that no permission allows");
     await expect(rolloutOf(page)).toContainText("Rolled out");
     await expect
       .poll(() => frontend.call("payments"), "the call that was never made is denied")
@@ -175,6 +189,23 @@ test("a denied line of the map is allowed with two clicks", async ({ page, gui, 
   await expect(rolloutOf(page)).toContainText("Rolled out");
   await expect.poll(() => shop.call("recommendations", "catalog")).toBe(200);
   expect(await shop.call("frontend", "catalog")).toBe(200);
+});
+
+test("a call that a denial blocks is not offered to be allowed", async ({ page, gui, shop }) => {
+  const deny = [{ spiffeID: { type: "Exact", value: "spiffe://default/recommendations" } }];
+  const spec = {
+    targetRef: { kind: "Dataplane", labels: { app: "catalog" } },
+    rules: [{ default: { deny } }],
+  };
+  const resources = [{ type: "MeshTrafficPermission", mesh: "default", name: "never", spec }];
+  await shop.api("POST", "/_batch", { resources });
+
+  await gui.open(`${M}/map`);
+  await page.getByRole("button", { name: /^recommendations to catalog, denied/ }).click();
+
+  const refusal = page.getByText("Another permission denies the client");
+  await expect(refusal.locator("code")).toHaveText("ikadactl why");
+  await expect(page.getByRole("button", { name: "Allow this call" })).toHaveCount(0);
 });
 
 async function fill(page: Page, task: string, fields: Record<string, string>) {
@@ -333,6 +364,12 @@ test("a watched timeout that makes calls fail is rolled back", async ({ page, gu
         .getByRole("row", { name: /^frontend checkout/ }),
     ).toContainText("More fail");
     await gui.check("watch");
+
+    await page.reload();
+    await expect(page.getByText("The change was rolled back", { exact: true })).toBeVisible();
+    await gui.open(page.url().replace(/^.*\/gui/, ""), shop.global[1]);
+    await expect(page.getByText(/was undone, because the failed calls/)).toBeVisible();
+    await expect(rolloutOf(page)).toHaveCount(0);
     await page.getByRole("link", { name: "Show the rollback" }).click();
     await expect(
       page.getByRole("heading", { name: "Deleted MeshTimeout frontend-to-checkout-timeout" }),

@@ -8,6 +8,7 @@ import { maySeeRates } from "../incident/useTop";
 import { withAge } from "../inventory/common/counts";
 import { useAccess } from "../policies/ownership";
 import type { CallEnds } from "../policies/permissions/AllowDialog";
+import { AllowOffer } from "../policies/permissions/AllowOffer";
 import { useCan } from "../session/permissions";
 import { Badge, Button, Empty, LinkButton, ResourceLink } from "../ui";
 import { CallList, CallState } from "./CallList";
@@ -169,10 +170,12 @@ function AllowButton({
   return (
     <>
       {isDenied && (
-        <Button variant="primary" onClick={() => setOpen(true)}>
-          <ShieldCheck />
-          Allow this call
-        </Button>
+        <AllowOffer mesh={props.mesh} call={props.call}>
+          <Button variant="primary" onClick={() => setOpen(true)}>
+            <ShieldCheck />
+            Allow this call
+          </Button>
+        </AllowOffer>
       )}
       <Suspense>{isOpen && <AllowDialog {...props} onClose={() => setOpen(false)} />}</Suspense>
     </>

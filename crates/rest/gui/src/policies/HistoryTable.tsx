@@ -1,3 +1,4 @@
+import "./policies.css";
 import { History } from "lucide-react";
 import { Link, useNavigate } from "react-router";
 import type { Schemas } from "../api/client";
@@ -59,7 +60,15 @@ export function HistoryTable({
         { header: "Revision", cell: (entry) => <Link to={link(entry)}>{entry.revision}</Link> },
         { header: "Change", cell: ({ change }) => <ChangeBadge change={change} /> },
         { header: "Resource", cell: resource, hidden: isOneResource },
-        { header: "Message", cell: ({ message }) => message || <span className="muted">–</span> },
+        {
+          header: "Message",
+          cell: ({ message }) =>
+            message ? (
+              <span className="policy-message">{message}</span>
+            ) : (
+              <span className="muted">–</span>
+            ),
+        },
         { header: "Author", cell: authorOf },
         { header: "When", cell: ({ time }) => <Time value={time} /> },
       ]}

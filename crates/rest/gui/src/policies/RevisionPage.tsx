@@ -1,5 +1,5 @@
 import "./policies.css";
-import { RotateCcw, Undo2 } from "lucide-react";
+import { RotateCcw, SearchX, Undo2 } from "lucide-react";
 import { useState } from "react";
 import type { Schemas } from "../api/client";
 import { plural } from "../format";
@@ -10,9 +10,7 @@ import { Button, Card, Empty, Loaded, Page, ResourceLink, Time } from "../ui";
 import { useParam, usePathParam } from "../url";
 import { ChangeDialog } from "./change/ChangeDialog";
 import { ResourceDiff } from "./change/Diff";
-import { Rollout } from "./change/Rollout";
-import { WatchReport } from "./change/WatchReport";
-import { useWatched } from "./change/watch";
+import { Outcome, useRevision } from "./change/Outcome";
 import { authorOf, ChangeBadge, type Entry } from "./HistoryTable";
 import { historyLink } from "./links";
 import { displayName, type Labelled, useAccess } from "./ownership";
@@ -30,6 +28,7 @@ interface Rollback {
 }
 
 const meshOf = ({ type, mesh, name }: Entry) => (type === "Mesh" ? name : (mesh ?? ""));
+const keyOf = ({ type, mesh, name }: Entry) => `${type} ${mesh} ${name}`;
 const contentOf = ({ type, mesh, name, before, after }: Entry) =>
   (after ?? before ?? { type, mesh, name }) as Labelled;
 
@@ -138,10 +137,14 @@ function MeshRollback({
 }
 
 function Revision({ revision }: { revision: number }) {
-  const history = useGet("/_history", { query: { before: revision + 1, size: 1, content: true } });
-  const newest = useGet("/_history", { query: { size: 1 } }, { watch: ["*"] }).data?.items[0]
-    ?.revision;
-  const wasRolledBack = !!useWatched(revision)?.rollback;
+  const { query, changes, isInFuture } = useRevision(revision);
+  const changedSince = new Set(changes.filter(({ nextRevision }) => nextRevision).map(keyOf));
+  // The content never changes, and may be large.
+  const history = useGet(
+    "/_history",
+    { query: { before: revision + 1, size: 1, content: true } },
+    { enabled: !query.isPending && !isInFuture },
+  );
   const [limit, setLimit] = useState(SHOWN);
   const entries = history.data?.items.filter((entry) => entry.revision === revision) ?? [];
   const [first] = entries;
@@ -149,7 +152,7 @@ function Revision({ revision }: { revision: number }) {
   const only = meshes.length === 1 ? meshes[0] : undefined;
   const description = first && (
     <>
-      {first.message && <strong>{first.message} · </strong>}
+      {first.message && <strong className="policy-message">{first.message} · </strong>}
       {authorOf(first)} · <Time value={first.time} />
     </>
   );
@@ -160,34 +163,41 @@ function Revision({ revision }: { revision: number }) {
       description={description}
       actions={only && <MeshRollback mesh={only} revision={revision} entries={entries} />}
     >
-      <Loaded query={history}>
-        {() => (
-          <>
-            <WatchReport revision={revision} mesh={only || undefined} />
-            {!wasRolledBack && <Rollout revision={revision} mesh={only || undefined} />}
-            {entries.slice(0, limit).map((entry) => (
-              <Change
-                key={`${entry.type} ${entry.mesh} ${entry.name}`}
-                entry={entry}
-                isLatest={newest === undefined || newest === revision}
-              />
-            ))}
-            {entries.length > limit && (
-              <Button onClick={() => setLimit(limit * 2)}>
-                Show more of {plural(entries.length, "resource")}
-              </Button>
-            )}
-            {!first && (
-              <Card>
-                <Empty title="The history has nothing of this revision">
-                  It does not keep Secrets, proxies and zones, and it drops old revisions. It also
-                  leaves out what you may not read.
-                </Empty>
-              </Card>
-            )}
-          </>
-        )}
-      </Loaded>
+      {isInFuture ? (
+        <Card>
+          <Empty title={`There is no revision ${revision}`} icon={<SearchX />}>
+            The newest one is {query.data?.newestRevision}. Each control plane counts its own.
+          </Empty>
+        </Card>
+      ) : (
+        <Loaded query={history}>
+          {() => (
+            <>
+              <Outcome revision={revision} mesh={only || undefined} />
+              {entries.slice(0, limit).map((entry) => (
+                <Change
+                  key={keyOf(entry)}
+                  entry={entry}
+                  isLatest={!changedSince.has(keyOf(entry))}
+                />
+              ))}
+              {entries.length > limit && (
+                <Button onClick={() => setLimit(limit * 2)}>
+                  Show more of {plural(entries.length, "resource")}
+                </Button>
+              )}
+              {!first && (
+                <Card>
+                  <Empty title="The history has nothing of this revision">
+                    It does not keep Secrets, proxies and zones, and it drops old revisions. It also
+                    leaves out what you may not read.
+                  </Empty>
+                </Card>
+              )}
+            </>
+          )}
+        </Loaded>
+      )}
     </Page>
   );
 }

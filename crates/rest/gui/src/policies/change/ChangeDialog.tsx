@@ -3,9 +3,16 @@ import { type ReactNode, useState } from "react";
 import { useNavigate } from "react-router";
 import { Button, Dialog } from "../../ui";
 import { revisionLink } from "../links";
-import { Comparing, Failure, Measuring, MessageField, WatchField } from "./Feedback";
-import { changesSomething, ImpactView } from "./Impact";
-import { type Change, usePreview, useWrite } from "./write";
+import {
+  Comparing,
+  Failure,
+  MessageField,
+  SaveButton,
+  WatchField,
+  WriteProgress,
+} from "./Feedback";
+import { ImpactView } from "./Impact";
+import { type Change, useConfirmedWrite } from "./write";
 
 interface Props {
   title: string;
@@ -16,6 +23,8 @@ interface Props {
   confirmation?: string;
   /** It is undefined while the control plane works it out, or if there is none. */
   change?: Change;
+  /** Asks for `change` again, if the control plane has worked it out from an earlier state. */
+  onOutdated?: () => void;
   /** The user has yet to agree to something in `children`. */
   isBlocked?: boolean;
   children?: ReactNode;
@@ -33,6 +42,7 @@ export function ChangeDialog({
   verb,
   confirmation = "",
   change,
+  onOutdated,
   isBlocked,
   children,
   mesh,
@@ -47,37 +57,30 @@ export function ChangeDialog({
   const rollback = change && "rollback" in change ? change.rollback : undefined;
   const isOfMesh = !!rollback?.mesh;
   const request = isOfMesh ? { rollback: { ...rollback, keepMesh } } : change;
-  const preview = usePreview(request);
-  const write = useWrite(({ revision }) => {
+  const saved = ({ revision }: { revision: number }) => {
     if (onSaved) return onSaved(revision);
     // The Back button must not open the dialog again.
     onClose();
     navigate(revisionLink(revision, mesh));
-  });
-  const isReady =
-    preview.data &&
-    changesSomething(preview.data) &&
-    typed === confirmation &&
-    !isBlocked &&
-    !write.isPending;
+  };
+  const write = useConfirmedWrite(request, saved, onOutdated);
   return (
     <Dialog
       title={title}
       subtitle={subtitle}
       onClose={onClose}
       actions={
-        <Button
-          variant={verb === "Delete" ? "danger" : "primary"}
-          disabled={!isReady}
-          onClick={() => request && write.mutate({ change: request, message, watch })}
+        <SaveButton
+          write={write}
+          options={{ message, watch }}
+          isBlocked={isBlocked || typed !== confirmation}
         >
           {verb}
-        </Button>
+        </SaveButton>
       }
     >
       <div className="policy-dialog stack">
-        {write.error && <Failure error={write.error} isWrite />}
-        <Measuring text={write.measuring} />
+        <WriteProgress write={write} />
         {children}
         {change && (
           <div className="row">
@@ -105,14 +108,16 @@ export function ChangeDialog({
             Leave the Mesh resource itself as it is
           </label>
         )}
-        {preview.error && (
+        {write.previewError ? (
           <Failure
-            error={preview.error}
-            action={<Button onClick={() => preview.refetch()}>Try again</Button>}
+            error={write.previewError}
+            action={<Button onClick={onOutdated ?? write.previewAgain}>Try again</Button>}
           />
+        ) : write.preview ? (
+          <ImpactView preview={write.preview} />
+        ) : (
+          change && <Comparing />
         )}
-        {change && preview.isPending && <Comparing />}
-        {preview.data && <ImpactView preview={preview.data} />}
       </div>
     </Dialog>
   );

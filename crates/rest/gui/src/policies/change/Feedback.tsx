@@ -3,36 +3,83 @@
 import type { ReactNode } from "react";
 import { ApiError } from "../../api/client";
 import { useCan } from "../../session/permissions";
-import { Loading, Notice } from "../../ui";
-import { isOutcomeUnknown, MAX_MESSAGE } from "./write";
+import { Button, Loading, MarkedText, Notice } from "../../ui";
+import { type ConfirmedWrite, MAX_MESSAGE, type WriteOptions } from "./write";
 
 export function Failure({
   error,
-  isWrite,
+  title = "The change cannot be checked or made",
   action,
+  children,
 }: {
   error: Error;
-  isWrite?: boolean;
+  title?: string;
   action?: ReactNode;
+  children?: ReactNode;
 }) {
-  const isUnknown = isWrite && isOutcomeUnknown(error);
-  const title = isUnknown
-    ? "It is not known whether the change was saved"
-    : isWrite
-      ? "Nothing was saved"
-      : "The change cannot be checked or made";
   return (
-    <div role="alert">
+    <div role="alert" className="policy-failure">
       <Notice tone="bad" title={title} action={action}>
-        {error.message} {isUnknown && "You can safely try again."}
+        <MarkedText text={error.message} /> {children}
         {error instanceof ApiError &&
           error.fields.map(({ field, reason }) => (
             <div key={`${field} ${reason}`}>
-              <code>{field}</code> {reason}
+              <code>{field}</code> <MarkedText text={reason} />
             </div>
           ))}
       </Notice>
     </div>
+  );
+}
+
+/** What has become of a write that is not saved yet. */
+export function WriteProgress({ write }: { write: ConfirmedWrite }) {
+  const { measuring, error, isOutdated, isUnknown } = write;
+  if (measuring !== undefined)
+    return (
+      <div role="status">
+        <Notice title="Nothing is saved yet">
+          {measuring} If you leave now, nothing is saved.
+        </Notice>
+      </div>
+    );
+  if (!error) return null;
+  if (isOutdated)
+    return (
+      <div role="alert">
+        <Notice tone="warn" title="Nothing was saved, because the preview was out of date">
+          Something has changed since you saw it. Check the new preview below.
+        </Notice>
+      </div>
+    );
+  if (!isUnknown) return <Failure error={error} title="Nothing was saved" />;
+  return (
+    <Failure error={error} title="It is not known whether the change was saved">
+      You can safely try again.
+    </Failure>
+  );
+}
+
+export function SaveButton({
+  write,
+  options,
+  isBlocked,
+  children,
+}: {
+  write: ConfirmedWrite;
+  options: WriteOptions;
+  isBlocked?: boolean;
+  children: string;
+}) {
+  return (
+    <Button
+      variant={children === "Delete" ? "danger" : "primary"}
+      disabled={isBlocked || !write.maySave}
+      // The second click of a double click must not confirm what has appeared since the first.
+      onClick={({ detail }) => detail < 2 && write.save(options)}
+    >
+      {children}
+    </Button>
   );
 }
 
@@ -82,15 +129,6 @@ export function WatchField({
         </option>
       ))}
     </select>
-  );
-}
-
-export function Measuring({ text }: { text?: string }) {
-  if (text === undefined) return null;
-  return (
-    <div role="status">
-      <Notice title="Nothing is saved yet">{text} If you leave now, nothing is saved.</Notice>
-    </div>
   );
 }
 

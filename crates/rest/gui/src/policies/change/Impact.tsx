@@ -1,16 +1,17 @@
 // What a change would do, from `POST /_preview`.
 
 import { ArrowRight } from "lucide-react";
-import { memo, type ReactNode, useState } from "react";
+import { memo } from "react";
 import type { Schemas } from "../../api/client";
 import { config } from "../../config";
 import { count, plural } from "../../format";
 import { StaleZones } from "../../inventory/common/StaleZones";
-import { Badge, Button, Notice, Table, type Tone } from "../../ui";
+import { Badge, MarkedText, Notice, Table, type Tone } from "../../ui";
 import { toYaml } from "../../ui/YamlView";
-import { ChangeBadge } from "../HistoryTable";
-import { Diff, ResourceDiff } from "./Diff";
-import { findingsOf, isKnownEmpty, type PreviewFindings } from "./findings";
+import { Diff } from "./Diff";
+import { changesSomething, findingsOf, isKnownEmpty, type PreviewFindings } from "./findings";
+import { Disclosure, Section, Some } from "./lists";
+import { Deletions, Resources } from "./Resources";
 
 type Impact = Schemas["Impact"];
 
@@ -25,50 +26,6 @@ const VERDICTS: Record<Schemas["Verdict"], [string, Tone]> = {
 const Verdict = ({ verdict }: { verdict: Schemas["Verdict"] }) => (
   <Badge tone={VERDICTS[verdict][1]}>{VERDICTS[verdict][0]}</Badge>
 );
-
-/** Shows the beginning of a list that may have thousands of items. */
-function Some<T>({
-  items,
-  children,
-}: {
-  items: readonly T[];
-  children: (shown: readonly T[]) => ReactNode;
-}) {
-  const [limit, setLimit] = useState(10);
-  return (
-    <>
-      {children(items.slice(0, limit))}
-      {items.length > limit && (
-        <Button variant="quiet" onClick={() => setLimit(limit * 5)}>
-          Show more of {count(items.length)}
-        </Button>
-      )}
-    </>
-  );
-}
-
-/** It renders its content only while it is open. */
-function Disclosure({
-  summary,
-  isOpen = false,
-  children,
-}: {
-  summary: ReactNode;
-  isOpen?: boolean;
-  children: () => ReactNode;
-}) {
-  const [open, setOpen] = useState(isOpen);
-  return (
-    <details
-      className="policy-details"
-      open={open}
-      onToggle={(event) => setOpen(event.currentTarget.open)}
-    >
-      <summary>{summary}</summary>
-      {open && children()}
-    </details>
-  );
-}
 
 const exampleOf = ({ example }: Impact["permissions"][number]) =>
   example
@@ -242,54 +199,16 @@ function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
   );
 }
 
-function Section({ title, children }: { title: string; children?: ReactNode }) {
-  return (
-    <div className="policy-section">
-      <h3>{title}</h3>
-      {children}
-    </div>
-  );
-}
-
-export const changesSomething = ({ resources }: Schemas["Preview"]) =>
-  resources.some(({ outcome }) => outcome !== "unchanged" && outcome !== "skipped");
-
-export function Resources({ resources }: { resources: Schemas["Preview"]["resources"] }) {
-  const summary = ({ type, name, outcome }: (typeof resources)[number]) => (
-    <>
-      <span className="grow">
-        {type} {name}
-      </span>
-      <ChangeBadge change={outcome} />
-    </>
-  );
-  return (
-    <Section title={resources.length === 1 ? "Resource" : plural(resources.length, "resource")}>
-      <Some items={resources}>
-        {(shown) =>
-          shown.map((item) => (
-            <Disclosure
-              key={`${item.type} ${item.mesh} ${item.name}`}
-              summary={summary(item)}
-              isOpen={resources.length === 1}
-            >
-              {() => (
-                <ResourceDiff
-                  before={item.before}
-                  after={item.after}
-                  label={`Changes of ${item.type} ${item.name}`}
-                />
-              )}
-            </Disclosure>
-          ))
-        }
-      </Some>
-    </Section>
-  );
-}
-
 const lines = (texts: readonly string[]) => (
-  <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>
+  <Some items={texts}>
+    {(shown) =>
+      shown.map((text) => (
+        <div key={text}>
+          <MarkedText text={text} />
+        </div>
+      ))
+    }
+  </Some>
 );
 
 const atLeast = ({ state }: PreviewFindings<unknown>) => (state === "unknown" ? "At least " : "");
@@ -323,6 +242,7 @@ export const ImpactView = memo(function ImpactView({ preview }: { preview: Schem
   return (
     <div className="stack">
       <StaleZones of={preview} />
+      <Deletions preview={preview} />
       {failing.length > 0 && (
         <Notice
           tone="bad"
@@ -369,7 +289,7 @@ export const ImpactView = memo(function ImpactView({ preview }: { preview: Schem
       >
         <Proxies impact={impact} />
       </Section>
-      <Resources resources={resources} />
+      <Resources preview={preview} />
     </div>
   );
 });

@@ -4,7 +4,7 @@ import { api, ok, type Schemas } from "../../api/client";
 import { count } from "../../format";
 import { plainError } from "../../inventory/proxies/status";
 import { useCan } from "../../session/permissions";
-import { Card, Loaded, Notice, ResourceLink, Status, Table, type Tone } from "../../ui";
+import { Card, Loaded, MarkedText, Notice, ResourceLink, Status, Table, type Tone } from "../../ui";
 import { sentence } from "../summary";
 import { progressOf } from "./progress";
 
@@ -35,7 +35,7 @@ const State = ({ state: [text, tone] }: { state: [string, Tone] }) => (
 );
 
 function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
-  const { acknowledged, pending, proxies, zones = [] } = rollout;
+  const { acknowledged, pending, proxies, zones = [], warnings = [] } = rollout;
   const { tone, title } = progressOf(rollout);
   const counted = (zone: Schemas["ZoneRollout"], n: number) =>
     zone.state === "applied" ? count(n) : <span className="muted">–</span>;
@@ -44,7 +44,14 @@ function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
       <div className="card-body stack">
         <div role="status">
           <Notice tone={tone} title={title}>
-            {tone === "bad" && "The change stays in effect for the others. Correct it, or undo it."}
+            {tone === "bad" &&
+              pending > 0 &&
+              "The change stays for the others. Correct it, or undo it."}
+            {warnings.map((warning) => (
+              <div key={warning}>
+                <MarkedText text={sentence(warning)} />
+              </div>
+            ))}
           </Notice>
         </div>
         {pending > 0 && (

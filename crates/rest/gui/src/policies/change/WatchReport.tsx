@@ -1,7 +1,7 @@
 import type { Schemas } from "../../api/client";
 import { count, duration, plural } from "../../format";
 import { Card, LinkButton, Notice, Status, Table, type Tone } from "../../ui";
-import { historyLink, revisionLink } from "../links";
+import { historyLink } from "../links";
 import { isRunning, useWatched } from "./watch";
 
 const STATES: Record<Schemas["WatchState"], [string, Tone]> = {
@@ -27,7 +27,10 @@ const outcomes = ({ calls, errors, denials }: Schemas["CallCounts"]) =>
     .filter(Boolean)
     .join(", ");
 
-/** The progress and the verdict of a watched write. Only the tab that saved it has them. */
+/**
+ * The progress of a watched write, and the calls that it has compared. Only the tab that saved it
+ * has them. The history says whether it was rolled back.
+ */
 export function WatchReport({ revision, mesh }: { revision: number; mesh?: string }) {
   const watched = useWatched(revision);
   if (!watched) return null;
@@ -35,9 +38,6 @@ export function WatchReport({ revision, mesh }: { revision: number; mesh?: strin
   const [title, tone] = STATES[state];
   const left = isRunning(watched) && !isLost && secondsLeft > 0 && (
     <span className="muted">{duration(secondsLeft * 1000)} left</span>
-  );
-  const toRollback = rollback && (
-    <LinkButton to={revisionLink(rollback.revision, mesh)}>Show the rollback</LinkButton>
   );
   return (
     <Card
@@ -55,12 +55,14 @@ export function WatchReport({ revision, mesh }: { revision: number; mesh?: strin
               action={<LinkButton to={historyLink({ mesh })}>History</LinkButton>}
             >
               The connection to the control plane broke. If its node has stopped, nothing is rolled
-              back. Otherwise the history shows a rollback.
+              back. Otherwise a rollback appears on this page.
             </Notice>
           ) : (
-            <Notice tone={tone} title={title} action={toRollback}>
-              {summary}
-            </Notice>
+            !rollback && (
+              <Notice tone={tone} title={title}>
+                {summary}
+              </Notice>
+            )
           )}
         </div>
         {notes.length > 0 && <p className="muted">{notes.join(" ")}</p>}

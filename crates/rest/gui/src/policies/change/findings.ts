@@ -15,6 +15,9 @@ const findings = <T>(found: readonly T[], reasons: readonly string[]): PreviewFi
 export const isKnownEmpty = ({ state, found }: PreviewFindings<unknown>) =>
   state === "complete" && !found.length;
 
+export const changesSomething = ({ resources }: Schemas["Preview"]) =>
+  resources.some(({ outcome }) => outcome !== "unchanged" && outcome !== "skipped");
+
 export function findingsOf(impact: Schemas["Impact"]) {
   const { proxies, permissions, permissionsOutcome = "unknown", incomplete, unreachable } = impact;
   const skipsPermissions = permissionsOutcome === "unknown" && !incomplete.length;

@@ -1,8 +1,8 @@
-// Compares and merges texts by lines.
+// Compares texts by lines.
 
 import { diffArrays } from "diff";
 
-export const linesOf = (text: string) => (text === "" ? [] : text.replace(/\n$/, "").split("\n"));
+const linesOf = (text: string) => (text === "" ? [] : text.replace(/\n$/, "").split("\n"));
 
 /** The lines from `start` to before `end` of the old text are replaced by `lines`. */
 interface Edit {
@@ -65,44 +65,4 @@ export function diffRows(before: string, after: string, context: number): Row[] 
     ...all.flatMap(changed),
     ...unchanged(all.at(-1)?.end ?? 0, old.length, all.length ? context : 0, 0),
   ];
-}
-
-export const CONFLICT = /^(<{7} your text|={7}|>{7} saved meanwhile)$/m;
-
-/**
- * Combines two changes of `base`. Where they differ on the same lines, or one inserts lines beside
- * the other, the result has both between markers.
- */
-export function merge(base: string, mine: string, theirs: string): string {
-  const old = linesOf(base);
-  const sides = [mine, theirs].map((text) => edits(old, linesOf(text)));
-  const regions: { start: number; end: number }[] = [];
-  const insertions = new Set(
-    sides.flat().flatMap(({ start, end }) => (start === end ? [start] : [])),
-  );
-  for (const { start, end } of sides.flat().sort((a, b) => a.start - b.start)) {
-    const last = regions.at(-1);
-    if (last && (start < last.end || (start === last.end && insertions.has(start))))
-      last.end = Math.max(last.end, end);
-    else regions.push({ start, end });
-  }
-  const merged = regions.flatMap(({ start, end }, index) => {
-    const [own = [], other = []] = sides.map((side) => {
-      const inside = side.filter((edit) => edit.start >= start && edit.end <= end);
-      const lines = inside.flatMap((edit, index) => [
-        ...old.slice(inside[index - 1]?.end ?? start, edit.start),
-        ...edit.lines,
-      ]);
-      return [...lines, ...old.slice(inside.at(-1)?.end ?? start, end)];
-    });
-    const [was, ownText, otherText] = [old.slice(start, end), own, other].map((lines) =>
-      JSON.stringify(lines),
-    );
-    const both = ["<<<<<<< your text", ...own, "=======", ...other, ">>>>>>> saved meanwhile"];
-    return [
-      ...old.slice(regions[index - 1]?.end ?? 0, start),
-      ...(ownText === was ? other : otherText === was || otherText === ownText ? own : both),
-    ];
-  });
-  return `${[...merged, ...old.slice(regions.at(-1)?.end ?? 0)].join("\n")}\n`;
 }

@@ -16,6 +16,8 @@ export function progressOf({
   pending,
   proxies,
   zones = [],
+  warnings = [],
+  enforcement,
 }: Schemas["Rollout"]): Progress {
   const failed = proxies.filter(({ state }) => state === "rejected" || state === "failed").length;
   const silent = zones.filter(({ state }) => state === "unsupported").length;
@@ -41,15 +43,22 @@ export function progressOf({
       isFinal: false,
     };
   }
+  // A proxy that is offline, or has no mTLS, is not pending, and still allows what it did.
+  if (enforcement && enforcement !== "confirmed")
+    return {
+      tone: enforcement === "impossible" ? "bad" : "warn",
+      title: "Stored, but not enforced by every proxy",
+      isFinal: false,
+    };
   if (silent)
     return {
       tone: "warn",
       title: `Rolled out as far as is known: ${plural(silent, "zone does", "zones do")} not report`,
       isFinal: true,
     };
-  const tone = zones.some(({ reason }) => reason) ? "warn" : "ok";
+  const tone = warnings.length || zones.some(({ reason }) => reason) ? "warn" : "ok";
   const title = acknowledged
     ? `${plural(acknowledged, "proxy has", "proxies have")} acknowledged it`
     : "no proxy is waiting for it";
-  return { tone, title: `Rolled out: ${title}`, isFinal: true };
+  return { tone, title: `Rolled out: ${title}`, isFinal: !warnings.length };
 }

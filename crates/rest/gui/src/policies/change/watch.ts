@@ -20,17 +20,24 @@ queryClient.setQueryDefaults(["watch"], { gcTime: 3_600_000, staleTime: "static"
 export const useWatched = (revision: number) =>
   useQuery<Watched>({ queryKey: ["watch", revision], queryFn: skipToken }).data;
 
+interface WatchedRequest {
+  batch: Schemas["BatchRequest"];
+  seconds: number;
+  previewId?: string;
+}
+
 async function* statesOf(
-  body: Schemas["WatchRequest"],
+  { batch, seconds, previewId }: WatchedRequest,
   signal: AbortSignal,
 ): AsyncGenerator<Watched> {
+  const body: Schemas["WatchRequest"] = { batch, seconds, rollbackOnError: true };
   const init = {
     method: "POST",
     headers: { "Content-Type": "application/json" },
     body: JSON.stringify(body),
     signal,
   };
-  const reader = (await request("/_batch/watch", undefined, init)).body
+  const reader = (await request("/_batch/watch", { previewId }, init)).body
     ?.pipeThrough(new TextDecoderStream())
     .getReader();
   const parse = eventParser();
@@ -57,27 +64,26 @@ async function follow(revision: number, first: Watched, rest: AsyncGenerator<Wat
 
 /** Resolves when the batch is stored. Until then, `cancel` stops it. */
 export async function writeWatched(
-  batch: Schemas["BatchRequest"],
-  seconds: number,
+  write: WatchedRequest,
   onMeasuring: (text: string) => void,
   cancel: AbortSignal,
 ) {
   const stop = new AbortController();
   const abort = () => stop.abort();
   cancel.addEventListener("abort", abort);
-  const states = statesOf({ batch, seconds, rollbackOnError: true }, stop.signal);
+  const states = statesOf(write, stop.signal);
   for (let next = await states.next(); !next.done; next = await states.next()) {
     const { result, summary } = next.value;
     if (result) {
       cancel.removeEventListener("abort", abort);
       expectChange();
-      void follow(result.revision, next.value, states);
+      // The answer to a repeated request says nothing about the watch of the first one.
+      if (result.written) void follow(result.revision, next.value, states);
+      else stop.abort();
       return result;
     }
     if (!isRunning(next.value)) throw new ApiError(409, { detail: summary });
     onMeasuring(summary);
   }
-  throw new Error(
-    "The connection to the control plane broke. The history shows whether the change was saved.",
-  );
+  throw new Error("The connection to the control plane broke.");
 }

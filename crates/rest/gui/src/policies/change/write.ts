@@ -3,6 +3,7 @@
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { useEffect, useRef, useState } from "react";
 import { ApiError, api, ok, type Schemas } from "../../api/client";
+import { changesSomething } from "./findings";
 import { writeWatched } from "./watch";
 
 export type Change = { batch: Schemas["BatchRequest"] } | { rollback: Schemas["RollbackRequest"] };
@@ -25,34 +26,98 @@ export function usePreview(change: Change | undefined, skipImpact = false) {
   });
 }
 
-interface Write {
+/** What the user has agreed to. */
+interface Confirmed {
   change: Change;
+  /** The control plane writes only if the outcome is still that of this preview. */
+  previewId?: string;
+}
+
+export interface WriteOptions {
   message: string;
   /** For how many seconds the control plane watches a batch, which it rolls back if calls fail. */
   watch?: number;
 }
 
+/** Whether the request was refused because something has changed since it was worked out. */
+export const isConflict = (error: Error | null) =>
+  error instanceof ApiError && (error.status === 409 || error.status === 412);
+
 /**
- * `measuring` says what a watched write does before it is stored. Leaving the page in that time
- * cancels it.
+ * Previews a change, and makes it on the condition that the preview still holds. Every write of a
+ * resource goes through here. After a conflict it previews again, and so asks for new consent.
  */
-export function useWrite(onSuccess: (result: Schemas["BatchResult"]) => void) {
+export function useConfirmedWrite(
+  change: Change | undefined,
+  onSaved: (result: Schemas["BatchResult"]) => void,
+  onConflict?: () => void,
+) {
+  const query = usePreview(change);
+  const preview = query.isFetching || query.error ? undefined : query.data;
+
+  // Leaving the page cancels a watched write that is not stored yet.
   const [measuring, setMeasuring] = useState<string>();
   const cancel = useRef<AbortController>(undefined);
   useEffect(() => () => cancel.current?.abort(), []);
-  const mutationFn = ({ change, message, watch }: Write) => {
+
+  const send = ({ change, previewId, message, watch }: Confirmed & WriteOptions) => {
+    const params = { query: { previewId } };
     if (!("batch" in change))
-      return ok(api.POST("/_rollback", { body: { ...change.rollback, message } }));
+      return ok(api.POST("/_rollback", { params, body: { ...change.rollback, message } }));
     const batch = { ...change.batch, message: message || change.batch.message };
-    if (!watch) return ok(api.POST("/_batch", { body: batch }));
+    if (!watch) return ok(api.POST("/_batch", { params, body: batch }));
     cancel.current = new AbortController();
-    return writeWatched(batch, watch, setMeasuring, cancel.current.signal).finally(() =>
+    const request = { batch, seconds: watch, previewId };
+    return writeWatched(request, setMeasuring, cancel.current.signal).finally(() =>
       setMeasuring(undefined),
     );
   };
-  return { ...useMutation({ mutationFn, onSuccess }), measuring };
+  // The state of the mutation reaches the button only with a later render.
+  const isSending = useRef(false);
+  const { mutate, reset, error, variables, isPending, isSuccess } = useMutation({
+    mutationFn: send,
+    onSuccess: onSaved,
+    onError: (error) => {
+      if (!isConflict(error)) return;
+      onConflict?.();
+      if (change) void query.refetch();
+    },
+    onSettled: () => {
+      isSending.current = false;
+    },
+  });
+
+  // A write whose response was lost may itself have left nothing to change. It can be repeated.
+  const isUnknown = !!error && isOutcomeUnknown(error);
+  const previewed = change && preview && changesSomething(preview) ? preview : undefined;
+  const repeated = isUnknown && !change ? variables : undefined;
+  const confirmed =
+    change && previewed ? { change, previewId: previewed.previewId ?? undefined } : repeated;
+  const isBusy = isPending || isSuccess;
+
+  return {
+    preview,
+    previewError: query.isFetching ? null : query.error,
+    previewAgain: () => void query.refetch(),
+    /** What a watched write does before it is stored. */
+    measuring,
+    error,
+    isUnknown,
+    /** Nothing was written, and `preview` is not the one that the user had agreed to. */
+    isOutdated: isConflict(error) && !!preview && preview.previewId !== variables?.previewId,
+    isBusy,
+    maySave: !!confirmed && !isBusy,
+    save(options: WriteOptions) {
+      if (!confirmed || isBusy || isSending.current) return;
+      isSending.current = true;
+      mutate({ ...confirmed, ...options });
+    },
+    reset,
+  };
 }
 
+export type ConfirmedWrite = ReturnType<typeof useConfirmedWrite>;
+
 /** Whether a failed write may have taken effect. That includes a response that breaks off. */
-export const isOutcomeUnknown = (error: Error) =>
+const isOutcomeUnknown = (error: Error) =>
   !(error instanceof ApiError) || [0, 500, 502, 504].includes(error.status);

@@ -3,14 +3,22 @@ import { useNavigate } from "react-router";
 import { ApiError } from "../../api/client";
 import { Badge, Button, Card, CopyButton, Notice, Status } from "../../ui";
 import { Diff } from "../change/Diff";
-import { Comparing, Failure, Measuring, MessageField, WatchField } from "../change/Feedback";
-import { changesSomething, ImpactView, Resources } from "../change/Impact";
-import { merge } from "../change/lines";
-import { type Change, usePreview, useWrite } from "../change/write";
+import {
+  Comparing,
+  Failure,
+  MessageField,
+  SaveButton,
+  WatchField,
+  WriteProgress,
+} from "../change/Feedback";
+import { ImpactView } from "../change/Impact";
+import { Resources } from "../change/Resources";
+import { type Change, useConfirmedWrite, usePreview } from "../change/write";
 import { revisionLink } from "../links";
 import { CodeEditor, type EditorHandle } from "./CodeEditor";
 import { useDraft, type Version } from "./draft";
 import { LeaveGuard, SAVED } from "./LeaveGuard";
+import { isMergeable, merge } from "./merge";
 import { Problems } from "./Problems";
 import type { Schema } from "./schema";
 import { check, type Identity, type Verdict, withVerdict } from "./validate";
@@ -63,8 +71,10 @@ interface Props {
 export function Editor({ identity, schema, initial, stored, reload, draftKey, isReadOnly }: Props) {
   const navigate = useNavigate();
   const editor = useRef<EditorHandle>(null);
-  const { base, text, message, isDirty, wasRestored, update, forget } = useDraft(draftKey, initial);
-  const [watch, setWatch] = useState(0);
+  const { base, text, message, watch, isDirty, wasRestored, update, forget } = useDraft(
+    draftKey,
+    initial,
+  );
   const [reviewed, setReviewed] = useState<string>();
   const rebase = (base: string, text: string) => {
     editor.current?.replace(text);
@@ -93,12 +103,16 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
   const isReviewing = reviewed === text && change !== undefined;
   const hasSettled = useHasSettled(text);
   const validation = usePreview(hasSettled || isReviewing ? change : undefined, true);
-  const impact = usePreview(isReviewing && validation.data ? change : undefined);
-  const write = useWrite(({ revision }) => {
-    forget();
-    navigate(revisionLink(revision, identity.mesh), { state: SAVED });
-  });
-  const isStale = !!stored && [validation.error, impact.error, write.error].some(isOutdated);
+  const write = useConfirmedWrite(
+    isReviewing && validation.data ? change : undefined,
+    ({ revision }) => {
+      forget();
+      navigate(revisionLink(revision, identity.mesh), { state: SAVED });
+    },
+  );
+  // The stream may report the page's own write, although its response is late or lost.
+  const mayBeOwnChange = write.isBusy || (write.isUnknown && reviewed === text);
+  const isStale = !!stored && [validation.error, write.previewError, write.error].some(isOutdated);
   useEffect(() => {
     if (isStale) reload();
   }, [isStale, reload]);
@@ -109,43 +123,45 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
     [parsed, verdict],
   );
   const isRejected = !!verdict && !!validation.error;
-  const failed = [validation, impact].find(({ error }) => error && !isRejected);
+  const failure = isRejected ? null : (validation.error ?? write.previewError);
+  const tryAgain = validation.error ? () => validation.refetch() : write.previewAgain;
   const review = () => {
     write.reset();
     setReviewed(text);
   };
-  const maySave = change && impact.data && changesSomething(impact.data) && !write.isPending;
 
+  const problemList = problems.length > 0 && (
+    <Problems problems={problems} text={text} onSelect={(offset) => editor.current?.show(offset)} />
+  );
   const checks = (
     <>
-      {problems.length > 0 && (
-        <Problems
-          problems={problems}
-          text={text}
-          onSelect={(offset) => editor.current?.show(offset)}
-        />
-      )}
+      {problemList}
       {validation.data && !problems.length && (
         <Status tone="ok">The control plane accepts this text.</Status>
       )}
-      {validation.data && <Resources resources={validation.data.resources} />}
+      {validation.data && <Resources preview={validation.data} />}
       {!isDirty && <Introduction schema={schema} isReadOnly={isReadOnly} />}
     </>
   );
-  // The change may be this page's own write, which the stream reports before its response arrives.
-  const conflict = hasConflict && !write.isPending && !write.isSuccess && (
+  const mayMerge = hasConflict && isMergeable(text);
+  const conflict = hasConflict && !mayBeOwnChange && (
     <>
       <div role="alert">
         <Notice tone="warn" title="Somebody else has changed this resource">
           Nothing of yours is lost. Merge their change, which is shown below, into your text before
-          you save.
+          you save. {!mayMerge && "Correct the syntax of your text first."}
         </Notice>
       </div>
+      {!mayMerge && problemList}
       <div className="code-frame">
         <Diff before={base} after={theirs} label="Their change" />
       </div>
       <div className="row">
-        <Button variant="primary" onClick={() => rebase(theirs, merge(base, text, theirs))}>
+        <Button
+          variant="primary"
+          disabled={!mayMerge}
+          onClick={() => rebase(theirs, merge(base, text, theirs) ?? text)}
+        >
           Merge into my text
         </Button>
         <Button onClick={() => rebase(theirs, theirs)}>Discard my text</Button>
@@ -172,7 +188,7 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
           mesh={identity.mesh}
           problems={problems}
           isReadOnly={isReadOnly}
-          isLocked={write.isPending || write.isSuccess}
+          isLocked={write.isBusy}
           onChange={(text) => update({ text })}
           onSubmit={review}
         />
@@ -180,7 +196,9 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
       <Card
         flush
         title={showsImpact ? "Impact" : "Checks"}
-        actions={<span className="muted">{showsImpact && "Nothing is saved yet"}</span>}
+        actions={
+          <span className="muted">{showsImpact && !write.isUnknown && "Nothing is saved yet"}</span>
+        }
       >
         {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the panel must scroll by keyboard. */}
         <div className="policy-panel card-body stack" tabIndex={0}>
@@ -189,41 +207,38 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
               Saving creates it again.
             </Notice>
           )}
-          <Measuring text={write.measuring} />
-          {write.error && isReviewing && <Failure error={write.error} isWrite />}
-          {failed?.error && (
-            <Failure
-              error={failed.error}
-              action={<Button onClick={() => failed.refetch()}>Try again</Button>}
-            />
+          {(isReviewing || mayBeOwnChange) && <WriteProgress write={write} />}
+          {failure && (
+            <Failure error={failure} action={<Button onClick={tryAgain}>Try again</Button>} />
           )}
           {conflict ||
             (showsImpact ? (
-              impact.data ? (
-                <ImpactView preview={impact.data} />
+              write.preview ? (
+                <ImpactView preview={write.preview} />
               ) : (
-                !impact.error && <Comparing />
+                !write.previewError && <Comparing />
               )
             ) : (
-              checks
+              !mayBeOwnChange && checks
             ))}
         </div>
         {!isReadOnly && (
           <div className="panel-footer">
             <MessageField value={message} onChange={(message) => update({ message })} />
-            <WatchField mesh={identity.mesh} value={watch} onChange={setWatch} />
-            <Button
-              variant="primary"
-              disabled={showsImpact ? !maySave : !change || isRejected}
-              // The second click of a double click must not save.
-              onClick={
-                showsImpact
-                  ? ({ detail }) => detail < 2 && change && write.mutate({ change, message, watch })
-                  : review
-              }
-            >
-              {showsImpact ? "Save" : "Review impact"}
-            </Button>
+            <WatchField
+              mesh={identity.mesh}
+              value={watch}
+              onChange={(watch) => update({ watch })}
+            />
+            {showsImpact || mayBeOwnChange ? (
+              <SaveButton write={write} options={{ message, watch }}>
+                Save
+              </SaveButton>
+            ) : (
+              <Button variant="primary" disabled={!change || isRejected} onClick={review}>
+                Review impact
+              </Button>
+            )}
           </div>
         )}
       </Card>

@@ -7,6 +7,7 @@ import { useJson } from "../../live/hooks";
 import { NotFound } from "../../shell/Problems";
 import { Badge, Empty, ErrorState, LinkButton, Loading, Notice, Page } from "../../ui";
 import { useParam, usePathParam } from "../../url";
+import { draftKey } from "../drafts";
 import { displayName, useAccess } from "../ownership";
 import { editable } from "./document";
 import { useStored, type Version } from "./draft";
@@ -83,9 +84,7 @@ function Content({ kind, mesh, name }: { kind: Kind; mesh?: string; name?: strin
           stored={name === undefined ? undefined : stored.data}
           reload={stored.refetch}
           draftKey={
-            reason || type.endsWith("Secret")
-              ? undefined
-              : JSON.stringify(["ikada-draft", user, type, mesh, name, from])
+            reason || type.endsWith("Secret") ? undefined : draftKey(user, type, mesh, name, from)
           }
           isReadOnly={!!reason}
         />

@@ -1,4 +1,4 @@
-import { Status } from "../../ui";
+import { MarkedText, Status } from "../../ui";
 import type { Problem } from "./document";
 
 export function Problems({
@@ -22,7 +22,9 @@ export function Problems({
               </Status>
               {field && <code className="muted">{field}</code>}
             </span>
-            <span>{message}</span>
+            <span>
+              <MarkedText text={message} />
+            </span>
           </button>
         </li>
       ))}

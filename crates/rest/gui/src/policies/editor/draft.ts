@@ -1,10 +1,10 @@
 // The text that is being edited, and the stored version from which it began.
 
-import { useEffect, useState } from "react";
 import { ApiError, request } from "../../api/client";
 import { type ResourceRef, resourcePath } from "../../api/kinds";
 import { useLive } from "../../live/hooks";
 import { toYaml } from "../../ui/YamlView";
+import { useKeptDraft } from "../drafts";
 import type { Labelled } from "../ownership";
 import { editable } from "./document";
 
@@ -39,39 +39,9 @@ export function useStored(resource: ResourceRef | undefined) {
   });
 }
 
-export interface Draft {
-  base: string;
-  text: string;
-  /** The message for the history. */
-  message: string;
-}
-
-function restore(key: string | undefined): Draft | undefined {
-  try {
-    const { base, text, message } = JSON.parse((key && sessionStorage.getItem(key)) || "{}");
-    return typeof base === "string" && typeof text === "string"
-      ? { base, text, message: typeof message === "string" ? message : "" }
-      : undefined;
-  } catch {
-    return undefined;
-  }
-}
-
-function keep(key: string | undefined, draft: Draft | undefined) {
-  try {
-    if (key && draft) sessionStorage.setItem(key, JSON.stringify(draft));
-    else if (key) sessionStorage.removeItem(key);
-  } catch {
-    // The storage is full or turned off. The page still warns before it is left.
-  }
-}
-
 /** With a key, the tab keeps unsaved text through a reload or a new login. */
 export function useDraft(key: string | undefined, initial: string) {
-  const [restored] = useState(() => restore(key));
-  const [draft, setDraft] = useState(restored ?? { base: initial, text: initial, message: "" });
-  const update = (changes: Partial<Draft>) => setDraft((old) => ({ ...old, ...changes }));
-  const isDirty = draft.text !== draft.base;
-  useEffect(() => keep(key, isDirty ? draft : undefined), [key, draft, isDirty]);
-  return { ...draft, isDirty, wasRestored: !!restored, update, forget: () => keep(key, undefined) };
+  const fresh = { base: initial, text: initial, message: "", watch: 0 };
+  const { draft, ...kept } = useKeptDraft(key, fresh, ({ base, text }) => text !== base);
+  return { ...draft, ...kept, isDirty: draft.text !== draft.base };
 }

@@ -1,8 +1,9 @@
 import { expect, test, vi } from "vitest";
-import { diffRows, linesOf, merge } from "../change/lines";
+import { diffRows } from "../change/lines";
 import { progressOf } from "../change/progress";
 import { optionsAt } from "./assist";
 import { valuesAt } from "./known";
+import { merge } from "./merge";
 import { positionAt } from "./position";
 import type { Schema } from "./schema";
 import { check, withVerdict } from "./validate";
@@ -30,6 +31,7 @@ const spec = mapping({
 const schema = mapping({
   type: { type: "string" },
   name: { type: "string" },
+  labels: { type: "object", additionalProperties: { type: "string" } },
   kri: { type: "string", readOnly: true },
   spec,
 });
@@ -45,8 +47,8 @@ function generator() {
 }
 
 test.each([
-  ["|", ["type", "name", "spec"]],
-  ["type: T\n|\nspec: {}", ["name"]],
+  ["|", ["type", "name", "labels", "spec"]],
+  ["type: T\n|\nspec: {}", ["name", "labels"]],
   ["spec:\n  |", ["targetRef", "to"]],
   ["spec:\n  to:\n  - |", ["targetRef", "default"]],
   [
@@ -100,10 +102,31 @@ test.each([
   "a: &a [*a]",
   "a: *b",
   "name: a\nname: a",
-  merge("a: 1", "a: 2", "a: 3"),
+  merge("a: 1", "a: 2", "a: 3") ?? "",
 ])("does not send %j", (text) => {
   const { resource, problems } = check(text, schema, identity);
   expect([resource, problems[0]?.severity]).toEqual([undefined, "error"]);
+});
+
+test.each([
+  'labels:\n  a: "open\n  b: c\nspec: {}\n',
+  'labels:\n  a: "open\n  b: "c"\nspec: {}\n',
+  'labels:\n  a: "open\n    b: "c"\nspec: {}\n',
+  "labels:\n  a: ['open]\nspec: {}\n",
+])("an unclosed quote is reported where it opens in %j", (text) => {
+  expect(check(text, schema, identity).problems).toMatchObject([
+    { from: text.indexOf("open") - 1, message: "This quote is not closed." },
+  ]);
+});
+
+test.each(["version", "example.com/version"])("a number as the label %s is one error", (label) => {
+  const text = `type: T\nname: a\nlabels:\n  ${label}: 2\n`;
+  const reason = `labels.${label} in body must be of type string: "number"`;
+  const verdict = { errors: [{ field: "resources[0]", reason }], warnings: [] };
+
+  expect(withVerdict(check(text, schema, identity), verdict)).toMatchObject([
+    { from: text.indexOf("2"), severity: "error", message: expect.stringContaining("in quotes") },
+  ]);
 });
 
 test("the control plane's findings are placed, and its acceptance overrules the schema", () => {
@@ -183,34 +206,17 @@ test("no text makes the checks or the completion throw", () => {
   }
 });
 
-test("a merge keeps both changes, and marks those that collide", () => {
-  const base = "a: 1\nb: 1\nc: 1\n";
-  expect(merge(base, "a: 2\nb: 1\nc: 1\n", "a: 1\nb: 1\nc: 3\n")).toBe("a: 2\nb: 1\nc: 3\n");
-  expect(merge(base, "a: 2\nb: 1\nc: 1\n", "a: 1\nb: 3\nc: 1\n")).toBe("a: 2\nb: 3\nc: 1\n");
-  expect(merge(base, "a: 2\nb: 1\nc: 1\n", "a: 3\nb: 1\nc: 1\n")).toBe(
-    "<<<<<<< your text\na: 2\n=======\na: 3\n>>>>>>> saved meanwhile\nb: 1\nc: 1\n",
-  );
-});
-
-test("a merge loses no new line of either side, and a diff has both texts", () => {
+test("a diff has both texts", () => {
   const next = generator();
   const old = Array.from({ length: 12 }, (_, index) => `line ${index}`);
-  const textOf = (lines: string[]) => `${lines.join("\n")}\n`;
-  const changed = (side: string) =>
-    old.flatMap(
-      (line, index) => [[], [`${side} ${index}`], [line, `${side} ${index}`]][next(12)] ?? [line],
-    );
   for (let round = 0; round < 300; round++) {
-    const [mine, theirs] = [changed("mine"), changed("theirs")];
-    const merged = linesOf(merge(textOf(old), textOf(mine), textOf(theirs)));
-    expect(merged).toEqual(
-      expect.arrayContaining([...mine, ...theirs].filter((line) => !old.includes(line))),
+    const changed = old.flatMap(
+      (line, index) => [[], [`new ${index}`], [line, `new ${index}`]][next(12)] ?? [line],
     );
-    expect(merge(textOf(old), textOf(mine), textOf(old))).toBe(textOf(mine));
-    const rows = diffRows(textOf(old), textOf(mine), Infinity);
+    const rows = diffRows(old.join("\n"), changed.join("\n"), Infinity);
     const without = (sign: string) =>
       rows.flatMap((row) => (row.sign === sign || row.sign === "gap" ? [] : [row.text]));
-    expect([without("+"), without("-")]).toEqual([old, mine]);
+    expect([without("+"), without("-")]).toEqual([old, changed]);
   }
 });
 
@@ -219,6 +225,17 @@ test("a diff shows the lines around a change at either end", () => {
     diffRows([...before].join("\n"), [...after].join("\n"), 1).map(({ sign }) => sign);
   expect(signs("abcdef", "abcdefg")).toEqual(["gap", " ", "+"]);
   expect(signs("abcdef", "zabcdef")).toEqual(["+", " ", "gap"]);
+});
+
+test("a denial is not rolled out while a selected proxy does not enforce it", () => {
+  const rollout = { acknowledged: 2, pending: 0, proxies: [], warnings: ["no mTLS: web"] };
+
+  expect(progressOf({ ...rollout, enforcement: "impossible" })).toEqual({
+    tone: "bad",
+    title: "Stored, but not enforced by every proxy",
+    isFinal: false,
+  });
+  expect(progressOf({ ...rollout, enforcement: "confirmed" }).tone).toBe("warn");
 });
 
 test("a rollout is complete only when every zone has reported", () => {

@@ -25,7 +25,10 @@ interface Props {
   onChange: (field: string, value: string) => void;
 }
 
-const DURATION = { pattern: "([0-9.]+(ms|s|m|h))+", title: "A duration, such as 500ms, 5s or 2m" };
+const DURATION = {
+  pattern: String.raw`((\d{1,6}(\.\d*)?|\.\d+)(ms|s|m|h))+`,
+  title: "A duration, such as 500ms, 5s or 2m",
+};
 const TAG = { pattern: "[^=]+=.+", title: "A tag and its value, such as version=v2" };
 
 export function Fields({
@@ -98,7 +101,7 @@ export function Fields({
   ];
   return (
     <>
-      {!isOfServer && select("client", "Client", among("All clients", withProxies), false)}
+      {!isOfServer && select("client", "Client", among("All sidecars", withProxies), false)}
       {select("service", "Service", among("Choose a service", isOfServer ? withProxies : services))}
       {ports && select("port", "Port", [["", "Choose a port"], ...ports])}
       {task === "timeout" &&

@@ -2,24 +2,39 @@
 // saved.
 
 import "../policies.css";
-import { type ReactNode, type SyntheticEvent, useId, useState } from "react";
+import {
+  type ReactNode,
+  type SyntheticEvent,
+  useEffect,
+  useEffectEvent,
+  useId,
+  useState,
+} from "react";
 import { useNavigate, useSearchParams } from "react-router";
 import { ApiError } from "../../api/client";
 import { meshLink } from "../../links";
 import { NotFound } from "../../shell/Problems";
-import { Button, Card, LinkButton, Loaded, Loading, Notice, Page } from "../../ui";
+import { Button, Card, LinkButton, Loaded, Loading, MarkedText, Notice, Page } from "../../ui";
 import { CodeView } from "../../ui/CodeView";
 import { usePathParam } from "../../url";
-import { Comparing, Failure, Measuring, MessageField, WatchField } from "../change/Feedback";
-import { changesSomething, ImpactView } from "../change/Impact";
-import { usePreview, useWrite } from "../change/write";
+import {
+  Comparing,
+  Failure,
+  MessageField,
+  SaveButton,
+  WatchField,
+  WriteProgress,
+} from "../change/Feedback";
+import { ImpactView } from "../change/Impact";
+import { useConfirmedWrite } from "../change/write";
+import { draftKey, useKeptDraft } from "../drafts";
 import { yamlOf } from "../editor/document";
 import { editLink, revisionLink } from "../links";
 import { useAccess } from "../ownership";
 import { useAllow } from "../permissions/AllowDialog";
 import { DEFAULTS, Fields } from "./Fields";
 import { useProxies, useServices } from "./services";
-import { policyFor, type Service, TASKS, type Task } from "./tasks";
+import { ALL_SIDECARS, policyFor, type Service, TASKS, type Task } from "./tasks";
 
 type Values = Record<string, string>;
 
@@ -52,7 +67,7 @@ function usePolicy(mesh: string, task: Task, services: readonly Service[], value
     port && String(port.port),
     task,
   ]);
-  const targetRef = configured ? found.data?.targetRef : { kind: "Mesh" };
+  const targetRef = configured ? found.data?.targetRef : ALL_SIDECARS;
   const isSplitToItself = task === "split" && other === service && !!service?.ports.length;
   // The limit would also hit the other ports and services of the proxy.
   const isAmbiguous =
@@ -92,6 +107,22 @@ function usePolicy(mesh: string, task: Task, services: readonly Service[], value
   };
 }
 
+/** The values stay through a reload or a new login, until the user goes to another page. */
+function useFormDraft(mesh: string, task: Task, service: string) {
+  const key = draftKey(useAccess(mesh).user, "form", mesh, task, service);
+  const values: Values = { ...DEFAULTS, service };
+  const kept = useKeptDraft(key, { values, message: "", watch: 0 });
+
+  const forget = useEffectEvent(kept.forget);
+  useEffect(() => {
+    const path = window.location.pathname;
+    return () => {
+      if (window.location.pathname !== path) forget();
+    };
+  }, []);
+  return kept;
+}
+
 function Form({
   mesh,
   task,
@@ -102,13 +133,9 @@ function Form({
   services: readonly Service[];
 }) {
   const [id, navigate, [params]] = [useId(), useNavigate(), useSearchParams()];
-  const [values, setValues] = useState<Values>({
-    ...DEFAULTS,
-    service: params.get("service") ?? "",
-  });
+  const { draft, update, forget } = useFormDraft(mesh, task, params.get("service") ?? "");
+  const { values, message, watch } = draft;
   const [isReviewing, setReviewing] = useState(false);
-  const [message, setMessage] = useState("");
-  const [watch, setWatch] = useState(0);
   const { policy, obstacle, error, shown } = usePolicy(mesh, task, services, values);
   const allow = useAllow(
     mesh,
@@ -119,12 +146,17 @@ function Form({
   // A precondition without an ETag demands that the name is free.
   const batch = policy
     ? { resources: [policy], preconditions: [{ type: policy.type, mesh, name: policy.name }] }
-    : allow.data?.batch;
+    : allow.isFetching
+      ? undefined
+      : allow.data?.batch;
   const change = isReviewing && batch ? { batch } : undefined;
-  const preview = usePreview(change);
-  const write = useWrite(({ revision }) => navigate(revisionLink(revision, mesh)));
+  const saved = ({ revision }: { revision: number }) => {
+    forget();
+    navigate(revisionLink(revision, mesh));
+  };
+  const write = useConfirmedWrite(change, saved, task === "allow" ? allow.refetch : undefined);
   const onChange = (field: string, value: string) => {
-    setValues({ ...values, [field]: value });
+    update({ values: { ...values, [field]: value } });
     setReviewing(false);
     write.reset();
   };
@@ -134,7 +166,7 @@ function Form({
   };
   const impact = (): ReactNode => {
     const [failure, refusal] = [
-      error ?? allow.error ?? preview.error,
+      error ?? allow.error ?? write.previewError,
       obstacle ?? allow.data?.refusal,
     ];
     if (policy && failure instanceof ApiError && failure.status === 412) {
@@ -146,16 +178,20 @@ function Form({
       );
     }
     if (failure) return <Failure error={failure} />;
-    if (refusal) return <Notice tone="warn">{refusal}</Notice>;
+    if (refusal)
+      return (
+        <Notice tone="warn">
+          <MarkedText text={refusal} />
+        </Notice>
+      );
     if (!isReviewing)
       return (
         <p className="muted">
           Before anything is saved, you see here which calls and which proxies the policy affects.
         </p>
       );
-    return preview.data ? <ImpactView preview={preview.data} /> : <Comparing />;
+    return write.preview ? <ImpactView preview={write.preview} /> : <Comparing />;
   };
-  const maySave = change && preview.data && changesSomething(preview.data) && !write.isPending;
   return (
     <div className="policy-editor grow">
       <Card flush title={TASKS[task].type}>
@@ -165,37 +201,38 @@ function Form({
             id={id}
             className="policy-form"
             onSubmit={review}
-            inert={write.isPending}
+            inert={write.isBusy}
             autoComplete="off"
             spellCheck={false}
           >
             <Fields {...{ task, services, values, onChange }} {...shown} />
           </form>
+          {task !== "allow" && task !== "rate-limit" && !values.client && (
+            <p className="muted">
+              It does not cover the calls of a builtin gateway, whose policies cannot name a
+              service. For those, write a policy that selects the MeshGateway or its route.
+            </p>
+          )}
           {batch && <CodeView text={yamlOf(batch.resources ?? [])} label="YAML" />}
         </div>
       </Card>
-      <Card flush title="Impact" actions={<span className="muted">Nothing is saved yet</span>}>
+      <Card
+        flush
+        title="Impact"
+        actions={!write.isUnknown && <span className="muted">Nothing is saved yet</span>}
+      >
         {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the panel must scroll by keyboard. */}
         <div className="policy-panel card-body stack" tabIndex={0}>
-          <Measuring text={write.measuring} />
-          {write.error && <Failure error={write.error} isWrite />}
+          <WriteProgress write={write} />
           {impact()}
         </div>
         <div className="panel-footer">
-          <MessageField value={message} onChange={setMessage} />
-          <WatchField mesh={mesh} value={watch} onChange={setWatch} />
+          <MessageField value={message} onChange={(message) => update({ message })} />
+          <WatchField mesh={mesh} value={watch} onChange={(watch) => update({ watch })} />
           {isReviewing ? (
-            // The second click of a double click must not save.
-            <Button
-              key="save"
-              variant="primary"
-              disabled={!maySave}
-              onClick={({ detail }) =>
-                detail < 2 && change && write.mutate({ change, message, watch })
-              }
-            >
+            <SaveButton write={write} options={{ message, watch }}>
               Save
-            </Button>
+            </SaveButton>
           ) : (
             <Button variant="primary" type="submit" form={id}>
               Review impact

@@ -33,6 +33,9 @@ export const TASKS = {
 
 export type Task = keyof typeof TASKS;
 
+/** A builtin gateway ignores an item that names a service, so the policy must not select one. */
+export const ALL_SIDECARS: TargetRef = { kind: "Mesh", proxyTypes: ["Sidecar"] };
+
 export interface Port {
   port: number;
   name?: string;

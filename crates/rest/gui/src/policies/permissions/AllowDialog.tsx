@@ -1,9 +1,9 @@
 import { useQuery } from "@tanstack/react-query";
-import { api, ok } from "../../api/client";
-import { Loading, Notice } from "../../ui";
+import { Loading, MarkedText, Notice } from "../../ui";
 import { ChangeDialog } from "../change/ChangeDialog";
 import { Failure } from "../change/Feedback";
 import { ONCE } from "../change/write";
+import { readAllow } from "./AllowOffer";
 
 export interface CallEnds {
   /** The name of a Dataplane or of a service. */
@@ -16,13 +16,7 @@ export interface CallEnds {
 export function useAllow(mesh: string, query?: CallEnds) {
   return useQuery({
     queryKey: ["allow", mesh, query],
-    queryFn: ({ signal }) =>
-      ok(
-        api.GET("/meshes/{mesh}/_allow", {
-          params: { path: { mesh }, query: query ?? { client: "", service: "" } },
-          signal,
-        }),
-      ),
+    queryFn: ({ signal }) => readAllow(mesh, query ?? { client: "", service: "" }, signal),
     enabled: query !== undefined,
     ...ONCE,
   });
@@ -37,7 +31,8 @@ interface Props {
 }
 
 export function AllowDialog({ call, ...dialog }: Props) {
-  const { data, error, isPending } = useAllow(dialog.mesh, call);
+  const { data: answer, error, isFetching, refetch } = useAllow(dialog.mesh, call);
+  const data = isFetching || error ? undefined : answer;
   const change = data?.batch ? { batch: data.batch } : undefined;
   return (
     <ChangeDialog
@@ -45,10 +40,15 @@ export function AllowDialog({ call, ...dialog }: Props) {
       subtitle="A MeshTrafficPermission will allow all of its requests."
       verb="Allow"
       change={change}
+      onOutdated={() => void refetch()}
     >
-      {isPending && <Loading />}
-      {error && <Failure error={error} />}
-      {data?.refusal && <Notice tone="warn">{data.refusal}</Notice>}
+      {isFetching && <Loading />}
+      {error && !isFetching && <Failure error={error} />}
+      {data?.refusal && (
+        <Notice tone="warn">
+          <MarkedText text={data.refusal} />
+        </Notice>
+      )}
     </ChangeDialog>
   );
 }

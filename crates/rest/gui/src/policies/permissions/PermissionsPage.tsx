@@ -16,18 +16,17 @@ import {
   Forbidden,
   Loaded,
   Loading,
+  MarkedText,
   Notice,
   Page,
   ResourceLink,
   Time,
 } from "../../ui";
-import { usePathParam } from "../../url";
-import { Rollout } from "../change/Rollout";
-import { WatchReport } from "../change/WatchReport";
-import { useWatched } from "../change/watch";
+import { useParam, usePathParam, useSetParams } from "../../url";
+import { Outcome, useRevision } from "../change/Outcome";
 import { useAccess } from "../ownership";
 import { AllowDialog } from "./AllowDialog";
-import { type ObservedCall, PlanTables } from "./PlanTables";
+import { endsOf, type ObservedCall, PlanTables } from "./PlanTables";
 import { Risks, type Step, StepDialog, usePlan } from "./StepDialog";
 
 type Plan = Schemas["PermissionPlan"];
@@ -71,7 +70,8 @@ function Steps({
   reread: ReactNode;
   onStep?: (step: Step) => void;
 }) {
-  const { stage, calls, proxies, batch, shadowSeconds } = plan;
+  const { calls, proxies, batch, shadowSeconds, replaced } = plan;
+  const stage = plan.inForce ? "enforced" : plan.stage;
   const observed = proxies.filter(
     ({ observedSeconds }) => typeof observedSeconds === "number",
   ).length;
@@ -90,7 +90,7 @@ function Steps({
   const shadow = {
     notStarted: batch
       ? "Store the proposal as shadow policies, which deny nothing. Then leave it for a while."
-      : plan.refusal,
+      : plan.refusal && <MarkedText text={plan.refusal} />,
     shadow: `The proposal has been in shadow for ${duration((shadowSeconds ?? 0) * 1000)}. ${outcome}`,
     enforced: "The shadow policies were put in force.",
   };
@@ -132,10 +132,34 @@ function Steps({
         }
       >
         {stage === "enforced"
-          ? "The permissions are in force. A call that none of them allows is denied."
+          ? replaced.length
+            ? "The proposal is stored in force, but the permissions below still allow every client."
+            : "The proposal is stored in force. A proxy that has it denies the calls that no permission allows."
           : "One write puts the proposal in force, and removes what allows every client. You can roll it back."}
       </StepCard>
     </ol>
+  );
+}
+
+/** The permissions that allow every client although the proposal is in force. */
+function Kept({ plan, onRemove }: { plan: Plan; onRemove?: (keep: string[]) => void }) {
+  const names = plan.replaced.map(({ name }) => name);
+  if (!names.length) return null;
+  return (
+    <Card title="Permissions that still allow every client">
+      {plan.replaced.map((permission) => (
+        <div key={`${permission.type} ${permission.name}`} className="row">
+          <p className="grow">
+            <ResourceLink to={permission} /> <span className="muted">{permission.type}</span>
+          </p>
+          {onRemove && (
+            <Button onClick={() => onRemove(names.filter((name) => name !== permission.name))}>
+              Stop keeping<span className="sr-only"> {permission.name}</span>
+            </Button>
+          )}
+        </div>
+      ))}
+    </Card>
   );
 }
 
@@ -152,7 +176,7 @@ function Replaced({
   onKeep: (names: string[]) => void;
 }) {
   // The plan stays that of the previous choice until the proxies have been read again.
-  const [offered, setOffered] = useState<string[]>([]);
+  const [offered, setOffered] = useState(keep);
   const all = [...plan.replaced, ...plan.kept.filter(({ name }) => offered.includes(name))].sort(
     (a, b) => a.name.localeCompare(b.name),
   );
@@ -186,24 +210,34 @@ function Replaced({
 }
 
 function Content({ mesh }: { mesh: string }) {
-  const [keep, setKeep] = useState<string[]>([]);
-  const [open, setOpen] = useState<Step | ObservedCall>();
-  const [revision, setRevision] = useState<number>();
+  const setParams = useSetParams();
+  // The URL keeps the choice through a reload, but follows too late for a checkbox.
+  const [keep, setKeep] = useState(useParam("keep")[0].split(",").filter(Boolean));
+  const chooseKept = (names: string[]) => {
+    setKeep(names);
+    setParams({ keep: names.join(",") }, { replace: true });
+  };
+  const revision = Number.parseInt(useParam("revision")[0], 10) || undefined;
+  const [open, setOpen] = useState<{ step: Step; keep: string[] } | ObservedCall>();
   const query = usePlan(mesh, "shadow", keep);
   const reason = useAccess(mesh).whyNot("create", {
     type: "MeshTrafficPermission",
     mesh,
     name: "",
   });
-  const wasRolledBack = !!useWatched(revision ?? 0)?.rollback;
+  const wasRolledBack = useRevision(revision).undoneBy !== undefined;
   const { refetch } = query;
   useEffect(() => {
     if (wasRolledBack) void refetch();
   }, [wasRolledBack, refetch]);
   const onSaved = (saved: number) => {
+    // Once the proposal is in force, the plan itself says what was kept.
+    const isEnforced = open && "step" in open && open.step === "enforce";
+    const clearsKeep = isEnforced && keep.length > 0;
     setOpen(undefined);
-    setRevision(saved);
-    void query.refetch();
+    setParams({ revision: String(saved), ...(clearsKeep && { keep: "" }) }, { replace: true });
+    if (clearsKeep) setKeep([]);
+    else void query.refetch();
   };
   const dialog = { mesh, onSaved, onClose: () => setOpen(undefined) };
   const reread = (
@@ -240,24 +274,36 @@ function Content({ mesh }: { mesh: string }) {
           <>
             {reason && <Notice tone="neutral">{reason}</Notice>}
             <StaleZones of={plan} />
-            <Steps plan={plan} reread={reread} onStep={reason ? undefined : setOpen} />
-            {revision !== undefined && <WatchReport revision={revision} mesh={mesh} />}
-            {revision !== undefined && !wasRolledBack && plan.stage !== "shadow" && (
-              <Rollout key={revision} revision={revision} mesh={mesh} />
+            <Steps
+              plan={plan}
+              reread={reread}
+              onStep={reason ? undefined : (step) => setOpen({ step, keep })}
+            />
+            {revision !== undefined && <Outcome key={revision} revision={revision} mesh={mesh} />}
+            {!plan.inForce && <Risks plan={plan} />}
+            {plan.notes.length > 0 && (
+              <Notice>
+                <MarkedText text={plan.notes.join(" ")} />
+              </Notice>
             )}
-            {plan.stage !== "enforced" && <Risks plan={plan} />}
-            {plan.notes.length > 0 && <Notice>{plan.notes.join(" ")}</Notice>}
-            <Replaced mesh={mesh} plan={plan} keep={keep} onKeep={setKeep} />
+            {plan.inForce ? (
+              <Kept
+                plan={plan}
+                onRemove={reason ? undefined : (keep) => setOpen({ step: "enforce", keep })}
+              />
+            ) : (
+              <Replaced mesh={mesh} plan={plan} keep={keep} onKeep={chooseKept} />
+            )}
             <PlanTables mesh={mesh} plan={plan} onAllow={reason ? undefined : setOpen} />
           </>
         )}
       </Loaded>
-      {typeof open === "string" && <StepDialog {...dialog} step={open} keep={keep} />}
-      {typeof open === "object" && (
+      {open && "step" in open && <StepDialog {...dialog} {...open} />}
+      {open && "client" in open && (
         <AllowDialog
           {...dialog}
           title={`Allow ${open.client} to call ${open.service}?`}
-          call={{ client: open.clientProxy, service: open.service }}
+          call={endsOf(open)}
         />
       )}
     </>

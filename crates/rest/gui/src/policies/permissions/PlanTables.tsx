@@ -8,6 +8,7 @@ import {
   Button,
   DownloadButton,
   Empty,
+  MarkedText,
   ParamTabs,
   ResourceLink,
   Status,
@@ -16,9 +17,15 @@ import {
 import { CodeView } from "../../ui/CodeView";
 import { useParam } from "../../url";
 import { yamlOf } from "../editor/document";
+import { AllowOffer } from "./AllowOffer";
 
 type Plan = Schemas["PermissionPlan"];
 export type ObservedCall = Schemas["ObservedCall"];
+
+export const endsOf = ({ clientProxy, service }: ObservedCall) => ({
+  client: clientProxy,
+  service,
+});
 
 const STATUSES: Record<ObservedCall["status"], [string, Tone]> = {
   wouldBeDenied: ["Would be denied", "warn"],
@@ -39,7 +46,7 @@ interface Props {
   onAllow?: (call: ObservedCall) => void;
 }
 
-function Calls({ plan, onAllow }: Props) {
+function Calls({ mesh, plan, onAllow }: Props) {
   const remedy = (call: ObservedCall): ReactNode => {
     if (call.status === "wouldBeDenied" && call.proposed)
       return <span className="muted">The updated proposal allows it</span>;
@@ -47,7 +54,11 @@ function Calls({ plan, onAllow }: Props) {
       return <span className="muted">Write a permission for it</span>;
     return (
       onAllow &&
-      call.status === "denied" && <Button onClick={() => onAllow(call)}>Allow this call</Button>
+      call.status === "denied" && (
+        <AllowOffer mesh={mesh} call={endsOf(call)}>
+          <Button onClick={() => onAllow(call)}>Allow this call</Button>
+        </AllowOffer>
+      )
     );
   };
   return (
@@ -124,7 +135,10 @@ function Proxies({ mesh, plan }: Props) {
 
 function Proposal({ mesh, plan: { batch, refusal } }: Props) {
   const text = useMemo(() => yamlOf(batch?.resources ?? []), [batch]);
-  if (!text) return <Empty title="There is nothing to propose">{refusal}</Empty>;
+  if (!text)
+    return (
+      <Empty title="There is nothing to propose">{refusal && <MarkedText text={refusal} />}</Empty>
+    );
   return (
     <CodeView
       text={text}

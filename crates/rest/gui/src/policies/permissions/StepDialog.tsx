@@ -1,7 +1,7 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, ok, type Schemas } from "../../api/client";
-import { Loading, Notice } from "../../ui";
+import { Loading, MarkedText, Notice } from "../../ui";
 import { ChangeDialog } from "../change/ChangeDialog";
 import { Failure } from "../change/Feedback";
 import { ONCE } from "../change/write";
@@ -56,7 +56,7 @@ const TEXTS: Record<Step, { title: string; subtitle: string; verb: string }> = {
   },
   rollback: {
     title: "Roll back the enforcement?",
-    subtitle: "The permissions that allowed every client come back.",
+    subtitle: "The permissions return to what they were before it.",
     verb: "Roll back",
   },
 };
@@ -70,19 +70,28 @@ interface Props {
 }
 
 export function StepDialog({ step, keep, ...dialog }: Props) {
-  const { data: plan, error, isPending } = usePlan(dialog.mesh, step, keep);
-  const [accepts, setAccepts] = useState(false);
+  const { data, error, isFetching, refetch } = usePlan(dialog.mesh, step, keep);
+  const plan = isFetching || error ? undefined : data;
+  // A plan that is read again may have other risks than those that the user has accepted.
+  const [accepted, setAccepted] = useState<string>();
+  const risks = JSON.stringify(plan?.risks);
+  const accepts = accepted === risks;
   const isRisky = step === "enforce" && !!plan?.batch && plan.risks.length > 0;
   return (
     <ChangeDialog
       {...dialog}
       {...TEXTS[step]}
       change={plan?.batch ? { batch: plan.batch } : undefined}
+      onOutdated={() => void refetch()}
       isBlocked={isRisky && !accepts}
     >
-      {isPending && <Loading />}
-      {error && <Failure error={error} />}
-      {plan?.refusal && <Notice tone="warn">{plan.refusal}</Notice>}
+      {isFetching && <Loading />}
+      {error && !isFetching && <Failure error={error} />}
+      {plan?.refusal && (
+        <Notice tone="warn">
+          <MarkedText text={plan.refusal} />
+        </Notice>
+      )}
       {step === "enforce" &&
         plan?.batch &&
         plan.calls.length > 0 &&
@@ -99,7 +108,7 @@ export function StepDialog({ step, keep, ...dialog }: Props) {
             <input
               type="checkbox"
               checked={accepts}
-              onChange={({ target }) => setAccepts(target.checked)}
+              onChange={({ target }) => setAccepted(target.checked ? risks : undefined)}
             />
             I accept these risks
           </label>
