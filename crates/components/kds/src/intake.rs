@@ -15,7 +15,8 @@ use crate::{
     unsynced::{Obstacle, Unsynced},
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking, revocations};
-use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
+use ikada_ca::rotation::absent;
+use ikada_model::{Json, Key, Kind, Labels, Mode, ProxyId, Resource, kind::kds, labels};
 use ikada_request_budget::cost;
 use ikada_world::{Expect, Op, Put, QuotaBudget, StoreGrowth, World};
 use ikada_zone_state::{
@@ -623,6 +624,15 @@ impl Intake {
         })
     }
 
+    /// A global remembers a proxy that its zone has deleted, because it has the key of its token.
+    /// The resource and the insight may go in either order, so both deletions write the record.
+    fn record_absence(&self, world: &World, key: &Key) -> Option<Op> {
+        self.sender()?;
+        let id = ProxyId::of(key)?;
+        world.get(&id.insight()).filter(|r| self.owns(r))?;
+        absent::on_deletion(world, Mode::Global, &id)
+    }
+
     /// As much of the queue as one command takes.
     fn changes(&mut self, world: &World) -> Vec<Op> {
         let End {
@@ -667,7 +677,13 @@ impl Intake {
                 .as_ref()
                 .and_then(|item| self.merged(world, item))
                 .map_or(0, |spec| spec.text().len());
-            let size = item.as_ref().map_or_else(|| key_size(key), Item::size) + merged;
+            let absence = match item {
+                Some(_) => None,
+                None => self.record_absence(world, key),
+            };
+            let size = item.as_ref().map_or_else(|| key_size(key), Item::size)
+                + merged
+                + absence.as_ref().map_or(0, |_| absent::MAX_RECORD_BYTES);
             if !ops.is_empty() && bytes + size > MAX_COMMAND {
                 break;
             }
@@ -680,6 +696,7 @@ impl Intake {
                 bytes += size;
                 self.proposed.written.insert(key.clone());
                 ops.push(op);
+                ops.extend(absence);
             }
         }
         self.queue = queue;

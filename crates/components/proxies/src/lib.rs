@@ -133,6 +133,7 @@ pub struct Proxy {
     token_validity: Option<(i64, i64)>,
     /// The same for the newest version of a token that the proxy renews.
     renewable_validity: Mutex<Option<(i64, i64)>>,
+    token_origin: authentication::TokenOrigin,
     /// Locked before `sync`.
     state: Mutex<State>,
     sync: Mutex<progress::sync::State>,

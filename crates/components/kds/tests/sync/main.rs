@@ -1,5 +1,6 @@
 //! The real state machines on real worlds, with queues for a network.
 
+mod absent;
 mod capabilities;
 mod cases;
 mod hostile;

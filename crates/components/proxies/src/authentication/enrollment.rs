@@ -21,8 +21,6 @@ use std::{
 };
 
 const NAME: &str = "Name";
-/// An enrollment token that lasts this long is taken for that of an autoscaling group.
-const GROUP_ENROLLMENT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollmentError {
@@ -91,11 +89,6 @@ pub(crate) fn bound_name(token: &str) -> Option<String> {
 pub(crate) fn renewable_validity(token: &str) -> Option<(i64, i64)> {
     let claims = unverified_claims(token).filter(|claims| claims[RENEW_FOR].is_u64())?;
     claims["iat"].as_i64().zip(claims["exp"].as_i64())
-}
-
-pub(crate) fn has_group_enrollment(token: &str) -> bool {
-    let seconds = unverified_claims(token).and_then(|claims| claims[ENROLLED_FOR].as_u64());
-    seconds >= Some(GROUP_ENROLLMENT.as_secs())
 }
 
 impl Proxies {

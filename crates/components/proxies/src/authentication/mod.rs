@@ -27,6 +27,7 @@ pub use error::AuthError;
 pub(crate) use error::unauthenticated;
 pub(crate) use grant::Grant;
 pub(crate) use login::validity;
+pub(crate) use new_keys::TokenOrigin;
 pub(crate) use pods::is_of_service_account;
 pub use pods::{Pod, PodAuthenticator};
 pub(crate) use proof::{Proof, UnprovedLabel};

@@ -4,13 +4,19 @@
 //! with a token of a newer key, its stream is closed, and the next one proves that the token works.
 //! The old key can then be deleted without any effect.
 
-use super::{enrollment::bound_name, zone_proxy_keys::ZoneProxyKey};
+use super::{
+    enrollment::{bound_name, renewable_validity},
+    zone_proxy_keys::ZoneProxyKey,
+};
 use crate::{Proxies, Proxy, ProxyId, progress::insight::Subscription};
 use ikada_api_types::ca::Awaited;
 use ikada_ca::rotation::{DeletedProxies, KeyReceipt, absent};
-use ikada_enroll::check_in::{CA_DIR_FEATURE, FOLLOWS_CA_FEATURE};
+use ikada_enroll::{
+    check_in::{CA_DIR_FEATURE, ENROLLED_FOR, FOLLOWS_CA_FEATURE},
+    login::PRINCIPAL,
+};
 use ikada_model::{Key, Kind, Timestamp, labels, now};
-use ikada_pki::token::{KeyScope, key_id, unverified_claims, unverified_validity};
+use ikada_pki::token::{KeyScope, key_id, unverified_claims};
 use ikada_world::{Change, Command, World};
 use parking_lot::Mutex;
 use std::{
@@ -26,6 +32,29 @@ use tonic::Status;
 
 /// A node closes at most one stream in this time, so that a new key causes no storm of reconnects.
 const REOPEN_INTERVAL: Duration = Duration::from_millis(10);
+/// An enrollment token that lasts this long is taken for that of an autoscaling group.
+const GROUP_ENROLLMENT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// How a proxy has got its token.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TokenOrigin {
+    Login,
+    GroupEnrollment,
+    Other,
+}
+
+impl TokenOrigin {
+    pub fn of(token: Option<&str>) -> TokenOrigin {
+        let claims = token.and_then(unverified_claims).unwrap_or_default();
+        if claims.get(PRINCIPAL).is_some() {
+            TokenOrigin::Login
+        } else if claims[ENROLLED_FOR].as_u64() >= Some(GROUP_ENROLLMENT.as_secs()) {
+            TokenOrigin::GroupEnrollment
+        } else {
+            TokenOrigin::Other
+        }
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct NewKeys {
@@ -78,8 +107,7 @@ impl Proxy {
     /// What its insight says about its keys.
     pub(crate) fn key_receipt(&self, subscription: &Subscription) -> KeyReceipt {
         let signed_by = self.grant.signing_key().map(|key| key.name().to_owned());
-        // Only the token of a login has a stored key and no validity.
-        let logs_in = signed_by.is_some() && self.token_validity.is_none();
+        let logs_in = self.token_origin == TokenOrigin::Login;
         let renewable_validity = *self.renewable_validity.lock();
         let is_pod = self.grant.pod.is_some();
         let features = &self.metadata().features;
@@ -89,7 +117,7 @@ impl Proxy {
             token_id: self.grant.token_id().map(str::to_owned),
             token_expiry: renewable_validity.or(self.token_validity).map(expiry),
             logs_in,
-            is_of_group: logs_in,
+            is_of_group: self.token_origin != TokenOrigin::Other,
             renews: logs_in || renewable_validity.is_some(),
             follows_ca: features.contains(FOLLOWS_CA_FEATURE),
             has_ca_dir: features.contains(CA_DIR_FEATURE),
@@ -144,7 +172,7 @@ impl Proxies {
         let receipt = KeyReceipt {
             signed_by,
             token_id: Some(id.to_owned()),
-            token_expiry: unverified_validity(token).map(expiry),
+            token_expiry: renewable_validity(token).map(expiry),
             ..KeyReceipt::default()
         };
         let command = Command {

@@ -438,6 +438,7 @@ impl Proxies {
                     .as_deref()
                     .and_then(crate::authentication::renewable_validity),
             ),
+            token_origin: crate::authentication::TokenOrigin::of(open.credential.as_deref()),
             token_validity: open
                 .credential
                 .as_deref()

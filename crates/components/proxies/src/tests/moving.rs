@@ -458,6 +458,31 @@ async fn a_doubtful_clock_withholds_certificates_but_no_changes() {
 }
 
 #[tokio::test]
+async fn only_a_long_enrollment_makes_a_proxy_one_of_a_group() {
+    let b = bench("1h").await;
+    let (config, _) = ikada_config::Config::load(None, [], &Default::default()).unwrap();
+    b.proxies.require(&config);
+
+    for (name, valid_for, is_of_group) in [("db", YEAR / 365, false), ("web", YEAR / 4, true)] {
+        let claims = json!({"Mesh": "default"});
+        let token = b.proxies.enroll(claims, valid_for, YEAR).await.unwrap();
+        let own = b.proxies.renew(&token, name, Default::default(), None);
+        let open = StreamOpen {
+            credential: Some(own.unwrap()),
+            ..b.opening(name, &metadata(name), false)
+        };
+        let _session = ProxySource(b.proxies.clone()).open(open).await.unwrap();
+
+        let proxy = b.proxy(name);
+        let receipt = proxy.key_receipt(&proxy.state.lock().subscription);
+        assert_eq!(receipt.is_of_group, is_of_group, "{name}");
+        assert!(receipt.renews);
+        assert!(!receipt.logs_in);
+        assert!(receipt.token_expiry > Some(ikada_model::now()));
+    }
+}
+
+#[tokio::test]
 async fn the_expiry_of_a_renewable_token_is_reported_and_follows_its_renewals() {
     let b = bench("1h").await;
     let (config, _) = ikada_config::Config::load(None, [], &Default::default()).unwrap();

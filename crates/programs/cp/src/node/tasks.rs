@@ -1,6 +1,8 @@
 //! What a node does besides answering, by the part that it plays. A new task goes into the list of
 //! those who run it, and gets a name, by which `/debug/pprof/goroutine` shows it.
 
+mod absent;
+
 use super::{Node, outside::Outside};
 use crate::{
     cluster::{Instances, Monitor, Rebalancer, Reporter},
@@ -98,6 +100,12 @@ impl Node {
             "token revocations",
             proxies.clone().run_revocations(self.stop.clone()),
         ));
+        let forgetting = absent::keep_forgetting(self.store.clone());
+        let stop = self.stop.clone();
+        self.tracker
+            .spawn(tasks.named("absent holders", async move {
+                stop.run_until_cancelled(forgetting).await;
+            }));
         if self.config.bootstrap.hds_enabled {
             self.tracker.spawn(tasks.named(
                 "health discovery",
