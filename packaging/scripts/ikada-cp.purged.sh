@@ -9,7 +9,7 @@ for file in /etc/ikada/cp.yaml /etc/ikada/cp.env; do
     mv --backup=numbered "$file" "$file.saved"
   fi
 done
-for file in cp.yaml cp.env zone-token.sha256 init-unfinished restored-from ikada-cp.enabled; do
+for file in cp.yaml cp.env cp.member zone-token.sha256 init-unfinished restored-from ikada-cp.enabled; do
   rm -f "/etc/ikada/$file"
 done
 

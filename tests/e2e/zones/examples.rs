@@ -98,6 +98,10 @@ impl Machines {
                 .await
                 .unwrap(),
         );
+
+        let unit = example("../../deploy/systemd/ikada-cp.service");
+        let (_, touched) = unit.split_once("ExecStartPost=-+/bin/touch /").unwrap();
+        fs::write(home.join(touched.lines().next().unwrap()), "").unwrap();
     }
 
     async fn run(&mut self, name: &str, line: &str) {
@@ -173,6 +177,13 @@ async fn on_prem_and_cloud_works_as_written() {
         assert!(!node.process.wait(WAIT_LIMIT).await.unwrap().success());
         assert!(node.process.output().contains("a join token is missing"));
     }
+    let mut alone = machines.running.remove("cloud-1").unwrap();
+    alone.process.kill();
+    fs::remove_dir_all(alone.data()).unwrap();
+    alone.relaunch().unwrap();
+    assert!(!alone.process.wait(WAIT_LIMIT).await.unwrap().success());
+    assert!(alone.process.output().contains("no second cluster"));
+
     let global = &machines.running["global-3"];
     wait_until("the global takes a write", WAIT_LIMIT, || async {
         global.api.apply(&permission("Allow")).await.is_ok()

@@ -229,6 +229,9 @@ async fn with_store(
     diagnostics: &Arc<Diagnostics>,
     signals: &mut StopSignals,
 ) -> Result<()> {
+    if let Some(file) = &args.config_file {
+        cluster::refuse_second_cluster(&config, file)?;
+    }
     let proxy_runtime = proxy_runtime::ProxyRuntime::start()?;
     // A file that cannot be opened must not stop a node after it has joined. But nothing may be
     // written into a data directory before the store has accepted it.

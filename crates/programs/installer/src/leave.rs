@@ -1,11 +1,8 @@
 //! `leave`: undoes `init` or `join`, and keeps what they did not create.
 
 use crate::{
-    ADVERTISE, DATA, ENVIRONMENT, JOIN_TOKEN, Leave, Node, OTHER_DATA, UNFINISHED, UNIT,
-    ZONE_TOKEN_STORED,
-    file::{self, JOIN_ADDRESSES},
-    first_start::CERTIFICATE_LIFETIME,
-    local_api::LocalApi,
+    ADVERTISE, DATA, ENVIRONMENT, JOIN_TOKEN, Leave, MEMBER, Node, OTHER_DATA, UNFINISHED, UNIT,
+    ZONE_TOKEN_STORED, file, first_start::CERTIFICATE_LIFETIME, local_api::LocalApi,
     restore::RESTORED_FROM,
 };
 use anyhow::{Context, Result, ensure};
@@ -51,7 +48,7 @@ pub async fn leave(args: &Leave) -> Result<()> {
                  do that"
             );
         }
-    } else if node.has_data() || node.file.get(JOIN_ADDRESSES).is_some() {
+    } else if node.has_data() || node.was_member() {
         ensure!(
             args.force,
             "the node does not run, so it cannot leave by itself: run `ikadactl cluster remove` \
@@ -108,6 +105,7 @@ impl Node {
             RESTORED_FROM,
             ZONE_TOKEN_STORED,
             UNFINISHED,
+            MEMBER,
             ENVIRONMENT,
             file::PATH,
         ] {

@@ -48,6 +48,8 @@ const ZONE_TOKEN_STORED: &str = "/etc/ikada/zone-token.sha256";
 /// Exists from the start of the first `init` until its end. A later one finishes what is
 /// left.
 const UNFINISHED: &str = "/etc/ikada/init-unfinished";
+/// The unit creates it when the node has started.
+const MEMBER: &str = "/etc/ikada/cp.member";
 const OTHER_DATA: &str = "the unit ikada-cp runs a node whose data is not in /var/lib/ikada-cp, \
                           and this command cannot manage such a node";
 const ADVERTISE: &str = "IKADA_RAFT_ADVERTISE";
@@ -104,6 +106,11 @@ impl Node {
         [DATA, "/var/lib/private/ikada-cp"]
             .iter()
             .any(|data| self.machine.path(data).join("IDENTITY").exists())
+    }
+
+    /// Whether the files outside of the data directory tie this machine to a cluster.
+    fn was_member(&self) -> bool {
+        self.file.get(JOIN_ADDRESSES).is_some() || self.machine.path(MEMBER).exists()
     }
 
     /// The variables that the node will have. A background process also inherits those of this
@@ -378,11 +385,10 @@ impl Node {
     ) -> Result<LocalApi> {
         let is_new = !self.has_data();
         ensure!(
-            !is_new || self.file.get(JOIN_ADDRESSES).is_none(),
-            "{} names a cluster, but {DATA} has no data, and a second cluster must not be created \
-             by accident: mount the disk, rejoin with `ikada-cp join`, restore a backup with \
-             --restore, or start over with `ikada-cp leave --force`",
-            file::PATH
+            !is_new || !self.was_member(),
+            "this machine has been in a cluster, but {DATA} has no data, and a second cluster must \
+             not be created by accident: mount the disk, rejoin with `ikada-cp join`, restore a \
+             backup with --restore, or start over with `ikada-cp leave --force`"
         );
         let is_foreign =
             is_new && !self.machine.path(UNFINISHED).exists() && self.machine.is_running(UNIT)?;

@@ -36,10 +36,10 @@ pub use reporter::{ReloadError, Reporter};
 pub use rollout::Rollouts;
 
 use crate::listen;
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use ikada_cluster::ClusterNode;
 use ikada_config::Config;
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 /// Longest time that a stop waits for another node to take over the leadership.
 const HANDOVER: Duration = Duration::from_secs(3);
@@ -84,6 +84,21 @@ pub fn options(c: &Config, hostname: &str) -> Result<ikada_cluster::Options> {
 /// Whether the data directory has no store yet.
 fn is_new(c: &Config) -> bool {
     !c.data_dir.join("IDENTITY").exists()
+}
+
+/// Fails if the node would create a cluster, although it has been a member of one. The unit records
+/// that in `cp.member` beside `cp.yaml`, where it outlasts the data directory.
+pub fn refuse_second_cluster(c: &Config, config_file: &Path) -> Result<()> {
+    let record = config_file.with_extension("member");
+    ensure!(
+        !is_new(c) || c.raft.join.is_some() || !record.exists(),
+        "{} is empty, but this node has been in a cluster, so no second cluster is made. Mount its \
+         disk, rejoin with `ikada-cp join`, or restore a backup with `ikada-cp init --restore`. To \
+         create a new cluster anyway, delete {}",
+        c.data_dir.display(),
+        record.display()
+    );
+    Ok(())
 }
 
 /// Starts the node: makes a cluster, joins one, or goes on. Tells systemd that it lives while that
