@@ -206,7 +206,7 @@ impl Derived {
             .into_iter()
             .filter_map(|(kind, service)| world.find(kind, name, &service))
             .collect();
-        // The older one gets the lower address.
+        // The older one gets an address that two want.
         services.sort_by_key(|r| (r.creation_time, &r.key));
         let mut ops = Vec::new();
         for service in services {
@@ -385,7 +385,7 @@ mod tests {
         let first = zone.status(Kind::MeshExternalService, "e00");
         assert_eq!(
             (&first["vip"]["ip"], &first["addresses"][0]["hostname"]),
-            (&json!("242.0.0.0"), &json!("e00.x"))
+            (&json!("242.61.23.12"), &json!("e00.x"))
         );
         assert_eq!(
             first["hostnameGenerators"][0]["conditions"][0]["status"],
@@ -404,7 +404,7 @@ mod tests {
         );
         assert_eq!(
             zone.status(Kind::MeshExternalService, "new")["vip"]["ip"],
-            "242.0.0.100"
+            "242.43.121.85"
         );
     }
 
@@ -496,7 +496,7 @@ mod tests {
         );
         assert_eq!(
             (&status["vips"], &status["addresses"][0]["hostname"]),
-            (&json!([{"ip": "243.0.0.0"}]), &json!("all.x"))
+            (&json!([{"ip": "243.205.234.133"}]), &json!("all.x"))
         );
         let matched = |zone: &Zone| {
             let status = zone.status(Kind::MeshMultiZoneService, "all");
@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_has_a_workload_too() {
+    fn the_workload_of_a_gateway_is_healthy_while_it_is_connected() {
         let spec = json!({
             "networking": {
                 "address": "127.0.0.1",
@@ -590,6 +590,12 @@ mod tests {
         assert_eq!(
             zone.status(Kind::Workload, "front"),
             json!({"dataplaneProxies": {"connected": 0, "healthy": 0, "total": 1}})
+        );
+        let stream = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]});
+        zone.change(vec![put(Kind::DataplaneInsight, "m", "edge", stream)]);
+        assert_eq!(
+            zone.status(Kind::Workload, "front"),
+            json!({"dataplaneProxies": {"connected": 1, "healthy": 1, "total": 1}})
         );
         zone.change(vec![Op::Delete {
             key: Key::new(Kind::Dataplane, "m", "edge"),
