@@ -228,8 +228,9 @@ SUITES = {
             ),
             # A mesh with zones is too costly here, so this run checks sync and restores.
             chaos(15, zones=True),
+            # With this seed a new service returns late, and the rotation meets three faults.
             maintenance(
-                "short", "--steps=backup,join,join,restore,rotate-cluster", seconds=240, seed="1"
+                "short", "--steps=backup,join,join,restore,rotate-cluster", seconds=300, seed="184"
             ),
         ),
     ),
