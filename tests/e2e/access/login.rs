@@ -102,6 +102,11 @@ async fn a_browser_logs_in_and_out(nodes: &[Node]) {
 }
 
 async fn a_pasted_token_logs_in_and_out_on_all_nodes(nodes: &[Node], token: &str) {
+    // A node that has found the provider down waits before it asks again.
+    for node in nodes {
+        answers(node, "/meshes", token, 200).await;
+    }
+
     let mut browser = Browser::new(nodes);
     let login = browser
         .request(Method::POST, &url("/auth/session"))
