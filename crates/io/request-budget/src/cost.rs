@@ -8,7 +8,7 @@
 mod json;
 pub(crate) mod protobuf;
 
-pub use json::{JsonCost, Oversized, of_json};
+pub use json::{JsonCost, Oversized, of_json, of_resources};
 pub use protobuf::{Fields, of_protobuf};
 
 /// The most that a written resource may cost, in bytes. It fits the budget of a node with 1 GiB.

@@ -12,6 +12,6 @@ pub mod grpc;
 mod load;
 
 pub use body::{BodyError, Received, read_body};
-pub use load::{Busy, Load, Memory, SMALL, WorkError};
+pub use load::{Busy, Charge, Load, Memory, SMALL, WorkError};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -112,7 +112,7 @@ impl Room {
 
 /// The reservation of a request that is being decoded and processed.
 #[derive(Debug)]
-pub(crate) struct Charge {
+pub struct Charge {
     permit: Permit,
     /// The bytes that the whole pool stood for.
     available: usize,
@@ -120,7 +120,7 @@ pub(crate) struct Charge {
 
 impl Charge {
     /// Raises the reservation to `bytes` if the budget has them now.
-    pub fn try_raise_to(&mut self, bytes: usize) -> bool {
+    pub(crate) fn try_raise_to(&mut self, bytes: usize) -> bool {
         self.permit.try_raise_to(units(bytes, self.available))
     }
 }
@@ -274,28 +274,40 @@ impl Load {
         self.0.unauthenticated.clone().acquire_owned().await.ok()
     }
 
+    /// Reserves an estimate in bytes, unless it is small. This is for a small request that turns
+    /// out to read much from the store.
+    ///
+    /// # Errors
+    /// See [`WorkError`]. It waits five seconds for other requests.
+    pub async fn reserve(&self, cost: usize) -> Result<Option<Charge>, WorkError> {
+        if cost <= UNCOUNTED {
+            return Ok(None);
+        }
+
+        self.check_budget(cost)?;
+        let charge = self.charge(cost, WAIT).await?;
+        self.check_free(cost)?;
+        Ok(Some(charge))
+    }
+
     /// Runs work with this estimate in bytes. Expensive work is charged, and runs off the threads
     /// that serve requests. Like any future, it ends at its next `await` when this one is dropped.
     ///
     /// # Errors
-    /// See [`WorkError`]. It waits five seconds for other requests.
+    /// As [`Load::reserve`].
     pub async fn work<T: Send + 'static>(
         &self,
         cost: usize,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, WorkError> {
-        if cost <= UNCOUNTED {
+        let Some(charge) = self.reserve(cost).await? else {
             return Ok(work.await);
-        }
-        self.check_budget(cost)?;
-        let charge = self.charge(cost, WAIT).await?;
+        };
 
-        let load = self.clone();
         let runtime = Handle::current();
         let (_is_awaited, abandoned) = oneshot::channel::<()>();
         let done = spawn_blocking(move || -> Result<T, WorkError> {
             let _charge = charge;
-            load.check_free(cost)?;
             let work = pin!(work);
             match runtime.block_on(select(abandoned, work)) {
                 Either::Left(_) => Err(Busy.into()),

@@ -16,6 +16,8 @@ const MAX_NAME_BYTES: usize = 253;
 pub struct JsonCost<'a> {
     /// The memory that the request takes, in bytes.
     pub bytes: usize,
+    /// The part of that which is needed only while one resource is checked.
+    checked: usize,
     longest: Resource<'a>,
     costliest: Resource<'a>,
 }
@@ -132,9 +134,21 @@ pub fn of_json(text: &[u8], depth: usize) -> JsonCost<'_> {
     };
     JsonCost {
         bytes: held.cost(HELD).saturating_add(scan.most_checked),
+        checked: scan.most_checked,
         longest: scan.longest,
         costliest: scan.costliest,
     }
+}
+
+/// The bytes that a batch of these resources takes. Each is a JSON text.
+pub fn of_resources<'a>(texts: impl Iterator<Item = &'a str>) -> usize {
+    let mut held = 0;
+    let mut most_checked = 0;
+    for cost in texts.map(|text| of_json(text.as_bytes(), 0)) {
+        held += cost.bytes - cost.checked;
+        most_checked = most_checked.max(cost.checked);
+    }
+    held + most_checked
 }
 
 #[derive(Default)]

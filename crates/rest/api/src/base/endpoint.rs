@@ -398,7 +398,7 @@ impl Endpoint {
             ..self
         }
     }
-    /// Sets the limit of the request body in bytes. The limit of the server applies as well.
+    /// Sets the limit of the request body in bytes.
     pub(crate) fn body_limit(self, max_body: usize) -> Self {
         Endpoint { max_body, ..self }
     }

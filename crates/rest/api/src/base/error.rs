@@ -7,6 +7,7 @@ use ikada_api_types::{
     batch::BatchResult,
     common::{Cause, ErrorBody},
 };
+use ikada_request_budget::WorkError;
 use ikada_world::{ProposeError, Reason};
 use std::fmt;
 
@@ -130,6 +131,12 @@ impl ApiError {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, title, e.to_string())
             }
         }
+    }
+}
+
+impl From<WorkError> for ApiError {
+    fn from(error: WorkError) -> Self {
+        ApiError::new(error.status(), title::PROCESS, error.to_string())
     }
 }
 

@@ -64,8 +64,6 @@ pub struct ApiOptions {
     /// Complete dataplanes that are written: the zone tag, `NotReady` of probed inbounds. Without,
     /// they are stored as written.
     pub complete_dataplanes: bool,
-    /// Largest accepted request body in bytes.
-    pub max_body: usize,
     /// `apiServer.readTimeout`: how long a request's body may take.
     pub read_timeout: Duration,
     /// How many requests may wait for changes at a time, watches included.
@@ -125,7 +123,6 @@ impl Default for ApiOptions {
             create_mesh_routing_resources: false,
             mesh_labels: ikada_model::Labels::new(),
             complete_dataplanes: true,
-            max_body: 8 * 1024 * 1024,
             read_timeout: Duration::from_secs(10),
             waiters: 1024,
             watch_heartbeat: Duration::from_secs(15),

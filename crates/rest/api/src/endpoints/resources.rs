@@ -185,7 +185,7 @@ fn single(path: &'static str, [stored, counted, writable, read_only]: [Kinds; 4]
     let put = || {
         Endpoint::put(path, Permission::Put, write::put)
             .resources_at(0)
-            .body_limit(usize::MAX)
+            .body_limit(8 << 20)
             .headers(WRITE_HEADERS)
     };
     let delete =

@@ -54,7 +54,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             "Gets the global's resources as this control plane has them.",
         ),
         Endpoint::post("/zone/restore", ADMIN, membership::post_restore)
-            .body_limit(usize::MAX)
+            .body_limit(8 << 20)
             .doc(
                 "restoreGlobal",
                 "Writes a zone's copies to its global, in one command.",

@@ -28,9 +28,7 @@ pub async fn handle_with_body(call: Call, body: Body) -> Result<Response, ApiErr
 
     // The body keeps its room until the handler is done.
     let handler = (endpoint.handler)(call, received.bytes.clone());
-    load.work(cost.bytes, handler.in_current_span())
-        .await
-        .map_err(|error| ApiError::new(error.status(), title::PROCESS, error.to_string()))?
+    load.work(cost.bytes, handler.in_current_span()).await?
 }
 
 /// The whole body. The error is 413 for one that is too large, 408 for one that is late, and 503
@@ -41,7 +39,6 @@ async fn read_body(
     body: Body,
     limit: usize,
 ) -> Result<Received, ApiError> {
-    let limit = limit.min(state.options.max_body);
     let within = state.options.read_timeout;
     ikada_request_budget::read_body(&state.load, &parts.headers, body, limit, within)
         .await

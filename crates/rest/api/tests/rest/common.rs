@@ -8,6 +8,7 @@ use ikada_admission::{DefaultsOptions, Ensure, ensure_defaults};
 use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, handle};
 use ikada_fake_store::FakeStore;
 use ikada_model::{Resource, Timestamp, rest};
+use ikada_request_budget::{Load, Memory};
 use ikada_world::{Command, Replicator, World};
 use serde_json::Value;
 use std::{fs, net::SocketAddr, path::Path, sync::Arc};
@@ -34,6 +35,19 @@ impl ConfigInspector for FixedInspector {
             _ => Err(InspectError::NotFound),
         }
     }
+}
+
+#[derive(Debug)]
+struct FreeMemory(u64);
+
+impl Memory for FreeMemory {
+    fn limit(&self) -> Option<u64> {
+        Some(self.0)
+    }
+    fn free(&self) -> Option<u64> {
+        Some(self.0)
+    }
+    fn reclaim(&self) {}
 }
 
 /// The API and its store.
@@ -121,6 +135,17 @@ impl App {
                 .unwrap();
         }
         app
+    }
+    /// The same API and store on a node with this many MiB, all of them free.
+    pub fn with_memory(&self, mib: u64) -> App {
+        let mut state = self.state.clone();
+        state.load = Load::new(FreeMemory(mib << 20));
+        let shared = Arc::new(state.clone());
+        App {
+            store: self.store.clone(),
+            router: Router::new().fallback(move |request| handle(shared.clone(), request)),
+            state,
+        }
     }
     /// A request from this machine, with JSON when there is a body.
     pub async fn send(&self, method: &str, path: &str, body: Option<&[u8]>) -> Answer {

@@ -13,6 +13,7 @@ mod later_changes;
 mod live;
 mod login;
 mod membership;
+mod memory;
 mod observed;
 mod openapi;
 mod previews;

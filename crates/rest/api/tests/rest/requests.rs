@@ -1320,7 +1320,8 @@ async fn who_may_not_write_is_told_before_the_body_is_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_bodies_hold_nobody_up() {
-    let app = std::sync::Arc::new(App::started(ApiOptions::default()).await);
+    // The budget has room for all three at once.
+    let app = std::sync::Arc::new(App::started(ApiOptions::default()).await.with_memory(4096));
     let fields = r#"{"port":1},"#.repeat(60_000);
     let writes: Vec<_> = (0..3)
         .map(|n| {

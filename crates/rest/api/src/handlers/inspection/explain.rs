@@ -95,29 +95,27 @@ pub async fn preview(
     mut call: Call,
     body: Unparsed<Json<PreviewRequest>>,
 ) -> Result<Json<AboutZones<Preview>>, ApiError> {
-    let check = Box::pin(async move {
-        let before = call.fresh_world().await?;
-        let Json(mut asked) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
-        // `apply` asks this before each write, whose own denial is recorded.
-        if asked.drains_only {
-            call.caller.only_ask();
+    let before = call.fresh_world().await?;
+    let Json(mut asked) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
+    // `apply` asks this before each write, whose own denial is recorded.
+    if asked.drains_only {
+        call.caller.only_ask();
+    }
+    let checked = match (asked.batch.take(), asked.rollback.take()) {
+        (Some(request), None) => {
+            batch::check(&call, &before, &request, batch::Purpose::Preview).await?
         }
-        let checked = match (asked.batch.take(), asked.rollback.take()) {
-            (Some(request), None) => {
-                batch::check(&call, &before, &request, batch::Purpose::Preview).await?
-            }
-            (None, Some(request)) => {
-                rollback::check(&call, &before, &request, batch::Purpose::DryRun).await?
-            }
-            _ => {
-                return Err(ApiError::bad_request(
-                    "bad request: a preview needs exactly one of batch and rollback",
-                ));
-            }
-        };
-        Ok((call, before, checked, asked))
-    });
-    let (call, before, Checked { after, result, .. }, asked) = check.await?;
+        (None, Some(request)) => {
+            rollback::check(&call, &before, &request, batch::Purpose::DryRun).await?
+        }
+        _ => {
+            return Err(ApiError::bad_request(
+                "bad request: a preview needs exactly one of batch and rollback",
+            ));
+        }
+    };
+    let Checked { after, result, .. } = checked;
+
     let answer = QUEUE.run(call.caller.holder(), move |abandoned| {
         let preview = Preview {
             resources: shown_items(&call, [&*before, &after], &asked, result.items)

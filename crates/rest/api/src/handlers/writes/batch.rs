@@ -205,17 +205,12 @@ pub async fn post(
     call: Call,
     body: Unparsed<Json<BatchRequest>>,
 ) -> Result<Json<BatchResult>, ApiError> {
-    let work = Box::pin(async move {
-        let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
-        let call = &call;
-        let request = &request;
-        commit(
-            call,
-            request.dry_run,
-            &request.message,
-            |world| async move { check(call, &world, request, Purpose::of(request.dry_run)).await },
-        )
-        .await
-    });
-    work.await.map(Json)
+    let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
+    let call = &call;
+    let request = &request;
+    let purpose = Purpose::of(request.dry_run);
+    let checked = |world: World| async move { check(call, &world, request, purpose).await };
+
+    let result = commit(call, request.dry_run, &request.message, checked);
+    Box::pin(result).await.map(Json)
 }

@@ -11,6 +11,7 @@ use crate::{
 use http::StatusCode;
 use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId, RollbackRequest};
 use ikada_model::{Decoded, Key, Kind, Resource};
+use ikada_request_budget::cost;
 use ikada_world::{
     World,
     versions::{After, Edit},
@@ -227,6 +228,10 @@ pub async fn check(
             None => drop(plan.deletes.insert(key)),
         }
     }
+
+    let specs = plan.puts.values().map(|version| version.spec.text());
+    let cost = cost::of_resources(specs);
+    let _charge = call.state.load.reserve(cost).await?;
     let mut checked = batch::check_plan(call, world, plan).await?;
     for item in
         checked.result.items.iter_mut().filter(|item| {

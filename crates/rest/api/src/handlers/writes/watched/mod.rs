@@ -23,14 +23,15 @@ use bytes::Bytes;
 use calls::Calls;
 use http::{HeaderValue, StatusCode, header};
 use ikada_api_types::{
-    batch::{BatchRequest, PendingProxy, ProxyState, ResourceId, Rollout, ZoneRolloutState},
+    batch::{BatchResult, PendingProxy, ProxyState, ResourceId, Rollout, ZoneRolloutState},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
+use ikada_request_budget::cost;
 use ikada_shares::Pool;
 use ikada_traffic::MIN_CALLS;
 use ikada_world::World;
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until},
@@ -120,7 +121,7 @@ impl std::fmt::Display for Harm {
 }
 
 struct Watch {
-    call: Call,
+    call: Arc<Call>,
     calls: Calls,
     duration: Duration,
     timeout: Duration,
@@ -454,22 +455,14 @@ impl Watch {
         )
     }
 
-    async fn run(&mut self, request: BatchRequest) -> (WatchState, String) {
+    async fn run(&mut self, body: Bytes) -> (WatchState, String) {
         let client = self.state.clone();
         tokio::select! {
             () = self.measure() => {}
             () = client.closed() => return (WatchState::WriteFailed, "The client left before the write.".to_owned()),
         }
-        let call = &self.call;
-        let request = &request;
-        let undo = &Mutex::new(Undo::default());
-        let check = |world: World| async move {
-            let checked = batch::check(call, &world, request, batch::Purpose::Write).await?;
-            *undo.lock() = Undo::of(&world, &checked);
-            Ok(checked)
-        };
-        let result = match batch::commit(call, false, &request.message, check).await {
-            Ok(result) => result,
+        let (result, undo) = match write(self.call.clone(), body).await {
+            Ok(written) => written,
             Err(error) => {
                 return (
                     WatchState::WriteFailed,
@@ -479,7 +472,6 @@ impl Watch {
         };
         let revision = result.revision;
         let is_written = result.written;
-        let undo = std::mem::take(&mut *undo.lock());
         self.state.send_modify(|all| all.result = Some(result));
         if !is_written {
             return (
@@ -498,6 +490,30 @@ impl Watch {
             Err(harm) => self.react(revision, &harm, &undo).await,
         }
     }
+}
+
+/// Commits the batch of a request. A watch keeps only the text until then, because the decoded
+/// form takes memory from the budget of all requests.
+async fn write(call: Arc<Call>, body: Bytes) -> Result<(BatchResult, Undo), ApiError> {
+    let load = call.state.load.clone();
+    let cost = cost::of_json(&body, call.endpoint.resource_depth.unwrap_or(0)).bytes;
+
+    let written = Box::pin(async move {
+        let Json(request) = Json::<WatchRequest>::read(body, title::PROCESS)?;
+        let call = &*call;
+        let request = &request.batch;
+        let undo = &Mutex::new(Undo::default());
+        let check = |world: World| async move {
+            let checked = batch::check(call, &world, request, batch::Purpose::Write).await?;
+            *undo.lock() = Undo::of(&world, &checked);
+            Ok(checked)
+        };
+
+        let result = batch::commit(call, false, &request.message, check).await?;
+        let undo = std::mem::take(&mut *undo.lock());
+        Ok::<_, ApiError>((result, undo))
+    });
+    load.work(cost, written).await?
 }
 
 fn check_limits(request: &WatchRequest) -> Result<(), ApiError> {
@@ -523,24 +539,16 @@ pub async fn post(
     body: Unparsed<Json<WatchRequest>>,
 ) -> Result<Prepared<States>, ApiError> {
     let state = call.state.clone();
-    let bytes = body.0.clone();
-    let check = Box::pin(async move {
-        let Json(request) = Json::<WatchRequest>::read(body.0, title::PROCESS)?;
-        let before = call.fresh_world().await?;
-        let checked = batch::check(&call, &before, &request.batch, batch::Purpose::DryRun).await?;
-        check_limits(&request)?;
-        if request.rollback_on_error {
-            Undo::of(&before, &checked)
-                .check(&call, &checked.after)
-                .await?;
-        }
-        Ok::<_, ApiError>((call, request, before, checked))
-    });
-    let (call, request, before, checked) = state
-        .load
-        .work(&bytes, check)
-        .await
-        .map_err(ApiError::busy)??;
+    let Json(request) = Json::<WatchRequest>::read(body.0.clone(), title::PROCESS)?;
+    let before = call.fresh_world().await?;
+    let checked = batch::check(&call, &before, &request.batch, batch::Purpose::DryRun).await?;
+    check_limits(&request)?;
+    if request.rollback_on_error {
+        Undo::of(&before, &checked)
+            .check(&call, &checked.after)
+            .await?;
+    }
+
     let collector = state
         .collector
         .clone()
@@ -562,7 +570,7 @@ pub async fn post(
     let calls = Calls::of(&call, collector, before, checked).await?;
     let (sender, receiver) = watch::channel(WatchedWrite::default());
     let mut watch = Watch {
-        call,
+        call: Arc::new(call),
         calls,
         duration: Duration::from_secs(request.seconds),
         timeout: Duration::from_secs(request.timeout_seconds.unwrap_or(TIMEOUT_SECONDS)),
@@ -573,7 +581,7 @@ pub async fn post(
     tokio::spawn(async move {
         let outcome = state
             .stop
-            .run_until_cancelled(holder.scope(Box::pin(watch.run(request.batch))))
+            .run_until_cancelled(holder.scope(Box::pin(watch.run(body.0))))
             .await;
         let stopped = || {
             (
