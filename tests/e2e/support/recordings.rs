@@ -58,7 +58,7 @@ const VARYING: [&str; 6] = [
 ];
 
 /// A body with what differs between any two runs replaced. `hostname` is kept where it is a
-/// service's.
+/// service's. Of a virtual IP only the range is kept, because Kuma counts upwards in it.
 pub fn masked(v: &Value) -> Value {
     match v {
         Value::Object(m) => Value::Object(
@@ -67,6 +67,10 @@ pub fn masked(v: &Value) -> Value {
                     let service_name = k == "hostname" && m.contains_key("origin");
                     let value = if VARYING.contains(&k.as_str()) && !service_name {
                         Value::from("*")
+                    } else if k == "ip"
+                        && let Some((range, _)) = v.as_str().and_then(|ip| ip.split_once('.'))
+                    {
+                        Value::from(range)
                     } else {
                         masked(v)
                     };
