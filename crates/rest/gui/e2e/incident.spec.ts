@@ -149,13 +149,9 @@ test("a service's proxies have rates, and an ingress has its calls", async ({ gu
   await gui.check("map-ingress");
 });
 
-test("the Overview says which zone reaches which, and has the zones' findings", async ({
-  gui,
-  page,
-}) => {
+test("the Overview says which zone reaches which", async ({ gui, page }) => {
   await gui.open("/");
   await expect(row(page, "Which zone reaches which", /^east west/)).toContainText("Reached");
-  await expect(page.getByRole("list", { name: "Findings" })).toContainText("In east");
   await row(page, "Which zone reaches which", /^east west/).scrollIntoViewIfNeeded();
   await gui.check("overview-paths");
 });

@@ -16,16 +16,11 @@ test("a killed node and a cut zone appear by themselves", async ({ page, gui, sh
     "calls from recommendations: denied",
   );
   await gui.check("overview");
-  // The global and both zones lack backups.
-  const backups = findings.getByRole("listitem").filter({ hasText: "--ignore backups" });
-  await expect(backups).toHaveCount(3);
-  await backups
-    .filter({ hasText: "In west" })
-    .getByRole("button", { name: /^Dismiss/ })
-    .click();
-  await expect(backups).toHaveCount(2);
+  const warning = findings.getByRole("listitem").filter({ hasText: "MeshRateLimit search" });
+  await warning.getByRole("button", { name: /^Dismiss/ }).click();
+  await expect(warning).toHaveCount(0);
   await page.getByRole("button", { name: "Show 1 dismissed warning" }).click();
-  await expect(backups).toHaveCount(3);
+  await expect(warning).toHaveCount(1);
 
   await page.getByRole("link", { name: "Cluster", exact: true }).click();
   await expect(

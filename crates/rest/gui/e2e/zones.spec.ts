@@ -1,4 +1,4 @@
-// What a global shows of an offline zone.
+// What a global shows of its zones, also when one is offline.
 
 import { expect, test } from "./fixtures";
 import { logIn } from "./login";
@@ -50,12 +50,32 @@ test("every figure of an offline zone is marked as old", async ({ gui, page, sho
   await expect(row(/^default /).getByText("9 of 9", { exact: true })).toHaveClass(/tone-ok/);
 });
 
-test.describe("a global that restricts reads", () => {
+test.describe("on a global of its own", () => {
   let bed: Bed;
   test.beforeAll(() => {
     bed = new Bed();
   });
   test.afterAll(() => bed.close());
+
+  test("the Overview has the zones' own findings", async ({ gui, page }) => {
+    const port = await freePort();
+    const backup = { interval: "0s" };
+    const globalAddress = await bed.global(port, { backup });
+    await bed.node(await freePort(), {
+      backup,
+      multizone: { zone: { name: "west", globalAddress, kds: { tlsSkipVerify: true } } },
+    });
+    const backups = page.getByRole("listitem").filter({ hasText: "--ignore backups" });
+
+    await gui.open("/", `http://127.0.0.1:${port}`);
+    await expect(backups).toHaveCount(2);
+
+    await backups
+      .filter({ hasText: "In west" })
+      .getByRole("button", { name: /^Dismiss/ })
+      .click();
+    await expect(backups).toHaveCount(1);
+  });
 
   test("a role for one mesh sees its proxies, and that their zone is offline", async ({
     gui,
