@@ -261,6 +261,13 @@ async fn a_stored_mesh_warns_and_keeps_its_meaning_until_it_is_switched() -> Res
     let printed = apply(&cp, &json!({"type": "Mesh", "name": "default"})).await?;
     assert!(printed.contains("would answer plain text"), "{printed}");
     let printed = apply(&cp, &mesh("v2")).await?;
+    assert!(
+        printed.contains("would turn off the MeshIdentities"),
+        "{printed}"
+    );
+    let mut exclusive = mesh("v2");
+    exclusive["meshServices"] = json!({"mode": "Exclusive"});
+    let printed = apply(&cp, &exclusive).await?;
     assert!(printed.contains("this write removes"), "{printed}");
     for file in &files {
         cp.api.apply(file).await?;

@@ -152,6 +152,7 @@ struct Search<'s> {
     by_old_name: NameIndex<'s>,
     by_new_name: NameIndex<'s>,
     moves: &'s [IdMove<'s>],
+    running_before: Running<'s>,
     running_after: Running<'s>,
 }
 
@@ -177,12 +178,13 @@ impl Search<'_> {
     }
 
     /// The new ID of a client that does not run is unknown. So any denial counts as its repetition
-    /// that is written for the new IDs, and matches no proxy either.
+    /// that is written for the new IDs, and matches no proxy either. One for the mesh's CA may
+    /// match some, because a service or a tag stands for several workloads and zones.
     fn has_spare_denial(&self, access: &InboundAccess<'_>, ids: &IdMove<'_>) -> bool {
         access.items.iter().any(|item| {
             item.denies
                 && ids.new.claims(&item.clients, &ids.old)
-                && !self.running_after.has(&item.clients)
+                && !(ids.new.is_of_identity && self.running_after.has(&item.clients))
         })
     }
 
@@ -199,7 +201,10 @@ impl Search<'_> {
             let is_void = |denial: &&Item<'_>| {
                 let covers =
                     |it: &&Item<'_>| it.condition.is_none() || it.condition == denial.condition;
-                self.change.before.world.get(&denial.policy.key).is_some()
+                // A denial that matches some proxies is judged by them.
+                let is_guess = absent_in.is_some() && self.running_before.has(&denial.clients);
+                !is_guess
+                    && self.change.before.world.get(&denial.policy.key).is_some()
                     && !after.denials.iter().any(covers)
             };
             let before = access.decide(&old.all, old.is_of_identity);
@@ -364,7 +369,8 @@ pub(super) fn find_harm(change: &MeshChange<'_>, certificates: &Certificates<'_>
         let absent = certificates.absent.iter();
         moves.extend(absent.filter_map(|it| IdMove::of(it, change.name())));
     }
-    clients.extend(absent_clients(&permissions, &moves, &Running::new(&before)));
+    let running_before = Running::new(&before);
+    clients.extend(absent_clients(&permissions, &moves, &running_before));
 
     // Whom the whole mesh denies need not be asked about at each inbound.
     let mesh_wide = Vec::from_iter(permissions.iter().filter(|it| is_mesh_wide(it, mode)));
@@ -384,6 +390,7 @@ pub(super) fn find_harm(change: &MeshChange<'_>, certificates: &Certificates<'_>
         by_old_name: NameIndex::new(clients.iter().map(|client| &client.old)),
         by_new_name: NameIndex::new(clients.iter().map(|client| &client.new)),
         moves: &moves,
+        running_before,
         running_after: Running::new(&after),
     };
     let escape = search_inbounds(&search, certificates, &permissions, &mesh_wide)?;

@@ -337,6 +337,17 @@ fn a_denial_counts_while_its_client_or_its_server_does_not_run() {
 }
 
 #[test]
+fn a_denial_of_a_service_repeats_that_of_a_workload_which_does_not_run() {
+    let by_id = deny("by-id", NEW_IDS, "/app/batch-v2");
+    let moved = open().with(&[identity(), by_id]);
+    moved.rejects(&moved.without(&["apps"]), "by-id");
+
+    let repeated = moved.with(&[deny("not-batch", OLD_IDS, "/batch")]);
+    let repeated = repeated.with(&[deny("running", NEW_IDS, "/app/batch")]);
+    repeated.accepts(&repeated.without(&["apps"]));
+}
+
+#[test]
 fn a_global_names_each_client_as_its_zone_would() {
     let of_zone = |service: &str, zone: &str| {
         let labels = json!({"app": service, "kuma.io/origin": "zone", "kuma.io/zone": zone});

@@ -221,7 +221,10 @@ impl Oracle {
             Intent::Change,
             now,
         );
-        assert_eq!(harm, None, "seed {}: {}", run.seed, step.title);
+        let permissions = plane.world.list(Kind::MeshTrafficPermission);
+        let permissions =
+            String::from_iter(permissions.map(|it| format!("\n{}: {}", it.name(), it.spec.text())));
+        assert_eq!(harm, None, "seed {}: {}{permissions}", run.seed, step.title);
 
         let next = self.generate(&mut run.deployment);
         run.assert_holds(step, &step.awaits);
