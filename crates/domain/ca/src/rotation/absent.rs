@@ -68,11 +68,10 @@ impl Record {
         })
     }
 
-    fn has_returned(&self, world: &World) -> bool {
-        self.proxy.as_ref().is_some_and(|(kind, name)| {
-            let is_stored = |kind| world.find(kind, &self.mesh, name).is_some();
-            is_stored(kind.resource()) && is_stored(kind.insight())
-        })
+    /// Whether its proxy has the resource of this kind.
+    fn is_stored(&self, world: &World, which: fn(ProxyKind) -> Kind) -> bool {
+        (self.proxy.as_ref())
+            .is_some_and(|(kind, name)| world.find(which(*kind), &self.mesh, name).is_some())
     }
 
     fn has_lost_key(&self, world: &World) -> bool {
@@ -200,13 +199,19 @@ fn read(world: &World, now: Timestamp) -> Records<'_> {
             .or_insert_with(|| revocations(world, &record.mesh));
         let is_revoked = (record.receipt.token_id.as_ref()).is_some_and(|id| revoked.contains(id));
         let has_lost_mesh = !record.mesh.is_empty() && world.mesh(&record.mesh).is_none();
+        let is_registered = record.is_stored(world, ProxyKind::resource);
+        // A zone deletes its two resources one by one.
+        let has_returned = is_registered && record.is_stored(world, ProxyKind::insight);
         if expiry <= now
             || is_revoked
             || has_lost_mesh
             || record.has_lost_key(world)
-            || record.has_returned(world)
+            || has_returned
         {
             void.push(&**stored);
+            continue;
+        }
+        if is_registered {
             continue;
         }
 

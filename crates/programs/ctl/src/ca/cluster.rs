@@ -199,10 +199,14 @@ impl ClusterKeys {
                 output::line(&text)?;
             }
             if status.rotation.is_none() {
-                output::line(
-                    "The rotation has ended. Nodes with scheduled backups write one now: copy it \
-                     off the machines, because earlier ones have the old keys.",
-                )?;
+                // A node of 0.6.0 gives no position, and writes no backup.
+                let advice = match status.position {
+                    Some(_) => "Nodes with scheduled backups write one now, so copy that",
+                    None => "Take a new backup",
+                };
+                output::line(&format!(
+                    "The rotation has ended. {advice}: earlier ones have the old keys."
+                ))?;
                 return remaining(&status).map_or(Ok(()), |text| output::line(&text));
             }
             if only.is_some() {
