@@ -117,6 +117,7 @@ def replace_east_proxies(site: Site, observer: Observer) -> None:
     )
     # Both deletions reach the clients meanwhile.
     observer.assert_nothing_went_wrong()
+    site.retired_proxies += [old_web.name, f"ingress-{old_ingress.name}"]
     observer.retired.append(RetiredAddress(old_web, APPLICATION_PORT))
     observer.retired.append(RetiredAddress(old_ingress, INGRESS_PORT))
 
@@ -151,6 +152,7 @@ def restored_zone(site: Site, observer: Observer) -> None:
     site.join_sidecar("east", canary)
     site.global_nodes[0].wait_for(f"ikadactl get dataplanes | grep {canary.name}")
     canary.cut_power()
+    site.retired_proxies.append(canary.name)
     site.east[0].wait_for(f"ikadactl delete dataplane {canary.name}")
     observer.assert_nothing_went_wrong()
 
@@ -177,9 +179,12 @@ def stolen_workload(site: Site, observer: Observer) -> None:
 
 def stolen_backup(site: Site, observer: Observer) -> None:
     loot = stolen_keys.steal(site)
+    # Nothing tells these from machines that reboot, so the operator names them.
+    skipped = "".join(f" --skip {name},east/{name}" for name in site.retired_proxies)
+    with_skipped = {"rotate --cluster": f"rotate --cluster{skipped}"}
 
     with procedure("a stolen backup", observer):
-        site.follow(read_steps(STOLEN_BACKUP))
+        site.follow(read_steps(STOLEN_BACKUP), None, **with_skipped)
         for user in observer.users:
             user.get_token()
 

@@ -74,6 +74,8 @@ class Site:
         # The current proxies of east that other proxies call.
         self.east_web = self.add("web")
         self.east_ingress = self.add("edge")
+        # The proxies of east that were switched off for good while their tokens were valid.
+        self.retired_proxies: list[str] = []
         # The token that the last command printed. A reader would paste it in place of TOKEN.
         self.token = ""
 
