@@ -139,8 +139,7 @@ async fn dry_runs_change_no_resource_token_or_ca() {
     shell.settle().await;
 
     let accepted = [
-        ("apply -f deny.json", "action: Deny"),
-        ("apply -f deny.json --atomic", "1 resource would change"),
+        ("apply -f deny.json", "1 resource would change"),
         ("edit meshtrafficpermission all", "1 resource would change"),
         ("delete -f deny.json", "Deleted (dry run)"),
         ("rollback meshtrafficpermission all", "would return"),

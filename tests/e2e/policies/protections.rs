@@ -84,7 +84,7 @@ async fn an_identity_without_exclusive_mode_leaves_plain_text(bed: &Bed) -> Resu
     ];
     for resource in &resources {
         let warnings = bed.run("apply", resource).await?;
-        let is_named = warnings.contains("has a gap") || warnings.contains("has no effect now");
+        let is_named = warnings.contains("has a gap") || warnings.contains("has no effect");
         assert!(is_named, "{resource}: {warnings}");
     }
     bed.wait_for_status(200).await?;

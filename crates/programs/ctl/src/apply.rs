@@ -22,9 +22,6 @@ use ikada_cli::Pairs;
 use serde_json::Value;
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
-/// The mesh of resources that name none, unless `--mesh` does.
-pub const DEFAULT_MESH: &str = "default";
-
 /// `apply`.
 #[derive(Debug, Args)]
 #[command(
@@ -65,9 +62,12 @@ pub struct Apply {
     #[arg(long)]
     pub atomic: bool,
     /// Set this label on the resources, and delete those that have it and are not among them. It
-    /// fails if one of those is in a mesh that neither the files nor --mesh name
+    /// fails if one of those is in a mesh that the files do not name
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub prune: Option<Pairs>,
+    /// With --prune, also delete in this mesh, which the files no longer name (repeatable)
+    #[arg(long, value_name = "MESH", requires = "prune")]
+    pub prune_mesh: Vec<String>,
     /// With --prune, also replace resources that have the label with another value
     #[arg(long, requires = "prune")]
     pub take_over: bool,
@@ -80,9 +80,9 @@ pub struct Apply {
     /// With --watch, undo the change if a proxy rejects it or clearly more calls fail
     #[arg(long, requires = "watch")]
     pub rollback_on_error: bool,
-    /// Mesh for resources that do not specify one [default: default]
-    #[arg(short, long)]
-    pub mesh: Option<String>,
+    /// Mesh for resources that do not specify one
+    #[arg(short, long, default_value = "default")]
+    pub mesh: String,
 }
 
 impl Apply {
@@ -104,11 +104,10 @@ impl Apply {
 /// A document is wrong, or the control plane rejects the write. Nothing is stored then, except by
 /// Kuma's control plane.
 pub async fn run(root: &Root, args: &Apply) -> Result<ExitCode> {
-    let mesh = args.mesh.as_deref().unwrap_or(DEFAULT_MESH);
-    let resources = gather(Some(root), &args.file, &args.vars, mesh).await?;
+    let resources = gather(Some(root), &args.file, &args.vars, &args.mesh).await?;
     let client = Client::new(root)?;
 
-    if args.is_kumactl_command() && !kuma::has_batches(&client).await? {
+    if args.is_kumactl_command() && !batch::is_supported(&client).await? {
         if args.consent.dry_run {
             kuma::dry_run(&resources)?;
         } else {
@@ -121,7 +120,7 @@ pub async fn run(root: &Root, args: &Apply) -> Result<ExitCode> {
         args.prune.as_ref(),
         args.take_over,
         &args.file,
-        args.mesh.as_deref(),
+        &args.prune_mesh,
     )?;
     let request = BatchRequest {
         dry_run: args.consent.dry_run,
@@ -144,7 +143,7 @@ pub async fn run(root: &Root, args: &Apply) -> Result<ExitCode> {
     Ok(code)
 }
 
-/// What `--prune` selects. `mesh` is the flag `--mesh`.
+/// What `--prune` selects.
 ///
 /// # Errors
 /// The files were not read completely, so a resource that is missing from them may still be wanted.
@@ -152,7 +151,7 @@ pub fn pruning(
     labels: Option<&Pairs>,
     take_over: bool,
     files: &[String],
-    mesh: Option<&str>,
+    meshes: &[String],
 ) -> Result<Option<Prune>> {
     let Some(labels) = labels else {
         return Ok(None);
@@ -163,7 +162,7 @@ pub fn pruning(
     Ok(Some(Prune {
         labels: labels.0.iter().cloned().collect(),
         mesh: None,
-        meshes: Vec::from_iter(mesh.map(str::to_owned)),
+        meshes: meshes.to_vec(),
         take_over,
     }))
 }

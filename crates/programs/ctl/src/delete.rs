@@ -17,7 +17,7 @@ use clap::Args;
 use ikada_api_types::batch::{BatchRequest, ResourceId};
 use ikada_cli::Pairs;
 use ikada_model::{Key, Kind};
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 
 const EXAMPLES: &str = "The resources of files are deleted together, or none of them is.
 On a terminal, deleting a mesh first shows what it holds, and asks.
@@ -117,12 +117,6 @@ impl Delete {
     }
 }
 
-/// Kuma has no batches, and so no preview to confirm.
-async fn has_batches(client: &Client) -> Result<bool> {
-    let answer = client.post("/_batch", &BatchRequest::default()).await?;
-    Ok(answer.status != StatusCode::NOT_FOUND)
-}
-
 /// `ikadactl delete`.
 ///
 /// # Errors
@@ -151,7 +145,7 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     let needs_batch =
         args.consent.dry_run || write.wait || write.message.is_some() || write.preview_id.is_some();
     let shows_contents = kind == Kind::Mesh && args.consent.can_ask();
-    if needs_batch || (shows_contents && has_batches(&client).await?) {
+    if needs_batch || (shows_contents && batch::is_supported(&client).await?) {
         return args.together(&client, vec![(key, path)]).await;
     }
     let answer = client.call(Method::DELETE, &path, None).await?;

@@ -29,7 +29,7 @@ use std::process::ExitCode;
 #[command(
     after_help = "Nothing is written, but you need the permission to make the change.
 The exit code is 1 if calls would become unreachable, and 3 if it is unknown which permissions \
-                  would change.
+                  would change, or the search for such calls met a limit.
 
 Examples:
   ikadactl diff -f policies/
@@ -58,15 +58,18 @@ pub struct Diff {
     /// Include what `apply --prune` with this label would delete
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub prune: Option<Pairs>,
+    /// With --prune, also delete in this mesh, which the files no longer name (repeatable)
+    #[arg(long, value_name = "MESH", requires = "prune")]
+    pub prune_mesh: Vec<String>,
     /// With --prune, also replace resources that have the label with another value
     #[arg(long, requires = "prune")]
     pub take_over: bool,
     /// Show what a rollback to this revision would do
     #[arg(long, conflicts_with_all = ["file", "vars", "prune"])]
     pub revision: Option<u64>,
-    /// Mesh for resources that do not specify one, and for --revision [default: default]
-    #[arg(short, long)]
-    pub mesh: Option<String>,
+    /// Mesh for resources that do not specify one, and for --revision
+    #[arg(short, long, default_value = "default")]
+    pub mesh: String,
     /// Compare only the proxies whose names contain this text
     #[arg(long, value_name = "TEXT")]
     pub proxy: Option<String>,
@@ -95,7 +98,7 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
         skip_impact: args.no_impact,
         ..PreviewRequest::default()
     };
-    let mesh = args.mesh.as_deref().unwrap_or(apply::DEFAULT_MESH);
+    let mesh = args.mesh.as_str();
     if args.revision.is_some() {
         let kind = args.kind.as_deref().map(client::kind).transpose()?;
         let resource = kind
@@ -110,7 +113,7 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
         });
     } else {
         let resources = apply::gather(Some(root), &args.file, &args.vars, mesh).await?;
-        let named = args.mesh.as_deref();
+        let named = &args.prune_mesh;
         let prune = apply::pruning(args.prune.as_ref(), args.take_over, &args.file, named)?;
         request.batch = Some(apply::batch_request(&resources, prune)?);
     }
@@ -177,8 +180,10 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
         preview.impact.lost_calls().at_least().is_empty(),
         "this change would make calls unreachable"
     );
+    let search = preview.impact.unreachable.as_ref();
     Ok(match preview.impact.changed_permissions() {
         _ if changed.is_empty() => ExitCode::SUCCESS,
+        _ if search.is_some_and(|it| it.is_cut_short) => ExitCode::from(exit::UNKNOWN),
         PreviewFindings::Incomplete { .. } => ExitCode::from(exit::UNKNOWN),
         // The permissions are skipped at the user's own request.
         PreviewFindings::Complete(_) | PreviewFindings::Skipped if args.exit_code => {

@@ -12,11 +12,6 @@ use ikada_api_types::batch::{BatchResult, ItemOutcome, ResourceId};
 use reqwest::{Method, StatusCode};
 use std::collections::BTreeMap;
 
-/// Whether the control plane has `POST /_batch`. Then it answers another method with 405.
-pub async fn has_batches(client: &Client) -> Result<bool> {
-    Ok(client.get("/_batch").await?.status != StatusCode::NOT_FOUND)
-}
-
 fn subject(resource: &PreparedResource) -> String {
     format!(
         "resource type={:?} mesh={:?} name={:?}",

@@ -62,6 +62,14 @@ impl AtomicWrite for RollbackRequest {
     }
 }
 
+/// Whether the control plane has `POST /_batch`, which Kuma's lacks. Then it answers a GET with 405.
+///
+/// # Errors
+/// The control plane cannot be reached.
+pub async fn is_supported(client: &Client) -> anyhow::Result<bool> {
+    Ok(client.get("/_batch").await?.status != StatusCode::NOT_FOUND)
+}
+
 /// Calls an endpoint that only Ikada has.
 ///
 /// # Errors

@@ -333,7 +333,8 @@ impl RolloutWait<'_> {
 
     fn rejection(&self, rollout: &Rollout) -> String {
         let has_history = |item: &BatchItem| {
-            Kind::by_name(&item.id.kind).is_some_and(is_versioned_kind)
+            // The rollback of a Mesh is rejected if it would turn off mTLS.
+            Kind::by_name(&item.id.kind).is_some_and(|it| it != Kind::Mesh && is_versioned_kind(it))
                 && item.outcome != ItemOutcome::Created
         };
         let items = self.result.items.iter();

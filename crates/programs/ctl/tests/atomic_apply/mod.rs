@@ -118,10 +118,13 @@ async fn a_prune_deletes_only_in_the_meshes_that_its_command_names() {
     );
 
     let (is_ok, printed) = apply(&server, "--prune repo=shop", &folder("staging")).await;
-    assert!(!is_ok && printed.contains("--mesh production"), "{printed}");
+    assert!(
+        !is_ok && printed.contains("--prune-mesh production"),
+        "{printed}"
+    );
     assert!(is_kept() && !has(&server, Kind::Mesh, "", "staging"));
 
-    let named = "--prune repo=shop --mesh production";
+    let named = "--prune repo=shop --prune-mesh production";
     let (is_ok, printed) = apply(&server, named, &folder("staging")).await;
     assert!(is_ok && !is_kept(), "{printed}");
 }

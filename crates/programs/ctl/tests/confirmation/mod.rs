@@ -42,6 +42,8 @@ enum Fate {
     /// It returns while the command waits.
     ConfirmsLate,
     Offline,
+    /// Its stream has ended long after the write.
+    LeftMuchLater,
     /// No node names it, while its insight still shows an open stream.
     JustDisconnected,
     Deleted,
@@ -109,6 +111,7 @@ fn resources(is_global: bool, fate: Fate) -> String {
     let stream = "id: a, connectTime: '2026-01-01T00:00:00Z'";
     let end = match fate {
         Fate::Offline => ", disconnectTime: '2026-01-02T00:00:00Z'",
+        Fate::LeftMuchLater => ", disconnectTime: '2200-01-01T00:00:00Z'",
         _ => "",
     };
     let feature = match fate {
@@ -240,6 +243,36 @@ async fn a_repeated_prune_still_waits_for_what_the_first_has_deleted() {
     expect(&server, &format!("{prune} -f allow.yaml"), 0, "Created").await;
     expect(&server, prune, 3, "Deleted").await;
     expect(&server, prune, 3, "Nothing had to change").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_that_has_left_long_after_a_denial_has_it() {
+    let server = zone(Fate::LeftMuchLater).await;
+
+    expect(&server, APPLY, 0, "until it is: db").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_rollback_still_waits_for_the_first() {
+    let server = zone(Fate::Offline).await;
+    expect(&server, "apply -f denial.yaml", 0, "Created").await;
+    let denied = server.app.store.world().revision();
+    expect(&server, "delete -f denial.yaml", 0, "Deleted").await;
+
+    for target in ["meshtrafficpermission denial", "--all --keep-mesh"] {
+        let rollback = format!("rollback {target} --revision {denied} --wait --timeout 1ms");
+        expect(&server, &rollback, 3, "until it is: db").await;
+        expect(&server, "apply -f timeout.yaml", 0, "Created").await;
+        let single = "rollback meshtrafficpermission denial --wait --timeout 1ms --revision";
+        expect(&server, &format!("{single} {denied}"), 3, "Nothing had").await;
+        expect(
+            &server,
+            "delete -f denial.yaml -f timeout.yaml",
+            0,
+            "Deleted",
+        )
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -221,9 +221,9 @@ async fn a_batch_with_any_mistake_writes_nothing_and_names_each() {
             &["limit is 500"],
         ),
         (
-            json!({"delete": vec![id("MeshRetry", "default", "r"); 5001]}),
+            json!({"delete": vec![id("MeshRetry", "default", "r"); 50_001]}),
             400,
-            &["limit is 5000"],
+            &["limit is 50000"],
         ),
     ] {
         let answer = post(&app, "/_batch", request).await;
@@ -699,7 +699,7 @@ async fn a_zone_rolls_back_and_prunes_only_its_own_policies() {
     let pruned = post(
         &app,
         "/_batch",
-        json!({"prune": {"labels": {"repo": "ours"}}, "dryRun": true}),
+        json!({"prune": {"labels": {"repo": "ours"}, "meshes": ["default"]}, "dryRun": true}),
     )
     .await;
     assert_eq!(items(&pruned, "outcome"), ["own deleted"]);

@@ -14,7 +14,7 @@ use ikada_model::{Decoded, Key, Kind, Resource};
 use ikada_request_budget::cost;
 use ikada_world::{
     World,
-    versions::{After, Edit},
+    versions::{After, Edit, mesh_of},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -40,17 +40,24 @@ async fn repeated(call: &Call, world: &World, key: &Key) -> Result<Option<Checke
         return Ok(None);
     };
 
+    let done = format!(
+        "revision {} has rolled it back already. To undo that, roll back to revision {}",
+        edit.revision,
+        edit.revision - 1
+    );
+    // Another user's request is no repetition, so it must not look like a success.
+    let author = edit.author.as_deref();
+    if author.is_none_or(|author| author.name != call.caller.user.name) {
+        return Err(refused(format!("{}: {done}", ResourceId::from(key))));
+    }
+
     let mut checked = batch::check_plan(call, world, Plan::default()).await?;
     checked.result.revision = edit.revision;
     checked.result.to_revision = Some(to_revision);
     checked.result.items.push(BatchItem {
         id: ResourceId::from(key),
         outcome: ItemOutcome::Unchanged,
-        warnings: vec![format!(
-            "revision {} has rolled it back already. To undo that, roll back to revision {}",
-            edit.revision,
-            edit.revision - 1
-        )],
+        warnings: vec![done],
     });
     Ok(Some(checked))
 }
@@ -183,6 +190,16 @@ pub async fn check(
         purpose,
         ..Plan::default()
     };
+    // A repeated rollback changes nothing, and waits for what the first has written.
+    let mut edits = world.versions().edits();
+    let of_first = edits.rfind(|edit| {
+        batch::rolled_back_to(edit) == Some(revision)
+            && match &request.resource {
+                Some(id) => ResourceId::from(&edit.key) == *id,
+                None => Some(mesh_of(&edit.key)) == request.mesh.as_deref(),
+            }
+    });
+
     let mut skipped = Vec::new();
     for (key, target) in targets {
         let id = ResourceId::from(&key);
@@ -242,6 +259,9 @@ pub async fn check(
             "the history has no Secrets, so the mesh gets new keys and its proxies need new tokens"
                 .to_owned(),
         );
+    }
+    if let Some(first) = of_first.filter(|_| !checked.result.has_changes()) {
+        checked.result.revision = first.revision;
     }
     checked.result.items.extend(skipped);
     batch::previewed(call, world, checked).await

@@ -2,7 +2,7 @@
 
 use super::restriction::takes_access_away;
 use crate::base::{caller::Caller, error::ApiError};
-use ikada_model::{Dataplane, Key, Kind, Resource};
+use ikada_model::{Dataplane, Key, Kind, Resource, Timestamp};
 use ikada_policy::{legacy, selection};
 use ikada_world::{
     World,
@@ -105,6 +105,8 @@ pub(super) struct RestrictedProxies {
     by_others: ProxySelectors,
     /// The versions that the revision wrote and that take access away.
     written: Vec<Arc<Resource>>,
+    /// When it was written.
+    pub(super) time: Option<Timestamp>,
 }
 
 impl RestrictedProxies {
@@ -112,9 +114,11 @@ impl RestrictedProxies {
         let mut restricted = RestrictedProxies::default();
         let history = world.versions();
 
-        // Without a history, it is unknown what the revision did.
-        let is_forgotten = history.oldest_revision().is_none_or(|it| it >= revision);
-        if is_forgotten && history.edits().len() == 0 {
+        // While the history is off, it is unknown what the revision did.
+        let is_off = history
+            .oldest_revision()
+            .is_none_or(|it| it >= world.revision());
+        if is_off && history.edits().len() == 0 {
             restricted.by_others.meshes = match meshes {
                 [] => vec![String::new()],
                 named => named.to_vec(),
@@ -144,6 +148,7 @@ impl RestrictedProxies {
             selectors.meshes.push(mesh_of(&edit.key).to_owned());
         }
         self.written.extend(after);
+        self.time = Some(edit.time);
     }
 
     pub(super) fn is_empty(&self) -> bool {

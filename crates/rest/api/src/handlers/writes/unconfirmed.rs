@@ -14,7 +14,7 @@ use ikada_api_types::{
     zone::StaleCause,
 };
 use ikada_health::{ProxyHealth, Visibility, denials::DenialLimit, zone::stale_zones};
-use ikada_model::{Dataplane, Kind, Mesh, Resource};
+use ikada_model::{Dataplane, Kind, Mesh, Resource, Timestamp};
 use ikada_policy::identity::{Selected, shown_identity};
 use ikada_world::World;
 use ikada_zone_state::sync::export::is_kept_local;
@@ -25,6 +25,8 @@ use std::{
 
 /// A warning names this many proxies.
 const NAMED: usize = 10;
+/// After this many seconds, a stream has ended or reported an error if it could not take a write.
+const DELIVERY_TIME: i64 = 15 * 60;
 
 /// The Dataplanes that were deleted during a wait.
 pub(super) enum DeletedProxies {
@@ -192,6 +194,33 @@ impl ProxySearch<'_> {
         }
     }
 
+    /// Whether a proxy stayed connected for long after the write. A pipeline that applies an
+    /// unchanged folder every night must not fail for each machine that is switched off.
+    fn has_left_with_revision(&self, proxy: &Resource) -> bool {
+        let last_stream = |kind: Kind, mesh: &str, name: &str, field: &str| {
+            let insight = self.world.find(kind, mesh, name)?.spec.parsed();
+            let time = insight["subscriptions"].as_array()?.last()?[field].as_str()?;
+            Timestamp::parse(time)
+                .ok()
+                .filter(|_| insight["lastError"].is_null())
+        };
+        let connected_for = || {
+            let mut sent = self.restricted.time?;
+            if self.is_global() {
+                sent = sent.max(last_stream(
+                    Kind::ZoneInsight,
+                    "",
+                    proxy.zone(),
+                    "connectTime",
+                )?);
+            }
+            let kind = Kind::DataplaneInsight;
+            let end = last_stream(kind, proxy.mesh(), proxy.name(), "disconnectTime")?;
+            Some(end.seconds() - sent.seconds())
+        };
+        connected_for().is_some_and(|seconds| seconds > DELIVERY_TIME)
+    }
+
     /// Whether the proxy may still allow what the revision takes away.
     fn leaves_access(&self, reason: UnconfirmedReason, proxy: &Resource) -> bool {
         if reason.is_about_open_connections() || !self.restricted.contains(self.world, proxy) {
@@ -204,6 +233,7 @@ impl ProxySearch<'_> {
             // Without a first configuration, it serves no call.
             UnconfirmedReason::Limit(_) => {
                 self.visibility.proxy(self.world, proxy) != ProxyHealth::NeverConnected
+                    && !self.has_left_with_revision(proxy)
             }
             _ => true,
         }

@@ -260,6 +260,9 @@ async fn a_second_rollback_does_not_undo_the_first() {
     let warning = second["items"][0]["warnings"][0].as_str().unwrap();
     assert!(warning.ends_with(&format!("to revision {}", bad["revision"])));
 
+    let bob = User::named(&app, "bob").await;
+    assert_eq!(bob.post("/_rollback", &rollback).await.status, 400);
+
     rollback["revision"] = bad["revision"].clone();
     assert_eq!(ann.ok("/_rollback", &rollback).await["written"], true);
 }

@@ -75,7 +75,7 @@ const PLAIN_ERRORS: Record<string, string> = {
   BLOCK_AS_IMPLICIT_KEY:
     "A value cannot have fields. Check the indentation of the next line, or quote a value that contains a colon.",
   DUPLICATE_KEY: "This field appears twice.",
-  MULTIPLE_DOCS: "The editor takes one resource. Apply several with ikadactl apply --atomic.",
+  MULTIPLE_DOCS: "The editor takes one resource. Apply several with ikadactl apply.",
 };
 
 /**

@@ -181,8 +181,8 @@ fn check_pruned_meshes(plan: &Plan, prune: &Prune, pruned: &[Key]) -> Result<(),
         if key.kind.is_mesh_scoped() && !named.contains(&*key.mesh) {
             let detail = format!(
                 "it has the label, but nothing names its mesh. If it is another folder's, give \
-                 each folder its own value, and add --take-over once. To prune it, add --mesh {} \
-                 (prune.meshes)",
+                 each folder its own value, and add --take-over once. To prune it, add \
+                 --prune-mesh {} (prune.meshes)",
                 key.mesh
             );
             mistakes.add(ResourceId::from(key), ApiError::bad_request(detail))?;
