@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 const AT_ONCE: usize = 8;
 /// An allocation beyond this ends the node.
 const DATA_LIMIT: &str = "--data=1073741824";
-/// The node counts three quarters of that limit as its memory, so its budget is a little above this.
+/// The node counts three quarters of that limit as its memory. Its budget exceeds this.
 const AFFORDABLE_COST: usize = 280 << 20;
 const MAX_RESIDENT_KIB: u64 = 600 << 10;
 /// Below the limit of a resource, and below that of a body.

@@ -5,14 +5,18 @@
 
 use crate::{World, quota::is_protective};
 use ikada_model::{Json, Kind, Labels, Resource};
+use serde::de::IgnoredAny;
+use serde_json::Deserializer;
 
 /// The record of a resource, and its entries in the indexes.
 const RESOURCE_BYTES: usize = 768;
 /// An object in a parsed tree, and one in the typed view of a Dataplane.
 const OBJECT_BYTES: usize = 512;
 const TYPED_OBJECT_BYTES: usize = 192;
-/// A list in a list, with room for four items. Only untyped fields can have one.
-const NESTED_LIST_BYTES: usize = 128;
+/// What an object of an untyped field adds, and a list or an item there. Nothing bounds their
+/// density, and the typed view holds them as a tree.
+const UNTYPED_OBJECT_BYTES: usize = 640;
+const UNTYPED_ITEM_BYTES: usize = 128;
 /// A label, a field, or an item of a list.
 const ITEM_BYTES: usize = 32;
 /// A string is held in the text, and again once that is parsed.
@@ -27,11 +31,31 @@ fn json_size(kind: Kind, json: &Json) -> usize {
         Kind::Dataplane => TYPED_OBJECT_BYTES,
         _ => OBJECT_BYTES,
     };
-    let nested_lists = text.matches('[').count() - text.matches(":[").count();
-    strings
-        + object_bytes * text.matches('{').count()
-        + NESTED_LIST_BYTES * nested_lists
-        + ITEM_BYTES * text.matches(',').count()
+    let typed = object_bytes * text.matches('{').count() + ITEM_BYTES * text.matches(',').count();
+    strings + typed + untyped_size(kind, text)
+}
+
+/// The trees of the fields that may hold any JSON.
+fn untyped_size(kind: Kind, text: &str) -> usize {
+    let names: &[&str] = match kind {
+        Kind::Mesh | Kind::Dataplane => &[r#""conf":"#],
+        Kind::MeshProxyPatch => &[r#""value":"#],
+        _ => &[r#""config":"#, r#""body":"#],
+    };
+
+    let mut bytes = 0;
+    for name in names {
+        let mut rest = text;
+        while let Some((_, after)) = rest.split_once(name) {
+            let mut values = Deserializer::from_str(after).into_iter::<IgnoredAny>();
+            let is_tree = after.starts_with(['{', '[']) && matches!(values.next(), Some(Ok(_)));
+            let (tree, tail) = after.split_at(if is_tree { values.byte_offset() } else { 0 });
+            bytes += UNTYPED_OBJECT_BYTES * tree.matches('{').count();
+            bytes += UNTYPED_ITEM_BYTES * tree.matches(['[', ',']).count();
+            rest = tail;
+        }
+    }
+    bytes
 }
 
 pub(crate) fn estimate(kind: Kind, labels: &Labels, spec: &Json, status: Option<&Json>) -> u64 {
@@ -79,5 +103,21 @@ impl World {
     /// The estimated memory of all resources, in bytes. The [`crate::Quota`] limits it.
     pub fn size(&self) -> u64 {
         self.size.total
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_tree_of_an_untyped_field_adds_to_the_size() {
+        let text = r#"{"extension":{"config":{"config":[[1,2]]}},"match":{"body":"{[,"}}"#;
+
+        assert_eq!(
+            untyped_size(Kind::MeshExternalService, text),
+            UNTYPED_OBJECT_BYTES + 3 * UNTYPED_ITEM_BYTES
+        );
+        assert_eq!(untyped_size(Kind::Dataplane, text), 0);
     }
 }

@@ -2,7 +2,8 @@
 //! it. Nearly all requests are small and never touch it.
 //!
 //! The budget follows the memory limit, which can change while the process runs. So the pools count
-//! fractions, and a request takes its fraction of the budget, or of the free memory if that is less.
+//! fractions, and a request takes its fraction of the budget, or of the free memory if that is
+//! less.
 
 use futures::future::{Either, select};
 use ikada_shares::{Holder, Permit, Pool, spawn_blocking};
