@@ -77,7 +77,11 @@ impl<'a> Analysis<'a> {
                 zone: caller.zone,
                 node: target.node,
             };
-            self.failed_health_checks.insert(calls, failed);
+
+            // A service's ports share the key, as do a zone's egresses. One with failed calls wins.
+            if failed.fails_calls || !self.failed_health_checks.contains_key(&calls) {
+                self.failed_health_checks.insert(calls, failed);
+            }
         }
     }
 

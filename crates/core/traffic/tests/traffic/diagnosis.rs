@@ -34,6 +34,8 @@ struct Counted {
     /// The counters of its endpoint, which is the ingress or `web`.
     endpoint: &'static str,
     other_lines: &'static str,
+    /// The lines of other clusters' endpoints, as Envoy prints them.
+    other_endpoints: &'static str,
     report: Option<SidecarReport>,
     error: Option<&'static str>,
     clock_offset: i64,
@@ -110,7 +112,7 @@ impl Counted {
                 &format!("{} zone=west", self.endpoint),
                 &format!("{cluster}::{address}::"),
                 "::",
-            );
+            ) + self.other_endpoints;
 
             let at = start + Duration::from_secs(second);
             let stats = ProxyStats::parse(&page);
@@ -425,6 +427,28 @@ fn a_health_check_that_leaves_no_endpoint_is_the_cause_or_part_of_the_evidence()
     assert!(idle.causes().is_empty());
     idle.sent = Some(FailureCause::NoHealthyEndpoint);
     assert_eq!(idle.causes(), ["health-check shop"]);
+}
+
+#[test]
+fn an_idle_cluster_of_the_same_service_does_not_hide_a_health_check() {
+    let shop = Counted {
+        other_lines: "cluster.web-0123456789abcdef.upstream_cx_none_healthy=1",
+        other_endpoints: "web-0123456789abcdef::10.1.0.1:81::health_flags::/failed_active_hc\n",
+        ..counted(
+            "rq_completed=N rq_5xx=M cx_none_healthy=M",
+            "health_flags=/failed_active_hc",
+        )
+    };
+    let mut both = case(shop, Counted::default());
+    let evidence = both.diagnose().faults.remove(0).incident.evidence.join(" ");
+    assert_eq!(both.causes(), ["health-check shop"]);
+    assert!(evidence.contains(INGRESS), "{evidence}");
+
+    both.shop.endpoint = "";
+    both.sent = Some(FailureCause::NoHealthyEndpoint);
+    let faults = both.diagnose().faults;
+    let mut sentences = faults.iter().flat_map(|it| &it.incident.evidence);
+    assert!(sentences.any(|it| it.contains("fails at 10.1.0.1:81")));
 }
 
 #[test]
