@@ -23,7 +23,8 @@ const CONFIRMATION: Duration = Duration::from_secs(1);
 /// The least time between two writes of the file.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The content of the file. A name without addresses is listed too, so that no start waits for it.
+/// The content of the file. A name that did not resolve is listed too, so that no start waits for
+/// it.
 pub(super) type SavedHosts = BTreeMap<String, Vec<IpAddr>>;
 
 struct KnownHost {
@@ -31,6 +32,7 @@ struct KnownHost {
     /// When it last had an answer with IPv4.
     had_ipv4_at: Option<Instant>,
     is_looked_up: bool,
+    was_saved: bool,
     /// How long the node's start may wait for its first lookup.
     start_wait: Duration,
 }
@@ -42,6 +44,7 @@ impl KnownHost {
             Some(addresses) if addresses.is_empty() => Duration::ZERO,
             Some(_) => CONFIRMATION,
         };
+        let was_saved = saved.is_some();
         let addresses = saved.and_then(HostAddresses::of);
 
         KnownHost {
@@ -51,6 +54,7 @@ impl KnownHost {
                 .then(Instant::now),
             addresses,
             is_looked_up: false,
+            was_saved,
             start_wait,
         }
     }
@@ -93,8 +97,8 @@ impl KnownHosts {
         hosts.map(|(name, host)| (name, host.addresses.is_some()))
     }
 
-    /// Returns whether the addresses have changed. A name that did not resolve keeps its last ones,
-    /// because a failing resolver must not remove endpoints.
+    /// Returns whether there is something new to publish or to save. A name that did not resolve
+    /// keeps its last addresses, because a failing resolver must not remove endpoints.
     pub(super) fn update(
         &mut self,
         name: &str,
@@ -114,7 +118,7 @@ impl KnownHosts {
                      of endpoints"
                 );
             }
-            return false;
+            return is_first && !host.was_saved;
         };
 
         if answer.is_ipv4() {
@@ -138,9 +142,14 @@ impl KnownHosts {
             .collect()
     }
 
+    /// Leaves out the names of which nothing is known yet, so that the next start waits for them.
     pub(super) fn to_saved(&self) -> SavedHosts {
         let mut saved = SavedHosts::new();
         for (name, host) in &self.hosts {
+            if !host.is_looked_up && !host.was_saved {
+                continue;
+            }
+
             let texts = host.addresses.iter().flat_map(|found| {
                 let others = found.others().iter().map(String::as_str);
                 std::iter::once(found.first()).chain(others)
@@ -252,10 +261,21 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_before_the_first_lookup_waits_again_and_keeps_what_the_file_had() {
+        let file = SavedHosts::from([(DEAD.to_owned(), Vec::new())]);
+        let saved = started(file.clone(), &[NAME, DEAD]).to_saved();
+        assert_eq!(saved, file);
+
+        assert!(started(saved, &[NAME, DEAD]).awaits_lookup(Duration::from_secs(11)));
+    }
+
+    #[test]
     fn a_restart_keeps_the_addresses_and_does_not_wait_for_a_dead_name() {
         let mut before = started(SavedHosts::new(), &[NAME, DEAD]);
         before.update(NAME, addresses("192.0.2.1 192.0.2.2"), Instant::now());
         assert!(before.awaits_lookup(Duration::from_secs(11)));
+        assert!(before.update(DEAD, None, Instant::now()));
+        assert!(!before.update(DEAD, None, Instant::now()));
 
         let mut known = started(before.to_saved(), &[NAME, DEAD]);
         assert!(known.awaits_lookup(Duration::ZERO));
