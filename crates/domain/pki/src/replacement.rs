@@ -1,7 +1,11 @@
 //! Decides whether an operator's new certificate may replace the one that a program presents.
 
 use crate::{CertInfo, parse_chain};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
+
+/// How far the issuer's clock may be ahead. Some issuers do not backdate, and nothing repeats a
+/// reload that was refused.
+const ISSUER_SKEW: Duration = Duration::from_secs(60);
 
 /// Why a peer that accepts the current certificate would reject the new one.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,15 +24,18 @@ pub enum UnfitReplacement {
 fn check_dates(certificate: &CertInfo, now: SystemTime) -> Result<(), UnfitReplacement> {
     if now > certificate.not_after {
         Err(UnfitReplacement::Expired(certificate.subject.clone()))
-    } else if now < certificate.not_before {
+    } else if now + ISSUER_SKEW < certificate.not_before {
         Err(UnfitReplacement::NotYetValid(certificate.subject.clone()))
     } else {
         Ok(())
     }
 }
 
-/// Compares two chains. `current_pem` is empty if it is not known. Anything may replace a
-/// certificate that does not work, and the syntax is left to whoever loads the chain.
+/// Compares two chains. Anything may replace a certificate that does not work, and the syntax is
+/// left to whoever loads the chain.
+///
+/// `current_pem` is empty if it is not known. Then only the leaf counts, because a working chain
+/// can have an expired cross-certificate.
 ///
 /// # Errors
 /// The new chain adds a certificate that is not valid now, or it loses one of `names_in_use`.
@@ -47,7 +54,8 @@ pub fn check_replacement(
         return Ok(());
     }
 
-    for added in new.iter().filter(|it| !current.contains(it)) {
+    let checked = if current.is_empty() { 1 } else { new.len() };
+    for added in new.iter().take(checked).filter(|it| !current.contains(it)) {
         check_dates(added, now)?;
     }
 
@@ -66,7 +74,6 @@ pub fn check_replacement(
 mod tests {
     use super::{UnfitReplacement::*, *};
     use crate::{DEFAULT_CA_EXPIRY, self_signed_server};
-    use std::time::Duration;
 
     const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -94,13 +101,27 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_issuer_counts_unless_the_working_chain_has_it_too() {
+    fn the_issuers_clock_may_be_a_minute_ahead() {
+        let now = SystemTime::now();
+        let working = issued("cp", now);
+        let new = issued("cp", now + DAY);
+        let start = parse_chain(&new).unwrap()[0].not_before;
+        let early_by =
+            |seconds| check_replacement(&working, &new, &[], start - Duration::from_secs(seconds));
+
+        assert_eq!(early_by(60), Ok(()));
+        assert!(matches!(early_by(61), Err(NotYetValid(_))));
+    }
+
+    #[test]
+    fn an_expired_issuer_counts_only_if_it_is_known_to_be_new() {
         let now = SystemTime::now();
         let issuer = issued("ca", now - DEFAULT_CA_EXPIRY - DAY);
         let working = issued("cp", now);
         let new = issued("cp", now) + &issuer;
 
         assert!(check_replacement(&working, &new, &[], now).is_err());
+        assert!(check_replacement("", &new, &[], now).is_ok());
         assert!(check_replacement(&(working + &issuer), &new, &[], now).is_ok());
     }
 
