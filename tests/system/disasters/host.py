@@ -33,6 +33,10 @@ hostname "$1"
 for folder in /run /dev/shm /var/lib /var/backups; do mount -t tmpfs tmpfs $folder; done
 mkdir -p /run/etc/upper /run/etc/work log
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
+# A sidecar confirms no new key that it has saved to a tmpfs.
+mkdir -p /run/dp/lower /run/dp/upper /run/dp/work /var/lib/ikada-dp
+mount -t overlay -o lowerdir=/run/dp/lower,upperdir=/run/dp/upper,workdir=/run/dp/work \
+    overlay /var/lib/ikada-dp
 rm -rf /etc/ikada /etc/hosts /etc/resolv.conf
 touch /etc/resolv.conf
 ln -s "$2" /etc/hosts

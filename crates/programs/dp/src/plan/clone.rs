@@ -364,7 +364,10 @@ pub async fn settle(
                 format!("this clone of {defined} cannot get a token of its own")
             })?,
         );
-        token.save()?;
+        if let Err(e) = token.save() {
+            tracing::warn!(target: LOG_TARGET, "the token of this clone may be lost: {e:#}");
+            token.use_renewal();
+        }
     }
     Ok(may_be_copy)
 }
