@@ -1,4 +1,4 @@
-# A standalone zone on one node: the defaults of `ikada-cp run` written out.
+# A standalone zone on one node: the defaults of `ikada-cp run` written out, and `raft.join`.
 # Keys are Kuma's; `raft:` takes the place of `store.postgres:`. Every key can also be set as IKADA_… or KUMA_… variable.
 mode: zone
 raft:
@@ -8,6 +8,9 @@ raft:
   profile: lan
   # Peers. Nobody gets in without a join token, so a single node may leave it open, or on 127.0.0.1 until a second one comes.
   listen: 0.0.0.0:5690
+  # With these, a node that has lost its disk creates no second cluster. README.md shows how to create the first.
+  join:
+    addresses: [127.0.0.1:5690]
 multizone:
   zone:
     name: default

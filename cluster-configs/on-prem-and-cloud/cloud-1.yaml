@@ -5,6 +5,9 @@ raft:
   profile: lan
   listen: 0.0.0.0:5690
   advertise: cloud-1.example.org:5690
+  # With these, a node that has lost its disk creates no second cluster. ../README.md shows how to create the first.
+  join:
+    addresses: [cloud-1.example.org:5690]
 multizone:
   zone:
     name: cloud

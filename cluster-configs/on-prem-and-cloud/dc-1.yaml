@@ -5,7 +5,9 @@ raft:
   profile: lan
   listen: 0.0.0.0:5690
   advertise: dc-1.example.org:5690
-  # ../README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
+  # With these, a node that has lost its disk creates no second cluster. ../README.md shows how to create the first.
+  join:
+    addresses: [dc-2.example.org:5690, dc-3.example.org:5690]
 multizone:
   zone:
     name: on-prem

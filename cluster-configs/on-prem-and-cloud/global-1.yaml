@@ -5,4 +5,6 @@ raft:
   profile: lan
   listen: 0.0.0.0:5690
   advertise: global-1.example.org:5690
-  # ../README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
+  # With these, a node that has lost its disk creates no second cluster. ../README.md shows how to create the first.
+  join:
+    addresses: [global-2.example.org:5690, global-3.example.org:5690]

@@ -7,7 +7,9 @@ raft:
   listen: 0.0.0.0:5690
   # Where the other nodes reach this one.
   advertise: cp-1.example.org:5690
-  # ../README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
+  # With these, a node that has lost its disk creates no second cluster. ../README.md shows how to create the first.
+  join:
+    addresses: [cp-2.example.org:5690, cp-3.example.org:5690]
 multizone:
   zone:
     name: default

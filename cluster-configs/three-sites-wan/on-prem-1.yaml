@@ -7,7 +7,9 @@ raft:
   listen: 0.0.0.0:5690
   # A name or address that the other sites reach, and a port that their firewalls let through.
   advertise: cp.on-prem-1.example.org:5690
-  # ../README.md adds `join` in cp.d/join.yaml as soon as the cluster exists.
+  # With these, a node that has lost its disk creates no second cluster. ../README.md shows how to create the first.
+  join:
+    addresses: [cp.on-prem-2.example.org:5690, cp.cloud.example.org:5690]
 multizone:
   zone:
     name: default

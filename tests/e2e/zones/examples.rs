@@ -120,12 +120,11 @@ impl Machines {
                 &format!("{tools}; {}", line.replace("/var/lib/ikada-cp", "data")),
             ])
             .current_dir(self.home(name));
-        succeeds(
-            shell
-                .env("IKADACTL", program("ikadactl").unwrap())
-                .env("IKADA_API_URL", api_url(&self.running[name])),
-        )
-        .await;
+        shell.env("IKADACTL", program("ikadactl").unwrap());
+        if let Some(node) = self.running.get(name) {
+            shell.env("IKADA_API_URL", api_url(node));
+        }
+        succeeds(&mut shell).await;
     }
 }
 
@@ -180,6 +179,13 @@ async fn on_prem_and_cloud_works_as_written() {
     let mut alone = machines.running.remove("cloud-1").unwrap();
     alone.process.kill();
     fs::remove_dir_all(alone.data()).unwrap();
+    alone.relaunch().unwrap();
+    assert!(!alone.process.wait(WAIT_LIMIT).await.unwrap().success());
+    assert!(alone.process.output().contains("a join token is missing"));
+
+    // Without the addresses, the unit's record of the first start prevents it.
+    let forgotten = machines.home("cloud-1").join("etc/ikada/cp.d/create.yaml");
+    fs::write(forgotten, "raft: {join: {addresses: []}}").unwrap();
     alone.relaunch().unwrap();
     assert!(!alone.process.wait(WAIT_LIMIT).await.unwrap().success());
     assert!(alone.process.output().contains("no second cluster"));

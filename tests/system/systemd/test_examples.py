@@ -81,7 +81,9 @@ def file(request: pytest.FixtureRequest) -> Path:
 @pytest.fixture(scope="class")
 def single(site: Site, file: Path) -> SystemdMachine:
     [node] = boot(site, [file])
-    node.run("systemctl enable --now ikada-cp")
+    create = "/etc/ikada/cp.d/create.yaml"
+    node.write(create, "raft: {join: {addresses: []}}")
+    node.run("systemctl enable --now ikada-cp", f"rm {create}")
     return node
 
 

@@ -207,20 +207,20 @@ fn every_file_in_cluster_configs_loads() {
     found.sort();
     let want = [
         ("cloud", "wan", true, false),
-        ("cloud-1", "lan", false, false),
+        ("cloud-1", "lan", true, false),
         ("cloud-reader", "wan", true, true),
-        ("cp-1", "lan", false, false),
+        ("cp-1", "lan", true, false),
         ("cp-2", "lan", true, false),
         ("cp-3", "lan", true, false),
-        ("dc-1", "lan", false, false),
+        ("dc-1", "lan", true, false),
         ("dc-2", "lan", true, false),
         ("dc-3", "lan", true, false),
-        ("global-1", "lan", false, false),
+        ("global-1", "lan", true, false),
         ("global-2", "lan", true, false),
         ("global-3", "lan", true, false),
-        ("on-prem-1", "wan", false, false),
+        ("on-prem-1", "wan", true, false),
         ("on-prem-2", "wan", true, false),
-        ("single-node", "lan", false, false),
+        ("single-node", "lan", true, false),
     ];
     assert_eq!(
         found,
