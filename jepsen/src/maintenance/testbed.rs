@@ -36,7 +36,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(90);
 /// A restored zone changes no running proxy for up to 150 s.
 const CALL_LIMIT: Duration = Duration::from_secs(240);
 /// The backup of a rotation is written within this time of the command's end.
-const BACKUP_DELAY: Duration = Duration::from_secs(20);
+const BACKUP_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Deserialize)]
 struct InsightList {
@@ -177,10 +177,13 @@ impl<'a> MaintenanceTestbed<'a> {
             }
         }
 
-        // Whether the newest backup then has the new keys shows at the next restore.
-        while ended.elapsed()? < BACKUP_DELAY
-            && self.newest_backup().ok().is_none_or(|(at, _)| at < ended)
-        {
+        // A backup of an earlier step has the old keys too, so its restore would not show the lack.
+        while self.newest_backup().ok().is_none_or(|(at, _)| at < ended) {
+            if ended.elapsed()? > BACKUP_DELAY {
+                let finding = "the node has written no backup after a rotation";
+                self.findings.push(finding.to_owned());
+                break;
+            }
             self.tick()?;
         }
         Ok(())
