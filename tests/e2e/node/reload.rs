@@ -112,7 +112,7 @@ async fn a_reload_keeps_a_working_certificate_if_clients_would_reject_the_new_on
     let now = SystemTime::now();
     let day = Duration::from_secs(86_400);
     let long_ago = now - ikada_pki::DEFAULT_CA_EXPIRY - day;
-    let working = write_certificate_for(dir, "127.0.0.1 localhost retired", now)?;
+    let working = write_certificate_for(dir, "127.0.0.1 192.0.2.9 localhost retired", now)?;
     let settings = serde_json::json!({
         "log": {"level": "info"},
         "general": {"tlsCertFile": dir.join("server.crt"), "tlsKeyFile": dir.join("server.key")},
@@ -140,6 +140,8 @@ async fn a_reload_keeps_a_working_certificate_if_clients_would_reject_the_new_on
     write_certificate_for(dir, "127.0.0.1", now)?;
     reload(&node, "lacks localhost").await?;
 
+    // A client that dials one address does not keep the other in use.
+    assert_eq!(presented(&node).await?, working);
     let renewed = write_certificate_for(dir, "127.0.0.1 localhost", now)?;
     assert!(check.output()?.status.success());
     reload(&node, "get the new server certificate").await?;

@@ -16,6 +16,7 @@ pub use timeouts::Timeouts;
 
 #[cfg(feature = "jemalloc")]
 use crate::allocator::with_sparse_buffers;
+use crate::tls::LOCAL_ADDRESS;
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use heads::{Answer, Heads};
@@ -28,7 +29,13 @@ use ikada_proxies::Proxies;
 use silence::Watched;
 use small_frames::SmallFrames;
 use std::{
-    convert::Infallible, future::poll_fn, io, net::SocketAddr, pin::Pin, sync::Arc, task::Poll,
+    convert::Infallible,
+    future::poll_fn,
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::Pin,
+    sync::Arc,
+    task::Poll,
     time::Duration,
 };
 use timeouts::{Requests, WriteTimeout};
@@ -265,9 +272,8 @@ async fn connection(
     keep_alive(&stream);
     let idle = options.timeouts.map_or(IDLE, |timeouts| timeouts.idle);
     let requests = options.timeouts.map(|_| Requests::new());
-    let local = stream
-        .local_addr()
-        .ok()
+    let local_address = stream.local_addr().ok();
+    let local = local_address
         .filter(|_| address.ip().is_loopback())
         .map(|server| LocalClient::new(address, server));
     let service = |tls: bool, several: bool| {
@@ -314,7 +320,9 @@ async fn connection(
         ));
         return Box::pin(http1(io, service(false, false), idle, stop)).await;
     };
-    let Some(stream) = Box::pin(handshake(stream, address, options, tls.clone())).await else {
+    let local_ip = local_address.map(|it| it.ip());
+    let Some(stream) = Box::pin(handshake(stream, address, local_ip, options, tls.clone())).await
+    else {
         return;
     };
     if !options.is_grpc && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
@@ -409,10 +417,11 @@ fn keep_alive(stream: &TcpStream) {
 async fn handshake(
     stream: Watched,
     address: SocketAddr,
+    local_ip: Option<IpAddr>,
     options: &Options,
     tls: Arc<ServerConfig>,
 ) -> Option<Box<TlsStream<Watched>>> {
-    let accept = TlsAcceptor::from(tls).accept(stream);
+    let accept = LOCAL_ADDRESS.scope(local_ip, TlsAcceptor::from(tls).accept(stream));
     let accepted = timeout(HANDSHAKE, accept).await.ok()?;
     match accepted {
         Ok(mut stream) => {

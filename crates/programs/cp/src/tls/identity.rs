@@ -4,7 +4,7 @@ use anyhow::{Context, Result, anyhow};
 use ikada_config::{Takeover, TlsFiles, TlsRules};
 use ikada_pki::{CertInfo, tls::ServerCas};
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, fmt, path::Path, sync::Arc};
+use std::{collections::BTreeSet, fmt, net::IpAddr, path::Path, sync::Arc};
 use tokio::sync::watch;
 use tokio_rustls::rustls::{
     ServerConfig, SignatureAlgorithm,
@@ -16,6 +16,11 @@ use tokio_rustls::rustls::{
 
 /// Further names that clients dial are not noted. Only a wildcard covers so many.
 const MAX_DIALLED_NAMES: usize = 1000;
+
+tokio::task_local! {
+    /// The local address of the socket whose handshake runs. rustls does not tell its resolver.
+    pub static LOCAL_ADDRESS: Option<IpAddr>;
+}
 
 /// A certificate chain with its key, ready to be shown.
 pub struct Certificate {
@@ -113,11 +118,17 @@ impl Certificate {
 pub(super) struct DialledNames(Arc<Mutex<BTreeSet<String>>>);
 
 impl DialledNames {
-    /// A client that dials an address sends no name, so it stands for all addresses.
+    /// A client that dials an address sends no name. It stands for the socket's address if the
+    /// certificate has that. Otherwise it came through a translation, and stands for all addresses.
     fn note(&self, server_name: &str, certificate: &CertInfo) {
         let mut names = self.0.lock();
         if server_name.is_empty() {
-            names.extend(certificate.ip_addresses.iter().map(ToString::to_string));
+            let local = LOCAL_ADDRESS.try_with(|it| *it).ok().flatten();
+            let local = local.map(|it| it.to_canonical().to_string());
+            match local.filter(|it| certificate.covers_host(it)) {
+                Some(address) => names.extend([address]),
+                None => names.extend(certificate.ip_addresses.iter().map(ToString::to_string)),
+            }
         } else if names.len() < MAX_DIALLED_NAMES && certificate.covers_host(server_name) {
             names.insert(server_name.to_owned());
         }
@@ -222,9 +233,26 @@ impl ResolvesServerCert for Identity {
 
 #[cfg(test)]
 mod tests {
-    use super::Certificate;
-    use ikada_pki::{Ca, certificates_der, server_ca};
+    use super::{Certificate, DialledNames, LOCAL_ADDRESS};
+    use ikada_pki::{Ca, certificates_der, parse_chain, self_signed_server, server_ca};
     use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn a_client_without_a_name_stands_for_the_sockets_address_or_else_for_all() {
+        let all = ["192.0.2.1", "192.0.2.2"];
+        let addresses = all.map(|it| it.parse().unwrap());
+        let pair = self_signed_server(&["cp".to_owned()], &addresses, SystemTime::now()).unwrap();
+        let certificate = parse_chain(&pair.cert_pem).unwrap().remove(0);
+        let dialled_at = |local: &str| {
+            let dialled = DialledNames::default();
+            LOCAL_ADDRESS.sync_scope(local.parse().ok(), || dialled.note("", &certificate));
+            dialled.list()
+        };
+
+        assert_eq!(dialled_at("192.0.2.1"), ["192.0.2.1"]);
+        assert_eq!(dialled_at("::ffff:192.0.2.1"), ["192.0.2.1"]);
+        assert_eq!(dialled_at("10.0.0.1"), all);
+    }
 
     #[test]
     fn clients_get_the_cas_of_a_chain_and_never_a_key_from_its_file() {

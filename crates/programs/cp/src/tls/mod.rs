@@ -13,7 +13,7 @@ mod issuer;
 
 pub use authority::adopt;
 pub use files::CertificateFiles;
-pub use identity::{Certificate, Identity};
+pub use identity::{Certificate, Identity, LOCAL_ADDRESS};
 pub use issuer::Issuer;
 
 #[cfg(test)]
