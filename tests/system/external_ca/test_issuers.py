@@ -76,7 +76,7 @@ def test_a_preview_calls_no_ca_and_a_single_login_serves_the_node(vault, node):
     assert vault.count_calls() == before
     node.apply(wanted)
     wait_until(lambda: has_intermediate(node, "single"), "the zone has an intermediate")
-    node.fetch("/meshes/single", "PUT", {"type": "Mesh", "name": "single"})
+    node.fetch("/meshes/single", "PUT", {"type": "Mesh", "name": "single", "mtls": {}})
 
 
 def test_a_global_rejects_a_login_that_its_zones_could_not_repeat(vault, folder: Path):
@@ -93,7 +93,7 @@ def test_a_batch_cannot_replace_a_working_token_by_a_wrong_one(vault, node):
     wrong = secret("vault-token", "wrong") | {"mesh": "batch"}
     response = request(f"{node.api}/_batch", "POST", {"resources": [wrong]})
     assert "could not issue with it" in response.text
-    node.fetch("/meshes/batch", "PUT", {"type": "Mesh", "name": "batch"})
+    node.fetch("/meshes/batch", "PUT", {"type": "Mesh", "name": "batch", "mtls": {}})
 
 
 @pytest.mark.scenario
@@ -128,7 +128,7 @@ class TestIssuers:
     def test_a_lifetime_beyond_the_end_of_the_ca_is_shortened(self, vault, node):
         backend = vault.backend({"token": {"inlineString": vault.token()}})
         node.apply(mesh_with(backend, "long", lifetime="100h"))
-        node.fetch("/meshes/long", "PUT", {"type": "Mesh", "name": "long"})
+        node.fetch("/meshes/long", "PUT", {"type": "Mesh", "name": "long", "mtls": {}})
 
     def test_a_renewed_ca_ends_the_finding(self, vault, node, mesh):
         renewed = new_issuing_ca(vault, "Renewed", "8760h")

@@ -537,8 +537,8 @@ async fn set_up(s: &Scenario, api: &Api) -> Result<()> {
                     "backends": [{"name": "ca-1", "type": "builtin"}],
                 }),
             );
-        } else {
-            fields.remove("mtls");
+        } else if let Some(mtls) = fields.get_mut("mtls") {
+            *mtls = json!({});
         }
     }
     api.put(&mesh, name).await?;

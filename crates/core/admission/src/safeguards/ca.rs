@@ -69,7 +69,8 @@ pub(super) fn find_harm(
     changes: &[&Change],
     now: Timestamp,
 ) -> Option<Harm> {
-    if !change.has_proxies() {
+    // The Dataplanes that come with the write, as from an export, do not have the old CA.
+    if !change.before.world.has_any(Kind::Dataplane, change.name()) {
         return None;
     }
     of_backend(change, changes, now).or_else(|| of_identity(change, changes))

@@ -401,7 +401,8 @@ pub(super) fn find_harm(change: &MeshChange<'_>, certificates: &Certificates<'_>
     Some(Harm::new(&certificates.cause, "spec", reason).with_example(Some(escape)))
 }
 
-/// Only a mesh with the meanings of Kuma 3.0 gives each new Dataplane a display name.
+/// Only a mesh with the meanings of Kuma 3.0 gives each new Dataplane a display name. Unlike
+/// the table's rule for this label, this one depends on the permissions after the whole write.
 pub(super) fn of_lost_display_names(change: &MeshChange<'_>) -> Option<Harm> {
     let mesh = change.after.resource;
     if !change.before.mesh.is_v3() || mesh.label(SEMANTICS).is_some() {

@@ -15,9 +15,11 @@ mod plain_text;
 mod tests;
 
 use crate::{AdmissionError, Context, Settings};
-use ikada_model::{Key, Kind, Timestamp, Violation};
-use ikada_world::{Change, Command, EntryMeta, Op, World};
+use ikada_ca::mesh_ca::enabled_backend;
+use ikada_model::{Key, Kind, Mesh, Timestamp, Violation};
+use ikada_world::{Change, Command, EntryMeta, Expect, Op, Put, World};
 use issuers::MeshChange;
+use serde::Deserialize;
 use std::collections::BTreeMap;
 
 /// What a write is for.
@@ -115,6 +117,40 @@ pub async fn find_harm(
     ikada_shares::spawn_blocking(compare)
         .await
         .map_err(|error| AdmissionError::Failed(error.to_string()))
+}
+
+/// Preconditions for what [`find_harm`] has relied on. Without them, one write could remove `mtls`
+/// because there is an identity, while another deletes that identity because there is `mtls`.
+pub fn preconditions(world: &World, ops: &[Op]) -> Vec<Op> {
+    let mut read = BTreeMap::new();
+    for op in ops.iter().filter(|op| !matches!(op, Op::Require { .. })) {
+        let key = op.key();
+        match op {
+            _ if key.kind == Kind::MeshIdentity => {
+                read.extend(world.mesh(&key.mesh).map(|it| (&it.key, it.version)));
+            }
+            Op::Put(put) if key.kind == Kind::Mesh && drops_mtls(world, put) => {
+                let identities = world.list_in(Kind::MeshIdentity, &key.name);
+                read.extend(identities.map(|it| (&it.key, it.version)));
+            }
+            _ => {}
+        }
+    }
+
+    // These have their own.
+    for op in ops {
+        read.remove(op.key());
+    }
+    let require = |(key, version): (&Key, u64)| Op::Require {
+        key: key.clone(),
+        expect: Expect::Version(version),
+    };
+    read.into_iter().map(require).collect()
+}
+
+fn drops_mtls(world: &World, mesh: &Put) -> bool {
+    let written = Mesh::deserialize(mesh.spec.value()).unwrap_or_default();
+    enabled_backend(world, &mesh.key.name).is_some() && !written.mtls_enabled()
 }
 
 /// [`find_harm`] for a write that leads from one world to the other.

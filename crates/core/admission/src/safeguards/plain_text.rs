@@ -8,10 +8,11 @@ use super::{
     issuers::{Certificate, CertificateChange, Certificates, MeshChange},
     permissions::Permission,
 };
+use crate::defaults::is_unused_mesh;
 use ikada_model::{
     Kind, Mesh, Resource,
     kinds::mesh_tls::{Conf, Mode},
-    mesh::TlsMode,
+    mesh::{MeshBehaviour, TlsMode},
 };
 use ikada_policy::{
     Proxy, identity::has_identities, inbound::inbound_rules, index::candidate_policies, selection,
@@ -25,6 +26,8 @@ const DROPS_MTLS: &str = "this would turn off mTLS, and with it all permissions.
                           `mtls` in the Mesh. To turn it off on purpose, first set its backend to \
                           `mode: PERMISSIVE` and remove all denials. Then remove only \
                           `enabledBackend`";
+const OMITS_MTLS: &str = "this would turn off mTLS for the proxies that start later. Keep the stored \
+                          `mtls` in the Mesh, or turn it off on purpose with `mtls: {}`";
 const DROPS_IDENTITIES: &str = "this would turn off the MeshIdentities, and with them mTLS and \
                                 all permissions. Keep the mode Exclusive, or first delete the \
                                 identities";
@@ -70,6 +73,18 @@ fn loses_identity<T>(certificate: &CertificateChange<T>) -> bool {
     certificate.before.is_of_identity() && certificate.after == Certificate::None
 }
 
+/// No call can fail yet, so the Mesh only has to say that it wants no mTLS. Nobody has asked for
+/// that of the installed mesh, which a user's first Mesh or a joining zone's replaces.
+fn of_empty_mesh(change: &MeshChange<'_>, certificates: &Certificates<'_>) -> Option<Harm> {
+    let stored = change.before.resource;
+    let is_omitted = !change.has_proxies()
+        && change.after.mesh.mtls.is_none()
+        && certificates.absent.iter().any(loses_mesh_ca)
+        && MeshBehaviour::of(&stored.labels).is_ikada()
+        && !is_unused_mesh(change.before.world, stored);
+    is_omitted.then(|| Harm::new(&stored.key, "mtls", OMITS_MTLS))
+}
+
 /// The harm of a Mesh that lacks a field.
 fn of_mesh(change: &MeshChange<'_>, certificates: &Certificates<'_>) -> Option<Harm> {
     let mesh = change.after.mesh;
@@ -89,7 +104,7 @@ fn of_mesh(change: &MeshChange<'_>, certificates: &Certificates<'_>) -> Option<H
         return Some(Harm::new(key, "meshServices.mode", DROPS_IDENTITIES));
     }
     if !proxies.any(loses_mesh_ca) && !absent.any(loses_mesh_ca) {
-        return None;
+        return of_empty_mesh(change, certificates);
     }
 
     let denial = permissions.iter().find(|it| it.denies());

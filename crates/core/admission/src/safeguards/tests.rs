@@ -422,6 +422,7 @@ fn the_ca_in_use_is_not_replaced_in_place() {
     let proxies = ["web", "batch"];
     let unused = stored.without(&proxies);
     unused.accepts(&with_ca(&other).without(&proxies));
+    unused.accepts(&with_ca(&other));
 }
 
 #[test]
@@ -454,4 +455,39 @@ fn the_secrets_of_an_identitys_own_ca_stay() {
 
     stored.rejects(&stored.without(&["key"]), "needs this Secret");
     stored.accepts(&stored.without(&["apps", "cert", "key"]));
+}
+
+#[test]
+fn of_two_writes_that_rely_on_each_others_certificates_only_the_first_commits() {
+    use ikada_world::{Command, EntryMeta, Expect, Op, Put};
+
+    let commit = |world: &World, ops: Vec<Op>| {
+        let index = world.index() + 1;
+        let id = u128::from(index).to_be_bytes();
+        let (next, _, outcome) = world.apply(EntryMeta { index, time: NOW }, &Command { id, ops });
+        outcome.map(|_| next)
+    };
+    let put = |body: Value| {
+        let resource = rest::from_value_verbatim(&body).unwrap();
+        Op::Put(Put::new(resource.key, Default::default(), resource.spec))
+    };
+    let world = commit(
+        &World::empty(),
+        vec![put(builtin("STRICT")), put(identity())],
+    )
+    .unwrap();
+    let deletion = Op::Delete {
+        key: put(identity()).key().clone(),
+        expect: Expect::Any,
+    };
+    let writes = [put(mesh(None)), deletion].map(|op| {
+        let mut ops = vec![op];
+        ops.extend(super::preconditions(&world, &ops));
+        ops
+    });
+
+    for [first, second] in [[0, 1], [1, 0]] {
+        let next = commit(&world, writes[first].clone()).unwrap();
+        assert!(commit(&next, writes[second].clone()).is_err());
+    }
 }

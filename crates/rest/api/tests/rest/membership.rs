@@ -198,13 +198,18 @@ fn freeze(app: &App, meshes: &[&str]) {
             .map(|name| json!({"type": "Mesh", "name": name})),
     );
     let sync = json!({"held": {"cause": "restored"}, "heldResources": {"deleted": deleted}});
+    let subscriptions = json!([{"connectTime": "2026-01-01T00:00:00Z"}]);
     app.store.apply(vec![
         record(
             Kind::Config,
             "ikada-sync-global",
             &json!({"doubt": "restored"}),
         ),
-        record(Kind::ZoneInsight, "default", &json!({"sync": sync})),
+        record(
+            Kind::ZoneInsight,
+            "default",
+            &json!({"subscriptions": subscriptions, "sync": sync}),
+        ),
     ]);
 }
 
@@ -276,4 +281,18 @@ async fn a_confirmation_drops_no_mesh_that_has_dataplanes() {
         let mesh = json!({"type": "Mesh", "name": "m", "outcome": "deleted"});
         assert!(done["items"].as_array().unwrap().contains(&mesh), "{done}");
     }
+}
+
+#[tokio::test]
+async fn a_confirmation_waits_while_the_link_is_down() {
+    let app = zone_with_a_mesh().await;
+    freeze(&app, &["a"]);
+    let offline = json!({"sync": {"held": {"cause": "restored"}, "heldResources": {}}});
+    app.store
+        .apply(vec![record(Kind::ZoneInsight, "default", &offline)]);
+
+    let (status, error) = confirm(&app, "", json!({})).await;
+
+    assert_eq!(status, 409);
+    assert!(error.to_string().contains("the link is up"), "{error}");
 }

@@ -247,3 +247,18 @@ async fn a_warning_names_nothing_that_the_writer_may_not_read() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_mesh_without_proxies_has_to_say_that_it_wants_no_mtls() {
+    let mut mesh = secured("STRICT");
+    mesh["name"] = json!("shop");
+    let app = mesh_with(&[mesh]).await;
+    let mut plain = json!({"type": "Mesh", "name": "shop"});
+
+    let answer = app.put("/meshes/shop", &plain).await;
+    assert_eq!(answer.status, 400, "{answer:?}");
+    assert!(answer.text.contains("mtls: {}"), "{answer:?}");
+
+    plain["mtls"] = json!({});
+    app.store("/meshes/shop", &plain).await;
+}

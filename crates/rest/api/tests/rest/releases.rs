@@ -31,7 +31,9 @@ fn permission(target: Value, list: &str) -> Value {
 #[tokio::test]
 async fn kumactl_cannot_remove_what_it_does_not_know() {
     let app = App::started(ApiOptions::default()).await;
-    let plain = json!({"type": "Mesh", "name": "shop"});
+    // In Ikada's mode, no client may drop `mtls` by omitting it.
+    let labels = json!({"ikada.io/defaults": "kuma"});
+    let plain = json!({"type": "Mesh", "name": "shop", "labels": labels});
     let mut secure = plain.clone();
     secure["mtls"] =
         json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});

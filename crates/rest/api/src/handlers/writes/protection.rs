@@ -12,7 +12,7 @@ use crate::{
     },
     handlers::inspection::{explain::explainer, gaps},
 };
-use ikada_admission::safeguards::{Harm, Intent, find_harm};
+use ikada_admission::safeguards::{Harm, Intent, find_harm, preconditions};
 use ikada_api_types::{
     batch::{BatchItem, ItemOutcome, ResourceId},
     protection::{Gap, ProtectionChange},
@@ -28,16 +28,18 @@ const NAMED: usize = 5;
 const HIDDEN: &str = "this change weakens a protection that you may not read. Ask an \
                       administrator to run `ikadactl check`";
 
-/// The harm that operations would do, which were built from this world.
+/// The harm that operations would do, which were built from this world. It adds the preconditions
+/// under which that answer holds.
 pub async fn harm_of(
     call: &Call,
     world: &World,
-    ops: &[Op],
+    ops: &mut Vec<Op>,
     intent: Intent,
     title: &str,
 ) -> Result<Option<Harm>, ApiError> {
     let admission = Admission::of(&call.state);
     let found = find_harm(admission.context(world), ops, intent).await;
+    ops.extend(preconditions(world, ops));
     found.map_err(|error| rejected(title, error))
 }
 
@@ -53,7 +55,7 @@ pub fn rejection(caller: &Caller, title: &str, harm: Harm) -> ApiError {
 pub async fn require_harmless(
     call: &Call,
     world: &World,
-    ops: &[Op],
+    ops: &mut Vec<Op>,
     title: &str,
 ) -> Result<(), ApiError> {
     let harm = harm_of(call, world, ops, Intent::Change, title).await?;

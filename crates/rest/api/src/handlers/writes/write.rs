@@ -394,9 +394,9 @@ async fn store(
         let strict = wanted.expect(current.as_deref());
         admitted.put.expect = strict.unwrap_or(admitted.put.expect);
         let warnings = std::mem::take(&mut admitted.warnings);
-        let ops = admitted.into_ops();
+        let mut ops = admitted.into_ops();
         caller.check_lock_out(&world, &ops)?;
-        require_harmless(call, &world, &ops, title).await?;
+        require_harmless(call, &world, &mut ops, title).await?;
         let examination = Examination::start(call, &world, &ops);
         // Writes that wait for the store keep no old worlds alive.
         drop((world, current));
@@ -478,7 +478,7 @@ async fn remove(
             }
         }
         caller.check_lock_out(&world, &ops)?;
-        require_harmless(call, &world, &ops, title::DELETE).await?;
+        require_harmless(call, &world, &mut ops, title::DELETE).await?;
         let examination = Examination::start(call, &world, &ops);
         match caller.commit(ids.id(state, attempt), ops).await {
             Ok(applied) => {

@@ -83,12 +83,13 @@ fn all_copies(world: &World, direction: Direction, zone: &str) -> HeldResources 
 fn link_change(
     world: &World,
     zone: Option<&str>,
+    is_connected: bool,
     sync: &Value,
 ) -> Result<Option<LinkChange>, ApiError> {
     let held = &sync["held"];
     let claimant = held["claimant"].as_str();
     if let Some((zone, claimant)) = zone.zip(claimant).filter(|_| held["cause"] == NAME_CLAIMED) {
-        if zone_online(world, zone) {
+        if is_connected {
             return Err(conflict(
                 "the cluster that has this name is connected: stop it first",
             ));
@@ -105,13 +106,14 @@ fn link_change(
         return Ok(None);
     };
     let (effect, resources) = if peer.stranger.is_empty() {
-        // Until the first sync after a join, the insight may be about an earlier global.
-        let is_unsynced = peer.keeps_own && peer.heard_by.is_empty();
+        // Until the first sync after a join, the insight may be about an earlier global. A link
+        // that is down would also apply what changes until it is back.
+        let is_unsynced = !is_connected || (peer.keeps_own && peer.heard_by.is_empty());
         let listed = HeldResources::deserialize(&sync[HELD_RESOURCES]).ok();
         let listed = listed.filter(|_| !is_unsynced).ok_or_else(|| {
             conflict(
-                "what is held back is not known yet: try again when the link has synced, and all \
-                 nodes here run this version",
+                "what is held back is not known: try again when the link is up and has synced, and \
+                 all nodes here run this version",
             )
         })?;
         (APPLIES_HELD, listed)
@@ -223,7 +225,7 @@ pub fn decide(
     // Who releases has been asked about a hold only if it was shown.
     let has_seen_hold = !held.is_null() && (is_previewed || request.held.is_some());
     let link = if !request.release || has_seen_hold {
-        link_change(world, zone, sync)?
+        link_change(world, zone, zone_online(world, name), sync)?
     } else {
         None
     };

@@ -395,7 +395,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
         ops.clear();
     }
     call.caller.check_lock_out(world, &ops)?;
-    if let Some(harm) = protection::harm_of(call, world, &ops, plan.intent, TITLE).await? {
+    if let Some(harm) = protection::harm_of(call, world, &mut ops, plan.intent, TITLE).await? {
         let id = ResourceId::from(&harm.key);
         mistakes.add(id, protection::rejection(&call.caller, TITLE, harm))?;
         mistakes.finish()?;
