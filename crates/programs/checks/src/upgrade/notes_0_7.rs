@@ -96,6 +96,67 @@ pub(super) const NOTES: &[UpgradeNote] = &[
         detector: Resources(traffic::normalized_paths),
     },
     UpgradeNote {
+        id: "atomic-apply",
+        fix: "Split a folder whose changes exceed one write. Render templates with `validate \
+              --print`, and give --prune-mesh to a prune that empties a mesh.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "exit-codes",
+        fix: "Let a pipeline handle the exit code 3 of --wait, and 1 of `diff`. Undo a rollback \
+              with --revision.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "lifted-protections",
+        fix: "Keep `mtls` in the file of your Mesh, and replace a CA with `ikadactl ca rotate`.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "rotations",
+        fix: "Before the next `ca rotate --cluster`, upgrade the sidecars, create the Pods again, \
+              and replace the tokens of autoscaling groups.",
+        detector: Missing {
+            reason: "the cluster does not know which machines will return",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "virtual-ips",
+        fix: "Route and allow the whole range of virtual IPs, and widen one that is smaller \
+              than /12.",
+        detector: Missing {
+            reason: "the cluster does not know your routes and firewalls",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "request-memory",
+        fix: "If a node has less than 1 GiB, split large resources and batches, or raise its limit.",
+        detector: Missing {
+            reason: "the cluster does not know your requests",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "service-label",
+        fix: "If you use the chart's ServiceMonitor, replace exported_service by service in your \
+              queries and silences.",
+        detector: Missing {
+            reason: "the cluster does not know your queries",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
         id: "new-meshes",
         fix: "If a new Mesh needs Kuma's behaviour, give it the label ikada.io/defaults: kuma \
               after the upgrade.",

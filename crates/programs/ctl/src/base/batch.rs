@@ -62,7 +62,7 @@ impl AtomicWrite for RollbackRequest {
     }
 }
 
-/// Whether the control plane has `POST /_batch`, which Kuma's lacks. Then it answers a GET with 405.
+/// Whether the control plane has `POST /_batch`, which Kuma's lacks. Then a GET gets 405.
 ///
 /// # Errors
 /// The control plane cannot be reached.
