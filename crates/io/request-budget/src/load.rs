@@ -36,6 +36,10 @@ const DEFAULT_BUDGET: usize = 512 << 20;
 const MIN_BUDGET: usize = 32 << 20;
 /// An HTTP body with a smaller estimate is not charged, in bytes.
 const UNCOUNTED: usize = 4 << 20;
+/// Such bodies share this many bytes of their own, so that they never wait for a large one.
+const MEDIUM_TOTAL: usize = 128 << 20;
+/// A body with a smaller estimate takes none of those, in bytes.
+const NEGLIGIBLE: usize = 512 << 10;
 /// The number of permits of each pool.
 const UNITS: usize = 8192;
 /// How many callers without a valid credential have a message read and decoded at a time.
@@ -68,6 +72,7 @@ struct Pools {
     memory: Option<Box<dyn Memory>>,
     read: Pool,
     work: Pool,
+    medium: Pool,
     unauthenticated: Arc<Semaphore>,
     /// The number of requests that wait for room to be received.
     waiting: AtomicUsize,
@@ -79,6 +84,7 @@ impl Default for Pools {
             memory: None,
             read: Pool::new(UNITS),
             work: Pool::new(UNITS),
+            medium: Pool::new(UNITS),
             unauthenticated: Arc::new(Semaphore::new(UNAUTHENTICATED_CALLERS)),
             waiting: AtomicUsize::new(0),
         }
@@ -302,6 +308,11 @@ impl Load {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, WorkError> {
         let Some(charge) = self.reserve(cost).await? else {
+            let _permit = if cost > NEGLIGIBLE {
+                Some(take(&self.0.medium, units(cost, MEDIUM_TOTAL), WAIT).await?)
+            } else {
+                None
+            };
             return Ok(work.await);
         };
 
@@ -391,6 +402,17 @@ pub(crate) mod tests {
         let _held = load.charge(150 * MIB, WAIT).await.unwrap();
 
         assert!(load.charge(150 * MIB, WAIT).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn medium_requests_have_a_total() {
+        let load = Load::default();
+        let waiting = || load.work(UNCOUNTED, tokio::time::sleep(2 * WAIT));
+
+        let all = futures::future::join_all((0..40).map(|_| waiting())).await;
+
+        let admitted = all.iter().filter(|done| done.is_ok()).count();
+        assert_eq!(admitted, MEDIUM_TOTAL / UNCOUNTED);
     }
 
     #[tokio::test]

@@ -32,6 +32,7 @@ use ikada_request_budget::{
     grpc::{Intake, Rejection, has_grpc_content_type},
     read_body,
 };
+use ikada_shares::Holder;
 use ikada_world::Replicator;
 use ikada_xds::{PeerAddr, PeerRevision};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -151,13 +152,16 @@ impl DpServer {
         self.await_pod(&body).await;
         let me = self.clone();
         let of = body.clone();
-        match self
+        // The caller is not authenticated yet, so it waits for memory as a user does.
+        let caller = peer.map_or(Holder::Node, |peer| {
+            Holder::Tenant(Holder::name_of(peer.ip()))
+        });
+        let answer = Holder::Node
+            .scope(async move { me.bootstrap(&parts.headers, authority, peer, &of).await });
+        let work = self
             .load
-            .work(cost::of_json(&body, 0).bytes, async move {
-                me.bootstrap(&parts.headers, authority, peer, &of).await
-            })
-            .await
-        {
+            .work(cost::of_json(&body, 0).bytes, Box::pin(answer));
+        match caller.scope(work).await {
             Err(error) => reply(error.status(), TEXT, format!("{error}\n")),
             Ok(Ok(r)) => r,
             Ok(Err(error)) => {

@@ -23,6 +23,7 @@ use ikada_model::{
     decode::{self, DecodeError},
     now,
 };
+use ikada_request_budget::cost;
 use ikada_world::{Command, Op, ProposeError, Put, Reason, World};
 use ikada_xds::{Source, StreamOpen};
 use parking_lot::Mutex;
@@ -215,6 +216,9 @@ pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status
             text.len()
         )));
     }
+    cost::of_json(text.as_bytes(), 0)
+        .check_resources(MAX_RESOURCE)
+        .map_err(|e| invalid(e.to_string()))?;
     let body: Value = serde_json::from_str(text)
         .map_err(|e| invalid(format!("the dataplane is not JSON: {e}")))?;
     let kind = id.kind.resource();

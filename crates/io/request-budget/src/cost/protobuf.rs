@@ -11,6 +11,10 @@ const FIELD: usize = 256;
 /// service parses more.
 const EMBEDDED_JSON: std::ops::RangeInclusive<usize> = (4 << 10)..=(2 << 20);
 
+/// A message can begin like JSON, so JSON is measured at every level. That may read each byte this
+/// often.
+const MAX_JSON_PASSES: usize = 8;
+
 /// What the fields at the top of a message are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fields {
@@ -36,10 +40,12 @@ pub fn of_protobuf(
         fields,
         max_depth,
         max_fields: limit / FIELD,
+        json_left: Some(message.len().saturating_mul(MAX_JSON_PASSES)),
         ..Scan::default()
     };
-    scan.message(message, max_depth, false);
+    scan.message(message, max_depth);
 
+    scan.json_left?;
     let bytes = message
         .len()
         .saturating_mul(COPIES)
@@ -52,6 +58,8 @@ struct Scan {
     fields: Fields,
     max_depth: usize,
     max_fields: usize,
+    /// The bytes that may still be measured as JSON, or `None` if there were too many.
+    json_left: Option<usize>,
     /// Each field is a value, and each complete message in a field is an object.
     parts: Parts,
     /// Embedded documents are parsed one at a time, so only the most expensive one counts.
@@ -73,7 +81,7 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
 impl Scan {
     /// Counts fields up to the first byte that is not protobuf, because a decoder has allocated
     /// those by the time it fails. Returns `None` if there is such a byte.
-    fn message(&mut self, mut rest: &[u8], depth: usize, is_in_json: bool) -> Option<()> {
+    fn message(&mut self, mut rest: &[u8], depth: usize) -> Option<()> {
         while !rest.is_empty() && depth > 0 && self.parts.values <= self.max_fields {
             let key = varint(&mut rest).filter(|key| key >> 3 != 0)?;
             match key & 7 {
@@ -81,7 +89,7 @@ impl Scan {
                 1 => rest = rest.get(8..)?,
                 2 => {
                     let len = usize::try_from(varint(&mut rest)?).ok()?;
-                    self.field(rest.split_off(..len)?, depth, is_in_json);
+                    self.field(rest.split_off(..len)?, depth);
                 }
                 // Decoders skip unknown groups and continue behind them.
                 3 | 4 => {}
@@ -92,18 +100,18 @@ impl Scan {
         Some(())
     }
 
-    fn field(&mut self, payload: &[u8], depth: usize, is_in_json: bool) {
+    fn field(&mut self, payload: &[u8], depth: usize) {
         let before = self.parts;
         self.parts.values += 1;
 
         let is_large = EMBEDDED_JSON.contains(&payload.len());
-        let is_json = !is_in_json
-            && is_large
-            && matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['));
-        if is_json {
-            self.largest_document = self.largest_document.max(of_json(payload, 0).bytes);
+        if is_large && matches!(payload.trim_ascii_start().first(), Some(b'{' | b'[')) {
+            self.json_left = self.json_left.and_then(|it| it.checked_sub(payload.len()));
+            if self.json_left.is_some() {
+                self.largest_document = self.largest_document.max(of_json(payload, 0).bytes);
+            }
         }
-        let is_message = self.message(payload, depth - 1, is_in_json || is_json);
+        let is_message = self.message(payload, depth - 1);
         self.parts.objects += usize::from(is_message.is_some());
 
         if self.fields == Fields::Resources && is_large && depth == self.max_depth {
@@ -190,6 +198,15 @@ pub(crate) mod tests {
             "four trees of its objects"
         );
         assert!(cost(&resource.repeat(4)) < 2 * cost(&resource));
+    }
+
+    #[test]
+    fn a_message_that_begins_like_json_hides_no_json() {
+        let json = format!("[{}{{}}]", "{},".repeat(10_000));
+        let id = [&b"]\""[..], &[b'a'; 89]].concat();
+        let node = [field(1, &id), field(3, json.as_bytes())].concat();
+
+        assert!(cost(&field(1, &node)) > of_json(json.as_bytes(), 0).bytes);
     }
 
     #[test]

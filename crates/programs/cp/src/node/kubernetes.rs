@@ -84,10 +84,14 @@ fn tenant_of(address: IpAddr, review: &Review<'_>) -> Holder {
 /// Rejects an object that is not decoded. kubectl shows a denial, but not the body of an error.
 fn too_large(review: &Review<'_>, reason: impl ToString) -> Reply {
     let status = json!({"code": 413, "message": reason.to_string()});
+    review_answer(&json!({"uid": review.request.uid, "allowed": false, "status": status}))
+}
+
+fn review_answer(response: &serde_json::Value) -> Reply {
     let answer = json!({
         "apiVersion": "admission.k8s.io/v1",
         "kind": "AdmissionReview",
-        "response": {"uid": review.request.uid, "allowed": false, "status": status},
+        "response": response,
     });
     reply(StatusCode::OK, "application/json", answer.to_string())
 }
@@ -193,8 +197,14 @@ impl WebhookServer {
                     .to_string(),
             )
         };
-        // The old and the new object are decoded at the same time.
-        let cost = cost::of_json(&received.bytes, 0).bytes;
+        // The old and the new object are two resources. An ordinary Pod takes far less than a
+        // policy of its size, and must not wait for a large request.
+        let cost = cost::of_json(&received.bytes, 2).bytes;
+        let cost = if received.bytes.len() > SMALL {
+            cost
+        } else {
+            cost / 4
+        };
         let work = self.load.work(cost, Box::pin(reviewed));
         match tenant.scope(work).await {
             Ok(Some(answer)) => reply(StatusCode::OK, "application/json", answer),
@@ -203,6 +213,12 @@ impl WebhookServer {
                 TEXT,
                 "the body must be an AdmissionReview with a request\n",
             ),
+            // An object that is too large must still be deleted.
+            Err(WorkError::OverBudget { .. })
+                if webhook == Webhook::Pass || review.request.object.is_none() =>
+            {
+                review_answer(&json!({"uid": review.request.uid, "allowed": true}))
+            }
             Err(error @ WorkError::OverBudget { .. }) => too_large(&review, error),
             Err(error) => reply(error.status(), TEXT, format!("{error}\n")),
         }

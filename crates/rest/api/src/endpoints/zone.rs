@@ -54,6 +54,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             "Gets the global's resources as this control plane has them.",
         ),
         Endpoint::post("/zone/restore", ADMIN, membership::post_restore)
+            .resources_at(2)
             .body_limit(8 << 20)
             .doc(
                 "restoreGlobal",
