@@ -223,7 +223,12 @@ impl Run<'_> {
 
 async fn play(sends_preview_id: bool) -> Tally {
     let mut tally = Tally::default();
-    for seed in 0..SEEDS {
+    for seed in 0..10 * SEEDS {
+        // Further seeds run only until each kind of write has met a conflict.
+        if seed >= SEEDS && tally.refused.len() == ACTIONS.len() {
+            break;
+        }
+
         let app = App::started(ApiOptions::default()).await;
         let users = [
             User::named(&app, "ann").await,
