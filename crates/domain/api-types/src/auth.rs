@@ -40,6 +40,9 @@ pub struct Principal {
 pub struct EndedSessions {
     /// The number of sessions that were ended.
     pub ended: usize,
+    /// What the logout could not end, as sentences.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// Whether an action is allowed.

@@ -118,6 +118,10 @@ pub struct WatchedWrite {
     /// The write, once it is stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<BatchResult>,
+    /// If the write failed, the status that `POST /_batch` would have had. After 504, it may still
+    /// take effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
     /// Which proxies have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,

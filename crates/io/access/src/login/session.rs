@@ -8,6 +8,9 @@
 //! A login with a pasted token stores that token, encrypted with a key that follows from the
 //! session token. Each request verifies it again, so that its expiry and revocation apply. Neither
 //! the state nor the cookie reveals it alone.
+//!
+//! If no session can be stored, as without a quorum, the cookie itself carries the pasted token and
+//! an expiry, sealed with a secret of the nodes. No logout can end that login, so it must be short.
 
 use super::{Identity, challenge};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
@@ -20,11 +23,13 @@ use std::cmp::Reverse;
 
 /// The start of every session token.
 pub const TOKEN_PREFIX: &str = "ikada-session.";
+/// The start of a token that carries its session.
+pub const SEALED_PREFIX: &str = "ikada-sealed.";
 /// The start of the names of the Config resources that hold sessions.
 const NAME_PREFIX: &str = "ikada-session-";
-/// A further login ends the user's oldest session.
+/// A further login ends the user's session that expires first.
 const MAX_PER_USER: usize = 20;
-/// A further login ends the oldest of all sessions.
+/// A further login ends the session that expires first.
 const MAX_SESSIONS: usize = 10_000;
 /// The most sessions that one login deletes.
 const MAX_DELETED: usize = 200;
@@ -58,22 +63,37 @@ impl Origin {
 
     /// A login with a pasted token. It is `None` if the cryptographic library fails.
     pub fn pasted(pasted: &str, session_token: &str) -> Option<Origin> {
-        let mut text = pasted.as_bytes().to_vec();
-        let nonce = cipher(session_token)?
-            .seal_in_place_append_tag(Aad::empty(), &mut text)
-            .ok()?;
-        let nonce: &[u8; NONCE_LEN] = nonce.as_ref();
-
         Some(Origin {
             issuer: String::new(),
-            pasted: Some(URL_SAFE_NO_PAD.encode([nonce.as_slice(), text.as_slice()].concat())),
+            pasted: Some(seal(pasted, session_token.as_bytes())?),
         })
     }
 }
 
-fn cipher(session_token: &str) -> Option<RandomizedNonceKey> {
-    let key = ikada_pki::sha256(format!("pasted token of {session_token}").as_bytes());
+fn cipher(secret: &[u8]) -> Option<RandomizedNonceKey> {
+    let key = ikada_pki::sha256(&[b"pasted token of ".as_slice(), secret].concat());
     RandomizedNonceKey::new(&AES_256_GCM, &key).ok()
+}
+
+/// The nonce and the encrypted text, in base64url.
+fn seal(text: &str, secret: &[u8]) -> Option<String> {
+    let mut text = text.as_bytes().to_vec();
+    let nonce = cipher(secret)?
+        .seal_in_place_append_tag(Aad::empty(), &mut text)
+        .ok()?;
+    let nonce: &[u8; NONCE_LEN] = nonce.as_ref();
+
+    Some(URL_SAFE_NO_PAD.encode([nonce.as_slice(), text.as_slice()].concat()))
+}
+
+fn open(sealed: &str, secret: &[u8]) -> Option<String> {
+    let mut sealed = URL_SAFE_NO_PAD.decode(sealed).ok()?;
+    let (nonce, text) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
+    let text = cipher(secret)?
+        .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), text)
+        .ok()?;
+
+    String::from_utf8(text.to_vec()).ok()
 }
 
 fn read(resource: &Resource) -> Option<Stored> {
@@ -121,18 +141,31 @@ pub struct Pasted {
     pub expires: u64,
 }
 
-/// The pasted token of a session that has not expired.
+impl Pasted {
+    /// A token that carries this session. It is `None` if the cryptographic library fails.
+    pub fn seal(&self, secret: &[u8]) -> Option<String> {
+        let sealed = seal(&format!("{} {}", self.expires, self.token), secret)?;
+        Some(format!("{SEALED_PREFIX}{sealed}"))
+    }
+
+    /// The session in a token that was sealed with this secret, unless it has expired.
+    pub fn open(sealed: &str, secret: &[u8], now: u64) -> Option<Pasted> {
+        let text = open(sealed.strip_prefix(SEALED_PREFIX)?, secret)?;
+        let (expires, token) = text.split_once(' ')?;
+
+        Some(Pasted {
+            token: token.to_owned(),
+            expires: expires.parse().ok().filter(|expires| *expires > now)?,
+        })
+    }
+}
+
+/// The pasted token of a stored session that has not expired.
 pub fn find_pasted(world: &World, session_token: &str, now: u64) -> Option<Pasted> {
     let stored = read(world.get(&key_of(session_token)?)?).filter(|it| it.user.expires > now)?;
 
-    let mut sealed = URL_SAFE_NO_PAD.decode(stored.origin.pasted?).ok()?;
-    let (nonce, text) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
-    let token = cipher(session_token)?
-        .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), text)
-        .ok()?;
-
     Some(Pasted {
-        token: String::from_utf8(token.to_vec()).ok()?,
+        token: open(&stored.origin.pasted?, session_token.as_bytes())?,
         expires: stored.user.expires,
     })
 }
@@ -294,6 +327,22 @@ mod tests {
         assert_eq!(find(&world, &key, "issuer", 0), None);
         let stored = world.get(&key).unwrap().spec.parsed().to_string();
         assert!(!stored.contains("the.user.token"), "{stored}");
+    }
+
+    #[test]
+    fn a_sealed_session_needs_its_secret_and_expires() {
+        let pasted = Pasted {
+            token: "the.user.token".into(),
+            expires: 100,
+        };
+
+        let sealed = pasted.seal(b"secret").unwrap();
+
+        let opened = Pasted::open(&sealed, b"secret", 99).unwrap();
+        assert_eq!(opened.token, pasted.token);
+        assert!(Pasted::open(&sealed, b"secret", 100).is_none());
+        assert!(Pasted::open(&sealed, b"another", 0).is_none());
+        assert!(Pasted::open(&sealed[..sealed.len() - 4], b"secret", 0).is_none());
     }
 
     #[test]

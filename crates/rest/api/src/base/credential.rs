@@ -53,6 +53,38 @@ fn issuer<'a>(state: &'a ApiState, token: &str) -> Option<&'a Provider> {
     })
 }
 
+/// A secret that only this process knows.
+struct NodeSecret([u8; 32]);
+
+impl Default for NodeSecret {
+    fn default() -> Self {
+        NodeSecret(ikada_pki::random())
+    }
+}
+
+/// The secrets that seal a session which cannot be stored. All nodes share the signing keys, which
+/// come first, but a cluster need not have any.
+fn sealing_secrets(state: &ApiState, world: &World) -> impl Iterator<Item = Vec<u8>> {
+    let shared = signing_keys(world, &KeyScope::User).into_iter();
+    let own = state.handler_state::<NodeSecret>().0.to_vec();
+    shared.map(|(_, key)| key).chain([own])
+}
+
+/// A token that carries its session. It is `None` if the cryptographic library fails.
+pub fn seal(state: &ApiState, pasted: &session::Pasted) -> Option<String> {
+    let secret = sealing_secrets(state, &state.replicator.world()).next()?;
+    pasted.seal(&secret)
+}
+
+/// The pasted token of a session that has not expired, whether it is stored or sealed.
+fn find_pasted(state: &ApiState, world: &World, token: &str) -> Option<session::Pasted> {
+    if token.starts_with(session::SEALED_PREFIX) {
+        sealing_secrets(state, world).find_map(|key| session::Pasted::open(token, &key, seconds()))
+    } else {
+        session::find_pasted(world, token, seconds())
+    }
+}
+
 impl Credential {
     /// Verifies a token. The error is a 401, or a 503 if that takes the provider or a quorum and
     /// there is none.
@@ -67,7 +99,7 @@ impl Credential {
         }
 
         if state.options.oidc.is_some() {
-            let pasted = session::find_pasted(&state.replicator.world(), token, seconds());
+            let pasted = find_pasted(state, &state.replicator.world(), token);
             let signed = pasted
                 .as_ref()
                 .map_or(token, |pasted| pasted.token.as_str());
@@ -92,7 +124,7 @@ impl Credential {
         token: &str,
     ) -> Result<(User, Credential), ApiError> {
         let world = state.replicator.world();
-        if let Some(pasted) = session::find_pasted(&world, token, seconds()) {
+        if let Some(pasted) = find_pasted(state, &world, token) {
             let (user, inner) = Credential::verify_with_known_keys(state, &pasted.token)?;
             let credential = Credential {
                 token: token.to_owned(),
@@ -109,13 +141,14 @@ impl Credential {
                 Some(identity.expires),
             )
         };
+        let ended = || invalid("the session has expired or was ended: log in again".to_owned());
         let (user, expires) = if let Some(key) = session::key_of(token) {
             let found = state.options.oidc.as_ref().and_then(|provider| {
                 session::find(&world, &key, &provider.options().issuer, seconds())
             });
-            logged_in(found.ok_or_else(|| {
-                invalid("the session has expired or was ended: log in again".to_owned())
-            })?)
+            logged_in(found.ok_or_else(ended)?)
+        } else if token.starts_with(session::SEALED_PREFIX) {
+            return Err(ended());
         } else if let Some(provider) = issuer(state, token) {
             logged_in(provider.verify(token).map_err(|e| invalid(e.to_string()))?)
         } else {

@@ -332,8 +332,9 @@ pub(super) fn rows() -> Vec<Endpoint> {
         )
         .query(&[Param::text(
             "q",
-            "Words that must each be in the name or the type, or be the mesh. A word with `=`, \
-             `:` or `.` may also be in a label, a tag, an address or a host name.",
+            "Words that must each be in the name or the type, or be the mesh. `key=value` is a \
+             whole label or tag. A word with `:` or `.` may also be in a label, a tag, the address \
+             of a proxy or an external service, or a generated host name.",
         )
         .required()])
         .doc(

@@ -171,6 +171,49 @@ async fn sessions_are_limited_in_time_and_number_and_start_no_others() {
 }
 
 #[tokio::test]
+async fn a_login_that_cannot_be_stored_is_short_and_works_on_every_node() {
+    let app = App::started(ApiOptions::default()).await;
+    let other_node = App::started(ApiOptions::default()).await;
+    let token = user_token(&app, "1h").await;
+    app.store.conditions().refuses_writes = true;
+
+    let answer = paste(&app, &token).await;
+
+    let (cookie, attributes) = answer.header("set-cookie").split_once(';').unwrap();
+    let (_, value) = cookie.split_once('=').unwrap();
+    assert!(attributes.contains("Max-Age=900;"), "{attributes}");
+    assert!(token.split('.').all(|part| !cookie.contains(part)));
+    for node in [&app, &other_node] {
+        assert_eq!(who(node, ("cookie", cookie)).await.json()["name"], "jane");
+    }
+    assert_eq!(paste(&app, value).await.status, 400, "it cannot be renewed");
+    assert_eq!(bearer_status(&app, &value[..value.len() - 4]).await, 401);
+
+    let logout = log_out(&app, cookie).await;
+    assert!(logout.header("set-cookie").contains("Max-Age=0;"));
+    assert!(
+        logout.text.contains("at most 15 more minutes"),
+        "{logout:?}"
+    );
+
+    revoke(&other_node, &token).await;
+    assert_eq!(who(&other_node, ("cookie", cookie)).await.status, 401);
+}
+
+#[tokio::test]
+async fn a_logout_that_cannot_be_stored_clears_the_cookie_and_says_what_remains() {
+    let app = App::started(ApiOptions::default()).await;
+    let cookie = log_in(&app, &user_token(&app, "1h").await).await;
+    app.store.conditions().refuses_writes = true;
+
+    let logout = log_out(&app, &cookie).await;
+
+    assert!(logout.header("set-cookie").contains("Max-Age=0;"));
+    assert_eq!(logout.json()["ended"], 0);
+    assert!(logout.text.contains("could not be ended"), "{logout:?}");
+}
+
+#[tokio::test]
 async fn a_rejected_token_gets_its_cause() {
     let app = App::started(ApiOptions::default()).await;
     let token = user_token(&app, "1h").await;

@@ -176,6 +176,10 @@ async fn a_search_finds_what_a_filter_finds_and_neither_looks_into_a_hash() {
             "{word}"
         );
     }
+    for part in ["version%3Dv", "sion%3Dv2"] {
+        let found = names(format!("/_search?q={part}")).await;
+        assert!(found.is_empty(), "{part}: {found:?}");
+    }
     for host in ["bank.out.test", "api.bank.example"] {
         assert_eq!(
             names(format!("/_search?q={host}")).await,

@@ -13,7 +13,7 @@ use ikada_api_types::{
     watched_write::{WatchState, WatchedWrite},
 };
 use ikada_model::{Key, Kind, Mode, Resource, mesh::installed};
-use ikada_world::World;
+use ikada_world::{ProposeError, World};
 use serde_json::{Value, json};
 use std::sync::{
     Arc,
@@ -167,6 +167,30 @@ async fn a_write_passes_only_with_evidence() {
         ),
     ];
     futures::future::join_all(cases.map(check)).await;
+}
+
+#[tokio::test]
+async fn a_write_with_an_unknown_outcome_says_so() {
+    let proxies = Arc::new(Proxies {
+        fault: Fault::None,
+        readings: AtomicU64::new(0),
+        rollouts: AtomicU64::new(0),
+    });
+    let connect = |mut state: ApiState| {
+        state.rollouts = Some(proxies.clone());
+        state.with_envoys(proxies.clone())
+    };
+    let all = permission("all", rules("allow", "Prefix", "spiffe://default"));
+    let app = start_with(ZONE, vec![all], connect).await;
+    app.store.conditions().failures = vec![ProposeError::Unknown; 20];
+    let denial = permission("no", rules("deny", "Exact", "spiffe://default/bad"));
+    let request = json!({"batch": {"resources": [denial]}, "seconds": 1});
+
+    let end = last_event(&app, &request).await;
+
+    assert_eq!(end.state, WatchState::WriteFailed);
+    assert_eq!(end.status, Some(504));
+    assert!(end.summary.contains("neither watched"), "{}", end.summary);
 }
 
 #[tokio::test]

@@ -56,6 +56,7 @@ struct Words(Vec<String>);
 impl Words {
     /// How well something matches, where less is better. Each word must be in its name or type, or
     /// be its mesh. A word that looks like a pair or an address may be in its details instead.
+    /// `key=value` matches only as a whole.
     fn rank(&self, candidate: &Candidate<'_>, details: impl FnOnce() -> String) -> Option<usize> {
         let details = LazyCell::new(details);
         let rank = |word: &str| {
@@ -67,7 +68,11 @@ impl Words {
                 Some(2)
             } else if word.contains(['=', ':', '.']) && details.contains(word) {
                 let is_whole = details.lines().any(|line| line == word);
-                Some(if is_whole { 0 } else { 3 })
+                if is_whole {
+                    Some(0)
+                } else {
+                    (!word.contains('=')).then_some(3)
+                }
             } else {
                 (candidate.kind.contains(word) || candidate.mesh == word).then_some(3)
             }

@@ -8,7 +8,7 @@ use crate::base::{
     body,
     call::Call,
     cookies::{self, PublicUrl, SESSION},
-    credential::{Credential, LOGIN_TITLE, login_error, seconds},
+    credential::{self, Credential, LOGIN_TITLE, login_error, seconds},
     error::ApiError,
     origin,
     reply::{Content, Describe, Json, Prepared, Schemas},
@@ -20,11 +20,10 @@ use ikada_access::{
     audit::{Activity, Outcome, Record},
     login::{
         Identity, LoginError, Provider, challenge, random_secret,
-        session::{self, Origin},
+        session::{self, Origin, Pasted},
     },
 };
 use ikada_api_types::auth::{EndedSessions, LoginMethods, PastedToken, Principal};
-use ikada_world::ProposeError;
 use serde::{Deserialize, Serialize};
 
 const LOGOUT: &str = "Could not log out";
@@ -33,7 +32,9 @@ const CALLBACK: &str = "/auth/callback";
 const ATTEMPT_LIFETIME: u64 = 600;
 /// The longest that a session with a pasted token lasts, in seconds.
 const PASTED_LIFETIME: u64 = 12 * 3600;
-/// The session stores the token, so this bounds its size.
+/// The same for a session that cannot be stored, and that therefore no logout can end.
+const SEALED_LIFETIME: u64 = 15 * 60;
+/// The session stores the token, so this bounds its size. A longer cookie may be dropped, too.
 const MAX_PASTED: usize = 3800;
 
 /// A redirect of the browser, or a page for the user.
@@ -295,18 +296,9 @@ async fn verify_pasted(call: &Call, token: &str) -> Result<(User, u64), ApiError
     Ok((user, credential.expires.unwrap_or(latest).min(latest)))
 }
 
-fn not_stored(error: &ProposeError) -> ApiError {
-    let mut answer = ApiError::from_store(LOGIN_TITLE, error);
-    answer.detail = format!(
-        "the token is valid, but the session cannot be stored: {}. Until it can, use the token \
-         with ikadactl",
-        answer.detail
-    );
-    answer
-}
-
 /// `POST /auth/session`: the cookie holds a session token, so that a logout can end the login and
-/// leave the pasted token valid.
+/// leave the pasted token valid. If the session cannot be stored, the login is short, but succeeds:
+/// operators need the GUI most when a node has no quorum.
 pub async fn with_token(
     call: Call,
     Json(pasted): Json<PastedToken>,
@@ -349,10 +341,19 @@ pub async fn with_token(
         groups: user.groups.clone(),
     };
     let caller = call.caller.as_user(user);
-    caller
-        .commit(call.state.replicator.new_id(), ops)
-        .await
-        .map_err(|e| not_stored(&e))?;
+    let stored = caller.commit(call.state.replicator.new_id(), ops).await;
+    let (token, expires) = if let Err(error) = stored {
+        let short = Pasted {
+            token: pasted.to_owned(),
+            expires: expires.min(now.saturating_add(SEALED_LIFETIME)),
+        };
+        let sealed = credential::seal(&call.state, &short)
+            .filter(|sealed| sealed.len() <= MAX_PASTED)
+            .ok_or_else(|| ApiError::from_store(LOGIN_TITLE, &error))?;
+        (sealed, short.expires)
+    } else {
+        (token, expires)
+    };
     caller.record(Record::new(Activity::Login, Outcome::Allowed));
 
     let mut response = body::json(StatusCode::OK, &principal);
@@ -387,19 +388,37 @@ async fn end_session(call: &Call, token: &str) -> Result<bool, ApiError> {
     Ok(true)
 }
 
-/// `DELETE /auth/session`: it also succeeds for a credential that is no longer valid, so that a
-/// browser can get rid of it.
+/// `DELETE /auth/session`: a browser always gets rid of its cookie, even if that is no longer valid
+/// or its session cannot be ended.
 pub async fn logout(call: Call) -> Result<Prepared<Json<EndedSessions>>, ApiError> {
-    let token = match origin::bearer(&call.parts.headers) {
-        Some(token) => Some(token),
-        None => cookies::session(&call.state.options, &call.parts)?,
-    };
-    let ended = match token {
-        Some(token) => usize::from(end_session(&call, token).await?),
-        None => 0,
+    let bearer = origin::bearer(&call.parts.headers);
+    let token = match bearer {
+        Some(token) => token,
+        None => cookies::session(&call.state.options, &call.parts)?.unwrap_or_default(),
     };
 
-    let mut response = body::json(StatusCode::OK, &EndedSessions { ended });
+    let mut result = EndedSessions::default();
+    if token.starts_with(session::SEALED_PREFIX) {
+        result.warning = Some(format!(
+            "This login could not be stored, so it cannot be ended. A copy of its cookie works \
+             for at most {} more minutes.",
+            SEALED_LIFETIME / 60
+        ));
+    } else if !token.is_empty() {
+        match end_session(&call, token).await {
+            Ok(is_ended) => result.ended = usize::from(is_ended),
+            Err(error) if bearer.is_some() => return Err(error),
+            Err(error) => {
+                result.warning = Some(format!(
+                    "The session could not be ended: {}. A copy of its cookie works until it \
+                     expires, or until `ikadactl logout --user` ends it.",
+                    error.detail
+                ));
+            }
+        }
+    }
+
+    let mut response = body::json(StatusCode::OK, &result);
     PublicUrl::of(&call.state.options, &call.parts).set_cookie(&mut response, SESSION, "", 0);
     Ok(response.into())
 }
@@ -414,7 +433,10 @@ pub async fn end_sessions(call: Call) -> Result<Json<EndedSessions>, ApiError> {
             .await
             .map_err(|e| ApiError::from_store(LOGOUT, &e))?;
     }
-    Ok(Json(EndedSessions { ended }))
+    Ok(Json(EndedSessions {
+        ended,
+        warning: None,
+    }))
 }
 
 #[cfg(test)]

@@ -464,10 +464,15 @@ impl Watch {
         let (result, undo) = match write(self.call.clone(), body).await {
             Ok(written) => written,
             Err(error) => {
-                return (
-                    WatchState::WriteFailed,
-                    format!("{}: {}", error.title, error.detail.trim_end()),
-                );
+                let status = error.status;
+                self.state
+                    .send_modify(|all| all.status = Some(status.as_u16()));
+
+                let mut summary = format!("{}: {}", error.title, error.detail.trim_end());
+                if status == http::StatusCode::GATEWAY_TIMEOUT {
+                    summary.push_str(". If it does, it is neither watched nor rolled back.");
+                }
+                return (WatchState::WriteFailed, summary);
             }
         };
         let revision = result.revision;
