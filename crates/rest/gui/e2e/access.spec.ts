@@ -304,9 +304,19 @@ test.describe("a reverse proxy that the settings do not mention", () => {
     await expect(() =>
       admin(port, "POST", `/cluster/members/${items[1].id}:promote`, { force: true }),
     ).toPass();
+    const pasted = await userToken(port, "root", "mesh-system:admin");
     second.kill("SIGKILL");
     await expect(page.getByText("This node has no quorum")).toBeVisible();
     await page.reload();
+    await expect(page.getByRole("list", { name: "Recent changes" })).toContainText("written-later");
+
+    await page.goto(`${url}/gui/login`);
+    await logIn(page, pasted);
+    await chooseLogOut(page);
+    await expect(page.getByText("works for at most 15 more minutes")).toBeVisible();
+    expect(await page.context().cookies()).toEqual([]);
+    await logIn(page, pasted);
+    await expect(page.getByRole("button", { name: "Account of root" })).toBeVisible();
     await expect(page.getByRole("list", { name: "Recent changes" })).toContainText("written-later");
 
     first.kill("SIGKILL");

@@ -355,7 +355,7 @@ test("a watched timeout that makes calls fail is rolled back", async ({ page, gu
     await page.getByLabel("After saving").selectOption("30");
     await save(page);
     // The control plane measures before it writes, and then waits for the proxies.
-    await expect(page.getByText("The change was rolled back", { exact: true })).toBeVisible({
+    await expect(page.getByText(/has reverted this change$/)).toBeVisible({
       timeout: 300_000,
     });
     await expect(
@@ -366,11 +366,11 @@ test("a watched timeout that makes calls fail is rolled back", async ({ page, gu
     await gui.check("watch");
 
     await page.reload();
-    await expect(page.getByText("The change was rolled back", { exact: true })).toBeVisible();
+    await expect(page.getByText(/has reverted this change$/)).toBeVisible();
     await gui.open(page.url().replace(/^.*\/gui/, ""), shop.global[1]);
     await expect(page.getByText(/was undone, because the failed calls/)).toBeVisible();
     await expect(rolloutOf(page)).toHaveCount(0);
-    await page.getByRole("link", { name: "Show the rollback" }).click();
+    await page.getByRole("link", { name: /^Show revision/ }).click();
     await expect(
       page.getByRole("heading", { name: "Deleted MeshTimeout frontend-to-checkout-timeout" }),
     ).toBeVisible();

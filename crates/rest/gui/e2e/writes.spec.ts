@@ -143,8 +143,26 @@ test("a rollback does not delete a denial that its preview did not show", async 
   await confirmOf(page, "Roll back").click();
   await expect(page.getByRole("heading", { name: /^Deleted .* late$/ })).toBeVisible();
   await open(page, `${M}/history/${revision}`);
-  await expect(page.getByText("The change was rolled back")).toBeVisible();
+  await expect(page.getByText(/has reverted this change$/)).toBeVisible();
   await expect(rolloutOf(page)).toHaveCount(0);
+
+  const restored = await write([timeout("before-rollback", "1s")]);
+  await expect(page.getByText(`Revision ${restored} came after that`)).toBeVisible();
+});
+
+test("a preview says when another policy has changed", async ({ page }) => {
+  await write([timeout("previewed", "1s")]);
+  await open(page, `${M}/policies/meshtimeouts/previewed`);
+  await expect(page.getByRole("banner")).toContainText("Live");
+  await page.getByRole("button", { name: "Delete" }).click();
+  await expect(confirmOf(page, "Delete")).toBeEnabled();
+  await expect(confirmOf(page, "Preview again")).toHaveCount(0);
+
+  await write([timeout("beside-previewed", "2s")]);
+  await confirmOf(page, "Preview again").click();
+
+  await expect(confirmOf(page, "Preview again")).toHaveCount(0);
+  await expect(confirmOf(page, "Delete")).toBeEnabled();
 });
 
 for (const [button, verb] of [

@@ -3,7 +3,8 @@ import { type FormEvent, useEffect, useState } from "react";
 import { api, ok, queryString } from "../api/client";
 import { apiUrl } from "../config";
 import { sentence } from "../policies/summary";
-import { Button, Command, Notice } from "../ui";
+import { Button, Command, MarkedText, Notice } from "../ui";
+import { dropLogoutWarning, logoutWarning } from "./logout";
 import { browserPath, restartAt, type Session } from "./session";
 import { bareToken } from "./token";
 
@@ -30,9 +31,11 @@ export function Login({
   next: string;
 }) {
   const [token, setToken] = useState("");
+  const [warning] = useState(logoutWarning);
   const login = useMutation({ mutationFn: logIn, onSuccess: () => restartAt(next) });
   useEffect(() => {
     document.title = "Log in · Ikada";
+    dropLogoutWarning();
   }, []);
   const submit = (event: FormEvent) => {
     event.preventDefault();
@@ -45,6 +48,11 @@ export function Login({
           <img src="icon.svg" alt="" />
           <h1>Log in to Ikada</h1>
         </div>
+        {warning && (
+          <Notice tone="warn" title="Only this browser is logged out">
+            <MarkedText text={warning} />
+          </Notice>
+        )}
         {hasEnded && (
           <Notice tone="warn">
             Your session has ended. Log in again to continue where you were.

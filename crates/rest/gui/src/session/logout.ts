@@ -11,6 +11,9 @@ import { apiUrl, basePath } from "../config";
  */
 const KEY = `ikada-logout ${apiUrl}`;
 
+/** What the logout could not end is kept in `sessionStorage`, for the login page of its tab. */
+const WARNING_KEY = `${KEY} warning`;
+
 /** A browser may deny all storage. Other tabs then learn of a logout from the server. */
 function withStorage<T>(use: () => T): T | undefined {
   try {
@@ -32,6 +35,7 @@ function clearTab() {
 }
 
 let hasLoggedOut = false;
+let warning = "";
 const listeners = new Set<() => void>();
 
 function leavePages() {
@@ -64,6 +68,7 @@ export function useLogout(): boolean {
   useEffect(() => {
     if (!isOver) return;
     clearTab();
+    if (warning) withStorage(() => sessionStorage.setItem(WARNING_KEY, warning));
     window.location.replace(`${basePath}/login`);
   }, [isOver]);
   return isOver;
@@ -73,8 +78,12 @@ export function useLogout(): boolean {
 export const hasUnsavedChanges = () =>
   !window.dispatchEvent(new Event("beforeunload", { cancelable: true }));
 
+export const logoutWarning = () => withStorage(() => sessionStorage.getItem(WARNING_KEY));
+
+export const dropLogoutWarning = () => withStorage(() => sessionStorage.removeItem(WARNING_KEY));
+
 export async function logOut() {
-  await ok(api.DELETE("/auth/session"));
+  warning = (await ok(api.DELETE("/auth/session"))).warning ?? "";
   withStorage(() => localStorage.setItem(KEY, String(Date.now())));
   leavePages();
 }

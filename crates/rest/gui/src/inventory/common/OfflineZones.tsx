@@ -11,8 +11,15 @@ import { type Named, zoneOf } from "./names";
 
 const isOffline = ({ state, stream }: Link) => state === "Not synced" || !!stream?.disconnectTime;
 
+interface OfflineZone {
+  name: string;
+  since?: string;
+  /** It has a connection, over which it has not sent its state yet. */
+  isConnected?: boolean;
+}
+
 /** It is undefined for a user who may read neither the zones nor the health of the mesh. */
-function useOfflineZones(mesh?: string): readonly { name: string; since?: string }[] | undefined {
+function useOfflineZones(mesh?: string): readonly OfflineZone[] | undefined {
   const { enabled, query } = useZones();
   const inspected = config.mode === "global" && !enabled ? mesh : undefined;
   const can = useCan(inspected);
@@ -21,7 +28,11 @@ function useOfflineZones(mesh?: string): readonly { name: string; since?: string
   if (enabled) {
     return linksOf(query.data?.items ?? [])
       .filter(isOffline)
-      .map(({ name, stream }) => ({ name, since: stream?.disconnectTime }));
+      .map(({ name, stream }) => ({
+        name,
+        since: stream?.disconnectTime,
+        isConnected: !stream?.disconnectTime,
+      }));
   }
   if (!mesh || !can.action("INSPECT")) return undefined;
   const stale = health?.staleZones ?? [];
@@ -38,9 +49,13 @@ export function OfflineZones({ mesh, of: resources }: { mesh?: string; of?: read
   const seesZones = useCan().type("read", "Zone");
   const shown = resources && new Set(resources.map(zoneOf));
   const offline = useOfflineZones(mesh)?.filter(({ name }) => shown?.has(name) ?? true);
-  return offline?.map(({ name, since }) => (
-    <Notice key={name} tone="warn" title={`Zone ${name} is offline`}>
-      This page shows the last report of{" "}
+  return offline?.map(({ name, since, isConnected }) => (
+    <Notice
+      key={name}
+      tone="warn"
+      title={`Zone ${name} is ${isConnected ? "not synced" : "offline"}`}
+    >
+      This page {resources ? "shows" : "may include"} the last report of{" "}
       {seesZones ? <ResourceLink to={{ type: "Zone", name }} /> : name}
       {since && (
         <>

@@ -43,6 +43,18 @@ export function WriteProgress({ write }: { write: ConfirmedWrite }) {
         </Notice>
       </div>
     );
+  if (!error && write.mayHaveOtherCalls)
+    return (
+      <div role="status">
+        <Notice
+          tone="warn"
+          title="Other calls may be affected by now"
+          action={<Button onClick={write.previewAgain}>Preview again</Button>}
+        >
+          Policies may have changed since this preview.
+        </Notice>
+      </div>
+    );
   if (!error) return null;
   if (isOutdated)
     return (

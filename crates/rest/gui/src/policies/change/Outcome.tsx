@@ -1,5 +1,6 @@
 // What has become of a write. It is read from the history, so every tab and node says the same.
 
+import { Link } from "react-router";
 import { useGet } from "../../live/hooks";
 import { LinkButton, Loaded, Notice } from "../../ui";
 import { authorOf } from "../HistoryTable";
@@ -29,20 +30,26 @@ export function useRevision(revision: number | undefined) {
   };
 }
 
-function RolledBack({ by, mesh }: { by: number; mesh?: string }) {
-  const [rollback] = useRevision(by).changes;
+/** The history shows only that the earlier state came back, by a rollback or by any other write. */
+function Reverted({ by, mesh }: { by: number; mesh?: string }) {
+  const { changes, changedBy } = useRevision(by);
+  const [revert] = changes;
   return (
     <div role="status">
       <Notice
-        tone="bad"
-        title="The change was rolled back"
-        action={<LinkButton to={revisionLink(by, mesh)}>Show the rollback</LinkButton>}
+        tone="warn"
+        title={`Revision ${by} has reverted this change`}
+        action={<LinkButton to={revisionLink(by, mesh)}>Show revision {by}</LinkButton>}
       >
         <span className="policy-message">
-          Revision {by}
-          {rollback && ` by ${authorOf(rollback)}`} undid it
-          {rollback?.message ? `: ${rollback.message}` : "."}
+          {revert && `By ${authorOf(revert)}${revert.message ? `: ${revert.message}` : "."}`}
         </span>
+        {changedBy !== undefined && (
+          <div>
+            <Link to={revisionLink(changedBy, mesh)}>Revision {changedBy}</Link> came after that,
+            and may have restored it.
+          </div>
+        )}
       </Notice>
     </div>
   );
@@ -54,7 +61,7 @@ export function Outcome({ revision, mesh }: { revision: number; mesh?: string })
   if (isInFuture) return null;
   return (
     <>
-      {undoneBy !== undefined && <RolledBack by={undoneBy} mesh={mesh} />}
+      {undoneBy !== undefined && <Reverted by={undoneBy} mesh={mesh} />}
       {undoneBy === undefined && changedBy !== undefined && (
         <Notice
           tone="warn"

@@ -6,7 +6,7 @@ import { plainError } from "../../inventory/proxies/status";
 import { useCan } from "../../session/permissions";
 import { Card, Loaded, MarkedText, Notice, ResourceLink, Status, Table, type Tone } from "../../ui";
 import { sentence } from "../summary";
-import { progressOf } from "./progress";
+import { nextCheck, progressOf } from "./progress";
 
 const ZONE_STATES: Record<Schemas["ZoneRolloutState"], [string, Tone]> = {
   applied: ["Stored", "ok"],
@@ -23,12 +23,6 @@ const PROXY_STATES: Record<Schemas["ProxyState"], [string, Tone]> = {
   generating: ["Generating", "info"],
   unacknowledged: ["Not acknowledged yet", "info"],
 };
-
-/**
- * A zone reports a refused resource only a moment after it has stored the rest, so a complete
- * rollout is checked for this long, in milliseconds.
- */
-const SETTLING = 3000;
 
 const State = ({ state: [text, tone] }: { state: [string, Tone] }) => (
   <Status tone={tone}>{text}</Status>
@@ -132,12 +126,7 @@ export function Rollout({ revision, mesh }: { revision: number; mesh?: string })
     queryFn: ({ signal }) =>
       ok(api.GET("/_rollout", { params: { query: { revision, meshes: mesh } }, signal })),
     enabled,
-    refetchInterval: ({ state: { data } }) => {
-      const age = Date.now() - opened;
-      return data && progressOf(data).isFinal && age > SETTLING
-        ? false
-        : Math.min(3000, 250 + age / 4);
-    },
+    refetchInterval: ({ state }) => nextCheck(state.data, Date.now() - opened),
   });
   if (!enabled)
     return (
@@ -151,7 +140,7 @@ export function Rollout({ revision, mesh }: { revision: number; mesh?: string })
     <Card
       flush
       title="Rollout"
-      description="Only connected proxies count. The others get the change when they connect."
+      description="A proxy that is offline gets the change when it connects."
     >
       <Loaded query={query}>{(rollout) => <Report rollout={rollout} />}</Loaded>
     </Card>

@@ -11,6 +11,21 @@ export interface Progress {
   isFinal: boolean;
 }
 
+/**
+ * A zone reports a refused resource only a moment after it has stored the rest, so a complete
+ * rollout is checked for this long, in milliseconds.
+ */
+const SETTLING = 3000;
+
+/** When to ask again, in milliseconds. A warning may last, so it is checked less often. */
+export function nextCheck(rollout: Schemas["Rollout"] | undefined, age: number): number | false {
+  const progress = rollout && progressOf(rollout);
+  if (progress?.isFinal && age > SETTLING) return false;
+
+  const isUnderWay = !progress || progress.tone === "info";
+  return Math.min(isUnderWay ? 3000 : 30_000, 250 + age / 4);
+}
+
 export function progressOf({
   acknowledged,
   pending,

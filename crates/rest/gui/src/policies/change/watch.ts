@@ -73,7 +73,7 @@ export async function writeWatched(
   cancel.addEventListener("abort", abort);
   const states = statesOf(write, stop.signal);
   for (let next = await states.next(); !next.done; next = await states.next()) {
-    const { result, summary } = next.value;
+    const { result, summary, status } = next.value;
     if (result) {
       cancel.removeEventListener("abort", abort);
       expectChange();
@@ -82,7 +82,7 @@ export async function writeWatched(
       else stop.abort();
       return result;
     }
-    if (!isRunning(next.value)) throw new ApiError(409, { detail: summary });
+    if (!isRunning(next.value)) throw new ApiError(status ?? 409, { detail: summary });
     onMeasuring(summary);
   }
   throw new Error("The connection to the control plane broke.");

@@ -26,6 +26,22 @@ export function usePreview(change: Change | undefined, skipImpact = false) {
   });
 }
 
+/**
+ * Whether the stream has reported a change of a policy since a preview. Its ID covers only the
+ * written resources, whereas its calls also depend on other policies.
+ */
+function useHasPolicyChanged(preview: Schemas["Preview"] | undefined, previewedAt: number) {
+  const meshes = new Set(preview?.resources.map(({ mesh }) => mesh));
+  return useQuery({
+    queryKey: ["policy-changed", previewedAt],
+    initialData: false,
+    queryFn: () => true,
+    meta: { watch: ["policies"], mesh: meshes.size === 1 ? [...meshes][0] : undefined },
+    enabled: !!preview,
+    ...ONCE,
+  }).data;
+}
+
 /** What the user has agreed to. */
 interface Confirmed {
   change: Change;
@@ -54,6 +70,7 @@ export function useConfirmedWrite(
 ) {
   const query = usePreview(change);
   const preview = query.isFetching || query.error ? undefined : query.data;
+  const hasPolicyChanged = useHasPolicyChanged(preview, query.dataUpdatedAt);
 
   // Leaving the page cancels a watched write that is not stored yet.
   const [measuring, setMeasuring] = useState<string>();
@@ -99,6 +116,8 @@ export function useConfirmedWrite(
     preview,
     previewError: query.isFetching ? null : query.error,
     previewAgain: () => void query.refetch(),
+    /** The preview is not replaced unasked, so that nobody confirms one that they have not read. */
+    mayHaveOtherCalls: !!previewed && hasPolicyChanged && !isBusy,
     /** What a watched write does before it is stored. */
     measuring,
     error,

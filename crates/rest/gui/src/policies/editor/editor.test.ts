@@ -1,6 +1,6 @@
 import { expect, test, vi } from "vitest";
 import { diffRows } from "../change/lines";
-import { progressOf } from "../change/progress";
+import { nextCheck, progressOf } from "../change/progress";
 import { optionsAt } from "./assist";
 import { valuesAt } from "./known";
 import { merge } from "./merge";
@@ -236,6 +236,16 @@ test("a denial is not rolled out while a selected proxy does not enforce it", ()
     isFinal: false,
   });
   expect(progressOf({ ...rollout, enforcement: "confirmed" }).tone).toBe("warn");
+});
+
+test("a rollout with a lasting warning is checked rarely, and a complete one not at all", () => {
+  const complete = { acknowledged: 2, pending: 0, proxies: [] };
+  const hour = 3_600_000;
+
+  expect(nextCheck({ ...complete, pending: 1 }, hour)).toBe(3000);
+  expect(nextCheck({ ...complete, warnings: ["a stock sidecar"] }, hour)).toBe(30_000);
+  expect(nextCheck({ ...complete, enforcement: "impossible" }, hour)).toBe(30_000);
+  expect(nextCheck(complete, hour)).toBe(false);
 });
 
 test("a rollout is complete only when every zone has reported", () => {

@@ -73,6 +73,53 @@ test.each([
   expect(resolved(text, "theirs")).toEqual(parse(route(...theirs)));
 });
 
+const permission = (labels: object, ...deny: string[]) => ({
+  spec: { targetRef: { kind: "Dataplane", labels }, rules: [{ default: { deny } }] },
+});
+const legacy = (service: string, conf: object) => ({
+  destinations: [{ match: { service } }],
+  conf,
+});
+
+test.each([
+  [
+    "the other adds a denial",
+    permission({ app: "web" }, "a"),
+    permission({ app: "api" }, "a"),
+    permission({ app: "web" }, "a", "b"),
+  ],
+  [
+    "the other changes it too",
+    permission({ app: "web" }, "a"),
+    permission({ app: "api" }, "a"),
+    permission({ app: "web", version: "v2" }, "a"),
+  ],
+  [
+    "the other edits that legacy policy",
+    legacy("web", { retries: 1 }),
+    legacy("api", { retries: 1 }),
+    legacy("web", { retries: 2 }),
+  ],
+])("it is a conflict if one user changes a policy's selector, and %s", (_, base, one, other) => {
+  for (const [mine, theirs] of [[one, other] as const, [other, one] as const]) {
+    const text = merge(toYaml(base), toYaml(mine), toYaml(theirs)) ?? "";
+
+    expect(resolved(text, "mine")).toEqual(mine);
+    expect(resolved(text, "theirs")).toEqual(theirs);
+  }
+});
+
+test.each([
+  [permission({ app: "web" }), permission({ app: "api" })],
+  [legacy("web", {}), legacy("api", {})],
+])("a new selector merges with a new label of the policy", (base, moved) => {
+  const labels = { team: "shop" };
+
+  const text = merge(toYaml(base), toYaml(moved), toYaml({ ...base, labels }));
+
+  expect(parse(text ?? "")).toEqual({ ...moved, labels });
+});
+
 test("comments, quotes and the order of fields survive", () => {
   const base = "a: 1\nlist:\n  - name: x\n    weight: 1\nz: {b: c}\n";
   const mine = (weight: number) =>

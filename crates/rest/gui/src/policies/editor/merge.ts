@@ -1,9 +1,10 @@
 // Merges what somebody else has saved into the user's text, by the structure of the resource.
 //
 // Mappings are merged field by field. An item of a list gets the changes of both sides only if both
-// have left its identity as it was. Everything else that both have touched is a conflict, for which
-// the text gets both versions between markers. The merge edits the syntax tree of the user's text,
-// so comments, quotes and the order of fields stay.
+// have left its identity as it was, and a policy only if they agree on what it selects. Everything
+// else that both have touched is a conflict, for which the text gets both versions between markers.
+// The merge edits the syntax tree of the user's text, so comments, quotes and the order of fields
+// stay.
 
 import {
   type Document,
@@ -63,6 +64,16 @@ function addsSameIdentity({ base, mine, theirs }: Versions<unknown[]>): boolean 
   return theirs.map(identityOf).some((key) => Math.min(inMine(key), inTheirs(key)) > inBase(key));
 }
 
+/** The fields that say what a policy applies to. All but the first are those of legacy policies. */
+const SELECTORS = ["targetRef", "sources", "destinations", "selectors"];
+
+/** Whether both sides have edited a policy, each for other proxies or calls than the other. */
+function selectsDifferently({ base, mine, theirs }: Versions<Fields>): boolean {
+  const isEdited = (side: Fields) => !isSame({ ...side, labels: 0 }, { ...base, labels: 0 });
+  const differs = (key: string) => !isSame(fieldOf(mine, key), fieldOf(theirs, key));
+  return SELECTORS.some(differs) && isEdited(mine) && isEdited(theirs);
+}
+
 class Merger {
   private readonly document: Document;
   private conflicts = 0;
@@ -103,29 +114,36 @@ class Merger {
       node.items.map((pair) => [String(isScalar(pair.key) ? pair.key.value : pair.key), pair]),
     );
     const keys = new Set([...pairs.keys(), ...Object.keys(mine), ...Object.keys(theirs)]);
+    const isAmbiguous = selectsDifferently({ base, mine, theirs });
     node.items = [...keys].flatMap((key) => {
       const versions = {
         base: fieldOf(base, key),
         mine: fieldOf(mine, key),
         theirs: fieldOf(theirs, key),
       };
-      return this.field(key, versions, pairs.get(key));
+      return this.field(key, versions, pairs.get(key), isAmbiguous && key !== "labels");
     });
     return node;
   }
 
-  private field(key: string, versions: Versions, written?: Pair): Pair[] {
+  /** With `isAmbiguous`, any difference between the sides is a conflict. */
+  private field(
+    key: string,
+    versions: Versions,
+    written: Pair | undefined,
+    isAmbiguous: boolean,
+  ): Pair[] {
     const pairOf = (value: unknown) =>
       value === undefined ? [] : [new Pair(this.create(key), this.create(value))];
     const own = written && versions.mine !== undefined ? [written] : pairOf(versions.mine);
-    if (keepsMine(versions)) return own;
+    if (isAmbiguous ? isSame(versions.mine, versions.theirs) : keepsMine(versions)) return own;
 
     const [pair] = own;
-    if (pair && versions.theirs !== undefined) {
+    if (!isAmbiguous && pair && versions.theirs !== undefined) {
       const merged = this.value(versions, pair.value);
       if (merged) return [new Pair(pair.key, merged)];
     }
-    if (takesTheirs(versions)) return pairOf(versions.theirs);
+    if (!isAmbiguous && takesTheirs(versions)) return pairOf(versions.theirs);
 
     this.conflicts++;
     return withMarkers<Pair>(own, pairOf(versions.theirs), (key) => new Pair(key, new Scalar(0)));
