@@ -37,8 +37,9 @@ const CATCH_UP: Duration = Duration::from_secs(30);
 const MESH_CHECK: Duration = Duration::from_secs(2);
 /// How long the keys must be unchanged before they are backed up. Most steps follow sooner.
 const STEADY_KEYS: Duration = Duration::from_secs(3);
-/// For this long, one backup of new keys replaces the other, so that they displace no history.
-const KEY_SERIES: Duration = Duration::from_secs(3600);
+/// For this long, one backup of new keys replaces the other, so that the steps of a rotation
+/// displace little history. It is short, because the replaced one may be the last before a mistake.
+const KEY_SERIES: Duration = Duration::from_secs(120);
 
 /// How this node's backups are doing.
 #[derive(Clone, Debug)]

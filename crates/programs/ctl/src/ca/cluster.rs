@@ -201,7 +201,10 @@ impl ClusterKeys {
             if status.rotation.is_none() {
                 // A node of 0.6.0 gives no position, and writes no backup.
                 let advice = match status.position {
-                    Some(_) => "Nodes with scheduled backups write one now, so copy that",
+                    Some(_) => {
+                        "Scheduled backups follow in about 10 s, unless `ikadactl check` reports a \
+                         failure. Copy one then"
+                    }
                     None => "Take a new backup",
                 };
                 output::line(&format!(
@@ -258,6 +261,11 @@ impl ClusterKeys {
                     return answer.ok().map(|_| ClusterKeyStatus::default());
                 }
                 failed => {
+                    if request.skip.is_some() || !request.skip_names.is_empty() {
+                        output::warn(
+                            "if the step was taken, only the node's log says what the skipped need",
+                        );
+                    }
                     let error = failed.and_then(|answer| answer.ok()).err();
                     error.map(|e| format!("{e:#}")).unwrap_or_default()
                 }

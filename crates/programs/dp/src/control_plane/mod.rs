@@ -29,5 +29,5 @@ pub use incarnations::Incarnations;
 pub use nodes::{Nodes, addresses};
 pub use reroute::{reroute, without_token};
 pub use revision::ReceivedRevision;
-pub use server_cas::{FollowedCas, SERVER_CAS_FILE, read_saved_cas};
+pub use server_cas::{FollowedCas, SERVER_CAS_FILE, read_saved_cas, without_trusted_cas};
 pub use settings::ControlPlaneSettings;

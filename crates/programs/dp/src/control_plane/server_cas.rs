@@ -32,20 +32,23 @@ pub fn read_saved_cas(text: &str, configured: &str) -> Option<ServerCas> {
     applies.then_some(saved.cas)
 }
 
+/// Returns the content of a [`SERVER_CAS_FILE`] with only its withdrawals.
+pub fn without_trusted_cas(text: &str) -> Option<String> {
+    let mut saved: SavedCas = serde_json::from_str(text).ok()?;
+    saved.cas.trusted.clear();
+    serde_json::to_string(&saved).ok()
+}
+
+/// Whether a node names a CA that the proxy has never heard of, so that the node is not behind.
+fn is_ahead(told: &ServerCas, earlier: &ServerCas) -> bool {
+    let mut blocks = told.trusted.split_inclusive("-----END CERTIFICATE-----");
+    blocks.any(|block| block.contains("-----BEGIN") && !earlier.concerns(block))
+}
+
 #[derive(Default)]
 struct Known {
     cas: Option<ServerCas>,
-    /// The id of the CAs that a node has last named, if the proxy trusts them all. It may also
-    /// trust one that a restore has made the cluster forget.
-    told_id: Option<String>,
     is_saved: bool,
-}
-
-impl Known {
-    fn saved_id(&self) -> Option<String> {
-        let cas = self.cas.as_ref().filter(|_| self.is_saved)?;
-        Some(self.told_id.clone().unwrap_or_else(|| cas.id()))
-    }
 }
 
 #[derive(Default)]
@@ -62,10 +65,14 @@ impl FollowedCas {
         let configured = settings.configured_ca().ok().flatten();
         let configured = configured.unwrap_or_else(|| settings.addresses.clone());
         let dir = settings.ca_dir.as_ref().or(settings.state_dir.as_ref());
+        let configured_file = settings.ca_cert_file.clone();
 
+        let loaded = FollowedCas::with(configured, dir.map(|dir| dir.join(SERVER_CAS_FILE)));
+        loaded.known.lock().is_saved =
+            dir.is_some_and(|dir| lasting::is_lasting(dir, configured_file.as_deref()));
         FollowedCas {
-            configured_file: settings.ca_cert_file.clone(),
-            ..FollowedCas::with(configured, dir.map(|dir| dir.join(SERVER_CAS_FILE)))
+            configured_file,
+            ..loaded
         }
     }
 
@@ -75,7 +82,6 @@ impl FollowedCas {
         FollowedCas {
             known: Mutex::new(Known {
                 cas,
-                told_id: None,
                 is_saved: true,
             }),
             configured,
@@ -93,25 +99,31 @@ impl FollowedCas {
 
     /// The id of the CAs that the proxy would also trust after a power loss.
     pub fn saved_id(&self) -> Option<String> {
-        self.known.lock().saved_id()
+        let known = self.known.lock();
+        let saved = known.cas.as_ref().filter(|_| known.is_saved);
+        saved.map(ServerCas::id)
     }
 
-    /// Takes what a node has said, and returns whether the saved id has changed. After an error the
-    /// CAs may be in use without being saved, and the next call saves them.
+    /// Takes what a node has said, and returns whether that is saved now and was not before. After
+    /// an error the CAs may be in use without being saved, and the next call saves them.
     pub fn update(&self, told: &ServerCas) -> anyhow::Result<bool> {
         let mut known = self.known.lock();
-        let earlier_id = known.saved_id();
+        let mut earlier = known.cas.clone().unwrap_or_default();
+        if is_ahead(told, &earlier) && !earlier.has_withdrawn(&told.trusted) {
+            // No node would ever withdraw a CA of a thief, or one that a restore has undone.
+            earlier.trusted.clear();
+        }
+
         let cas = told
-            .after(&known.cas.clone().unwrap_or_default())
+            .after(&earlier)
             .context("the control plane's CAs cannot be used")?;
         if known.cas.as_ref() != Some(&cas) {
             tracing::info!(id = cas.id(), "the control plane has changed its CAs");
             known.cas = Some(cas.clone());
             known.is_saved = false;
         }
-        known.told_id = (!cas.has_withdrawn(&told.trusted)).then(|| told.id());
         if known.is_saved {
-            return Ok(known.saved_id() != earlier_id);
+            return Ok(false);
         }
 
         let Some(file) = &self.file else {
@@ -195,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_that_a_restored_cluster_has_forgotten_does_not_hold_up_its_next_rotation() {
+    fn the_next_rotation_ends_the_trust_in_a_ca_that_the_cluster_does_not_know() {
         let [old, forgotten, new] = ["old", "forgotten", "new"].map(ca);
         let dir = tempfile::tempdir().unwrap();
         let followed = start(&dir, &old);
@@ -207,6 +219,22 @@ mod tests {
         assert!(followed.update(&told).unwrap());
 
         assert_eq!(followed.saved_id(), Some(told.id()));
+        assert_eq!(followed.apply_to(&old), told.trusted);
+    }
+
+    #[test]
+    fn a_new_enrollment_keeps_only_the_withdrawals() {
+        let [old, thiefs, new] = ["old", "thief", "new"].map(ca);
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("state/cas");
+        let told = replacement(&old, &format!("{thiefs}{new}"));
+        start(&dir, &old).update(&told).unwrap();
+
+        let saved = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(&file, without_trusted_cas(&saved).unwrap()).unwrap();
+
+        let configured = format!("{old}{new}");
+        assert_eq!(start(&dir, &configured).apply_to(&configured), new);
     }
 
     #[test]

@@ -205,6 +205,12 @@ impl Token {
             return Ok(());
         };
         let path = self.renewed.as_ref().context("--state-dir is not set")?;
+        // The next start would use it, and so confirm the new key.
+        ensure!(
+            key_id(&value) == key_id(&self.current())
+                || lasting::is_lasting(path, self.source.as_deref()),
+            "--state-dir is in memory, so a reboot would lose it"
+        );
         lasting::save(path, value.as_bytes(), self.source.as_deref())?;
 
         self.use_renewal();

@@ -5,8 +5,18 @@ use anyhow::{Context, ensure};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use std::{fs, io, os::unix::fs::DirBuilderExt, path::Path};
 
+/// A path that does not exist yet is where its parent is.
 fn is_in_memory(path: &Path) -> bool {
-    statfs(path).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC)
+    let file_system = path.ancestors().find_map(|it| statfs(it).ok());
+    file_system.is_some_and(|it| it.filesystem_type() == TMPFS_MAGIC)
+}
+
+/// Whether a reboot leaves what is saved at this path.
+///
+/// `original` is the user's file that it overrides. If a reboot loses that too, something else
+/// provides it at each boot, so memory is good enough.
+pub fn is_lasting(path: &Path, original: Option<&Path>) -> bool {
+    !is_in_memory(path) || original.is_some_and(is_in_memory)
 }
 
 fn sync(dir: &Path) -> io::Result<()> {
@@ -17,10 +27,8 @@ fn sync(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces a secret file, and succeeds only if a power loss would leave the new content.
-///
-/// `original` is the user's file that this one overrides. If a reboot loses that too, something
-/// else provides it at each boot, so memory is good enough.
+/// Replaces a secret file, and succeeds only if a power loss would leave the new content. In
+/// memory it is still written, for a restart.
 pub fn save(path: &Path, content: &[u8], original: Option<&Path>) -> anyhow::Result<()> {
     let path = std::path::absolute(path)?;
     let dir = path.parent().unwrap_or(&path);
@@ -39,7 +47,7 @@ pub fn save(path: &Path, content: &[u8], original: Option<&Path>) -> anyhow::Res
     }
 
     ensure!(
-        !is_in_memory(dir) || original.is_some_and(is_in_memory),
+        is_lasting(dir, original),
         "{} is in memory, so a reboot would lose it",
         dir.display()
     );

@@ -15,7 +15,9 @@ mod outbounds;
 mod transparent;
 
 use crate::{
-    control_plane::{SERVER_CAS_FILE, check_in::LEAVING_FILE, read_saved_cas, token},
+    control_plane::{
+        SERVER_CAS_FILE, check_in::LEAVING_FILE, read_saved_cas, token, without_trusted_cas,
+    },
     envoy,
     plan::{clone, own_address::address_towards},
 };
@@ -153,6 +155,14 @@ impl Instance<'_> {
             if self.machine.path(&renewed).exists() {
                 self.machine.stop(&self.unit())?;
                 self.machine.remove(&renewed)?;
+            }
+
+            // The holder of a stolen CA may have added one. Withdrawals stay.
+            let cas_file = self.state_file(SERVER_CAS_FILE);
+            let saved = self.machine.read(&cas_file).ok().flatten();
+            if let Some(text) = saved.as_deref().and_then(without_trusted_cas) {
+                self.machine.stop(&self.unit())?;
+                self.machine.write(&cas_file, &text, 0o644)?;
             }
             write("token", token, 0o600)?;
         }

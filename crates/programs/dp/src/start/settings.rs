@@ -4,6 +4,7 @@ use super::cli::Run;
 use crate::{
     control_plane::{ControlPlaneSettings, Incarnations, token::TokenSettings},
     envoy::library::LibrarySettings,
+    host::lasting::is_lasting,
     join,
     plan::{BootstrapSettings, DefinitionSettings, PlanSettings, ProxySettings},
     run::{EnvoySettings, PodSettings, RunSettings, ServiceSettings},
@@ -152,7 +153,8 @@ impl Run {
 
     fn bootstrap_settings(&self) -> BootstrapSettings {
         let is_delta = self.xds_variant == "DELTA_GRPC";
-        let saves_cas = self.state_dir.is_some() || self.ca_dir.is_some();
+        let ca_dir = self.ca_dir.as_ref().or(self.state_dir.as_ref());
+        let saves_cas = ca_dir.is_some_and(|dir| is_lasting(dir, self.ca_cert_file.as_deref()));
         BootstrapSettings {
             is_delta,
             load_services: if self.envoy_library {
