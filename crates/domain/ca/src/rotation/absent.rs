@@ -17,8 +17,6 @@ use serde_json::json;
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 const PREFIX: &str = "ikada-absent-";
-/// How long a machine of a group is awaited. Nothing tells its reboot from a scale-in.
-const GROUP_RETURN_TIME: Duration = Duration::from_secs(3600);
 /// How long a proxy is remembered whose credential has no known end, such as a cloud identity.
 const DEFAULT_VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// A longer record is not written. A zone decides what is in the receipts of its proxies.
@@ -29,14 +27,14 @@ pub const MAX_RECORD_BYTES: usize = 2048;
 pub(super) enum Standing {
     /// It follows by itself when it returns.
     Awaited,
-    /// It is probably gone, or could not follow anyway.
+    /// It could not follow anyway.
     Named,
     /// An enrollment token, which only the operator can replace.
     Enrollment,
 }
 
 impl Standing {
-    /// Each has its own, so that the churn of a group displaces nothing else.
+    /// Each has its own, so that many of one kind displace none of another.
     fn max_records(self) -> usize {
         match self {
             Standing::Awaited => 10_000,
@@ -158,14 +156,13 @@ fn revocations(world: &World, mesh: &str) -> Revocations {
     all
 }
 
-fn standing(record: &Record, since: Timestamp, now: Timestamp) -> Standing {
+fn standing(record: &Record) -> Standing {
     let receipt = &record.receipt;
     let can_follow = receipt.follows_ca && (receipt.renews || receipt.signed_by.is_none());
-    let is_overdue = now.system_time() > since.system_time() + GROUP_RETURN_TIME;
 
     if record.proxy.is_none() {
         Standing::Enrollment
-    } else if !can_follow || (receipt.is_of_group && is_overdue) {
+    } else if !can_follow {
         Standing::Named
     } else {
         Standing::Awaited
@@ -217,7 +214,7 @@ fn read(world: &World, now: Timestamp) -> Records<'_> {
 
         holders.push(AbsentHolder {
             stored,
-            standing: standing(&record, since, now),
+            standing: standing(&record),
             name: record.name,
             mesh: record.mesh,
             receipt: record.receipt,

@@ -124,7 +124,7 @@ pub(super) const NOTES: &[UpgradeNote] = &[
     UpgradeNote {
         id: "rotations",
         fix: "Before the next `ca rotate --cluster`, upgrade the sidecars, create the Pods again, \
-              and replace the tokens of autoscaling groups.",
+              and --skip the machines that are gone.",
         detector: Missing {
             reason: "the cluster does not know which machines will return",
             may_apply: always,

@@ -147,7 +147,7 @@ impl ClusterKeys<'_> {
             ),
             (
                 Standing::Named,
-                "Away and not awaited, because they were probably scaled in, or could not follow",
+                "Away and not awaited, because they could not follow",
             ),
             (
                 Standing::Enrollment,

@@ -149,14 +149,13 @@ async fn the_operator_skips_by_name_and_learns_what_each_needs() {
 }
 
 #[tokio::test]
-async fn a_machine_of_a_group_is_awaited_for_an_hour_and_then_only_named() {
+async fn a_machine_of_a_group_is_awaited_although_it_is_off_for_a_night() {
     let mut cluster = Cluster::new(STANDALONE);
     cluster.deregister("web-1", of_group());
-    cluster.rotate(None).await.unwrap_err();
+    cluster.now = Timestamp(NOW.0 + 12 * HOUR);
 
-    cluster.now = Timestamp(NOW.0 + HOUR + 1);
-    assert!(cluster.keys().status().absent[0].ends_with("could not follow: web-1"));
-    cluster.rotate(None).await.unwrap();
+    cluster.rotate(None).await.unwrap_err();
+    cluster.rotate_without(None, &["web-*"]).await.unwrap();
 
     assert!(cluster.left_behind[0].ends_with(": web-1"));
 }
@@ -165,13 +164,12 @@ async fn a_machine_of_a_group_is_awaited_for_an_hour_and_then_only_named() {
 fn the_churn_of_a_group_is_bounded_and_displaces_no_other_machine() {
     let mut cluster = Cluster::new(STANDALONE);
     cluster.deregister("db", enrolled());
-    for n in 0..1000 {
+    for n in 0..10_010 {
         cluster.deregister(&format!("web-{n}"), of_group());
     }
 
-    cluster.now = Timestamp(NOW.0 + 2 * HOUR);
     cluster.clean_up();
 
-    assert_eq!(cluster.count_records(), 201);
-    assert!(cluster.keys().status().absent[0].ends_with(": db"));
+    assert_eq!(cluster.count_records(), 10_000);
+    assert!(cluster.keys().status().absent[0].contains(": db, "));
 }
