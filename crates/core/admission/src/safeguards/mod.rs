@@ -127,7 +127,9 @@ pub fn preconditions(world: &World, ops: &[Op]) -> Vec<Op> {
         let key = op.key();
         match op {
             _ if key.kind == Kind::MeshIdentity => {
-                read.extend(world.mesh(&key.mesh).map(|it| (&it.key, it.version)));
+                let identities = world.list_in(Kind::MeshIdentity, &key.mesh);
+                let others = identities.chain(world.mesh(&key.mesh));
+                read.extend(others.map(|it| (&it.key, it.version)));
             }
             Op::Put(put) if key.kind == Kind::Mesh && drops_mtls(world, put) => {
                 let identities = world.list_in(Kind::MeshIdentity, &key.name);

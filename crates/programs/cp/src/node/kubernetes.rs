@@ -200,11 +200,8 @@ impl WebhookServer {
         // The old and the new object are two resources. An ordinary Pod takes far less than a
         // policy of its size, and must not wait for a large request.
         let cost = cost::of_json(&received.bytes, 2).bytes;
-        let cost = if received.bytes.len() > SMALL {
-            cost
-        } else {
-            cost / 4
-        };
+        let is_small_pod = webhook == Webhook::Inject && received.bytes.len() <= SMALL;
+        let cost = if is_small_pod { cost / 4 } else { cost };
         let work = self.load.work(cost, Box::pin(reviewed));
         match tenant.scope(work).await {
             Ok(Some(answer)) => reply(StatusCode::OK, "application/json", answer),

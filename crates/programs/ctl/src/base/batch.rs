@@ -14,6 +14,7 @@ use clap::Args;
 use ikada_api_types::batch::{
     BatchItem, BatchRequest, BatchResult, ItemOutcome, RollbackRequest, Rollout, ZoneRolloutState,
 };
+use ikada_model::Kind;
 use reqwest::{Method, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -51,8 +52,9 @@ impl AtomicWrite for BatchRequest {
     fn reaches_unnamed(&self, preview: &BatchResult) -> bool {
         let is_deleted = |item: &BatchItem| item.outcome == ItemOutcome::Deleted;
         let may_delete_more = self.prune.is_some() || preview.unlisted_companions > 0;
+        let mut deleted = preview.items.iter().filter(|item| is_deleted(item));
         preview.companions.iter().any(is_deleted)
-            || (may_delete_more && preview.items.iter().any(is_deleted))
+            || deleted.any(|item| may_delete_more || item.id.kind == Kind::Mesh.name())
     }
 }
 

@@ -32,9 +32,11 @@ pub fn read_saved_cas(text: &str, configured: &str) -> Option<ServerCas> {
     applies.then_some(saved.cas)
 }
 
-/// Returns the content of a [`SERVER_CAS_FILE`] with only its withdrawals.
-pub fn without_trusted_cas(text: &str) -> Option<String> {
+/// Returns the content of a [`SERVER_CAS_FILE`] with only its withdrawals, for a proxy that has
+/// this CA from now on.
+pub fn without_trusted_cas(text: &str, configured: &str) -> Option<String> {
     let mut saved: SavedCas = serde_json::from_str(text).ok()?;
+    saved.configured = fingerprint(configured.trim());
     saved.cas.trusted.clear();
     serde_json::to_string(&saved).ok()
 }
@@ -231,10 +233,9 @@ mod tests {
         start(&dir, &old).update(&told).unwrap();
 
         let saved = std::fs::read_to_string(&file).unwrap();
-        std::fs::write(&file, without_trusted_cas(&saved).unwrap()).unwrap();
+        std::fs::write(&file, without_trusted_cas(&saved, &new).unwrap()).unwrap();
 
-        let configured = format!("{old}{new}");
-        assert_eq!(start(&dir, &configured).apply_to(&configured), new);
+        assert_eq!(start(&dir, &new).apply_to(&format!("{old}{new}")), new);
     }
 
     #[test]

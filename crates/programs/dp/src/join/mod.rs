@@ -160,7 +160,8 @@ impl Instance<'_> {
             // The holder of a stolen CA may have added one. Withdrawals stay.
             let cas_file = self.state_file(SERVER_CAS_FILE);
             let saved = self.machine.read(&cas_file).ok().flatten();
-            if let Some(text) = saved.as_deref().and_then(without_trusted_cas) {
+            let kept = saved.and_then(|text| without_trusted_cas(&text, &credentials.ca_pem));
+            if let Some(text) = kept {
                 self.machine.stop(&self.unit())?;
                 self.machine.write(&cas_file, &text, 0o644)?;
             }

@@ -178,6 +178,8 @@ where
         let note = match (result.to_revision, message) {
             (Some(revision), "") => format!("{ROLLBACK_NOTE}{revision}"),
             (Some(revision), _) => format!("{ROLLBACK_NOTE}{revision}: {message}"),
+            // Only a rollback may read like one.
+            (None, _) if message.starts_with(ROLLBACK_NOTE) => format!("\"{message}\""),
             (None, _) => message.to_owned(),
         };
         attempt += 1;

@@ -9,8 +9,8 @@ use ikada_model::{
     },
     labels,
 };
-use ikada_policy::{permission::with_other_form, spec::is_shadow};
-use ikada_world::World;
+use ikada_policy::spec::is_shadow;
+use ikada_world::{ResourceTrait, World};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -72,7 +72,9 @@ fn permission_restricts(
     // Even a permission that only allows takes the place of the older kind, or of the other form.
     after.is_some_and(|policy| {
         let mut legacy = world.list_in(Kind::TrafficPermission, policy.mesh());
-        legacy.next().is_some() || with_other_form(world, policy).is_some()
+        let forms = [ResourceTrait::PermitsByFrom, ResourceTrait::PermitsByRules];
+        let has_form = |form| world.has_any_with(policy.kind(), policy.mesh(), form);
+        legacy.next().is_some() || forms.into_iter().all(has_form)
     })
 }
 

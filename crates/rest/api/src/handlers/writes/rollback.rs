@@ -190,14 +190,11 @@ pub async fn check(
         purpose,
         ..Plan::default()
     };
-    // A repeated rollback changes nothing, and waits for what the first has written.
+    // A repeated rollback changes nothing, and waits for the write that has restored its targets.
     let mut edits = world.versions().edits();
-    let of_first = edits.rfind(|edit| {
-        batch::rolled_back_to(edit) == Some(revision)
-            && match &request.resource {
-                Some(id) => ResourceId::from(&edit.key) == *id,
-                None => Some(mesh_of(&edit.key)) == request.mesh.as_deref(),
-            }
+    let of_first = edits.rfind(|edit| match &request.mesh {
+        Some(mesh) => mesh_of(&edit.key) == mesh,
+        None => targets.contains_key(&edit.key),
     });
 
     let mut skipped = Vec::new();

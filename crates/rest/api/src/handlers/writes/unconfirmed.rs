@@ -215,6 +215,12 @@ impl ProxySearch<'_> {
                 )?);
             }
             let kind = Kind::DataplaneInsight;
+            sent = sent.max(last_stream(
+                kind,
+                proxy.mesh(),
+                proxy.name(),
+                "connectTime",
+            )?);
             let end = last_stream(kind, proxy.mesh(), proxy.name(), "disconnectTime")?;
             Some(end.seconds() - sent.seconds())
         };

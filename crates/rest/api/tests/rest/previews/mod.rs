@@ -265,6 +265,12 @@ async fn a_second_rollback_does_not_undo_the_first() {
 
     rollback["revision"] = bad["revision"].clone();
     assert_eq!(ann.ok("/_rollback", &rollback).await["written"], true);
+
+    let revert = timeout("default", "a", 3);
+    let revert = json!({"resources": [revert], "message": "rollback to revision 1"});
+    ann.ok("/_batch", &revert).await;
+    let undo = json!({"resource": timeout_id("default", "a")});
+    assert_eq!(ann.ok("/_rollback", &undo).await["written"], true);
 }
 
 #[tokio::test]
