@@ -41,7 +41,7 @@ FEATURES = [
     )
 ]
 # Virtual IPs depend on the order of the cases, and so does the ETag of a DNS table.
-VARYING = re.compile(r"\b24[0-3]\.0\.0\.\d+|::ffff:f[0-3]00:[0-9a-f]+|^[0-9a-f]{64}$")
+VARYING = re.compile(r"\b24[0-3](\.\d+){3}|::ffff:f[0-3][0-9a-f]{2}:[0-9a-f]+|^[0-9a-f]{64}$")
 # Cases that cannot be compared with Kuma's answer, and why.
 NOT_COMPARED = {
     "54-bandwidth-with-space": "Kuma panics",

@@ -173,7 +173,8 @@ def test_the_command_names_a_proxy_that_is_off(mesh: Mesh) -> None:
     denials = (permission("deny", f"stranger-{number}") for number in itertools.count())
 
     def warns() -> bool:
-        output = mesh.node.apply_and_wait(next(denials))
+        file = mesh.node.write_resources(next(denials))
+        output = mesh.node.ctl_exiting(3, "apply", "-f", file, "--wait", "--timeout=10s")
         return re.search("these proxies are not connected.*: server", output) is not None
 
     wait_until(warns, "the command says that the server lacks the denial")
