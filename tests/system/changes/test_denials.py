@@ -174,8 +174,11 @@ def test_the_command_names_a_proxy_that_is_off(mesh: Mesh) -> None:
 
     def warns() -> bool:
         file = mesh.node.write_resources(next(denials))
-        output = mesh.node.ctl_exiting(3, "apply", "-f", file, "--wait", "--timeout=10s")
-        return re.search("these proxies are not connected.*: server", output) is not None
+        # Its Dataplane is deleted 10 s after the stop.
+        flags = ("--wait", "--timeout=1s")
+        output = mesh.node.ctl("apply", "-f", file, *flags, check=False, with_stderr=True)
+        expected = "these proxies are not connected.*: server\nError: the change is not confirmed"
+        return re.search(expected, output) is not None
 
     wait_until(warns, "the command says that the server lacks the denial")
 
