@@ -8,6 +8,7 @@ use crate::{
 };
 use ikada_k8s_annotations::StringMap;
 use ikada_model::{
+    forwarding::SOURCE_V4,
     labels::{self, NODE_HOSTNAME, NODE_ZONE},
     mesh::MeshServicesMode,
 };
@@ -199,9 +200,11 @@ impl Service {
             ));
         }
         if self.keeps_client_address {
-            let message = "externalTrafficPolicy: Local cannot keep the client's address, because \
-                           a sidecar connects to its application from 127.0.0.6";
-            all.push((IGNORED, message.to_owned()));
+            let message = format!(
+                "externalTrafficPolicy: Local cannot keep the client's address, because a sidecar \
+                 connects to its application from {SOURCE_V4}"
+            );
+            all.push((IGNORED, message));
         }
         let by_type = ["NodePort", "LoadBalancer"].contains(&self.kind.as_str());
         let entries = [

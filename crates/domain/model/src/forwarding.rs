@@ -8,6 +8,14 @@ pub const SOURCE_V4: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 /// The source of forwarded IPv6 connections.
 pub const SOURCE_V6: Ipv6Addr = Ipv6Addr::from_bits(6);
 
+/// The source of a forwarded connection to this address.
+pub fn source_for(destination: IpAddr) -> IpAddr {
+    match destination {
+        IpAddr::V4(_) => SOURCE_V4.into(),
+        IpAddr::V6(_) => SOURCE_V6.into(),
+    }
+}
+
 /// Whether a connection from this address was made by a program on this machine on its own behalf.
 /// Every check that grants something to local callers must use this, because [`SOURCE_V4`] is a
 /// loopback address too.

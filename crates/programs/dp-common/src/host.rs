@@ -1,6 +1,7 @@
 //! Reads this machine's name, addresses, name servers and limits.
 
 use anyhow::Context;
+use ikada_model::forwarding::{SOURCE_V4, SOURCE_V6};
 use ikada_pki::tls::SYSTEM_CA_PATHS;
 use ipnet::IpNet;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
@@ -68,7 +69,7 @@ impl Family {
     }
     /// Connections from this address reach an application of this machine without being redirected.
     pub fn passing_source(self) -> IpAddr {
-        self.choose(Ipv4Addr::new(127, 0, 0, 6), Ipv6Addr::from_bits(6))
+        self.choose(SOURCE_V4, SOURCE_V6)
     }
 }
 

@@ -20,6 +20,7 @@ use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE, host_names::ResolvedHosts};
 use ikada_model::{
     Dataplane, GoDuration,
     dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, State},
+    forwarding,
 };
 use serde_json::Value;
 use std::{
@@ -94,9 +95,9 @@ fn probes(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
         // Inbounds that share a workload port share its cluster: the name carries only the port.
         let (cluster, addresses) = clusters.entry(port).or_insert_with(|| {
             let bind = (transparent && !ip.is_loopback()).then(|| {
-                let source = if ip.is_ipv6() { "::6" } else { "127.0.0.6" };
+                let source = forwarding::source_for(ip);
                 BindConfig {
-                    source_address: Some(socket(source.to_owned(), 0)),
+                    source_address: Some(socket(source.to_string(), 0)),
                     ..Default::default()
                 }
             });

@@ -26,6 +26,7 @@ use envoy_types::pb::envoy::config::{
 use ikada_model::{
     Kind,
     dataplane::{Tags, TransparentProxying},
+    forwarding::{SOURCE_V4, SOURCE_V6},
     labels::TAG_SERVICE,
     mesh::{MeshServicesMode, TlsMode},
 };
@@ -102,7 +103,11 @@ impl Transparent {
             .filter(|_| is_strict)
             .map(|i| i.port)
             .collect();
-        for (family, any, loopback) in [("ipv4", "0.0.0.0", "127.0.0.6"), ("ipv6", "::", "::6")] {
+        let families = [
+            ("ipv4", "0.0.0.0", SOURCE_V4.to_string()),
+            ("ipv6", "::", SOURCE_V6.to_string()),
+        ];
+        for (family, any, source) in families {
             if family == "ipv6" && !self.ipv6 {
                 continue;
             }
@@ -130,7 +135,7 @@ impl Transparent {
             let mut cluster = original_dst(&name);
             // From this address the redirection rules let traffic through.
             cluster.cluster.upstream_bind_config = Some(BindConfig {
-                source_address: Some(socket_address(loopback, 0)),
+                source_address: Some(socket_address(&source, 0)),
                 ..Default::default()
             });
             set.add_cluster(cluster);

@@ -1,6 +1,6 @@
 //! Finds out whether an application listens, without opening a connection to it.
 
-use ikada_model::forwarding::{SOURCE_V4, SOURCE_V6};
+use ikada_model::forwarding;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
@@ -70,13 +70,14 @@ pub fn accept_queue(address: SocketAddr) -> Option<u32> {
 
 /// Connects to the application, and not through Envoy.
 pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let (socket, source) = match address {
-        SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::from(SOURCE_V4)),
-        SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::from(SOURCE_V6)),
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
     if !address.ip().is_loopback() {
         // The firewall of a transparent proxy would redirect any other source to Envoy. A machine
         // without that firewall may lack the address.
+        let source = forwarding::source_for(address.ip());
         socket.bind(SocketAddr::new(source, 0)).ok();
     }
     let stream = socket.connect(address).await?;
