@@ -195,7 +195,7 @@ impl NodeContext {
         let id = TokenId(id);
         let record = TokenRecord {
             cluster: self.cluster().to_string(),
-            secret_hash: sha256(&secret).iter().map(|b| format!("{b:02x}")).collect(),
+            secret_hash: hex::encode(sha256(&secret)),
             voter: c.voter,
             uses: c.uses,
             created: now.0,

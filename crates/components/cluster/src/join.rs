@@ -261,11 +261,7 @@ impl NodeContext {
         }
         let csr = CertificateRequest::parse(&request.certificate_request)
             .map_err(|e| ClusterError::Invalid(e.to_string()))?;
-        let key: String = csr
-            .fingerprint()
-            .iter()
-            .map(|b| format!("{b:02x}"))
-            .collect();
+        let key = hex::encode(csr.fingerprint());
         // Before the token is used up.
         if let Some(fault) = address_fault(&request.address) {
             return Err(ClusterError::Invalid(format!("raft.advertise {fault}")).into());

@@ -1,10 +1,7 @@
 //! What a cluster keeps about itself in the replicated state: resources of the internal kind
 //! `Config`, named `ikada-cluster-…`. No interface lists that kind, and no log shows its contents.
 
-use crate::{
-    stored_settings::Tuned,
-    token::{TokenId, hex},
-};
+use crate::{stored_settings::Tuned, token::TokenId};
 use ikada_ca::node_ca::{JOIN_TOKEN_PREFIX as TOKEN, NodeCa, NodeCaRole};
 use ikada_model::{Json, Key, Kind, Labels, Timestamp};
 use ikada_pki::PemPair;
@@ -91,7 +88,7 @@ pub(crate) struct TokenRecord {
 
 impl TokenRecord {
     pub(crate) fn secret_hash(&self) -> Option<[u8; 32]> {
-        hex(&self.secret_hash)
+        hex::FromHex::from_hex(&self.secret_hash).ok()
     }
     pub(crate) fn used_up(&self) -> bool {
         self.joined.len() >= usize::try_from(self.uses).unwrap_or(usize::MAX)

@@ -142,15 +142,7 @@ impl NodeContext {
             predecessors,
             ..
         } = self.lineage();
-        let lineage = name.or_else(|| {
-            Some(
-                self.first_ca_hash()?
-                    .iter()
-                    .take(16)
-                    .map(|byte| format!("{byte:02x}"))
-                    .collect(),
-            )
-        })?;
+        let lineage = name.or_else(|| Some(hex::encode(&self.first_ca_hash()?[..16])))?;
         Some(Incarnation {
             lineage,
             cluster: self.cluster().to_string(),

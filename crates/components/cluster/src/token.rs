@@ -21,7 +21,7 @@ pub(crate) struct TokenId(pub [u8; 8]);
 
 impl fmt::Display for TokenId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|b| write!(f, "{b:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -29,24 +29,8 @@ impl FromStr for TokenId {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        hex::<8>(text).map(TokenId).ok_or(())
+        hex::FromHex::from_hex(text).map(TokenId).map_err(drop)
     }
-}
-
-/// Lower-case hexadecimal digits of exactly `N` bytes.
-pub(crate) fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let mut out = [0; N];
-    if text.len() != 2 * N
-        || !text
-            .bytes()
-            .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
-    {
-        return None;
-    }
-    for (slot, pair) in out.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-        *slot = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
-    }
-    Some(out)
 }
 
 /// Why a string is not a join token.

@@ -126,11 +126,7 @@ fn right(world: &World, mesh: &str, zone: &str, domain: &str) -> Option<Right> {
 }
 
 fn copy_key(mesh: &str, zone: &str, domain: &str) -> Key {
-    let hash: String = ikada_pki::sha256(format!("{zone} {domain}").as_bytes())
-        .iter()
-        .take(8)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash = hex::encode(&ikada_pki::sha256(format!("{zone} {domain}").as_bytes())[..8]);
     Key::new(Kind::MeshTrust, mesh, &format!("zone-{hash}"))
 }
 

@@ -130,9 +130,8 @@ impl SavedKeys {
             return Ok(());
         }
 
-        let unfinished = file.with_extension("json.tmp");
-        tokio::fs::write(&unfinished, bytes).await?;
-        tokio::fs::rename(unfinished, file).await
+        let file = file.to_owned();
+        tokio::task::spawn_blocking(move || ikada_fs::atomic::write_private(&file, &bytes)).await?
     }
 }
 

@@ -98,7 +98,7 @@ impl Runtime {
         }: Options,
     ) -> Result<Arc<Runtime>, StartError> {
         if let Some(path) = settings.sidecar_ca_file.clone() {
-            let pem = std::fs::read_to_string(&path)
+            let pem = ikada_fs::read_text(path.as_ref())
                 .map_err(|error| StartError::CaFile { path, error })?;
             proxy_ca = Box::new(move || Some(pem.clone()));
         }

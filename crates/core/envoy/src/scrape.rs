@@ -165,11 +165,7 @@ impl Target {
         } else {
             &networking.advertised_address
         };
-        let address = if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        };
+        let address = ikada_model::url::join_host_port(host, port);
         Target {
             scheme: if has_certificate_files {
                 "https"

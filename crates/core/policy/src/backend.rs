@@ -170,11 +170,7 @@ pub fn hash_of_tags<'t>(tags: impl IntoIterator<Item = (&'t String, &'t String)>
         hash.update(k.as_bytes());
         hash.update(v.as_bytes());
     }
-    hash.finalize()
-        .iter()
-        .take(8)
-        .map(|b| format!("{b:02x}"))
-        .collect()
+    hex::encode(&hash.finalize()[..8])
 }
 
 /// Port (number, section name) of a destination that a section means: a port name or a decimal

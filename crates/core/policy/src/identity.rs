@@ -187,10 +187,7 @@ pub fn trust_bundles(world: &World, mesh: &str) -> BTreeMap<String, String> {
 /// A short name of the terms of an identity, for proxies to say that they know them.
 pub fn notice(terms: &Terms) -> String {
     let hash = Sha256::digest(serde_json::to_vec(terms).unwrap_or_default());
-    hash.iter()
-        .take(8)
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(&hash[..8])
 }
 
 /// What proxies of a mesh are told of its identities, by [`notice`]: whoever has the configuration

@@ -21,11 +21,7 @@ pub struct InboundKey {
 
 impl fmt::Display for InboundKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.address.contains(':') {
-            write!(f, "[{}]:{}", self.address, self.port)
-        } else {
-            write!(f, "{}:{}", self.address, self.port)
-        }
+        f.write_str(&ikada_model::url::join_host_port(&self.address, self.port))
     }
 }
 

@@ -65,10 +65,7 @@ fn embedded_document(text: &str) -> Option<Value> {
 /// and tells nothing about them: they have too many bits to be guessed.
 pub fn stand_in(key: &str) -> String {
     let digest = Sha256::digest(key);
-    digest
-        .iter()
-        .take(8)
-        .fold(MARK.to_owned(), |text, byte| format!("{text}{byte:02x}"))
+    format!("{MARK}{}", hex::encode(&digest[..8]))
 }
 
 /// Whether JSON text might hold a secret: a quick look that spares the long one.

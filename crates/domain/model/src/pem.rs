@@ -1,32 +1,11 @@
 //! Certificates in PEM texts: what of them everybody may read, and Envoy can.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use ikada_text::pem::{blocks, encode};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 const CERTIFICATE: &str = "CERTIFICATE";
 /// First byte of every certificate.
 const SEQUENCE: u8 = 0x30;
-/// Characters in a line.
-const LINE: usize = 64;
-
-/// What stands between two markers. `None`: it has no end, or is not Base64.
-type Block<'t> = (&'t str, Option<Vec<u8>>);
-
-fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
-    text.split("-----BEGIN ").skip(1).map(|block| {
-        let Some((label, rest)) = block.split_once("-----") else {
-            return ("", None);
-        };
-        let data = rest
-            .split_once(&format!("-----END {label}-----"))
-            .map(|(data, _)| data.split_whitespace().collect::<String>());
-        (
-            label,
-            data.and_then(|d| BASE64.decode(d).ok())
-                .filter(|bytes| !bytes.is_empty()),
-        )
-    })
-}
 
 fn unreadable(der: &[u8]) -> Option<String> {
     match X509Certificate::from_der(der) {
@@ -55,9 +34,11 @@ pub enum Flaw {
 pub fn check_certificates(text: &str) -> Result<(), Flaw> {
     let mut count = 0;
     let mut unread = None;
-    for (label, data) in blocks(text) {
+    for block in blocks(text) {
         count += 1;
-        let data = data.ok_or(Flaw::Format)?;
+        let block = block.ok_or(Flaw::Format)?;
+        let label = block.tag();
+        let data = block.contents();
         if label != CERTIFICATE {
             return Err(Flaw::Contents(format!(
                 "block {count} ({label}) is no certificate, and everybody can read this"
@@ -73,7 +54,7 @@ pub fn check_certificates(text: &str) -> Result<(), Flaw> {
                 "certificate {count} cannot be read ({why}), and no proxy gets it"
             ))
         };
-        unread = unread.or_else(|| unreadable(&data).map(flaw));
+        unread = unread.or_else(|| unreadable(data).map(flaw));
     }
     match unread {
         _ if count == 0 => Err(Flaw::Format),
@@ -85,24 +66,11 @@ pub fn check_certificates(text: &str) -> Result<(), Flaw> {
 /// The certificates of a text that can be read, each in the same form; nothing else of it, keys
 /// least of all.
 pub fn certificates(text: &str) -> String {
-    let mut all = String::new();
-    for der in blocks(text)
-        .filter(|(label, _)| *label == CERTIFICATE)
-        .filter_map(|(_, data)| data)
-        .filter(|der| unreadable(der).is_none())
-    {
-        all.push_str("-----BEGIN CERTIFICATE-----\n");
-        let body = BASE64.encode(der);
-        let mut rest = body.as_str();
-        while !rest.is_empty() {
-            let (line, tail) = rest.split_at(rest.len().min(LINE));
-            all.push_str(line);
-            all.push('\n');
-            rest = tail;
-        }
-        all.push_str("-----END CERTIFICATE-----\n");
-    }
-    all
+    blocks(text)
+        .flatten()
+        .filter(|block| block.tag() == CERTIFICATE && unreadable(block.contents()).is_none())
+        .map(|block| encode(CERTIFICATE, block.contents()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -133,6 +101,7 @@ AQH/MAoGCCqGSM49BAMCA0cAMEQCIHqj0oaxyTHEoc/hA8pJR4aC/wpqkwJeVVIw
             format!("# mine\n{CA}"),
             CA.replace('\n', "\r\n"),
             CA.replace('\n', ""),
+            CA.replace('\n', "\n\n"),
         ] {
             assert_eq!(check_certificates(&text), Ok(()), "{text}");
             assert_eq!(certificates(&text), CA);
@@ -162,6 +131,12 @@ AQH/MAoGCCqGSM49BAMCA0cAMEQCIHqj0oaxyTHEoc/hA8pJR4aC/wpqkwJeVVIw
             Err(Flaw::Contents(_))
         ));
         assert_eq!(certificates(&format!("{cut}{CA}")), CA);
+        let cut_key = "-----BEGIN PRIVATE KEY-----\nTUlJ\n";
+        assert_eq!(
+            check_certificates(&format!("{CA}{cut_key}")),
+            Err(Flaw::Format)
+        );
+        assert_eq!(certificates(&format!("{cut_key}{CA}")), CA);
         for text in [
             "",
             "x",

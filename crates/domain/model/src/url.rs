@@ -1,7 +1,7 @@
 //! URLs and addresses with ports, as far as the rules of kinds look at them.
 
 use crate::checks::has_sound_escapes;
-use std::net::Ipv6Addr;
+use std::{fmt::Display, net::Ipv6Addr};
 
 /// The parts of a request URI, i.e. of an absolute URI or a path. A `#` has no meaning there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,6 +88,15 @@ pub fn split_host_port(text: &str) -> Option<(&str, &str)> {
         None
     } else {
         Some((host, port))
+    }
+}
+
+/// `host:port`, or `[host]:port` for an IPv6 address, as Go's `net.JoinHostPort` writes them.
+pub fn join_host_port(host: &str, port: impl Display) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 

@@ -3,9 +3,10 @@
 use crate::{
     Error, Renewal, Result,
     cert::{CertInfo, certificates_der, parse_certificate, private_key_der},
-    key, pem,
+    key,
     signer::Signer,
 };
+use ikada_text::pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, string::Ia5String,
@@ -408,11 +409,7 @@ impl Ca {
 
     fn issue(&self, mut params: CertificateParams) -> Result<(String, String, String)> {
         let serial = random_serial();
-        let hex = serial
-            .to_bytes()
-            .iter()
-            .map(|b| format!("{b:02x}"))
-            .collect();
+        let hex = hex::encode(serial.to_bytes());
         params.serial_number = Some(serial);
         params.use_authority_key_identifier_extension = true;
         // An X509-SVID must have basic constraints with `cA: false`.

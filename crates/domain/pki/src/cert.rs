@@ -1,6 +1,7 @@
 //! Reading certificates.
 
-use crate::{Error, Result, key, pem};
+use crate::{Error, Result, key};
+use ikada_text::pem;
 use rcgen::PublicKeyData;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use std::{
@@ -122,11 +123,7 @@ pub fn parse_certificate(der: &[u8]) -> Result<CertInfo> {
         issuer: cert.issuer().to_string(),
         not_before: instant(cert.validity().not_before.timestamp()),
         not_after: instant(cert.validity().not_after.timestamp()),
-        serial: cert
-            .raw_serial()
-            .iter()
-            .map(|b| format!("{b:02x}"))
-            .collect(),
+        serial: hex::encode(cert.raw_serial()),
         public_key: cert.public_key().raw.to_vec(),
     };
     if let Some(names) = cert.subject_alternative_name().map_err(|e| bad(&e))? {

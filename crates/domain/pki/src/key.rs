@@ -1,7 +1,8 @@
 //! RSA and EC private keys and their encodings.
 
-use crate::{Error, Result, pem};
+use crate::{Error, Result};
 use aws_lc_rs::{encoding::AsDer, rsa};
+use ikada_text::pem;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject};
 use x509_parser::asn1_rs::{Any, FromDer};

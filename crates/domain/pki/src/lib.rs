@@ -18,7 +18,6 @@ mod key;
 mod library;
 mod listener;
 mod mac;
-mod pem;
 mod provided;
 mod renewal;
 mod replacement;

@@ -34,13 +34,7 @@ impl MacKey {
             context.update(&(part.len() as u64).to_be_bytes());
             context.update(part);
         }
-        context
-            .sign()
-            .as_ref()
-            .iter()
-            .take(CODE)
-            .map(|b| format!("{b:02x}"))
-            .collect()
+        hex::encode(&context.sign().as_ref()[..CODE])
     }
     /// Whether `code` is the code of these parts. Takes as long whatever is wrong.
     pub fn verify(&self, parts: &[&[u8]], code: &str) -> bool {

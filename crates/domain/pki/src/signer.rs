@@ -4,7 +4,8 @@
 //! (`DC=org, DC=example`), multi-valued RDNs and some string types. So rcgen encodes the
 //! certificate without an issuer and without a signature, and both are added here.
 
-use crate::{Error, Result, ca::crypto, ca::empty_params, pem};
+use crate::{Error, Result, ca::crypto, ca::empty_params};
+use ikada_text::pem;
 use rcgen::{
     CertificateParams, Issuer, KeyIdMethod, KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey,
 };

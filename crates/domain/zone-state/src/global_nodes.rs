@@ -68,7 +68,7 @@ fn by_id(bundle: &str) -> BTreeMap<String, String> {
     let entry = |block: &str| {
         let der = certificates_der(block).ok()?.pop()?;
         let hash = certificate_fingerprint(&der).ok()?;
-        let id = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = hex::encode(hash);
         Some((id, certificate_pem(&der)))
     };
 

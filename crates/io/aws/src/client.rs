@@ -95,7 +95,7 @@ impl Client {
 
     fn trusted_cas(&self) -> Result<String> {
         match self.env.setting("AWS_CA_BUNDLE", "ca_bundle")? {
-            Some(path) => std::fs::read_to_string(path)
+            Some(path) => ikada_fs::read_text(path.as_ref())
                 .with_context(|| format!("cannot read AWS_CA_BUNDLE or ca_bundle, {path}")),
             None => SYSTEM_CA_PATHS
                 .iter()

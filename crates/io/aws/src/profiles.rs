@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{ErrorKind, Read},
+    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
@@ -127,14 +127,7 @@ pub(crate) fn read_ini(
 }
 
 pub(crate) fn read_text(path: &Path) -> Result<String> {
-    let mut text = String::new();
     File::open(path)
-        .and_then(|file| file.take(MAX_FILE + 1).read_to_string(&mut text))
-        .with_context(|| format!("cannot read {}", path.display()))?;
-    ensure!(
-        text.len() as u64 <= MAX_FILE,
-        "{} is larger than 1 MiB",
-        path.display()
-    );
-    Ok(text)
+        .and_then(|file| ikada_fs::read_text_up_to(file, MAX_FILE))
+        .with_context(|| format!("cannot read {}", path.display()))
 }

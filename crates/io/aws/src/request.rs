@@ -106,8 +106,8 @@ impl Request {
                 .as_ref()
                 .to_vec()
         };
-        let signature = hex(
-            &[day.as_str(), region, service, "aws4_request", text.as_str()]
+        let signature = hex::encode(
+            [day.as_str(), region, service, "aws4_request", text.as_str()]
                 .into_iter()
                 .fold(secret, mac),
         );
@@ -187,11 +187,7 @@ fn encode(text: &str) -> String {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest::digest(&digest::SHA256, bytes))
 }
 
 #[cfg(test)]

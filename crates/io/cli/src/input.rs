@@ -34,7 +34,7 @@ pub fn read_bounded(source: impl Read, name: &str, limit: u64) -> Result<String,
             limit,
         });
     }
-    ikada_text::encoding::decode(bytes).map_err(|cause| InputError::Encoding {
+    ikada_text::encoding::decode(&bytes).map_err(|cause| InputError::Encoding {
         name: name.to_owned(),
         cause,
     })

@@ -53,10 +53,5 @@ pub struct Response {
 /// would not do, because a control plane could claim that of another cluster, and then replay the
 /// proof there.
 pub fn audience(cluster: &str, certificate: &[u8]) -> String {
-    format!(
-        "{cluster}/{}",
-        ikada_pki::sha256(certificate)
-            .map(|byte| format!("{byte:02x}"))
-            .concat()
-    )
+    format!("{cluster}/{}", hex::encode(ikada_pki::sha256(certificate)))
 }

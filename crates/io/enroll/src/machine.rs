@@ -8,7 +8,7 @@ use std::{
     cell::Cell,
     fs,
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -164,17 +164,9 @@ impl Machine {
             return Ok(false);
         }
         let path = self.path(path);
-        let directory = create_parent(&path)?;
-        let write = || {
-            let mut file = tempfile::NamedTempFile::new_in(directory)?;
-            file.write_all(content.as_bytes())?;
-            file.as_file()
-                .set_permissions(fs::Permissions::from_mode(mode))?;
-            file.as_file().sync_all()?;
-            file.persist(&path)?;
-            fs::File::open(directory)?.sync_all()
-        };
-        write().map_err(failed("write", &path))?;
+        create_parent(&path)?;
+        ikada_fs::atomic::write_with_mode(&path, content.as_bytes(), mode)
+            .map_err(failed("write", &path))?;
         self.changed(&format!("Wrote {}", path.display()));
         Ok(true)
     }
@@ -205,12 +197,11 @@ impl Machine {
     }
 }
 
-pub(crate) fn create_parent(path: &Path) -> Result<&Path, SetupError> {
+pub(crate) fn create_parent(path: &Path) -> Result<(), SetupError> {
     let parent = path.parent().unwrap_or(path);
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o755)
         .create(parent)
-        .map_err(failed("create", parent))?;
-    Ok(parent)
+        .map_err(failed("create", parent))
 }

@@ -15,7 +15,6 @@ use ikada_model::{
 };
 use serde_json::{Value, json};
 use std::{
-    io::Read,
     path::PathBuf,
     sync::{Arc, OnceLock},
 };
@@ -140,17 +139,14 @@ pub(crate) enum Source {
 
 impl Source {
     pub fn read(&self) -> Result<String, IssueError> {
-        let mut text = String::new();
-        match self {
-            Source::Text(given) => text.push_str(given),
-            Source::File(path) => {
-                let read = std::fs::File::open(path)
-                    .and_then(|file| file.take(MAX_FILE).read_to_string(&mut text));
-                read.map_err(|e| {
+        let text = match self {
+            Source::Text(given) => given.clone(),
+            Source::File(path) => std::fs::File::open(path)
+                .and_then(|file| ikada_fs::read_text_up_to(file, MAX_FILE))
+                .map_err(|e| {
                     IssueError::Unavailable(format!("cannot read {}: {e}", path.display()))
-                })?;
-            }
-        }
+                })?,
+        };
         Ok(text.trim().to_owned())
     }
 }

@@ -13,7 +13,7 @@ use rustls::{
 };
 use std::{
     fs::File,
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
@@ -103,18 +103,12 @@ fn load<T>(
     path: &Path,
     parse: impl FnOnce(&str) -> Result<T, ikada_pki::Error>,
 ) -> Result<T, TlsError> {
-    let read = || {
-        let pem = io::read_to_string(open_file(path)?.take(MAX_FILE + 1))?;
-        if pem.len() as u64 > MAX_FILE {
-            Err(io::Error::from(io::ErrorKind::FileTooLarge))
-        } else {
-            Ok(pem)
-        }
-    };
-    let pem = read().map_err(|error| TlsError::Read {
-        path: path.to_owned(),
-        error,
-    })?;
+    let pem = open_file(path)
+        .and_then(|file| ikada_fs::read_text_up_to(file, MAX_FILE))
+        .map_err(|error| TlsError::Read {
+            path: path.to_owned(),
+            error,
+        })?;
     parse(&pem).map_err(|error| TlsError::Invalid {
         path: path.to_owned(),
         error,

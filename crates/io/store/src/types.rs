@@ -24,13 +24,8 @@ pub struct ClusterId(pub [u8; 16]);
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, byte) in self.0.iter().enumerate() {
-            if matches!(i, 4 | 6 | 8 | 10) {
-                f.write_str("-")?;
-            }
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        let groups = [0..4, 4..6, 6..8, 8..10, 10..16].map(|group| hex::encode(&self.0[group]));
+        f.write_str(&groups.join("-"))
     }
 }
 
@@ -47,16 +42,12 @@ impl FromStr for ClusterId {
         let bad = || InvalidClusterId {
             text: text.to_owned(),
         };
-        let digits: Vec<u8> = text.bytes().filter(|b| *b != b'-').collect();
-        if digits.len() != 32 || text.len() != 36 {
+        if text.len() != 36 {
             return Err(bad());
         }
-        let mut id = [0u8; 16];
-        for (slot, pair) in id.iter_mut().zip(digits.chunks_exact(2)) {
-            let pair = std::str::from_utf8(pair).map_err(|_| bad())?;
-            *slot = u8::from_str_radix(pair, 16).map_err(|_| bad())?;
-        }
-        Ok(Self(id))
+        hex::FromHex::from_hex(text.replace('-', ""))
+            .map(Self)
+            .map_err(|_| bad())
     }
 }
 

@@ -74,11 +74,7 @@ fn trusted_part(path: &Path) -> Result<String> {
     let Some(certificate) = chain.first() else {
         return Ok("of an unknown form".to_owned());
     };
-    let key: String = ikada_pki::sha256(&certificate.public_key)
-        .iter()
-        .take(8)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let key = hex::encode(&ikada_pki::sha256(&certificate.public_key)[..8]);
     Ok(if certificate.is_self_issued {
         format!("self-signed with the key {key}")
     } else {

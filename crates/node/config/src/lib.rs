@@ -293,15 +293,9 @@ fn bootstrap_params(v: &mut Values, dp_port: u16) -> Result<BootstrapParams> {
     let corefile_template = match v.optional(COREFILE) {
         None => None,
         Some(path) => {
-            let bytes =
-                std::fs::read(&path).with_context(|| format!("{COREFILE}: cannot read {path}"))?;
-            let text = ikada_text::encoding::decode(bytes.clone()).map(String::into_bytes);
-            Some(text.unwrap_or_else(|reason| {
-                v.warnings.push(format!(
-                    "{COREFILE}: {path} goes to proxies as it is: {reason}"
-                ));
-                bytes
-            }))
+            let text = ikada_fs::read_text(path.as_ref())
+                .with_context(|| format!("{COREFILE}: cannot read {path}"))?;
+            Some(text.into_bytes())
         }
     };
     let xds_port = match v.number("bootstrapServer.params.xdsPort")? {

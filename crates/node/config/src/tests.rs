@@ -65,27 +65,26 @@ fn what_this_version_does_not_do_is_said() {
 }
 
 #[test]
-fn a_corefile_in_another_encoding_is_passed_on() {
+fn a_corefile_is_read_as_text() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("Corefile");
     let load = |bytes: &[u8]| {
         std::fs::write(&path, bytes).unwrap();
         let name = "KUMA_BOOTSTRAP_SERVER_PARAMS_COREFILE_TEMPLATE_PATH".to_owned();
-        let (config, warnings) = Config::load(
+        Config::load(
             None,
             [(name, path.display().to_string())],
             &Flags::default(),
         )
-        .unwrap();
-        (config.bootstrap.corefile_template.unwrap(), warnings.len())
+        .map(|(config, _)| config.bootstrap.corefile_template.unwrap())
     };
-    assert_eq!(
-        load(b"# Z\xfcrich\n.:53 {}\n"),
-        (b"# Z\xfcrich\n.:53 {}\n".to_vec(), 1)
-    );
-    assert_eq!(
-        load("\u{feff}.:53 {}\n".as_bytes()),
-        (b".:53 {}\n".to_vec(), 0)
+
+    assert_eq!(load("\u{feff}.:53 {}\n".as_bytes()).unwrap(), b".:53 {}\n");
+
+    let error = format!("{:#}", load(b"# Z\xfcrich\n.:53 {}\n").unwrap_err());
+    assert!(
+        error.contains("Corefile: line 1 is not valid UTF-8"),
+        "{error}"
     );
 }
 

@@ -410,8 +410,7 @@ mod tests {
         put("c.crt", &der);
         let e = format!("{:#}", load().unwrap_err());
         assert!(
-            e.contains("c.crt")
-                && e.ends_with("this is DER; convert it with `openssl x509 -inform der`"),
+            e.contains("c.crt") && e.ends_with("a certificate or key as PEM"),
             "{e}"
         );
     }

@@ -153,15 +153,13 @@ fn encryption_key(id: Option<&str>) -> anyhow::Result<String> {
     ))
 }
 
-/// The key of a file as PEM or DER. It may be in base64, as `generate signing-key` prints it.
-fn key_data(file: Vec<u8>) -> Vec<u8> {
-    let Ok(text) = ikada_text::encoding::decode(file.clone()) else {
-        return file;
-    };
+/// Reads a key in PEM. It may be in base64, as `generate signing-key` prints it.
+fn read_key(file: &std::path::Path) -> std::io::Result<Vec<u8>> {
+    let text = ikada_fs::read_text(file)?;
     let packed: String = text.split_whitespace().collect();
-    STANDARD
+    Ok(STANDARD
         .decode(packed)
-        .unwrap_or_else(|_| text.into_bytes())
+        .unwrap_or_else(|_| text.into_bytes()))
 }
 
 fn valid_for(life: &TokenOptions) -> String {
@@ -176,10 +174,8 @@ async fn token<C: Claims>(
     claims: &C,
 ) -> anyhow::Result<()> {
     if let (Some(file), Some(kid)) = (&life.signing_key_path, &life.kid) {
-        let data = key_data(
-            std::fs::read(file)
-                .with_context(|| format!("cannot read the signing key {}", file.display()))?,
-        );
+        let data = read_key(file)
+            .with_context(|| format!("cannot read the signing key {}", file.display()))?;
         let key = SigningKey::parse(kid, &data)
             .with_context(|| format!("cannot use the signing key {}", file.display()))?;
         return output::write(issue(claims, &key, life.valid_for, SystemTime::now())?.as_bytes());
@@ -204,6 +200,11 @@ mod tests {
 
     #[test]
     fn a_signing_key_is_read_in_every_form() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let key_data = |content: Vec<u8>| {
+            std::fs::write(&file, content).unwrap();
+            read_key(file.path()).unwrap()
+        };
         let pem = generate_signing_key().unwrap();
         let packed = STANDARD.encode(&pem);
         let (start, end) = packed.split_at(76);
@@ -222,8 +223,6 @@ mod tests {
             .chain(pem.encode_utf16().flat_map(u16::to_le_bytes))
             .collect();
         SigningKey::parse("1", &key_data(wide)).unwrap();
-        let binary = vec![0x30, 0x82, 0xff, 0x00];
-        assert_eq!(key_data(binary.clone()), binary);
     }
 
     #[test]

@@ -218,12 +218,7 @@ fn identify(text: &str) -> Result<(Option<KeyScope>, String)> {
         let bytes = URL_SAFE_NO_PAD.decode(encoded).unwrap_or_default();
         return Ok((
             None,
-            bytes
-                .get(49..57)
-                .context("the join token is incomplete")?
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
+            hex::encode(bytes.get(49..57).context("the join token is incomplete")?),
         ));
     }
     let claims = unverified_claims(&token).context("the file does not have one complete token")?;
@@ -329,9 +324,7 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
             } else {
                 Box::new(std::fs::File::open(file).with_context(unreadable)?)
             };
-            identify(
-                &std::io::read_to_string(source.take(MAX_FILE_BYTES)).with_context(unreadable)?,
-            )?
+            identify(&ikada_fs::read_text_up_to(source, MAX_FILE_BYTES).with_context(unreadable)?)?
         }
         (None, kind) => {
             let scope = match kind.context("an id needs --kind")? {

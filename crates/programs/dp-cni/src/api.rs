@@ -70,11 +70,7 @@ impl Credentials {
         };
         let host = variable("KUBERNETES_SERVICE_HOST")?;
         let port = variable("KUBERNETES_SERVICE_PORT")?;
-        let server = if host.contains(':') {
-            format!("https://[{host}]:{port}")
-        } else {
-            format!("https://{host}:{port}")
-        };
+        let server = format!("https://{}", ikada_model::url::join_host_port(&host, port));
         Ok(Credentials {
             server,
             ca: file("ca.crt")?,

@@ -123,8 +123,7 @@ pub fn name_servers(path: &Path) -> anyhow::Result<Vec<SocketAddr>> {
     let mut bytes = Vec::new();
     let read = fs::File::open(path).and_then(|file| file.take(1 << 20).read_to_end(&mut bytes));
     read.with_context(|| format!("cannot read the name servers in {}", path.display()))?;
-    Ok(String::from_utf8_lossy(&bytes)
-        .trim_start_matches('\u{feff}')
+    Ok(ikada_text::encoding::decode_lossy(&bytes)
         .split(['\n', '\r'])
         .filter_map(name_server)
         .collect())

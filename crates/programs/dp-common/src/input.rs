@@ -94,10 +94,13 @@ fn copy(path: &Path, directory: &Path) -> anyhow::Result<()> {
         return Ok(());
     };
     let owner = directory.metadata()?;
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(text.as_bytes())?;
-    fchown(file.as_file(), Some(owner.uid()), Some(owner.gid()))?;
-    Ok(file.persist(copy_of(path, directory)).map(drop)?)
+    Ok(ikada_fs::atomic::write_with(
+        &copy_of(path, directory),
+        |file| {
+            file.write_all(text.as_bytes())?;
+            fchown(file, Some(owner.uid()), Some(owner.gid()))
+        },
+    )?)
 }
 
 #[cfg(test)]

@@ -66,8 +66,11 @@ pub async fn leave(args: &Leave) -> Result<()> {
 }
 
 fn is_own_data(name: &str) -> bool {
-    OWN_DATA.contains(&name.strip_suffix(".tmp").unwrap_or(name))
-        || name.starts_with("before-recovery-")
+    // A write that was cut off leaves `NAME.tmp` or `.NAME.RANDOM`.
+    let unfinished = name
+        .strip_suffix(".tmp")
+        .or_else(|| Some(name.strip_prefix('.')?.rsplit_once('.')?.0));
+    OWN_DATA.contains(&unfinished.unwrap_or(name)) || name.starts_with("before-recovery-")
 }
 
 impl Node {

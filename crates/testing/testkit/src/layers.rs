@@ -45,10 +45,11 @@ const LAYERS_WITHOUT_IO: [&str; 3] = ["util", "domain", "core"];
 /// The third-party crates that those layers may use. Of `tokio`, they use tasks, timers and
 /// channels. Of `envoy-types`, they use the messages. With `tracing`, the program does the writing.
 const CRATES_WITHOUT_IO: &str = "
-    async-trait aws-lc-rs base64 bytes envoy-types foldhash http imbl ipnet itoa json-patch
-    jsonwebtoken k8s-openapi memchr parking_lot proc-macro2 prometheus-client prost prost-reflect
-    quote rand rcgen regex regex-syntax rustls schemars serde serde-saphyr serde_json
-    serde_path_to_error sha2 smallvec strsim syn thiserror time tokio tracing uuid x509-parser zstd";
+    async-trait aws-lc-rs base64 bytes encoding_rs envoy-types foldhash hex http imbl ipnet itoa
+    json-patch jsonwebtoken k8s-openapi memchr parking_lot pem proc-macro2 prometheus-client prost
+    prost-reflect quote rand rcgen regex regex-syntax rustls schemars serde serde-saphyr
+    serde_json serde_path_to_error sha2 smallvec strsim syn thiserror time tokio tracing uuid
+    x509-parser zstd";
 
 /// The names through which code reaches sockets and the standard streams. `std::net` and `std::io`
 /// cannot be forbidden whole, because they also have addresses and errors.

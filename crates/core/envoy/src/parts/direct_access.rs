@@ -6,13 +6,13 @@ use crate::{
     view::ProxyView,
     wire::{
         hcm::tcp_proxy,
-        proto::{boolv, host_port, socket},
+        proto::{boolv, socket},
         resources::{Chain, ListenerItem, NetworkFilter, ProxyPart, ResourceSet},
         tls,
     },
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
-use ikada_model::{Dataplane, Kind, Resource};
+use ikada_model::{Dataplane, Kind, Resource, url::join_host_port};
 use ikada_policy::budget;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -113,7 +113,7 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, outbounds: 
 }
 
 fn listener(address: &str, port: u32) -> ListenerItem {
-    let name = format!("{CLUSTER}_{}", host_port(address, port));
+    let name = format!("{CLUSTER}_{}", join_host_port(address, port));
     ListenerItem {
         chains: vec![Chain {
             filters: vec![NetworkFilter::TcpProxy(Box::new(tcp_proxy(&name, CLUSTER)))],

@@ -145,10 +145,7 @@ fn listener(mesh_view: &MeshView<'_>, key: &ListenerKey) -> Generated {
 }
 
 fn routes(mesh_view: &MeshView<'_>, listener: &str, path: &str, body: &str) -> [Route; 2] {
-    let etag: String = sha256(body.as_bytes())
-        .iter()
-        .map(|b| format!("{b:02x}"))
-        .collect();
+    let etag = hex::encode(sha256(body.as_bytes()));
     let at = |headers: Vec<HeaderMatcher>| {
         Some(RouteMatch {
             path_specifier: Some(PathSpecifier::Path(path.to_owned())),

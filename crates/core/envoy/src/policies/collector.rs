@@ -6,7 +6,7 @@ use crate::{
     wire::{
         hcm::static_cluster,
         naming::socket_path,
-        proto::{host_port, pipe, seconds, socket},
+        proto::{pipe, seconds, socket},
         resources::{ClusterItem, HttpVersion, ProxyPart},
         tls,
     },
@@ -19,6 +19,7 @@ use ikada_model::{
     Kind,
     kinds::mesh_open_telemetry_backend::{MeshOpenTelemetryBackend, Protocol},
     policy::otel::Collector,
+    url::join_host_port,
 };
 use ikada_policy::{backend::oldest_with_labels, budget};
 use serde::{Deserialize, Serialize};
@@ -114,7 +115,7 @@ pub(super) fn resolve(proxy: &ProxyView<'_>, given: &Collector) -> Option<Target
         });
     }
     let socket = socket_path(&meta.workdir, &format!("kuma-otel-{name}"));
-    let endpoint = host_port(&host.unwrap_or_default(), port);
+    let endpoint = join_host_port(&host.unwrap_or_default(), port);
     let authority = if is_own { "localhost" } else { "" }.to_owned();
     let relay = Relay {
         name: name.clone(),
@@ -209,7 +210,7 @@ impl Target {
         let scheme = if self.tls { "https" } else { "http" };
         let uri = format!(
             "{scheme}://{}{}/v1/{signal}",
-            host_port(&self.host, self.port),
+            join_host_port(&self.host, self.port),
             self.path.trim_end_matches('/')
         );
         let uri = HttpUri {

@@ -251,7 +251,7 @@ fn headers(conf: Option<&HeaderModifier>, client: &str) -> Vec<HeaderValueOption
 
 /// Bytes to send or expect, as the hexadecimal digits that Envoy reads.
 pub(super) fn payload(bytes: &[u8]) -> Option<Payload> {
-    let digits: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
+    let digits = hex::encode(bytes);
     (!bytes.is_empty()).then_some(Payload {
         payload: Some(payload::Payload::Text(digits)),
     })

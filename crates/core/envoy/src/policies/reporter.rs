@@ -4,11 +4,10 @@ use super::{
     collector::{self, Target},
     trace::Tracer,
 };
-use crate::{
-    view::ProxyView,
-    wire::{naming::socket_path, proto::host_port},
+use crate::{view::ProxyView, wire::naming::socket_path};
+use ikada_model::{
+    Kind, Kri, kinds::mesh_access_log, labels, policy::otel::Collector, url::join_host_port,
 };
-use ikada_model::{Kind, Kri, kinds::mesh_access_log, labels, policy::otel::Collector};
 use ikada_policy::{PolicySpec, TypedMatch, budget};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -128,7 +127,7 @@ fn collectors(proxy: &ProxyView<'_>, logs: &TypedMatch) -> BTreeMap<String, (Str
                 };
                 let is_inline = given.endpoint().is_some();
                 if is_inline {
-                    target.name = host_port(&target.host, target.port);
+                    target.name = join_host_port(&target.host, target.port);
                 }
                 budget::steps(clusters.len() / 2);
                 let n = clusters

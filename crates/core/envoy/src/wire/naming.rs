@@ -1,9 +1,8 @@
 //! Names of generated resources, legacy and unified.
 
-use crate::wire::proto::host_port;
 use ikada_model::{
     Dataplane, Kri, Resource, Tags, kinds::mesh_gateway::Protocol, kri::fnv1a64,
-    labels::TAG_SERVICE,
+    labels::TAG_SERVICE, url::join_host_port,
 };
 use ikada_policy::writer::GATEWAY_API_OWNER;
 use std::collections::BTreeMap;
@@ -122,14 +121,14 @@ impl Naming {
         if self.unified {
             self_inbound(section)
         } else {
-            format!("inbound:{}", host_port(address, port))
+            format!("inbound:{}", join_host_port(address, port))
         }
     }
     /// Listener of an outbound; `kri` for real destinations.
     pub(crate) fn outbound_listener(self, address: &str, port: u32, kri: Option<&Kri>) -> String {
         match kri {
             Some(kri) if self.unified => kri.to_string(),
-            _ => format!("outbound:{}", host_port(address, port)),
+            _ => format!("outbound:{}", join_host_port(address, port)),
         }
     }
     /// DNS listener.

@@ -165,14 +165,7 @@ pub(crate) fn cidr(text: &str) -> CidrRange {
         prefix_len: u32v(len.parse().unwrap_or(full)),
     }
 }
-/// Text of an address and port as names use it: `10.0.0.1:80`, `[::1]:80`.
-pub(crate) fn host_port(address: &str, port: u32) -> String {
-    if address.contains(':') {
-        format!("[{address}]:{port}")
-    } else {
-        format!("{address}:{port}")
-    }
-}
+
 /// A name as stat prefix: every character outside of `[A-Za-z0-9_-]` becomes `_`.
 pub(crate) fn sanitize(name: &str) -> String {
     let mut out = String::with_capacity(name.len());
@@ -193,7 +186,6 @@ mod tests {
     #[test]
     fn names() {
         assert_eq!(sanitize("inbound:[::1]:80"), "inbound____1__80");
-        assert_eq!(host_port("::1", 80), "[::1]:80");
         assert_eq!(cidr("::1/128").prefix_len, u32v(128));
         assert_eq!(cidr("10.0.0.1").prefix_len, u32v(32));
     }

@@ -9,7 +9,7 @@ use crate::{
     wire::{
         inspectors,
         naming::Naming,
-        proto::{boolv, host_port, socket},
+        proto::{boolv, socket},
         resources::{Chain, ListenerItem, ProxyPart, ResourceSet, encoded},
         tls::{self, Membership},
     },
@@ -19,7 +19,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::TrafficDirection,
     listener::v3::{FilterChain, Listener},
 };
-use ikada_model::{Dataplane, Kind, Mesh};
+use ikada_model::{Dataplane, Kind, Mesh, url::join_host_port};
 use ikada_policy::identity::{has_identities, trust_bundles};
 use std::{collections::HashSet, sync::Arc};
 
@@ -184,7 +184,7 @@ fn listener(proxy: &ProxyView<'_>, role: &Role<'_>) -> Result<Listener, Generate
     let listener = Listener {
         name: unified
             .clone()
-            .unwrap_or_else(|| format!("inbound:{}", host_port(address, role.port))),
+            .unwrap_or_else(|| format!("inbound:{}", join_host_port(address, role.port))),
         stat_prefix: unified.unwrap_or_default(),
         address: socket(address, role.port),
         traffic_direction: TrafficDirection::Inbound as i32,

@@ -234,11 +234,7 @@ fn config_key(part: &str, id: &str) -> Key {
 
 /// So many bytes of the hash of a text, in hexadecimal.
 fn digest(text: &str, bytes: usize) -> String {
-    ikada_pki::sha256(text.as_bytes())
-        .iter()
-        .take(bytes)
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(&ikada_pki::sha256(text.as_bytes())[..bytes])
 }
 
 fn is_config(key: &Key) -> bool {

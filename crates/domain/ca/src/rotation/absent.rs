@@ -83,7 +83,7 @@ impl Record {
 
 fn key_of(identity: &str) -> Key {
     let hash = ikada_pki::sha256(identity.as_bytes());
-    let hash: String = hash.iter().take(16).map(|b| format!("{b:02x}")).collect();
+    let hash = hex::encode(&hash[..16]);
     Key::new(Kind::Config, "", &format!("{PREFIX}{hash}"))
 }
 

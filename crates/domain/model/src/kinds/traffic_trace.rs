@@ -85,11 +85,7 @@ impl Conf {
                 let conf = canonicalize(&DATADOG_CONF, backend.conf.as_ref()?).ok()?;
                 let host = conf["address"].text();
                 let port = conf["port"].number();
-                let url = if host.contains(':') {
-                    format!("http://[{host}]:{port}")
-                } else {
-                    format!("http://{host}:{port}")
-                };
+                let url = format!("http://{}", crate::url::join_host_port(host, port));
                 (
                     BackendType::Datadog,
                     None,

@@ -60,7 +60,7 @@ impl ServerCas {
         let certificates = bundle_der(&self.trusted).unwrap_or_default();
         let bytes: Vec<u8> = certificates.iter().flat_map(|der| der.to_vec()).collect();
         let hash = sha256(&bytes);
-        hash.iter().take(8).map(|b| format!("{b:02x}")).collect()
+        hex::encode(&hash[..8])
     }
 
     /// Whether a bundle has a CA that is withdrawn.

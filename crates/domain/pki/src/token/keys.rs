@@ -177,40 +177,26 @@ impl fmt::Debug for VerificationKeys {
 /// # Errors
 /// Not an RSA key.
 pub fn public_key_pem(data: &[u8]) -> Result<String> {
-    Ok(crate::pem::encode("RSA PUBLIC KEY", &public_der(data)?))
+    Ok(ikada_text::pem::encode(
+        "RSA PUBLIC KEY",
+        &public_der(data)?,
+    ))
 }
 
 fn public_der(data: &[u8]) -> Result<Vec<u8>> {
-    use rustls::pki_types::pem::{SectionKind, from_buf};
-    let mut rest = data;
-    while let Ok(Some((kind, der))) = from_buf(&mut rest) {
-        match kind {
-            SectionKind::RsaPrivateKey | SectionKind::PrivateKey => {
-                return key::rsa_public_of(&key::rsa_private_der(data)?);
-            }
-            SectionKind::PublicKey => {
-                let (_, info) =
-                    SubjectPublicKeyInfo::from_der(&der).map_err(|e| Error::Key(e.to_string()))?;
+    for block in ikada_text::pem::blocks(&String::from_utf8_lossy(data)).flatten() {
+        match block.tag() {
+            "RSA PRIVATE KEY" | "PRIVATE KEY" => break,
+            "RSA PUBLIC KEY" => return Ok(block.into_contents()),
+            "PUBLIC KEY" => {
+                let (_, info) = SubjectPublicKeyInfo::from_der(block.contents())
+                    .map_err(|e| Error::Key(e.to_string()))?;
                 return Ok(info.subject_public_key.data.to_vec());
             }
             _ => {}
         }
     }
-    if let Some(der) = pkcs1_public(data) {
-        return Ok(der);
-    }
     key::rsa_public_of(&key::rsa_private_der(data)?)
-}
-
-/// Body of a block `RSA PUBLIC KEY`, a label that rustls-pki-types does not know.
-fn pkcs1_public(data: &[u8]) -> Option<Vec<u8>> {
-    use base64::{Engine, engine::general_purpose::STANDARD};
-    let text = std::str::from_utf8(data).ok()?;
-    let (_, body) = text.split_once("-----BEGIN RSA PUBLIC KEY-----")?;
-    let (body, _) = body.split_once("-----END RSA PUBLIC KEY-----")?;
-    STANDARD
-        .decode(body.split_ascii_whitespace().collect::<String>())
-        .ok()
 }
 
 impl VerificationKeys {

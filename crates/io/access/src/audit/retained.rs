@@ -4,13 +4,12 @@
 //! They move to `audit.log.retained`, which is as large as one rotated file. A user loses records
 //! there only while holding as much as any other.
 
-use ikada_fs::portable::OpenOptionsExt;
 use ikada_fs::rotation::{Rotator, retention_time};
 use ikada_model::Timestamp;
 use serde::Deserialize;
 use std::{
     collections::HashMap,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, BufRead, BufReader, BufWriter, Write},
     path::PathBuf,
 };
@@ -63,7 +62,6 @@ fn share(mut sizes: Vec<u64>, mut capacity: u64) -> u64 {
 /// too old.
 pub(super) fn update(rotator: &Rotator) -> io::Result<()> {
     let retained = rotator.path.with_added_extension("retained");
-    let next = rotator.path.with_added_extension("retaining");
     let files: Vec<PathBuf> = Some(retained.clone())
         .filter(|path| path.exists())
         .into_iter()
@@ -89,29 +87,21 @@ pub(super) fn update(rotator: &Rotator) -> io::Result<()> {
         remaining.values().copied().collect(),
         rotator.rotation.max_bytes,
     );
-    let mut out = BufWriter::new(
-        OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&next)?,
-    );
-    let written = read(&files, oldest, |user, text| {
-        let remaining = remaining.entry(user).or_default();
-        let fits = *remaining <= share;
-        *remaining = remaining.saturating_sub(text.len() as u64 + 1);
-        if fits {
-            out.write_all(text).and_then(|()| out.write_all(b"\n"))
-        } else {
-            Ok(())
-        }
-    });
-    let result = written
-        .and_then(|()| out.flush())
-        .and_then(|()| out.get_ref().sync_data())
-        .and_then(|()| fs::rename(&next, &retained));
-    result.inspect_err(|_| drop(fs::remove_file(&next)))
+
+    ikada_fs::atomic::write_with(&retained, |file| {
+        let mut out = BufWriter::new(file);
+        read(&files, oldest, |user, text| {
+            let remaining = remaining.entry(user).or_default();
+            let fits = *remaining <= share;
+            *remaining = remaining.saturating_sub(text.len() as u64 + 1);
+            if fits {
+                out.write_all(text).and_then(|()| out.write_all(b"\n"))
+            } else {
+                Ok(())
+            }
+        })?;
+        out.flush()
+    })
 }
 
 #[cfg(test)]

@@ -101,10 +101,7 @@ fn read(resource: &Resource) -> Option<Stored> {
 }
 
 fn key(challenge: &str, code: &str) -> Key {
-    let hash: String = ikada_pki::sha256(format!("{challenge}.{code}").as_bytes())
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash = hex::encode(ikada_pki::sha256(format!("{challenge}.{code}").as_bytes()));
     Key::new(Kind::Config, "", &format!("{NAME_PREFIX}{hash}"))
 }
 

@@ -13,7 +13,6 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use std::{
     ffi::OsStr,
     fmt,
-    io::Read,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -84,8 +83,7 @@ impl Keys {
     /// occurs twice. Keys are never quoted.
     pub fn parse(text: &str) -> Result<Keys, KeysError> {
         let mut keys: Vec<Key> = Vec::new();
-        // Editors of Windows begin a file with a mark.
-        for (n, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+        for (n, line) in text.lines().enumerate() {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
@@ -141,23 +139,12 @@ impl Keys {
     /// The file cannot be read, or as [`Keys::parse`]; both name the file.
     pub fn read(path: &Path) -> Result<(Keys, Option<String>), KeysError> {
         let named = |what: &dyn fmt::Display| KeysError(format!("{}: {what}", path.display()));
-        let mut text = String::new();
         let file = std::fs::File::open(path).map_err(|e| named(&e))?;
         #[cfg(unix)]
         let mode = std::os::unix::fs::MetadataExt::mode(&file.metadata().map_err(|e| named(&e))?);
         #[cfg(not(unix))]
         let mode = 0o600;
-        file.take(MAX_FILE_BYTES + 1)
-            .read_to_string(&mut text)
-            .map_err(|e| match e.kind() {
-                std::io::ErrorKind::InvalidData => {
-                    named(&"it is not UTF-8 text (UTF-16, or raw bytes?): save it as UTF-8")
-                }
-                _ => named(&e),
-            })?;
-        if text.len() as u64 > MAX_FILE_BYTES {
-            return Err(named(&format!("it is larger than {MAX_FILE_BYTES} bytes")));
-        }
+        let text = ikada_fs::read_text_up_to(file, MAX_FILE_BYTES).map_err(|e| named(&e))?;
         let keys = Keys::parse(&text).map_err(|e| named(&e.0))?;
         // The group is left out: a credential of systemd is readable for its service by an access
         // list, which shows as the group's.

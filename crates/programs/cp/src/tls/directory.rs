@@ -11,12 +11,7 @@
 
 use anyhow::{Context, Result};
 use ikada_pki::PemPair;
-use std::{
-    fs,
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-    path::PathBuf,
-};
+use std::{fs, io, os::unix::fs::DirBuilderExt, path::PathBuf};
 
 const SHOWN: &str = "kuma-cp";
 const EARLIER: &str = "earlier";
@@ -120,24 +115,12 @@ impl Directory {
     /// Replaced as a whole, or not at all.
     fn replace(&self, name: &str, kind: &str, text: &str) -> Result<()> {
         let path = self.path(name, kind);
-        let aside = self.path(name, "tmp");
-        let write = || {
-            fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&self.0)?;
-            let mut file = fs::OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&aside)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&aside, &path)?;
-            fs::File::open(&self.0)?.sync_all()
-        };
-        write().with_context(|| format!("cannot write {}", path.display()))
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.0)
+            .and_then(|()| ikada_fs::atomic::write_private(&path, text.as_bytes()))
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 }
 

@@ -79,7 +79,7 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<SourceDocument>> {
         }
         return Ok(split(
             source,
-            &ikada_text::encoding::decode(bytes)
+            &ikada_text::encoding::decode(&bytes)
                 .map_err(|e| anyhow!("cannot read {source}: {e}"))?,
         ));
     }

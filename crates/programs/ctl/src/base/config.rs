@@ -5,7 +5,6 @@ use anyhow::{Context, anyhow, bail};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::{
     fs,
-    io::Write,
     path::{Path, PathBuf},
 };
 
@@ -205,7 +204,7 @@ fn parse(text: &str) -> Result<Configuration, SyntaxError> {
 /// # Errors
 /// It cannot be written.
 pub fn save(path: &Path, config: &Configuration) -> anyhow::Result<()> {
-    use ikada_fs::portable::{DirBuilderExt, OpenOptionsExt};
+    use ikada_fs::portable::DirBuilderExt;
     let failed = || format!("cannot write the configuration file {}", path.display());
     // A link is the user's, so the file behind it is replaced.
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
@@ -217,20 +216,7 @@ pub fn save(path: &Path, config: &Configuration) -> anyhow::Result<()> {
             .with_context(failed)?;
     }
     let text = crate::base::output::yaml(&serde_json::to_value(config)?)?;
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{}", std::process::id()));
-    let temporary = PathBuf::from(name);
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)
-        .with_context(failed)?;
-    file.write_all(text.as_bytes())
-        .and_then(|()| file.sync_all())
-        .and_then(|()| fs::rename(&temporary, path))
-        .with_context(failed)
+    ikada_fs::atomic::write_private(path, text.as_bytes()).with_context(failed)
 }
 
 /// The saved control plane with the address of `--address`, if `ikadactl login` has started a

@@ -6,12 +6,11 @@ use super::{
 };
 use crate::base::client::Client;
 use anyhow::{Context, anyhow, bail};
-use ikada_fs::portable::OpenOptionsExt;
 use ikada_raft::{Keys, Options, Start};
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{BufReader, IsTerminal, Read, Write},
-    path::{Path, PathBuf},
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -77,56 +76,6 @@ impl<R: Read> Read for ProgressReader<R> {
     }
 }
 
-/// A temporary file next to the destination. It is deleted on drop, unless it was kept.
-struct PartialFile {
-    path: PathBuf,
-    kept: bool,
-}
-
-impl PartialFile {
-    /// Readable by its owner alone.
-    fn create(file: &Path) -> anyhow::Result<(PartialFile, File)> {
-        let name = file
-            .file_name()
-            .ok_or_else(|| anyhow!("{} names no file", file.display()))?;
-        let path = file.with_file_name(format!(
-            ".{}.{}.tmp",
-            name.to_string_lossy(),
-            std::process::id()
-        ));
-        let out = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-        Ok((PartialFile { path, kept: false }, out))
-    }
-    /// Gives it its name, durably. Without `overwrite` a file that has it by now is left alone.
-    fn keep(mut self, file: &Path, overwrite: bool) -> anyhow::Result<()> {
-        let to = |e: std::io::Error| anyhow!("cannot write {}: {e}", file.display());
-        if overwrite {
-            fs::rename(&self.path, file).map_err(to)?;
-            self.kept = true;
-        } else {
-            fs::hard_link(&self.path, file).map_err(to)?;
-        }
-        let dir = file
-            .parent()
-            .filter(|d| !d.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        ikada_fs::portable::sync_dir(dir).map_err(to)
-    }
-}
-
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        if !self.kept {
-            fs::remove_file(&self.path).ok();
-        }
-    }
-}
-
 /// Verifies a whole backup, and returns its metadata.
 fn check(file: &Path, shown: &Path) -> anyhow::Result<ikada_raft::Contents> {
     let input = File::open(file).with_context(|| format!("cannot read {}", shown.display()))?;
@@ -156,7 +105,12 @@ pub async fn save(
         );
     }
     // First the file: a directory that cannot be written to is no reason to copy everything.
-    let (partial, mut out) = PartialFile::create(file)?;
+    // The download is read back before it gets its name, which `ikada_fs::atomic` does not offer.
+    let failed = || format!("cannot write {}", file.display());
+    let path = std::path::absolute(file).with_context(failed)?;
+    let directory = path.parent().with_context(failed)?;
+    let mut out = tempfile::NamedTempFile::new_in(directory).with_context(failed)?;
+
     let mut response = client.stream("/cluster/snapshot").await?;
     let mut progress = Progress::new("received", response.content_length());
     loop {
@@ -172,17 +126,23 @@ pub async fn save(
         else {
             break;
         };
-        out.write_all(&part)
-            .with_context(|| format!("cannot write {}", partial.path.display()))?;
+        out.write_all(&part).with_context(failed)?;
         progress.add(part.len() as u64);
     }
     let bytes = progress.bytes;
     drop(progress);
-    out.sync_all()
-        .with_context(|| format!("cannot write {}", partial.path.display()))?;
-    drop(out);
-    let contents = check(&partial.path, file).context("the download was discarded")?;
-    partial.keep(file, overwrite)?;
+
+    out.as_file().sync_all().with_context(failed)?;
+    let partial = out.into_temp_path();
+    let contents = check(&partial, file).context("the download was discarded")?;
+
+    let renamed = if overwrite {
+        partial.persist(file)
+    } else {
+        partial.persist_noclobber(file)
+    };
+    renamed.with_context(failed)?;
+    ikada_fs::portable::sync_dir(directory).with_context(failed)?;
     Ok(Saved {
         bytes,
         backup: Backup::new(file.to_owned(), contents),
@@ -308,46 +268,6 @@ pub async fn recover(data_dir: &Path, node: &Node) -> anyhow::Result<Recovered> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
-
-    #[test]
-    fn a_file_gets_its_name_when_it_is_whole() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("copy");
-        let names = || {
-            fs::read_dir(dir.path())
-                .unwrap()
-                .map(|e| e.unwrap().file_name().into_string().unwrap())
-                .collect::<Vec<_>>()
-        };
-        let (partial, mut out) = PartialFile::create(&file).unwrap();
-        out.write_all(b"half").unwrap();
-        drop((partial, out));
-        assert!(names().is_empty());
-        let (partial, mut out) = PartialFile::create(&file).unwrap();
-        out.write_all(b"whole").unwrap();
-        partial.keep(&file, false).unwrap();
-        assert_eq!(
-            (
-                names(),
-                fs::metadata(&file).unwrap().permissions().mode() & 0o777
-            ),
-            (vec!["copy".to_owned()], 0o600)
-        );
-        let (partial, _) = PartialFile::create(&file).unwrap();
-        assert!(partial.keep(&file, false).is_err());
-        assert_eq!(
-            (names(), fs::read(&file).unwrap()),
-            (vec!["copy".to_owned()], b"whole".to_vec())
-        );
-        let (partial, mut out) = PartialFile::create(&file).unwrap();
-        out.write_all(b"newer").unwrap();
-        partial.keep(&file, true).unwrap();
-        assert_eq!(
-            (names(), fs::read(&file).unwrap()),
-            (vec!["copy".to_owned()], b"newer".to_vec())
-        );
-    }
 
     #[test]
     fn progress_for_people() {

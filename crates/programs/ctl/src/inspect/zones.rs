@@ -81,8 +81,7 @@ fn address(proxy: &Overview) -> String {
         .as_ref()
         .map(|egress| (egress.networking.address.as_str(), egress.networking.port));
     match of_ingress.or(of_egress) {
-        Some((host, port)) if host.contains(':') => format!("[{host}]:{port}"),
-        Some((host, port)) => format!("{host}:{port}"),
+        Some((host, port)) => ikada_model::url::join_host_port(host, port),
         None => "-".to_owned(),
     }
 }

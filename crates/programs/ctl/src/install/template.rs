@@ -318,10 +318,9 @@ impl Templates {
                 .clone(),
             ("quote", [value]) => Value::from(text(value)).to_string().into(),
             ("toJson", [value]) => to_json(value).into(),
-            ("sha256sum", [Value::String(text)]) => ikada_pki::sha256(text.as_bytes())
-                .map(|byte| format!("{byte:02x}"))
-                .concat()
-                .into(),
+            ("sha256sum", [Value::String(text)]) => {
+                hex::encode(ikada_pki::sha256(text.as_bytes())).into()
+            }
             ("printf", [Value::String(format), values @ ..]) => {
                 let values = values.iter().map(text).chain([String::new()]);
                 format

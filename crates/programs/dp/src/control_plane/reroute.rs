@@ -25,11 +25,7 @@ fn address_of(cluster: &Value) -> Option<String> {
         .pointer("/loadAssignment/endpoints/0/lbEndpoints/0/endpoint/address/socketAddress")?;
     let host = address["address"].as_str()?;
     let port = address["portValue"].as_u64()?;
-    Some(if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    })
+    Some(ikada_model::url::join_host_port(host, port))
 }
 
 /// Returns the configuration as JSON, without the headers that Envoy would send to a node.

@@ -4,7 +4,6 @@ use super::descriptors;
 use anyhow::{Context, bail};
 use std::{
     fs,
-    io::Write,
     os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
@@ -181,13 +180,8 @@ impl WorkDir {
 
 /// Replaces a file in one step with one that only this user may read.
 pub fn write_secret(path: &Path, content: &[u8]) -> anyhow::Result<()> {
-    let write = || {
-        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-        file.write_all(content)?;
-        file.as_file().sync_all()?;
-        anyhow::Ok(file.persist(path).map(drop)?)
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    ikada_fs::atomic::write_private(path, content)
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -36,10 +36,7 @@ use std::{
     ffi::{CString, OsString},
     fs,
     io::{self, Read, Seek, Write},
-    os::{
-        fd::RawFd,
-        unix::{ffi::OsStringExt, fs::PermissionsExt},
-    },
+    os::{fd::RawFd, unix::ffi::OsStringExt},
     path::{Path, PathBuf},
     process::Stdio,
     time::{Duration, Instant, SystemTime},
@@ -361,13 +358,12 @@ pub fn time_left(dir: &Path) -> Duration {
 
 /// The command may run as another user than the proxy, who must be able to read the file.
 fn write_deadline(dir: &Path, timeout: Duration) -> anyhow::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(&serde_json::to_vec(
-        &SystemTime::now().checked_add(timeout),
-    )?)?;
-    file.as_file()
-        .set_permissions(PermissionsExt::from_mode(0o644))?;
-    Ok(file.persist(dir.join(DEADLINE_FILE)).map(drop)?)
+    let deadline = serde_json::to_vec(&SystemTime::now().checked_add(timeout))?;
+    Ok(ikada_fs::atomic::write_with_mode(
+        &dir.join(DEADLINE_FILE),
+        &deadline,
+        0o644,
+    )?)
 }
 
 /// Collects the exit status of earlier Envoys, which would otherwise stay as zombies.

@@ -4,8 +4,7 @@ use super::{FIRST_LOOKUP, Names};
 use ikada_envoy::host_names::{HostAddresses, ResolvedHosts};
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     net::IpAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -167,11 +166,7 @@ pub(super) fn load(file: &Path) -> SavedHosts {
 }
 
 fn save(file: &Path, hosts: &SavedHosts) -> io::Result<()> {
-    let temporary = file.with_extension("tmp");
-    let mut written = File::create(&temporary)?;
-    written.write_all(&serde_json::to_vec(hosts)?)?;
-    written.sync_all()?;
-    fs::rename(temporary, file)
+    ikada_fs::atomic::write_private(file, &serde_json::to_vec(hosts)?)
 }
 
 /// Writes each change to the file, and repeats a write that fails.

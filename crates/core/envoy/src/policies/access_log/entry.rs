@@ -2,7 +2,7 @@
 
 use crate::{
     policies::reporter::{self, Reporter},
-    wire::{encode::pack, proto::host_port},
+    wire::encode::pack,
 };
 use envoy_types::pb::{
     envoy::{
@@ -24,6 +24,7 @@ use envoy_types::pb::{
 use ikada_model::{
     envoy_rules::format,
     kinds::mesh_access_log::{Backend, BackendType, Format, FormatType, OpenTelemetry},
+    url::join_host_port,
 };
 use ikada_policy::budget;
 use serde_json::Value;
@@ -53,7 +54,7 @@ impl Traffic<'_> {
     /// A text with Kuma's placeholders filled in; Envoy fills in the others.
     fn fill(&self, text: &str) -> String {
         let r = self.reporter;
-        let address = host_port(&r.address, 0);
+        let address = join_host_port(&r.address, 0);
         let values = [
             ("%KUMA_SOURCE_ADDRESS%", address.as_str()),
             ("%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%", &r.address),

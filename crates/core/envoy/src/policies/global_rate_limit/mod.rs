@@ -159,9 +159,7 @@ impl Limited {
         };
         let authority = match &self.server {
             Server::Mesh(name) => name.clone(),
-            Server::External { host, port, .. } => {
-                crate::wire::proto::host_port(host, (*port).into())
-            }
+            Server::External { host, port, .. } => ikada_model::url::join_host_port(host, port),
         };
         let envoy = grpc_service::EnvoyGrpc {
             cluster_name: self.cluster(),

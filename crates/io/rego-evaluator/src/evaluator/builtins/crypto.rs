@@ -1,18 +1,15 @@
 //! Hashes and HMAC.
 
-use super::{
-    args::{Args, Outcome},
-    encoding::hex,
-};
+use super::args::{Args, Outcome};
 use aws_lc_rs::{constant_time, digest, hmac};
 
 pub(super) fn hash(args: Args<'_>, algorithm: &'static digest::Algorithm) -> Outcome {
-    Ok(hex(digest::digest(algorithm, args.text(0)?.as_bytes()).as_ref()).into())
+    Ok(hex::encode(digest::digest(algorithm, args.text(0)?.as_bytes())).into())
 }
 
 pub(super) fn mac(args: Args<'_>, algorithm: hmac::Algorithm) -> Outcome {
     let key = hmac::Key::new(algorithm, args.text(1)?.as_bytes());
-    Ok(hex(hmac::sign(&key, args.text(0)?.as_bytes()).as_ref()).into())
+    Ok(hex::encode(hmac::sign(&key, args.text(0)?.as_bytes())).into())
 }
 
 pub(super) fn equal(args: Args<'_>) -> Outcome {

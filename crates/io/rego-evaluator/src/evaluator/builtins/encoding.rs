@@ -46,17 +46,8 @@ pub(super) fn decode_base64url(digits: &str) -> Outcome<Vec<u8>> {
     decode(&[digits, padding].concat(), &URL_SAFE)
 }
 
-pub(super) fn hex(bytes: &[u8]) -> String {
-    let halves = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    halves
-        .filter_map(|half| char::from_digit(half.into(), 16))
-        .collect()
-}
-
 pub(super) fn decode_hex(args: Args<'_>) -> Outcome {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let byte = |pair: &[u8]| Some((digit(pair.first()?)? * 16 + digit(pair.get(1)?)?) as u8);
-    let bytes: Option<Vec<u8>> = args.text(0)?.as_bytes().chunks(2).map(byte).collect();
+    let bytes = hex::decode(args.text(0)?);
     Ok(utf8(bytes.defined()?)?.into())
 }
 

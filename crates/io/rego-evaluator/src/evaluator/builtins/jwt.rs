@@ -2,7 +2,7 @@
 
 use super::{
     args::{Args, Defined, Outcome, Stop, array, number, require, spelling, text},
-    encoding::{decode_base64url, hex},
+    encoding::decode_base64url,
     json,
     jwt_keys::{self, VerificationKey},
     time,
@@ -126,7 +126,7 @@ pub(super) fn decode(args: Args<'_>) -> Outcome {
         let payload = decode_base64url(token.payload)?;
         let content_type = field(&header, "cty").map_or(Ok(""), text);
         if content_type.map_err(|_| NOT_A_STRING)? != "JWT" {
-            let signature = hex(&decode_base64url(token.signature)?);
+            let signature = hex::encode(decode_base64url(token.signature)?);
             return Ok(array([header, parse_object(&payload)?, signature.into()]));
         }
         let inner = String::from_utf8(payload).defined()?;

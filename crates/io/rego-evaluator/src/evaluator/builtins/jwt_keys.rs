@@ -2,7 +2,7 @@
 
 use super::{
     args::{Defined, Outcome, Stop, require},
-    encoding::{decode_base64, decode_base64url},
+    encoding::decode_base64url,
 };
 use aws_lc_rs::{
     digest,
@@ -66,27 +66,22 @@ pub(super) fn read(text: &str) -> Outcome<Vec<VerificationKey>> {
     Ok(keys)
 }
 
-/// Returns the label and the bytes of a block that starts a line and ends the text.
-fn pem_block(text: &str) -> Outcome<(&str, Vec<u8>)> {
-    let starts_block = |line: &&str| line.starts_with("-----BEGIN ");
-    let mut lines = Vec::from_iter(text.lines().skip_while(|line| !starts_block(line))).into_iter();
-    let first = lines.next().defined()?.trim_end();
-    let label = first.strip_prefix("-----BEGIN ").defined()?;
-    let last = lines.next_back().defined()?.trim_end();
-    require(last.strip_prefix("-----END ") == Some(label))?;
-    let digits = String::from_iter(lines).replace([' ', '\t'], "");
-    let label = label.strip_suffix("-----").defined()?;
-    Ok((label, decode_base64(&digits)?))
-}
-
 fn from_pem(text: &str) -> Outcome<VerificationKey> {
-    let (label, der) = pem_block(text)?;
-    let info = match label {
+    // OPA takes one block, which starts a line and ends the text.
+    let last_line = text.lines().next_back().defined()?.trim_end();
+    require(text.lines().any(|line| line.starts_with("-----BEGIN ")))?;
+    require(last_line.starts_with("-----END ") && last_line.ends_with("-----"))?;
+    let mut blocks = ikada_text::pem::blocks(text);
+    let block = blocks.next().flatten().defined()?;
+    require(blocks.next().is_none())?;
+
+    let der = block.contents();
+    let info = match block.tag() {
         "CERTIFICATE" => {
-            let (_, certificate) = X509Certificate::from_der(&der).defined()?;
+            let (_, certificate) = X509Certificate::from_der(der).defined()?;
             certificate.tbs_certificate.subject_pki
         }
-        "PUBLIC KEY" => SubjectPublicKeyInfo::from_der(&der).defined()?.1,
+        "PUBLIC KEY" => SubjectPublicKeyInfo::from_der(der).defined()?.1,
         _ => return Err(Stop::Undefined),
     };
     let kind = match info.parsed().defined()? {

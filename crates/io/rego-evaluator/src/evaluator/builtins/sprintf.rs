@@ -221,7 +221,7 @@ impl<'a> Directive<'a> {
             'v' | 's' => cut(),
             'q' => quote(&cut()),
             'x' | 'X' => {
-                let mut digits = super::encoding::hex(&text.as_bytes()[..most.min(text.len())]);
+                let mut digits = hex::encode(&text.as_bytes()[..most.min(text.len())]);
                 if verb == 'X' {
                     digits.make_ascii_uppercase();
                 }

@@ -156,7 +156,7 @@ pub(super) const ALL: &[Builtin] = &[
     function("base64url.encode", 1, |a| Ok(URL_SAFE.encode(a.text(0)?).into())),
     function("base64url.encode_no_pad", 1, |a| Ok(URL_SAFE_NO_PAD.encode(a.text(0)?).into())),
     function("hex.decode", 1, encoding::decode_hex).tried(),
-    function("hex.encode", 1, |a| Ok(encoding::hex(a.text(0)?.as_bytes()).into())),
+    function("hex.encode", 1, |a| Ok(hex::encode(a.text(0)?).into())),
     function("json.is_valid", 1, json::is_valid),
     function("json.marshal", 1, json::marshal),
     function("json.marshal_with_options", 2, json::marshal_with_options),

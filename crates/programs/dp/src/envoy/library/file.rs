@@ -18,7 +18,7 @@ use std::{
     io::{self, Write},
     os::{
         fd::{AsRawFd, OwnedFd},
-        unix::fs::{MetadataExt, PermissionsExt},
+        unix::fs::MetadataExt,
     },
     path::{Path, PathBuf},
 };
@@ -116,11 +116,7 @@ fn copy_into(dir: &Path) -> io::Result<PathBuf> {
     }
 
     // A running Envoy may have mapped the earlier file, so that is replaced and not overwritten.
-    let mut copy = tempfile::NamedTempFile::new_in(&dir)?;
-    copy.write_all(LIBRARY)?;
-    copy.as_file()
-        .set_permissions(fs::Permissions::from_mode(0o644))?;
-    copy.persist(&file)?;
+    ikada_fs::atomic::write_with_mode(&file, LIBRARY, 0o644)?;
     Ok(file)
 }
 

@@ -20,8 +20,8 @@ use std::{
 const LOG_TARGET: &str = "ikada_dp::outage::file";
 
 const NAME: &str = "configuration";
-/// The name is fixed, so that crashes leave no more than one such file.
-const UNFINISHED: &str = "configuration.new";
+/// The start of the name of a file that is being written.
+const UNFINISHED: &str = ".configuration.";
 const FORMAT: &[u8] = b"ikada-dp configuration 1\n";
 const MAX_BYTES: u64 = 256 << 20;
 
@@ -131,21 +131,10 @@ impl StateFile {
             return Err(FileError::TooLarge);
         }
         self.written = None;
-        let unfinished = self.dir.join(UNFINISHED);
-        let _ = fs::remove_file(&unfinished);
-        let write = || {
-            let mut options = fs::OpenOptions::new();
-            let mut file = options
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(&unfinished)?;
-            parts.iter().try_for_each(|part| file.write_all(part))?;
-            file.sync_all()?;
-            fs::rename(&unfinished, self.dir.join(NAME))?;
-            self.sync_directory()
-        };
-        write().inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
+        self.remove_unfinished();
+        ikada_fs::atomic::write_with(&self.dir.join(NAME), |file| {
+            parts.iter().try_for_each(|part| file.write_all(part))
+        })?;
         self.written = Some(checksum);
         Ok(())
     }
@@ -172,21 +161,26 @@ impl StateFile {
         Ok(Some(body.len() as u64))
     }
 
-    fn sync_directory(&self) -> io::Result<()> {
-        fs::File::open(&self.dir)?.sync_all()
+    /// What a crash has left may be large, and holds private keys.
+    fn remove_unfinished(&self) {
+        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
     }
 
     /// Removes the file if there is one, and logs the `reason`. Returns false if it may stay.
     pub fn remove(&mut self, reason: &str) -> bool {
         self.written = None;
-        let _ = fs::remove_file(self.dir.join(UNFINISHED));
+        self.remove_unfinished();
         let path = self.dir.join(NAME);
         if let Err(e) = fs::symlink_metadata(&path) {
             // Only a failing disk may show the next start a file that this process cannot see.
             return e.raw_os_error() != Some(libc::EIO);
         }
 
-        let removed = fs::remove_file(path).and_then(|()| self.sync_directory());
+        let removed = fs::remove_file(path).and_then(|()| ikada_fs::portable::sync_dir(&self.dir));
         match &removed {
             Ok(()) => tracing::warn!(
                 target: LOG_TARGET,
@@ -224,7 +218,12 @@ mod tests {
             plan: b"plan".to_vec(),
             ..Content::default()
         };
-        fs::write(dir.path().join(UNFINISHED), "left by a crash").unwrap();
+        // As in a crash, nothing cleans up after this write.
+        ikada_fs::atomic::write_with(&path, |_| {
+            let unfinished = fs::read_dir(dir.path())?.next().unwrap()?.path();
+            fs::copy(&unfinished, unfinished.with_extension("crash0")).map(drop)
+        })
+        .unwrap();
         file.write(&content.encode_to_vec()).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);

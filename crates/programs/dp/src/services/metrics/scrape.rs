@@ -405,11 +405,7 @@ impl Scraper {
             &application.address
         };
         let port = u16::try_from(application.port)?;
-        let authority = if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        };
+        let authority = ikada_model::url::join_host_port(host, port);
         let targets = ikada_net::lookup::resolve(host, port)
             .await
             .with_context(|| format!("cannot resolve {host}"))?;
@@ -483,7 +479,7 @@ fn by_source(source: &str, value: f64) -> Sample {
 }
 
 fn parse(body: &[u8]) -> anyhow::Result<Families> {
-    Ok(text::parse(&String::from_utf8_lossy(body))?)
+    Ok(text::parse(&ikada_text::encoding::decode_lossy(body))?)
 }
 
 /// The source address that takes a connection to this machine's own address past the redirection

@@ -72,7 +72,6 @@ pub fn parse(text: &str) -> Result<Families, ParseError> {
     let is_open_metrics = text.trim_end().ends_with("# EOF");
     let mut families = Families::new();
     for (at, line) in text
-        .trim_start_matches('\u{feff}')
         .lines()
         .map(str::trim)
         .enumerate()

@@ -221,10 +221,7 @@ fn digest(world: &World) -> String {
         all.chain_update(r.key.to_string())
             .chain_update(r.spec.text())
     });
-    all.finalize()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(all.finalize())
 }
 
 /// `withoutKeys` has the resources with inline keys as a global of an earlier version shows them,

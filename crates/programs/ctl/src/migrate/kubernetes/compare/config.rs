@@ -68,10 +68,7 @@ fn address_text(address: &Value) -> String {
         ""
     };
     let port = socket["portValue"].number();
-    match socket["address"].text() {
-        host if host.contains(':') => format!("[{host}]:{port}{suffix}"),
-        host => format!("{host}:{port}{suffix}"),
-    }
+    ikada_model::url::join_host_port(socket["address"].text(), port) + suffix
 }
 
 /// The endpoints by address, with only what the cluster reads. A dump fills in defaults, and has

@@ -41,8 +41,7 @@ fn content(source: &Value) -> String {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    let digits = sha256(bytes).map(|byte| format!("{byte:02x}"));
-    digits[..8].concat()
+    hex::encode(&sha256(bytes)[..8])
 }
 
 fn fingerprint(certificate: &CertInfo) -> String {

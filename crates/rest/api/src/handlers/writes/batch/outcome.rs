@@ -31,9 +31,7 @@ pub fn preview_id(outcome: &impl Serialize) -> String {
     let mut digest = Sha256::new();
     // The hasher takes any bytes, and an outcome has no map whose keys are not text.
     serde_json::to_writer(&mut digest, outcome).ok();
-    let digest = digest.finalize();
-    let bytes = digest.iter().take(16);
-    bytes.map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest.finalize()[..16])
 }
 
 /// One side of a change, as the digest has it.
