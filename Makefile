@@ -67,7 +67,7 @@ $(VENV)/.done: tests/requirements.txt $(shell test -x $(VENV)/bin/python -a -x $
 .PHONY: test-tools
 test-tools: $(VENV)/.tools gui ## Install linters, a telemetry collector and an OIDC provider into .venv.
 
-$(VENV)/.tools: tests/requirements-tools.txt $(VENV)/.done $(VENV)/oidc/.done
+$(VENV)/.tools: tests/requirements-tools.txt packaging/requirements-sbom.txt $(VENV)/.done $(VENV)/oidc/.done
 	$(PIP) -r $<
 	@touch $@
 
@@ -151,10 +151,16 @@ DIST = $(abspath $(TARGET))/$(TRIPLE)/dist
 NEEDED_PACKAGES := $(if $(PACKAGES),,packages)
 PACKAGES_DIR := $(or $(PACKAGES),$(TARGET)/packages)
 
+PACKAGING_VENV := $(TARGET)/packaging-venv
+$(PACKAGING_VENV)/.done: packaging/requirements-sbom.txt
+	$(PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check -r $<
+	@touch $@
+
 .PHONY: packages
-packages: gui ## Write .deb, .rpm, a tarball, an OCI image and the Helm chart to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, ENVOY=program for the package ikada-envoy and an image of ikada-dp, FROM=directory of built programs.
+packages: gui $(PACKAGING_VENV)/.done ## Write .deb, .rpm, a tarball, an OCI image and the Helm chart to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, ENVOY=program for the package ikada-envoy and an image of ikada-dp, FROM=directory of built programs.
 	$(if $(FROM),,$(COMPILE) $(if $(FIPS),fips))
-	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(DIST)) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS)) \
+	@$(PACKAGING_VENV)/bin/python packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(DIST)) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS)) \
 		$(if $(FIPS),--fips --any-glibc) $(if $(BASE_IMAGE),--base-image '$(BASE_IMAGE)') $(if $(ENVOY),--envoy '$(ENVOY)')
 
 # Releases. docs/contribute/release.md has the steps, and .github/workflows/release.yml runs them.

@@ -22,6 +22,7 @@ import gui
 import oci
 import payload
 import rpm
+import sbom
 from release import ARCHITECTURES, CHAOS, CHECKSUMS, PROGRAMS, PackagingError, Release
 
 FORMATS: dict[str, Callable[[Release, list[payload.Package]], list[Path]]] = {
@@ -119,7 +120,7 @@ def main() -> None:
         packages = payload.collect(release, crates)
         if release.envoy:
             packages.append(envoy.package(release, release.envoy))
-        files = [dependencies.write_sbom(release, crates)]
+        files = [sbom.write(release, crates)]
         for name in options.formats:
             print(f"Writing {name}", flush=True)
             files += FORMATS[name](release, packages)

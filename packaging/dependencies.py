@@ -1,17 +1,16 @@
 """Lists the crates and npm packages that are in the programs, for the SBOM and for the notices that
 their licences require.
+
+The list comes from `cargo tree`. A scanner of Cargo.lock would also list the tests' crates, and
+would find no licences there.
 """
 
 import json
 import re
-import time
 import tomllib
-import uuid
 from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
-from urllib.parse import quote
 
 import gui
 from release import CHAOS, PROGRAMS, ROOT, Release, output
@@ -138,64 +137,3 @@ def notices(crates: dict[str, Crate], program: str) -> str:
         "\n".join(["=" * 78, *dict.fromkeys(names), "", text, ""]) for text, names in users.items()
     )
     return f"{program} contains the following software of others.\n\n" + "\n".join(sections)
-
-
-def component(crate: Crate) -> dict[str, Any]:
-    kind = "application" if crate.name in PROGRAM_CRATES.values() else "library"
-    found: dict[str, Any] = {
-        "type": kind,
-        "bom-ref": crate.reference,
-        "name": crate.name,
-        "version": crate.version,
-    }
-    if crate.licence:
-        found["licenses"] = [{"expression": crate.licence}]
-    if crate.checksum:
-        found["purl"] = (
-            f"pkg:{'npm' if crate.is_npm else 'cargo'}/{quote(crate.name)}@{quote(crate.version)}"
-        )
-        found["hashes"] = [
-            {"alg": "SHA-512" if crate.is_npm else "SHA-256", "content": crate.checksum}
-        ]
-    return found
-
-
-def write_sbom(release: Release, crates: dict[str, Crate]) -> Path:
-    """Writes a software bill of materials in CycloneDX 1.5."""
-    programs = [
-        crate.reference for crate in crates.values() if crate.name in PROGRAM_CRATES.values()
-    ]
-    content = {
-        "metadata": {
-            "timestamp": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(release.time)),
-            "component": {
-                "type": "application",
-                "bom-ref": "ikada",
-                "name": "ikada",
-                "version": release.tag,
-            },
-            "properties": [
-                {"name": "rustc", "value": output("rustc", "--version").strip()},
-                {"name": "target", "value": release.architecture.triple},
-            ],
-        },
-        "components": [component(crate) for crate in crates.values()],
-        "dependencies": [{"ref": "ikada", "dependsOn": programs}]
-        + [{"ref": name, "dependsOn": sorted(crates[name].needs)} for name in crates],
-    }
-    serial = uuid.uuid5(uuid.NAMESPACE_URL, release.homepage + json.dumps(content))
-    file = release.work / f"ikada-{release.tag}-linux-{release.architecture.debian}.cdx.json"
-    file.write_text(
-        json.dumps(
-            {
-                "bomFormat": "CycloneDX",
-                "specVersion": "1.5",
-                "serialNumber": serial.urn,
-                "version": 1,
-            }
-            | content,
-            indent=1,
-        )
-        + "\n"
-    )
-    return file

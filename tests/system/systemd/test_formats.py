@@ -7,6 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from cyclonedx.schema import SchemaVersion
+from cyclonedx.validation.json import JsonStrictValidator
 
 from tests.system.harness import (
     PROGRAMS,
@@ -78,6 +80,10 @@ def test_the_packaged_chart_is_that_of_the_source(packages: Path, folder: Path) 
     run("diff", "--recursive", folder / "chart/ikada", ROOT / "deploy/helm/ikada")
 
 
+def test_the_sbom_follows_the_schema_of_cyclonedx(sbom: Json) -> None:
+    assert JsonStrictValidator(SchemaVersion.V1_5).validate_str(json.dumps(sbom)) is None
+
+
 def test_the_sbom_lists_what_is_shipped_and_no_tools(sbom: Json) -> None:
     names = {component["name"] for component in sbom["components"]}
     assert {*PACKAGE_NAMES, "openraft", "aws-lc-sys", "react", "@codemirror/view"} <= names
@@ -91,7 +97,7 @@ def test_every_component_of_the_sbom_has_a_licence(sbom: Json) -> None:
 
 def test_the_sbom_lists_every_dependency(sbom: Json) -> None:
     listed = {component["bom-ref"] for component in sbom["components"]}
-    assert {one for entry in sbom["dependencies"] for one in entry["dependsOn"]} <= listed
+    assert {one for entry in sbom["dependencies"] for one in entry.get("dependsOn", [])} <= listed
 
 
 @for_each_package
