@@ -69,7 +69,7 @@ pub struct Diagnosis {
     pub hop: Option<Hop>,
     /// Why it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cause: Option<FailureCause>,
+    pub cause: Option<HopFailure>,
     /// The result, as a sentence.
     pub summary: String,
     /// The answers and counters that the result rests on, as sentences.
@@ -128,11 +128,12 @@ pub enum HopRole {
     Application,
 }
 
-/// Why a real call failed.
+/// What a hop did to a real call. Clients reject a value that they do not know, so none can be
+/// added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "SendFailureCause")]
-pub enum FailureCause {
+pub enum HopFailure {
     /// A permission or an OPA policy denied it.
     Denied,
     /// A timeout of the hop ran out.

@@ -149,8 +149,9 @@ pub struct Rates {
 /// The calls that fail for one reason.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Failure {
-    /// The reason.
-    pub cause: FailureCause,
+    /// The reason. It is `denied`, `timeout`, `noHealthyEndpoint`, `connectionFailed`,
+    /// `circuitBreaker`, `rateLimit`, `application` or `unknown`.
+    pub cause: FailureSymptom,
     /// What the proxy has seen, where `cause` has no value for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<FailureSymptom>,
@@ -165,62 +166,90 @@ pub struct Failure {
     pub detail: Option<String>,
 }
 
-/// Refines a [`FailureCause`], to which no value can be added without breaking its readers.
+impl Failure {
+    /// Calls that fail with a symptom. Clients reject a `cause` that they do not know, so it has
+    /// only eight values, and any other symptom goes into `symptom`.
+    pub fn new(symptom: FailureSymptom, rate: f64) -> Failure {
+        use FailureSymptom::*;
+
+        let cause = match symptom {
+            Denied | Timeout | NoHealthyEndpoint | ConnectionFailed | CircuitBreaker
+            | RateLimit | Application => symptom,
+            Closed => ConnectionFailed,
+            _ => Unknown,
+        };
+
+        Failure {
+            cause,
+            symptom: (symptom != cause).then_some(symptom),
+            rate,
+            policies: Vec::new(),
+            detail: None,
+        }
+    }
+
+    /// The more exact one of `cause` and `symptom`.
+    pub fn exact_symptom(&self) -> FailureSymptom {
+        match self.symptom {
+            Some(FailureSymptom::Other) | None => self.cause,
+            Some(symptom) => symptom,
+        }
+    }
+}
+
+/// How calls fail, as one proxy sees it. An [`Incident`] has the cause behind that.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "camelCase")]
 pub enum FailureSymptom {
-    /// The calls wait for an answer, or their client has given up.
-    Unanswered,
-    /// A connection has ended without an answer.
-    Closed,
-    /// A fault injection has aborted the calls.
-    InjectedFault,
-    /// The client's sidecar has answered, because it has no route or no backend.
-    NoRoute,
-    /// A proxy has rejected the calls by itself, and no permission or rate limit is the reason.
-    Rejected,
-    /// A symptom of a later version.
-    #[serde(other)]
-    Other,
-}
-
-/// How a call fails, as one proxy sees it. An [`Incident`] has the cause behind that.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
-#[serde(rename_all = "camelCase")]
-pub enum FailureCause {
-    /// A permission denies it.
+    /// A permission denies the calls.
     Denied,
     /// The answer comes too late.
     Timeout,
     /// The client's proxy has no healthy endpoint for the service.
     NoHealthyEndpoint,
-    /// A connection cannot be opened, or is closed before the answer.
+    /// A connection cannot be opened. As a `cause`, it includes `closed`.
     ConnectionFailed,
+    /// A connection has ended without an answer.
+    Closed,
     /// A circuit breaker's limit of connections or requests is reached.
     CircuitBreaker,
     /// A rate limit is exceeded.
     RateLimit,
     /// The application answers with a 5xx, a 403, a 429 or a gRPC server error.
     Application,
+    /// A fault injection has aborted the calls.
+    InjectedFault,
+    /// The client's sidecar has answered, because it has no route or no backend.
+    NoRoute,
+    /// A proxy has rejected the calls by itself, and no permission or rate limit is the reason.
+    Rejected,
+    /// The calls wait for an answer, or their client has given up.
+    Unanswered,
     /// Only `symptom` can say it, or the counters that tell were not read.
     Unknown,
+    /// A symptom of a later version.
+    #[serde(other)]
+    Other,
 }
 
-impl fmt::Display for FailureCause {
+impl fmt::Display for FailureSymptom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            FailureCause::Denied => "denied",
-            FailureCause::Timeout => "timeout",
-            FailureCause::NoHealthyEndpoint => "no healthy endpoint",
-            FailureCause::ConnectionFailed => "connection failed",
-            FailureCause::CircuitBreaker => "circuit breaker",
-            FailureCause::RateLimit => "rate limit",
-            FailureCause::Application => "application",
-            FailureCause::Unknown => "unknown",
+            Self::Denied => "denied",
+            Self::Timeout => "timeout",
+            Self::NoHealthyEndpoint => "no healthy endpoint",
+            Self::ConnectionFailed => "connection failed",
+            Self::Closed => "connection closed",
+            Self::CircuitBreaker => "circuit breaker",
+            Self::RateLimit => "rate limit",
+            Self::Application => "application",
+            Self::InjectedFault => "injected fault",
+            Self::NoRoute => "no route",
+            Self::Rejected => "rejected",
+            Self::Unanswered => "unanswered",
+            Self::Unknown | Self::Other => "unknown",
         })
     }
 }

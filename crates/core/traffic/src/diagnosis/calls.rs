@@ -11,10 +11,11 @@ use crate::{
     Destination, Route,
     graph::is_passthrough,
     silence::{ClusterSilence, MIN_ANSWERS},
-    top::tally::{Symptom, Tally, Upstream},
+    top::tally::{Tally, Upstream},
 };
 use ikada_api_types::{
     check::Severity, incident::IncidentCause as Cause, send::HopRole, service_map::NodeKind,
+    top::FailureSymptom as Symptom,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,9 +181,9 @@ pub(super) fn causes_of(symptom: Symptom) -> &'static [Cause] {
         Symptom::Denied => &[Denied],
         Symptom::RateLimit => &[RateLimit],
         Symptom::InjectedFault => &[FaultInjection],
-        Symptom::Rejected(_) => &[ProxyRejects],
+        Symptom::Rejected => &[ProxyRejects],
         Symptom::NoRoute => &[NoRoute, ZoneDrained],
-        Symptom::Application | Symptom::Unknown => &[
+        Symptom::Application | Symptom::Unknown | Symptom::Other => &[
             ApplicationErrors,
             ApplicationCloses,
             ApplicationDown,
@@ -201,7 +202,7 @@ pub(super) fn causes_of(symptom: Symptom) -> &'static [Cause] {
             Timeout,
         ],
         Symptom::CircuitBreaker => &[ApplicationHangs, ProxyUnreachable, CircuitBreaker],
-        Symptom::NoEndpoint | Symptom::NotConnected | Symptom::Closed => &[
+        Symptom::NoHealthyEndpoint | Symptom::ConnectionFailed | Symptom::Closed => &[
             ProxyUnreachable,
             ApplicationDown,
             ApplicationCloses,
@@ -487,7 +488,7 @@ impl<'a> Analysis<'a> {
         // An egress without an endpoint answers as an application does, or closes the connection.
         if matches!(
             symptom,
-            Symptom::NoEndpoint | Symptom::Application | Symptom::Unknown | Symptom::Closed
+            Symptom::NoHealthyEndpoint | Symptom::Application | Symptom::Unknown | Symptom::Closed
         ) {
             self.explain_by_health_check(calls.client, calls.node, false, &mut found);
         }
@@ -551,7 +552,7 @@ impl<'a> Analysis<'a> {
             || service.healthy_zones.is_empty()
             || fault.nodes.iter().any(has_failures)
             || (fault.incident.cause == Cause::ProxyUnreachable
-                && matches!(symptom, Symptom::NotConnected | Symptom::Closed))
+                && matches!(symptom, Symptom::ConnectionFailed | Symptom::Closed))
     }
 
     /// The failures of one client can be too few to stand out among all calls of an instance.
@@ -621,8 +622,8 @@ impl<'a> Analysis<'a> {
         let called = &nodes[calls.node];
         let what = match seen {
             Symptom::Timeout | Symptom::Unanswered => "get no answer in time",
-            Symptom::NoEndpoint => "find no healthy endpoint",
-            Symptom::NotConnected => "get no connection",
+            Symptom::NoHealthyEndpoint => "find no healthy endpoint",
+            Symptom::ConnectionFailed => "get no connection",
             Symptom::Closed => "lose their connection",
             _ => "fail",
         };
@@ -635,7 +636,7 @@ impl<'a> Analysis<'a> {
             .positions
             .contains_key(&format!("{}/{}", Cause::Unknown, called.id));
         let position = self.add(Cause::Unknown, &called.id, summary);
-        let is_unconnected = matches!(seen, Symptom::NoEndpoint | Symptom::NotConnected);
+        let is_unconnected = matches!(seen, Symptom::NoHealthyEndpoint | Symptom::ConnectionFailed);
         let place = self.place_of_proxy(calls.client, HopRole::ClientSidecar);
         let fault = self.fault(position);
         fault.add_place(place);

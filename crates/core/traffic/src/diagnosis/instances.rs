@@ -9,13 +9,20 @@ use crate::{
     graph::{inbound_clusters, nodes_of},
     report::ApplicationState,
     stat_name,
-    top::{received, tally::Symptom},
+    top::received,
 };
-use ikada_api_types::{incident::IncidentCause as Cause, send::HopRole, service_map::NodeKind};
+use ikada_api_types::{
+    incident::IncidentCause as Cause, send::HopRole, service_map::NodeKind,
+    top::FailureSymptom as Symptom,
+};
 use ikada_model::{labels::GRACE_PERIOD, mesh_service::MeshService};
 
 /// What a fault of an application does to its calls. Their mix changes as the application dies.
-const OF_APPLICATION: [Symptom; 3] = [Symptom::Application, Symptom::Closed, Symptom::NotConnected];
+const OF_APPLICATION: [Symptom; 3] = [
+    Symptom::Application,
+    Symptom::Closed,
+    Symptom::ConnectionFailed,
+];
 
 /// What the counters of an inbound say beyond its rates.
 #[derive(Default)]
@@ -176,10 +183,10 @@ impl Analysis<'_> {
             Symptom::CircuitBreaker => (Cause::CircuitBreaker, "were over the limit"),
             _ if main != Some(symptom) => return None,
             Symptom::Application => (Cause::ApplicationErrors, "got an error"),
-            Symptom::NotConnected if signs.has_connect_timeouts => {
+            Symptom::ConnectionFailed if signs.has_connect_timeouts => {
                 (Cause::ApplicationHangs, "were not accepted")
             }
-            Symptom::NotConnected => (Cause::ApplicationDown, "were refused"),
+            Symptom::ConnectionFailed => (Cause::ApplicationDown, "were refused"),
             // An application that exits closes all its connections once.
             Symptom::Closed if !signs.has_long_connections && *rate >= calls.tally.calls / 2.0 => {
                 (Cause::ApplicationCloses, "were closed")

@@ -2,10 +2,11 @@
 //! and the faults on its path say why.
 
 use super::{Analysis, CallingProxy, calls::causes_of};
-use crate::{Route, top::tally::Symptom};
+use crate::Route;
 use ikada_api_types::{
     incident::IncidentCause as Cause,
-    send::{Diagnosis, FailureCause, HopRole},
+    send::{Diagnosis, HopFailure, HopRole},
+    top::FailureSymptom as Symptom,
 };
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ pub struct FailedCall {
 
 impl FailedCall {
     fn has_found_no_endpoint(&self) -> bool {
-        self.end.cause == Some(FailureCause::NoHealthyEndpoint)
+        self.end.cause == Some(HopFailure::NoHealthyEndpoint)
     }
 
     /// Whether the endpoints of a proxy may explain it, even if no other call fails there.
@@ -30,19 +31,19 @@ impl FailedCall {
         let role = self.end.hop.as_ref()?.role;
 
         Some(match (self.end.cause?, role) {
-            (FailureCause::Denied, _) => Cause::Denied,
-            (FailureCause::Timeout, _) => Cause::Timeout,
-            (FailureCause::RateLimit, _) => Cause::RateLimit,
-            (FailureCause::FaultInjection, _) => Cause::FaultInjection,
-            (FailureCause::CircuitBreaker, _) => Cause::CircuitBreaker,
-            (FailureCause::Missing, _) => Cause::ProxyMissing,
-            (FailureCause::ErrorStatus, _) => Cause::ApplicationErrors,
-            (FailureCause::NoRoute | FailureCause::ProxyAnswer, HopRole::ClientSidecar) => {
+            (HopFailure::Denied, _) => Cause::Denied,
+            (HopFailure::Timeout, _) => Cause::Timeout,
+            (HopFailure::RateLimit, _) => Cause::RateLimit,
+            (HopFailure::FaultInjection, _) => Cause::FaultInjection,
+            (HopFailure::CircuitBreaker, _) => Cause::CircuitBreaker,
+            (HopFailure::Missing, _) => Cause::ProxyMissing,
+            (HopFailure::ErrorStatus, _) => Cause::ApplicationErrors,
+            (HopFailure::NoRoute | HopFailure::ProxyAnswer, HopRole::ClientSidecar) => {
                 Cause::NoRoute
             }
-            (FailureCause::ConnectionRefused, HopRole::Application) => Cause::ApplicationDown,
-            (FailureCause::ConnectionClosed, HopRole::Application) => Cause::ApplicationCloses,
-            (FailureCause::ConnectionRefused, _) => Cause::ProxyUnreachable,
+            (HopFailure::ConnectionRefused, HopRole::Application) => Cause::ApplicationDown,
+            (HopFailure::ConnectionClosed, HopRole::Application) => Cause::ApplicationCloses,
+            (HopFailure::ConnectionRefused, _) => Cause::ProxyUnreachable,
             _ => return None,
         })
     }
@@ -50,16 +51,16 @@ impl FailedCall {
     /// What its client has seen. It is `None` if no other fault can be behind its own cause.
     fn symptom(&self) -> Option<Symptom> {
         match self.end.cause {
-            None | Some(FailureCause::Timeout) => Some(Symptom::Timeout),
-            Some(FailureCause::CircuitBreaker) => Some(Symptom::CircuitBreaker),
+            None | Some(HopFailure::Timeout) => Some(Symptom::Timeout),
+            Some(HopFailure::CircuitBreaker) => Some(Symptom::CircuitBreaker),
             Some(
-                FailureCause::Denied
-                | FailureCause::RateLimit
-                | FailureCause::FaultInjection
-                | FailureCause::ErrorStatus
-                | FailureCause::ProxyAnswer,
+                HopFailure::Denied
+                | HopFailure::RateLimit
+                | HopFailure::FaultInjection
+                | HopFailure::ErrorStatus
+                | HopFailure::ProxyAnswer,
             ) => None,
-            Some(_) => Some(Symptom::NotConnected),
+            Some(_) => Some(Symptom::ConnectionFailed),
         }
     }
 }
@@ -76,7 +77,7 @@ impl Analysis<'_> {
         let symptom = call.symptom();
 
         for member in &members {
-            if symptom == Some(Symptom::NotConnected) && self.lacks_instances(*member) {
+            if symptom == Some(Symptom::ConnectionFailed) && self.lacks_instances(*member) {
                 self.add_missing_instance(*member);
             }
         }

@@ -9,9 +9,8 @@ use super::{
 use ikada_api_types::{
     explain::{CallPath, Verdict},
     send::{
-        Diagnosis,
-        FailureCause::{self, *},
-        Hop,
+        Diagnosis, Hop,
+        HopFailure::{self, *},
         HopRole::{self, *},
         SendOutcome,
     },
@@ -25,9 +24,9 @@ const MAX_LISTED: usize = 8;
 /// How a call ended.
 enum End {
     Reached(Hop),
-    Failed(Hop, FailureCause),
+    Failed(Hop, HopFailure),
     /// It failed, and the sentence says what is known about the place.
-    FailedSomewhere(FailureCause, &'static str),
+    FailedSomewhere(HopFailure, &'static str),
     /// The application has ended its connection within a response.
     Cut(Hop),
     Unknown(&'static str),
@@ -275,7 +274,7 @@ impl Case<'_> {
         }
     }
 
-    fn at_endpoint(&self, cause: FailureCause) -> End {
+    fn at_endpoint(&self, cause: HopFailure) -> End {
         match self.failed_endpoint() {
             Some(hop) => End::Failed(hop, cause),
             None => End::FailedSomewhere(
@@ -293,7 +292,7 @@ impl Case<'_> {
     }
 
     /// The failures that a proxy behind the client has counted.
-    fn failures(&self, station: &Station, counts: &Counts) -> Vec<(Hop, FailureCause)> {
+    fn failures(&self, station: &Station, counts: &Counts) -> Vec<(Hop, HopFailure)> {
         let own = [
             (counts.denied > 0, Denied),
             (counts.rejected_certificates > 0, Tls),
@@ -327,12 +326,12 @@ impl Case<'_> {
     }
 
     /// The failure that the proxies behind the client have counted, among the `possible` ones.
-    fn counted_failure(&self, possible: impl Fn(FailureCause) -> bool) -> Option<End> {
+    fn counted_failure(&self, possible: impl Fn(HopFailure) -> bool) -> Option<End> {
         let read = self
             .stations
             .iter()
             .filter_map(|s| Some((*s, s.counts.as_ref()?)));
-        let all: Vec<(Hop, FailureCause)> = read
+        let all: Vec<(Hop, HopFailure)> = read
             .flat_map(|(station, counts)| self.failures(station, counts))
             .filter(|(_, cause)| possible(*cause))
             .collect();
@@ -370,7 +369,7 @@ impl Case<'_> {
 
     /// The client's connection failed. Its TLS handshake is with the last proxy, so the failure may
     /// lie behind the zone proxy that it dialled.
-    fn not_connected(&self, cause: FailureCause) -> End {
+    fn not_connected(&self, cause: HopFailure) -> End {
         let Some(first) = self
             .failed_endpoint()
             .filter(|hop| hop.role < self.last_role())
@@ -570,7 +569,7 @@ impl Case<'_> {
         }
     }
 
-    fn evidence(&self, hop: Option<&Hop>, cause: Option<FailureCause>) -> Vec<String> {
+    fn evidence(&self, hop: Option<&Hop>, cause: Option<HopFailure>) -> Vec<String> {
         let counts = &self.seen.counts;
         let mut all = vec![self.answer(), wording::counted(&self.way.client, counts)];
         let mut endpoints = Vec::from_iter(&counts.endpoints);
@@ -604,7 +603,7 @@ impl Case<'_> {
         all
     }
 
-    fn doubts(&self, hop: Option<&Hop>, cause: Option<FailureCause>) -> Vec<String> {
+    fn doubts(&self, hop: Option<&Hop>, cause: Option<HopFailure>) -> Vec<String> {
         let mut all = Vec::new();
         let has_unread = self.stations.iter().any(|station| station.counts.is_none());
         if has_unread || self.first_hop().is_some_and(|hop| hop.role <= Ingress) {

@@ -3,7 +3,7 @@
 use super::{Counts, EndpointCounts};
 use ikada_api_types::{
     explain::{CallPath, Verdict},
-    send::{FailureCause, Hop, HopRole, SendOutcome},
+    send::{Hop, HopFailure, HopRole, SendOutcome},
 };
 
 /// Names a hop within a sentence, as in "the ingress in-1 of zone west at 10.0.0.1:10001".
@@ -47,27 +47,27 @@ fn timeout(call: &CallPath) -> String {
 }
 
 /// Says how a call has failed at a hop.
-pub(super) fn failure(hop: &Hop, cause: FailureCause, call: &CallPath) -> String {
+pub(super) fn failure(hop: &Hop, cause: HopFailure, call: &CallPath) -> String {
     let what = match cause {
-        FailureCause::Denied => "denied the call",
-        FailureCause::Timeout => "ended the call with a timeout",
-        FailureCause::NoHealthyEndpoint => "has no healthy endpoint for the service",
-        FailureCause::NoRoute => "has no route for the service",
-        FailureCause::Missing => "is missing or offline, and the call needs one",
-        FailureCause::ConnectionRefused => "refused the connection",
-        FailureCause::Silent => "did not answer",
-        FailureCause::ConnectionFailed => "did not accept the connection",
-        FailureCause::ConnectionClosed => "closed the connection without an answer",
-        FailureCause::Tls => "did not complete the TLS handshake",
-        FailureCause::CircuitBreaker => "rejected the call, because a circuit breaker is open",
-        FailureCause::RateLimit => "rejected the call, because a rate limit is used up",
-        FailureCause::FaultInjection => "aborted the call with an injected fault",
-        FailureCause::ProxyAnswer => "answered in place of the application",
-        FailureCause::ErrorStatus => "answered with an error",
+        HopFailure::Denied => "denied the call",
+        HopFailure::Timeout => "ended the call with a timeout",
+        HopFailure::NoHealthyEndpoint => "has no healthy endpoint for the service",
+        HopFailure::NoRoute => "has no route for the service",
+        HopFailure::Missing => "is missing or offline, and the call needs one",
+        HopFailure::ConnectionRefused => "refused the connection",
+        HopFailure::Silent => "did not answer",
+        HopFailure::ConnectionFailed => "did not accept the connection",
+        HopFailure::ConnectionClosed => "closed the connection without an answer",
+        HopFailure::Tls => "did not complete the TLS handshake",
+        HopFailure::CircuitBreaker => "rejected the call, because a circuit breaker is open",
+        HopFailure::RateLimit => "rejected the call, because a rate limit is used up",
+        HopFailure::FaultInjection => "aborted the call with an injected fault",
+        HopFailure::ProxyAnswer => "answered in place of the application",
+        HopFailure::ErrorStatus => "answered with an error",
     };
     let detail = match (hop.role, cause) {
-        (HopRole::ClientSidecar, FailureCause::Timeout) => timeout(call),
-        (_, FailureCause::Denied) if call.verdict == Verdict::Denied => format!(" {}", call.reason),
+        (HopRole::ClientSidecar, HopFailure::Timeout) => timeout(call),
+        (_, HopFailure::Denied) if call.verdict == Verdict::Denied => format!(" {}", call.reason),
         _ => String::new(),
     };
     format!("{} {what}.{detail}", subject(hop))
@@ -125,11 +125,11 @@ pub(super) fn difference(
     call: &CallPath,
     outcome: SendOutcome,
     hop: Option<&Hop>,
-    cause: Option<FailureCause>,
+    cause: Option<HopFailure>,
 ) -> Option<String> {
     let has_arrived =
         outcome == SendOutcome::Reached || hop.is_some_and(|hop| hop.role == HopRole::Application);
-    let is_denied = cause == Some(FailureCause::Denied);
+    let is_denied = cause == Some(HopFailure::Denied);
     let (predicted, real) = match call.verdict {
         _ if outcome == SendOutcome::Unknown => return None,
         Verdict::Allowed if is_denied => ("allows the call", "it was denied"),

@@ -16,11 +16,14 @@ use crate::{
 use ikada_api_types::{
     batch::ResourceId,
     service_map::{NodeKind, ZoneCoverage},
-    top::{MeasuredAt, ServiceRef, TopClient, TopInstance, TopService, TopZone},
+    top::{
+        FailureSymptom as Symptom, MeasuredAt, ServiceRef, TopClient, TopInstance, TopService,
+        TopZone,
+    },
 };
 use ikada_model::{Dataplane, Resource};
 use std::collections::{BTreeMap, BTreeSet};
-use tally::{Status, Symptom, Tally, Upstream};
+use tally::{Status, Tally, Upstream};
 
 /// The calls from a client to a service.
 pub struct Line {

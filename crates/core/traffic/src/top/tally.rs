@@ -13,55 +13,9 @@ use crate::{
 };
 use ikada_api_types::{
     service_map::{MapNode, NodeKind},
-    top::{Failure, FailureCause, FailureSymptom, Rates},
+    top::{Failure, FailureSymptom as Symptom, Rates},
 };
 use std::collections::BTreeMap;
-
-/// How a call has failed, as one proxy sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Symptom {
-    Denied,
-    Timeout,
-    NoEndpoint,
-    NotConnected,
-    Closed,
-    CircuitBreaker,
-    RateLimit,
-    Application,
-    InjectedFault,
-    NoRoute,
-    Rejected(RejectionReason),
-    Unanswered,
-    Unknown,
-}
-
-impl Symptom {
-    fn failure(self, rate: f64) -> Failure {
-        let (cause, symptom) = match self {
-            Symptom::Denied => (FailureCause::Denied, None),
-            Symptom::Timeout => (FailureCause::Timeout, None),
-            Symptom::NoEndpoint => (FailureCause::NoHealthyEndpoint, None),
-            Symptom::NotConnected => (FailureCause::ConnectionFailed, None),
-            Symptom::Closed => (FailureCause::ConnectionFailed, Some(FailureSymptom::Closed)),
-            Symptom::CircuitBreaker => (FailureCause::CircuitBreaker, None),
-            Symptom::RateLimit => (FailureCause::RateLimit, None),
-            Symptom::Application => (FailureCause::Application, None),
-            Symptom::InjectedFault => (FailureCause::Unknown, Some(FailureSymptom::InjectedFault)),
-            Symptom::NoRoute => (FailureCause::Unknown, Some(FailureSymptom::NoRoute)),
-            Symptom::Rejected(_) => (FailureCause::Unknown, Some(FailureSymptom::Rejected)),
-            Symptom::Unanswered => (FailureCause::Unknown, Some(FailureSymptom::Unanswered)),
-            Symptom::Unknown => (FailureCause::Unknown, None),
-        };
-
-        Failure {
-            cause,
-            symptom,
-            rate: rounded(rate),
-            policies: Vec::new(),
-            detail: None,
-        }
-    }
-}
 
 /// The status with which a call has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +32,33 @@ pub(crate) enum Status {
     Other,
 }
 
+/// What the failed calls that are counted together have in common.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct FailureKind {
+    status: Status,
+    symptom: Symptom,
+    /// It is set if the symptom is `Rejected`.
+    rejection: Option<RejectionReason>,
+}
+
+impl FailureKind {
+    fn new(status: Status, symptom: Symptom) -> FailureKind {
+        FailureKind {
+            status,
+            symptom,
+            rejection: None,
+        }
+    }
+
+    fn rejected(status: Status, reason: RejectionReason) -> FailureKind {
+        FailureKind {
+            status,
+            symptom: Symptom::Rejected,
+            rejection: Some(reason),
+        }
+    }
+}
+
 /// The sum of some clusters. Counts are per second.
 #[derive(Clone, Default)]
 pub(crate) struct Tally {
@@ -89,7 +70,7 @@ pub(crate) struct Tally {
     /// It has the counters of some proxy, so that a lack of failures means something.
     pub(crate) is_read: bool,
     statuses: BTreeMap<u16, f64>,
-    failures: BTreeMap<(Status, Symptom), f64>,
+    failures: BTreeMap<FailureKind, f64>,
     latencies: Vec<(f64, Quantiles)>,
 }
 
@@ -205,7 +186,7 @@ impl Tally {
         } else {
             counts.count_requests(counters, is_blocked, meter.has_causes(), upstream);
             let symptom = if is_blocked {
-                Symptom::NotConnected
+                Symptom::ConnectionFailed
             } else {
                 Symptom::Unanswered
             };
@@ -223,13 +204,16 @@ impl Tally {
         if is_cut_off && waiting > 0 {
             counts
                 .failures
-                .entry((Status::Unanswered, Symptom::NotConnected))
+                .entry(FailureKind::new(
+                    Status::Unanswered,
+                    Symptom::ConnectionFailed,
+                ))
                 .or_default();
         } else if silence.is_hang() {
             waiting = silence.waiting();
             counts
                 .failures
-                .entry((Status::Unanswered, Symptom::Unanswered))
+                .entry(FailureKind::new(Status::Unanswered, Symptom::Unanswered))
                 .or_default();
         } else if silence.has_requests() {
             waiting = silence.waiting();
@@ -257,7 +241,7 @@ impl Tally {
         let mut rates = Tally::default();
         rates.reject(
             Status::Closed,
-            Symptom::NotConnected,
+            Symptom::ConnectionFailed,
             count as f64 / window.seconds(),
         );
         rates
@@ -294,15 +278,15 @@ impl Tally {
 
     /// Adds the calls that the listener has answered without the cluster.
     fn count_own_answers(&mut self, counters: &Counters, is_passthrough: bool) {
-        let symptom = if is_passthrough {
-            Symptom::Rejected(RejectionReason::Passthrough)
+        let kind = if is_passthrough {
+            FailureKind::rejected(Status::ServerError, RejectionReason::Passthrough)
         } else {
-            Symptom::NoRoute
+            FailureKind::new(Status::ServerError, Symptom::NoRoute)
         };
 
         self.calls +=
             counters.no_route as f64 + counters.direct_answers as f64 + counters.redirects as f64;
-        self.fail(Status::ServerError, symptom, counters.unrouted() as f64);
+        self.add_failures(kind, counters.unrouted() as f64);
         self.reject(
             Status::ServerError,
             Symptom::InjectedFault,
@@ -320,7 +304,7 @@ impl Tally {
 
         let mut left = (self.calls - counters.attempts as f64).max(0.0);
         for (symptom, count) in [
-            (Symptom::NoEndpoint, counters.no_endpoint),
+            (Symptom::NoHealthyEndpoint, counters.no_endpoint),
             (
                 Symptom::CircuitBreaker,
                 counters
@@ -328,7 +312,7 @@ impl Tally {
                     .saturating_add(counters.request_overflows),
             ),
             (
-                Symptom::NotConnected,
+                Symptom::ConnectionFailed,
                 counters
                     .failed_connections
                     .saturating_add(counters.cancelled),
@@ -348,9 +332,9 @@ impl Tally {
             counters.connection_overflows
         };
         let symptoms = [
-            (Symptom::NoEndpoint, counters.no_endpoint),
+            (Symptom::NoHealthyEndpoint, counters.no_endpoint),
             (Symptom::CircuitBreaker, overflows),
-            (Symptom::NotConnected, counters.failed_connections),
+            (Symptom::ConnectionFailed, counters.failed_connections),
         ];
         for (symptom, count) in symptoms {
             self.fail(Status::Closed, symptom, count as f64);
@@ -391,17 +375,17 @@ impl Tally {
         };
         // A request that never gets a connection ends with its timeout, which is not at fault.
         let late = if is_blocked {
-            Symptom::NotConnected
+            Symptom::ConnectionFailed
         } else {
             Symptom::Timeout
         };
         let unconnected = counters.unconnected_requests;
         let own = [
-            (Symptom::NoEndpoint, counters.no_endpoint),
+            (Symptom::NoHealthyEndpoint, counters.no_endpoint),
             (Symptom::CircuitBreaker, counters.request_overflows),
             (late, counters.timeouts),
             (
-                Symptom::NotConnected,
+                Symptom::ConnectionFailed,
                 unconnected.max(counters.failed_connections),
             ),
         ];
@@ -415,7 +399,7 @@ impl Tally {
             && (counters.resets > 0 || counters.abandoned_connections > 0);
         let rest = match () {
             () if !has_causes => Symptom::Unknown,
-            () if is_blocked => Symptom::NotConnected,
+            () if is_blocked => Symptom::ConnectionFailed,
             () if is_lost => Symptom::Closed,
             () => Symptom::Application,
         };
@@ -453,7 +437,7 @@ impl Tally {
             }
             _ if matches!(
                 usual,
-                Symptom::Closed | Symptom::NotConnected | Symptom::Unknown
+                Symptom::Closed | Symptom::ConnectionFailed | Symptom::Unknown
             ) =>
             {
                 self.fail(status, usual, count)
@@ -465,19 +449,23 @@ impl Tally {
 
     /// Splits answers in the proportions that the instances have seen for their status.
     fn split(&mut self, status: Status, usual: Symptom, count: f64, instances: &Tally) {
-        let seen = || instances.failures.iter().filter(|(key, _)| key.0 == status);
+        let seen = || instances.failures.iter().filter(|it| it.0.status == status);
         let total: f64 = seen().map(|(_, rate)| rate).sum();
         if total == 0.0 || usual == Symptom::Unknown {
             return self.fail(status, usual, count);
         }
-        for ((_, symptom), rate) in seen() {
-            self.fail(status, *symptom, count * rate / total);
+        for (kind, rate) in seen() {
+            self.add_failures(*kind, count * rate / total);
         }
     }
 
     fn fail(&mut self, status: Status, symptom: Symptom, count: f64) {
+        self.add_failures(FailureKind::new(status, symptom), count);
+    }
+
+    fn add_failures(&mut self, kind: FailureKind, count: f64) {
         if count > 0.0 {
-            *self.failures.entry((status, symptom)).or_default() += count;
+            *self.failures.entry(kind).or_default() += count;
         }
     }
 
@@ -495,7 +483,9 @@ impl Tally {
             RejectionReason::ConnectionLimit => Status::Closed,
             _ => Status::Other,
         };
-        self.reject(status, Symptom::Rejected(reason), rate);
+
+        self.calls += rate;
+        self.add_failures(FailureKind::rejected(status, reason), rate);
     }
 
     /// Adds what stands for `scale` times as much.
@@ -524,14 +514,14 @@ impl Tally {
     /// and [`Tally::rejections`] has the symptoms that are their own cause.
     pub(crate) fn symptoms(&self) -> Vec<(Symptom, f64)> {
         let mut sums = BTreeMap::<Symptom, f64>::new();
-        for ((status, symptom), rate) in &self.failures {
-            let needs_cause = match symptom {
-                Symptom::Application => *status == Status::ServerError,
-                Symptom::Rejected(_) => false,
+        for (kind, rate) in &self.failures {
+            let needs_cause = match kind.symptom {
+                Symptom::Application => kind.status == Status::ServerError,
+                Symptom::Rejected => false,
                 _ => true,
             };
             if needs_cause {
-                *sums.entry(*symptom).or_default() += rate;
+                *sums.entry(kind.symptom).or_default() += rate;
             }
         }
 
@@ -543,9 +533,9 @@ impl Tally {
     /// The rates of the calls that proxies have rejected by themselves.
     pub(crate) fn rejections(&self) -> BTreeMap<RejectionReason, f64> {
         let mut sums = BTreeMap::new();
-        for ((_, symptom), rate) in &self.failures {
-            if let Symptom::Rejected(reason) = symptom {
-                *sums.entry(*reason).or_default() += rate;
+        for (kind, rate) in &self.failures {
+            if let Some(reason) = kind.rejection {
+                *sums.entry(reason).or_default() += rate;
             }
         }
         sums
@@ -558,9 +548,10 @@ impl Tally {
 
     /// Whether most failures are a 403 or a 429.
     pub(crate) fn is_mostly_rejected(&self) -> bool {
-        let rejected = self.failures.iter().filter(|((status, _), _)| {
-            matches!(status, Status::Forbidden | Status::TooManyRequests)
-        });
+        let rejected = self
+            .failures
+            .iter()
+            .filter(|(kind, _)| matches!(kind.status, Status::Forbidden | Status::TooManyRequests));
         rejected.map(|(_, rate)| rate).sum::<f64>() > self.failed() / 2.0
     }
 
@@ -569,7 +560,8 @@ impl Tally {
     }
 
     pub(crate) fn has(&self, status: Status, symptom: Symptom) -> bool {
-        self.failures.contains_key(&(status, symptom))
+        self.failures
+            .contains_key(&FailureKind::new(status, symptom))
     }
 
     pub(crate) fn is_active(&self) -> bool {
@@ -586,15 +578,12 @@ impl Tally {
 
     pub(crate) fn rates(&self) -> Rates {
         let mut by_symptom: BTreeMap<Symptom, f64> = BTreeMap::new();
-        for ((_, symptom), rate) in &self.failures {
-            // A row has one entry for all reasons, which the incidents tell apart.
-            let symptom = match symptom {
-                Symptom::Rejected(_) => Symptom::Rejected(RejectionReason::Other),
-                other => *other,
-            };
-            *by_symptom.entry(symptom).or_default() += rate;
+        // A row has one entry for all reasons of rejections, which the incidents tell apart.
+        for (kind, rate) in &self.failures {
+            *by_symptom.entry(kind.symptom).or_default() += rate;
         }
-        let failure = |(symptom, rate): (Symptom, f64)| symptom.failure(rate);
+
+        let failure = |(symptom, rate)| Failure::new(symptom, rounded(rate));
         let mut failures: Vec<Failure> = by_symptom.into_iter().map(failure).collect();
         failures.sort_by(|a, b| b.rate.total_cmp(&a.rate));
         Rates {

@@ -4,7 +4,7 @@ use crate::{synced, top::sidecar, world};
 use ikada_api_types::{
     check::Severity,
     incident::{Incident, IncidentCause as Cause},
-    top::{FailureCause, Rates},
+    top::{FailureSymptom, Rates},
 };
 use ikada_model::{Json, Key, Kind};
 use ikada_traffic::{
@@ -195,10 +195,14 @@ fn a_rejection_by_opa_or_a_rate_limit_is_no_answer_of_the_application() {
     let opa = "H.ext_authz.denied C.ext_authz.denied";
 
     for (filter, status, cause) in [
-        (opa, FORBIDDEN, FailureCause::Denied),
-        (opa, replaced, FailureCause::Denied),
-        ("C.ratelimit.over_limit", limited, FailureCause::RateLimit),
-        ("C.ratelimit.over_limit", replaced, FailureCause::RateLimit),
+        (opa, FORBIDDEN, FailureSymptom::Denied),
+        (opa, replaced, FailureSymptom::Denied),
+        ("C.ratelimit.over_limit", limited, FailureSymptom::RateLimit),
+        (
+            "C.ratelimit.over_limit",
+            replaced,
+            FailureSymptom::RateLimit,
+        ),
     ] {
         let rows = TwoSidecars::new(&[], &[own, filter, status]).rows();
 

@@ -4,7 +4,7 @@
 use crate::{synced, top::sidecar, world};
 use ikada_api_types::{
     check::Severity,
-    send::{Diagnosis, FailureCause, SendOutcome},
+    send::{Diagnosis, HopFailure, SendOutcome},
 };
 use ikada_traffic::{
     Directory, Endpoints, Meter, ProxyStats, Route,
@@ -63,7 +63,7 @@ struct Case {
     /// The time since the last reading.
     age: Duration,
     /// How the call of `why --send` has ended.
-    sent: Option<FailureCause>,
+    sent: Option<HopFailure>,
 }
 
 impl Counted {
@@ -425,7 +425,7 @@ fn a_health_check_that_leaves_no_endpoint_is_the_cause_or_part_of_the_evidence()
 
     let mut idle = case(counted("cx_none_healthy=1", removed), Counted::default());
     assert!(idle.causes().is_empty());
-    idle.sent = Some(FailureCause::NoHealthyEndpoint);
+    idle.sent = Some(HopFailure::NoHealthyEndpoint);
     assert_eq!(idle.causes(), ["health-check shop"]);
 }
 
@@ -445,7 +445,7 @@ fn an_idle_cluster_of_the_same_service_does_not_hide_a_health_check() {
     assert!(evidence.contains(INGRESS), "{evidence}");
 
     both.shop.endpoint = "";
-    both.sent = Some(FailureCause::NoHealthyEndpoint);
+    both.sent = Some(HopFailure::NoHealthyEndpoint);
     let faults = both.diagnose().faults;
     let mut sentences = faults.iter().flat_map(|it| &it.incident.evidence);
     assert!(sentences.any(|it| it.contains("fails at 10.1.0.1:81")));
@@ -465,7 +465,7 @@ fn an_unknown_cause_leads_to_a_sent_call_and_from_there_to_no_command() {
     let failing = counted(ERRORS, "");
     assert!(fixes(&failing, None)[0].contains("--send"));
 
-    for cause in [FailureCause::NoHealthyEndpoint, FailureCause::ProxyAnswer] {
+    for cause in [HopFailure::NoHealthyEndpoint, HopFailure::ProxyAnswer] {
         for shop in [&failing, &Counted::default()] {
             let fixes = fixes(shop, Some(cause));
             assert_eq!(fixes.len(), 1);

@@ -4,7 +4,7 @@
 use crate::{synced, world};
 use ikada_api_types::{
     explain::Why,
-    send::{Diagnosis, FailureCause, HopRole, SendOutcome},
+    send::{Diagnosis, HopFailure, HopRole, SendOutcome},
 };
 use ikada_traffic::send::{
     Answer, BodyEnd, Counts, EnvoyReply, InvalidOrder, Observation, Order, Way, diagnose,
@@ -106,7 +106,7 @@ fn a_closed_connection_is_a_denial_only_if_a_counter_says_so() {
         place(&counted),
         Some((HopRole::ServerSidecar, Some("web-2")))
     );
-    assert_eq!(counted.cause, Some(FailureCause::Denied));
+    assert_eq!(counted.cause, Some(HopFailure::Denied));
     assert!(counted.difference.unwrap().contains("but it was denied"));
 
     let unread = diagnosis(reset(), [None, None, None]);
@@ -190,7 +190,7 @@ fn other_traffic_in_the_counters_makes_the_answer_less_precise() {
 
     let of_other_service = "cluster.web-2.upstream_cx_none_healthy: 1";
     let unrelated = diagnosis(reset(), [Some(of_other_service), Some(DENIED), Some("")]);
-    assert_eq!(unrelated.cause, Some(FailureCause::Denied));
+    assert_eq!(unrelated.cause, Some(HopFailure::Denied));
 
     let mixed = format!("{DENIED}\n{SERVED}");
     let forbidden = diagnosis(

@@ -1,7 +1,7 @@
 //! The causes of failures, from counters as Envoy 1.40 gives them for each fault.
 
 use crate::{synced, world};
-use ikada_api_types::top::{FailureCause as Cause, Rates};
+use ikada_api_types::top::{FailureSymptom as Symptom, Rates};
 use ikada_traffic::{
     Directory, Meter, ProxyStats,
     top::{Focus, FocusError, Rows},
@@ -61,7 +61,7 @@ fn rows(pages: &[String]) -> Rows {
     Rows::new(&directory, &focus, &meters, 10)
 }
 
-fn causes(rates: &Rates) -> Vec<(Cause, f64)> {
+fn causes(rates: &Rates) -> Vec<(Symptom, f64)> {
     rates
         .failures
         .iter()
@@ -69,7 +69,7 @@ fn causes(rates: &Rates) -> Vec<(Cause, f64)> {
         .collect()
 }
 
-fn of_client(counters: &str, instance: &str) -> Vec<(Cause, f64)> {
+fn of_client(counters: &str, instance: &str) -> Vec<(Symptom, f64)> {
     let client = LIVE.to_owned() + &cluster("web", counters);
     causes(
         &rows(&[client, format!("{LIVE}{instance}")]).lines[0]
@@ -82,23 +82,23 @@ fn of_client(counters: &str, instance: &str) -> Vec<(Cause, f64)> {
 fn a_client_knows_the_causes_on_its_own_side() {
     let ten = "rq_completed=10 cx_rx_bytes_total=99";
     for (counters, cause) in [
-        ("rq_5xx=4 rq_timeout=4", Cause::Timeout),
-        ("rq_5xx=4 rq_per_try_timeout=12", Cause::Timeout),
-        ("rq_5xx=4 cx_none_healthy=4", Cause::NoHealthyEndpoint),
-        ("rq_5xx=4 cx_connect_fail=24", Cause::ConnectionFailed),
-        ("rq_5xx=4 rq_rx_reset=4", Cause::ConnectionFailed),
+        ("rq_5xx=4 rq_timeout=4", Symptom::Timeout),
+        ("rq_5xx=4 rq_per_try_timeout=12", Symptom::Timeout),
+        ("rq_5xx=4 cx_none_healthy=4", Symptom::NoHealthyEndpoint),
+        ("rq_5xx=4 cx_connect_fail=24", Symptom::ConnectionFailed),
+        ("rq_5xx=4 rq_rx_reset=4", Symptom::ConnectionFailed),
         (
             "rq_5xx=4 cx_connect_fail=1 rq_pending_failure_eject=4",
-            Cause::ConnectionFailed,
+            Symptom::ConnectionFailed,
         ),
         (
             "rq_5xx=4 cx_destroy_local_with_active_rq=1",
-            Cause::ConnectionFailed,
+            Symptom::ConnectionFailed,
         ),
-        ("rq_5xx=4 rq_pending_overflow=4", Cause::CircuitBreaker),
-        ("rq_5xx=4 cx_overflow=4", Cause::Application),
-        ("rq_403=4", Cause::Denied),
-        ("rq_429=4", Cause::RateLimit),
+        ("rq_5xx=4 rq_pending_overflow=4", Symptom::CircuitBreaker),
+        ("rq_5xx=4 cx_overflow=4", Symptom::Application),
+        ("rq_403=4", Symptom::Denied),
+        ("rq_429=4", Symptom::RateLimit),
     ] {
         let found = of_client(&format!("{ten} {counters}"), "");
         assert_eq!(found, [(cause, 4.0)], "{counters}");
@@ -108,16 +108,19 @@ fn a_client_knows_the_causes_on_its_own_side() {
     let tcp = of_client("cx_total=5 cx_connect_fail=2 cx_overflow=1", "");
     assert_eq!(
         tcp,
-        [(Cause::ConnectionFailed, 2.0), (Cause::CircuitBreaker, 1.0)]
+        [
+            (Symptom::ConnectionFailed, 2.0),
+            (Symptom::CircuitBreaker, 1.0)
+        ]
     );
 }
 
 #[test]
 fn dropped_packets_are_no_fault_of_the_timeout() {
     let ended = "rq_completed=2 rq_5xx=2 rq_timeout=2 cx_connect_fail=6 cx_connect_timeout=6";
-    assert_eq!(of_client(ended, ""), [(Cause::ConnectionFailed, 2.0)]);
+    assert_eq!(of_client(ended, ""), [(Symptom::ConnectionFailed, 2.0)]);
     let hanging = "cx_active=1 cx_http2_total=1 rq_pending_active=7";
-    assert_eq!(of_client(hanging, ""), [(Cause::ConnectionFailed, 0.0)]);
+    assert_eq!(of_client(hanging, ""), [(Symptom::ConnectionFailed, 0.0)]);
 }
 
 #[test]
@@ -126,20 +129,20 @@ fn the_instances_tell_whether_the_sidecar_or_the_application_has_answered() {
     let denied = |scope: &str| format!("{scope}.rbac.denied: 4\n");
     let limited = "rate_limit.http_local_rate_limit.enforced: 4\n".to_owned();
     for (answers, instance, cause) in [
-        ("rq_403=4", denied("http.localhost_8080"), Cause::Denied),
-        ("rq_403=4", app("rq_403=4"), Cause::Application),
-        ("rq_429=4", limited, Cause::RateLimit),
-        ("rq_429=4", app("rq_429=4"), Cause::Application),
-        ("rq_5xx=4", app("rq_5xx=4 rq_timeout=4"), Cause::Timeout),
+        ("rq_403=4", denied("http.localhost_8080"), Symptom::Denied),
+        ("rq_403=4", app("rq_403=4"), Symptom::Application),
+        ("rq_429=4", limited, Symptom::RateLimit),
+        ("rq_429=4", app("rq_429=4"), Symptom::Application),
+        ("rq_5xx=4", app("rq_5xx=4 rq_timeout=4"), Symptom::Timeout),
         (
             "rq_5xx=4",
             app("rq_5xx=4 cx_connect_fail=4"),
-            Cause::ConnectionFailed,
+            Symptom::ConnectionFailed,
         ),
         (
             "rq_5xx=4 rq_rx_reset=4",
             denied("inbound_10_1_0_1_80"),
-            Cause::Denied,
+            Symptom::Denied,
         ),
     ] {
         let found = of_client(&format!("rq_completed=9 {answers}"), &instance);
@@ -157,7 +160,7 @@ fn a_bad_instance_comes_first_although_retries_hide_it() {
     assert_eq!(rows.services[0].rates.failed, 0.0);
     let worst = &rows.instances[0].1;
     assert_eq!((&*worst.name, &*worst.address), ("web-2", "10.1.0.2:80"));
-    assert_eq!(causes(&worst.rates), [(Cause::Application, 5.0)]);
+    assert_eq!(causes(&worst.rates), [(Symptom::Application, 5.0)]);
     assert_eq!(rows.zones["east"].sent.calls, 10.0);
     assert_eq!(rows.zones["west"].received.calls, 15.0);
 }
@@ -165,7 +168,7 @@ fn a_bad_instance_comes_first_although_retries_hide_it() {
 #[test]
 fn a_page_of_an_earlier_release_blames_nobody() {
     let rows = rows(&[cluster("web", "rq_completed=9 rq_5xx=4")]);
-    assert_eq!(causes(&rows.lines[0].row.rates), [(Cause::Unknown, 4.0)]);
+    assert_eq!(causes(&rows.lines[0].row.rates), [(Symptom::Unknown, 4.0)]);
 }
 
 #[test]

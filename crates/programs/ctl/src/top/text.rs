@@ -5,7 +5,7 @@ use crate::base::table;
 use ikada_api_types::{
     batch::ResourceId,
     incident::Incident,
-    top::{Failure, FailureSymptom, Rates, ServiceRef, Top, TopZone},
+    top::{Failure, Rates, ServiceRef, Top, TopZone},
 };
 use ikada_model::escape::escape;
 use ikada_traffic::{diagnosis::explanation, span};
@@ -41,17 +41,6 @@ fn duration(millis: f64) -> String {
     }
 }
 
-fn symptom(failure: &Failure) -> String {
-    match failure.symptom {
-        Some(FailureSymptom::Unanswered) => "unanswered".to_owned(),
-        Some(FailureSymptom::Closed) => "connection closed".to_owned(),
-        Some(FailureSymptom::InjectedFault) => "injected fault".to_owned(),
-        Some(FailureSymptom::NoRoute) => "no route".to_owned(),
-        Some(FailureSymptom::Rejected) => "rejected".to_owned(),
-        Some(FailureSymptom::Other) | None => failure.cause.to_string(),
-    }
-}
-
 fn incident_lines(incident: &Incident, now: i64) -> impl Iterator<Item = String> {
     let seconds = u64::try_from(now.saturating_sub(incident.since) / 1000).unwrap_or_default();
     let start = match (incident.has_known_start, seconds) {
@@ -82,8 +71,8 @@ fn client_errors(rates: &Rates) -> Option<String> {
 fn row<const N: usize>(names: [String; N], rates: &Rates) -> Vec<String> {
     let none = || "-".to_owned();
     let cause = |failure: &Failure| match failure.rate {
-        0.0 => format!("{} ({} waiting)", symptom(failure), rates.waiting),
-        rate => format!("{} {}", symptom(failure), percent(rate, rates.calls)),
+        0.0 => format!("{} ({} waiting)", failure.exact_symptom(), rates.waiting),
+        rate => format!("{} {}", failure.exact_symptom(), percent(rate, rates.calls)),
     };
     let causes: Vec<String> = rates.failures.iter().map(cause).collect();
     let failed = (rates.calls > 0.0).then(|| percent(rates.failed, rates.calls));

@@ -22,7 +22,7 @@ export const topLink = (mesh: string, focus: Focus & { by?: string } = {}) =>
 const qualified = ({ name, zone }: { name: string; zone: string }) =>
   zone ? `${zone}/${name}` : name;
 
-const CAUSES: Record<Failure["cause"], string> = {
+const SYMPTOMS: Partial<Record<Schemas["FailureSymptom"], string>> = {
   denied: "Denied",
   timeout: "Timeout",
   noHealthyEndpoint: "No healthy endpoint",
@@ -31,9 +31,6 @@ const CAUSES: Record<Failure["cause"], string> = {
   rateLimit: "Rate limit",
   application: "Application",
   unknown: "Failed",
-};
-
-const SYMPTOMS: Partial<Record<Schemas["FailureSymptom"], string>> = {
   unanswered: "Unanswered",
   closed: "Closed without an answer",
   injectedFault: "Injected fault",
@@ -55,7 +52,7 @@ export function toneOf(failure: Failure, rates: Rates): Tone {
 export function failureText({ cause, symptom, rate }: Failure, rates: Rates): string {
   const amount =
     rate > 0 ? percent(shareOf(rate, rates)) : `${count(Math.ceil(rates.waiting))} waiting`;
-  return `${(symptom && SYMPTOMS[symptom]) ?? CAUSES[cause] ?? cause}: ${amount}`;
+  return `${(symptom && SYMPTOMS[symptom]) ?? SYMPTOMS[cause] ?? cause}: ${amount}`;
 }
 
 /** The share of the calls that got each HTTP status, the most frequent first. */

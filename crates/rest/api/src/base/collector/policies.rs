@@ -6,7 +6,7 @@ use ikada_api_types::{
     batch::ResourceId,
     explain::{CallPath, Verdict},
     incident::IncidentCause,
-    top::{Failure, FailureCause as Cause, Rates},
+    top::{Failure, FailureSymptom as Symptom, Rates},
 };
 use ikada_explain::{CallExplainer, Explainer, Question};
 use ikada_model::{Dataplane, Kind, Resource};
@@ -28,8 +28,8 @@ const ROW_TIME_LIMIT: Duration = Duration::from_secs(2);
 const MAX_POLICIES: usize = 5;
 
 /// Whether the configuration can say more about a cause.
-fn is_configured(cause: Cause) -> bool {
-    !matches!(cause, Cause::Application | Cause::Unknown)
+fn is_configured(cause: Symptom) -> bool {
+    !matches!(cause, Symptom::Application | Symptom::Unknown)
 }
 
 fn needs_explanation(rates: &Rates) -> bool {
@@ -115,16 +115,16 @@ fn explain_fault(
     let directory = &*scope.directory;
     let incident = &mut fault.incident;
 
-    let (cause, kinds): (Cause, &[Kind]) = match incident.cause {
-        IncidentCause::Denied => (Cause::Denied, &[]),
-        IncidentCause::Timeout => (Cause::Timeout, &[Kind::MeshTimeout]),
-        IncidentCause::CircuitBreaker => (Cause::CircuitBreaker, &[Kind::MeshCircuitBreaker]),
+    let (symptom, kinds): (Symptom, &[Kind]) = match incident.cause {
+        IncidentCause::Denied => (Symptom::Denied, &[]),
+        IncidentCause::Timeout => (Symptom::Timeout, &[Kind::MeshTimeout]),
+        IncidentCause::CircuitBreaker => (Symptom::CircuitBreaker, &[Kind::MeshCircuitBreaker]),
         IncidentCause::RateLimit => (
-            Cause::RateLimit,
+            Symptom::RateLimit,
             &[Kind::MeshRateLimit, Kind::MeshGlobalRateLimit],
         ),
-        IncidentCause::FaultInjection => (Cause::Unknown, &[Kind::MeshFaultInjection]),
-        _ => (Cause::Unknown, &[]),
+        IncidentCause::FaultInjection => (Symptom::Unknown, &[Kind::MeshFaultInjection]),
+        _ => (Symptom::Unknown, &[]),
     };
     if let Some(instance) = fault.instance
         && !kinds.is_empty()
@@ -141,7 +141,7 @@ fn explain_fault(
                 .rates
                 .failures
                 .iter()
-                .any(|it| it.cause == Cause::Denied)
+                .any(|it| it.cause == Symptom::Denied)
     });
     let route = fault
         .route
@@ -155,13 +155,7 @@ fn explain_fault(
         return;
     }
 
-    let mut failure = Failure {
-        cause,
-        symptom: None,
-        rate: 0.0,
-        policies: Vec::new(),
-        detail: None,
-    };
+    let mut failure = Failure::new(symptom, 0.0);
     explain_call(&call, &mut failure);
     if incident.cause == IncidentCause::NoRoute && call.verdict != Verdict::Allowed {
         failure
@@ -196,24 +190,24 @@ fn selecting(world: &World, proxy: &Resource, kinds: &[Kind]) -> Vec<ResourceId>
 
 fn explain_instance(world: &World, proxy: &Resource, failure: &mut Failure) {
     let (kinds, detail): (&[Kind], &str) = match failure.cause {
-        Cause::Denied => (
+        Symptom::Denied => (
             &[],
             "Its sidecar denies the calls. The row of the client, or `ikadactl why`, names the \
              permission.",
         ),
-        Cause::Timeout => (
+        Symptom::Timeout => (
             &[Kind::MeshTimeout],
             "Its sidecar does not wait for the answer.",
         ),
-        Cause::CircuitBreaker => (
+        Symptom::CircuitBreaker => (
             &[Kind::MeshCircuitBreaker],
             "Its sidecar's limit of connections or requests is reached.",
         ),
-        Cause::RateLimit => (
+        Symptom::RateLimit => (
             &[Kind::MeshRateLimit, Kind::MeshGlobalRateLimit],
             "Its sidecar limits the rate.",
         ),
-        Cause::ConnectionFailed | Cause::NoHealthyEndpoint if has_application(proxy) => (
+        Symptom::ConnectionFailed | Symptom::NoHealthyEndpoint if has_application(proxy) => (
             &[],
             "Its sidecar gets no connection to the application, or loses it.",
         ),
@@ -231,13 +225,7 @@ fn explain_line(line: &mut Line, call: Option<&CallPath>, at_instances: &[&Failu
     let rates = &mut line.row.rates;
     if line.may_be_denied && call.is_some_and(|call| call.verdict == Verdict::Denied) {
         rates.failed = rates.calls;
-        rates.failures = vec![Failure {
-            cause: Cause::Denied,
-            symptom: None,
-            rate: rates.calls,
-            policies: Vec::new(),
-            detail: None,
-        }];
+        rates.failures = vec![Failure::new(Symptom::Denied, rates.calls)];
     }
     for failure in &mut rates.failures {
         let same = at_instances.iter().find(|it| it.cause == failure.cause);
@@ -262,7 +250,7 @@ fn strongest_of_kind(call: &CallPath, kind: &str) -> Vec<ResourceId> {
 fn explain_call(call: &CallPath, failure: &mut Failure) {
     let route = call.route.as_ref();
     match failure.cause {
-        Cause::Denied => {
+        Symptom::Denied => {
             let decisions = call.permissions.iter();
             let denials = decisions.filter(|decision| decision.verdict != Verdict::Allowed);
             failure.policies = denials.filter_map(|it| it.policy.clone()).collect();
@@ -273,7 +261,7 @@ fn explain_call(call: &CallPath, failure: &mut Failure) {
                 _ => Some(call.reason.clone()),
             };
         }
-        Cause::Timeout => {
+        Symptom::Timeout => {
             let Some(route) = route else { return };
             let duration = |text: &Option<String>| {
                 let seconds = text.as_ref()?.strip_suffix('s')?.parse::<f64>().ok()?;
@@ -292,10 +280,10 @@ fn explain_call(call: &CallPath, failure: &mut Failure) {
                 failure.detail = Some(format!("{what} may take {limit:?}."));
             }
         }
-        Cause::CircuitBreaker => failure.policies = strongest_of_kind(call, "CircuitBreaker"),
-        Cause::NoHealthyEndpoint | Cause::ConnectionFailed => {
+        Symptom::CircuitBreaker => failure.policies = strongest_of_kind(call, "CircuitBreaker"),
+        Symptom::NoHealthyEndpoint | Symptom::ConnectionFailed => {
             failure.detail = (call.verdict == Verdict::Unreachable).then(|| call.reason.clone());
         }
-        Cause::RateLimit | Cause::Application | Cause::Unknown => {}
+        _ => {}
     }
 }
