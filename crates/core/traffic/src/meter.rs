@@ -282,10 +282,6 @@ impl Meter {
         self.last.clusters.iter()
     }
 
-    pub(crate) fn has_causes(&self) -> bool {
-        self.last.has_causes
-    }
-
     /// The calls that wait for a connection, if some did so at the reading before too.
     pub(crate) fn waiting(&self, cluster: &str) -> u64 {
         let stats = self.last.clusters.get(cluster);

@@ -87,17 +87,13 @@ pub(crate) fn rejected_requests(
     let counted = &recent.counters;
     let total = &listener.counters;
 
-    let mut own_errors = counted
+    let own_client_errors = counted
         .answered_client_errors
         .saturating_sub(counted.client_errors);
-    // Zones up to 0.5.0 report neither the routed requests nor the 4xx of a listener.
-    if total.routed > 0 || total.answered_client_errors > 0 {
-        own_errors = own_errors.saturating_add(
-            counted
-                .answered_errors
-                .saturating_sub(counted.server_errors),
-        );
-    }
+    let own_server_errors = counted
+        .answered_errors
+        .saturating_sub(counted.server_errors);
+    let own_errors = own_client_errors.saturating_add(own_server_errors);
     let unrouted = counted
         .entered
         .saturating_sub(counted.routed)

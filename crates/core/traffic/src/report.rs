@@ -21,7 +21,7 @@ pub struct ProxyReport {
     pub clock_offset: Option<i64>,
     /// Why the page has no statistics, although the clock is known.
     pub error: Option<String>,
-    /// `kuma-dp`, zone proxies and releases up to 0.4.0 have none.
+    /// `kuma-dp` and zone proxies have none.
     pub sidecar: Option<SidecarReport>,
 }
 
@@ -63,7 +63,7 @@ pub struct SidecarReport {
     pub application: Option<ApplicationState>,
     /// How often each name has failed to resolve.
     pub failed_lookups: BTreeMap<String, u64>,
-    /// How each of those lookups last failed. Sidecars of 0.5.0 do not say it.
+    /// How each of those lookups last failed.
     pub lookup_errors: BTreeMap<String, LookupError>,
     /// The names of the mesh that were resolved last, by their virtual IP.
     pub names: BTreeMap<Ipv4Addr, String>,
@@ -99,8 +99,8 @@ pub enum ApplicationState {
 pub enum ProbeOutcome {
     /// An ingress has answered a large probe with a large packet.
     Answered,
-    /// Something has closed the connection after the probe, as the ingresses of Kuma and of 0.4.0
-    /// do. A load balancer without a backend does the same.
+    /// Something has closed the connection after the probe, as the ingresses of Kuma do. A load
+    /// balancer without a backend does the same.
     Closed,
     Refused,
     Silent,

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 /// `ikadactl check` reads about rate limit services.
 pub const FILTER: &str = concat!(
     r"^cluster_manager\.(cluster_removed|cds\.update_time)$|",
+    // Without `server.live`, a global of 0.6.0 names no cause for the failures of a zone.
     r"^server\.(uptime|hot_restart_epoch|concurrency|live)$|^cluster\..*\.(grpc\.[0-9]+|",
     r"ssl\.fail_verify_[a-z_]+|upstream_rq_(total|active|cancelled|tx_reset|pending_total|",
     r"completed|4xx|5xx|[1-5][0-9][0-9]|time|(per_try_(idle_)?)?timeout|retry|rx_reset|",
@@ -387,8 +388,7 @@ pub struct ProxyStats {
     pub concurrency: u64,
     /// The number of clusters that Envoy has removed, and their counters with them.
     pub removed_clusters: u64,
-    /// When Envoy last got an update of its clusters, in milliseconds since 1970 by its clock. A
-    /// zone that runs Ikada 0.3.0 reports neither this nor the removed clusters.
+    /// When Envoy last got an update of its clusters, in milliseconds since 1970 by its clock.
     pub clusters_updated_at: Option<u64>,
     /// The clusters that were called, by their name in the statistics.
     pub clusters: BTreeMap<String, ClusterStats>,
@@ -398,9 +398,6 @@ pub struct ProxyStats {
     pub report: ProxyReport,
     /// How often the proxy has rejected a call.
     pub rejections: BTreeMap<Rejection, u64>,
-    /// Whether the page has the counters that give the cause of a failure. The zones of earlier
-    /// releases filter those out, and `server.live` too.
-    pub has_causes: bool,
 }
 
 fn add(counter: &mut u64, count: u64) {
@@ -420,7 +417,6 @@ impl ProxyStats {
                     stats.removed_clusters = value.parse().unwrap_or_default()
                 }
                 "cluster_manager.cds.update_time" => stats.clusters_updated_at = value.parse().ok(),
-                "server.live" => stats.has_causes = true,
                 report::LINE_NAME => stats.report = ProxyReport::parse(value),
                 _ if is_unmatched_passthrough(name) => {
                     stats.read_unmatched_passthrough(value).unwrap_or_default()

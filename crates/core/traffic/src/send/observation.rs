@@ -21,7 +21,7 @@ pub struct Observation {
     pub is_transparent: bool,
     /// What came back.
     pub answer: Answer,
-    /// What became of the body of a response. Sidecars up to 0.5.0 do not read it.
+    /// What became of the body of a response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<BodyEnd>,
     /// How long the answer took, without its body.

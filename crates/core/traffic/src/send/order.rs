@@ -122,7 +122,7 @@ pub const SIDECAR_BUSY: &str = "another call is in progress; try again";
 pub const ZONE_BUSY: &str = "too many calls are in progress in this zone; try again";
 
 /// Whether an order was rejected only because of other orders. KDS carries an error as a text, and
-/// Ikada 0.4.0 sends these texts too, so they must not change.
+/// peers of other releases send these texts too, so they must not change.
 pub fn is_busy(error: &str) -> bool {
     error.contains(SIDECAR_BUSY) || error.contains(ZONE_BUSY)
 }

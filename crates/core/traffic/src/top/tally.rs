@@ -184,7 +184,7 @@ impl Tally {
         } else if counters.requests == 0 && is_cut_off && cluster.counters.queued == 0 {
             counts.count_connections(counters, true);
         } else {
-            counts.count_requests(counters, is_blocked, meter.has_causes(), upstream);
+            counts.count_requests(counters, is_blocked, upstream);
             let symptom = if is_blocked {
                 Symptom::ConnectionFailed
             } else {
@@ -324,7 +324,7 @@ impl Tally {
         }
     }
 
-    /// Counts attempts, where no listener has counted the calls. A zone of 0.4.0 leaves those out.
+    /// Counts attempts, where no listener has counted the calls.
     fn count_connections(&mut self, counters: &Counters, is_http: bool) {
         let overflows = if is_http {
             0
@@ -345,13 +345,7 @@ impl Tally {
             .max(if is_http { 0.0 } else { attempts as f64 });
     }
 
-    fn count_requests(
-        &mut self,
-        counters: &Counters,
-        is_blocked: bool,
-        has_causes: bool,
-        upstream: Upstream<'_>,
-    ) {
+    fn count_requests(&mut self, counters: &Counters, is_blocked: bool, upstream: Upstream<'_>) {
         self.calls = counters.requests as f64;
         self.fail(
             Status::Forbidden,
@@ -398,7 +392,6 @@ impl Tally {
             && counters.timeouts == 0
             && (counters.resets > 0 || counters.abandoned_connections > 0);
         let rest = match () {
-            () if !has_causes => Symptom::Unknown,
             () if is_blocked => Symptom::ConnectionFailed,
             () if is_lost => Symptom::Closed,
             () => Symptom::Application,

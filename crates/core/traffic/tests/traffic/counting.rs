@@ -240,13 +240,6 @@ fn an_applications_4xx_is_no_rejection_even_behind_a_route_to_another_cluster() 
 }
 
 #[test]
-fn a_page_without_the_routed_requests_shows_no_rejection() {
-    let of_0_5 = "H.downstream_rq_total H.downstream_rq_completed H.downstream_rq_5xx";
-
-    assert_eq!(TwoSidecars::new(&[of_0_5], &[]).incidents(), []);
-}
-
-#[test]
 fn a_denial_stays_a_denial() {
     let mesh = TwoSidecars::new(&[FORWARDED, FORBIDDEN], &[OWN_4XX, "H.rbac.denied"]);
 

@@ -9,8 +9,6 @@ use ikada_traffic::{
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-const LIVE: &str = "server.live: 1\n";
-
 pub fn sidecar(name: &str, service: &str, zone: &str, address: &str) -> Value {
     let inbound = json!({"port": 80, "servicePort": 8080, "tags": {"kuma.io/service": service}});
     let networking = json!({"address": address, "inbound": [inbound]});
@@ -70,12 +68,8 @@ fn causes(rates: &Rates) -> Vec<(Symptom, f64)> {
 }
 
 fn of_client(counters: &str, instance: &str) -> Vec<(Symptom, f64)> {
-    let client = LIVE.to_owned() + &cluster("web", counters);
-    causes(
-        &rows(&[client, format!("{LIVE}{instance}")]).lines[0]
-            .row
-            .rates,
-    )
+    let client = cluster("web", counters);
+    causes(&rows(&[client, instance.to_string()]).lines[0].row.rates)
 }
 
 #[test]
@@ -153,9 +147,9 @@ fn the_instances_tell_whether_the_sidecar_or_the_application_has_answered() {
 #[test]
 fn a_bad_instance_comes_first_although_retries_hide_it() {
     let rows = rows(&[
-        LIVE.to_owned() + &cluster("web", "rq_completed=10 rq_retry=5"),
-        LIVE.to_owned() + &cluster("localhost_8080", "rq_completed=10"),
-        LIVE.to_owned() + &cluster("localhost_8080", "rq_completed=5 rq_5xx=5"),
+        cluster("web", "rq_completed=10 rq_retry=5"),
+        cluster("localhost_8080", "rq_completed=10"),
+        cluster("localhost_8080", "rq_completed=5 rq_5xx=5"),
     ]);
     assert_eq!(rows.services[0].rates.failed, 0.0);
     let worst = &rows.instances[0].1;
@@ -163,12 +157,6 @@ fn a_bad_instance_comes_first_although_retries_hide_it() {
     assert_eq!(causes(&worst.rates), [(Symptom::Application, 5.0)]);
     assert_eq!(rows.zones["east"].sent.calls, 10.0);
     assert_eq!(rows.zones["west"].received.calls, 15.0);
-}
-
-#[test]
-fn a_page_of_an_earlier_release_blames_nobody() {
-    let rows = rows(&[cluster("web", "rq_completed=9 rq_5xx=4")]);
-    assert_eq!(causes(&rows.lines[0].row.rates), [(Symptom::Unknown, 4.0)]);
 }
 
 #[test]
@@ -216,7 +204,7 @@ fn each_call_that_enters_the_sidecar_counts_once() {
             (3.0, 2.0),
         ),
     ] {
-        let rows = rows(&[format!("{LIVE}{listener}{}", cluster("web", upstream))]);
+        let rows = rows(&[format!("{listener}{}", cluster("web", upstream))]);
 
         let rates = &rows.lines[0].row.rates;
         assert_eq!((rates.calls, rates.failed), expected, "{what}");
