@@ -27,7 +27,7 @@ pub struct JoinRequest {
     /// Newest data format that it understands.
     #[prost(uint32, tag = "8")]
     pub format: u32,
-    /// The kinds, fields and operations that it reads. Earlier versions announce none.
+    /// The kinds, fields and operations that it reads.
     #[prost(string, repeated, tag = "9")]
     pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -158,7 +158,7 @@ pub struct NodeStatus {
     /// What its state came to after some of the latest entries.
     #[prost(message, repeated, tag = "16")]
     pub digests: ::prost::alloc::vec::Vec<Digest>,
-    /// Releases up to 0.4.0 have none.
+    /// Its verdict on itself.
     #[prost(message, optional, tag = "17")]
     pub verdict: ::core::option::Option<Verdict>,
     /// The members that it keeps failing to call in time on a new connection.
@@ -223,7 +223,7 @@ pub struct RoundTrip {
     pub node: u64,
     #[prost(message, optional, tag = "2")]
     pub time: ::core::option::Option<Percentiles>,
-    /// Nanoseconds. Releases up to 0.4.0 do not report it.
+    /// Nanoseconds.
     #[prost(uint64, optional, tag = "3")]
     pub fastest: ::core::option::Option<u64>,
 }

@@ -183,7 +183,7 @@ pub struct Outcome {
     /// Entry after which the outcome is visible. With `applied` and `rejected`.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// With `unavailable`, which is all that earlier versions read: a member cannot read the command.
+    /// With `unavailable`: a member cannot read the command.
     #[prost(message, optional, tag = "7")]
     pub unreadable: ::core::option::Option<Unreadable>,
     #[prost(oneof = "outcome::Outcome", tags = "2, 3, 4, 5, 6")]
@@ -269,10 +269,10 @@ pub struct PingRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingResponse {
-    /// The kinds, fields and operations that the node reads, if they were asked for. Earlier versions announce none.
+    /// The kinds, fields and operations that the node reads, if they were asked for.
     #[prost(string, repeated, tag = "1")]
     pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Releases up to 0.4.0 send none.
+    /// What the node says of itself.
     #[prost(message, optional, tag = "2")]
     pub report: ::core::option::Option<NodeReport>,
 }
@@ -293,7 +293,7 @@ pub struct NodeReport {
     /// The last entry that the node knows to be committed.
     #[prost(message, optional, tag = "5")]
     pub committed: ::core::option::Option<LogId>,
-    /// A proxy waits to be admitted, however briefly. Releases up to 0.5.0 report neither this nor an overload.
+    /// A proxy waits to be admitted, however briefly.
     #[prost(bool, tag = "6")]
     pub has_waiting_proxies: bool,
     #[prost(message, optional, tag = "7")]

@@ -70,10 +70,10 @@ pub struct Hello {
     pub version: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub config: ::prost::alloc::string::String,
-    /// The kinds and fields that every member of the receiver's cluster reads. Earlier versions announce none.
+    /// The kinds and fields that every member of the receiver's cluster reads.
     #[prost(string, repeated, tag = "6")]
     pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The program and its own release, as `ikada-cp-0.6.0`. `version` is that of Kuma. Release 0.5.0 sends none.
+    /// The program and its own release, as `ikada-cp-X.Y.Z`. `version` is that of Kuma.
     #[prost(string, tag = "7")]
     pub git_tag: ::prost::alloc::string::String,
 }
@@ -131,7 +131,7 @@ pub struct Batch {
     /// Zones that have synced since the offer. Sent while the receiver holds something back.
     #[prost(string, repeated, tag = "6")]
     pub heard: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The W3C traceparent of each traced write in this batch. Only the first piece has them, and earlier versions ignore them.
+    /// The W3C traceparent of each traced write in this batch. Only the first piece has them.
     #[prost(string, repeated, tag = "7")]
     pub traces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -168,7 +168,7 @@ pub struct Ack {
     pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "4")]
     pub held: ::core::option::Option<Held>,
-    /// How many are refused in all; `refused` has at most 20. Earlier versions leave it out.
+    /// How many are refused in all; `refused` has at most 20.
     #[prost(uint64, tag = "15")]
     pub refused_count: u64,
 }

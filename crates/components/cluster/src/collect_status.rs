@@ -390,18 +390,10 @@ fn has_quorum(
     })
 }
 
-/// Why a member takes no entries, if that is so. Programs up to 0.1.0 have no word for it but their
-/// alarm.
+/// Why a member takes no entries, if that is so.
 fn unwritable(answer: &Answer) -> Option<&str> {
-    let (s, _) = answer.as_ref().ok()?;
-    let full = || {
-        s.alarms
-            .iter()
-            .find(|alarm| alarm.starts_with("no space left on the disk"))
-    };
-    Some(s.unwritable.as_str())
-        .filter(|why| !why.is_empty())
-        .or_else(|| full().map(String::as_str))
+    let (status, _) = answer.as_ref().ok()?;
+    Some(status.unwritable.as_str()).filter(|why| !why.is_empty())
 }
 
 /// Puts together what the members said. The leader is one that has a quorum.

@@ -279,16 +279,9 @@ impl NodeContext {
                  {needed}: install the version that the other nodes run"
             ));
         }
-        let announced = Capabilities::announced(&request.capabilities);
-        let _joining = self
-            .store
-            .begin_join(
-                &request.name,
-                &announced
-                    .clone()
-                    .unwrap_or_else(|| Capabilities::of_format(format)),
-            )
-            .await?;
+        let announced =
+            Capabilities::announced(&request.capabilities).unwrap_or_else(Capabilities::of_kuma);
+        let _joining = self.store.begin_join(&request.name, &announced).await?;
         let wants_vote = read.record.voter && !request.learner;
         let node = match read.record.joined.iter().find(|j| j.key == key) {
             Some(known) => known.node,

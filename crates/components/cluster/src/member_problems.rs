@@ -25,7 +25,6 @@ impl From<Fitness> for Verdict {
 }
 
 impl NodeStatus {
-    /// Releases up to 0.4.0 have no verdict. They count as fit, or no rolling upgrade could go on.
     pub(crate) fn fitness(&self) -> Fitness {
         let verdict = self.verdict.clone().unwrap_or_default();
         Fitness {

@@ -29,7 +29,6 @@ use std::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 
 /// Pause between two rounds of calls.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -237,10 +236,8 @@ impl NodeContext {
             Ok(said) => said,
             // A `--join` address may be that of a load balancer, so it must not replace a member's
             // address while the cluster works.
-            Err(status) if self.store.contact().is_recent() => {
-                return (status.code() == Code::Unimplemented).then_some(node);
-            }
-            // Its program may not know the call; this is where it answers.
+            Err(_) if self.store.contact().is_recent() => return None,
+            // It has not answered the call, but it runs at this address.
             Err(_) if self.moved.0.lock().contains_key(&node) => return Some(node),
             Err(_) => Places {
                 places: vec![Place {

@@ -53,8 +53,7 @@ struct Answer {
     address: String,
     is_member_address: bool,
     cluster: ClusterId,
-    /// Earlier versions do not know the call.
-    lineage: Option<LineageResponse>,
+    lineage: LineageResponse,
 }
 
 #[derive(Debug, PartialEq)]
@@ -71,34 +70,25 @@ const WAY_OUT: &str = "To rejoin, move the data directory away and run `ikada-cp
 fn judge(cluster: ClusterId, own: &LineageResponse, answers: &[Answer]) -> Option<Verdict> {
     let id = cluster.to_string();
     let related = || {
-        answers.iter().filter_map(|answer| {
-            Some((
-                answer,
-                answer
-                    .lineage
-                    .as_ref()
-                    .filter(|theirs| theirs.name == own.name)?,
-            ))
-        })
+        answers
+            .iter()
+            .filter(|answer| answer.lineage.name == own.name)
     };
     // This node may have been down, and the other members know more.
     let members = || {
         related()
-            .filter(|(answer, _)| answer.cluster == cluster)
-            .map(|(_, theirs)| theirs)
+            .filter(|answer| answer.cluster == cluster)
+            .map(|answer| &answer.lineage)
             .chain([own])
     };
     let since = members().map(|member| member.since).max().unwrap_or(0);
     let mut verdict = None;
-    for (
-        Answer {
-            address,
-            is_member_address,
-            cluster: other,
-            ..
-        },
-        theirs,
-    ) in related().filter(|(answer, _)| answer.cluster != cluster)
+    for Answer {
+        address,
+        is_member_address,
+        cluster: other,
+        lineage: theirs,
+    } in related().filter(|answer| answer.cluster != cluster)
     {
         if theirs.since > since && theirs.overruled.contains(&id) {
             return Some(Verdict::Stop(format!(
@@ -170,7 +160,7 @@ impl NodeContext {
         let members = answers
             .iter()
             .filter(|answer| answer.cluster == self.cluster())
-            .filter_map(|answer| answer.lineage.as_ref());
+            .map(|answer| &answer.lineage);
         let earliest = members
             .map(|member| member.quorum_since)
             .filter(|since| *since > 0)
@@ -212,11 +202,7 @@ impl NodeContext {
         )
         .await
         .ok()?;
-        let lineage = match Peer::over(shown.io).await.ok()?.lineage().await {
-            Ok(lineage) => Some(lineage),
-            Err(status) if status.code() == tonic::Code::Unimplemented => None,
-            Err(_) => return None,
-        };
+        let lineage = Peer::over(shown.io).await.ok()?.lineage().await.ok()?;
         Some(Answer {
             address: address.to_owned(),
             is_member_address,
@@ -262,10 +248,7 @@ impl NodeContext {
         let node = |answer: &Answer| AbandonedNode {
             cluster: answer.cluster.to_string(),
             address: answer.address.clone(),
-            has_quorum: answer
-                .lineage
-                .as_ref()
-                .map(|theirs| theirs.quorum_since > 0),
+            has_quorum: answer.lineage.quorum_since > 0,
         };
         let found: Vec<AbandonedNode> = answers.iter().filter(is_replaced).map(node).collect();
         let mut known = self.succession.abandoned.lock();
@@ -381,7 +364,7 @@ mod tests {
             address: "h:1".to_owned(),
             is_member_address,
             cluster,
-            lineage: Some(lineage.clone()),
+            lineage: lineage.clone(),
         }
     }
 

@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_resort_is_offered_in_a_form_that_older_zones_ignore() {
+    fn a_last_resort_is_offered_in_a_form_that_kuma_ignores() {
         let inbound = json!({"port": 1, "state": "NotReady", "tags": {TAG_SERVICE: "web"}});
         let stopped = Put::new(
             ikada_model::Key::new(Kind::Dataplane, "m", "a"),

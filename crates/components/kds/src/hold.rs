@@ -7,8 +7,8 @@
 //! 3. After any loss on the global, and after a join, a zone keeps what it knows of another zone
 //!    until that zone has synced with the global. It also keeps what it had before the join and the
 //!    global lacks, until an operator confirms.
-//! 4. A global holds back nothing of a zone. The exception is a zone of an earlier version that
-//!    comes back as another cluster: it cannot show that it is the same zone, so its deletions wait
+//! 4. A global holds back nothing of a zone. The exception is a zone that comes back as another
+//!    cluster and names no lineage: it cannot show that it is the same zone, so its deletions wait
 //!    for an operator.
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use crate::{catalog::Snapshot, intake::Sent, proto::ikada::Held, rules::Direction};
 use bytes::Bytes;
-use ikada_model::{Key, Kind, release::Release};
+use ikada_model::{Key, Kind};
 use ikada_trace::SpanContext;
 use ikada_world::{Capabilities, Capability, Op, World};
 use ikada_zone_state::sync::reader::Reader;
@@ -84,8 +84,8 @@ impl End {
             .filter(|kind| self.capabilities.has(Capability::Kind(*kind)))
     }
 
-    /// A received resource without the fields that a member lacks. Kuma and earlier releases do not
-    /// heed the announcement.
+    /// A received resource without the fields that a member lacks. Kuma does not heed the
+    /// announcement.
     pub(crate) fn readable(&self, kind: Kind, mut sent: Sent) -> Sent {
         self.capabilities
             .missing_fields(kind)
@@ -236,9 +236,9 @@ pub trait Receiver: Send {
     fn set_room(&mut self, bytes: usize);
     /// What the quota of the receiving store still admits.
     fn set_quota(&mut self, budget: ikada_world::QuotaBudget);
-    /// In a zone: the release of the global, which decides what its meshes mean. Kuma names it only
-    /// on the other stream. While it is `None`, no Mesh is stored.
-    fn set_release(&mut self, _: Option<Release>) {}
+    /// In a zone: whether the global's release is known to be supported. Kuma names it only on the
+    /// other stream. Until then, nothing that it sends is stored.
+    fn set_sender_supported(&mut self, _: bool) {}
     /// Kinds that have not been answered by now are not waited for.
     fn stop_waiting(&mut self) {}
     /// Whether it has heard all that the other side had at the start.

@@ -20,8 +20,7 @@ fn labels<const N: usize>(pairs: [(&'static str, &str); N]) -> Labels<N> {
     pairs.map(|(name, value)| (name, value.to_owned()))
 }
 
-/// The work that all zones share. Prometheus drops empty labels, so this is the series that earlier
-/// versions had.
+/// The work that all zones share. Prometheus drops empty labels, so this series has none.
 fn shared_generation() -> Labels<3> {
     labels([("reason", ""), ("result", ""), ("zone_name", "")])
 }

@@ -124,8 +124,8 @@ impl Origin {
 }
 
 /// Whether this log lacks an entry that a receiver has seen. Times show a fork without histories:
-/// that of a virtual machine which was set back with its memory, and any fork for a receiver of an
-/// earlier version. The log then has old indexes with times that the receiver never saw.
+/// that of a virtual machine which was set back with its memory, and any fork after a position that
+/// was stored without one. The log then has old indexes with times that the receiver never saw.
 fn lacks(world: &World, history: &str, index: u64, newest: i64) -> bool {
     let is_listed = || {
         Histories::read(world).is_some_and(|histories| histories.contains(world, history, index))

@@ -81,11 +81,15 @@ impl Bench {
             load: Default::default(),
         };
         let proxies = Proxies::new(store.clone(), options, Arc::new(Metrics::default()));
-        Bench {
+        let bench = Bench {
             store,
             proxies,
             streams: AtomicUsize::new(0),
-        }
+        };
+        bench
+            .apply(vec![ikada_ca::version_key::create().unwrap()])
+            .await;
+        bench
     }
     async fn apply(&self, ops: Vec<Op>) {
         self.store

@@ -1,8 +1,7 @@
 //! What the members can read. A command that one of them cannot read never reaches the log.
 //!
-//! The membership record cannot hold announcements, because older releases exit on a new layout.
-//! They are in a `Config` resource instead. A member that goes back to such a release would not
-//! withdraw its entry, so every node asks the others and corrects the record.
+//! The announcements are in a `Config` resource. A member can restart with another program, so
+//! every node asks the others and corrects the record.
 
 use crate::{
     membership::{Member, MembershipError},
@@ -14,7 +13,7 @@ use futures::future::join_all;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_world::{
     Capabilities, Capability, Command, Expect, HISTORY_FORMAT, MemberCapabilities, Op,
-    ProposeError, Put, Replicator, World, versions::Eviction,
+    ProposeError, Put, Replicator, World,
 };
 use openraft::{
     EntryPayload,
@@ -112,40 +111,29 @@ impl RaftStore {
         let mut announced = recorded(world);
         announced.insert(self.identity.node, self.capabilities().clone());
         let of_member = |(id, node): (&u64, &NodeRecord)| {
-            let format = node.format.max(floor);
-            let capabilities = announced
-                .get(id)
-                .filter(|_| format >= HISTORY_FORMAT)
-                .cloned();
-            (
-                Member::of(*id, node).to_string(),
-                capabilities.unwrap_or_else(|| Capabilities::of_format(format)),
-            )
+            // A node is recorded before it is added, so a missing entry is not applied here yet.
+            let capabilities = if node.format.max(floor) >= HISTORY_FORMAT {
+                announced.get(id).cloned().unwrap_or_default()
+            } else {
+                Capabilities::of_kuma()
+            };
+            (Member::of(*id, node).to_string(), capabilities)
         };
         let members: MemberCapabilities = membership.nodes().map(of_member).collect();
         *cached = Some((inputs, members.clone()));
         members
     }
 
-    /// Checks that every member, and a node that is joining, can read a command. Returns the newest
-    /// rule of eviction that they all know.
-    pub(crate) fn check_readable(&self, command: &Command) -> Result<Eviction, ProposeError> {
+    /// Checks that every member, and a node that is joining, can read a command.
+    pub(crate) fn check_readable(&self, command: &Command) -> Result<(), ProposeError> {
         // The joining node is looked at first: it is in the membership before it stops being that.
         let joining = self.announcements.joining.lock().clone();
         let world = self.world();
         joining
             .into_iter()
             .chain([self.capabilities_in(&world)])
-            .try_fold(Eviction::ByWriter, |eviction, members| {
-                members
-                    .check(&world, &command.ops)
-                    .map_err(ProposeError::Unreadable)?;
-                Ok(if members.lacking(Capability::EvictionByWriter).is_some() {
-                    Eviction::Oldest
-                } else {
-                    eviction
-                })
-            })
+            .try_for_each(|members| members.check(&world, &command.ops))
+            .map_err(ProposeError::Unreadable)
     }
 
     /// Asks the other members what they read, and corrects the record. A member that does not
@@ -171,11 +159,11 @@ impl RaftStore {
         self.record_in(&world, answers.into_iter().flatten()).await
     }
 
-    /// Records what a node reads, before it is added. `None` means that it announces nothing.
+    /// Records what a node reads, before it is added.
     pub async fn record_capabilities(
         &self,
         node: u64,
-        announced: Option<Capabilities>,
+        announced: Capabilities,
     ) -> Result<(), ProposeError> {
         loop {
             match self
@@ -192,22 +180,15 @@ impl RaftStore {
     async fn record_in(
         &self,
         world: &World,
-        answers: impl IntoIterator<Item = (u64, Option<Capabilities>)>,
+        answers: impl IntoIterator<Item = (u64, Capabilities)>,
     ) -> Result<(), ProposeError> {
         let members: Vec<u64> = self.status().members.iter().map(|m| m.member.id).collect();
         let before = recorded(world);
         let mut next = before.clone();
         // Ids only grow, so a node above all members may be about to join.
         next.retain(|id, _| members.contains(id) || members.iter().all(|member| member < id));
-        for (id, announced) in answers
-            .into_iter()
-            .chain([(self.identity.node, Some(self.capabilities().clone()))])
-        {
-            match announced {
-                Some(capabilities) => next.insert(id, capabilities),
-                None => next.remove(&id),
-            };
-        }
+        next.extend(answers);
+        next.insert(self.identity.node, self.capabilities().clone());
         if next == before {
             return Ok(());
         }
@@ -238,12 +219,7 @@ impl RaftStore {
         capabilities: &Capabilities,
     ) -> Result<Joining<'_>, MembershipError> {
         let joining = Joining(&self.announcements);
-        let missing: Vec<Capability> = capabilities
-            .missing()
-            .iter()
-            .copied()
-            .filter(|missing| !matches!(missing, Capability::Projection | Capability::LastResorts))
-            .collect();
+        let missing = capabilities.missing();
         if missing.is_empty() {
             return Ok(joining);
         }
@@ -268,11 +244,11 @@ impl RaftStore {
         // The log comes first: what is purged from it meanwhile is in the world that is read
         // afterwards.
         let in_log = self
-            .first_in_log(&missing)
+            .first_in_log(missing)
             .await
             .map_err(|e| unavailable(&e))?;
         let world = self.world();
-        for capability in missing {
+        for &capability in missing {
             if let Some(key) = capability.first_use(&world) {
                 return Err(refused(capability, key.to_string()));
             }

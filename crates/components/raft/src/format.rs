@@ -3,7 +3,9 @@
 
 use crate::{store::RaftStore, types::Stamped};
 use ikada_model::Timestamp;
-use ikada_world::{Author, Command, HISTORY_FORMAT, ProposeError, Stamp, World};
+use ikada_world::{
+    Author, Command, HISTORY_FORMAT, ProposeError, Stamp, World, versions::Eviction,
+};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 
@@ -44,14 +46,14 @@ impl RaftStore {
         command: Arc<Command>,
         author: Option<Arc<Author>>,
     ) -> Result<Stamped, ProposeError> {
-        let eviction = self.check_readable(&command)?;
+        self.check_readable(&command)?;
         Ok(Stamped {
             time,
             command,
             stamp: (self.format() >= HISTORY_FORMAT).then_some(Stamp {
                 author,
                 retention: self.entry_retention(),
-                eviction,
+                eviction: Eviction::ByWriter,
             }),
         })
     }

@@ -197,8 +197,6 @@ impl Reads {
                     match said.result {
                         Some(Said::Index(index)) => Ok(index),
                         Some(Said::NotLeader(_)) => Err(ReadIndexError::FormerLeader { leader }),
-                        // Earlier releases give the library's dump of the membership as their
-                        // reason.
                         Some(Said::Unavailable(_)) => Err(ReadIndexError::Unconfirmed { leader }),
                         None => Err(ReadIndexError::InvalidResponse { leader }),
                     }

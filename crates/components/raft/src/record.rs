@@ -75,7 +75,7 @@ const EDIT: Tag = Tag {
     kind: 10,
     version: 1,
 };
-/// Only a history that evicts by writer has these two, so older members are never sent them.
+/// Only a history that evicts by writer has these two.
 const VERSIONS_V2: Tag = Tag {
     kind: 9,
     version: 2,

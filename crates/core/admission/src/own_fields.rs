@@ -1,35 +1,15 @@
-//! Tells the writer of a resource which members cannot read it, and what becomes of it in zones
-//! that lack its kind or one of its fields or forms.
+//! Tells the writer of a resource what becomes of it in zones that lack its kind, or one of its
+//! fields or forms.
 
-use ikada_model::{
-    Json, Key, Kind, Resource,
-    kind::kds,
-    own_fields::{self, Fallback},
-    release::Release,
-};
-use ikada_world::{Capability, MemberCapabilities, World};
+use ikada_model::{Resource, release::Release};
+use ikada_world::World;
 use ikada_zone_state::sync::{
-    adapt::Difference, export::Exporter, preview::previews, reader::Reader, rules::Direction,
+    adapt::Difference, export::Exporter, preview::previews, rules::Direction,
 };
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The zones that a message names before it only counts them.
 const NAMED: usize = 5;
-
-/// The names of those zones that lack a capability.
-fn lacking<'a>(
-    insights: impl Iterator<Item = &'a Resource>,
-    capability: Capability,
-) -> Option<String> {
-    let names: Vec<&str> = insights
-        .filter(|insight| {
-            Reader::of_insight(insight).is_some_and(|it| !it.capabilities.has(capability))
-        })
-        .map(Resource::name)
-        .collect();
-    (!names.is_empty()).then(|| listed(names))
-}
 
 fn listed(mut names: Vec<&str>) -> String {
     names.sort_unstable();
@@ -39,21 +19,6 @@ fn listed(mut names: Vec<&str>) -> String {
         0 => names.join(", "),
         _ => format!("{} and {more} more", names.join(", ")),
     }
-}
-
-/// The insights of the zones that are sent a resource.
-fn insights<'a>(world: &'a World, key: &Key) -> impl Iterator<Item = &'a Resource> {
-    let is_sent = key.kind.descriptor().has(kds::CONSUMED_BY_ZONE);
-    world
-        .list(Kind::ZoneInsight)
-        .filter(move |_| is_sent)
-        .map(|insight| &**insight)
-}
-
-fn used(kind: Kind, spec: &Value) -> impl Iterator<Item = &'static own_fields::OwnField> {
-    own_fields::ALL
-        .iter()
-        .filter(move |field| field.kind == kind && field.is_set(spec))
 }
 
 /// One warning for each way in which a peer would not act on a resource as it is written.
@@ -87,40 +52,12 @@ pub(crate) fn warnings(exporter: &Exporter, world: &World, written: &Resource) -
     all
 }
 
-/// Why a spec cannot be written yet. The first reason is the one that the leader gives when the
-/// write is proposed.
-pub(crate) fn refusal(
-    world: &World,
-    key: &Key,
-    spec: &Json,
-    members: &MemberCapabilities,
-) -> Option<String> {
-    if let Err(unreadable) = members.check_spec(world, key, spec) {
-        return Some(unreadable.to_string());
-    }
-    // Such a member adapts permissions for Kuma's protocol only.
-    let member = members.lacking(Capability::Projection)?;
-    let over_own_protocol = || {
-        insights(world, key).filter(|insight| insight.spec.value()["sync"]["protocol"] != "kuma")
-    };
-    used(key.kind, spec.value())
-        .filter(|field| field.fallback == Fallback::AllowNobody)
-        .find_map(|field| {
-            let zones = lacking(over_own_protocol(), Capability::Field(field))?;
-            Some(format!(
-                "an older Ikada would ignore {} and allow every request of the client; upgrade \
-                 {member} or these zones first: {zones}",
-                field.name
-            ))
-        })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_model::{Labels, Timestamp};
-    use ikada_world::{Capabilities, Command, EntryMeta, Op, Put};
-    use serde_json::json;
+    use ikada_model::{Json, Key, Kind, Labels, Timestamp};
+    use ikada_world::{Capabilities, Capability, Command, EntryMeta, Op, Put};
+    use serde_json::{Value, json};
 
     fn global() -> World {
         let announcing = |capabilities: Capabilities| {
@@ -131,12 +68,6 @@ mod tests {
         };
         let zones = [
             ("k8s", json!({"mode": "zone"}), json!({"protocol": "kuma"})),
-            ("old", json!({"raft": {}}), json!({"protocol": "ikada"})),
-            (
-                "silent",
-                json!({"raft": {"newCluster": false}}),
-                json!({"protocol": "ikada"}),
-            ),
             ("new", json!({}), announcing(Capabilities::default())),
             (
                 "partial",
@@ -188,7 +119,7 @@ mod tests {
         assert!(
             warnings(&world, &key, spec.value())
                 .concat()
-                .contains("(k8s, old) do not know path or method in allow")
+                .contains("(k8s) do not know path or method in allow")
         );
         assert_eq!(warnings(&world, &key, &json!({})), [""; 0]);
         let of_kind = warnings(&world, &Key::new(Kind::MeshTLS, "m", "p"), &json!({})).concat();
@@ -196,31 +127,6 @@ mod tests {
             of_kind.contains("(partial) do not know the kind MeshTLS")
                 && of_kind.contains("deny all"),
             "{of_kind}"
-        );
-    }
-
-    #[test]
-    fn a_write_waits_for_a_member_that_cannot_read_or_adapt_it() {
-        let world = global();
-        let (key, spec) = permission();
-        let with = |member: Capabilities| {
-            refusal(
-                &world,
-                &key,
-                &spec,
-                &[("node 7".to_owned(), member)].into_iter().collect(),
-            )
-        };
-        assert_eq!(with(Capabilities::default()), None);
-        assert!(
-            with(Capabilities::of_format(3))
-                .unwrap()
-                .ends_with("upgrade node 7 or these zones first: old")
-        );
-        assert!(
-            with(Capabilities::of_format(2))
-                .unwrap()
-                .starts_with("node 7 runs a release that does not know path or method in allow")
         );
     }
 }

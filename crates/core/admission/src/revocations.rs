@@ -191,8 +191,8 @@ pub(crate) fn warnings(world: Option<&World>, key: &Key, spec: &Value) -> Vec<St
         RevocationEntry::Id => None,
         RevocationEntry::Reformatted { id } | RevocationEntry::Token { id: Some(id), .. } => {
             Some(format!(
-                "data: entry {number} revokes the token with the id {id:.64}, but Kuma and \
-                 earlier versions of Ikada need exactly that id"
+                "data: entry {number} revokes the token with the id {id:.64}, but Kuma needs \
+                 exactly that id"
             ))
         }
         _ => Some(format!(

@@ -2,7 +2,7 @@
 
 use crate::{
     AdmissionError, Origin, certificates, dataplane, external_services, hidden, import,
-    limits::Limits, mesh, own_fields, pipeline::Draft, revocations, semantics,
+    limits::Limits, mesh, pipeline::Draft, revocations, semantics,
 };
 use ikada_model::{
     Kind, Labels, Mesh, Mode, Violation, Violations,
@@ -119,10 +119,9 @@ pub(crate) fn writable_kind(draft: &Draft<'_>, out: &mut Violations) {
 }
 
 pub(crate) fn readable_by_older_versions(draft: &Draft<'_>, out: &mut Violations) {
-    if let Some(reason) =
-        own_fields::refusal(draft.cx.world, draft.key, draft.encoded(), draft.cx.members)
-    {
-        out.add("spec", reason);
+    let cx = &draft.cx;
+    if let Err(unreadable) = cx.members.check_spec(cx.world, draft.key, draft.encoded()) {
+        out.add("spec", unreadable.to_string());
     }
 }
 

@@ -7,7 +7,7 @@ use ikada_model::{
     mesh::{SELECTED_BY_LABELS, V2, V3, V3_SETTING, asks_for_v3, lacks_display_name},
     policy::reach::are_labels_of_producer,
 };
-use ikada_world::{Capability, World};
+use ikada_world::World;
 use ikada_zone_state::sync::reader::Reader;
 use serde_json::Value;
 
@@ -26,14 +26,6 @@ pub(crate) fn check_setting(draft: &Draft<'_>, out: &mut Violations) {
             "meshServices.mode",
             format!("must be Exclusive in a Mesh with {V3_SETTING}"),
         ),
-        Some(V3) if !was_v3 => {
-            if let Some(member) = draft.cx.members.lacking(Capability::V3Semantics) {
-                out.add(
-                    at,
-                    format!("{member} does not know this label: upgrade it first"),
-                );
-            }
-        }
         None if was_v3 && is_file_of_v3 => out.add(
             at,
             format!("without it the mesh would answer plain text: keep {V3}, or confirm with {V2}"),
@@ -147,32 +139,12 @@ pub(crate) fn would_be_producer(world: &World, policy: &Resource, spec: &Value) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Candidate, Context, Origin, WriteRequest};
     use ikada_model::Json;
-    use ikada_world::Capabilities;
     use serde_json::json;
 
     fn mesh() -> Resource {
         Resource::new(Key::new(Kind::Mesh, "", "m"), Json::default())
             .with_labels([(SEMANTICS.to_owned(), V3.to_owned())].into())
-    }
-
-    #[tokio::test]
-    async fn the_label_waits_for_a_member_that_does_not_know_it() {
-        let older = Capabilities::default().without([Capability::V3Semantics]);
-        let members = [("node 7".to_owned(), older)].into_iter().collect();
-        let cx = Context {
-            members: &members,
-            ..Context::offline()
-        };
-        let mesh = mesh();
-        let request = WriteRequest::new(Origin::Rest, &mesh.key, &mesh.labels, &mesh.spec);
-        let error = Candidate::new(cx, request)
-            .unwrap()
-            .check()
-            .await
-            .unwrap_err();
-        assert!(format!("{error:?}").contains("node 7"), "{error:?}");
     }
 
     #[test]

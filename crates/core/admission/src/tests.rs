@@ -151,7 +151,7 @@ fn every_collected_violation_is_reported() {
 
 #[test]
 fn only_a_kds_peer_may_write_what_a_member_cannot_read() {
-    let members = &[("node 7".to_owned(), Capabilities::of_format(2))]
+    let members = &[("node 7".to_owned(), Capabilities::of_kuma())]
         .into_iter()
         .collect();
     let allowed = json!({"spiffeID": {"type": "Prefix", "value": "spiffe://m"}, "method": "GET"});

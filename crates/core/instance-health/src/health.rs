@@ -32,7 +32,7 @@ pub enum Symptom {
 }
 
 /// Which of the three checks pass that a node makes Envoy run against its own proxy. Nodes and
-/// sidecars of 0.5.0 use the same checks.
+/// sidecars of different releases must agree on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HealthChecks {
     /// Envoy's own `/ready`, which `/healthcheck/fail` turns off.
@@ -80,7 +80,7 @@ mod tests {
     use super::{InstanceHealth::*, *};
 
     #[test]
-    fn each_health_has_the_checks_of_0_5_0() {
+    fn each_health_has_the_checks_that_were_released() {
         for (health, [is_envoy_ready, is_last_resort, has_answers]) in [
             (Ready, [true, true, true]),
             (Stopped, [false, true, true]),

@@ -337,7 +337,7 @@ pub struct Rollout {
     pub enforcement: Option<Confirmation>,
     /// The connected Dataplanes that have acknowledged everything up to the revision. A global has
     /// them by zone, and a zone has its own under the empty name. Only nodes and zones exchange
-    /// this, and releases up to 0.5.0 leave it out.
+    /// this.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(skip)]
     pub confirmed: BTreeMap<String, BTreeSet<ProxyDigest>>,

@@ -88,8 +88,7 @@ impl fmt::Display for Topic {
 #[serde(rename_all = "camelCase")]
 pub struct Finding {
     /// What kind of problem it is, such as `no-quorum`. It ends in `-unknown` if something could
-    /// not be checked. Earlier releases leave it empty.
-    #[serde(default)]
+    /// not be checked.
     pub id: String,
     /// The check that found it.
     pub topic: Topic,

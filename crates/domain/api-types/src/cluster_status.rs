@@ -61,8 +61,8 @@ pub struct AbandonedNode {
     pub cluster: String,
     /// `host:port` of its peer listener.
     pub address: String,
-    /// Whether its cluster has a quorum. Earlier versions do not tell.
-    pub has_quorum: Option<bool>,
+    /// Whether its cluster has a quorum.
+    pub has_quorum: bool,
 }
 
 impl std::fmt::Display for AbandonedNode {
@@ -134,7 +134,7 @@ pub struct MemberInfo {
     pub alarms: Vec<String>,
     /// End of its certificate, RFC 3339.
     pub certificate_expires: Option<String>,
-    /// Its verdict on itself. Absent if it did not answer, or runs a release up to 0.4.0.
+    /// Its verdict on itself. Absent if it did not answer.
     pub fit: Option<bool>,
     /// It is one of the voters that `countedVoters` counts.
     pub counted: bool,

@@ -39,8 +39,7 @@ pub struct EnrollmentRequest {
     pub port: Option<u16>,
     /// The protocol of a sidecar's service. The default is `http`.
     pub protocol: Option<String>,
-    /// Further ports of a sidecar's service. Release 0.5.0 rejects this field, and its `ikada-dp`
-    /// rejects the token.
+    /// Further ports of a sidecar's service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub more_ports: Vec<ServicePort>,
     /// More tags of a sidecar or gateway.

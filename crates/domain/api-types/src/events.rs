@@ -141,7 +141,7 @@ pub enum MissingReason {
     NoQuorum,
     /// A zone is not connected, so its newer events are unknown.
     ZoneOffline,
-    /// A connected zone has sent no events. It runs Kuma, or an older version.
+    /// A connected zone has sent no events. It may run Kuma.
     ZoneSilent,
     /// Events of the requested time were dropped to make room.
     Dropped,

@@ -68,7 +68,6 @@ pub struct Impact {
     pub checked: usize,
     /// The number of proxies whose configuration was generated: one of each group of equal proxies
     /// that the change can affect.
-    #[serde(default)]
     pub evaluated: usize,
     /// The proxies whose configuration changes.
     pub proxies: Vec<AffectedProxy>,
@@ -77,7 +76,6 @@ pub struct Impact {
     /// The calls whose permission changes.
     pub permissions: Vec<PermissionChange>,
     /// Whether any permission changes.
-    #[serde(default)]
     pub permissions_outcome: PermissionsOutcome,
     /// Why it is unknown whether other permissions change too. The answer is complete if this is
     /// empty.

@@ -15,7 +15,8 @@ pub struct Incident {
     pub mesh: String,
     /// What the evidence shows.
     pub cause: IncidentCause,
-    /// It is empty. Nodes of 0.5.0 list the causes that fit an `unknown` one.
+    /// It is always empty. 0.6.0 cannot decode an incident without it.
+    #[serde(default)]
     pub possible: Vec<IncidentCause>,
     /// It is critical if at least half of a client's calls to a service fail, and no policy
     /// rejects them on purpose. The calls to `affected` count too.

@@ -165,8 +165,7 @@ pub struct ZoneSync {
     /// The id of the zone's cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// The kinds and fields that the other side has announced. Kuma and earlier releases announce
-    /// none.
+    /// The kinds and fields that the other side has announced. Kuma announces none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<String>,
     /// Present while a connection has not completed its first sync. The zone does not count as
@@ -228,8 +227,7 @@ pub struct ZoneSync {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PendingSync {
-    /// The id of the connection's subscription. This record applies only while that is the newest,
-    /// because earlier releases do not remove it.
+    /// The id of the connection's subscription. This record applies only while that is the newest.
     pub subscription: String,
     /// When the last connection that had synced ended, or else when the first one began.
     pub since: String,

@@ -179,7 +179,7 @@ pub struct Program {
 }
 
 impl Program {
-    /// Ikada's own release, such as `0.5.0`. Kuma has none, nor has a zone of 0.5.0 or older.
+    /// Ikada's own release. Kuma has none.
     pub fn ikada_version(&self) -> Option<&str> {
         let (_program, version) = self.git_tag.strip_prefix("ikada-")?.split_once('-')?;
         Some(version)

@@ -48,8 +48,8 @@ pub struct ZoneExport {
     pub digest: String,
     /// The resources.
     pub items: Vec<Value>,
-    /// Those with inline keys once more, with stand-ins for the keys, as a global of an earlier
-    /// version shows them.
+    /// Those with inline keys once more, with stand-ins for the keys, as a global shows them
+    /// that hides its keys.
     pub without_keys: Vec<Value>,
 }
 
@@ -117,7 +117,7 @@ pub struct ProbeResult {
     pub error: Option<String>,
     /// The global has accepted the zone's token, or requires none.
     pub token_checked: bool,
-    /// The global's `kuma-cluster-id`. Kuma and earlier versions do not send it.
+    /// The global's `kuma-cluster-id`. Kuma does not send it.
     pub global_cluster_id: Option<String>,
 }
 

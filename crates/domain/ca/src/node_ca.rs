@@ -1,7 +1,7 @@
 //! The two CAs with which nodes prove themselves: to each other, and to proxies, zones and clients
 //! of the API. Each is a resource of the internal kind `Config`, which no interface shows.
 //!
-//! `cert` and `key` are always the CA that issues, so a release that cannot rotate reads them too.
+//! `cert` and `key` are always the CA that issues.
 
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_pki::{PemPair, tls::ServerCas};

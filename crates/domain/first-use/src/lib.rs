@@ -1,9 +1,10 @@
 //! What the control plane and `ikada-dp` agree on so that Envoy gets a service at its first use.
 //!
 //! The control plane [`mark`]s the listeners and clusters that can wait, and gives the outbound
-//! passthrough listeners a filter chain for the virtual IPs. With `ikada-dp` 0.3.0, that chain
-//! holds a connection in a rate limit filter until its service is loaded, and then leads it back
-//! into Envoy. Later releases take the chain out, and hold a connection before Envoy accepts it.
+//! passthrough listeners a filter chain for the virtual IPs. That chain is a detour: it holds a
+//! connection in a rate limit filter until its service is loaded, and then leads it back into
+//! Envoy. With its library in Envoy, `ikada-dp` takes the chain out, and holds a connection before
+//! Envoy accepts it.
 //!
 //! `ikada-dp` ACKs a response when Envoy has ACKed the part that is loaded. If Envoy rejects a
 //! resource at its first use, `ikada-dp` subscribes to it again, and NACKs the response.

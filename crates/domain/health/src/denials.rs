@@ -14,7 +14,7 @@ pub const LIBRARY_OFF_FEATURE: &str = "feature-without-envoy-library";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DenialLimit {
     NotConnected,
-    /// It runs `kuma-dp`, an older `ikada-dp`, or one without delta xDS or its library in Envoy.
+    /// It runs `kuma-dp`, or an `ikada-dp` without delta xDS or its library in Envoy.
     OlderProgram,
     /// Its operator has turned the library in Envoy off.
     LibraryOff,
@@ -60,9 +60,9 @@ impl fmt::Display for DenialLimit {
                 "are not connected, so one that still runs keeps its earlier policies until it is",
             ),
             DenialLimit::OlderProgram => f.write_str(
-                "run kuma-dp, or an ikada-dp that is older or lacks delta xDS or its library in \
-                 Envoy. There a denial drains all connections of an inbound, and a denied TCP \
-                 client may reach the application until it sends a byte",
+                "run kuma-dp, or an ikada-dp that lacks delta xDS or its library in Envoy. There a \
+                 denial drains all connections of an inbound, and a denied TCP client may reach \
+                 the application until it sends a byte",
             ),
             DenialLimit::LibraryOff => f.write_str(
                 "run with --envoy-library=false, so they load all services, which takes more \

@@ -18,8 +18,8 @@ use ikada_world::World;
 use serde_json::Value;
 use std::{collections::BTreeSet, fmt};
 
-/// Earlier releases and synced insights report a duplicate name only with a `lastError` that begins
-/// with this.
+/// Synced insights, and those that earlier releases have stored, report a duplicate name only with
+/// a `lastError` that begins with this.
 const DUPLICATE_NAME: &str = "two proxies are called";
 
 /// What a node can know about proxies.

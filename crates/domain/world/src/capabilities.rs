@@ -2,10 +2,9 @@
 //! peers announce these to each other by name.
 //!
 //! This build's announcement follows from the registry of kinds, the table of own fields and
-//! [`Operation`]. A program that announces nothing gets the frozen set of its release.
+//! [`Operation`]. A program that announces nothing reads what Kuma does.
 
 use crate::{
-    author::HISTORY_FORMAT,
     command::{Expect, Op, Put},
     world::World,
 };
@@ -25,7 +24,8 @@ use std::{
 const MAX_NAMES: usize = 512;
 const MAX_NAME_BYTES: usize = 80;
 
-/// What Kuma 2.14 and the releases of formats 1 and 2 read. These lists never change.
+/// What Kuma 2.14 reads, and the members of a stored cluster of format 1 or 2. These lists never
+/// change.
 const KINDS_OF_FORMAT_2: &str = "\
     Mesh Dataplane DataplaneInsight MeshInsight ServiceInsight Zone ZoneInsight ZoneIngress \
      ZoneIngressInsight ZoneEgress ZoneEgressInsight Secret GlobalSecret ExternalService \
@@ -38,12 +38,14 @@ const KINDS_OF_FORMAT_2: &str = "\
      TrafficTrace VirtualOutbound MeshGatewayRoute Config";
 const OPERATIONS_OF_FORMAT_2: &str = "op:Put op:Delete op:Require op:Status op:ExpectAny \
                                       op:ExpectAbsent op:ExpectExists op:ExpectVersion";
-/// What the only release of format 3 that announces nothing reads besides. This list never changes.
-const ADDED_BY_FORMAT_3: &str = "\
-    AccessRole AccessRoleBinding AccessAudit MeshTrafficPermission.allowConditions \
-                                 MeshTrafficPermission.denyConditions \
-                                 MeshCircuitBreaker.retryBudget Mesh.webSockets \
-                                 MeshExternalService.direct";
+
+/// Only 0.6.0 reads these names. During an upgrade it would turn features off without them, or
+/// reject writes.
+const NAMES_FOR_LAST_RELEASE: [&str; 3] = [
+    "kds:Projection",
+    "history:EvictionByWriter",
+    "Mesh.v3Semantics",
+];
 
 macro_rules! operations {
     ($($name:ident),*) => {
@@ -104,14 +106,9 @@ pub enum Capability {
     Field(&'static OwnField),
     /// A node exits when its log has an operation that it lacks.
     Operation(Operation),
-    /// As a global, the node adapts what it sends to the capabilities of each zone.
-    Projection,
-    /// The node evicts from a full history by writer, and reads the snapshots of such a history.
-    EvictionByWriter,
-    /// The node knows the label by which a Mesh asks for the meanings of Kuma 3.0.
-    V3Semantics,
-    /// The node keeps an instance that only the watch has taken out among the endpoints.
-    LastResorts,
+    /// All else that this build expects of another Ikada. A node without it cannot join, and its
+    /// cluster cannot sync. While it is a member, meshes and policies cannot be written.
+    Baseline,
 }
 
 impl Capability {
@@ -123,12 +120,7 @@ impl Capability {
             .map(Capability::Kind)
             .chain(fields)
             .chain(operations)
-            .chain([
-                Capability::Projection,
-                Capability::EvictionByWriter,
-                Capability::V3Semantics,
-                Capability::LastResorts,
-            ])
+            .chain([Capability::Baseline])
     }
 
     /// Its name in announcements.
@@ -137,23 +129,18 @@ impl Capability {
             Capability::Kind(kind) => kind.name().to_owned(),
             Capability::Field(field) => format!("{}.{}", field.kind, field.id),
             Capability::Operation(operation) => format!("op:{operation:?}"),
-            Capability::Projection => "kds:Projection".to_owned(),
-            Capability::EvictionByWriter => "history:EvictionByWriter".to_owned(),
-            Capability::V3Semantics => "Mesh.v3Semantics".to_owned(),
-            Capability::LastResorts => "xds:LastResorts".to_owned(),
+            // This is the newest name that 0.6.0 announces.
+            Capability::Baseline => "xds:LastResorts".to_owned(),
         }
     }
 
-    /// The kind that it is, or is a field of.
+    /// The kind that it is, or is a field of. Every Mesh needs the baseline.
     pub fn kind(self) -> Option<Kind> {
         match self {
             Capability::Kind(kind) => Some(kind),
             Capability::Field(field) => Some(field.kind),
-            Capability::V3Semantics => Some(Kind::Mesh),
-            Capability::Operation(_)
-            | Capability::Projection
-            | Capability::EvictionByWriter
-            | Capability::LastResorts => None,
+            Capability::Baseline => Some(Kind::Mesh),
+            Capability::Operation(_) => None,
         }
     }
 
@@ -165,11 +152,7 @@ impl Capability {
                     || matches!(op, Op::Put(Put { owner: Some(owner), .. }) if owner.kind == kind)
             }
             Capability::Operation(operation) => Operation::of(op).contains(&operation),
-            Capability::Field(_)
-            | Capability::LastResorts
-            | Capability::Projection
-            | Capability::EvictionByWriter
-            | Capability::V3Semantics => false,
+            Capability::Field(_) | Capability::Baseline => false,
         }
     }
 
@@ -178,11 +161,7 @@ impl Capability {
         match self {
             Capability::Kind(needed) => needed == kind,
             Capability::Field(field) => field.kind == kind && field.is_set(&spec.parsed()),
-            Capability::Operation(_)
-            | Capability::LastResorts
-            | Capability::Projection
-            | Capability::EvictionByWriter
-            | Capability::V3Semantics => false,
+            Capability::Operation(_) | Capability::Baseline => false,
         }
     }
 
@@ -191,7 +170,7 @@ impl Capability {
         let kind = self.kind()?;
         world
             .list(kind)
-            .find(|r| self.reads(kind, &r.spec))
+            .find(|r| self == Capability::Baseline || self.reads(kind, &r.spec))
             .map(|r| &r.key)
     }
 
@@ -199,8 +178,7 @@ impl Capability {
     /// a rejected command names them.
     pub fn is_remembered(self, world: &World) -> bool {
         let Capability::Kind(kind) = self else {
-            return self == Capability::EvictionByWriter
-                && world.versions().has_evicted_by_writer();
+            return self == Capability::Baseline;
         };
         world.versions().edits().any(|edit| edit.key.kind == kind)
             || world.outcomes.values().any(|known| {
@@ -217,10 +195,7 @@ impl fmt::Display for Capability {
             Capability::Kind(kind) => write!(f, "the kind {kind}"),
             Capability::Field(field) => write!(f, "{} of a {}", field.name, field.kind),
             Capability::Operation(operation) => write!(f, "the log operation {operation:?}"),
-            Capability::Projection => f.write_str("the capabilities of zones"),
-            Capability::EvictionByWriter => f.write_str("a history that drops revisions by writer"),
-            Capability::V3Semantics => f.write_str("the label ikada.io/semantics of a Mesh"),
-            Capability::LastResorts => f.write_str("instances that are last resorts"),
+            Capability::Baseline => f.write_str("the protocols of Ikada 0.5.0 and later"),
         }
     }
 }
@@ -236,8 +211,14 @@ pub struct Capabilities {
 
 impl Default for Capabilities {
     fn default() -> Self {
-        static OWN: LazyLock<Capabilities> =
-            LazyLock::new(|| Capabilities::of(Capability::all().map(Capability::name).collect()));
+        static OWN: LazyLock<Capabilities> = LazyLock::new(|| {
+            let names = Capability::all().map(Capability::name);
+            Capabilities::of(
+                names
+                    .chain(NAMES_FOR_LAST_RELEASE.map(str::to_owned))
+                    .collect(),
+            )
+        });
         OWN.clone()
     }
 }
@@ -252,7 +233,7 @@ impl Capabilities {
         }
     }
 
-    /// Reads an announcement. An empty one is `None`: the program is from before announcements.
+    /// Reads an announcement. An empty one is `None`.
     pub fn announced(names: impl IntoIterator<Item = impl AsRef<str>>) -> Option<Capabilities> {
         let names = names
             .into_iter()
@@ -272,25 +253,12 @@ impl Capabilities {
         Capabilities::announced(names.as_array()?.iter().filter_map(Value::as_str))
     }
 
-    /// The frozen set of the release that has this data format and announces nothing.
-    pub fn of_format(format: u16) -> Capabilities {
-        let lists = [KINDS_OF_FORMAT_2, OPERATIONS_OF_FORMAT_2]
+    /// The frozen set of Kuma, and of any other program that announces nothing.
+    pub fn of_kuma() -> Capabilities {
+        let names = [KINDS_OF_FORMAT_2, OPERATIONS_OF_FORMAT_2]
             .into_iter()
-            .chain((format >= HISTORY_FORMAT).then_some(ADDED_BY_FORMAT_3));
-        Capabilities::of(
-            lists
-                .flat_map(|list| list.split(' '))
-                .map(str::to_owned)
-                .collect(),
-        )
-    }
-
-    /// The frozen set of a zone that announces nothing. The release of format 3 differs from older
-    /// ones and from Kuma only in its settings.
-    pub fn of_silent_zone(settings: &str) -> Capabilities {
-        let is_format_3 = serde_json::from_str::<Value>(settings)
-            .is_ok_and(|settings| settings["raft"].get("newCluster").is_some());
-        Capabilities::of_format(if is_format_3 { HISTORY_FORMAT } else { 2 })
+            .flat_map(|list| list.split(' '));
+        Capabilities::of(names.map(str::to_owned).collect())
     }
 
     /// The announcement.
@@ -393,8 +361,12 @@ impl MemberCapabilities {
     /// Checks that every member can read a resource. A spec that is stored already passes, so that
     /// its status and labels can still change.
     pub fn check_spec(&self, world: &World, key: &Key, spec: &Json) -> Result<(), Unreadable> {
-        self.find(|capability| {
-            capability == Capability::Kind(key.kind) || introduces(capability, world, key, spec)
+        self.find(|capability| match capability {
+            Capability::Kind(kind) => kind == key.kind,
+            Capability::Baseline => {
+                key.kind == Kind::Mesh || key.kind.descriptor().policy.is_some()
+            }
+            _ => introduces(capability, world, key, spec),
         })
     }
 
@@ -449,28 +421,50 @@ mod tests {
     }
 
     #[test]
-    fn this_build_announces_all_that_the_releases_read() {
+    fn this_build_announces_all_that_kuma_reads_and_the_last_release_expects() {
         let own = Capabilities::default();
+
+        assert_eq!(own.missing(), []);
         assert_eq!(
-            (own.names.len(), own.missing()),
-            (Capability::all().count(), &[][..])
+            own.names.len(),
+            Capability::all().count() + NAMES_FOR_LAST_RELEASE.len()
         );
         assert_eq!(
             Capabilities::announced(own.names()),
             Some(own.clone()),
             "the announcement is within its limits"
         );
-        assert!(Capabilities::of_format(3).names.is_subset(&own.names));
-        assert!(
-            Capabilities::of_silent_zone(r#"{"raft": {"newCluster": false}}"#)
-                .has(Capability::Kind(Kind::AccessRole))
-        );
-        for settings in [r#"{"raft": {}}"#, "{}", "[", ""] {
-            assert_eq!(
-                Capabilities::of_silent_zone(settings),
-                Capabilities::of_format(1)
-            );
+        assert!(Capabilities::of_kuma().names.is_subset(&own.names));
+        for name in [
+            "kds:Projection",
+            "history:EvictionByWriter",
+            "Mesh.v3Semantics",
+            "xds:LastResorts",
+        ] {
+            assert!(own.names.contains(name), "{name}");
         }
+    }
+
+    #[test]
+    fn a_member_without_the_baseline_stops_only_the_admission_of_meshes_and_policies() {
+        let old = Capabilities::default().without([Capability::Baseline]);
+        let members = MemberCapabilities::from_iter([("old".to_owned(), old)]);
+        let world = World::empty();
+
+        for (kind, is_admitted) in [
+            (Kind::Mesh, false),
+            (Kind::MeshTrafficPermission, false),
+            (Kind::Dataplane, true),
+            (Kind::Secret, true),
+        ] {
+            let checked = members.check_spec(&world, &Key::new(kind, "", "a"), &Json::default());
+            assert_eq!(checked.is_ok(), is_admitted, "{kind}");
+        }
+        // The record of the members' capabilities must be able to follow an upgrade.
+        assert_eq!(
+            members.check(&world, &[put(Kind::Config, json!({}))]),
+            Ok(())
+        );
     }
 
     #[test]
@@ -493,7 +487,7 @@ mod tests {
 
     #[test]
     fn a_command_is_rejected_for_a_kind_a_field_or_an_operation() {
-        let old = Capabilities::of_format(2).without([Capability::Operation(Operation::Require)]);
+        let old = Capabilities::of_kuma().without([Capability::Operation(Operation::Require)]);
         let members = MemberCapabilities::from_iter([
             ("new".to_owned(), Capabilities::default()),
             ("old".to_owned(), old.clone()),

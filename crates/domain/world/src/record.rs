@@ -267,8 +267,7 @@ pub struct CommandRecordV2<'a> {
     pub history_bytes: u64,
 }
 
-/// A release without this rule takes the bit for a long retention, so a node can still go back to
-/// it.
+/// Stored entries without this bit are applied with [`Eviction::Oldest`].
 const BY_WRITER: u64 = 1 << 63;
 
 impl<'a> CommandRecordV2<'a> {

@@ -125,8 +125,7 @@ fn replace_cas(bundle: &str, known: &[String], announced: &str) -> Option<String
 
 /// Stores in a zone what its global has announced. The result is empty if that is known.
 ///
-/// The CAs go into the membership, where nodes of earlier releases find them too. A CA file of the
-/// settings is the operator's, and still wins.
+/// The CAs go into the membership. A CA file of the settings is the operator's, and still wins.
 pub fn learn(
     world: &World,
     configured: &[String],
@@ -163,8 +162,8 @@ pub fn trusted_cas(world: &World, bundle: &str) -> CaIds {
     known.filter(|id| trusted.contains_key(id)).collect()
 }
 
-/// The last report of a zone. Kuma and 0.5.0 send none, so there is none either if one side of the
-/// zone's last connection has run them.
+/// The last report of a zone. Kuma sends none, so there is none either if it has made the zone's
+/// last connection.
 pub fn report(global: &World, zone: &str) -> Option<ZoneReport> {
     let insight = global.find(Kind::ZoneInsight, "", zone);
     let last = insight.and_then(|it| it.spec.value()["subscriptions"].items().last());
@@ -350,7 +349,7 @@ mod tests {
             assert_eq!(still_trusts(&global, "east", &old), trusts_old);
         }
 
-        // The zone goes back to a release that sends no report.
+        // The zone goes back to Kuma, which sends no report.
         let insight = serde_json::json!({"subscriptions": [{"id": "later"}]});
         let key = Key::new(Kind::ZoneInsight, "", "east");
         let insight = Put::new(key, Labels::new(), Json::from(insight));

@@ -74,8 +74,7 @@ impl fmt::Display for HoldReason {
     }
 }
 
-/// Stores a hold as a string that is empty without one. Nodes of earlier versions in the same
-/// cluster then keep holding.
+/// Stores a hold as a string that is empty without one.
 pub(crate) mod stored {
     use super::HoldReason;
     use serde::{Deserialize, Deserializer, Serializer};

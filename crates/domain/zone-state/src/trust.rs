@@ -12,8 +12,8 @@ use ikada_world::World;
 pub enum ZoneTrust {
     /// Those that it publishes.
     Published,
-    /// Those of them that are distributed already. A disabled zone gains no trust, because up to
-    /// 0.4.0 disabling withdrew it, and an upgrade must not undo that.
+    /// Those of them that are distributed already. A disabled zone gains no trust, because in data
+    /// stored up to 0.4.0, disabling has withdrawn it.
     Distributed,
     Withdrawn,
 }

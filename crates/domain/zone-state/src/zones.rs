@@ -132,8 +132,8 @@ impl Peer {
         })
     }
 
-    /// Whether a cluster may use the name of this zone. A Kuma names no cluster, and earlier
-    /// versions of Ikada name no lineage: they may use a name that no lineage has taken.
+    /// Whether a cluster may use the name of this zone. A Kuma names neither cluster nor lineage,
+    /// and may use a name that no lineage has taken. A stored record may have only the cluster.
     pub fn allows(&self, cluster: &str, lineage: &[String]) -> bool {
         if self.lineage.is_empty() {
             lineage.is_empty() || self.cluster.is_empty() || lineage.contains(&self.cluster)

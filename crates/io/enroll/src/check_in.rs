@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// compares it with the hash in its token.
 pub const CA_PATH: &str = "/ikada/ca";
 /// The response header of [`CA_PATH`] with a [`NodeState`]. A connected sidecar polls it with
-/// `HEAD`. Nodes of 0.4.0 do not send it.
+/// `HEAD`.
 pub const STATE_HEADER: &str = "ikada-node-state";
 /// A sidecar that chooses a node sends this header if it can come again later. A node that has no
 /// room answers with the same header, which then has the seconds to wait.
@@ -39,7 +39,7 @@ pub struct Request {
     /// Asks who is connected under the name of this proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder_of: Option<ProxyName>,
-    /// Says that this proxy stops. Nodes of 0.4.0 ignore it.
+    /// Says that this proxy stops.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopping: Option<ProxyName>,
     /// With `stopping`: its credentials are being deleted, so it does not return.

@@ -37,14 +37,14 @@ pub struct NodeInvitation {
 pub struct ClusterSettings {
     pub is_global: bool,
     pub zone: Option<String>,
-    /// Whether the cluster is a zone of a global. Releases up to 0.5.0 do not say so.
+    /// Whether the cluster is a zone of a global.
     pub has_global: bool,
     pub tls_names: Vec<String>,
     pub profile: Option<String>,
     /// The cluster's values of the settings that must agree, where they differ from those of
     /// `ikada-cp init`.
     pub shared: BTreeMap<String, serde_json::Value>,
-    /// Whether `shared` covers all those settings. Earlier versions send only some.
+    /// It is always true. Without it, a joining node of 0.6.0 does not compare its settings.
     pub is_complete: bool,
     /// The paths of a member's keys and certificates, by their settings.
     pub files: BTreeMap<String, String>,
@@ -106,8 +106,7 @@ pub struct SidecarPort {
     pub protocol: String,
 }
 
-/// Release 0.5.0 reads only the first form. The second lacks its fields, so that it rejects the
-/// token instead of serving one of the ports.
+/// The two forms in which a token has the ports. 0.6.0 writes and reads both.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum SidecarPorts {
@@ -277,17 +276,12 @@ mod tests {
     }
 
     #[test]
-    fn release_0_5_reads_a_sidecar_with_one_port_and_rejects_one_with_several() {
-        #[derive(Debug, PartialEq, Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        enum ReleasedRole {
-            Sidecar { port: u16, protocol: String },
-        }
+    fn a_sidecar_with_one_port_or_several_is_read_back() {
         let port = |port| SidecarPort {
             port,
             protocol: "http".to_owned(),
         };
-        let read_by_release = |more| {
+        for more in [Vec::new(), vec![port(81)]] {
             let role = ProxyRole::Sidecar {
                 workload: Workload {
                     mesh: "default".to_owned(),
@@ -297,17 +291,10 @@ mod tests {
                 },
                 ports: SidecarPorts::new(port(80), more),
             };
+
             let json = serde_json::to_string(&role).unwrap();
             assert_eq!(serde_json::from_str::<ProxyRole>(&json).unwrap(), role);
-            serde_json::from_str::<ReleasedRole>(&json).ok()
-        };
-
-        let released = ReleasedRole::Sidecar {
-            port: 80,
-            protocol: "http".to_owned(),
-        };
-        assert_eq!(read_by_release(Vec::new()), Some(released));
-        assert_eq!(read_by_release(vec![port(81)]), None);
+        }
     }
 
     #[test]

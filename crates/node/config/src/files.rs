@@ -98,7 +98,7 @@ fn split_at_repeated_sections(text: &str) -> Result<Vec<String>> {
     Ok(parts)
 }
 
-/// The values are those of YAML 1.2, as former versions read them.
+/// The values are those of YAML 1.2.
 fn parse(text: &str) -> Result<Value> {
     // A snippet would print the lines around a mistake, and those may have a token.
     let options = serde_saphyr::options! { with_snippet: false };

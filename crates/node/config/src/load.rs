@@ -73,12 +73,6 @@ fn shown_key(key: &str) -> String {
     }
 }
 
-/// Variables that former versions had for a setting which Kuma calls otherwise.
-const FORMER: &[(&str, &str)] = &[(
-    "API_SERVER_HTTPS_CLIENT_CERTS_CA_FILE",
-    "apiServer.https.tlsCaFile",
-)];
-
 /// Kong Mesh's names for the tokens of zones: its variable, and its key below `kmesh`, as ours
 /// would be written.
 fn from_kong_mesh(name: String) -> String {
@@ -158,16 +152,8 @@ impl Values {
             .map(|(k, v)| (from_kong_mesh(k), v))
             .collect();
         for prefix in ["KMESH_", "KUMA_", "IKADA_"] {
-            let former = FORMER
-                .iter()
-                .filter_map(|(env, key)| Some((*env, SETTINGS.iter().find(|s| s.key == *key)?)));
-            for (env_name, setting) in former.chain(
-                SETTINGS
-                    .iter()
-                    .filter(|s| !s.env.is_empty())
-                    .map(|s| (s.env, s)),
-            ) {
-                let name = format!("{prefix}{env_name}");
+            for setting in SETTINGS.iter().filter(|s| !s.env.is_empty()) {
+                let name = format!("{prefix}{}", setting.env);
                 let value = env.get(&name).map(|text| {
                     from_env(setting, text).with_context(|| format!("environment variable {name}"))
                 });

@@ -201,7 +201,7 @@ impl Node {
             agree::require_none(&missing)?;
         }
         self.configure(settings, advertise, peers)?;
-        if !allows_differences && settings.is_complete {
+        if !allows_differences {
             agree::require_none(&self.disagreements(settings)?)?;
         }
         Ok(())

@@ -328,11 +328,11 @@ fn raft_and_not_the_probe_decides_whether_there_is_a_quorum() {
 
 #[test]
 fn writes_are_accepted_only_where_a_majority_can_take_them() {
-    let unable = |node, leader, new: bool| {
+    let unable = |node, leader| {
         let (mut s, took) = answer(node, leader).unwrap();
         let why = format!("no space left on the disk that holds /{node}");
         s.alarms.push(why.clone());
-        s.unwritable = if new { why } else { String::new() };
+        s.unwritable = why;
         Ok((s, took))
     };
     let health = |answers: [Answer; 3]| {
@@ -346,27 +346,21 @@ fn writes_are_accepted_only_where_a_majority_can_take_them() {
         )
         .health
     };
-    for new in [true, false] {
-        let full_leader = health([unable(1, true, new), answer(2, false), answer(3, false)]);
-        assert!(
-            !full_leader.writable && full_leader.summary.contains("the leader: no space left"),
-            "{full_leader:?}"
-        );
-        let full_follower = health([answer(1, true), unable(2, false, new), answer(3, false)]);
-        assert!(
-            full_follower.writable && !full_follower.healthy && full_follower.tolerates == 0,
-            "{full_follower:?}"
-        );
-        let two = health([
-            answer(1, true),
-            unable(2, false, new),
-            unable(3, false, new),
-        ]);
-        assert!(
-            !two.writable && two.summary.contains("only 1 of 3 voters can take them"),
-            "{two:?}"
-        );
-    }
+    let full_leader = health([unable(1, true), answer(2, false), answer(3, false)]);
+    assert!(
+        !full_leader.writable && full_leader.summary.contains("the leader: no space left"),
+        "{full_leader:?}"
+    );
+    let full_follower = health([answer(1, true), unable(2, false), answer(3, false)]);
+    assert!(
+        full_follower.writable && !full_follower.healthy && full_follower.tolerates == 0,
+        "{full_follower:?}"
+    );
+    let two = health([answer(1, true), unable(2, false), unable(3, false)]);
+    assert!(
+        !two.writable && two.summary.contains("only 1 of 3 voters can take them"),
+        "{two:?}"
+    );
 }
 
 #[test]

@@ -3,8 +3,13 @@
 use super::*;
 use ikada_world::{Capabilities, Capability, Expect, ProposeError};
 
+fn without_fields() -> Capabilities {
+    Capabilities::default()
+        .without(Capability::all().filter(|it| matches!(it, Capability::Field(_))))
+}
+
 fn older() -> Capabilities {
-    Capabilities::of_format(2).without([Capability::Kind(Kind::MeshTLS)])
+    without_fields().without([Capability::Kind(Kind::MeshTLS)])
 }
 
 fn new_kind() -> Op {
@@ -169,10 +174,7 @@ async fn a_node_that_cannot_read_the_state_or_the_log_is_refused() {
 
     // Between the check and the change of the membership, the node counts as a member.
     let store = a.store();
-    let joining = store
-        .begin_join("old", &Capabilities::of_format(2))
-        .await
-        .unwrap();
+    let joining = store.begin_join("old", &without_fields()).await.unwrap();
     assert!(matches!(
         propose(&a, new_field()).await,
         Err(ProposeError::Unreadable(why)) if why.member == "the joining node old"
@@ -184,5 +186,35 @@ async fn a_node_that_cannot_read_the_state_or_the_log_is_refused() {
         .await
         .expect("the token is not used up");
     new.shutdown().await.unwrap();
+    a.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_the_baseline_cannot_join_and_is_reported_as_a_member() {
+    const REASON: &str = "does not know the protocols of Ikada";
+    let too_old = || Capabilities::default().without([Capability::Baseline]);
+    let mut lab = Lab::new();
+    let a = lab.start("a").await;
+    let token = token(&a, 1).await;
+
+    let refused = one_line(&run(&mut lab, "b", &token, too_old()).await.err().unwrap());
+    assert!(refused.contains(REASON), "{refused}");
+
+    propose(&a, mesh("{}")).await.unwrap();
+    let b = run(&mut lab, "b", &token, Capabilities::default())
+        .await
+        .unwrap();
+    b.shutdown().await.unwrap();
+    drop(b);
+    let b = run(&mut lab, "b", &token, too_old()).await.unwrap();
+    status_is(&a, "the downgrade is noticed", |status| {
+        status
+            .warnings
+            .iter()
+            .any(|warning| warning.contains(REASON))
+    })
+    .await;
+
+    b.shutdown().await.unwrap();
     a.shutdown().await.unwrap();
 }

@@ -53,20 +53,6 @@ fn stays_kumas(leader: &Leader, objects: &Objects, id: &Id) -> bool {
     })
 }
 
-/// Names the rule that a ClusterRole of 0.4.0 lacks, if the removal of a finalizer is forbidden.
-fn with_finalizer_advice(error: ApiError) -> ApiError {
-    match error {
-        ApiError::Status { code: 403, message } => ApiError::Status {
-            code: 403,
-            message: format!(
-                "{message}. To let Ikada remove Kuma's finalizer, give the ClusterRole \
-                 ikada-gateways `patch` on gatewayclasses"
-            ),
-        },
-        other => other,
-    }
-}
-
 impl Writer {
     pub(super) fn is_done(&self) -> bool {
         self.unfinished.is_empty()
@@ -301,7 +287,7 @@ impl Writer {
                 && !error.is(409)
                 && !error.is(404)
             {
-                self.fail(leader, objects, &id, &with_finalizer_advice(error));
+                self.fail(leader, objects, &id, &error);
             }
         }
     }
@@ -323,21 +309,5 @@ impl Writer {
             None => tracing::warn!("{message}"),
         }
         message
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_forbidden_removal_of_a_finalizer_names_the_missing_rule() {
-        for (code, has_advice) in [(403, true), (500, false)] {
-            let message = "rejected".to_owned();
-
-            let error = with_finalizer_advice(ApiError::Status { code, message });
-
-            assert_eq!(error.to_string().contains("ikada-gateways"), has_advice);
-        }
     }
 }

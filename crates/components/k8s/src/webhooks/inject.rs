@@ -99,7 +99,7 @@ impl Runtime {
         Ok(!ranges.iter().any(is_supplying))
     }
 
-    /// The roles of a control plane on VMs may be those of an earlier release.
+    /// No chart updates the roles of a control plane on VMs, so they may lack this rule.
     async fn list_if_allowed(
         &self,
         collection: Collection,

@@ -5,7 +5,7 @@ use crate::{
     catalog::Snapshot,
     entry::Entry,
     export::FEATURES,
-    item::{Item, hash_of, key_size},
+    item::{hash_of, key_size},
     machine::{
         EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents,
         shortened,
@@ -21,8 +21,8 @@ use crate::{
 use bytes::Bytes;
 use ikada_model::{Json, Key, Kind};
 use ikada_trace::SpanContext;
-use ikada_world::{Capabilities, Capability, HISTORY_FORMAT, World};
-use ikada_zone_state::{holds::Authority, sync::reader::Reader};
+use ikada_world::{Capabilities, Capability, World};
+use ikada_zone_state::sync::reader::Reader;
 use prost::Message;
 use serde_json::json;
 use std::{
@@ -143,22 +143,26 @@ impl BatchSender {
         self.sent.entries.values().filter(|entry| self.gets(entry))
     }
 
-    fn on_hello(&mut self, hello: Hello, world: &World) {
+    fn on_hello(&mut self, hello: Hello, world: &World) -> Result<(), LinkError> {
+        let capabilities = Capabilities::announced(&hello.capabilities)
+            .filter(|announced| announced.has(Capability::Baseline))
+            .ok_or_else(|| {
+                let peer = match self.end.direction {
+                    Direction::ToZone => "zone",
+                    Direction::ToGlobal => "global",
+                };
+                LinkError(format!(
+                    "a node of the {peer} does not know {}: upgrade it first",
+                    Capability::Baseline
+                ))
+            })?;
+        self.announcement = Some(capabilities.clone());
+
         self.kinds = hello
             .kinds
             .iter()
             .filter_map(|name| self.end.direction.kind(name))
             .collect();
-        self.announcement = Capabilities::announced(&hello.capabilities);
-        // A global reports no settings. It enforces nothing, so it may be taken for the newer of
-        // the releases that announce nothing.
-        let capabilities = self
-            .announcement
-            .clone()
-            .unwrap_or_else(|| match self.end.direction {
-                Direction::ToZone => Capabilities::of_silent_zone(&hello.config),
-                Direction::ToGlobal => Capabilities::of_format(HISTORY_FORMAT),
-            });
         let unasked = self
             .end
             .direction
@@ -202,6 +206,7 @@ impl BatchSender {
             offer,
             hello.position.map_or(u64::MAX, |position| position.index),
         );
+        Ok(())
     }
 
     fn is_recent(&self, entry: &Entry) -> bool {
@@ -235,40 +240,6 @@ impl BatchSender {
             recent: self.recent.iter().copied().collect(),
             ..offer
         }))
-    }
-
-    /// What the receiver has to be sent to get from the last batch to this snapshot.
-    fn news(
-        &self,
-        snapshot: &Snapshot,
-        newly_heard: &BTreeSet<String>,
-    ) -> Vec<(Key, Option<Arc<Entry>>)> {
-        let changes = snapshot.changes_since(&self.sent, |entry| self.gets(entry));
-        if newly_heard.is_empty() {
-            return changes;
-        }
-        // A receiver of an earlier version ignores `Batch::heard`, and holds back the resources of
-        // these zones until they are sent again. Not the copy of a zone's CAs: the global brings
-        // that up to date in a later commit.
-        let is_zones_own =
-            |entry: &Entry| self.gets(entry) && entry.item.key.kind != Kind::MeshTrust;
-        let is_of_heard = |item: &Item| {
-            matches!(
-                Authority::of(item.key.kind, &item.labels),
-                Authority::Zone(zone) if newly_heard.contains(zone)
-            )
-        };
-        let is_vouched_for = |entry: &Entry| is_zones_own(entry) && is_of_heard(&entry.item);
-        let again = snapshot
-            .entries
-            .iter()
-            .filter(|(_, entry)| is_vouched_for(entry))
-            .map(|(key, entry)| (key.clone(), Some(entry.clone())));
-        again
-            .chain(changes)
-            .collect::<BTreeMap<_, _>>()
-            .into_iter()
-            .collect()
     }
 
     fn on_inventory(&mut self, inventory: Inventory, count: usize) {
@@ -310,7 +281,7 @@ impl BatchSender {
         });
         self.report = Report {
             refused: texts(&ack.refused),
-            refused_count: ack.refused_count.max(ack.refused.len() as u64),
+            refused_count: ack.refused_count,
             held,
             held_resources: None,
         };
@@ -377,7 +348,7 @@ impl Sender for BatchSender {
             // Of a later version.
             (None, _) => {}
             (Some(from_receiver::Said::Hello(hello)), State::AwaitsHello) => {
-                self.on_hello(hello, world)
+                self.on_hello(hello, world)?
             }
             (Some(from_receiver::Said::Inventory(inventory)), State::AwaitsInventory(count)) => {
                 self.on_inventory(inventory, *count)
@@ -402,7 +373,7 @@ impl Sender for BatchSender {
                     .heard(&self.end.cluster)
                     .filter(|zone| self.report.held.is_some() && !self.heard.contains(*zone));
                 let newly_heard: BTreeSet<String> = heard.map(str::to_owned).collect();
-                let changes = self.news(snapshot, &newly_heard);
+                let changes = snapshot.changes_since(&self.sent, |entry| self.gets(entry));
                 let is_later = snapshot.last_change() != self.sent.last_change();
                 self.sent = snapshot.clone();
                 if !changes.is_empty() || !newly_heard.is_empty() || is_later {

@@ -2,25 +2,26 @@
 //! lack is deleted once all of them are here.
 //!
 //! A zone that has synced before stores nothing until the global has sent its id and its meshes: it
-//! may be another global, or have lost a mesh.
+//! may be another global, or have lost a mesh. No zone stores anything until it knows that the
+//! global's release is supported.
 
-use super::{CAPABILITIES, codec, meshes};
+use super::{CAPABILITIES, codec};
 use crate::{
     export::FEATURES,
     hold::{self, Source},
-    intake::{Intake, Sent},
+    intake::Intake,
     machine::{End, Event, LinkError, Receiver, Report, Step, shortened},
     position,
     proto::{ikada::Position, kuma::Response},
     rules::Direction,
 };
 use bytes::Bytes;
-use ikada_model::{JsonExt, Key, Kind, mesh::adopt_v3, release::Release};
+use ikada_model::{JsonExt, Key, Kind};
 use ikada_world::{Capabilities, Capability, World};
 use ikada_zone_state::{CLUSTER_ID, holds::Authority, zones::Peer};
 use prost::Message;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Bytes of a nonce, which is sent back.
 const MAX_NONCE: usize = 256;
@@ -38,12 +39,7 @@ pub(crate) struct DeltaReceiver {
     owed: Option<(Kind, String)>,
     /// The answer to a response of an unknown kind.
     declined: Option<Value>,
-    /// The release of the sender, once it is known.
-    release: Option<Release>,
-    /// The response with meshes that waits for that.
-    early_meshes: Option<Bytes>,
-    /// The meshes that are refused until they would cause no [`meshes::Loss`].
-    unprotected: BTreeMap<Key, Sent>,
+    is_sender_supported: bool,
 }
 
 impl DeltaReceiver {
@@ -59,9 +55,7 @@ impl DeltaReceiver {
             is_identified: false,
             owed: None,
             declined: None,
-            release: Some(Release::default()),
-            early_meshes: None,
-            unprotected: BTreeMap::new(),
+            is_sender_supported: true,
         }
     }
 
@@ -109,23 +103,10 @@ impl DeltaReceiver {
 
     /// Kuma never answers for a kind that it lacks, such as those of Kong Mesh.
     fn awaits_answers(&self) -> bool {
-        let kuma = Capabilities::of_format(2);
+        let kuma = Capabilities::of_kuma();
         self.unanswered
             .iter()
             .any(|kind| kuma.has(Capability::Kind(*kind)))
-    }
-
-    fn put(&mut self, world: &World, key: Key, mut sent: Sent) -> Result<(), LinkError> {
-        if key.kind == Kind::Mesh && meshes::is_of_v3(self.release, &sent) {
-            if let Some(loss) = meshes::loss(world, &key) {
-                self.unprotected.insert(key.clone(), sent);
-                return self.intake.put(key, Err(loss.into()));
-            }
-            meshes::warn_of_constraints(world, &key);
-            adopt_v3(&mut sent.labels, &mut sent.spec);
-        }
-        let sent = self.intake.end.readable(key.kind, sent);
-        self.intake.put(key, Ok(sent))
     }
 
     /// Lets the intake begin once enough is known of the sender.
@@ -141,7 +122,7 @@ impl DeltaReceiver {
             && self.unanswered.contains(&Kind::Mesh)
             && position::read(world, &Peer::key(None)).is_some();
         let has_answered = self.unanswered.len() < self.intake.end.kinds().count();
-        if self.is_identified && has_answered && !awaits_meshes {
+        if self.is_identified && self.is_sender_supported && has_answered && !awaits_meshes {
             self.intake.hold.introduce(Source {
                 deployment: self.deployment.clone().unwrap_or_default(),
                 ..Source::default()
@@ -152,7 +133,7 @@ impl DeltaReceiver {
 
 impl Receiver for DeltaReceiver {
     fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError> {
-        let response = Response::decode(message.clone())?;
+        let response = Response::decode(message)?;
         let direction = self.intake.end.direction;
         if response.nonce.len() > MAX_NONCE {
             return Err(LinkError(format!(
@@ -171,12 +152,6 @@ impl Receiver for DeltaReceiver {
             }));
             return Ok(());
         };
-        if kind == Kind::Mesh && self.release.is_none() {
-            return match self.early_meshes.replace(message) {
-                Some(_) => Err("the global has sent meshes again without an answer".into()),
-                None => Ok(()),
-            };
-        }
         if self.unanswered.remove(&kind) {
             let copies: Vec<Key> = direction
                 .copies(&self.intake.end.zone, world, kind)
@@ -187,7 +162,6 @@ impl Receiver for DeltaReceiver {
         for name in &response.removed_resources {
             if let Some(key) = codec::keys_of(kind, name).min_by_key(|key| world.get(key).is_none())
             {
-                self.unprotected.remove(&key);
                 self.intake.remove(key)?;
             }
         }
@@ -201,33 +175,20 @@ impl Receiver for DeltaReceiver {
                     self.deployment = Some(shortened(sent.spec["config"].text()));
                 }
             }
-            self.unprotected.remove(&key);
-            match sent {
-                Ok(sent) => self.put(world, key, sent)?,
-                Err(why) => self.intake.put(key, Err(why))?,
-            }
+            let sent = sent.map(|sent| self.intake.end.readable(kind, sent));
+            self.intake.put(key, sent)?;
         }
         self.owed = Some((kind, response.nonce));
         Ok(())
     }
 
     fn step(&mut self, world: &World) -> Result<Step, LinkError> {
-        let is_ready = self.release.is_some() && self.owed.is_none();
-        if let Some(meshes) = self.early_meshes.take_if(|_| is_ready) {
-            self.receive(meshes, world)?;
-        }
         if let Some(other) = self
             .deployment
             .as_ref()
             .filter(|id| hold::is_other_global(world, id))
         {
             return hold::refuse(world, other);
-        }
-        let protected = self
-            .unprotected
-            .extract_if(.., |key, _| meshes::loss(world, key).is_none());
-        for (key, sent) in Vec::from_iter(protected) {
-            self.put(world, key, sent)?;
         }
         self.identify(world);
         if let Some(ops) = self.intake.plan(world)? {
@@ -257,11 +218,11 @@ impl Receiver for DeltaReceiver {
     }
 
     fn stop_waiting(&mut self) {
-        self.is_patient &= self.early_meshes.is_some();
+        self.is_patient = false;
     }
 
-    fn set_release(&mut self, release: Option<Release>) {
-        self.release = release;
+    fn set_sender_supported(&mut self, is_supported: bool) {
+        self.is_sender_supported = is_supported;
     }
 
     fn set_quota(&mut self, budget: ikada_world::QuotaBudget) {

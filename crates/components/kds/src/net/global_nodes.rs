@@ -35,7 +35,6 @@ use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep, timeout},
 };
-use tonic::Code;
 
 const MAX_ADDRESSES: usize = 32;
 const MAX_ADDRESS_BYTES: usize = 300;
@@ -175,15 +174,12 @@ impl NodeLearner<'_> {
             let (tx, opened) = self.connection.stream(NODES, self.node.options.intake());
             let Err(why) = match opened.await {
                 Ok(messages) => self.follow(messages, &tx).await,
-                // The global runs 0.5.0 or an earlier release.
-                Err(status) if status.code() == Code::Unimplemented => break,
                 Err(status) => Err(status.into()),
             };
 
             tracing::debug!(%why, "cannot learn the nodes of the global, trying again");
             sleep(RECHECK).await;
         }
-        std::future::pending().await
     }
 
     async fn follow(

@@ -5,7 +5,7 @@ use super::{
     diagnosis,
     dial::Connection,
     node::{Node, Options},
-    stream::{DEPLOYMENT, HEALTH_CHECK, NOT_A_METHOD, PROBE},
+    stream::{DEPLOYMENT, HEALTH_CHECK, PROBE},
     tokens,
 };
 use crate::{
@@ -24,8 +24,8 @@ const MAX_ADDRESSES: usize = 32;
 
 /// Tests each address that the zone would dial if it joined with `offered`.
 ///
-/// Kuma and earlier versions check a token only in a call that also registers the zone. That call
-/// is made only with `may_register`.
+/// Kuma checks a token only in a call that also registers the zone. That call is made only with
+/// `may_register`.
 ///
 /// # Errors
 /// A configured file cannot be read, or there are too many addresses.
@@ -86,7 +86,7 @@ async fn test(
         Err(status) => return Err(connection.explain(status).await),
     };
     // Kuma says "unknown method" on its KDS port, and "unknown service" on its other ports.
-    let is_kds = status.message() == NOT_A_METHOD || status.message().starts_with("unknown method");
+    let is_kds = status.message().starts_with("unknown method");
     if is_kds && !may_register {
         return Ok(ProbeResult::default());
     }

@@ -12,7 +12,6 @@ use crate::{
     rules::Direction,
 };
 use bytes::Bytes;
-use ikada_model::release::Release;
 use parking_lot::Mutex;
 use std::{
     convert::Infallible,
@@ -122,14 +121,14 @@ async fn tell(
 }
 
 /// Until the stream has to end. `identified` is called when the other side is known to be the right
-/// one, and `complete` when all that it had at the start is stored. A zone passes the `release` of
-/// its global.
+/// one, and `complete` when all that it had at the start is stored. A zone passes whether its
+/// global is known to be `supported`.
 pub(super) async fn receive(
     node: &Node,
     end: End,
     protocol: Protocol,
     mut wire: Wire,
-    mut release: Option<watch::Receiver<Option<Release>>>,
+    mut supported: Option<watch::Receiver<bool>>,
     identified: impl FnOnce(),
     complete: impl FnOnce(),
 ) -> Result<Infallible, LinkError> {
@@ -145,8 +144,10 @@ pub(super) async fn receive(
     // A zone of Kuma that has nothing says nothing.
     let may_be_silent = protocol == Protocol::Kuma && end.direction == Direction::ToGlobal;
     loop {
-        if let Some(release) = &mut release {
-            receiver.lock().set_release(*release.borrow_and_update());
+        if let Some(supported) = &mut supported {
+            receiver
+                .lock()
+                .set_sender_supported(*supported.borrow_and_update());
         }
         settle(node, &end.zone, &receiver, &wire, incoming.take()).await?;
         if let Some(identified) = identified.take_if(|_| receiver.lock().is_identified()) {
@@ -162,7 +163,7 @@ pub(super) async fn receive(
                 first_heard.get_or_insert(last_heard);
                 continue;
             }
-            Some(()) = async { release.as_mut()?.changed().await.ok() } => continue,
+            Some(()) = async { supported.as_mut()?.changed().await.ok() } => continue,
             _ = ticks.tick() => {}
         }
         if !end
@@ -207,16 +208,15 @@ mod tests {
         proto::ikada::{FromReceiver, from_receiver::Said},
     };
     use ikada_fake_store::FakeStore;
-    use ikada_world::Capabilities;
+    use ikada_world::{Capabilities, Capability};
     use prost::Message;
     use tokio::sync::mpsc;
 
     #[tokio::test]
     async fn a_zone_announces_what_all_members_read_and_reconnects_when_the_last_is_upgraded() {
         let store = FakeStore::new();
-        store.conditions().members = [("old".to_owned(), Capabilities::of_format(2))]
-            .into_iter()
-            .collect();
+        let older = Capabilities::default().without([Capability::Kind(ikada_model::Kind::MeshTLS)]);
+        store.conditions().members = [("old".to_owned(), older.clone())].into_iter().collect();
         let node = Node::new(options(&store), Direction::ToGlobal, "east");
         let (tx, mut sent) = mpsc::channel(4);
         // The global never answers. A wire of Kuma's protocol waits for that without heartbeats.
@@ -233,7 +233,7 @@ mod tests {
             else {
                 panic!("no Hello")
             };
-            assert_eq!(hello.capabilities, Capabilities::of_format(2).names());
+            assert_eq!(hello.capabilities, older.names());
             store.conditions().members = Default::default();
         };
         let (Err(why), ()) = tokio::join!(

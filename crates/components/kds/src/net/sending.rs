@@ -11,8 +11,9 @@ use crate::{
     insight::{self, Counts, Insight},
     machine::{End, Event, Introduction, LinkError, Progress, Report, Sender},
     protocol::Protocol,
+    rules::Direction,
 };
-use ikada_model::{Timestamp, release::Release};
+use ikada_model::Timestamp;
 use ikada_net::backoff::Backoff;
 use ikada_world::Capabilities;
 use parking_lot::Mutex;
@@ -54,7 +55,7 @@ pub(super) enum ReceiverState {
 pub(super) struct Caller {
     /// Empty for Kuma.
     pub cluster: String,
-    /// Empty for Kuma and for earlier versions of Ikada.
+    /// Empty for Kuma.
     pub lineage: Vec<String>,
     pub address: String,
     pub has_token: bool,
@@ -90,7 +91,7 @@ pub(super) struct Sending<'a> {
     protocol: Protocol,
     caller: Caller,
     ledger: Mutex<Ledger>,
-    release: watch::Sender<Option<Release>>,
+    is_peer_supported: watch::Sender<bool>,
     /// The peer has answered all that there was to send at the start.
     has_synced: watch::Sender<bool>,
     receiver: Option<watch::Receiver<ReceiverState>>,
@@ -104,7 +105,7 @@ impl<'a> Sending<'a> {
             protocol,
             caller,
             ledger: Mutex::default(),
-            release: watch::Sender::default(),
+            is_peer_supported: watch::Sender::default(),
             has_synced: watch::Sender::default(),
             receiver: None,
         }
@@ -118,9 +119,9 @@ impl<'a> Sending<'a> {
         }
     }
 
-    /// The release of the peer, once it has subscribed.
-    pub fn release(&self) -> watch::Receiver<Option<Release>> {
-        self.release.subscribe()
+    /// Becomes true when the peer has subscribed with a supported release.
+    pub fn is_peer_supported(&self) -> watch::Receiver<bool> {
+        self.is_peer_supported.subscribe()
     }
 
     pub fn id(&self) -> &str {
@@ -229,19 +230,28 @@ impl<'a> Sending<'a> {
         let mut snapshots = node.snapshots().await?;
         let sender = Arc::new(Mutex::new(self.protocol.sender(self.end.clone())));
         let world = options.store.world();
-        let peer = blocking(&sender, move |s| {
+        let introduced = blocking(&sender, move |s| {
             s.receive(first.clone(), &world)
                 .map(|()| s.peer().cloned().unwrap_or_default())
         })
-        .await??;
+        .await?;
+        // The stream has no subscription yet that could show the reason. A zone notes why its links
+        // end by itself.
+        if let Err(why) = &introduced
+            && self.end.direction == Direction::ToZone
+        {
+            let note = |insight: &mut Insight| insight.note_rejection(&why.0, now());
+            node.edit_insight(zone, false, note).await?;
+        }
+        let peer = introduced?;
+        self.is_peer_supported.send_replace(true);
+
         let announced = sender
             .lock()
             .announcement()
             .map(Capabilities::names)
             .unwrap_or_default();
         let features = sender.lock().listed_features().to_vec();
-        self.release
-            .send_replace(Some(sender.lock().reader().release));
         node.edit_insight(zone, false, |insight| {
             self.subscribe(insight, &peer, &announced, &features)
         })

@@ -81,14 +81,12 @@ pub(super) fn command(zone: &str) -> String {
     format!("ikadactl generate zone-token --zone {zone} --scope cp --valid-for 8760h")
 }
 
-/// Appends the likely cause of a rejected token, and how to get a working one. The advice of an
-/// earlier version, whose command fails, is removed.
+/// Appends the likely cause of a rejected token, and how to get a working one.
 pub(super) fn with_advice(reason: &str, zone: &str) -> String {
     let command = command(zone);
     if reason.contains(&command) {
         return reason.to_owned();
     }
-    let reason = reason.split(": `ikadactl").next().unwrap_or_default();
     // These are Kuma's texts, which every kind of global sends.
     let cause = match reason {
         _ if reason.contains("signature is invalid") => {
@@ -458,10 +456,8 @@ mod tests {
     }
 
     #[test]
-    fn the_advice_of_an_earlier_global_is_replaced_once() {
-        let old = "authentication failed: a token is required: `ikadactl generate zone-token \
-                   --zone west --scope cp`, for multizone.zone.kds.auth.tokenPath";
-        let new = with_advice(old, "west");
+    fn the_advice_is_given_once() {
+        let new = with_advice("authentication failed: a token is required", "west");
         assert!(
             new.matches("ikadactl").count() == 1 && new.contains("--valid-for"),
             "{new}"

@@ -29,6 +29,11 @@ fn without(kinds: &[Kind]) -> Capabilities {
     Capabilities::default().without(kinds.iter().copied().map(Capability::Kind))
 }
 
+fn without_fields() -> Capabilities {
+    Capabilities::default()
+        .without(Capability::all().filter(|it| matches!(it, Capability::Field(_))))
+}
+
 fn strict(dataplane: &str) -> Value {
     let spec = json!({
         "targetRef": {"kind": "Dataplane", "name": dataplane},
@@ -114,23 +119,19 @@ fn is_closed(site: &Site, name: &str) -> bool {
         })
 }
 
-/// A message of a receiver as a release without announcements sends it, with these settings.
-fn silent(protocol: Protocol, message: Bytes, settings: &Value) -> Bytes {
+/// A message of a receiver with another announcement.
+fn announcing(protocol: Protocol, message: Bytes, names: &[String]) -> Bytes {
     if protocol == Protocol::Kuma {
         let mut request = codec::decode_request(&message).unwrap();
-        if let Some(metadata) = request
-            .pointer_mut("/node/metadata")
-            .and_then(Value::as_object_mut)
-        {
-            metadata.remove("ikadaCapabilities").unwrap();
-            metadata.insert("config".to_owned(), settings.to_string().into());
+        if let Some(announced) = request.pointer_mut("/node/metadata/ikadaCapabilities") {
+            *announced = json!(names);
         }
         return codec::encode_request(&request).unwrap();
     }
+
     let mut message = FromReceiver::decode(message).unwrap();
     if let Some(Said::Hello(hello)) = &mut message.said {
-        hello.capabilities = Vec::new();
-        hello.config = settings.to_string();
+        hello.capabilities = names.to_vec();
     }
     message.encode_to_vec().into()
 }
@@ -260,34 +261,43 @@ fn a_zone_that_lacks_a_security_kind_denies_the_selected_proxies_until_it_is_upg
 }
 
 #[test]
-fn a_zone_that_announces_nothing_gets_conditions_only_if_its_release_has_them() {
-    for protocol in PROTOCOLS {
-        let mut global = Site::global();
-        let mut east = Site::new("east");
-        global.put([permission()]);
-        let kuma = json!({});
-        let format_2 = json!({"raft": {}});
-        let format_3 = json!({"raft": {"newCluster": false}});
-        for (settings, expected) in [
-            (kuma, closed()),
-            (format_3, written()),
-            (format_2, closed()),
+fn a_zone_that_announces_nothing_gets_no_conditions_until_it_does() {
+    let mut global = Site::global();
+    let mut east = Site::new("east");
+    global.put([permission()]);
+
+    let stream = sync_as(Protocol::Kuma, &mut global, &mut east, |message| {
+        announcing(Protocol::Kuma, message, &[])
+    });
+    assert_eq!(stored_permission(&east), closed());
+    assert_eq!(stream.sender.progress().adapted.0, 1);
+
+    Stream::open(Protocol::Kuma, &mut global, &mut east);
+    assert_eq!(stored_permission(&east), written());
+}
+
+#[test]
+fn an_ikada_without_the_baseline_is_refused() {
+    let too_old = Capabilities::default().without([Capability::Baseline]);
+    for announced in [too_old.names(), Vec::new()] {
+        for (sender, mut receiver, peer) in [
+            (Site::global(), Site::new("east"), "zone"),
+            (Site::new("east"), Site::global(), "global"),
         ] {
-            let stream = sync_as(protocol, &mut global, &mut east, |message| {
-                silent(protocol, message, &settings)
-            });
-            assert_eq!(
-                stored_permission(&east),
-                expected,
-                "{protocol:?} {settings}"
-            );
-            assert_eq!(
-                stream.sender.progress().adapted.0,
-                usize::from(expected == closed())
+            let mut stream = Stream::new(Protocol::Ikada, &sender, &receiver);
+            let hello = receiver.serve(&mut *stream.receiver).unwrap().remove(0);
+            let hello = announcing(Protocol::Ikada, hello, &announced);
+
+            let refusal = stream
+                .sender
+                .receive(hello, &sender.world)
+                .unwrap_err()
+                .to_string();
+            assert!(
+                refusal.starts_with(&format!("a node of the {peer} does not know")),
+                "{refusal}"
             );
         }
-        Stream::open(protocol, &mut global, &mut east);
-        assert_eq!(stored_permission(&east), written());
     }
 }
 
@@ -295,15 +305,16 @@ fn a_zone_that_announces_nothing_gets_conditions_only_if_its_release_has_them() 
 fn a_zone_with_an_old_member_closes_what_a_global_sends_unadapted() {
     for protocol in PROTOCOLS {
         let mut global = Site::global();
-        let mut east = lacking("east", Capabilities::of_format(2));
+        let mut east = lacking("east", without_fields());
         global.put([permission()]);
+
+        let all = Capabilities::default().names();
         let stream = sync_as(protocol, &mut global, &mut east, |message| {
-            silent(protocol, message, &json!({"raft": {"newCluster": false}}))
+            announcing(protocol, message, &all)
         });
-        assert_eq!(
-            (stream.sender.progress().adapted.0, stored_permission(&east)),
-            (0, closed())
-        );
+
+        assert_eq!(stream.sender.progress().adapted.0, 0);
+        assert_eq!(stored_permission(&east), closed());
     }
 }
 
@@ -312,7 +323,7 @@ fn a_global_is_sent_only_what_it_reads_and_no_stand_in() {
     for protocol in PROTOCOLS {
         let mut global = Site::global();
         let mut east = Site::new("east");
-        global.capabilities = Capabilities::of_format(2).without([Capability::Kind(Kind::MeshTLS)]);
+        global.capabilities = without_fields().without([Capability::Kind(Kind::MeshTLS)]);
         east.put([strict("web"), permission()]);
         let stream = Stream::open(protocol, &mut east, &mut global);
         assert_eq!(

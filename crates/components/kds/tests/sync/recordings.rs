@@ -160,7 +160,7 @@ impl Link {
             });
             // Like Kong Mesh, Ikada also asks for the kinds that Kuma lacks.
             let in_kuma = |request: &Value| {
-                Capabilities::of_format(2).has(Capability::Kind(
+                Capabilities::of_kuma().has(Capability::Kind(
                     Kind::by_name(request["typeUrl"].text()).unwrap(),
                 ))
             };

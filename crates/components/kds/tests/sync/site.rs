@@ -106,7 +106,7 @@ impl Site {
         site
     }
 
-    /// As an earlier version has it.
+    /// As the stored data of an earlier version is.
     pub fn without_histories(mut self) -> Site {
         self.apply(vec![Op::Delete {
             key: Key::new(Kind::Config, "", "ikada-sync-history"),

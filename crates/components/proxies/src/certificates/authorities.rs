@@ -76,9 +76,6 @@ pub(super) struct MeshCa {
     pub(super) signer: Signer,
     /// What proxies trust for it. Of an external CA that is the root.
     pub(super) cert_pem: String,
-    /// Earlier releases signed the xDS versions with this key, which is derived from the CA's. It
-    /// lets proxies keep their certificates in an upgrade.
-    pub(super) former_version_key: Option<MacKey>,
 }
 
 /// Who signs. `link` is the id of the link to an external CA.
@@ -113,14 +110,9 @@ pub(super) struct TrustBundle {
 
 impl MeshCa {
     fn new(pair: PemPair) -> Result<Self, ikada_pki::Error> {
-        let former_version_key = Some(MacKey::derive(
-            pair.key_pem.as_bytes(),
-            "ikada: versions of identity certificates, 1",
-        ));
         Ok(MeshCa {
             signer: Signer::Own(Box::new(Ca::from_pair(&pair)?)),
             cert_pem: pair.cert_pem,
-            former_version_key,
         })
     }
 
@@ -160,11 +152,7 @@ impl MeshCa {
                 constraints,
             }
         };
-        Ok(MeshCa {
-            signer,
-            cert_pem,
-            former_version_key: None,
-        })
+        Ok(MeshCa { signer, cert_pem })
     }
 }
 

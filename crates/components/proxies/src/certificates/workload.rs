@@ -641,17 +641,10 @@ impl Certificates {
             state.wait = None;
             return Ok(());
         }
-        let own_key = self.cas.version_key(world);
-        let mut keys = own_key
-            .as_deref()
-            .into_iter()
-            .chain(&request.ca.former_version_key);
+        let key = self.cas.version_key(world);
         let claimed = state.claim.take().and_then(|claim| {
-            Some((
-                keys.clone()
-                    .find_map(|key| version::verify(key, id, &subject, &claim))?,
-                claim,
-            ))
+            let times = version::verify(key.as_deref()?, id, &subject, &claim)?;
+            Some((times, claim))
         });
         let ((issued_at, not_after), secret) =
             match claimed.filter(|((at, end), _)| *at <= now && *end > now) {
@@ -690,7 +683,7 @@ impl Certificates {
                         ) => {
                             // Without a key, no node recognizes the version.
                             let unsigned = || uuid::Uuid::new_v4().to_string();
-                            let version = keys.next().map_or_else(unsigned, |key| {
+                            let version = key.as_deref().map_or_else(unsigned, |key| {
                                 version::sign(key, id, &subject, at, not_after)
                             });
                             (

@@ -1,8 +1,8 @@
 //! Keeps proxies away from this node while it is unfit, or has older resources than they have.
 //!
-//! `ikada-dp` compares the nodes itself, and says which revision it has. Stock `kuma-dp` and
-//! `ikada-dp` 0.4.0 do neither, and a node that is cut off cannot know whether another is fit. It
-//! therefore releases them at growing intervals, and takes back those that find no other node.
+//! `ikada-dp` compares the nodes itself, and says which revision it has. Stock `kuma-dp` does
+//! neither, and a node that is cut off cannot know whether another is fit. It therefore releases
+//! such proxies at growing intervals, and takes back those that find no other node.
 
 use crate::{Proxies, ProxyId};
 use ikada_model::{ProxyKind, Timestamp};

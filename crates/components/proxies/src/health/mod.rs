@@ -23,7 +23,7 @@ use envoy_types::pb::envoy::service::health::v3::{
     health_discovery_service_server::{HealthDiscoveryService, HealthDiscoveryServiceServer},
 };
 use ikada_model::Kind;
-use ikada_world::{Capability, ChangeSet, Command, Op, ProposeError, Put, World};
+use ikada_world::{ChangeSet, Command, Op, ProposeError, Put, World};
 use parking_lot::Mutex;
 use report::Report;
 use std::{
@@ -160,12 +160,6 @@ impl Proxies {
     /// they found.
     pub async fn run_health(self: Arc<Self>, stop: CancellationToken) {
         tokio::join!(self.follow_dataplanes(&stop), self.write_states(&stop));
-    }
-
-    /// A node of 0.4.0 gives its clients no last resorts, and never removes their label.
-    fn keeps_last_resorts(&self) -> bool {
-        let members = self.store.member_capabilities();
-        members.lacking(Capability::LastResorts).is_none()
     }
 
     async fn follow_dataplanes(&self, stop: &CancellationToken) {

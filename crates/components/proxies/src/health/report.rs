@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 pub(super) struct Report {
     /// Whether Envoy is ready. It is `None` if that was not checked.
     envoy: Option<bool>,
-    /// Whether `ikada-dp` confirms that its owner does not drain it. That of 0.4.0 never does.
+    /// Whether `ikada-dp` confirms that its owner does not drain it.
     sidecar: Option<bool>,
     /// Whether `ikada-dp` has no suspicion. It is checked only while an inbound is not ready.
     answers: Option<bool>,

@@ -38,7 +38,7 @@ impl Proxies {
             return false;
         };
         let is_machine_silent = self.liveness.was_silent(peer);
-        if is_machine_silent || self.had_fault_within(timeout) || !self.keeps_last_resorts() {
+        if is_machine_silent || self.had_fault_within(timeout) {
             return false;
         }
 

@@ -16,12 +16,13 @@ use envoy_types::pb::{
     google::protobuf::{self, UInt32Value},
 };
 use ikada_config::Health;
-use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE, host_names::ResolvedHosts};
+use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE};
 use ikada_model::{
     Dataplane, GoDuration,
     dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, State},
     forwarding,
 };
+use ikada_topology::ResolvedHosts;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,8 +49,6 @@ pub(super) struct Subject<'a> {
     /// The mesh's names are unified when the proxy understands that
     /// (`meshServices.mode: Exclusive`).
     pub(super) exclusive: bool,
-    /// Whether all nodes of the cluster know last resorts.
-    pub(super) keeps_last_resorts: bool,
     /// The IP addresses of each resolved DNS name.
     pub(super) hosts: &'a ResolvedHosts,
 }
@@ -209,8 +208,7 @@ fn admin(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck> {
 fn sidecar(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
     let meta = subject.metadata;
     let networking = &subject.dataplane.networking;
-    if !subject.keeps_last_resorts
-        || !meta.has_feature(RESILIENCE_FEATURE)
+    if !meta.has_feature(RESILIENCE_FEATURE)
         || !(1..=65_535).contains(&meta.readiness_port)
         || networking.inbound.is_empty()
     {
@@ -345,7 +343,7 @@ fn duration(d: Duration) -> Option<protobuf::Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_envoy::host_names::HostAddresses;
+    use ikada_topology::HostAddresses;
     use serde_json::json;
 
     fn of(networking: Value, metadata: Value, exclusive: bool) -> HealthCheckSpecifier {
@@ -361,7 +359,6 @@ mod tests {
                 dataplane: &dataplane,
                 metadata: &metadata,
                 exclusive,
-                keeps_last_resorts: true,
                 hosts: &hosts,
             },
             &config.health,

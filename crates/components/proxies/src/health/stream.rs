@@ -18,7 +18,7 @@ use envoy_types::pb::envoy::{
         health_check_request_or_endpoint_health_response::RequestType,
     },
 };
-use ikada_envoy::{ProxyMetadata, SUSPICION_FEATURE};
+use ikada_envoy::ProxyMetadata;
 use ikada_instance_health::{InstanceHealth, RESTART_TIME, Symptom};
 use ikada_model::{Dataplane, Mesh, mesh::MeshServicesMode};
 use ikada_xds::PeerAddr;
@@ -128,7 +128,6 @@ struct Session {
     metadata: ProxyMetadata,
     entry: Arc<Entry>,
     sent: Option<HealthCheckSpecifier>,
-    keeps_last_resorts: bool,
     opened: Instant,
     has_reported: bool,
     has_been_ready: bool,
@@ -198,7 +197,6 @@ impl Session {
             proxies.health.end_streams();
         }
         Ok(Session {
-            keeps_last_resorts: proxies.keeps_last_resorts(),
             proxies,
             id,
             metadata,
@@ -250,11 +248,6 @@ impl Session {
     }
 
     fn receive(&mut self, mut report: Report) {
-        if self.keeps_last_resorts != self.proxies.keeps_last_resorts() {
-            self.keeps_last_resorts = !self.keeps_last_resorts;
-            self.entry.changed.notify_one();
-        }
-
         let now = Instant::now();
         *self.entry.reported.lock() = now;
         self.has_been_ready |= report.envoy_is_ready();
@@ -276,19 +269,18 @@ impl Session {
     }
 
     fn is_lasting_stop(&mut self, health: Option<InstanceHealth>, now: Instant) -> bool {
-        if health == Some(InstanceHealth::Stopped) {
-            // An earlier stream may have seen the stop begin.
-            let world = self.proxies.store.world();
-            let is_known = !self.has_been_ready
-                && world
-                    .get(&self.id.key())
-                    .is_some_and(|it| has_lasting_stop(it));
-            return is_known || now - *self.stopped_at.get_or_insert(now) >= RESTART_TIME;
+        if health != Some(InstanceHealth::Stopped) {
+            self.stopped_at = None;
+            return false;
         }
 
-        self.stopped_at = None;
-        matches!(health, Some(InstanceHealth::Suspected(_)))
-            && !self.metadata.has_feature(SUSPICION_FEATURE)
+        // An earlier stream may have seen the stop begin.
+        let world = self.proxies.store.world();
+        let is_known = !self.has_been_ready
+            && world
+                .get(&self.id.key())
+                .is_some_and(|it| has_lasting_stop(it));
+        is_known || now - *self.stopped_at.get_or_insert(now) >= RESTART_TIME
     }
 
     /// Silence must not make a drained proxy a last resort. It also counts only once, because the
@@ -343,7 +335,6 @@ impl Session {
             dataplane,
             metadata: &self.metadata,
             exclusive: mesh.is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive),
-            keeps_last_resorts: self.keeps_last_resorts,
             hosts: &settings.hosts,
         };
         Some(specifier::specifier(&subject, &self.proxies.options.health))

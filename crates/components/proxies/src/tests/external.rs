@@ -97,8 +97,6 @@ fn with_vault(intermediate: Value) -> Value {
 async fn bench(intermediate: Value, longest: u64) -> (Bench, Arc<Remote>) {
     let b = Bench::new(Duration::from_secs(3600)).await;
     b.mesh(with_vault(intermediate)).await;
-    b.apply(vec![ikada_ca::version_key::create().unwrap()])
-        .await;
     let (is_sealed, signatures) = Default::default();
     (
         b,
@@ -506,40 +504,4 @@ async fn an_egress_that_reconnects_in_an_outage_keeps_its_configuration() {
     })
     .await;
     assert!(own().is_none());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_from_before_the_zone_had_its_key_is_recognized() {
-    let (b, remote) = bench(Value::Null, 0).await;
-    b.apply(vec![Op::Delete {
-        key: Key::new(Kind::Mesh, "", "default"),
-        expect: Expect::Any,
-    }])
-    .await;
-    b.apply(vec![Op::Delete {
-        key: ikada_ca::version_key::key(),
-        expect: Expect::Any,
-    }])
-    .await;
-    b.mesh(rotating("1h")).await;
-    let web = b.connect_to(&node(&b, &remote), "web").await;
-    eventually("a certificate", LIMIT, || secret(&web, IDENTITY).is_some()).await;
-    b.apply(vec![ikada_ca::version_key::create().unwrap()])
-        .await;
-    let metadata =
-        json!({"dataplane.type": "dataplane", "dataplane.resource": resource("web").to_string()});
-    let moved = b
-        .connect_as(&node(&b, &remote), "web", &metadata, true)
-        .await;
-    moved.on_first(
-        type_url::SECRET,
-        &HashMap::from([(
-            IDENTITY.to_owned(),
-            secret(&web, IDENTITY).unwrap().version_text().to_owned(),
-        )]),
-    );
-    eventually("it is kept", LIMIT, || {
-        secret(&moved, IDENTITY).is_some_and(|kept| kept.is_held())
-    })
-    .await;
 }

@@ -15,7 +15,6 @@ use ikada_model::{
     dataplane::InboundAvailability::{self, LastResort, Ready, TakenOut},
     labels::{BY_WATCH, FAILING, NOT_READY, SUSPECTED},
 };
-use ikada_world::{Capabilities, Capability};
 use ikada_xds::PeerAddr;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
@@ -167,20 +166,25 @@ async fn a_last_resort_stays_one_until_its_proxy_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lasting_stop_is_no_suspicion_and_neither_is_what_a_sidecar_of_0_5_0_reports() {
+async fn failing_calls_are_a_suspicion_and_a_lasting_stop_is_none() {
     let (bench, web) = start().await;
     web.report(1, &[READY, WATCHING]).await;
-    for (seconds, checks, reason) in [
-        (20, vec![UNREADY, WATCHING], BY_WATCH),
-        (13, vec![UNREADY, WATCHING], FAILING),
-        (3, vec![UNREADY, WATCHING, CALLS_FAIL], FAILING),
-        (3, vec![UNREADY, WATCHING], BY_WATCH),
+    for (seconds, checks, reason, suspected) in [
+        (20, vec![UNREADY, WATCHING], BY_WATCH, None),
+        (13, vec![UNREADY, WATCHING], FAILING, None),
+        (
+            3,
+            vec![UNREADY, WATCHING, CALLS_FAIL],
+            FAILING,
+            Some("true"),
+        ),
+        (3, vec![UNREADY, WATCHING], BY_WATCH, None),
     ] {
         web.report(seconds, &checks).await;
 
         let stored = bench.dataplane("web").unwrap();
         assert_eq!(stored.label(NOT_READY), Some(reason));
-        assert_eq!(stored.label(SUSPECTED), None);
+        assert_eq!(stored.label(SUSPECTED), suspected);
     }
 }
 
@@ -196,21 +200,6 @@ async fn silence_behind_a_load_balancer_counts_only_while_it_passes_other_report
     let other = ReportingProxy::connect_from(&bench, "other", "192.0.2.9:2").await;
     other.report(5, &[READY]).await;
     assert_eq!(availability(&bench, "far"), LastResort);
-}
-
-#[tokio::test(start_paused = true)]
-async fn silence_counts_only_once_all_members_know_last_resorts() {
-    let (bench, web) = start().await;
-    let older = Capabilities::default().without([Capability::LastResorts]);
-    bench.store.conditions().members = [("old".to_owned(), older)].into_iter().collect();
-    web.report(1, &[READY]).await;
-
-    sleep(Duration::from_secs(60)).await;
-    assert_eq!(availability(&bench, "web"), Ready);
-
-    bench.store.conditions().members = Default::default();
-    sleep(Duration::from_secs(5)).await;
-    assert_eq!(availability(&bench, "web"), LastResort);
 }
 
 #[tokio::test(start_paused = true)]

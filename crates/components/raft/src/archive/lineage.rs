@@ -42,7 +42,7 @@ pub struct Lineage {
     pub predecessors: Vec<Predecessor>,
     /// Clusters that were restored while this one had a quorum, and that do not replace it.
     pub overruled: Vec<String>,
-    /// The node ids of the cluster that this one was made of. Release 0.5.0 records none.
+    /// The node ids of the cluster that this one was made of. Data of 0.5.0 has none.
     pub source_members: Vec<u64>,
 }
 

@@ -32,7 +32,7 @@ struct VoterComparison {
     /// A quorum has recently acknowledged this node, or it has heard a leader.
     has_contact: bool,
     quorum: usize,
-    others: BTreeMap<u64, Option<NodeReport>>,
+    others: BTreeMap<u64, NodeReport>,
 }
 
 impl VoterComparison {
@@ -52,16 +52,9 @@ impl VoterComparison {
     /// The best voters, if they would lead better than this node.
     fn successors(&self) -> BTreeSet<u64> {
         let mut by_rank: BTreeMap<_, BTreeSet<u64>> = BTreeMap::new();
-        let mut unreported = BTreeSet::new();
         for (&node, report) in &self.others {
-            match report {
-                Some(report) if self.can_be_elected(report) => {
-                    by_rank.entry(Self::rank(report)).or_default().insert(node);
-                }
-                Some(_) => {}
-                None => {
-                    unreported.insert(node);
-                }
+            if self.can_be_elected(report) {
+                by_rank.entry(Self::rank(report)).or_default().insert(node);
             }
         }
         if let Some((rank, best)) = by_rank.pop_last()
@@ -75,14 +68,7 @@ impl VoterComparison {
         if lacks_links && !self.has_contact {
             return self.others.keys().copied().collect();
         }
-
-        // Nothing is known of a voter up to release 0.4.0, so it is the last resort.
-        let votes = self.others.len() + usize::from(!self.disk_hangs);
-        if (lacks_links || !self.own.can_lead) && votes >= self.quorum {
-            unreported
-        } else {
-            BTreeSet::new()
-        }
+        BTreeSet::new()
     }
 }
 
@@ -185,10 +171,7 @@ impl RaftStore {
     /// entry. That lasts while this node cannot be called, or cannot sync the new term.
     pub(crate) fn is_deposed(&self) -> bool {
         let reports = self.peers.reports.current();
-        let mut committed = reports
-            .values()
-            .flatten()
-            .filter_map(|report| report.committed);
+        let mut committed = reports.values().filter_map(|report| report.committed);
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.state.is_leader() && committed.any(|at| at.term > metrics.current_term)
@@ -209,7 +192,7 @@ mod tests {
     }
 
     /// The successors of node 1 of three, whose disk hangs if it cannot lead.
-    fn successors(own: NodeReport, others: Vec<Option<NodeReport>>) -> Vec<u64> {
+    fn successors(own: NodeReport, others: Vec<NodeReport>) -> Vec<u64> {
         let comparison = VoterComparison {
             me: 1,
             disk_hangs: !own.can_lead,
@@ -223,20 +206,19 @@ mod tests {
 
     #[test]
     fn a_leader_stays_if_no_voter_is_better() {
-        let all_unfit = vec![Some(report(false, &[1, 3])), Some(report(false, &[1, 2]))];
+        let all_unfit = vec![report(false, &[1, 3]), report(false, &[1, 2])];
         assert!(successors(report(false, &[2, 3]), all_unfit).is_empty());
-        assert!(successors(report(true, &[2]), vec![Some(report(true, &[1]))]).is_empty());
+        assert!(successors(report(true, &[2]), vec![report(true, &[1])]).is_empty());
     }
 
     #[test]
     fn a_leader_stays_if_its_successor_would_need_the_vote_of_a_hung_disk() {
-        assert!(successors(report(false, &[2]), vec![Some(report(true, &[1]))]).is_empty());
-        assert!(successors(report(false, &[2]), vec![None]).is_empty());
+        assert!(successors(report(false, &[2]), vec![report(true, &[1])]).is_empty());
     }
 
     #[test]
     fn a_leader_that_commits_stays_although_no_voter_can_call_it() {
-        assert!(successors(report(true, &[]), vec![Some(report(true, &[]))]).is_empty());
+        assert!(successors(report(true, &[]), vec![report(true, &[])]).is_empty());
     }
 
     #[test]
@@ -249,18 +231,9 @@ mod tests {
             quorum: 3,
             others,
         };
-        let reached = BTreeMap::from([(2, Some(report(false, &[1, 3, 4])))]);
+        let reached = BTreeMap::from([(2, report(false, &[1, 3, 4]))]);
 
         assert_eq!(of_five(reached).successors(), BTreeSet::from([2]));
         assert!(of_five(BTreeMap::new()).successors().is_empty());
-    }
-
-    #[test]
-    fn a_voter_that_reports_nothing_is_the_last_resort() {
-        let mixed = vec![None, Some(report(true, &[1, 2]))];
-        assert_eq!(successors(report(false, &[2, 3]), mixed), [3]);
-        assert_eq!(successors(report(false, &[2, 3]), vec![None, None]), [2, 3]);
-        assert_eq!(successors(report(true, &[]), vec![None, None]), [2, 3]);
-        assert!(successors(report(true, &[2]), vec![None, None]).is_empty());
     }
 }

@@ -46,7 +46,7 @@ impl RaftStore {
 
     /// Whether proxies wait at this node, or at a member that has responded recently.
     pub fn has_waiting_proxies(&self) -> bool {
-        let mut reports = self.peers.reports.current().into_values().flatten();
+        let mut reports = self.peers.reports.current().into_values();
         self.health.waiting_proxies.lock().has_any
             || reports.any(|report| report.has_waiting_proxies)
     }
@@ -54,7 +54,7 @@ impl RaftStore {
     /// The same, unless the memory or a setting is known to hold them back.
     pub(super) fn do_proxies_wait_for_cpu(&self) -> bool {
         let own = *self.health.waiting_proxies.lock();
-        let others = self.peers.reports.current().into_values().flatten();
+        let others = self.peers.reports.current().into_values();
         let others = others.map(|report| WaitingProxies {
             has_any: report.has_waiting_proxies,
             overload: report.overload.and_then(|overload| overload.parse()),

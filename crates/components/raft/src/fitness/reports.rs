@@ -1,7 +1,5 @@
 //! Every member pings every other each second, and learns its clock, verdict and links.
 //!
-//! Members up to release 0.4.0 ping and respond, but report nothing.
-//!
 //! A voter that returns from a snapshot of its disk has forgotten entries that it acknowledged. So
 //! a node votes only once it has tried to ask every voter what is committed, and never for a
 //! candidate that lacks such an entry, itself included. It may still vote twice in one term, and
@@ -99,12 +97,12 @@ impl PeerReports {
             .collect()
     }
 
-    /// The members that have responded recently.
-    pub(super) fn current(&self) -> BTreeMap<u64, Option<NodeReport>> {
+    /// The reports of the members that have responded recently.
+    pub(super) fn current(&self) -> BTreeMap<u64, NodeReport> {
         let members = self.members.lock();
         let current = members.iter().filter(|(_, peer)| is_recent(peer.responded));
         current
-            .map(|(node, peer)| (*node, peer.report.clone()))
+            .filter_map(|(node, peer)| Some((*node, peer.report.clone()?)))
             .collect()
     }
 
@@ -258,12 +256,10 @@ impl RaftStore {
         self.voters_where(|peer| !peer.is_linked() && !is_recent(peer.first_attempt))
     }
 
-    /// Whether another member responds, and does not report that it is unfit.
+    /// Whether another member has recently reported that it is fit.
     pub fn has_fit_peer(&self) -> bool {
         let current = self.peers.reports.current();
-        current
-            .values()
-            .any(|report| report.as_ref().is_none_or(|report| report.fit))
+        current.values().any(|report| report.fit)
     }
 
     /// Whether a member has recently reported a fault of its disk, its clock or its state.

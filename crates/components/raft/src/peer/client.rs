@@ -433,7 +433,7 @@ impl Peers {
         self: &Arc<Self>,
         node: u64,
         limit: Duration,
-    ) -> Result<Option<Capabilities>, PeerError> {
+    ) -> Result<Capabilities, PeerError> {
         let request = proto::PingRequest {
             target: self.target(node),
             wants_capabilities: true,
@@ -443,7 +443,7 @@ impl Peers {
                 client.ping(request).await
             })
             .await?;
-        Ok(Capabilities::announced(answer.capabilities))
+        Ok(Capabilities::announced(answer.capabilities).unwrap_or_else(Capabilities::of_kuma))
     }
 }
 

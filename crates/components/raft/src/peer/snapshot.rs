@@ -22,7 +22,7 @@ use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
@@ -169,18 +169,12 @@ pub(crate) async fn send(
     let conn = EndOnDrop(conn);
 
     let mut reports = request_reports(&conn.0);
-    // Release 0.4.0 sends no reports. Its flow control shows its progress, in much larger steps.
-    let part_taken = Arc::new(Notify::new());
-    let notifier = part_taken.clone();
-    let parts = parts.inspect(move |_| notifier.notify_one());
-
     let mut answer = std::pin::pin!(client.install_snapshot(parts));
     loop {
         tokio::select! {
             biased;
             answer = answer.as_mut() => return Ok(answer?.into_inner()),
             _ = reports.next() => {}
-            () = part_taken.notified() => {}
             () = tokio::time::sleep(limit) => return Err(PeerError::Timeout(limit)),
         }
     }

@@ -2,8 +2,7 @@
 //!
 //! A sender cannot see this itself. Its buffers take megabytes at once, and its pings wait behind
 //! them. So the receiver counts the bytes that it reads from a connection, and reports its progress
-//! in the body of a separate request, which the sender makes first. Release 0.4.0 answers that
-//! request with an empty body.
+//! in the body of a separate request, which the sender makes first.
 
 use super::client::Conn;
 use crate::connection::Io;

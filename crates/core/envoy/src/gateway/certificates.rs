@@ -195,8 +195,8 @@ impl Certificates {
     }
 }
 
-/// Whether a listener has a certificate with Must-Staple. 0.4.0 has sent those, so a stored gateway
-/// with one must go on serving its other hosts.
+/// Whether a listener has a certificate with Must-Staple. A gateway that was stored with one
+/// must go on serving its other hosts.
 pub(super) fn needs_stapling(proxy: &ProxyView<'_>, listener: &Listener<'_>) -> bool {
     let find_secret = |name: &str| proxy.world.find(Kind::Secret, proxy.mesh_name, name);
     let mut sources = listener.spec.tls.iter().flat_map(|tls| &tls.certificates);

@@ -1,9 +1,9 @@
 //! What a proxy gets with [`RESILIENCE_FEATURE`]: it probes its clients, keeps its application's
 //! outgoing connections while it drains, and gets past instances that no longer exist.
 //!
-//! Envoy drains a listener that changes. So a proxy asks for this when it starts, and the upgrade
-//! of a node closes no connection of an older sidecar. In a mesh with Ikada's mode, every
-//! proxy gets past failed instances.
+//! Envoy drains a listener that changes. So a proxy asks for this when it starts, and a move from
+//! Kuma closes no connection of `kuma-dp`. In a mesh with Ikada's mode, every proxy gets past
+//! failed instances.
 
 use super::transparent::Transparent;
 use crate::{
@@ -39,10 +39,9 @@ use std::sync::Arc;
 
 /// The feature with which `ikada-dp` asks for listeners that differ from Kuma's.
 pub const RESILIENCE_FEATURE: &str = "feature-resilient-connections";
-/// The feature with which `ikada-dp` asks for retries that reach last resorts, since 0.5.0.
+/// Only nodes of 0.6.0 read this feature. Without it, their retries reach no last resorts.
 pub const RETRY_PRIORITY_FEATURE: &str = "feature-retry-priorities";
-/// The feature with which `ikada-dp` says that it never reports a stopped application as failing.
-/// That of 0.5.0 does so after 30 s.
+/// Only nodes of 0.6.0 read this feature. Without it, they take a suspicion for a lasting stop.
 pub const SUSPICION_FEATURE: &str = "feature-expiring-suspicions";
 
 /// With this key in the metadata of an inbound's routes, `ikada-dp` drains the connection of a
@@ -66,7 +65,7 @@ pub(crate) struct Resilience {
     /// Whether calls get past unreachable instances without a policy. A first use needs that,
     /// because its endpoints can be one batch old. Both ways of loading get the same resources.
     pub(crate) skips_instances: bool,
-    /// Whether the proxy has [`RETRY_PRIORITY_FEATURE`].
+    /// Only sidecars of 0.6.0 read this, when they generate a service from the catalogue.
     #[serde(default)]
     asks_for_priorities: bool,
 }
@@ -78,7 +77,7 @@ impl Resilience {
             drains_only_inbounds: is_asked_for,
             skips_instances: proxy.behaviour().is_ikada()
                 || (is_asked_for && matches!(Transparent::of(proxy), Ok(Some(_)))),
-            asks_for_priorities: proxy.context.metadata.has_feature(RETRY_PRIORITY_FEATURE),
+            asks_for_priorities: is_asked_for,
         }
     }
 
@@ -100,8 +99,7 @@ impl Resilience {
 /// The keepalive of a listener that accepts redirected connections, or those of other machines.
 pub(crate) fn client_probes(proxy: &ProxyView<'_>) -> Option<TcpKeepalive> {
     let metadata = proxy.context.metadata;
-    // Without port reuse, Envoy rejects a listener whose socket options change, as they do when
-    // the proxy moves to a node of an older release.
+    // Without port reuse, Envoy rejects a listener whose socket options change.
     (metadata.has_feature(RESILIENCE_FEATURE) && metadata.has_feature("feature-reuse-port"))
         .then(keepalive::probes)
 }
@@ -191,7 +189,7 @@ pub(crate) fn may_change_priority(
         kinds.all(|kind| kind != Some(Kind::MeshExternalService))
     } else {
         // A repeated POST must stay in its zone, and only a MeshService never leads to two.
-        client.asks_for_priorities
+        client.is_asked_for()
             && !backends.is_empty()
             && kinds.all(|kind| kind == Some(Kind::MeshService))
     }

@@ -7,7 +7,7 @@ use crate::{
     real_envoy::validate,
 };
 use ikada_envoy::{
-    ProxyMetadata, RESILIENCE_FEATURE, RETRY_PRIORITY_FEATURE,
+    ProxyMetadata, RESILIENCE_FEATURE,
     type_urls::{CLUSTER, LISTENER},
 };
 use ikada_model::JsonExt;
@@ -173,12 +173,10 @@ fn in_an_older_mesh_only_a_sidecar_that_asks_retries_in_other_priorities() {
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"numRetries": 5}}}]);
     let policy = json!({"type": "MeshRetry", "mesh": "default", "name": "p", "spec": {"to": to}});
     with_retry.put_in_zone(&policy, ZONE);
-    let mut asking = INSTALLED.to_vec();
-    asking.push(RETRY_PRIORITY_FEATURE);
 
     for zone in [zone(), with_retry] {
-        assert!(retries(&of(&zone, "shop", INSTALLED))["retryPriority"].is_null());
-        assert!(retries(&of(&zone, "shop", &asking))["retryPriority"].is_object());
+        assert!(retries(&of(&zone, "shop", &[REUSE_PORT, TRANSPARENT]))["retryPriority"].is_null());
+        assert!(retries(&of(&zone, "shop", INSTALLED))["retryPriority"].is_object());
     }
 }
 

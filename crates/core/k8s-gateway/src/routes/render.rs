@@ -25,8 +25,9 @@ struct Outcome {
     failed: Option<Problem>,
 }
 
-/// Kuma and Ikada 0.3.0 send unmatched requests to the Service, where Gateway API demands 404. A
-/// route from them keeps that until it matches all requests itself, so that the change fails none.
+/// A route that Kuma or Ikada 0.3.0 has stored sends unmatched requests to the Service, where
+/// Gateway API demands 404. It keeps that until it matches all requests itself, so that the change
+/// fails none.
 fn falls_through(input: Input<'_>, route: &Route, placement: &Placement, rules: &[Rule]) -> bool {
     let fell_through = match input.objects.content(&placement.generated) {
         Some(Content::MeshRoute {

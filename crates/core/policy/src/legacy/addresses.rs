@@ -1,8 +1,8 @@
 //! The virtual IPs of legacy services and of their host names.
 //!
 //! The leader stores them as one table per mesh (see [`derived`]), in Configs of Kuma's format. The
-//! first has Kuma's name, and is the only one that earlier releases read and write. The others
-//! count only while it is marked as continued, a mark that those releases drop when they write.
+//! first has Kuma's name, and is the only one in the data of Kuma and of earlier releases. The
+//! others count only while it is marked as continued, a mark that those drop when they write.
 
 use crate::derived::{self, Item};
 use ikada_model::{Json, Key, Kind, Resource, Tags, labels::TAG_SERVICE};

@@ -47,7 +47,7 @@ pub struct KeyReceipt {
 }
 
 impl KeyReceipt {
-    /// It is `None` if a node of 0.5.0 or of Kuma wrote the insight.
+    /// It is `None` if Kuma wrote the insight, or if it was stored before 0.6.0.
     pub fn of(insight: &Resource) -> Option<KeyReceipt> {
         #[derive(Deserialize)]
         struct Insight {

@@ -36,8 +36,7 @@ pub enum Class {
     Proxies,
     /// All other rejections, which anybody can cause.
     Clients,
-    /// Services that go down or fail over, and on a global the drained zones. Ikada 0.4.0 ignores
-    /// the records and the reports of this class.
+    /// Services that go down or fail over, and on a global the drained zones.
     Services,
 }
 

@@ -83,8 +83,8 @@ pub struct AvailableService {
     pub is_last_resort: bool,
 }
 
-/// The stored `mesh` of an offer of last resorts ends in this. No mesh has such a name, so Kuma and
-/// Ikada 0.4.0 ignore the offer. They would call the instances if a tag or a count marked it.
+/// The stored `mesh` of an offer of last resorts ends in this. No mesh has such a name, so Kuma
+/// ignores the offer. It would call the instances if a tag or a count marked it.
 pub const LAST_RESORT_SUFFIX: &str = ":last-resort";
 
 /// What is known of the kind.

@@ -108,11 +108,6 @@ fn choose(edits: &Vector<Arc<Edit>>, max_bytes: u64, mut excess: u64) -> BTreeSe
 }
 
 impl Versions {
-    /// Whether a snapshot of it has records that only this rule makes.
-    pub(crate) fn has_evicted_by_writer(&self) -> bool {
-        !self.incomplete.is_empty() || self.edits.iter().any(|edit| edit.after != After::Next)
-    }
-
     /// Drops revisions until the history fits into `max_bytes`.
     pub(super) fn evict_by_writer(&mut self, max_bytes: u64) {
         // A pass can free less than it chose, because it hands versions back to the writers who

@@ -267,7 +267,7 @@ fn neither_a_writer_nor_one_revision_evicts_the_records_of_others() {
 }
 
 #[test]
-fn the_rule_of_older_members_drops_the_oldest_revisions() {
+fn the_rule_of_stored_entries_drops_the_oldest_revisions() {
     let mut world = World::empty();
     for n in 0..100 {
         let stamp = Stamp {

@@ -264,7 +264,7 @@ impl Exporter {
         if kind.descriptor().insight {
             drop_generations(&mut spec);
         }
-        // Kuma and earlier releases do not confine a producer's labels to its namespace.
+        // Kuma does not confine a producer's labels to its namespace.
         if is_producer(r, &spec) {
             reach::pin_targets(r.namespace(), &mut spec);
         }

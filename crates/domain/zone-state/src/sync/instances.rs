@@ -1,8 +1,8 @@
 //! Tells zones how many instances the MeshServices of other zones have.
 //!
 //! The global has these numbers in each status, which no zone gets. So it adds a label, which Kuma
-//! and older zones ignore. Each change of a label regenerates the service's clients, so only the
-//! members of a MeshMultiZoneService have it.
+//! ignores. Each change of a label regenerates the service's clients, so only the members
+//! of a MeshMultiZoneService have it.
 
 use ikada_model::{
     Key, Kind, Resource, kinds::mesh_multi_zone_service::MeshMultiZoneService, mesh::MeshBehaviour,

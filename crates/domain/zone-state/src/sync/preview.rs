@@ -22,9 +22,9 @@ pub struct Preview<'w> {
 
 /// Whether every release reads all of a kind, so that a write need not look at the peers.
 fn is_read_by_all(kind: Kind) -> bool {
-    static OLDEST: LazyLock<Capabilities> = LazyLock::new(|| Capabilities::of_format(1));
-    OLDEST.has(Capability::Kind(kind))
-        && !Release::ALL
+    static KUMA: LazyLock<Capabilities> = LazyLock::new(Capabilities::of_kuma);
+    KUMA.has(Capability::Kind(kind))
+        && !Release::SYNCED
             .iter()
             .any(|release| release.traits().missing_kinds.contains(&kind))
         && !own_fields::ALL.iter().any(|field| field.kind == kind)

@@ -3,7 +3,7 @@
 use super::export::FEATURES;
 use ikada_model::{JsonExt, Resource, release::Release};
 use ikada_world::{Capabilities, Capability};
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -14,17 +14,24 @@ pub struct Reader {
     pub capabilities: Capabilities,
     /// The release of Kuma whose forms it reads.
     pub release: Release,
-    /// Those of [`FEATURES`] that it has listed or implies.
+    /// Those of [`FEATURES`] that it has listed.
     pub features: Vec<&'static str>,
     /// It is a Kuma on Kubernetes, where every resource has a display name.
     pub is_kuma_on_kubernetes: bool,
 }
 
-/// The few of a zone's many settings that tell which program it runs.
+/// Why a control plane of a release that is not in [`Release::SYNCED`] is refused.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "Ikada does not sync with Kuma 3, which drops fields and would allow denied calls. Run Kuma \
+     2.13, Kuma 2.14 or Ikada there"
+)]
+pub struct UnsupportedRelease;
+
+/// The one of a zone's many settings that matters here.
 #[derive(Default, Deserialize)]
 struct Settings {
     environment: Option<String>,
-    raft: Option<IgnoredAny>,
 }
 
 impl Default for Reader {
@@ -50,25 +57,31 @@ impl Reader {
         }
     }
 
-    /// A peer that announces no capabilities, which is Kuma or an early Ikada. `settings` is the
-    /// JSON that a zone reports.
-    pub fn silent(version: &str, listed: &[&str], settings: &str) -> Reader {
+    /// A peer that announces no capabilities, which is Kuma. `settings` is the JSON that a zone
+    /// reports.
+    pub fn silent(
+        version: &str,
+        listed: &[&str],
+        settings: &str,
+    ) -> Result<Reader, UnsupportedRelease> {
         let release = Release::of(version, |feature| listed.contains(&feature));
+        if !Release::SYNCED.contains(&release) {
+            return Err(UnsupportedRelease);
+        }
+
         let missing = release.traits().missing_kinds.iter().copied();
-        let has = |feature: &&str| listed.contains(feature) || release.implies(feature);
+        let has = |feature: &&str| listed.contains(feature);
         let parsed: Settings = serde_json::from_str(settings).unwrap_or_default();
-        let is_kuma = parsed.raft.is_none();
-        Reader {
-            capabilities: Capabilities::of_silent_zone(if is_kuma { "" } else { settings })
-                .without(missing.map(Capability::Kind)),
+        Ok(Reader {
+            capabilities: Capabilities::of_kuma().without(missing.map(Capability::Kind)),
             release,
             features: FEATURES.into_iter().filter(has).collect(),
-            is_kuma_on_kubernetes: is_kuma && parsed.environment.as_deref() == Some("kubernetes"),
-        }
+            is_kuma_on_kubernetes: parsed.environment.as_deref() == Some("kubernetes"),
+        })
     }
 
     /// The peer of a ZoneInsight when it last connected. That is a zone on the global, and the
-    /// global in a zone.
+    /// global in a zone. It is `None` for a peer that would now be refused.
     pub fn of_insight(insight: &Resource) -> Option<Reader> {
         let insight = insight.spec.value();
         let sync = &insight["sync"];
@@ -86,20 +99,21 @@ impl Reader {
         };
         let version = newest("/version/kumaCp/version").filter(|_| sync["protocol"] != "ikada");
         let settings = newest("/config");
-        // Earlier releases did not record the features.
+        // An insight that an earlier release has stored may lack the features.
         let listed = sync
             .get("features")
             .map_or_else(|| FEATURES.to_vec(), listed_features);
         version.or(settings)?;
-        Some(Reader::silent(
+        Reader::silent(
             version.unwrap_or_default(),
             &listed,
             settings.unwrap_or_default(),
-        ))
+        )
+        .ok()
     }
 
     /// Whether it knows the forms and meanings that Kuma 3.0 has added.
     pub fn knows_v3(&self) -> bool {
-        self.release.traits().has_workloads_only || self.capabilities.has(Capability::V3Semantics)
+        self.capabilities.has(Capability::Baseline)
     }
 }

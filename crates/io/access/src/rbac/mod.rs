@@ -156,7 +156,7 @@ impl Rbac {
                     .map(|name| json!({"type": "Group", "name": name})),
             )
             .collect();
-        // Administrators send requests without this value, which earlier releases cannot read.
+        // Administrators send requests without this value, so stored roles lack it.
         let mut access = Access::ALL.to_vec();
         access.retain(|access| *access != Access::SendRequest);
         let role = (

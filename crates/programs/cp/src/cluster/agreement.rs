@@ -2,7 +2,7 @@
 //!
 //! Each node publishes its shared settings in its instance record. A member's record counts until
 //! the member is removed, also while it is down: a restart of the strictest node must not open the
-//! others. Nodes of earlier versions publish nothing and apply nothing.
+//! others.
 
 use super::{
     identity::Identity,
@@ -233,8 +233,7 @@ impl Agreement {
             .collect()
     }
 
-    /// The URLs at which proxies or zones reach the members. Members of earlier versions are
-    /// missing.
+    /// The URLs at which proxies or zones reach the members.
     pub fn client_urls(&self) -> Vec<String> {
         self.client_urls.load().iter().cloned().collect()
     }

@@ -19,7 +19,7 @@ use std::{
 
 const PREFIX: &str = "ikada-cluster-instance-";
 
-/// What a node publishes about its process. Earlier versions write and read only `instance`.
+/// What a node publishes about its process. The oldest stored records have only `instance`.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
@@ -36,10 +36,10 @@ pub struct Record {
     /// The URL at which proxies or zones reach it.
     #[serde(default)]
     pub client_url: Option<String>,
-    /// The largest store that it can hold, in bytes. Release 0.4.0 publishes none.
+    /// The largest store that it can hold, in bytes. A record stored by 0.4.0 has none.
     #[serde(default)]
     pub store_quota: Option<u64>,
-    /// Release 0.5.0 publishes none.
+    /// A record stored by 0.5.0 has none.
     #[serde(default)]
     pub setup: Setup,
 }
@@ -81,7 +81,7 @@ impl Record {
             .collect()
     }
 
-    /// `None` also for the record of an earlier version.
+    /// `None` also for a stored record that has only `instance`.
     pub fn read(world: &World, node: u64) -> Option<Record> {
         Record::deserialize(world.get(&key(node))?.spec.value()).ok()
     }

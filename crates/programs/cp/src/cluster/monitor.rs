@@ -26,7 +26,7 @@ use std::{
 };
 
 /// The question for a [`LeaderView`]. It is not valid protobuf, so the other users of the relay
-/// ignore it. Earlier releases do not answer it.
+/// ignore it.
 const LEADER_VIEW: &[u8] = b"\0leader-view";
 /// The time between two such questions, the time for an answer, and the time for which that is
 /// used.

@@ -194,8 +194,7 @@ impl Rebalancer {
         self.readiness.borrow().waits_for.is_none()
     }
 
-    /// The shares of the other nodes. Nodes of earlier versions give none, and are left out of the
-    /// mean.
+    /// The shares of the other nodes. One that gives none is left out of the mean.
     async fn others(&self) -> Vec<Share> {
         if self.proxies.count() < FEW || !self.is_ready() {
             return Vec::new();

@@ -37,7 +37,6 @@ use std::{
 /// What a node asks the others. Neither is valid protobuf, so the other users of the relay ignore
 /// them.
 const CHECK: &[u8] = b"\0check";
-/// Older versions do not answer this question.
 const STORAGE: &[u8] = b"\0storage";
 /// How long a member may take to answer, at least.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

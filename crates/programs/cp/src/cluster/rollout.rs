@@ -27,7 +27,7 @@ const ANSWER: Duration = Duration::from_secs(2);
 struct Question {
     revision: u64,
     meshes: Vec<String>,
-    /// It asks for the field `confirmed`. Releases up to 0.5.0 ignore this.
+    /// It asks for the field `confirmed`.
     #[serde(default)]
     with_confirmed: bool,
 }

@@ -215,12 +215,8 @@ impl Envoys for RemoteEnvoys {
         let zone = proxy.zone();
         let answer = self.ask_zone(proxy, EnvoyPage::Clusters, request).await;
         let answer = answer.map_err(|error| EnvoyError::Zone(format!("zone {zone}: {error}")))?;
-        serde_json::from_slice(&answer).map_err(|_| {
-            EnvoyError::Zone(format!(
-                "zone {zone} cannot send calls: it runs Kuma, or it or a node of the global runs \
-                 Ikada 0.3.0 or earlier"
-            ))
-        })
+        serde_json::from_slice(&answer)
+            .map_err(|_| EnvoyError::Zone(format!("zone {zone} cannot send calls: it runs Kuma")))
     }
 }
 

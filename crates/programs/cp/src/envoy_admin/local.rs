@@ -168,7 +168,7 @@ struct Node {
 /// address, so that proves nothing.
 ///
 /// `identities` are the URIs of its certificate. An Envoy without one, which has no TLS or a
-/// certificate of an earlier release, is asked for its id.
+/// certificate of Kuma, is asked for its id.
 async fn get_of(
     proxy: &Resource,
     identities: &[String],

@@ -89,8 +89,7 @@ impl LocalEnvoys {
             .with_context(|| format!("the proxy {name:?} has never connected"))?;
         ensure!(
             proxy.kind() == Kind::Dataplane && metadata.has_feature(SEND_FEATURE),
-            "the sidecar of {name:?} cannot send calls: it is kuma-dp, or an ikada-dp of 0.3.0 or \
-             earlier"
+            "the sidecar of {name:?} cannot send calls: it is kuma-dp"
         );
         let (host, port) = self.address(proxy)?;
         ensure!(
@@ -124,10 +123,6 @@ impl LocalEnvoys {
         match status {
             StatusCode::OK => serde_json::from_slice(&body)
                 .map_err(|_| anyhow!("the report of the sidecar {name:?} cannot be read")),
-            StatusCode::NOT_FOUND => bail!(
-                "the Envoy of {name:?} has no route for orders: a node of an earlier release \
-                 configures it"
-            ),
             _ => {
                 let text = String::from_utf8_lossy(&body);
                 let text: String = text.chars().take(MAX_ERROR).collect();

@@ -5,7 +5,7 @@ use super::error::AdminError;
 use ikada_api::{EnvoyPage, EnvoyQuestion};
 
 /// The id of a response that answers no request, and has a zone's events. It comes on the stream
-/// for rollouts. An older global drops it, because nobody waits for it.
+/// for rollouts.
 pub const EVENTS_ID: &str = "events";
 
 /// The name of a page in errors, and between nodes.
@@ -37,8 +37,7 @@ pub struct AdminRequest {
     /// Kuma's message lacks this field, so its zones skip it.
     #[prost(bool, tag = "1000")]
     pub traffic_only: bool,
-    /// With `traffic_only`, the request for the proxy's report as JSON. Releases up to 0.4.0 skip
-    /// it.
+    /// With `traffic_only`, the request for the proxy's report as JSON.
     #[prost(bytes = "vec", tag = "1003")]
     pub report: Vec<u8>,
     /// On the stream for rollouts, the question as JSON.
@@ -50,12 +49,11 @@ pub struct AdminRequest {
     /// On that stream, asks instead for the zone's own checks.
     #[prost(bool, tag = "1020")]
     pub check: bool,
-    /// On that stream, asks instead for the health of the zone's cluster. Releases up to 0.4.0
-    /// answer with an error.
+    /// On that stream, asks instead for the health of the zone's cluster.
     #[prost(bool, tag = "1021")]
     pub health: bool,
-    /// On the stream for clusters, the order for a real call as JSON. Kuma and earlier releases
-    /// skip it, and answer with the page.
+    /// On the stream for clusters, the order for a real call as JSON. Kuma skips it, and answers
+    /// with the page.
     #[prost(bytes = "vec", tag = "1010")]
     pub order: Vec<u8>,
 }

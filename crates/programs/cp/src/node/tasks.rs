@@ -42,7 +42,6 @@ impl Node {
 
     /// Every node looks after the proxies that are connected to it.
     pub(super) fn run_proxy_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
-        self.name_older_policies();
         let reconcile = proxies.clone().run_reconcile(self.stop.clone());
         let lost = self.lost.clone().drop_guard();
         // A global configures no proxies. The names in its Dataplanes are chosen by zones, and mean
@@ -178,44 +177,6 @@ impl Node {
         );
         diagnostics.reporting(reporter.clone());
         reporter
-    }
-
-    /// Earlier versions stored most legacy policies without an effect, so they may have been
-    /// forgotten. Each mesh that has some gets one line.
-    fn name_older_policies(&self) {
-        const NAMED: usize = 10;
-        let world = self.store.world();
-        for mesh in world.list(Kind::Mesh) {
-            let of_kind = |kind| {
-                let names: Vec<&str> = world
-                    .list_in(kind, mesh.name())
-                    .map(|r| r.display_name())
-                    .collect();
-                let more = if names.len() > NAMED {
-                    format!(" and {} more", names.len() - NAMED)
-                } else {
-                    String::new()
-                };
-                (!names.is_empty()).then(|| {
-                    format!(
-                        "{kind} {}{more}",
-                        names[..names.len().min(NAMED)].join(", ")
-                    )
-                })
-            };
-            let found: Vec<String> = ikada_envoy::legacy_kinds()
-                .chain([Kind::VirtualOutbound, Kind::ExternalService])
-                .filter_map(of_kind)
-                .collect();
-            if !found.is_empty() {
-                tracing::warn!(
-                    mesh = mesh.name(),
-                    "legacy policies apply to proxies, and earlier versions ignored most of them \
-                     (docs/reference/policies.md): {}",
-                    found.join("; ")
-                );
-            }
-        }
     }
 
     /// Every node tells the others its settings, and that its process lives: the leader closes what

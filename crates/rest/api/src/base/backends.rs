@@ -99,8 +99,8 @@ pub struct EnvoyQuestion {
     pub endpoints: bool,
     /// Only statistics that were ever written.
     pub used_only: bool,
-    /// Only the statistics that `ikada_traffic::ProxyStats` reads. A Kuma zone or an older Ikada
-    /// zone ignores this, and sends all.
+    /// Only the statistics that `ikada_traffic::ProxyStats` reads. A Kuma zone ignores this, and
+    /// sends all.
     pub traffic_only: bool,
 }
 

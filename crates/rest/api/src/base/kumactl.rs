@@ -12,6 +12,7 @@ use ikada_zone_state::sync::{
     reader::Reader,
 };
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 fn caller_release(call: &Call) -> Option<Release> {
     let agent = call.parts.headers.get(header::USER_AGENT)?;
@@ -31,7 +32,7 @@ pub fn hidden_kinds(call: &Call) -> Vec<Kind> {
     let Some(release) = caller_release(call) else {
         return Vec::new();
     };
-    let kuma = Capabilities::of_format(2);
+    let kuma = Capabilities::of_kuma();
     let missing = release.traits().missing_kinds;
     let world = call.world();
 
@@ -51,20 +52,57 @@ pub fn make_readable(call: &Call, kind: Kind, resource: &mut Value) {
     }
 }
 
+/// Whether `kumactl` 3.0 drops this field of a policy.
+fn is_removed_in_3_0(parent: &str, field: &str) -> bool {
+    match parent {
+        "targetRef" | "backendRef" | "backendRefs" => {
+            matches!(field, "name" | "namespace" | "mesh" | "tags" | "proxyTypes")
+        }
+        "spec" => field == "from",
+        "default" => field == "healthyPanicThreshold",
+        "openTelemetry" => field == "endpoint",
+        "ringHash" | "maglev" => field == "hashPolicies",
+        _ => false,
+    }
+}
+
+/// The paths of the fields in a value that `kumactl` 3.0 drops, without the positions in lists.
+fn removed_fields(path: &str, value: &Value) -> BTreeSet<String> {
+    let parent = path.rsplit('.').next().unwrap_or(path);
+    let items = value.items().iter();
+    let mut found: BTreeSet<String> = items.flat_map(|item| removed_fields(path, item)).collect();
+
+    for (name, field) in value.entries() {
+        let path = format!("{path}.{name}");
+        if is_removed_in_3_0(parent, name) {
+            found.insert(path);
+        } else {
+            found.extend(removed_fields(&path, field));
+        }
+    }
+    found
+}
+
 /// What the stored resource has, the new spec lacks, and the release could not have sent.
-fn lost<'a>(release: Release, stored: &'a Resource, new: &Json) -> Option<&'a str> {
+fn lost(release: Release, stored: &Resource, new: &Json) -> Option<String> {
     let kind = stored.kind();
     if kind == Kind::Mesh {
         let mut fields = stored.spec.value().entries();
         let (name, _) = fields.find(|(name, value)| {
             value.entries().next().is_some() && new.value()[name.as_str()].is_null()
         })?;
-        return release.traits().has_workloads_only.then_some(name.as_str());
+        return release.traits().has_workloads_only.then(|| name.clone());
     }
     if !kind.is_target_ref_policy() {
         return None;
     }
-    let reader = Reader::silent(&release.to_string(), &FEATURES, "");
+    if release == Release::V3_0 {
+        let before = removed_fields("spec", stored.spec.value());
+        let after = removed_fields("spec", new.value());
+        return before.difference(&after).next().cloned();
+    }
+
+    let reader = Reader::silent(&release.to_string(), &FEATURES, "").ok()?;
     let facts = MeshFacts::default();
     let item = |spec: &Json| Item {
         key: stored.key.clone(),
@@ -76,7 +114,7 @@ fn lost<'a>(release: Release, stored: &'a Resource, new: &Json) -> Option<&'a st
         form.is_used_by(&reader, &facts, &item(&stored.spec))
             && !form.is_used_by(&reader, &facts, &item(new))
     });
-    form.map(|form| form.name)
+    form.map(|form| form.name.to_owned())
 }
 
 /// Rejects an update from which the caller may have dropped a part without its user's knowledge.

@@ -141,8 +141,8 @@ fn envoy_pages() -> Vec<Endpoint> {
             ),
             Param::flag(
                 "traffic",
-                "Limits the text form to the statistics of calls to clusters. Older zones and \
-                 Kuma zones ignore it.",
+                "Limits the text form to the statistics of calls to clusters. Kuma zones ignore \
+                 it.",
             ),
         ])
     };

@@ -1041,7 +1041,7 @@ async fn what_the_store_says() {
 #[tokio::test]
 async fn a_write_and_its_preview_name_the_member_that_cannot_read_it() {
     let app = App::started(ApiOptions::default()).await;
-    app.store.conditions().members = [("node 7 (cp-7)".to_owned(), Capabilities::of_format(2))]
+    app.store.conditions().members = [("node 7 (cp-7)".to_owned(), Capabilities::of_kuma())]
         .into_iter()
         .collect();
     let mesh = json!({"type": "Mesh", "name": "chat", "networking": {"webSockets": true}});

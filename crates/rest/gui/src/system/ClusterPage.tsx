@@ -123,8 +123,7 @@ const orDash = (value: number | null | undefined, format: (value: number) => str
   value == null ? <span className="muted">–</span> : format(value);
 
 function MemberStatus({ member: { reachable, error, alarms, fit, problems } }: { member: Member }) {
-  // Behind a load balancer, a node of 0.4.0 may answer, and it lists no problems.
-  const notes = alarms.length ? alarms : (problems ?? []).map(({ message }) => message);
+  const notes = alarms.length ? alarms : problems.map(({ message }) => message);
   if (reachable && fit !== false && !notes.length) return <Status tone="ok">Reachable</Status>;
 
   const state = alarms.length ? "Alarm" : fit === false ? "Unfit" : "Degraded";

@@ -1,4 +1,4 @@
-//! Replays what Kuma 2.13 and 2.14 were recorded to send, and what was derived from that for 3.0.
+//! Replays what Kuma 2.13 and 2.14 were recorded to send.
 
 use super::{
     assert_readable, check, examples, item, peer, schema,
@@ -18,12 +18,7 @@ fn read(name: &str) -> Value {
 }
 
 fn recording(name: &str, release: Release) -> Value {
-    let suffix = if release == Release::V3_0 {
-        "-derived"
-    } else {
-        ""
-    };
-    read(&format!("{name}-{release}{suffix}"))
+    read(&format!("{name}-{release}"))
 }
 
 #[test]
@@ -32,7 +27,7 @@ fn recorded_subscriptions_get_the_kinds_and_forms_of_their_release() {
     let forms = read("forms");
     let forms = forms["examples"].items().iter();
     let forms: Vec<Value> = forms.map(|it| it["resource"].clone()).collect();
-    for release in Release::ALL {
+    for release in Release::SYNCED {
         let streams = recording("kds", release);
         for (name, direction, mut site) in [
             ("zoneOnGlobalToZoneSync", Direction::ToZone, Site::global()),
@@ -46,7 +41,7 @@ fn recorded_subscriptions_get_the_kinds_and_forms_of_their_release() {
             let asked = streams[name]["typeUrls"].texts();
             let asked: BTreeSet<Kind> = asked.map(|it| Kind::by_name(it).unwrap()).collect();
             let by_table = direction.kinds().filter(|kind| {
-                Capabilities::of_format(2).has(Capability::Kind(*kind))
+                Capabilities::of_kuma().has(Capability::Kind(*kind))
                     && !release.traits().missing_kinds.contains(kind)
             });
             assert_eq!(BTreeSet::from_iter(by_table), asked, "{release} {name}");
@@ -76,9 +71,8 @@ fn the_model_rejects_what_each_release_rejected() {
         } else {
             &resource
         };
-        for (release, column) in Release::ALL.into_iter().zip(["2.13", "2.14", "3.0 (read)"]) {
-            let status = &example["status"][column];
-            let is_accepted = *status == 201 || status == "accepted";
+        for release in Release::SYNCED {
+            let is_accepted = example["status"][release.to_string()] == 201;
             assert_eq!(
                 schema::stored(release, resource).is_some(),
                 is_accepted,
@@ -109,18 +103,18 @@ fn sent_item(kind: Kind, sent: &Value) -> Item {
 #[test]
 #[ignore = "needs shared"]
 fn a_zone_stores_all_that_a_recorded_global_sends() {
-    for release in [Release::V2_14, Release::V3_0] {
-        let mut items = Vec::new();
-        for (kind, all) in recording("global-sends", release)["resources"].entries() {
-            let kind = Kind::by_name(kind).unwrap();
-            items.extend(all.items().iter().map(|sent| sent_item(kind, sent)));
-        }
-        let world = zone_under(release, &items).world;
-        assert!(items.iter().all(|item| world.get(&item.key).is_some()));
-        assert_eq!(world.is_v3("shop"), release == Release::V3_0);
-        assert_eq!(
-            world.mesh("shop").unwrap().spec.value()["meshServices"]["mode"],
-            "Exclusive"
-        );
+    let mut items = Vec::new();
+    for (kind, all) in recording("global-sends", Release::V2_14)["resources"].entries() {
+        let kind = Kind::by_name(kind).unwrap();
+        items.extend(all.items().iter().map(|sent| sent_item(kind, sent)));
     }
+
+    let world = zone_under(&items).world;
+
+    assert!(items.iter().all(|item| world.get(&item.key).is_some()));
+    assert!(!world.is_v3("shop"));
+    assert_eq!(
+        world.mesh("shop").unwrap().spec.value()["meshServices"]["mode"],
+        "Exclusive"
+    );
 }

@@ -230,15 +230,11 @@ impl ClusterKeys<'_> {
         }
 
         let groups = [
-            (silent_nodes, "No answer, or release 0.5.0 or earlier"),
-            (
-                unknown,
-                "Never connected, or served by Kuma or by release 0.5.0 or earlier",
-            ),
+            (silent_nodes, "No answer"),
+            (unknown, "Never connected, or served by Kuma"),
             (
                 fixed_ca,
-                "Cannot save a new server CA (kuma-dp, ikada-dp 0.5.0 or earlier, no --state-dir, \
-                 or a zone's rootCaFile)",
+                "Cannot save a new server CA (kuma-dp, no --state-dir, or a zone's rootCaFile)",
             ),
             (
                 old_pods,

@@ -90,7 +90,7 @@ impl ClusterRotation {
 pub struct NodeProgress {
     /// The nodes that answer, and do not use the stored keys yet.
     pub behind: Vec<String>,
-    /// The nodes that do not answer. A node of 0.5.0 does not.
+    /// The nodes that do not answer.
     pub silent: Vec<String>,
     /// Whether any node shows proxies or zones a certificate of the server CA.
     pub serves_own_ca: bool,

@@ -33,8 +33,7 @@ pub struct Document {
     pub only_observes: bool,
     /// Every decision is logged.
     pub logs_decisions: bool,
-    /// The programs. Without any, all modules are compiled together, as `ikada-dp` 0.3.0 always
-    /// does.
+    /// The programs. Without any, all modules are compiled together.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<Group>,
 }

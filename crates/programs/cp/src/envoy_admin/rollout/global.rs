@@ -137,7 +137,7 @@ enum ZoneError {
     Busy,
     #[error("it did not answer within {:?}", ANSWER)]
     Timeout,
-    #[error("it is reconnecting, or its version does not report rollouts")]
+    #[error("it is reconnecting")]
     NoStream,
     #[error("its answer has more than {} bytes", MAX_ANSWER)]
     TooLarge,
@@ -180,8 +180,8 @@ async fn check_cluster(
     };
     match ask::<Health>(&zones, &turns, &zone, request).await {
         Ok(health) => ikada_checks::of_zone_cluster(&zone, &health),
-        // Releases up to 0.4.0 cannot read the question, or lack the stream.
-        Err(ZoneError::NoStream | ZoneError::Admin(AdminError::Remote(_))) => None,
+        // The zone is reconnecting.
+        Err(ZoneError::NoStream) => None,
         Err(error) => Some(ikada_checks::of_silent_zone(&zone, &error.to_string())),
     }
 }

@@ -18,7 +18,7 @@ struct Question {
     /// A revision of the global.
     revision: u64,
     meshes: Vec<String>,
-    /// It asks for the field `confirmed`. Releases up to 0.5.0 ignore this.
+    /// It asks for the field `confirmed`.
     #[serde(default)]
     with_confirmed: bool,
 }

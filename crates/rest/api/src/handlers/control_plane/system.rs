@@ -176,7 +176,7 @@ pub async fn policies(call: Call) -> Result<Json<PolicyKindList>, ApiError> {
             singular_display_name: d.display.to_owned(),
         })
     };
-    let kuma = Capabilities::of_format(2);
+    let kuma = Capabilities::of_kuma();
     let world = call.world();
     let is_listed =
         |d: &&Descriptor| kuma.has(Capability::Kind(d.kind)) || world.list(d.kind).next().is_some();

@@ -224,8 +224,8 @@ fn digest(world: &World) -> String {
     hex::encode(all.finalize())
 }
 
-/// `withoutKeys` has the resources with inline keys as a global of an earlier version shows them,
-/// which is with stand-ins even to administrators.
+/// `withoutKeys` has the resources with inline keys as a global shows them that hides its keys,
+/// which is with stand-ins.
 fn export(world: &World) -> ZoneExport {
     let items: Vec<Value> = concerned(world)
         .map(|r| rest::to_value(r, &Value::Null))
