@@ -1,12 +1,16 @@
 //! Says where the calls of other machines would bypass a proxy, or be dropped before it.
 
+use super::args::Join;
 use crate::services::application::accept_queue;
+use anyhow::bail;
 use ikada_dp_common::host::{self, Family};
 use ikada_dp_firewall::{
     config::{Config, FamilyMode},
     host_firewall::{self, InboundCall},
 };
 use ikada_model::dataplane::Inbound;
+use serde::Deserialize;
+use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 
 pub(super) struct Exposure<'a> {
@@ -17,7 +21,48 @@ pub(super) struct Exposure<'a> {
     pub is_running: bool,
 }
 
+/// The inbounds of a definition that lead to an application.
+fn application_inbounds(definition: &Value, args: &Join) -> Vec<Inbound> {
+    if args.rate_limit_service {
+        return Vec::new();
+    }
+    Vec::deserialize(&definition["networking"]["inbound"]).unwrap_or_default()
+}
+
 impl Exposure<'_> {
+    /// Fails if the sidecar would protect nothing, unless the flags ask for such a setup.
+    pub fn refuse_bypass(&self, definition: &Value, args: &Join) -> anyhow::Result<()> {
+        let forwards_to_loopback = args.service_address.is_none_or(|ip| ip.is_loopback());
+        if args.allow_bypass || args.transparent_proxy || !forwards_to_loopback {
+            return Ok(());
+        }
+
+        for inbound in application_inbounds(definition, args) {
+            if let Some(open) = self.open_listener(&inbound) {
+                let bypass = self.describe_bypass(open);
+                bail!("{bypass}. To accept that, give --allow-bypass");
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks each port on which the proxy of this definition receives calls.
+    pub fn warnings(&self, definition: &Value, args: &Join) -> Vec<String> {
+        let networking = &definition["networking"];
+        let inbounds = Vec::<Inbound>::deserialize(&networking["inbound"]).unwrap_or_default();
+        let zone_proxy_port = u16::deserialize(&networking["port"]).ok();
+
+        let mut warnings: Vec<String> = application_inbounds(definition, args)
+            .iter()
+            .filter_map(|inbound| self.bypass_warning(inbound))
+            .collect();
+
+        let inbound_ports = inbounds.iter().filter_map(|it| it.port.try_into().ok());
+        let ports = inbound_ports.chain(zone_proxy_port);
+        warnings.extend(ports.filter_map(|port| self.firewall_warning(port)));
+        warnings
+    }
+
     /// The port to which the transparent proxy rules send a connection of another machine.
     fn redirected_to(&self, destination: SocketAddr) -> Option<u16> {
         let config = self.redirection?;
@@ -28,7 +73,7 @@ impl Exposure<'_> {
     }
 
     /// Says so if the machine's firewall is certain to drop the calls to a port of the proxy.
-    pub(super) fn firewall_warning(&self, port: u16) -> Option<String> {
+    fn firewall_warning(&self, port: u16) -> Option<String> {
         let call = InboundCall {
             family: Family::of(self.address),
             port,
@@ -71,7 +116,7 @@ impl Exposure<'_> {
     }
 
     /// An address at which other machines reach the application without the sidecar.
-    pub(super) fn open_listener(&self, inbound: &Inbound) -> Option<SocketAddr> {
+    fn open_listener(&self, inbound: &Inbound) -> Option<SocketAddr> {
         self.listeners(inbound).into_iter().find(|address| {
             let ip = address.ip();
             !ip.is_loopback()
@@ -81,7 +126,7 @@ impl Exposure<'_> {
     }
 
     /// Says what an [`Exposure::open_listener`] means, and how to close it.
-    pub(super) fn describe_bypass(&self, open: SocketAddr) -> String {
+    fn describe_bypass(&self, open: SocketAddr) -> String {
         let remedy = if self.redirection.is_some() {
             "redirect that address and port too"
         } else {
@@ -96,7 +141,7 @@ impl Exposure<'_> {
 
     /// Says so if other machines can reach the application of an inbound without the sidecar, or if
     /// that cannot be known yet.
-    pub(super) fn bypass_warning(&self, inbound: &Inbound) -> Option<String> {
+    fn bypass_warning(&self, inbound: &Inbound) -> Option<String> {
         let called = SocketAddr::new(self.address, inbound.port.try_into().ok()?);
         let is_transparent = self.redirection.is_some();
 

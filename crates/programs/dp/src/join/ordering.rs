@@ -1,7 +1,7 @@
 //! Orders an application's unit with its sidecar: it starts after the sidecar is ready, and stops
 //! between the sidecar's [drain](crate::run::drain) and its exit.
 
-use super::{Instance, PROGRAM, UNIT};
+use super::{PROGRAM, UNIT, instance::Instance};
 use anyhow::ensure;
 
 const DRAIN_UNIT: (&str, &str) = (

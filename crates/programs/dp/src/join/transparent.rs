@@ -1,6 +1,6 @@
 //! The units and the file that a transparent proxy needs besides its own. A machine has them once.
 
-use super::{PROGRAM, args::Join, set_aside};
+use super::{PROGRAM, args::Join, leave::set_aside};
 use anyhow::ensure;
 use ikada_dp_firewall::{args::Uninstall, config};
 use ikada_enroll::{Machine, to_yaml};
