@@ -198,7 +198,7 @@ def new_parser() -> argparse.ArgumentParser:
         "--services", type=int, metavar="N", help="default: a third of the proxies, at most 1,000"
     )
     add_number("--stock-envoys", float, 0.1, "the share of the proxies that dial as Envoy does")
-    add_number("--old-sidecars", float, 0.1, "the share of the proxies that are like 0.5.0")
+    add_number("--old-sidecars", float, 0.1, "the share of the proxies with another generator")
     add_number("--churn", float, 0.5, "the changes of instances a second")
     parser.add_argument(
         "--raft-profile", choices=["lan", "wan"], default="lan", help="default: %(default)s"

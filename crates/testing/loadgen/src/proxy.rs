@@ -4,7 +4,7 @@
 use crate::{
     ads::{Client, Expected, Outcome, Response},
     changes::Pendings,
-    installed::{calls, old_sidecar, sidecar::Sidecar, stock_envoy},
+    installed::{calls, sidecar::Sidecar, stock_envoy},
     messages::{Messages, Received, Skips, framed},
     names::{TYPES, Type},
     node::{Launcher, node},
@@ -32,6 +32,8 @@ use std::{
 };
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
+/// The generator of a [`ClientKind::OldSidecar`]. No node has it.
+const OTHER_GENERATOR: &str = "other+simulated";
 /// Envoy's pause before a stream is opened again: random, up to this, doubled each time.
 const BASE_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -122,7 +124,7 @@ impl FleetState {
     fn new_sidecar(&self, proxy: usize) -> Option<Sidecar<'_>> {
         let installed = self.installed.as_ref()?;
         let generator = match self.node_generator.get() {
-            _ if installed.client_kind(proxy) == ClientKind::OldSidecar => old_sidecar::GENERATOR,
+            _ if installed.client_kind(proxy) == ClientKind::OldSidecar => OTHER_GENERATOR,
             Some(generator) if installed.adopt_generator => generator.as_str(),
             _ => installed.generator.as_str(),
         };
@@ -147,10 +149,6 @@ impl FleetState {
         if self.installed.is_none() {
             let attempt = history.next_attempt();
             return transport.connect(number, attempt, CONNECT_TIMEOUT).await;
-        }
-        if self.client_kind(sidecar) == Some(ClientKind::OldSidecar) {
-            let reconnect = &mut history.old_reconnect;
-            return Ok(*reconnect.search(transport, number, &self.counters).await);
         }
 
         let dialer = calls::SidecarDialer {
@@ -414,10 +412,10 @@ impl<'a> Task<'a> {
     }
 
     fn reset_dial_backoff(&mut self) {
-        self.history.reset_backoff();
+        self.history.reconnect.reset();
         // A group that is locked is dialling already.
         if let Some(mut group) = self.group().and_then(|group| group.try_lock().ok()) {
-            group.history.reset_backoff();
+            group.history.reconnect.reset();
         }
     }
 

@@ -83,7 +83,7 @@ pub enum ClientKind {
     CurrentSidecar,
     /// As Envoy does by itself.
     StockEnvoy,
-    /// As `ikada-dp` 0.5.0 does. It also has another generator than the nodes.
+    /// Like the current sidecar, but with another generator than the nodes, as during an upgrade.
     OldSidecar,
 }
 

@@ -1,6 +1,5 @@
 //! Connections: TCP from many source addresses, TLS, HTTP/2.
 
-use crate::installed::old_sidecar::OldReconnect;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use ikada_net::reconnect::Reconnect;
@@ -72,8 +71,6 @@ pub struct DialHistory {
     attempts: usize,
     /// The backoff of `ikada-dp`.
     pub reconnect: Reconnect,
-    /// The backoff of `ikada-dp` 0.5.0.
-    pub(crate) old_reconnect: OldReconnect,
 }
 
 impl DialHistory {
@@ -81,11 +78,6 @@ impl DialHistory {
     pub(crate) fn next_attempt(&mut self) -> usize {
         self.attempts += 1;
         self.attempts - 1
-    }
-
-    pub(crate) fn reset_backoff(&mut self) {
-        self.reconnect.reset();
-        self.old_reconnect.reset();
     }
 }
 

@@ -4,10 +4,9 @@
 //! - [`mesh`] writes the resources, and lets instances come and go.
 //! - [`sidecar`] has what `ikada-dp` adds to Envoy's ADS stream, and [`calls`] what it sends beside
 //!   that stream.
-//! - [`stock_envoy`] and [`old_sidecar`] dial as other clients do.
+//! - [`stock_envoy`] dials as Envoy does by itself.
 
 pub mod calls;
 pub mod mesh;
-pub mod old_sidecar;
 pub mod sidecar;
 pub mod stock_envoy;
