@@ -101,14 +101,11 @@ def scripts(package: Package) -> dict[str, str]:
             f'if [ "$1" = {action} ]; then\n{text}fi\n' for action, text in commands.items()
         )
 
-    texts = {
+    return {
         "postinst": when(configure=package.script("installed") + RELOAD),
         "prerm": when(remove=package.script("removing")),
         "postrm": when(remove=RELOAD, purge=package.script("purged")),
     }
-    if installing := package.script("installing"):
-        texts["preinst"] = f"#!/bin/sh\nset -e\n{installing}"
-    return texts
 
 
 def write(release: Release, packages: list[Package]) -> list[Path]:

@@ -55,13 +55,11 @@ def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
         # upgrade.
         removing = '[ "$1" = 0 ] || exit 0\n' + package.script("removing")
         for section, commands in (
-            ("%pre", package.script("installing")),
             ("%post", package.script("installed") + RELOAD),
             ("%preun", removing),
             ("%postun", RELOAD),
         ):
-            if commands:
-                lines += [section, commands.replace("%", "%%")]
+            lines += [section, commands.replace("%", "%%")]
     date = time.strftime("%a %b %d %Y", time.gmtime(release.time))
     lines += ["%files", *file_list(package.name, files)]
     lines += [

@@ -13,6 +13,7 @@ for file in cp.yaml cp.env cp.member zone-token.sha256 init-unfinished restored-
   rm -f "/etc/ikada/$file"
 done
 
+# The packages of 0.6.0 may have written this file.
 rm -f /etc/systemd/system/ikada-cp.service.d/00-no-reload.conf
 rmdir /etc/systemd/system/ikada-cp.service.d 2> /dev/null || true
 

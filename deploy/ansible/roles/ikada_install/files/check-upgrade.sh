@@ -65,8 +65,6 @@ if cmp -s "$programs/ikada-cp" "/proc/$node/exe"; then
 fi
 { version_of "/proc/$node/exe"; version_of "$programs/ikada-cp"; } | sort -CV ||
     skip "the packages are of an earlier release"
-# Releases up to 0.4.0 have no check.
-[[ $("$programs/ikadactl" check --help) == *--upgrade* ]] || skip "the packages have no check"
 
 result=0
 check_settings || result=1
