@@ -118,9 +118,7 @@ class MeshUser:
         self.get(f"{self.proxy}/_overview")
         self.get(f"{self.proxy}/_effect")
         page = self.get(f"{self.proxy}/_ports?direction=outbound&size={PAGE_SIZE}")
-        # Release 0.4.0 ignores the query, and has sent all ports.
-        if "total" in page:
-            self.get(f"{self.proxy}/_ports?direction=inbound")
+        self.get(f"{self.proxy}/_ports?direction=inbound")
         if len(page["ports"]) < min(PAGE_SIZE, self.mesh.services):
             raise IncompleteAnswer(page.get("error", "the page lacks ports"))
 

@@ -18,12 +18,15 @@ async fn check(cp: Option<&Node>, flags: &[&str]) -> (i32, String) {
     )
 }
 
-/// Stores a role that allows less since 0.5.0, and returns the path of a backup.
+/// Stores a role that allows less after the upgrade, and returns the path of a backup.
 async fn back_up_limited_role(cp: &Node, dir: &Path) -> String {
-    let rule = json!({"names": ["web"], "access": ["VIEW_STATS"]});
+    let rule = json!({"names": ["web"], "access": ["UPDATE"]});
     let role = json!({"type": "AccessRole", "name": "team", "rules": [rule]});
     cp.api.apply(&role).await.unwrap();
+    back_up(cp, dir).await
+}
 
+async fn back_up(cp: &Node, dir: &Path) -> String {
     let backup = dir.join("backup.ikada").display().to_string();
     ctl_ok(Some(cp), &["cluster", "snapshot", "save", &backup]).await;
     backup
@@ -75,7 +78,7 @@ fn serve_with_versions(backup: &str, versions: &[Option<&str>]) -> String {
 async fn a_cluster_of_this_release_and_its_backup_need_no_step() {
     let dir = tempfile::tempdir().unwrap();
     let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
-    let backup = back_up_limited_role(&cp, dir.path()).await;
+    let backup = back_up(&cp, dir.path()).await;
 
     let (live_code, live) = check(Some(&cp), &[]).await;
     let (saved_code, saved) = check(None, &["--backup", &backup, "-o", "json"]).await;
@@ -92,7 +95,7 @@ async fn a_cluster_of_this_release_and_its_backup_need_no_step() {
 async fn a_new_default_fails_the_upgrade_check_until_the_node_keeps_its_value() {
     let dir = tempfile::tempdir().unwrap();
     let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
-    let backup = back_up_limited_role(&cp, dir.path()).await;
+    let backup = back_up(&cp, dir.path()).await;
     let older = serve_with_versions(&backup, &[Some("0.6.0")]);
     let file = dir.path().join("cp.yaml").display().to_string();
     let flags = [
@@ -120,22 +123,44 @@ async fn a_step_fails_the_upgrade_check_until_it_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
     let backup = back_up_limited_role(&cp, dir.path()).await;
-    let older = serve_with_versions(&backup, &[Some("0.4.0")]);
-    let degraded = serve_with_versions(&backup, &[Some("0.4.0"), None]);
+    let older = serve_with_versions(&backup, &[Some("0.6.0")]);
+    let degraded = serve_with_versions(&backup, &[Some("0.6.0"), None]);
 
     for (address, flag, expected, wanted) in [
-        (&older, "--if-readable", 1, "now limits VIEW_STATS"),
-        (&older, "--ignore=role-limits", 0, "OK: no finding is left"),
+        (&older, "--if-readable", 1, "so it loses Secrets"),
+        (&older, "--ignore=role-secrets", 0, "OK: no finding is left"),
         (&degraded, "--if-readable", 1, "that need a step: 1"),
-        (&degraded, "--ignore=role-limits", 3, "version is not known"),
+        (
+            &degraded,
+            "--ignore=role-secrets",
+            3,
+            "version is not known",
+        ),
     ] {
-        let others = "--ignore=skipped-release,roles,public-metrics";
+        let others = "--ignore=roles,public-metrics";
         let flags = ["--address", address, others, flag];
         let (code, text) = check(None, &flags).await;
 
         assert_eq!(code, expected, "{text}");
         assert!(text.contains(wanted), "{text}");
     }
+}
+
+#[tokio::test]
+async fn the_upgrade_check_sends_an_older_node_through_the_last_release() {
+    let dir = tempfile::tempdir().unwrap();
+    let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
+    let backup = back_up(&cp, dir.path()).await;
+    let older = serve_with_versions(&backup, &[Some("0.6.0"), Some("0.5.0")]);
+    let others = "--ignore=roles,public-metrics";
+
+    // The chart and the playbook pass `--if-readable`.
+    let (code, text) = check(None, &["--address", &older, others, "--if-readable"]).await;
+
+    assert_eq!(code, 1, "{text}");
+    assert!(text.contains("the upgrade from 0.5.0"), "{text}");
+    assert!(text.contains("it is older than 0.6.0"), "{text}");
+    assert!(text.contains("until all members run 0.6.0"), "{text}");
 }
 
 #[tokio::test]

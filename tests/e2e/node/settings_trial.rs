@@ -5,7 +5,6 @@ use std::{
     fs,
     path::Path,
     process::{Command, Output},
-    time::SystemTime,
 };
 
 fn try_settings(dir: &Path, file: &str, env: &[(&str, &str)]) -> Output {
@@ -69,27 +68,3 @@ fn a_trial_fails_where_a_start_would_and_writes_nothing() {
     }
 }
 
-#[test]
-fn a_trial_warns_of_the_files_and_variables_of_upgrade_notes() {
-    let dir = tempfile::tempdir().unwrap();
-    let pair = ikada_pki::self_signed_server(&["cp".to_owned()], &[], SystemTime::now()).unwrap();
-    fs::write(
-        dir.path().join("both.pem"),
-        format!("{}{}", pair.cert_pem, pair.key_pem),
-    )
-    .unwrap();
-    let file = "general: {tlsCertFile: both.pem, tlsKeyFile: both.pem}";
-    let env = [
-        ("https_proxy", "http://user:hunter2@127.0.0.1:1"),
-        ("AWS_CONFIG_FILE", "cp.yaml"),
-    ];
-
-    let output = try_settings(dir.path(), file, &env);
-
-    let warnings = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{warnings}");
-    for id in ["key-in-certificate", "proxy-variables", "aws-config"] {
-        assert!(warnings.contains(id), "{warnings}");
-    }
-    assert!(!warnings.contains("hunter2"));
-}

@@ -29,7 +29,6 @@ from tests.system.harness.waiting import TIMEOUT
 
 pytestmark = pytest.mark.sandbox
 
-# `ikada-cp init` of 0.4.0 gave its mesh these labels.
 PORTS = {"web": 8001, "slow": 8002, "orders": 8003, "broker": 8004, "db": 8005, "cache": 8006}
 # This is longer than Kuma's limits of a request and of an attempt.
 SLOW_SECONDS = 17

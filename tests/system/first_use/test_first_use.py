@@ -120,7 +120,7 @@ def test_a_connection_to_a_cached_address_loads_the_service(mesh: Mesh) -> None:
     assert counts["loadsByConnection"] == len(CALLS)
     assert counts["loadsByDns"] == 0
     assert counts["held"] == 0
-    # The resources that serve a reload from 0.3.0 add no statistics.
+    # The resources of the detour add no statistics.
     assert not mesh.lazy.admin("/stats?filter=system_first_use|proxy_proto.versions")
 
 

@@ -8,7 +8,6 @@ from pathlib import Path
 from .packages import PACKAGE_NAMES
 from .programs import ROOT, TARGET, run
 
-RELEASE_0_5 = "69f5a73c"
 LAST_RELEASE = "06cfee43"
 
 

@@ -80,10 +80,6 @@ def add_machine(node: Node, name: str) -> None:
     node.fetch(f"{MESH}/dataplanes/{name}", "PUT", dataplane(name, "10.91.0.1", inbounds))
 
 
-def second_ca_findings(node: Node) -> list[Json]:
-    return [one for one in node.findings() if "two CAs" in one["message"]]
-
-
 @contextmanager
 def lists_forbidden(api: ApiClient) -> Iterator[None]:
     bindings = [
@@ -148,12 +144,11 @@ class TestCompleteStore:
 
     def test_an_identity_of_the_global_signs_with_kumas_ca(self, node, folder):
         wait_until_equal(lambda: signing_ca(node, "main"), (folder / "main-root-ca").read_text())
-        assert not second_ca_findings(node)
 
     def test_an_identity_that_kuma_never_had_gets_a_ca(self, node):
         wait_until(lambda: signing_ca(node, "new"))
 
-    def test_a_second_ca_stays_until_the_advice_is_followed(self, kubernetes, api, node, folder):
+    def test_a_second_ca_stays_until_its_key_is_deleted(self, kubernetes, api, node, folder):
         kumas = create_ca(folder, "old")
         node.stop()
         kubernetes.apply(
@@ -164,7 +159,7 @@ class TestCompleteStore:
         wait_until(lambda: f"old.{SYSTEM}" in node.names(f"{MESH}/meshidentities"))
         second = wait_until(lambda: signing_ca(node, "old"))
         add_kumas_secrets(api, folder, "old")
-        (finding,) = wait_until(lambda: second_ca_findings(node), interval=0.5)
+        wait_until(lambda: "old-private-key" in node.names(f"{MESH}/secrets"))
         trust = f"{MESH}/meshtrusts/old.{SYSTEM}"
         assert node.get(trust)["spec"] == trust_spec("old", kumas)
         before = node.get(trust)
@@ -173,10 +168,9 @@ class TestCompleteStore:
         assert signing_ca(node, "old") == second
 
         kubernetes.apply(zone_object("MeshTrust", "second", trust_spec("old", second)))
-        node.ctl(*finding["fix"].split("`")[1].split()[1:])
+        node.ctl("delete", "secret", f"old.{SYSTEM}-private-key")
 
         wait_until_equal(lambda: signing_ca(node, "old"), kumas)
-        wait_until_equal(lambda: second_ca_findings(node), [], interval=0.5)
 
     def test_a_store_that_was_complete_syncs_without_its_cluster(self, api, node, global_cp):
         with lists_forbidden(api):

@@ -89,9 +89,9 @@ def test_a_cluster_that_cannot_be_read_does_not_fail_the_hook(release):
 
 
 def test_the_hook_ignores_reviewed_notes(release):
-    pod = pod_of_hook(preview(release, "upgradeCheck.ignore={role-limits}"))
+    pod = pod_of_hook(preview(release, "upgradeCheck.ignore={role-secrets}"))
 
-    assert "--ignore=role-limits" in pod["spec"]["containers"][1]["args"]
+    assert "--ignore=role-secrets" in pod["spec"]["containers"][1]["args"]
 
 
 def test_without_a_token_only_the_settings_are_checked(release):

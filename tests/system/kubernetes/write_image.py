@@ -10,7 +10,7 @@ import oci
 import payload
 from release import ARCHITECTURES, Release
 
-from tests.system.harness import ENVOY, PROGRAMS, attempt, run
+from tests.system.harness import ENVOY, PROGRAMS, run
 
 from .images import version
 
@@ -36,9 +36,7 @@ def write_image(name: str, work: Path) -> Path:
     if name == oci.PROXY.name:
         image = oci.PROXY
         files["usr/bin/envoy"] = ENVOY.resolve()
-        # The images of 0.5.0 and earlier have no library.
-        if attempt(PROGRAMS / name, "print-library", "--help").returncode == 0:
-            files |= payload.envoy_library(release)
+        files |= payload.envoy_library(release)
     else:
         image = oci.CONTROL_PLANE
         files["usr/bin/ikadactl"] = stripped("ikadactl")

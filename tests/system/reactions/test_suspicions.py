@@ -16,7 +16,7 @@ from .servers import Database, HttpApp
 
 pytestmark = pytest.mark.sandbox
 
-# The shortest outage. The rule about steady traffic of 0.5.0 took instances out after 13 s.
+# The shortest outage. A rule that watched for steady traffic would take instances out after 13 s.
 OUTAGE_SECONDS = 20
 # This is more than twice the time after which a suspicion without new evidence ends.
 FROZEN_SECONDS = 42

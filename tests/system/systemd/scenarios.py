@@ -47,7 +47,6 @@ SCENARIOS = {
     "test_install.py": Scenario(
         ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")
     ),
-    "test_install_0_5.py": Scenario(),
     "test_main_path.py": Scenario(
         tuple(f"{TWO_ZONES}#{heading}" for heading in ("Create *", "Add *", "Turn *", "Test *"))
     ),

@@ -169,14 +169,6 @@ impl Plan {
 
     /// Takes the differences from the impact of [`Plan::batch`].
     pub(super) fn add_differences(&mut self, impact: &Impact) {
-        if impact.evaluated == 0 && !impact.changes.is_empty() {
-            self.notes.insert(
-                "This control plane is too old to compare the traffic, so it is unknown whether \
-                 that stays the same."
-                    .to_owned(),
-            );
-            return;
-        }
         let affected = impact.changed_proxies();
         if !affected.is_complete() {
             let note = "The comparison is incomplete, so there may be further differences.";

@@ -235,7 +235,7 @@ fn reports(
                 let fix = if has_delaying_overload(&status.members) {
                     LATE_FIX
                 } else {
-                    "Read the log of that node. If it runs an earlier version, upgrade it."
+                    "Read the log of that node."
                 };
                 all.push(Cause::NodeUnknown.finding(Warning, label(member), message, fix));
             }

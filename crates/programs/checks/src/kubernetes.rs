@@ -30,8 +30,6 @@ pub struct KubernetesReport {
     /// It leads, so its findings cover the cluster.
     pub(super) is_of_leader: bool,
     pub(super) findings: Vec<Finding>,
-    /// Releases up to 0.5.0 send none.
-    #[serde(default)]
     pub(super) notes: Vec<String>,
 }
 

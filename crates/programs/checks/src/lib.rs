@@ -4,7 +4,7 @@
 //! those reports in [`of_cluster`], reads the rest from its own copy of the replicated state in
 //! [`of_state`], and groups the findings with [`report`].
 //!
-//! [`upgrade`] finds what an upgrade affects in an older installation.
+//! [`upgrade`] finds what the upgrade from the last release affects.
 
 mod calls;
 mod certificates;

@@ -128,8 +128,7 @@ pub struct OpenPort {
 pub struct NodeReport {
     pub time: Timestamp,
     pub has_backups: bool,
-    /// Identifies the issuer of the DP server's certificate. Earlier releases do not report it.
-    #[serde(default)]
+    /// Identifies the issuer of the DP server's certificate.
     pub issuer: Option<String>,
     pub findings: Vec<Finding>,
     /// `None` unless the node serves a Kubernetes cluster.

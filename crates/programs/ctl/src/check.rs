@@ -14,7 +14,7 @@ use ikada_api_types::{
     zone_paths::{PathState, ZonePath},
 };
 use ikada_checks::upgrade::{
-    OTHER_NODES_ID, SKIPPED_RELEASE_ID, UpgradeImpact, VERSIONS_ID, all_notes,
+    NOTES, OTHER_NODES_ID, SKIPPED_RELEASE_ID, UpgradeImpact, VERSIONS_ID,
 };
 use ikada_model::{Timestamp, escape::escape};
 use reqwest::StatusCode;
@@ -39,7 +39,7 @@ Examples:
   ikadactl check
   ikadactl check --ignore backups,policies
   ikadactl check --upgrade
-  ikadactl check --upgrade --backup backup.ikada --ignore role-limits
+  ikadactl check --upgrade --backup backup.ikada --ignore role-secrets
   ikadactl check -o json | jq '.checks[].findings[]'"
 )]
 pub struct Check {
@@ -91,7 +91,8 @@ fn optional_topics() -> impl Iterator<Item = Topic> {
 struct UnknownTopic;
 
 fn note_ids() -> impl Iterator<Item = &'static str> {
-    all_notes()
+    NOTES
+        .iter()
         .map(|note| note.id)
         .chain([VERSIONS_ID, SKIPPED_RELEASE_ID, OTHER_NODES_ID])
 }

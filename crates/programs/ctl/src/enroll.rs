@@ -234,10 +234,6 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         ![404, 405].contains(&answer.status.as_u16()),
         "this control plane cannot enroll: it is Kuma, or an earlier version of Ikada"
     );
-    anyhow::ensure!(
-        !answer.body.contains("unknown field `morePorts`"),
-        "this node is of an earlier version, which enrolls only one port: upgrade it"
-    );
     let Enrollment {
         token,
         id,

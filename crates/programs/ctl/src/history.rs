@@ -140,7 +140,7 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
     let client = Client::new(root)?;
     let kind = args.kind.as_deref().map(client::kind).transpose()?;
     if let (Some(kind), Some(name), Some(revision)) = (kind, &args.name, args.revision) {
-        // An older control plane would ignore the parameter and return the current version.
+        // Kuma would ignore the parameter and return the current version.
         batch::call::<HistoryPage>(
             &client,
             Method::GET,
@@ -191,11 +191,6 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
         output::note(format_args!(
             "There are older changes: run the same command with --before {before}.\n"
         ));
-    }
-    if page.oldest_revision.is_none() {
-        output::warn(
-            "there is no history yet: it begins when every member of the cluster is upgraded",
-        );
     }
     Ok(())
 }

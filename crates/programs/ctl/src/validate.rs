@@ -1,5 +1,7 @@
 //! `validate`: the control plane's rules for a write, without a control plane.
 
+mod pod_identity;
+
 use crate::{
     apply::{PreparedResource, gather, print_resources},
     base::output,
@@ -9,7 +11,7 @@ use clap::Args;
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_checks::upgrade::{UpgradeImpact, UpgradeReport};
 use ikada_cli::Pairs;
-use ikada_model::{Key, Kind, Resource, decode, labels};
+use ikada_model::{Key, Kind, Resource, decode};
 use ikada_world::World;
 use std::collections::BTreeSet;
 
@@ -35,7 +37,7 @@ pub struct Validate {
     /// Mesh for resources that do not specify one
     #[arg(short, long, default_value = "default")]
     mesh: String,
-    /// Also fail on warnings, such as unknown or deprecated fields, and on what an upgrade breaks
+    /// Also fail on warnings, such as unknown or deprecated fields, and on what cannot work
     #[arg(long)]
     strict: bool,
     /// Print the valid resources, with their variables filled in
@@ -43,69 +45,59 @@ pub struct Validate {
     print: bool,
 }
 
-/// The errors and the warnings of a resource.
-fn problems(key: &Key, resource: &PreparedResource) -> Result<(Vec<String>, Vec<String>)> {
-    let decoded = decode::decode(resource.kind, &resource.body)?;
-    Ok(
-        match admit_blocking(
-            Context::offline(),
-            WriteRequest::decoded(Origin::File, key, &decoded),
-        ) {
-            Ok(admitted) => (
-                Vec::new(),
-                admitted
-                    .warnings
-                    .into_iter()
-                    .map(|warning| warning.message)
-                    .collect(),
-            ),
-            Err(e) => (
-                e.into_violations()
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
-                resource.warnings.clone(),
-            ),
-        },
-    )
+/// What is wrong with one resource.
+struct ResourceProblems {
+    errors: Vec<String>,
+    warnings: Vec<String>,
 }
 
-/// Whether `--strict` fails on a warning. A role's limit that one of its actions ignores may be
-/// intended, and passed in 0.4.0.
-fn fails_strict(kind: Kind, warning: &str) -> bool {
-    kind != Kind::AccessRole || !warning.contains(": it does not limit ")
-}
-
-/// Prints what the upgrade notes say about the resources, and returns the names of the broken ones.
-fn check_upgrade_notes(resources: &[PreparedResource]) -> Result<Vec<String>> {
+/// The resources of the files, as if they were stored.
+fn world_of<'a>(resources: impl Iterator<Item = &'a PreparedResource>) -> Result<World> {
     let mut world = World::empty();
     for resource in resources {
-        let mut decoded = decode::decode(resource.kind, &resource.body)?;
-        if resource.is_object && !resource.kind.descriptor().is_proxy() {
-            decoded
-                .labels
-                .insert(labels::ENV.to_owned(), "kubernetes".to_owned());
-        }
+        let decoded = decode::decode(resource.kind, &resource.body)?;
         let key = Key::new(resource.kind, &resource.mesh, &resource.name);
         world = world.with_resource(Resource::new(key, decoded.spec).with_labels(decoded.labels));
     }
+    Ok(world)
+}
 
-    let mut broken = Vec::new();
-    for finding in UpgradeReport::of_files(&world).findings {
+/// Checks a resource as a write would. An OPA policy finds its modules in `secrets`.
+fn admit(key: &Key, resource: &PreparedResource, secrets: &World) -> Result<ResourceProblems> {
+    let decoded = decode::decode(resource.kind, &resource.body)?;
+    let mut context = Context::offline();
+    if matches!(key.kind, Kind::MeshOPA | Kind::OPAPolicy) {
+        context.world = secrets;
+    }
+
+    let request = WriteRequest::decoded(Origin::File, key, &decoded);
+    Ok(match admit_blocking(context, request) {
+        Ok(admitted) => ResourceProblems {
+            errors: Vec::new(),
+            warnings: admitted.warnings.into_iter().map(|it| it.message).collect(),
+        },
+        Err(error) => ResourceProblems {
+            errors: error
+                .into_violations()
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            warnings: resource.warnings.clone(),
+        },
+    })
+}
+
+/// Prints what the upgrade notes say about the resources.
+fn print_upgrade_notes(resources: &[PreparedResource]) -> Result<()> {
+    for finding in UpgradeReport::of_files(&world_of(resources.iter())?).findings {
         let item = finding.item;
         let mut line = format!("{}: {} ({})", item.subject, item.message, finding.id);
         if item.impact != UpgradeImpact::Unknown {
             line = format!("{line}. {}", finding.fix);
         }
-
-        if item.impact == UpgradeImpact::Broken {
-            output::warn(&line);
-            broken.push(item.subject);
-        } else {
-            output::note(format_args!("Note: {}\n", output::shown(&line)));
-        }
+        output::note(format_args!("Note: {}\n", output::shown(&line)));
     }
-    Ok(broken)
+    Ok(())
 }
 
 /// `ikadactl validate`.
@@ -114,34 +106,46 @@ fn check_upgrade_notes(resources: &[PreparedResource]) -> Result<Vec<String>> {
 /// A source cannot be read, or a resource is invalid.
 pub async fn run(args: &Validate) -> Result<()> {
     let resources = gather(None, &args.file, &args.vars, &args.mesh).await?;
+    let secrets = if args.strict {
+        world_of(resources.iter().filter(|it| it.kind == Kind::Secret))?
+    } else {
+        World::empty()
+    };
+
     let mut seen = BTreeSet::new();
     let mut failed = 0;
     let mut warned = BTreeSet::new();
     for resource in &resources {
         let key = Key::new(resource.kind, &resource.mesh, &resource.name);
-        let (mut errors, warnings) = problems(&key, resource)?;
-        errors
-            .extend((!seen.insert(key.clone())).then(|| "it is defined more than once".to_owned()));
-        errors.iter().for_each(|error| {
+        let mut problems = admit(&key, resource, &secrets)?;
+        if !seen.insert(key.clone()) {
+            problems
+                .errors
+                .push("it is defined more than once".to_owned());
+        }
+        if args.strict && resource.kind == Kind::MeshIdentity {
+            problems
+                .warnings
+                .extend(pod_identity::warning(&key, resource)?);
+        }
+
+        for error in &problems.errors {
             output::note(format_args!(
                 "{}\n",
                 output::shown(&format!("{key}: {error}"))
-            ))
-        });
-        warnings
-            .iter()
-            .for_each(|warning| output::warn(&format!("{key}: {warning}")));
-        failed += usize::from(!errors.is_empty());
-        if warnings
-            .iter()
-            .any(|warning| fails_strict(key.kind, warning))
-        {
-            warned.insert(key.to_string());
+            ));
+        }
+        for warning in &problems.warnings {
+            output::warn(&format!("{key}: {warning}"));
+        }
+        failed += usize::from(!problems.errors.is_empty());
+        if !problems.warnings.is_empty() {
+            warned.insert(key);
         }
     }
 
     if args.strict {
-        warned.extend(check_upgrade_notes(&resources)?);
+        print_upgrade_notes(&resources)?;
     }
 
     let warned = warned.len();

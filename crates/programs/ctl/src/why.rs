@@ -67,8 +67,7 @@ pub struct Why {
     pub output: Format,
 }
 
-/// Splits `ZONE/NAME`, as Ikada 0.4.0 needs it. Later nodes join the parts of a service again, so
-/// the first may also be a kind.
+/// Splits `ZONE/NAME`. A node joins the parts of a service again, so the first may also be a kind.
 pub fn with_zone(name: &str) -> (Option<&str>, &str) {
     name.split_once('/')
         .map_or((None, name), |(zone, name)| (Some(zone), name))

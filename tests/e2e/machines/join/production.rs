@@ -187,7 +187,7 @@ async fn sections_can_be_appended_and_leave_keeps_what_is_the_operators() -> Res
     node.run("ikada-cp init").await?;
     let backup = node.first_backup().await?;
 
-    // The manual of 0.5.0 appends these sections, which `init` now writes too.
+    // A script may append sections that `init` writes too.
     let appended = node.read("etc/ikada/cp.yaml") + "access:\n  type: rbac\nbackup: {keep: 3}\n";
     node.write("etc/ikada/cp.yaml", &appended)?;
     node.write("etc/ikada/cp.d/own.yaml", "log: {level: debug}")?;

@@ -5,7 +5,7 @@ use super::{
     UpgradeNote, access, always, has_zones, lockouts, omitted, traffic,
 };
 
-pub(super) const NOTES: &[UpgradeNote] = &[
+pub const NOTES: &[UpgradeNote] = &[
     UpgradeNote {
         id: "anonymous-access",
         fix: "Give each client a token, and ignore this note. Or keep the setting.",

@@ -1,8 +1,8 @@
 //! Runs the detectors of the notes that apply.
 
 use super::{
-    AffectedItem, MachineFacts, NoteDetector, RELEASES, SettingsChange, UpgradeImpact, UpgradeNote,
-    all_notes,
+    AffectedItem, LAST_RELEASE, NOTES, NOTES_PAGE, NOTES_RELEASE, NoteDetector, SettingsChange,
+    UpgradeImpact, UpgradeNote,
 };
 use ikada_world::World;
 use serde::Serialize;
@@ -10,13 +10,14 @@ use serde::Serialize;
 /// The id of the findings about a version whose notes are not known.
 pub const VERSIONS_ID: &str = "member-versions";
 
-/// The id of the finding about an installation that is more than one release behind.
+/// The id of the findings about a member that is more than one release behind.
 pub const SKIPPED_RELEASE_ID: &str = "skipped-release";
 
-/// An upgrade from an older version needs notes that have no detectors.
-const OLDEST_CHECKED: ProgramVersion = ProgramVersion::released([0, 3, 0]);
+const SKIPPED_RELEASE_FIX: &str = "Upgrade to each release in turn until all members run 0.6.0, \
+     with the notes and the ikadactl of 0.6.0. Then run this check again \
+     (docs/reference/upgrade-notes.md#older-releases).";
 
-/// A preview such as `0.3.0-dev` sorts before its release.
+/// A preview, whose version ends in `-dev`, sorts before its release.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ProgramVersion {
     number: [u32; 3],
@@ -76,7 +77,7 @@ pub struct UpgradeReport {
 }
 
 impl UpgradeReport {
-    /// Checks the notes that are newer than the oldest member. `members` has each one's name and
+    /// Checks the notes, unless all members are upgraded. `members` has each one's name and
     /// version. Without `settings`, the notes about them are listed as not checked.
     pub fn of_cluster(
         world: &World,
@@ -85,38 +86,27 @@ impl UpgradeReport {
     ) -> Self {
         let mut report = Self::default();
         let oldest = report.record_versions(members);
+        if oldest >= Some(ProgramVersion::released(NOTES_RELEASE)) {
+            return report;
+        }
+        report.pages.push(NOTES_PAGE);
 
-        let mut has_lockout_notes = false;
-        for release in RELEASES {
-            if oldest >= Some(ProgramVersion::released(release.version)) {
-                continue;
-            }
-            report.pages.push(release.page);
-
-            let is_preview = oldest.is_some_and(|it| it.number == release.version);
-            for note in release.notes {
-                let is_lockout = matches!(note.detector, NoteDetector::Lockout { .. });
-                // A preview of the release already has its defaults.
-                if is_lockout && is_preview {
-                    continue;
-                }
-                has_lockout_notes |= is_lockout;
+        // A preview of the release already has its defaults.
+        let has_new_defaults = oldest.is_some_and(|it| it.number == NOTES_RELEASE);
+        for note in NOTES {
+            let is_lockout = matches!(note.detector, NoteDetector::Lockout { .. });
+            if !(is_lockout && has_new_defaults) {
                 report.check(note, world, settings);
             }
         }
 
-        if has_lockout_notes && let Some(settings) = settings {
+        if !has_new_defaults && let Some(settings) = settings {
             report.unchecked.extend(settings.unchecked());
-        }
-        if oldest.is_some() && report.pages.len() > 1 {
-            let item = UpgradeImpact::Changed.on("the cluster", "it is several releases behind");
-            let fix = "Upgrade to each release in turn.";
-            report.add(SKIPPED_RELEASE_ID, fix, [item]);
         }
         report
     }
 
-    /// Checks the notes that are newer than the node that wrote a backup.
+    /// Checks the notes, unless the node that wrote the backup was upgraded.
     pub fn of_backup(world: &World, file: String, version: String) -> Self {
         let mut report = Self::of_cluster(world, &[(file, Some(version))], None);
         report.unchecked.push(UncheckedNote {
@@ -130,17 +120,8 @@ impl UpgradeReport {
     /// Checks all notes, because a file does not say for which release it was written.
     pub fn of_files(world: &World) -> Self {
         let mut report = Self::default();
-        all_notes().for_each(|note| report.check(note, world, None));
-        report
-    }
-
-    /// Checks the notes about a node's files and environment.
-    pub fn of_machine(facts: &MachineFacts) -> Self {
-        let mut report = Self::default();
-        for note in all_notes() {
-            if let NoteDetector::Machine(detect) = note.detector {
-                report.add(note.id, note.fix, detect(facts));
-            }
+        for note in NOTES {
+            report.check(note, world, None);
         }
         report
     }
@@ -185,13 +166,10 @@ impl UpgradeReport {
                 continue;
             };
 
-            if version < OLDEST_CHECKED {
-                let item = UpgradeImpact::Unknown.on(name, "its release is too old for this check");
-                self.add(
-                    VERSIONS_ID,
-                    "First follow docs/reference/upgrade-notes.md#upgrade-to-03.",
-                    [item],
-                );
+            if version < ProgramVersion::released(LAST_RELEASE) {
+                let message = "it is older than 0.6.0, so it cannot upgrade to this release";
+                let item = UpgradeImpact::Changed.on(name, message);
+                self.add(SKIPPED_RELEASE_ID, SKIPPED_RELEASE_FIX, [item]);
             }
             if version.is_of_later_release() {
                 let item = UpgradeImpact::Unknown.on(name, "it is newer than this ikadactl");
@@ -210,28 +188,11 @@ impl UpgradeReport {
     fn check(&mut self, note: &UpgradeNote, world: &World, settings: Option<&SettingsChange>) {
         let reason = match note.detector {
             NoteDetector::Resources(detect) => return self.add(note.id, note.fix, detect(world)),
-            NoteDetector::Partial {
-                detect,
-                unchecked,
-                may_apply,
-            } => {
-                if may_apply(world) {
-                    self.unchecked.push(UncheckedNote {
-                        id: note.id,
-                        reason: unchecked,
-                        fix: "Read that part of the note in the manual.",
-                    });
-                }
-                return self.add(note.id, note.fix, detect(world));
-            }
             NoteDetector::Lockout { detect, may_apply } => match settings {
                 Some(settings) => return self.add(note.id, note.fix, detect(world, settings)),
                 None if may_apply(world) => "only a running node shows its settings",
                 None => return,
             },
-            NoteDetector::Machine(_) | NoteDetector::Settings => {
-                "only `ikada-cp run --check` on each node can tell"
-            }
             NoteDetector::Missing { reason, may_apply } if may_apply(world) => reason,
             NoteDetector::Missing { .. } => return,
         };

@@ -6,29 +6,17 @@
 use super::{hostname, load_config, outside::Certificates, process_variables};
 use crate::{RunArgs, bundle, cluster};
 use anyhow::{Result, ensure};
-use ikada_checks::upgrade::{MachineFacts, UpgradeReport};
 use ikada_config::{Config, TlsFiles, TlsRules};
-use std::path::{Path, PathBuf};
 
 /// Returns the warnings about the settings, or the error that would end a start or a reload.
 pub fn try_settings(args: &RunArgs) -> Result<Vec<String>> {
-    let variables = process_variables();
-    let (config, mut warnings) = load_config(args, variables.clone())?;
+    let (config, warnings) = load_config(args, process_variables())?;
 
     try_config(&config)?;
     let certificates = Certificates::new(&config).files;
     certificates.try_reload(&certificate_files(&config), &config.data_dir)?;
     if let Some(path) = &args.load {
         bundle::read(path)?;
-    }
-
-    // These are warnings, because only the store knows which release the node has run.
-    for finding in UpgradeReport::of_machine(&machine_facts(&config, variables)).findings {
-        let item = finding.item;
-        warnings.push(format!(
-            "{}: {} ({}). {}",
-            item.subject, item.message, finding.id, finding.fix
-        ));
     }
     Ok(warnings)
 }
@@ -75,30 +63,4 @@ fn tls_servers(config: &Config) -> impl Iterator<Item = (Option<&TlsFiles>, &Tls
             .map(|tls| (tls.files.as_ref(), &tls.rules)),
     ];
     servers.into_iter().flatten()
-}
-
-fn machine_facts(config: &Config, mut variables: Vec<(String, String)>) -> MachineFacts {
-    let certificates_with_keys = tls_servers(config)
-        .filter_map(|(files, _)| files.or(config.tls.as_ref()))
-        .map(|files| files.cert.clone())
-        .filter(|file| ikada_fs::read_text(file).is_ok_and(|text| text.contains("PRIVATE KEY")))
-        .collect();
-
-    variables.retain(|(_, value)| !value.is_empty());
-    let path_in = |wanted: &str| {
-        variables
-            .iter()
-            .find(|(name, _)| name == wanted)
-            .map(|(_, value)| Path::new(value))
-    };
-    let aws_config = path_in("AWS_CONFIG_FILE")
-        .map(PathBuf::from)
-        .or_else(|| Some(path_in("HOME")?.join(".aws/config")))
-        .filter(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0));
-
-    MachineFacts {
-        certificates_with_keys,
-        variables: variables.into_iter().map(|(name, _)| name).collect(),
-        aws_config,
-    }
 }

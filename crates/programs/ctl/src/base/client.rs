@@ -36,7 +36,7 @@ pub struct Answer {
     pub status: StatusCode,
     /// The `ikada-warning` header.
     pub warning: Option<String>,
-    /// How many of those warnings hold for good. Earlier versions do not say.
+    /// How many of those warnings hold for good.
     pub lasting_warnings: Option<usize>,
     /// The version of a resource. Kuma does not send it.
     pub etag: Option<String>,

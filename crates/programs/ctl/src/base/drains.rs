@@ -68,11 +68,8 @@ impl Forecast {
                 .call(Method::POST, "/_preview", Some(&body))
                 .await
                 .ok()?;
-            // Kuma and earlier releases do not know the question.
-            let is_unknown = [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED]
-                .contains(&answer.status)
-                || (answer.status == StatusCode::BAD_REQUEST && answer.body.contains("drainsOnly"));
-            if is_unknown {
+            // Kuma does not know the question.
+            if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) {
                 return Some(Impact::default());
             }
             Some(serde_json::from_str::<Preview>(&answer.body).ok()?.impact)

@@ -22,9 +22,6 @@ pub async fn effect(client: &Client, path: &str) -> anyhow::Result<Effect> {
     client.get(&format!("{path}/_effect")).await?.ok()?.decode()
 }
 
-/// Earlier versions mark with this the warnings that a later write may resolve.
-const CURRENTLY: &str = "currently ";
-
 /// Splits the header `Ikada-Warning` into the warnings that hold for good and those that a later
 /// write may resolve.
 pub fn split_warnings(answer: &Answer) -> (Vec<&str>, Vec<String>) {
@@ -35,24 +32,12 @@ pub fn split_warnings(answer: &Answer) -> (Vec<&str>, Vec<String>) {
         .split("; ")
         .filter(|warning| !warning.is_empty())
         .collect();
-    let count = answer.lasting_warnings.or_else(|| {
-        lasting
-            .iter()
-            .position(|warning| warning.starts_with(CURRENTLY))
-    });
-    let current = lasting.split_off(count.map_or(lasting.len(), |count| count.min(lasting.len())));
-    (
-        lasting,
-        current
-            .into_iter()
-            .map(|warning| {
-                warning
-                    .strip_prefix(CURRENTLY)
-                    .unwrap_or(warning)
-                    .to_owned()
-            })
-            .collect(),
-    )
+
+    let count = answer
+        .lasting_warnings
+        .map_or(lasting.len(), |count| count.min(lasting.len()));
+    let current = lasting.split_off(count);
+    (lasting, current.into_iter().map(str::to_owned).collect())
 }
 
 /// Prints warnings about the parts of a resource.

@@ -22,21 +22,8 @@ const VALUE_WIDTH: usize = 100;
 /// # Errors
 /// The call fails, or the control plane would reject the change.
 pub async fn preview(client: &Client, request: &PreviewRequest) -> anyhow::Result<Preview> {
-    let mut preview: Preview = batch::call(
-        client,
-        Method::POST,
-        "/_preview",
-        Some(&serde_json::to_value(request)?),
-    )
-    .await?;
-    let impact = &mut preview.impact;
-    if impact.evaluated == 0 && !impact.proxies.is_empty() {
-        impact.incomplete.push(
-            "This control plane is an earlier version, which overlooks changes by path or method."
-                .to_owned(),
-        );
-    }
-    Ok(preview)
+    let body = serde_json::to_value(request)?;
+    batch::call(client, Method::POST, "/_preview", Some(&body)).await
 }
 
 /// Removes the keys from an impact, because the output often goes into the log of a CI job.

@@ -102,7 +102,7 @@ impl ClusterKeys {
         let answer = self.0.get(PATH).await?;
         ensure!(
             answer.status != StatusCode::NOT_FOUND,
-            "this control plane cannot replace its keys: it is Kuma, or Ikada 0.5.0 or earlier"
+            "this control plane cannot replace its keys: it is Kuma, or an earlier version of Ikada"
         );
         let answer = answer.ok()?;
         let status: ClusterKeyStatus = answer.decode()?;

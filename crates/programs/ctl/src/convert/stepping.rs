@@ -30,9 +30,6 @@ use std::{
 
 /// Controllers derive addresses and host names shortly after a write, and no rollout covers them.
 const DERIVING: Duration = Duration::from_secs(2);
-/// Zones announce this from 0.4.0 on. Earlier ones go on answering names with the old virtual IPs,
-/// and Kuma also ignores the denials of `from` beside `rules`.
-const CAPABILITY: &str = "Mesh.v3Semantics";
 /// An error names this many resources.
 const NAMED: usize = 20;
 
@@ -61,12 +58,11 @@ pub async fn unfit_zones(client: &Client, place: &Place, mesh: &str) -> Result<S
         Vec::from_iter(stale.map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned()));
     let (_, zones) = all_items(client, "/zones/_overview").await?;
     for zone in decode_items::<Overview>(&zones)? {
-        let mut capabilities = zone.insight.sync.iter().flat_map(|sync| &sync.capabilities);
-        if !capabilities.any(|name| name == CAPABILITY) {
-            all.push(format!(
-                "Zone {} does not run Ikada 0.4.0 or later.",
-                zone.name
-            ));
+        // Kuma announces no capabilities. It goes on answering names with the old virtual IPs, and
+        // ignores the denials of `from` beside `rules`.
+        let sync = zone.insight.sync.as_ref();
+        if sync.is_none_or(|sync| sync.capabilities.is_empty()) {
+            all.push(format!("Zone {} does not run Ikada.", zone.name));
         }
     }
     Ok(listed(&all))

@@ -36,15 +36,7 @@ pub async fn list(client: &Client, mesh: &str, format: Format) -> anyhow::Result
             mesh, name, r#type, ..
         } in decode_items(&all_items(client, &collection(kind, mesh)).await?.1)?
         {
-            let effect = match effect(client, &item(kind, &mesh, &name)).await {
-                Ok(effect) => effect,
-                // Nodes of release 0.3.0 do not answer for this kind.
-                Err(error) if kind == Kind::OPAPolicy => {
-                    warn(&format!("{kind} {name:?} was not examined: {error:#}"));
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
+            let effect = effect(client, &item(kind, &mesh, &name)).await?;
             unexamined = unexamined.or(effect.unexamined);
             let gaps = effect.gaps.iter();
             let reasons: Vec<(String, String)> = match effect.reason.zip(effect.message) {

@@ -36,7 +36,7 @@ pub fn check(zones: &[Overview]) -> ExitCode {
 
 /// The resources that are not synced: how they are shown, the examples, and their number.
 fn unsynced(sync: &ZoneSync) -> [(&'static str, &Vec<String>, u64); 3] {
-    let all = [
+    [
         ("refused here", &sync.refused, sync.refused_count),
         (
             "refused on the other side",
@@ -44,9 +44,7 @@ fn unsynced(sync: &ZoneSync) -> [(&'static str, &Vec<String>, u64); 3] {
             sync.refused_count_by_peer,
         ),
         ("not sent", &sync.not_sent, sync.not_sent_count),
-    ];
-    // Earlier versions list examples and do not count.
-    all.map(|(what, examples, count)| (what, examples, count.max(examples.len() as u64)))
+    ]
 }
 
 /// A time of an insight, in whole seconds.
@@ -173,7 +171,7 @@ fn remarks(zone: &Overview, sync: &ZoneSync) -> Vec<String> {
     }
     for (what, examples, count) in unsynced(sync) {
         all.extend(examples.iter().map(|why| format!("{what}: {why}")));
-        let more = count - examples.len() as u64;
+        let more = count.saturating_sub(examples.len() as u64);
         all.extend((more > 0).then(|| format!("{what}: {more} more")));
     }
     all

@@ -3,7 +3,6 @@
 use crate::base::client::Client;
 use anyhow::{Result, bail};
 use ikada_api_types::zone::{GlobalAccess, ProbeRequest, ProbeResult, ProbeResults};
-use reqwest::StatusCode;
 
 /// A test that has passed.
 #[derive(Debug)]
@@ -31,15 +30,6 @@ pub async fn run(
             },
         )
         .await?;
-    if answer.status == StatusCode::NOT_FOUND {
-        let note = "the zone runs an earlier version, which cannot test its connection to the \
-                    global before it joins"
-            .to_owned();
-        return Ok(ProbeOutcome {
-            notes: vec![note],
-            is_token_unchecked: false,
-        });
-    }
     judge(&answer.ok()?.decode::<ProbeResults>()?.items, global_id)
 }
 
@@ -70,8 +60,7 @@ fn judge(results: &[ProbeResult], global_id: &str) -> Result<ProbeOutcome> {
     let is_token_unchecked = !results.iter().any(|result| result.token_checked);
     if is_token_unchecked {
         notes.push(
-            "the zone reaches the global, which is a Kuma or an earlier version: its token is \
-             tested when the join begins"
+            "the zone reaches the global, which is a Kuma: its token is tested when the join begins"
                 .to_owned(),
         );
     }
