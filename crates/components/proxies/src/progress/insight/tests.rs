@@ -1,6 +1,12 @@
 //! Unit tests of the insights.
 
-use super::*;
+use super::{
+    Event, Subscription,
+    stored::{close_subscriptions, insert_by_time},
+};
+use ikada_model::Timestamp;
+use ikada_xds::type_url;
+use serde_json::json;
 
 #[test]
 fn shape_of_the_recording() {
@@ -23,9 +29,9 @@ fn shape_of_the_recording() {
     assert_eq!(v["version"]["kumaDp"]["kumaCpCompatible"], true);
     assert!(v.get("disconnectTime").is_none());
     let mut insight = json!({"subscriptions": [v]});
-    assert!(!close_subscriptions(&mut insight, now(), |s| text(s, "id") == "another"));
-    assert!(close_subscriptions(&mut insight, now(), |_| true));
-    assert!(!close_subscriptions(&mut insight, now(), |_| true));
+    assert!(!close_subscriptions(&mut insight, |s| s["id"] == "another"));
+    assert!(close_subscriptions(&mut insight, |_| true));
+    assert!(!close_subscriptions(&mut insight, |_| true));
 }
 
 #[test]

@@ -1,0 +1,92 @@
+//! Closes the subscriptions that stopped control planes have left open.
+
+use super::stored::close_subscriptions;
+use crate::{Proxies, ProxyId, subscriptions};
+use ikada_model::{Json, JsonExt, ProxyKind};
+use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
+use serde_json::Value;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio_util::sync::CancellationToken;
+
+/// The shortest time after which the subscriptions of a stopped control plane are closed.
+const SHORTEST_IDLE: Duration = Duration::from_millis(100);
+
+impl Proxies {
+    /// On the leader, closes the subscriptions of stopped processes at each idle timeout. That
+    /// leaves a process time to restart, and its proxies time to reconnect. `living` returns the
+    /// ids of the running processes.
+    pub async fn run_finalizer(
+        self: Arc<Self>,
+        living: impl Fn(&World, Duration) -> BTreeSet<String> + Send,
+        stop: CancellationToken,
+    ) {
+        let interval = self.options.insights.idle_timeout.max(SHORTEST_IDLE);
+        let leads = self.store.leadership();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(interval) => {}
+            }
+            if *leads.borrow() && self.store.fitness().is_fit() {
+                let world = self.store.world();
+                self.finalize(&world, &living(&world, interval), &stop)
+                    .await;
+            }
+        }
+    }
+
+    /// Closes the subscriptions that were left open by this process, and by processes that are not
+    /// in `living`.
+    pub(crate) async fn finalize(
+        &self,
+        world: &World,
+        living: &BTreeSet<String>,
+        stop: &CancellationToken,
+    ) {
+        let is_abandoned = |subscription: &Value| {
+            let instance = subscription["controlPlaneInstanceId"].text();
+            instance == self.options.instance_id || !living.contains(instance)
+        };
+
+        let insights = ProxyKind::ALL.map(|kind| world.list(kind.insight()));
+        for r in insights.into_iter().flatten() {
+            if stop.is_cancelled() {
+                return;
+            }
+            let Some(id) = ProxyId::of(&r.key) else {
+                continue;
+            };
+            if self.connected(&id).is_some() {
+                continue;
+            }
+            if subscriptions(r).iter().all(|s| s.disconnect_time.is_some()) {
+                continue;
+            }
+
+            let mut spec = r.spec.parsed();
+            if !close_subscriptions(&mut spec, is_abandoned) {
+                continue;
+            }
+            let op = Op::Put(Put {
+                expect: Expect::Version(r.version),
+                ..Put::new(r.key.clone(), r.labels.clone(), Json::from_value(&spec))
+            });
+            let command = Command {
+                id: self.store.new_id(),
+                ops: vec![op],
+            };
+
+            match self.store.propose(command).await {
+                // A rejection means that another node has just written the insight.
+                Ok(_) | Err(ProposeError::Rejected(_)) => {}
+                Err(error) => {
+                    tracing::warn!(
+                        %error,
+                        "cannot close the subscriptions of a stopped control plane; retrying later"
+                    );
+                    break;
+                }
+            }
+        }
+    }
+}
