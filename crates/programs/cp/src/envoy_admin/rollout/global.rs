@@ -180,8 +180,8 @@ async fn check_cluster(
     };
     match ask::<Health>(&zones, &turns, &zone, request).await {
         Ok(health) => ikada_checks::of_zone_cluster(&zone, &health),
-        // The zone is reconnecting.
-        Err(ZoneError::NoStream) => None,
+        // The zone is reconnecting, or its stream has ended during the question.
+        Err(ZoneError::NoStream | ZoneError::Admin(AdminError::Remote(_))) => None,
         Err(error) => Some(ikada_checks::of_silent_zone(&zone, &error.to_string())),
     }
 }

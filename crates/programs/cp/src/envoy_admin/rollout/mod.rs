@@ -19,7 +19,6 @@ struct Question {
     revision: u64,
     meshes: Vec<String>,
     /// It asks for the field `confirmed`.
-    #[serde(default)]
     with_confirmed: bool,
 }
 
