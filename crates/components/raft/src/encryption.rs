@@ -8,10 +8,6 @@ use std::{collections::BTreeSet, sync::Arc};
 /// How the data of a node is encrypted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Encryption {
-    /// Id of the key that seals what is written; `None` when nothing is encrypted.
-    pub sealing: Option<String>,
-    /// Ids of the keys that are configured, the one that seals first.
-    pub configured: Vec<String>,
     /// Ids of the keys that log and snapshots on the disk need. A key that is not among them may be
     /// removed from the file.
     pub in_use: Vec<String>,
@@ -61,7 +57,7 @@ impl Sealed {
     }
 
     fn read_alarm(&self) -> Result<Option<String>, StoreError> {
-        let Encryption { in_use, plain, .. } = self.state()?;
+        let Encryption { in_use, plain } = self.state()?;
         let Some(first) = self.keys.first() else {
             return Ok(None);
         };
@@ -85,11 +81,8 @@ impl Sealed {
     fn state(&self) -> Result<Encryption, StoreError> {
         let mut ids: BTreeSet<Option<String>> = self.log.key_ids();
         ids.extend(self.snapshots.key_ids()?);
-        let configured = self.keys.clone();
         let plain = ids.remove(&None);
         Ok(Encryption {
-            sealing: configured.first().cloned(),
-            configured,
             in_use: ids.into_iter().flatten().collect(),
             plain,
         })

@@ -52,15 +52,6 @@ pub fn find_by_kri<'a>(world: &'a World, kri: &Kri) -> Option<&'a Arc<Resource>>
         .or_else(|| charged(world.with_display_name(kri.kind, &kri.mesh, &kri.name)).find(is_it))
 }
 
-/// All resources of a kind in a mesh, for a search that is charged to the budget.
-pub fn scan<'a>(
-    world: &'a World,
-    kind: Kind,
-    mesh: &str,
-) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
-    charged(world.list_in(kind, mesh))
-}
-
 /// Charges the budget for the resources that a search reads.
 pub(crate) fn charged<I: Iterator>(resources: I) -> impl Iterator<Item = I::Item> {
     resources.enumerate().map(|(i, resource)| {

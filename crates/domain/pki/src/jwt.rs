@@ -11,7 +11,6 @@ use aws_lc_rs::{
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::Value;
-use x509_parser::{pem::parse_x509_pem, prelude::FromDer, x509::SubjectPublicKeyInfo};
 
 /// The first byte of an uncompressed point on an elliptic curve.
 const UNCOMPRESSED_POINT: u8 = 4;
@@ -96,17 +95,6 @@ impl Key {
             "OKP" => Key::Public(bytes("x")?),
             _ => return None,
         })
-    }
-
-    /// Reads a public key, or the key of a certificate.
-    pub fn from_pem(text: &str) -> Option<Key> {
-        let (_, pem) = parse_x509_pem(text.trim().as_bytes()).ok()?;
-        let info = match pem.label.as_str() {
-            "CERTIFICATE" => pem.parse_x509().ok()?.tbs_certificate.subject_pki,
-            "PUBLIC KEY" => SubjectPublicKeyInfo::from_der(&pem.contents).ok()?.1,
-            _ => return None,
-        };
-        Some(Key::Public(info.subject_public_key.data.to_vec()))
     }
 
     pub(crate) fn verifies(&self, algorithm: Algorithm, message: &str, signature: &[u8]) -> bool {

@@ -54,7 +54,6 @@ pub struct DataDir {
     keyring: Option<Arc<Keyring>>,
     identity: Identity,
     created: bool,
-    upgraded_from: Option<u16>,
     file: Arc<IdentityFile>,
     _lock: Box<dyn DiskLock>,
 }
@@ -63,8 +62,7 @@ impl DataDir {
     /// Opens a directory, or makes one with the identity that `new` gives when it does not exist or
     /// is empty. Everything else is refused and left as it is: a directory of a later format, one
     /// of which a key is not in the keyring ([`StoreError::Locked`]), and one that is encrypted
-    /// when there is no keyring. A directory of an older format is upgraded
-    /// ([`DataDir::upgraded_from`]).
+    /// when there is no keyring. A directory of an older format is upgraded.
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -142,14 +140,13 @@ impl DataDir {
             format,
             contents,
         } = found;
-        let mut dir = DataDir {
+        let dir = DataDir {
             file: IdentityFile::new(disk.clone(), path, identity, contents.clone()),
             disk,
             path: path.to_path_buf(),
             keyring,
             identity,
             created: !has_identity,
-            upgraded_from: None,
             _lock: lock,
         };
         for from in format..FORMAT_VERSION {
@@ -168,7 +165,6 @@ impl DataDir {
                 path.display(),
                 from + 1
             );
-            dir.upgraded_from.get_or_insert(from);
         }
         Ok(dir)
     }
@@ -223,10 +219,6 @@ impl DataDir {
     /// The keys of this node, if it has any.
     pub fn keyring(&self) -> Option<&Arc<Keyring>> {
         self.keyring.as_ref()
-    }
-    /// Format that the directory had before this open upgraded it.
-    pub fn upgraded_from(&self) -> Option<u16> {
-        self.upgraded_from
     }
 
     /// Who owns the data.

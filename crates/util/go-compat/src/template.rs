@@ -79,12 +79,6 @@ impl Template {
             .any(|(name, known)| name == function && known.as_deref().is_none_or(|a| a == argument))
     }
 
-    /// Whether it has branches or functions of Go. What such a one gives for some data says nothing
-    /// of what it gives for other data.
-    pub fn has_logic(&self) -> bool {
-        self.uses.branches || !self.uses.builtins.is_empty()
-    }
-
     /// Whether it compares, measures or takes apart values. Without that its branches only tell
     /// empty ones from others.
     pub fn inspects_values(&self) -> bool {

@@ -92,8 +92,6 @@ async fn a_node_is_encrypted_and_its_keys_rotate() {
         assert_eq!(store.world().len() as u64, n);
         let now = store.encryption().unwrap();
         let expected = Encryption {
-            sealing: ids.first().map(|id| (*id).to_owned()),
-            configured: strings(ids),
             in_use: strings(&ids[..ids.len().min(1)]),
             plain: ids.is_empty(),
         };

@@ -120,7 +120,6 @@ impl<'a> Parser<'a> {
         let sets_dot = keyword == "with";
         let had_dot = self.has_dot;
         let known = self.variables.len();
-        self.uses.branches = true;
         let mut arms = Vec::new();
         let (otherwise, stop) = loop {
             let condition = self.pipeline(keyword)?;

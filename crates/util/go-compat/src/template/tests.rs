@@ -292,9 +292,9 @@ fn what_it_may_use() {
         assert!(parse(text).may_call("f", "k"), "{text}");
     }
     let plain = parse(r#"{{ f "x" }}{{ "x" | f }}{{ g "k" }}{{ .A }}"#);
-    assert!(!plain.may_call("f", "k") && !plain.may_read("B") && !plain.has_logic());
+    assert!(!plain.may_call("f", "k") && !plain.may_read("B"));
     let branching = parse("{{ if 0 }}{{ print $.B }}{{ end }}");
-    assert!(branching.may_read("B") && branching.has_logic() && !branching.inspects_values());
+    assert!(branching.may_read("B") && !branching.inspects_values());
     assert!(parse("{{ eq 1 2 }}").inspects_values());
 }
 

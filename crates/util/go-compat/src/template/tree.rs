@@ -62,7 +62,6 @@ pub(super) struct Uses {
     /// Functions of the data with each of their arguments; `None` for one that is no constant.
     pub(super) arguments: BTreeSet<(String, Option<String>)>,
     pub(super) builtins: BTreeSet<&'static str>,
-    pub(super) branches: bool,
 }
 
 impl fmt::Display for Pipeline {
