@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     "src",
     "assets",
     "../policy/src",
@@ -21,6 +21,7 @@ const SOURCES: [&str; 11] = [
     "../../domain/model/src",
     "../../domain/model-derive/src",
     "../../domain/pki/src",
+    "../../domain/topology/src",
     "../../domain/world/src",
     "../../util/go-compat/src",
     "../../util/text/src",

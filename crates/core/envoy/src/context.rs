@@ -1,13 +1,11 @@
 //! What generation needs and what it gives.
 
-use crate::{
-    extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions},
-    host_names::ResolvedHosts,
-};
+use crate::extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions};
 use bytes::Bytes;
 use ikada_config_types::envoy::KNOWN_INTERNAL_CIDRS;
 use ikada_model::{JsonExt, ProxyKind, Resource, proxy::UnknownProxyKind, release::Release};
 use ikada_policy::budget::{Limit, Limits};
+use ikada_topology::ResolvedHosts;
 use ikada_world::World;
 use serde_json::Value;
 use std::{

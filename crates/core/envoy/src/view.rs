@@ -16,6 +16,7 @@ use ikada_model::{
     mesh::{MeshBehaviour, TlsMode},
 };
 use ikada_policy::budget;
+use ikada_topology::Topology;
 use ikada_world::World;
 use std::{ops::Deref, sync::Arc};
 
@@ -235,6 +236,11 @@ impl<'a> MeshView<'a> {
         let value = value.inspect_err(|_| self.world.note_all(trace.clone()))?;
         self.memo.put(key, value.clone(), trace.clone(), effort);
         Ok((value, trace))
+    }
+    /// The services and zone proxies of the mesh. What is asked of it counts as read.
+    pub(crate) fn topology(&self) -> Topology<'a, &Tracked<'a>> {
+        let zone = &self.world.settings().zone;
+        Topology::recorded(&self.world, self.mesh_name, self.mesh, zone)
     }
     /// Whether a policy is left out because its writer exceeds its share of the budget.
     pub(crate) fn leaves_out(&self, policy: &Resource) -> bool {

@@ -9,10 +9,8 @@ use ikada_model::{
     Dataplane, DataplaneInsight, ProxyId, Resource,
     dataplane::State,
     dataplane_insight::Subscription,
-    kinds::{
-        zone_egress::ZoneEgress, zone_ingress::ZoneIngress, zone_proxy_insight::ZoneProxyInsight,
-    },
-    labels::{FAILING, NOT_READY, ORIGIN},
+    kinds::zone_proxy_insight::ZoneProxyInsight,
+    labels::{FAILING, NOT_READY},
 };
 use ikada_world::World;
 use serde_json::Value;
@@ -218,22 +216,9 @@ fn readiness(proxy: &Resource) -> Option<ProxyHealth> {
 }
 
 impl Visibility {
-    /// The zone of a proxy or of a MeshService. A zone owns what it has not been sent by the
-    /// global, also under an earlier name of its own.
+    /// The zone of a proxy or of a MeshService.
     pub fn zone_of<'a>(&'a self, resource: &'a Resource) -> &'a str {
-        let own = self
-            .zone
-            .as_deref()
-            .filter(|_| resource.label(ORIGIN) != Some("global"));
-        let named = resource
-            .view::<ZoneIngress>()
-            .map(|ingress| &ingress.zone)
-            .or_else(|| Some(&resource.view::<ZoneEgress>()?.zone));
-        named
-            .map(String::as_str)
-            .filter(|zone| !zone.is_empty())
-            .or(own)
-            .unwrap_or(resource.zone())
+        ikada_topology::zone_of(resource, self.zone.as_deref())
     }
 
     /// Whether this control plane has the proxies of a zone.

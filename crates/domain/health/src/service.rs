@@ -3,15 +3,16 @@
 use crate::proxy::{ProxyHealth, Visibility};
 use ikada_api_types::health::{HealthState, HealthStatus, ServiceHealth};
 use ikada_model::{
-    Dataplane, Kind, Mesh, MeshService, Resource,
+    Dataplane, Kind, Mesh, Resource,
     dataplane::{Inbound, State},
     kinds::{external_service::ExternalService, zone_ingress::ZoneIngress},
     labels::TAG_SERVICE,
     mesh::MeshServicesMode,
 };
+use ikada_topology::{Topology, name_in_zone};
 use ikada_world::World;
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -99,13 +100,6 @@ impl Tally<'_> {
 /// The services by their zone and name.
 type Tallies<'w> = BTreeMap<(&'w str, String), Tally<'w>>;
 
-fn full_name(resource: &Resource) -> String {
-    match resource.namespace() {
-        "" => resource.display_name().to_owned(),
-        namespace => format!("{}.{namespace}", resource.display_name()),
-    }
-}
-
 fn by_tag<'w>(members: &[Member<'w>], is_exclusive: bool) -> Tallies<'w> {
     let mut all: HashMap<(&str, &str), Tally<'w>> = HashMap::new();
     for member in members {
@@ -142,100 +136,36 @@ fn by_tag<'w>(members: &[Member<'w>], is_exclusive: bool) -> Tallies<'w> {
         .collect()
 }
 
-/// The tags or labels that a proxy needs in order to be selected.
-fn required(service: &MeshService) -> impl Iterator<Item = (&str, &str)> {
-    let labels = service
-        .selector
-        .dataplane_labels
-        .as_ref()
-        .map(|labels| &labels.match_labels);
-    service
-        .selector
-        .dataplane_tags
-        .as_ref()
-        .or(labels)
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| (key.as_str(), value.as_str()))
-}
-
-/// A MeshService replaces the `kuma.io/service` of its name.
-fn add_mesh_services<'w>(
-    all: &mut Tallies<'w>,
-    services: &[(&'w str, &'w Resource, &'w MeshService)],
+/// Counts the proxies of a MeshService, unless that takes more comparisons than `steps` has left.
+fn tally_mesh_service<'w>(
+    topology: &Topology<'w>,
+    service: &'w Resource,
     members: &[Member<'w>],
-) {
-    let mut postings: HashMap<(&str, &str), Vec<usize>> = services
-        .iter()
-        .flat_map(|(.., spec)| required(spec))
-        .map(|pair| (pair, Vec::new()))
-        .collect();
-    let keys: BTreeSet<&str> = postings.keys().map(|(key, _)| *key).collect();
-    let has_references = services
-        .iter()
-        .any(|(.., spec)| spec.selector.dataplane_ref.is_some());
-    let mut by_name = HashMap::new();
-    for (index, member) in members.iter().enumerate() {
-        let tags = member
-            .dataplane
-            .networking
-            .inbound
-            .iter()
-            .flat_map(|inbound| &inbound.tags);
-        for (key, value) in member
-            .resource
-            .labels
-            .iter()
-            .chain(tags)
-            .filter(|(key, _)| keys.contains(key.as_str()))
-        {
-            if let Some(list) = postings
-                .get_mut(&(key.as_str(), value.as_str()))
-                .filter(|list| list.last() != Some(&index))
-            {
-                list.push(index);
-            }
-        }
-        by_name.extend(has_references.then(|| ((member.zone, full_name(member.resource)), member)));
+    steps: &mut usize,
+) -> Tally<'w> {
+    let mut tally = Tally {
+        mesh_service: Some(service.name()),
+        ..Tally::default()
+    };
+
+    // With its own share, a narrow selector is counted after the wide ones too.
+    *steps += STEPS_EACH;
+    let candidates = Vec::from_iter(topology.candidates(service).take(*steps + 1));
+    tally.is_uncounted = candidates.len() > *steps;
+    *steps = steps.saturating_sub(candidates.len());
+    if tally.is_uncounted {
+        return tally;
     }
-    let everyone = Vec::from_iter(0..members.len());
-    let mut steps = BASE_STEPS + STEPS_EACH * (members.len() + services.len());
-    for &(zone, resource, spec) in services {
-        let mut tally = Tally {
-            mesh_service: Some(resource.name()),
-            ..Tally::default()
-        };
-        // A global has the proxy under another name, so the selector itself would not find it.
-        if let Some(reference) = spec
-            .selector
-            .dataplane_ref
-            .as_ref()
-            .filter(|_| spec.selector.dataplane_tags.is_none())
+
+    for proxy in candidates {
+        if topology.selects(service, proxy)
+            && let Ok(at) = members.binary_search_by_key(&proxy.name(), |it| it.resource.name())
         {
-            if let Some(member) = by_name.get(&(zone, reference.name.clone())) {
-                tally.add(&member.health, member.dataplane.networking.inbound.iter());
-            }
-        } else {
-            let candidates = required(spec)
-                .filter_map(|pair| postings.get(&pair))
-                .min_by_key(|list| list.len())
-                .unwrap_or(&everyone);
-            tally.is_uncounted = candidates.len() > steps;
-            if !tally.is_uncounted {
-                steps -= candidates.len();
-                for member in candidates
-                    .iter()
-                    .map(|index| &members[*index])
-                    .filter(|member| member.zone == zone)
-                {
-                    if let Some(inbounds) = spec.selector.inbounds(member.resource) {
-                        tally.add(&member.health, inbounds.into_iter());
-                    }
-                }
-            }
+            let instances = topology.instances_at(service, proxy);
+            tally.add(&members[at].health, instances.map(|it| it.inbound));
         }
-        all.insert((zone, full_name(resource)), tally);
     }
+    tally
 }
 
 /// The `kuma.io/service` names, and the names of MeshServices, that connected proxies list.
@@ -306,7 +236,7 @@ fn add_missing<'w>(
     );
 }
 
-/// The services that this node can see, by zone and name.
+/// The services that this node can see, by zone and name. `members` is ordered by name.
 pub(crate) fn of_mesh<'w>(
     world: &'w World,
     visibility: &'w Visibility,
@@ -317,15 +247,18 @@ pub(crate) fn of_mesh<'w>(
         .view::<Mesh>()
         .is_some_and(|mesh| mesh.mesh_services.mode == MeshServicesMode::Exclusive);
     let mut all = by_tag(members, is_exclusive);
-    let services = world
-        .list_in(Kind::MeshService, mesh.name())
-        .filter_map(|r| Some((visibility.zone_of(r), &**r, r.view::<MeshService>()?)));
-    let services: Vec<_> = services
-        .filter(|(zone, ..)| !zone.is_empty() && visibility.covers(zone))
-        .collect();
-    if !services.is_empty() {
-        add_mesh_services(&mut all, &services, members);
+
+    let topology = Topology::new(world, mesh.name(), visibility.zone.as_deref());
+    let mut steps = BASE_STEPS + STEPS_EACH * members.len();
+    for service in world.list_in(Kind::MeshService, mesh.name()) {
+        let zone = topology.zone_of(service);
+        if !zone.is_empty() && visibility.covers(zone) {
+            // A MeshService replaces the `kuma.io/service` of its name.
+            let tally = tally_mesh_service(&topology, service, members, &mut steps);
+            all.insert((zone, name_in_zone(service)), tally);
+        }
     }
+
     let (tags, resources) = listed(members);
     if !is_exclusive {
         add_missing(

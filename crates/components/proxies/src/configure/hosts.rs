@@ -9,9 +9,10 @@ mod lookups;
 use crate::Proxies;
 use ikada_envoy::{
     Settings,
-    host_names::{HostAddresses, ResolvedHosts, WITH_ADDRESSES, names},
+    host_names::{WITH_ADDRESSES, names},
 };
 use ikada_model::Resource;
+use ikada_topology::{HostAddresses, ResolvedHosts};
 use ikada_world::{ChangeSet, World};
 use known::{KnownHosts, SavedHosts};
 use lookups::Lookups;

@@ -209,7 +209,7 @@ impl Proxies {
         let replicas = if registered.is_empty() || absences.online == 0 {
             None
         } else {
-            ReplicaShares::count(world.clone(), registered).await
+            ReplicaShares::count(world.clone(), self.options.zone.clone(), registered).await
         };
 
         for (id, absence) in &mut absences.all {

@@ -307,7 +307,12 @@ impl Proxies {
             return Decision::Delete;
         }
 
-        let replicas = ReplicaShares::count(world.clone(), [id.clone()].into()).await;
+        let replicas = ReplicaShares::count(
+            world.clone(),
+            self.options.zone.clone(),
+            [id.clone()].into(),
+        )
+        .await;
         if replicas.is_some_and(|all| all.share(id) == OnlineShare::AtLeastHalf) {
             Decision::Delete
         } else {

@@ -5,9 +5,9 @@
 
 use crate::{ProxyId, subscriptions};
 use ikada_model::{
-    Dataplane, Kind, Labels, MeshService, ProxyKind, Resource, dataplane::State,
-    kinds::mesh_service::Selector, labels::NOT_READY,
+    Dataplane, Kind, Labels, ProxyKind, Resource, dataplane::State, labels::NOT_READY,
 };
+use ikada_topology::Topology;
 use ikada_world::World;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -60,18 +60,19 @@ impl ReplicaShares {
     /// Reads all proxies of their meshes, on a blocking thread. `None` if the runtime stops.
     pub(crate) async fn count(
         world: Arc<World>,
+        zone: String,
         absent: BTreeSet<ProxyId>,
     ) -> Option<ReplicaShares> {
-        tokio::task::spawn_blocking(move || ReplicaShares::new(&world, &absent))
+        tokio::task::spawn_blocking(move || ReplicaShares::new(&world, &zone, &absent))
             .await
             .ok()
     }
 
-    fn new(world: &World, absent: &BTreeSet<ProxyId>) -> ReplicaShares {
+    fn new(world: &World, zone: &str, absent: &BTreeSet<ProxyId>) -> ReplicaShares {
         let meshes: BTreeSet<&str> = absent.iter().map(|id| &*id.mesh).collect();
         let groups = meshes.into_iter().flat_map(|mesh| match mesh {
             "" => zone_proxy_groups(world),
-            _ => dataplane_groups(world, mesh),
+            _ => dataplane_groups(world, mesh, zone),
         });
 
         let mut shares = HashMap::<_, Vec<_>>::new();
@@ -141,38 +142,22 @@ fn zone_proxy_groups(world: &World) -> Groups<'_> {
     groups
 }
 
-fn dataplane_groups<'w>(world: &'w World, mesh: &str) -> Groups<'w> {
+fn dataplane_groups<'w>(world: &'w World, mesh: &'w str, zone: &'w str) -> Groups<'w> {
     let mut groups = Groups::new();
-    let mut index = DataplaneIndex::default();
     for proxy in world.list_in(Kind::Dataplane, mesh) {
         if let Some(dataplane) = proxy.view::<Dataplane>() {
-            index.insert(proxy, dataplane);
             for group in declared_groups(dataplane, &proxy.labels) {
                 add(&mut groups, group, proxy);
             }
         }
     }
 
+    let topology = Topology::new(world, mesh, Some(zone));
     for service in world.list_in(Kind::MeshService, mesh) {
-        let Some(MeshService { selector, .. }) = service.view::<MeshService>() else {
-            continue;
-        };
-        let named = selector
-            .dataplane_ref
-            .as_ref()
-            .and_then(|named| world.find(Kind::Dataplane, mesh, &named.name));
-        let candidates = index.candidates(selector).iter().copied();
-        for proxy in candidates.chain(named.map(|proxy| &**proxy)) {
-            let inbounds = selector.inbounds(proxy).unwrap_or_default();
-            if inbounds
-                .iter()
-                .any(|inbound| inbound.is_endpoint(&proxy.labels))
-            {
-                add(
-                    &mut groups,
-                    ReplicaGroup::MeshService(service.name()),
-                    proxy,
-                );
+        for instance in topology.instances(service) {
+            if instance.inbound.is_endpoint(&instance.proxy.labels) {
+                let group = ReplicaGroup::MeshService(service.name());
+                add(&mut groups, group, instance.proxy);
             }
         }
     }
@@ -201,38 +186,4 @@ fn declared_groups<'w>(dataplane: &'w Dataplane, labels: &Labels) -> Vec<Replica
         }
     }
     groups
-}
-
-/// The Dataplanes of a mesh by each of their labels and tags.
-#[derive(Default)]
-struct DataplaneIndex<'w> {
-    all: Vec<&'w Resource>,
-    by_pair: HashMap<(&'w String, &'w String), Vec<&'w Resource>>,
-}
-
-impl<'w> DataplaneIndex<'w> {
-    fn insert(&mut self, proxy: &'w Resource, dataplane: &'w Dataplane) {
-        let inbounds = dataplane.networking.inbound.iter();
-        let tags = inbounds.flat_map(|inbound| &inbound.tags);
-        for pair in tags.chain(proxy.labels.iter()).collect::<BTreeSet<_>>() {
-            self.by_pair.entry(pair).or_default().push(proxy);
-        }
-        self.all.push(proxy);
-    }
-
-    /// Includes all Dataplanes that a selector takes by tags or labels.
-    fn candidates(&self, selector: &'w Selector) -> &[&'w Resource] {
-        let labels = selector
-            .dataplane_labels
-            .as_ref()
-            .map(|by| &by.match_labels);
-        let Some(wanted) = selector.dataplane_tags.as_ref().or(labels) else {
-            return &[];
-        };
-        wanted
-            .iter()
-            .map(|pair| self.by_pair.get(&pair).map_or(&[][..], Vec::as_slice))
-            .min_by_key(|found| found.len())
-            .unwrap_or(&self.all)
-    }
 }

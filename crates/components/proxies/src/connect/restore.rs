@@ -118,9 +118,10 @@ impl Proxies {
             .filter_map(|insight| ProxyId::of(&insight.key))
             .filter(|id| self.connected(id).is_none())
             .collect();
-        let replicas = ReplicaShares::count(world.clone(), absent.clone())
-            .await
-            .ok_or(ProposeError::Unknown)?;
+        let replicas =
+            ReplicaShares::count(world.clone(), self.options.zone.clone(), absent.clone())
+                .await
+                .ok_or(ProposeError::Unknown)?;
 
         let mut deleted = 0_usize;
         for id in absent.iter().filter(|id| replicas.is_replaced(id)) {

@@ -5,13 +5,13 @@ use crate::{
     destination::{
         Destination, Target,
         endpoints::{Localities, add_gate},
-        gates::Gate,
     },
     memo::{inputs::Input, reach::Read},
     view::MeshView,
 };
 use ikada_model::{Kind, Mesh, Tags, labels, labels::TAG_SERVICE};
 use ikada_policy::{gateway::cross_mesh::listeners_of, select::tags_match};
+use ikada_topology::DialAddress;
 
 /// The mesh that the tags of a destination name.
 pub(crate) fn mesh_of(tags: &Tags) -> Option<&str> {
@@ -94,7 +94,7 @@ pub(crate) fn add_listeners(
             add_gate(
                 out,
                 mesh_view,
-                Gate::at(address, listener.spec.port),
+                DialAddress::at(address, listener.spec.port),
                 &listener.tags,
                 share,
             );

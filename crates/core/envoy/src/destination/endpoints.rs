@@ -3,11 +3,9 @@
 
 use crate::{
     destination::{
-        Destination, Target, cross_mesh,
-        gates::{self, Gate},
-        kubernetes, last_resorts,
+        Destination, Target, cross_mesh, kubernetes, last_resorts,
         multi_address::{self, MultiAddressEndpoint},
-        resource::{is_called_here, is_remote, members},
+        resource::{is_called_here, members},
         zone_shares::{self, CountsByZone, INSTANCE_WEIGHT},
     },
     view::MeshView,
@@ -25,13 +23,14 @@ use envoy_types::pb::envoy::config::{
 };
 use ikada_instance_health::ignores_suspicions;
 use ikada_model::{
-    Dataplane, Kind, MeshService, Resource,
-    dataplane::{Inbound, InboundAvailability, Tags},
+    Kind, MeshService, Resource,
+    dataplane::{InboundAvailability, Tags},
     kinds::zone_ingress::AvailableService,
     labels::{self, TAG_SERVICE},
-    mesh_service::{InstanceCounts, Port, TargetPort},
+    mesh_service::{InstanceCounts, Port},
 };
 use ikada_policy::budget;
+use ikada_topology::{DialAddress, ServiceInstance, is_from_global};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -63,7 +62,9 @@ impl Destination {
         let mut local = InstanceCounts::default();
         match &self.target {
             Target::Resource { resource, .. } if !is_called_here(mesh_view, resource) => {
-                let ingresses = gates::zone_ingresses(mesh_view, resource.zone())
+                let ingresses = mesh_view
+                    .topology()
+                    .zone_ingresses(resource.zone())
                     .into_iter()
                     .filter(|_| mesh_view.mtls().is_some());
                 ingresses.for_each(|gate| add_gate(&mut out, mesh_view, gate, &resource.labels, 1));
@@ -74,7 +75,7 @@ impl Destination {
                         add_gate(
                             &mut out,
                             mesh_view,
-                            Gate::at(ip, *port),
+                            DialAddress::at(ip, *port),
                             &resource.labels,
                             1,
                         )
@@ -111,7 +112,7 @@ impl Destination {
         resource.kind() == Kind::MeshMultiZoneService
             && members(mesh_view, resource)
                 .iter()
-                .all(|(member, _)| is_remote(member))
+                .all(|(member, _)| is_from_global(member))
     }
 
     /// Its instances in this zone, as an ingress has them. For a MeshExternalService these are the
@@ -148,7 +149,7 @@ fn add_local_members(
     let mut counts = InstanceCounts::default();
     for (service, spec) in members(mesh_view, resource)
         .into_iter()
-        .filter(|(r, _)| !is_remote(r))
+        .filter(|(r, _)| !is_from_global(r))
     {
         let port = if resource.kind() == Kind::MeshService {
             Some(port)
@@ -181,7 +182,7 @@ fn add_remote_members(
     let is_one_service = resource.kind() == Kind::MeshService;
     let mut zones: BTreeMap<&str, RemoteZone> = BTreeMap::new();
     for (member, spec) in members(mesh_view, resource) {
-        if is_remote(member) && spec.ports.iter().any(|p| p.port == port.port) {
+        if is_from_global(member) && spec.ports.iter().any(|p| p.port == port.port) {
             let zone = zones.entry(member.zone()).or_default();
             zone.is_available |= is_one_service || spec.state == "Available";
             zone.counts += InstanceCounts::of_synced(member).unwrap_or_default();
@@ -192,7 +193,7 @@ fn add_remote_members(
     let mut counts = CountsByZone::new();
     for (name, zone) in zones {
         let tags = Tags::from([(labels::ZONE.to_owned(), name.to_owned())]);
-        let ingresses = gates::ingresses(mesh_view, name);
+        let ingresses = mesh_view.topology().ingresses(name);
         let share = match zone.counts.ready {
             _ if !weighs_zones(mesh_view, resource) => 1,
             0 => INSTANCE_WEIGHT,
@@ -219,37 +220,28 @@ fn add_instances(
     port: &Port,
     share: u32,
 ) -> InstanceCounts {
-    let leads_here = |inbound: &Inbound| match &port.target_port {
-        Some(TargetPort::Number(n)) => inbound.port == *n,
-        Some(TargetPort::Name(name)) => inbound.name == *name,
-        None => inbound.port == 0,
-    };
     let is_of_one_pod = spec.selector.dataplane_ref.is_some();
-    let instances: Vec<_> = inbounds(mesh_view, service, spec)
+    let instances: Vec<_> = charged_instances(mesh_view, service)
         .into_iter()
-        .filter(|(_, _, inbound)| leads_here(inbound))
-        .map(|(resource, dataplane, inbound)| LocalInstance {
-            resource,
-            dataplane,
-            inbound,
-            availability: kubernetes::availability(service, is_of_one_pod, resource, inbound),
+        .filter(|it| it.serves(port))
+        .map(|at| LocalInstance {
+            at,
+            availability: kubernetes::availability(service, is_of_one_pod, at.proxy, at.inbound),
         })
         .collect();
     add_local_instances(out, mesh_view, &instances, share)
 }
 
-/// One inbound of a service in this zone.
+/// One inbound of a service in this zone, with the calls that it gets.
 struct LocalInstance<'a> {
-    resource: &'a Resource,
-    dataplane: &'a Dataplane,
-    inbound: &'a Inbound,
+    at: ServiceInstance<'a>,
     availability: InboundAvailability,
 }
 
 impl LocalInstance<'_> {
     fn is_suspected(&self) -> bool {
         self.availability == InboundAvailability::LastResort
-            && self.resource.label(labels::SUSPECTED).is_some()
+            && self.at.proxy.label(labels::SUSPECTED).is_some()
     }
 }
 
@@ -291,71 +283,25 @@ fn count(mesh_view: &MeshView<'_>, availability: InboundAvailability) -> Instanc
     }
 }
 
-/// Local inbounds that a MeshService selects.
-fn inbounds<'a>(
-    mesh_view: &MeshView<'a>,
-    service: &Resource,
-    spec: &MeshService,
-) -> Vec<(&'a Arc<Resource>, &'a Dataplane, &'a Inbound)> {
-    let mesh_name = service.mesh();
-    let selector = &spec.selector;
-    let selected: Vec<&Arc<Resource>> = if let Some(wanted) = &selector.dataplane_tags {
-        mesh_view.world.dataplanes_for_tags(mesh_name, wanted)
-    } else if let Some(named) = &selector.dataplane_ref {
-        // A VM can take the name of a Pod before the Pod has its Dataplane.
-        let may_serve = |dataplane: &&Arc<Resource>| {
-            dataplane.kubernetes_uid().is_some() || !service.is_derived_from_kubernetes()
-        };
-        mesh_view
-            .world
-            .find(Kind::Dataplane, mesh_name, &named.name)
-            .filter(may_serve)
-            .into_iter()
-            .collect()
-    } else if let Some(wanted) = &selector.dataplane_labels {
-        mesh_view
-            .world
-            .dataplanes_with_labels(mesh_name, &wanted.match_labels)
-            .collect()
-    } else {
-        Vec::new()
-    };
-    let wanted = |i: &Inbound| {
-        selector
-            .dataplane_tags
-            .iter()
-            .flatten()
-            .all(|(k, v)| i.tags.get(k) == Some(v))
-    };
+/// The instances of a local MeshService. Each Dataplane that is read is charged to the budget.
+fn charged_instances<'a>(mesh_view: &MeshView<'a>, service: &Resource) -> Vec<ServiceInstance<'a>> {
+    let topology = mesh_view.topology();
     let mut found = Vec::new();
-    for r in selected {
-        let Some(dp) = r.view::<Dataplane>() else {
-            continue;
-        };
-        budget::steps(1 + dp.networking.inbound.len() / 4);
-        found.extend(
-            dp.networking
-                .inbound
-                .iter()
-                .filter(|i| wanted(i))
-                .map(|i| (r, dp, i)),
-        );
+    for proxy in topology.candidates(service) {
+        budget::steps(1 + ServiceInstance::all_of(proxy).count() / 4);
+        found.extend(topology.instances_at(service, proxy));
     }
     found
 }
 
 /// Names in the certificates of a MeshService's instances.
-pub(crate) fn identities(
-    mesh_view: &MeshView<'_>,
-    service: &Resource,
-    spec: &MeshService,
-) -> BTreeSet<String> {
-    let mut instances = inbounds(mesh_view, service, spec);
-    instances.dedup_by_key(|(resource, ..)| Arc::as_ptr(resource));
+pub(crate) fn identities(mesh_view: &MeshView<'_>, service: &Resource) -> BTreeSet<String> {
+    let mut instances = charged_instances(mesh_view, service);
+    instances.dedup_by_key(|it| Arc::as_ptr(it.proxy));
 
     instances
         .into_iter()
-        .flat_map(|(r, dp, _)| dp.identities(&r.labels))
+        .flat_map(|it| it.dataplane.identities(&it.proxy.labels))
         .inspect(|name| budget::bytes(64 + name.len()))
         .collect()
 }
@@ -374,7 +320,7 @@ fn add_legacy(
     service: &str,
     wanted: &Tags,
 ) -> InstanceCounts {
-    let counts = if gates::is_external(mesh_view, service) {
+    let counts = if mesh_view.topology().is_external(service) {
         add_external_services(out, mesh_view, service, wanted);
         InstanceCounts::default()
     } else {
@@ -410,10 +356,10 @@ fn add_of_named_mesh(
 /// The weight of a local instance. In Kuma every ingress weighs as much as all instances behind it,
 /// so each local instance counts once per ingress.
 fn local_share(mesh_view: &MeshView<'_>) -> u32 {
-    let ingresses: BTreeSet<Gate<'_>> = mesh_view
+    let ingresses: BTreeSet<DialAddress<'_>> = mesh_view
         .mtls()
         .into_iter()
-        .flat_map(|_| gates::remote_ingresses(mesh_view))
+        .flat_map(|_| mesh_view.topology().remote_ingresses())
         .map(|(gate, _)| gate)
         .collect();
     if !ingresses.is_empty() && mesh_view.behaviour().is_ikada() {
@@ -424,14 +370,14 @@ fn local_share(mesh_view: &MeshView<'_>) -> u32 {
 
 /// The ways to what other zones have of a legacy service with these tags.
 fn add_offers(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wanted: &Tags) {
-    let mut offers = gates::offers(mesh_view, service);
+    let mut offers = mesh_view.topology().offers(service);
     offers.retain(|(_, offer)| has_tags(&offer.tags, wanted));
     let weights = zone_shares::ingress_weights(mesh_view, &offers);
     let of_all_zones = weights.values().copied().fold(0, u32::saturating_add);
 
     for (gate, offer) in offers {
-        if gates::by_egress(mesh_view) {
-            let egresses = gates::serving_egresses(mesh_view);
+        if mesh_view.topology().routes_by_egress() {
+            let egresses = mesh_view.topology().serving_egresses();
             let share = zone_shares::gate_weight(of_all_zones / INSTANCE_WEIGHT, egresses.len());
             for egress in egresses {
                 add_offer(out, mesh_view, (egress, offer), &offer.tags, share);
@@ -447,7 +393,7 @@ fn add_offers(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wan
 pub(crate) fn add_offer(
     out: &mut Localities,
     mesh_view: &MeshView<'_>,
-    (gate, offer): (Gate<'_>, &AvailableService),
+    (gate, offer): (DialAddress<'_>, &AvailableService),
     tags: &Tags,
     share: u32,
 ) {
@@ -468,7 +414,9 @@ pub(crate) fn add_external_services(
     service: &str,
     wanted: &Tags,
 ) {
-    for (_, spec) in gates::external_services(mesh_view, service)
+    for (_, spec) in mesh_view
+        .topology()
+        .external_services(&mesh_view.world.settings().zone, service)
         .into_iter()
         .filter(|(_, spec)| has_tags(&spec.tags, wanted))
     {
@@ -477,7 +425,9 @@ pub(crate) fn add_external_services(
 }
 
 fn add_egresses(out: &mut Localities, mesh_view: &MeshView<'_>, tags: &Tags) {
-    gates::serving_egresses(mesh_view)
+    mesh_view
+        .topology()
+        .serving_egresses()
         .into_iter()
         .for_each(|gate| add_gate(out, mesh_view, gate, tags, 1));
 }
@@ -486,7 +436,7 @@ fn add_egresses(out: &mut Localities, mesh_view: &MeshView<'_>, tags: &Tags) {
 pub(crate) fn add_gate(
     out: &mut Localities,
     mesh_view: &MeshView<'_>,
-    gate: Gate<'_>,
+    gate: DialAddress<'_>,
     tags: &Tags,
     share: u32,
 ) {
@@ -507,24 +457,15 @@ pub(crate) fn add_inbounds(
         return InstanceCounts::default();
     };
 
-    let mut instances = Vec::new();
-    for resource in mesh_view
-        .world
-        .dataplanes_of_service(mesh_view.mesh_name, service)
-    {
-        let Some(dataplane) = resource.view::<Dataplane>() else {
-            continue;
-        };
-        let inbounds = dataplane.networking.inbound.iter();
-        for inbound in inbounds.filter(|it| has_tags(&it.tags, tags)) {
-            instances.push(LocalInstance {
-                resource,
-                dataplane,
-                inbound,
-                availability: inbound.availability(&resource.labels),
-            });
-        }
-    }
+    let instances: Vec<_> = mesh_view
+        .topology()
+        .tagged_instances(service)
+        .filter(|it| has_tags(&it.inbound.tags, tags))
+        .map(|at| LocalInstance {
+            at,
+            availability: at.inbound.availability(&at.proxy.labels),
+        })
+        .collect();
     add_local_instances(out, mesh_view, &instances, share)
 }
 
@@ -535,32 +476,19 @@ fn push(
     is_last_resort: bool,
     share: u32,
 ) {
-    let LocalInstance {
-        resource,
-        dataplane,
-        inbound,
-        ..
-    } = *instance;
+    let ServiceInstance { proxy, inbound, .. } = instance.at;
     if inbound.port == PLACEHOLDER_PORT {
         return;
     }
-    let Some(address) = mesh_view
-        .world
-        .resolve(dataplane.networking.advertised(inbound))
-    else {
+    let Some(address) = mesh_view.world.resolve(instance.at.dialled().host) else {
         return;
     };
     let zone = inbound
         .tags
         .get(labels::ZONE)
-        .map_or_else(|| resource.zone(), String::as_str);
+        .map_or_else(|| proxy.zone(), String::as_str);
 
-    let mut endpoint = lb_endpoint(
-        (address, inbound.port),
-        &inbound.tags,
-        &resource.labels,
-        share,
-    );
+    let mut endpoint = lb_endpoint((address, inbound.port), &inbound.tags, &proxy.labels, share);
     if is_last_resort {
         last_resorts::mark(&mut endpoint);
     }

@@ -4,7 +4,7 @@
 //! They find out by their own traffic, so that clusters which nobody uses cost nothing.
 
 use crate::{
-    destination::{Destination, Target, gates, resource},
+    destination::{Destination, Target, resource},
     view::MeshView,
     wire::{
         encode::pack,
@@ -27,6 +27,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::Percent,
 };
+use ikada_topology::{count_addresses, is_from_global};
 
 /// Seconds between two probes of an open connection, and the time for the answer.
 const PROBE: u32 = 5;
@@ -81,35 +82,34 @@ impl Destination {
     }
 
     pub(crate) fn paths(&self, mesh_view: &MeshView<'_>) -> Paths {
+        let topology = mesh_view.topology();
         if let Some(zone) = self.bound_elsewhere(mesh_view) {
-            let ingresses = gates::zone_ingresses(mesh_view, zone);
-            return Paths::of(gates::count_addresses(ingresses), false);
+            let ingresses = topology.zone_ingresses(zone);
+            return Paths::of(count_addresses(ingresses), false);
         }
         if self.is_external(mesh_view) {
-            let egresses = self.mesh_egresses(mesh_view).map_or_else(
-                || gates::egresses(mesh_view).len(),
-                |own| own.listeners.len(),
-            );
+            let egresses = self
+                .mesh_egresses(mesh_view)
+                .map_or_else(|| topology.egresses().len(), |own| own.listeners.len());
             return Paths::of(egresses, false);
         }
         match &self.target {
             Target::Resource { resource, .. } => {
                 let (remote, local): (Vec<_>, Vec<_>) = resource::members(mesh_view, resource)
                     .into_iter()
-                    .partition(|(r, _)| resource::is_remote(r));
+                    .partition(|(r, _)| is_from_global(r));
                 let ingresses = remote
                     .iter()
-                    .flat_map(|(r, _)| gates::ingresses(mesh_view, r.zone()));
-                Paths::of(gates::count_addresses(ingresses), !local.is_empty())
+                    .flat_map(|(r, _)| topology.ingresses(r.zone()));
+                Paths::of(count_addresses(ingresses), !local.is_empty())
             }
             Target::Legacy { .. } => {
-                let offers = gates::offers(mesh_view, self.label());
-                let addresses = gates::count_addresses(offers.into_iter().map(|(gate, _)| gate));
-                let egresses =
-                    || gates::by_egress(mesh_view) && gates::egresses(mesh_view).len() > 1;
+                let offers = topology.offers(self.label());
+                let addresses = count_addresses(offers.into_iter().map(|(gate, _)| gate));
+                let egresses = || topology.routes_by_egress() && topology.egresses().len() > 1;
                 // A destination without a zone proxy must not read more, or it would depend on it.
                 let has_other_path =
-                    addresses == 1 && (egresses() || gates::lives_here(mesh_view, self.label()));
+                    addresses == 1 && (egresses() || topology.lives_here(self.label()));
                 Paths::of(addresses, has_other_path)
             }
         }

@@ -6,10 +6,9 @@ pub(crate) mod cross_mesh;
 pub(crate) mod endpoints;
 pub(crate) mod external;
 pub(crate) mod failover;
-pub(crate) mod gates;
 pub(crate) mod kubernetes;
 pub(crate) mod last_resorts;
-pub(crate) mod mesh_gates;
+mod mesh_egresses;
 mod multi_address;
 pub(crate) mod renewal;
 pub(crate) mod resource;
@@ -25,9 +24,8 @@ use crate::{
     view::{MeshView, Refusal},
     wire::resources::Protocol,
 };
-
 use ikada_model::{
-    BackendRef, Dataplane, Kind, Kri, Resource,
+    BackendRef, Kind, Kri, Resource,
     dataplane::{OutboundBackendRef, Tags},
     kinds::{external_service::ExternalService, mesh_multi_zone_service::MeshMultiZoneService},
     labels::{TAG_PROTOCOL, TAG_SERVICE},
@@ -38,6 +36,7 @@ use ikada_policy::{
     backend::{CallSite, nearest_with_labels},
     cluster_of_tags, resolve_port,
 };
+use ikada_topology::is_from_global;
 use std::sync::Arc;
 
 /// What an outbound or backend reference leads to.
@@ -362,7 +361,7 @@ impl Destination {
     fn is_in_unreachable_zone(&self, mesh_view: &MeshView<'_>) -> bool {
         let is_remote = self
             .service_resource()
-            .is_some_and(|it| it.kind() == Kind::MeshService && resource::is_remote(it));
+            .is_some_and(|it| it.kind() == Kind::MeshService && is_from_global(it));
         if !is_remote {
             return false;
         }
@@ -549,24 +548,25 @@ fn common_protocol(mesh_view: &MeshView<'_>, service: &str) -> Protocol {
                 .map(|spec| spec.tags.get(TAG_PROTOCOL)),
         );
     }
-    let remote = gates::offers(mesh_view, service)
+
+    let topology = mesh_view.topology();
+    let remote = topology
+        .offers(service)
         .into_iter()
         .map(|(_, offer)| offer.tags.get(TAG_PROTOCOL));
-    if gates::is_external(mesh_view, service) {
+    if topology.is_external(service) {
         return Protocol::common(
-            gates::external_services(mesh_view, service)
+            topology
+                .external_services(&mesh_view.world.settings().zone, service)
                 .into_iter()
                 .map(|(_, spec)| spec.tags.get(TAG_PROTOCOL))
                 .chain(remote),
         );
     }
-    let dataplanes = mesh_view
-        .world
-        .dataplanes_of_service(mesh_view.mesh_name, service)
-        .filter_map(|r| Some((r, r.view::<Dataplane>()?)));
-    let inbounds = dataplanes.flat_map(|(r, dp)| {
-        let all = dp.networking.inbound.iter();
-        all.filter(move |i| i.service() == Some(service) && i.is_endpoint(&r.labels))
-    });
-    Protocol::common(inbounds.map(|i| i.tags.get(TAG_PROTOCOL)).chain(remote))
+
+    let local = topology
+        .tagged_instances(service)
+        .filter(|it| it.inbound.is_endpoint(&it.proxy.labels))
+        .map(|it| it.inbound.tags.get(TAG_PROTOCOL));
+    Protocol::common(local.chain(remote))
 }

@@ -5,10 +5,7 @@
 //! zones.
 
 use crate::{
-    destination::{
-        endpoints::{MAX_WEIGHT, lb_endpoint},
-        gates::Gate,
-    },
+    destination::endpoints::{MAX_WEIGHT, lb_endpoint},
     wire::{proto::socket, resources::weight},
 };
 use envoy_types::pb::envoy::config::endpoint::v3::{
@@ -16,6 +13,7 @@ use envoy_types::pb::envoy::config::endpoint::v3::{
 };
 use ikada_model::Tags;
 use ikada_policy::budget;
+use ikada_topology::DialAddress;
 use prost::Message;
 
 /// An instance or a zone proxy, with all addresses at which it is dialled.
@@ -33,7 +31,7 @@ impl From<LbEndpoint> for MultiAddressEndpoint {
 }
 
 impl MultiAddressEndpoint {
-    pub(super) fn of(gate: Gate<'_>, tags: &Tags, share: u32) -> Self {
+    pub(super) fn of(gate: DialAddress<'_>, tags: &Tags, share: u32) -> Self {
         let first = lb_endpoint((gate.ip, gate.port), tags, &Tags::new(), share);
         for _ in gate.other_ips {
             budget::bytes(size_of::<LbEndpoint>() + 1024 + first.encoded_len());

@@ -5,10 +5,11 @@
 //! after a number of requests. Requests in flight finish on the old one.
 
 use crate::{
-    destination::{Destination, Target, gates, resource},
+    destination::{Destination, Target, resource},
     view::MeshView,
     wire::{proto::u32v, resources::ClusterItem},
 };
+use ikada_topology::is_from_global;
 
 /// Each new connection costs a TLS handshake between the zones.
 const REQUESTS_PER_CONNECTION: u32 = 50;
@@ -25,8 +26,8 @@ pub(crate) fn is_needed(mesh_view: &MeshView<'_>, destination: &Destination) -> 
     match &destination.target {
         Target::Resource { resource, .. } => resource::members(mesh_view, resource)
             .into_iter()
-            .any(|(r, _)| resource::is_remote(r)),
-        Target::Legacy { .. } => !gates::offers(mesh_view, destination.label()).is_empty(),
+            .any(|(r, _)| is_from_global(r)),
+        Target::Legacy { .. } => !mesh_view.topology().offers(destination.label()).is_empty(),
     }
 }
 

@@ -12,6 +12,7 @@ use ikada_model::{
     mesh_service::Port,
 };
 use ikada_policy::select::labels_match;
+use ikada_topology::is_from_global;
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
 /// The kinds.
@@ -21,11 +22,6 @@ pub(crate) const KINDS: [Kind; 3] = [
     Kind::MeshMultiZoneService,
 ];
 
-/// Came in by way of the global. A MeshService of which this is true lives in another zone.
-pub(crate) fn is_remote(resource: &Resource) -> bool {
-    resource.label(labels::ORIGIN) == Some("global")
-}
-
 /// Whether its address is the ClusterIP of a Service. A headless Service has the addresses of its
 /// Pods instead.
 pub(crate) fn has_cluster_ip(resource: &Resource) -> bool {
@@ -34,18 +30,10 @@ pub(crate) fn has_cluster_ip(resource: &Resource) -> bool {
         && spec.is_some_and(|spec| spec.selector.dataplane_ref.is_none())
 }
 
-/// The zone that a MeshExternalService of the global names in its label `kuma.io/zone`. Only the
-/// egress of that zone may call the service: in another zone, its private address may belong to
-/// another machine.
-pub(crate) fn bound_zone(resource: &Resource) -> Option<&str> {
-    Some(resource.zone()).filter(|zone| {
-        !zone.is_empty() && resource.kind() == Kind::MeshExternalService && is_remote(resource)
-    })
-}
-
 /// An egress of this zone may call the MeshExternalService.
 pub(crate) fn is_called_here(mesh_view: &MeshView<'_>, resource: &Resource) -> bool {
-    bound_zone(resource).is_none_or(|zone| zone == mesh_view.world.settings().zone)
+    let bound = mesh_view.topology().bound_zone(resource);
+    bound.is_none_or(|zone| zone == mesh_view.world.settings().zone)
 }
 
 /// Its ports; `None` when its spec cannot be read.
@@ -157,7 +145,7 @@ pub(crate) fn members<'a>(
 fn has_global_namesake(mesh_view: &MeshView<'_>, resource: &Resource) -> bool {
     let synced =
         ikada_model::kri::synced_name(resource.mesh(), resource.display_name(), None, None);
-    !is_remote(resource)
+    !is_from_global(resource)
         && mesh_view
             .world
             .find(resource.kind(), resource.mesh(), &synced)
@@ -192,7 +180,7 @@ pub(crate) fn resource_form(
         Kind::MeshExternalService => sni(resource.display_name(), "mes"),
         Kind::MeshMultiZoneService => sni(resource.display_name(), "mzms"),
         _ => {
-            let name = if is_remote(resource) || at_ingress {
+            let name = if is_from_global(resource) || at_ingress {
                 resource.display_name()
             } else {
                 resource.name()

@@ -3,8 +3,8 @@
 
 use crate::{
     destination::{
-        Destination, Target, cross_mesh, endpoints, gates, mesh_gates,
-        resource::{bound_zone, is_called_here, is_remote, kri_form, members, resource_form},
+        Destination, Target, cross_mesh, endpoints,
+        resource::{is_called_here, kri_form, members, resource_form},
     },
     view::MeshView,
     wire::{naming::legacy_sni, tls::Servers},
@@ -15,6 +15,7 @@ use ikada_model::{
     labels::TAG_SERVICE,
     mesh::TlsMode,
 };
+use ikada_topology::is_from_global;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// What the certificates of a ZoneEgress call it, in every mesh.
@@ -29,7 +30,8 @@ impl Destination {
         match &self.target {
             Target::Resource { resource, .. } => resource.kind() == Kind::MeshExternalService,
             Target::Legacy { .. } => {
-                self.other_mesh(mesh_view).is_none() && gates::is_external(mesh_view, self.label())
+                self.other_mesh(mesh_view).is_none()
+                    && mesh_view.topology().is_external(self.label())
             }
         }
     }
@@ -45,7 +47,7 @@ impl Destination {
     pub(crate) fn bound_elsewhere(&self, mesh_view: &MeshView<'_>) -> Option<&str> {
         match &self.target {
             Target::Resource { resource, .. } if !is_called_here(mesh_view, resource) => {
-                bound_zone(resource)
+                mesh_view.topology().bound_zone(resource)
             }
             _ => None,
         }
@@ -81,8 +83,11 @@ impl Destination {
     /// One way to it begins at a Dataplane that knows it by its KRI.
     fn meets_dataplane(&self, mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> bool {
         let by_kri = |r: &Resource| {
-            if is_remote(r) {
-                !mesh_gates::addresses(mesh_view, r.zone()).is_empty()
+            if is_from_global(r) {
+                !mesh_view
+                    .topology()
+                    .mesh_zone_addresses(r.zone())
+                    .is_empty()
             } else {
                 mesh_view.membership.has_identity()
             }
@@ -101,10 +106,10 @@ impl Destination {
         };
         let zones = members(mesh_view, resource)
             .into_iter()
-            .filter(|(r, _)| is_remote(r))
+            .filter(|(r, _)| is_from_global(r))
             .map(|(r, _)| r.zone());
         let older = zones.filter(|zone| {
-            mesh_gates::addresses(mesh_view, zone).is_empty()
+            mesh_view.topology().mesh_zone_addresses(zone).is_empty()
                 && self.meets_dataplane(mesh_view, resource)
         });
         older
@@ -160,7 +165,7 @@ impl Destination {
             }
             Target::Legacy { .. }
                 if self.is_external(mesh_view)
-                    || !gates::offers(mesh_view, self.label()).is_empty() =>
+                    || !mesh_view.topology().offers(self.label()).is_empty() =>
             {
                 true
             }
@@ -198,7 +203,7 @@ impl Destination {
 }
 
 fn is_local_service(resource: &Resource) -> bool {
-    resource.kind() == Kind::MeshService && !is_remote(resource)
+    resource.kind() == Kind::MeshService && !is_from_global(resource)
 }
 
 fn is_tls_ready(mesh_view: &MeshView<'_>, service: &Resource) -> bool {
@@ -227,9 +232,9 @@ fn of_service(mesh_view: &MeshView<'_>, service: &str) -> String {
 
 /// SPIFFE ids of the instances of a MeshService.
 fn identities(mesh_view: &MeshView<'_>, resource: &Resource, spec: &MeshService) -> Vec<String> {
-    if spec.identities.is_empty() && !is_remote(resource) {
-        // Older leaders write none for instances that have no service.
-        return endpoints::identities(mesh_view, resource, spec)
+    if spec.identities.is_empty() && !is_from_global(resource) {
+        // Stored data may have none for instances that have no service.
+        return endpoints::identities(mesh_view, resource)
             .iter()
             .map(|s| of_service(mesh_view, s))
             .collect();

@@ -1,7 +1,7 @@
 //! Which endpoints of a destination a client prefers for where they are.
 
 use crate::{
-    destination::{Destination, gates, kubernetes::Nearby, last_resorts, zone_shares},
+    destination::{Destination, kubernetes::Nearby, last_resorts, zone_shares},
     view::{MeshView, ProxyView},
     wire::{proto::u32v, resources::MAX_PRIORITY},
 };
@@ -172,7 +172,7 @@ impl Spread {
     /// The same for one destination.
     pub(crate) fn towards(self, mesh_view: &MeshView<'_>, destination: &Destination) -> Spread {
         Spread {
-            by_egress: destination.kri.is_none() && gates::by_egress(mesh_view),
+            by_egress: destination.kri.is_none() && mesh_view.topology().routes_by_egress(),
             ..self
         }
     }

@@ -5,7 +5,6 @@
 //! ingress. So the zones that take a share join the first priority, with weights for their shares.
 
 use crate::{
-    destination::gates::Gate,
     view::MeshView,
     wire::proto::{string_struct, u32v},
 };
@@ -19,6 +18,7 @@ use envoy_types::pb::{
 use ikada_model::{
     Tags, kinds::zone_ingress::AvailableService, labels, mesh_service::InstanceCounts,
 };
+use ikada_topology::DialAddress;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The weight of one instance. It divides evenly among up to four ingresses.
@@ -42,14 +42,14 @@ pub(super) fn gate_weight(instances: u32, gates: usize) -> u32 {
 /// address, so each stands for all offers of its ingress. Kuma's weights give an empty map.
 pub(crate) fn ingress_weights<'a>(
     mesh_view: &MeshView<'_>,
-    offers: &[(Gate<'a>, &AvailableService)],
-) -> BTreeMap<Gate<'a>, u32> {
+    offers: &[(DialAddress<'a>, &AvailableService)],
+) -> BTreeMap<DialAddress<'a>, u32> {
     let mut weights = BTreeMap::new();
     if offers.is_empty() || !mesh_view.behaviour().is_ikada() {
         return weights;
     }
 
-    let mut zones: BTreeMap<Option<&String>, BTreeMap<Gate<'a>, u32>> = BTreeMap::new();
+    let mut zones: BTreeMap<Option<&String>, BTreeMap<DialAddress<'a>, u32>> = BTreeMap::new();
     for (gate, offer) in offers {
         if !offer.is_last_resort && !offer.external_service {
             let gates = zones.entry(offer.tags.get(labels::ZONE)).or_default();

@@ -12,7 +12,6 @@ use crate::{
         endpoints::{self, Localities},
         external::{Server, egress_cluster},
         failover::Paths,
-        gates,
         resource::{is_called_here, ports, resource_form},
         zone_shares,
     },
@@ -30,6 +29,7 @@ use ikada_model::{
     kinds::{external_service::ExternalService, zone_egress::ZoneEgress},
     labels::TAG_PROTOCOL,
 };
+use ikada_topology::count_addresses;
 use standby::Standby;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -59,8 +59,10 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
         .filter(|s| s.is_called_from(&proxy.context.settings.zone))
         .map(ExternalService::service)
         .collect();
-    if gates::by_egress(proxy) {
-        let remote: BTreeSet<&str> = gates::remote_ingresses(proxy)
+    if proxy.topology().routes_by_egress() {
+        let remote: BTreeSet<&str> = proxy
+            .topology()
+            .remote_ingresses()
             .into_iter()
             .flat_map(|(_, ingress)| ingress.services(mesh))
             .collect();
@@ -99,7 +101,7 @@ fn mesh_tag(proxy: &ProxyView<'_>) -> Tags {
 
 fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let name = format!("{}:{service}", proxy.mesh_name);
-    let offers = gates::offers(proxy, service);
+    let offers = proxy.topology().offers(service);
     let mut localities = Localities::new();
     let mut cluster = eds_cluster(&name);
     let weights = zone_shares::ingress_weights(proxy, &offers);
@@ -113,7 +115,7 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
         let share = weights.get(gate).copied().unwrap_or(offer.instances);
         endpoints::add_offer(&mut localities, proxy, (*gate, *offer), &tags, share);
     }
-    let has_several = gates::count_addresses(offers.iter().map(|(gate, _)| *gate)) > 1;
+    let has_several = count_addresses(offers.iter().map(|(gate, _)| *gate)) > 1;
     let paths = if has_several {
         Paths::Several
     } else {
@@ -135,7 +137,9 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
 
 fn to_external_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let name = format!("{}:{service}", proxy.mesh_name);
-    let instances = gates::external_services(proxy, service);
+    let instances = proxy
+        .topology()
+        .external_services(&proxy.context.settings.zone, service);
     let protocol = Protocol::common(
         instances
             .iter()

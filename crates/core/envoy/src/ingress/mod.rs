@@ -9,8 +9,8 @@ use crate::{
     destination::{
         Destination, cross_mesh,
         endpoints::{self, Localities},
-        failover, gates,
-        resource::{bound_zone, is_remote, ports, resource_form},
+        failover,
+        resource::{ports, resource_form},
     },
     memo::ByPtr,
     view::ProxyView,
@@ -24,6 +24,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
 use ikada_model::{Kind, Tags, kinds::zone_ingress::ZoneIngress, labels::TAG_SERVICE};
+use ikada_topology::is_from_global;
 use serde_json::json;
 use std::sync::Arc;
 
@@ -76,12 +77,12 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
     let local = proxy
         .world
         .list_in(Kind::MeshService, proxy.mesh_name)
-        .filter(|r| !is_remote(r));
+        .filter(|r| !is_from_global(r));
     let external = proxy
         .world
         .list_in(Kind::MeshExternalService, proxy.mesh_name);
-    let bound_here =
-        external.filter(|r| bound_zone(r) == Some(proxy.context.settings.zone.as_str()));
+    let bound_here = external
+        .filter(|r| proxy.topology().bound_zone(r) == Some(proxy.context.settings.zone.as_str()));
     for resource in local
         .chain(
             proxy
@@ -128,7 +129,7 @@ fn to_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let name = format!("{}:{service}", proxy.mesh_name);
     let tags = Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]);
     let mut localities = Localities::new();
-    if gates::is_external(proxy, service) {
+    if proxy.topology().is_external(service) {
         endpoints::add_external_services(&mut localities, proxy, service, &tags);
     } else {
         endpoints::add_inbounds(&mut localities, proxy, &tags, 1);

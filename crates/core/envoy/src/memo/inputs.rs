@@ -13,7 +13,8 @@ use ikada_policy::{
     backend::{CallSite, resolve_backend_ref_at},
     find_by_kri,
 };
-use ikada_world::{Change, NamespacedTag, World};
+use ikada_topology::{HostAddresses, TopologyInput, WorldReader, ZoneReader};
+use ikada_world::{Change, NamespacedTag, ResourceIter, World};
 use serde_json::Value;
 use std::{
     cell::RefCell,
@@ -410,34 +411,6 @@ impl<'a> Tracked<'a> {
         self.note(Input::Service(mesh.into(), service.into()));
         self.world.dataplanes_of_service(mesh, service)
     }
-    /// The Dataplanes whose inbounds may have these tags, ordered by name.
-    pub(crate) fn dataplanes_for_tags(&self, mesh: &str, wanted: &Tags) -> Vec<&'a Arc<Resource>> {
-        if let Some(service) = wanted.get(TAG_SERVICE) {
-            return self.dataplanes_of_service(mesh, service).collect();
-        }
-        let Some(tag) = self.world.rarest_tag(mesh, wanted) else {
-            return self.list_in(Kind::Dataplane, mesh).collect();
-        };
-        self.note(Input::Tag(mesh.into(), tag));
-        self.world.dataplanes_with_tag(mesh, tag).collect()
-    }
-    /// Dataplanes that have all these labels, ordered by name.
-    pub(crate) fn dataplanes_with_labels<'b>(
-        &self,
-        mesh: &str,
-        wanted: &'b Tags,
-    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'b> {
-        self.note(
-            match (self.world.rarest_tag(mesh, wanted), wanted.iter().next()) {
-                (Some(tag), _) => Input::Tag(mesh.into(), tag),
-                (None, Some((k, v))) => {
-                    Input::Label(mesh.into(), k.as_str().into(), v.as_str().into())
-                }
-                (None, None) => Input::All(Kind::Dataplane, mesh.into()),
-            },
-        );
-        self.world.dataplanes_with_labels(mesh, wanted)
-    }
     /// Status of a resource that was read, with the fast-changing part.
     pub(crate) fn status_of(&self, r: &Resource) -> Value {
         self.note(Input::Status(r.key.clone()));
@@ -485,19 +458,67 @@ impl<'a> Tracked<'a> {
     where
         'a: 'b,
     {
-        self.resolve_all(address).map(|(first, _)| first)
-    }
-    /// The same, with the other IP addresses of a name.
-    pub(crate) fn resolve_all<'b>(&self, address: &'b str) -> Option<(&'b str, &'b [String])>
-    where
-        'a: 'b,
-    {
         if address.parse::<IpAddr>().is_ok() {
-            return Some((address, &[]));
+            return Some(address);
         }
-        self.note(Input::Host(address.into()));
-        let found = self.settings.hosts.get(address)?;
-        Some((found.first(), found.others()))
+        self.resolved(address).map(HostAddresses::first)
+    }
+}
+
+impl<'a> WorldReader<'a> for &Tracked<'a> {
+    fn world(self) -> &'a World {
+        self.world
+    }
+
+    fn record(self, mesh: &str, input: TopologyInput<'_>) {
+        self.note(match input {
+            TopologyInput::Dataplane(name) => {
+                Input::Resource(Key::new(Kind::Dataplane, mesh, name))
+            }
+            TopologyInput::DataplanesOfService(name) => Input::Service(mesh.into(), name.into()),
+            TopologyInput::Offers(service) => Input::Offered(mesh.into(), service.into()),
+            TopologyInput::MeshIdentities => Input::All(Kind::MeshIdentity, mesh.into()),
+            TopologyInput::ZoneProxies => {
+                self.reader.read(Read::ZoneProxies);
+                Input::ZoneProxies
+            }
+            TopologyInput::MeshZoneAddresses => {
+                self.reader.read(Read::MeshGates);
+                Input::All(Kind::MeshZoneAddress, mesh.into())
+            }
+        });
+    }
+
+    fn dataplanes_by_tags(self, mesh: &str, tags: &Tags) -> ResourceIter<'a> {
+        if let Some(service) = tags.get(TAG_SERVICE) {
+            return Box::new(self.dataplanes_of_service(mesh, service));
+        }
+        let Some(tag) = self.world.rarest_tag(mesh, tags) else {
+            return Box::new(self.list_in(Kind::Dataplane, mesh));
+        };
+        self.note(Input::Tag(mesh.into(), tag));
+        Box::new(self.world.dataplanes_with_tag(mesh, tag))
+    }
+
+    fn dataplanes_by_labels(self, mesh: &str, labels: &Tags) -> ResourceIter<'a> {
+        self.note(
+            match (self.world.rarest_tag(mesh, labels), labels.iter().next()) {
+                (Some(tag), _) => Input::Tag(mesh.into(), tag),
+                (None, Some((k, v))) => {
+                    Input::Label(mesh.into(), k.as_str().into(), v.as_str().into())
+                }
+                (None, None) => Input::All(Kind::Dataplane, mesh.into()),
+            },
+        );
+        let found = Vec::from_iter(self.world.dataplanes_with_labels(mesh, labels));
+        Box::new(found.into_iter())
+    }
+}
+
+impl<'a> ZoneReader<'a> for &Tracked<'a> {
+    fn resolved(self, name: &str) -> Option<&'a HostAddresses> {
+        self.note(Input::Host(name.into()));
+        self.settings.hosts.get(name)
     }
 }
 

@@ -7,11 +7,8 @@
 //! them.
 
 use crate::memo::inputs::Trace;
-use ikada_model::Tags;
-use ikada_model::{
-    Kind, MeshService, Resource,
-    labels::{ORIGIN, TAG_SERVICE},
-};
+use ikada_model::{Kind, MeshService, Resource, Tags, mesh_service::SelectorRule};
+use ikada_topology::is_from_global;
 use std::{
     cell::RefCell,
     collections::BTreeSet,
@@ -176,21 +173,18 @@ impl Reader {
                 resource.display_name().into(),
             ));
         }
-        if let Some(spec) = resource
-            .view::<MeshService>()
-            .filter(|_| resource.label(ORIGIN) != Some("global"))
-        {
-            let selector = &spec.selector;
-            if let Some(tags) = &selector.dataplane_tags {
-                match tags.get(TAG_SERVICE) {
-                    Some(service) => self.service(service),
-                    None => self.read(Read::DataplaneTags(tags.clone())),
-                }
-            } else if let Some(named) = &selector.dataplane_ref {
-                self.read(Read::Dataplane(named.name.as_str().into()));
-            } else if let Some(wanted) = &selector.dataplane_labels {
+        let Some(MeshService { selector, .. }) = resource.view() else {
+            return;
+        };
+        match (selector.rule(), selector.service_tag()) {
+            _ if is_from_global(resource) => {}
+            (_, Some(service)) => self.service(service),
+            (SelectorRule::Tags(tags), _) => self.read(Read::DataplaneTags(tags.clone())),
+            (SelectorRule::Name(name), _) => self.read(Read::Dataplane(name.into())),
+            (SelectorRule::Labels(wanted), _) => {
                 self.read(Read::DataplaneLabels(wanted.match_labels.clone()));
             }
+            (SelectorRule::Nothing, _) => {}
         }
     }
     /// What has been read.

@@ -3,7 +3,7 @@
 use super::{fingerprint, with_sidecar};
 use crate::{
     Memo, ProxyContext,
-    destination::{Target, resource, traits::Peer},
+    destination::{Target, traits::Peer},
     encode::encode,
     generate::{MeshOfProxy, view},
     parts::outbound::Outbound,
@@ -12,6 +12,7 @@ use crate::{
 };
 use ikada_model::labels::TRAFFIC_DISTRIBUTION;
 use ikada_policy::budget;
+use ikada_topology::is_from_global;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -115,7 +116,7 @@ impl ServiceTraits {
             service.map(|it| {
                 (
                     it.kind(),
-                    resource::is_remote(it),
+                    is_from_global(it),
                     it.label(TRAFFIC_DISTRIBUTION),
                 )
             }),

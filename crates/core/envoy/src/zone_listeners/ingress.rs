@@ -4,7 +4,7 @@ use super::{ServedPort, ways};
 use crate::{
     budget::{copy_chain, deliver},
     context::{Generated, type_urls},
-    destination::{Destination, failover, resource::is_remote},
+    destination::{Destination, failover},
     memo::{ByPtr, Remembered, weight},
     shares::{Payer, Survey},
     view::{MeshView, ProxyView},
@@ -14,6 +14,7 @@ use crate::{
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use ikada_model::{Kind, Tags};
 use ikada_policy::budget;
+use ikada_topology::is_from_global;
 
 /// The instances in this zone of a destination, under the name of a cluster.
 #[derive(PartialEq, Eq, Hash)]
@@ -45,7 +46,7 @@ fn instances(mesh_view: &MeshView<'_>, way: &ServedPort<'_>) -> [Generated; 2] {
 
 /// Adds clusters and endpoints, and gives the chains that lead to them.
 pub(super) fn chains(proxy: &ProxyView<'_>, set: &mut ResourceSet) -> Vec<Chain> {
-    let mut all = ways(proxy, set, Kind::MeshService, |r| !is_remote(r));
+    let mut all = ways(proxy, set, Kind::MeshService, |r| !is_from_global(r));
     all.extend(ways(proxy, set, Kind::MeshMultiZoneService, |_| true));
     all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
     if let Some(shares) = proxy.shares {

@@ -7,10 +7,10 @@ use crate::{
 };
 use ikada_envoy::{
     ProxyMetadata, Settings,
-    host_names::{HostAddresses, MAX_ADDRESSES},
     type_urls::{CLUSTER, ENDPOINT},
 };
 use ikada_model::{JsonExt, labels};
+use ikada_topology::{HostAddresses, MAX_ADDRESSES};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 

@@ -370,7 +370,7 @@ proptest! {
                 Step::Raw(body) => filler.put_raw(&body),
                 Step::Delete(kind, name) => filler.delete(kind, name),
                 Step::Status(name, tls) => filler.status(Kind::MeshService, name, &json!({"tls": {"status": tls}})),
-                Step::Host(ip) => settings.hosts = Arc::new(ip.and_then(|ip| ikada_envoy::host_names::HostAddresses::of(ip.parse())).map(|found| ("host.known".to_owned(), found)).into_iter().collect::<BTreeMap<_, _>>()),
+                Step::Host(ip) => settings.hosts = Arc::new(ip.and_then(|ip| ikada_topology::HostAddresses::of(ip.parse())).map(|found| ("host.known".to_owned(), found)).into_iter().collect::<BTreeMap<_, _>>()),
                 Step::Back(n) => world = history.iter().rev().nth(n).cloned(),
             }
             let world = world.unwrap_or_else(|| filler.world.clone());

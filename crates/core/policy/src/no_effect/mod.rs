@@ -25,7 +25,10 @@ mod zones;
 pub use fields::PATCH_ORIGINS;
 
 use crate::{PolicySpec, identity::issues_certificates, index::by_name, legacy::OlderPolicies};
-use ikada_model::{Json, Kind, Mesh, Mode, Resource, Tags};
+use ikada_model::{
+    Json, Kind, Mesh, Mode, Resource, Tags,
+    mesh_service::{Selector, SelectorRule},
+};
 use ikada_world::{ResourceIter, World};
 use std::{
     cell::{Cell, RefCell},
@@ -268,20 +271,16 @@ impl<'a> Check<'a> {
     /// The Dataplanes that a MeshService may select.
     fn dataplanes_for_selector(
         &self,
-        selector: &ikada_model::mesh_service::Selector,
+        selector: &Selector,
     ) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
         self.note(Kind::Dataplane);
-        match (
-            &selector.dataplane_tags,
-            &selector.dataplane_ref,
-            &selector.dataplane_labels,
-        ) {
-            (Some(tags), ..) => Box::new(self.labelled(Kind::Dataplane, tags)),
-            (None, Some(named), _) => Box::new(self.find(Kind::Dataplane, &named.name).into_iter()),
-            (None, None, Some(labels)) => {
-                Box::new(self.labelled(Kind::Dataplane, &labels.match_labels))
+        match selector.rule() {
+            SelectorRule::Tags(tags) => Box::new(self.labelled(Kind::Dataplane, tags)),
+            SelectorRule::Name(name) => Box::new(self.find(Kind::Dataplane, name).into_iter()),
+            SelectorRule::Labels(wanted) => {
+                Box::new(self.labelled(Kind::Dataplane, &wanted.match_labels))
             }
-            (None, None, None) => Box::new(std::iter::empty()),
+            SelectorRule::Nothing => Box::new(std::iter::empty()),
         }
     }
 

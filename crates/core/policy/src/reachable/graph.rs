@@ -16,7 +16,7 @@ use ikada_model::{
     dataplane::Inbound,
     kinds::{external_service::ExternalService, zone_ingress::ZoneIngress},
     labels::{self, TAG_SERVICE},
-    mesh_service::TargetPort,
+    mesh_service::{SelectorRule, TargetPort},
 };
 use ikada_world::{Change, ChangeSet, World};
 use std::{
@@ -317,7 +317,7 @@ impl Graph {
                 .insert(key.name.clone(), resource.clone());
         }
         for resource in versions.into_iter().flatten() {
-            match local(resource).map(service_tag) {
+            match local(resource).map(|spec| spec.selector.service_tag()) {
                 Some(Some(tag)) => stale.dataplanes.extend(
                     self.world
                         .dataplanes_of_service(&self.mesh, tag)
@@ -596,7 +596,10 @@ impl Graph {
                 .find(kind, &self.mesh, name)
                 .and_then(|resource| local(resource))
             {
-                Some(spec) => service_tag(spec).filter(|tag| self.policies.select_by_name(tag)),
+                Some(spec) => spec
+                    .selector
+                    .service_tag()
+                    .filter(|tag| self.policies.select_by_name(tag)),
                 None => return vec![None],
             },
         };
@@ -633,30 +636,17 @@ fn local(resource: &Resource) -> Option<&MeshService> {
         .filter(|_| resource.label(labels::ORIGIN) != Some("global"))
 }
 
-fn service_tag(spec: &MeshService) -> Option<&str> {
-    spec.selector
-        .dataplane_tags
-        .as_ref()?
-        .get(TAG_SERVICE)
-        .map(String::as_str)
-}
-
 /// A text that every Dataplane of a MeshService has as its name, or as the value of a tag or label.
 /// It is empty if there is no such text.
 fn anchor(spec: &MeshService) -> &str {
-    let selector = &spec.selector;
-    let value = match (
-        &selector.dataplane_tags,
-        &selector.dataplane_ref,
-        &selector.dataplane_labels,
-    ) {
-        (Some(tags), ..) => tags.get(TAG_SERVICE).or(tags.values().next()),
-        (None, Some(named), _) => Some(&named.name),
-        (None, None, wanted) => wanted
-            .as_ref()
-            .and_then(|wanted| wanted.match_labels.values().next()),
+    let pairs = match spec.selector.rule() {
+        SelectorRule::Tags(tags) => tags,
+        SelectorRule::Labels(wanted) => &wanted.match_labels,
+        SelectorRule::Name(name) => return name,
+        SelectorRule::Nothing => return "",
     };
-    value.map_or("", String::as_str)
+    let first = pairs.values().next().map(String::as_str);
+    spec.selector.service_tag().or(first).unwrap_or_default()
 }
 
 /// The inbounds of a Dataplane that the ports of a MeshService may lead to.

@@ -345,7 +345,7 @@ impl Node {
     pub fn resolve(&mut self, name: &str, ip: Option<&str>) -> Vec<(ProxyId, bool)> {
         self.settle();
         let answer = ip.into_iter().flat_map(str::split_whitespace);
-        match ikada_envoy::host_names::HostAddresses::of(answer.flat_map(str::parse)) {
+        match ikada_topology::HostAddresses::of(answer.flat_map(str::parse)) {
             Some(found) => {
                 drop(Arc::make_mut(&mut self.settings.hosts).insert(name.to_owned(), found))
             }

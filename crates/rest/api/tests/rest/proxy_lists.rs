@@ -3,7 +3,7 @@
 use crate::common::{App, HOST, LOCAL};
 use axum::{body::Body, extract::ConnectInfo};
 use ikada_api::ApiOptions;
-use ikada_model::{Json, Key, Kind, Resource};
+use ikada_model::{Json, Key, Kind, Mode, Resource};
 use serde_json::{Value, json};
 use std::{io::Read, net::SocketAddr};
 use tower::ServiceExt;
@@ -68,7 +68,7 @@ async fn proxies_are_filtered_by_status_and_service_before_paging() {
         ("status=offline&size=1&offset=1", 2, "d"),
         ("status=failing", 1, "b"),
         ("service=web", 3, "acd"),
-        ("meshService=web", 2, "ad"),
+        ("meshService=web", 3, "acd"),
         ("meshService=web&status=online", 1, "a"),
         ("zoneProxy=true", 0, ""),
         ("meshGateway=edge", 0, ""),
@@ -121,6 +121,33 @@ async fn proxies_are_filtered_by_status_and_service_before_paging() {
         counts["mTLS"]["issuedBackends"],
         json!({"ca": {"total": 1, "online": 1}})
     );
+}
+
+#[tokio::test]
+async fn on_a_global_a_mesh_service_selects_only_in_its_zone() {
+    let app = App::started(ApiOptions {
+        mode: Mode::Global,
+        ..ApiOptions::default()
+    })
+    .await;
+    let tags = json!({"kuma.io/service": "web"});
+    let inbound = json!({"port": 80, "tags": tags});
+    let proxy = json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}});
+    let service = json!({"selector": {"dataplaneTags": tags}});
+    let resources = vec![
+        resource(Kind::Dataplane, "a", "east", proxy.clone()),
+        resource(Kind::Dataplane, "b", "west", proxy),
+        resource(Kind::MeshService, "web", "east", service),
+    ];
+    app.store.preload(resources).await;
+
+    let page = app
+        .get("/meshes/default/dataplanes/_overview?meshService=web")
+        .await
+        .json();
+
+    assert_eq!(page["total"], 1);
+    assert_eq!(page["items"][0]["name"], "a");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! The addresses that each name has now, and the file that keeps them across a restart.
 
 use super::{FIRST_LOOKUP, Names};
-use ikada_envoy::host_names::{HostAddresses, ResolvedHosts};
+use ikada_topology::{HostAddresses, ResolvedHosts};
 use std::{
     collections::BTreeMap,
     fs, io,

@@ -8,7 +8,7 @@
 //! - A lookup that turns out to be slow makes room in its lane.
 
 use super::known::KnownHosts;
-use ikada_envoy::host_names::HostAddresses;
+use ikada_topology::HostAddresses;
 use std::{
     collections::BTreeMap,
     pin::Pin,

@@ -1,7 +1,7 @@
 //! The ExternalServices that a sidecar has no permission to call itself.
 
 use crate::{
-    destination::{Destination, gates},
+    destination::Destination,
     memo::{Remembered, inputs::Input, reach::Read, weight},
     view::{MeshView, ProxyView},
 };
@@ -51,7 +51,7 @@ impl ClosedServers {
     pub(crate) fn of(proxy: &ProxyView<'_>) -> ClosedServers {
         let mesh = proxy.mesh_name;
         let mut servers = proxy.world.list_in(Kind::ExternalService, mesh);
-        if servers.next().is_none() || gates::by_egress(proxy) {
+        if servers.next().is_none() || proxy.topology().routes_by_egress() {
             return ClosedServers::default();
         }
 

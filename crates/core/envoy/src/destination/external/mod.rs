@@ -10,7 +10,7 @@ use crate::{
     destination::{
         Destination, Target,
         endpoints::{lb_endpoint, place},
-        failover, gates,
+        failover,
         resource::is_called_here,
     },
     memo::{Remembered, inputs::Input, weight},
@@ -148,7 +148,7 @@ pub(crate) fn direct_services<'a>(
     mesh_view: &MeshView<'a>,
     service: &str,
 ) -> Vec<&'a Arc<Resource>> {
-    if gates::by_egress(mesh_view) {
+    if mesh_view.topology().routes_by_egress() {
         return Vec::new();
     }
     let world = mesh_view.world.unrecorded();

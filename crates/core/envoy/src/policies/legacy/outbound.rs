@@ -11,7 +11,7 @@ use super::{
     spec, trace,
 };
 use crate::{
-    destination::{Destination, Target, external::closed::ClosedServers, gates},
+    destination::{Destination, Target, external::closed::ClosedServers},
     memo::{ByPtr, Remembered, weight},
     parts::{inbound::grpc_stats, web_sockets},
     policies::{POLICIES, Reporter, split::Split},
@@ -329,7 +329,7 @@ impl LegacyOutbound {
             }
         });
         let is_external: Vec<bool> = rules.iter().map(|rule| rule.is_external).collect();
-        let by_egress = gates::by_egress(mesh_view);
+        let by_egress = mesh_view.topology().routes_by_egress();
         let reporter = self.source.reporter.as_ref();
         let call = Call {
             mesh: mesh_view.mesh,

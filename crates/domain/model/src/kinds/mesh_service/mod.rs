@@ -11,6 +11,7 @@ use crate::{
     Dataplane, Resource,
     dataplane::Inbound,
     kind::Kind,
+    labels::TAG_SERVICE,
     protocol,
     resource::View,
     schema::{Describe, Schema},
@@ -53,28 +54,68 @@ pub struct Selector {
     pub dataplane_labels: Option<LabelSelector>,
 }
 
+/// How a [`Selector`] selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SelectorRule<'a> {
+    /// The inbounds that have all these tags.
+    Tags(&'a BTreeMap<String, String>),
+    /// All inbounds of the Dataplane with this name.
+    Name(&'a str),
+    /// All inbounds of the Dataplanes with these labels.
+    Labels(&'a LabelSelector),
+    /// No field is set.
+    Nothing,
+}
+
+impl SelectorRule<'_> {
+    /// Whether it selects a Dataplane of its own zone.
+    pub fn selects(&self, dataplane: &Resource) -> bool {
+        dataplane
+            .view::<Dataplane>()
+            .is_some_and(|spec| match self {
+                SelectorRule::Tags(_) => spec.networking.inbound.iter().any(|it| self.takes(it)),
+                SelectorRule::Name(name) => *name == dataplane.name(),
+                SelectorRule::Labels(wanted) => wanted.selects(&dataplane.labels),
+                SelectorRule::Nothing => false,
+            })
+    }
+
+    /// Whether it takes an inbound of a Dataplane that it selects.
+    pub fn takes(&self, inbound: &Inbound) -> bool {
+        match self {
+            SelectorRule::Tags(tags) => tags.iter().all(|(k, v)| inbound.tags.get(k) == Some(v)),
+            _ => true,
+        }
+    }
+}
+
 impl Selector {
-    /// The inbounds of a Dataplane that it takes: by name or by labels, all of them. `None`: it
-    /// does not select the Dataplane.
-    pub fn inbounds<'a>(&self, dataplane: &'a Resource) -> Option<Vec<&'a Inbound>> {
-        let all = dataplane.view::<Dataplane>()?.networking.inbound.iter();
-        let takes = match (
+    /// The field that counts. Data that has bypassed validation may set several.
+    pub fn rule(&self) -> SelectorRule<'_> {
+        match (
             &self.dataplane_tags,
             &self.dataplane_ref,
             &self.dataplane_labels,
         ) {
-            (Some(tags), ..) => {
-                let tagged: Vec<_> = all
-                    .filter(|i| tags.iter().all(|(k, v)| i.tags.get(k) == Some(v)))
-                    .collect();
-                return (!tagged.is_empty()).then_some(tagged);
-            }
-            (None, Some(by_name), _) => by_name.name == dataplane.name(),
-            (None, None, labels) => labels
-                .as_ref()
-                .is_some_and(|l| l.selects(&dataplane.labels)),
-        };
-        takes.then(|| all.collect())
+            (Some(tags), ..) => SelectorRule::Tags(tags),
+            (None, Some(named), _) => SelectorRule::Name(&named.name),
+            (None, None, Some(labels)) => SelectorRule::Labels(labels),
+            (None, None, None) => SelectorRule::Nothing,
+        }
+    }
+
+    /// The `kuma.io/service` that a selector by tags names.
+    pub fn service_tag(&self) -> Option<&str> {
+        let tags = self.dataplane_tags.as_ref()?;
+        tags.get(TAG_SERVICE).map(String::as_str)
+    }
+
+    /// The inbounds of a Dataplane that it takes, or `None` if it does not select the Dataplane.
+    pub fn inbounds<'a>(&self, dataplane: &'a Resource) -> Option<Vec<&'a Inbound>> {
+        let rule = self.rule();
+        let all = dataplane.view::<Dataplane>()?.networking.inbound.iter();
+        rule.selects(dataplane)
+            .then(|| all.filter(|inbound| rule.takes(inbound)).collect())
     }
 }
 

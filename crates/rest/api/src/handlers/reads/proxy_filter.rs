@@ -7,11 +7,9 @@ use crate::base::{
     error::{ApiError, Parameter, title},
 };
 use ikada_health::{ProxyHealth, Visibility};
-use ikada_model::{
-    Dataplane, DataplaneInsight, Kind, MeshService, Resource,
-    labels::{ORIGIN, TAG_SERVICE},
-};
+use ikada_model::{Dataplane, DataplaneInsight, Kind, Resource, labels::TAG_SERVICE};
 use ikada_policy::select::selected_gateway;
+use ikada_topology::Topology;
 use ikada_traffic::insights::{State, state_of};
 use ikada_world::World;
 
@@ -28,6 +26,8 @@ pub struct ProxyFilter<'a> {
     status: Option<Status>,
     service: Option<&'a str>,
     mesh_service: Option<&'a Resource>,
+    /// It is `None` on a global, and without `mesh_service`.
+    own_zone: Option<String>,
     gateway: Option<&'a str>,
     only_zone_proxies: bool,
 }
@@ -82,6 +82,7 @@ impl<'a> ProxyFilter<'a> {
             status,
             service: given("service"),
             mesh_service,
+            own_zone: mesh_service.and_then(|_| call.state.own_visibility().zone),
             gateway: given("meshGateway"),
             only_zone_proxies: call.flag("zoneProxy", false)?,
         })
@@ -114,9 +115,10 @@ impl<'a> ProxyFilter<'a> {
             && self.service.is_none_or(|service| {
                 tags.any(|tags| tags.get(TAG_SERVICE).is_some_and(|own| own == service))
             })
-            && self
-                .mesh_service
-                .is_none_or(|service| selects(service, proxy))
+            && self.mesh_service.is_none_or(|service| {
+                Topology::new(world, service.mesh(), self.own_zone.as_deref())
+                    .selects(service, proxy)
+            })
             && self.gateway.is_none_or(|name| {
                 dataplane.is_builtin_gateway()
                     && selected_gateway(world, proxy, dataplane)
@@ -127,26 +129,6 @@ impl<'a> ProxyFilter<'a> {
                 .as_ref()
                 .is_none_or(|status| has_status(world, proxy, dataplane, status))
     }
-}
-
-/// A MeshService selects only the proxies of its own zone, and knows them by the names that they
-/// have there.
-fn selects(service: &Resource, proxy: &Resource) -> bool {
-    let is_unzoned = service.zone().is_empty()
-        || (proxy.zone().is_empty() && service.label(ORIGIN) != Some("global"));
-    let Some(spec) = service
-        .view::<MeshService>()
-        .filter(|_| is_unzoned || service.zone() == proxy.zone())
-    else {
-        return false;
-    };
-    let by_name = spec
-        .selector
-        .dataplane_ref
-        .as_ref()
-        .filter(|_| spec.selector.dataplane_tags.is_none());
-    by_name.is_some_and(|reference| reference.name == proxy.display_name())
-        || spec.selector.inbounds(proxy).is_some()
 }
 
 fn has_status(world: &World, proxy: &Resource, dataplane: &Dataplane, status: &Status) -> bool {

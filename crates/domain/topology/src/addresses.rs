@@ -1,0 +1,87 @@
+//! Finds the proxies behind an address that a client dials.
+
+use crate::{HostPort, ResolvedHosts, ServiceInstance, Topology, ZoneRole};
+use ikada_model::{Kind, Resource};
+use std::{collections::HashMap, sync::Arc};
+
+/// What a port of a proxy is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortRole {
+    /// The inbound at this position of a Dataplane.
+    Inbound(usize),
+    Zone(ZoneRole),
+}
+
+/// The port of a proxy at which the connections to an address arrive.
+#[derive(Clone, Debug)]
+pub struct AddressOwner {
+    pub proxy: Arc<Resource>,
+    pub zone: String,
+    pub role: PortRole,
+    /// The port on which it listens, which may differ from the one that clients dial.
+    pub port: u32,
+}
+
+/// The inbounds and zone proxies of a mesh, by the addresses that clients dial.
+///
+/// It lasts until a Dataplane, a ZoneIngress, a ZoneEgress or a resolved name changes.
+#[derive(Default)]
+pub struct AddressIndex(HashMap<String, Vec<AddressOwner>>);
+
+impl AddressIndex {
+    /// Reads every proxy of the mesh. A name that `hosts` lacks is indexed as it is written.
+    pub fn new(topology: &Topology<'_>, hosts: &ResolvedHosts) -> AddressIndex {
+        let mut index = AddressIndex::default();
+
+        let dataplanes = topology.reader.list_in(Kind::Dataplane, topology.mesh_name);
+        for instance in dataplanes.flat_map(ServiceInstance::all_of) {
+            let owner = AddressOwner {
+                proxy: Arc::clone(instance.proxy),
+                zone: topology.zone_of(instance.proxy).to_owned(),
+                role: PortRole::Inbound(instance.position),
+                port: instance.inbound.port,
+            };
+            index.add(instance.dialled(), hosts, owner);
+        }
+
+        for proxy in topology.zone_proxies() {
+            let Some(listens) = proxy.listens() else {
+                continue;
+            };
+            let owner = AddressOwner {
+                proxy: Arc::clone(&proxy.resource),
+                zone: proxy.zone.clone(),
+                role: PortRole::Zone(proxy.role),
+                port: listens.port,
+            };
+            index.add(proxy.dialled().unwrap_or(listens), hosts, owner);
+        }
+        index
+    }
+
+    /// The owners of an address as Envoy prints it, with inbounds first. Ingresses may share a load
+    /// balancer, and zones may use the same private addresses.
+    ///
+    /// An ingress that advertises nothing is found where it listens. A MeshZoneAddress is no owner.
+    pub fn owners(&self, address: &str) -> &[AddressOwner] {
+        self.0.get(address).map_or(&[], Vec::as_slice)
+    }
+
+    fn add(&mut self, address: HostPort<'_>, hosts: &ResolvedHosts, owner: AddressOwner) {
+        let resolved = hosts.get(address.host);
+        let mut ips = vec![resolved.map_or(address.host, |it| it.first())];
+        if let Some(resolved) = resolved
+            && owner.role == PortRole::Zone(ZoneRole::Ingress)
+        {
+            ips.extend(resolved.others().iter().map(String::as_str));
+        }
+
+        for ip in ips {
+            // Nearly every address has one owner.
+            self.0
+                .entry(HostPort::new(ip, address.port).to_string())
+                .or_insert_with(|| Vec::with_capacity(1))
+                .push(owner.clone());
+        }
+    }
+}

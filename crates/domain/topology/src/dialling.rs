@@ -1,0 +1,174 @@
+//! The zone proxies that the clients of a zone dial, at their IP addresses. One whose name does not
+//! resolve is left out. The Dataplanes of a mesh are preferred to ZoneIngresses and ZoneEgresses.
+
+use crate::{
+    HostPort, Topology, TopologyInput, ZoneReader, ZoneRole,
+    zone_proxies::{dialled_address, listeners},
+};
+use ikada_model::{
+    Kind, Resource, Tags,
+    dataplane::State,
+    kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
+    labels,
+};
+use std::{collections::BTreeSet, net::IpAddr};
+
+/// Where a zone proxy is dialled. It counts as one, however many addresses its name has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DialAddress<'a> {
+    pub ip: &'a str,
+    pub port: u32,
+    /// Only an ingress has these. See [`crate::HostAddresses`].
+    pub other_ips: &'a [String],
+}
+
+impl<'a> DialAddress<'a> {
+    pub fn at(ip: &'a str, port: u32) -> Self {
+        DialAddress {
+            ip,
+            port,
+            other_ips: &[],
+        }
+    }
+}
+
+/// The number of different addresses at which a client can dial these.
+pub fn count_addresses<'a>(proxies: impl IntoIterator<Item = DialAddress<'a>>) -> usize {
+    let mut addresses = BTreeSet::new();
+    for proxy in proxies {
+        addresses.insert((proxy.ip, proxy.port));
+        addresses.extend(proxy.other_ips.iter().map(|ip| (ip.as_str(), proxy.port)));
+    }
+    addresses.len()
+}
+
+impl<'w, R: ZoneReader<'w>> Topology<'w, R> {
+    /// Where the MeshServices of another zone are reached. An ingress routes by the SNI, so there
+    /// is none without certificates.
+    pub fn ingresses(&self, zone: &str) -> BTreeSet<DialAddress<'w>> {
+        self.record(TopologyInput::ZoneProxies);
+        if !self.has_mtls() && !self.has_identities() {
+            return BTreeSet::new();
+        }
+
+        let of_mesh = self.mesh_zone_addresses(zone);
+        if of_mesh.is_empty() {
+            self.zone_ingresses(zone)
+        } else {
+            of_mesh
+        }
+    }
+
+    /// Where the ingress listeners of another zone are reached.
+    pub fn mesh_zone_addresses(&self, zone: &str) -> BTreeSet<DialAddress<'w>> {
+        self.record(TopologyInput::MeshZoneAddresses);
+
+        let world = self.reader.world();
+        world
+            .list_in(Kind::MeshZoneAddress, self.mesh_name)
+            .filter(|address| address.zone() == zone)
+            .filter_map(|address| self.resolve(dialled_address(address, None)?))
+            .collect()
+    }
+
+    /// The ZoneIngresses of another zone.
+    pub fn zone_ingresses(&self, zone: &str) -> BTreeSet<DialAddress<'w>> {
+        self.remote_ingresses()
+            .into_iter()
+            .filter(|(_, ingress)| ingress.zone == zone)
+            .map(|(address, _)| address)
+            .collect()
+    }
+
+    /// The ZoneIngresses of all other zones. Only their zones and addresses are recorded.
+    pub fn remote_ingresses(&self) -> Vec<(DialAddress<'w>, &'w ZoneIngress)> {
+        self.record(TopologyInput::ZoneProxies);
+
+        let mut found = Vec::new();
+        for resource in self.reader.world().list(Kind::ZoneIngress) {
+            if let Some(ingress) = resource.view::<ZoneIngress>()
+                && ingress.is_remote(self.client_zone())
+                && let Some(dialled) = dialled_address(resource, None)
+            {
+                found.extend(self.resolve(dialled).map(|address| (address, ingress)));
+            }
+        }
+        found
+    }
+
+    /// The ZoneEgresses of this zone. They serve meshes with mTLS.
+    pub fn egresses(&self) -> BTreeSet<DialAddress<'w>> {
+        self.egresses_where(|_| true)
+    }
+
+    /// The ZoneEgresses that get calls: those that are ready, or else those that drain, or all.
+    pub fn serving_egresses(&self) -> BTreeSet<DialAddress<'w>> {
+        [None, Some(labels::TERMINATING)]
+            .into_iter()
+            .map(|state| self.egresses_where(|egress| egress.label(labels::NOT_READY) == state))
+            .find(|found| !found.is_empty())
+            .unwrap_or_else(|| self.egresses())
+    }
+
+    /// The Dataplanes of this zone that have a ready egress listener, with the addresses of those.
+    pub fn egress_dataplanes(&self) -> Vec<(&'w Resource, Vec<DialAddress<'w>>)> {
+        let label = labels::LISTENER_ZONE_EGRESS;
+        let wanted = Tags::from([(label.to_owned(), "enabled".to_owned())]);
+
+        let mut found = Vec::new();
+        for proxy in self.reader.dataplanes_by_labels(self.mesh_name, &wanted) {
+            let mut ready = listeners(proxy)
+                .iter()
+                .filter(|it| ZoneRole::of_listener(it) == ZoneRole::Egress)
+                .filter(|it| it.state == State::Ready)
+                .peekable();
+            if ready.peek().is_some() {
+                let addresses =
+                    ready.filter_map(|it| self.resolve_first(dialled_address(proxy, Some(it))?));
+                found.push((&**proxy, addresses.collect()));
+            }
+        }
+        found
+    }
+
+    fn egresses_where(&self, is_wanted: impl Fn(&Resource) -> bool) -> BTreeSet<DialAddress<'w>> {
+        self.record(TopologyInput::ZoneProxies);
+        if !self.has_mtls() {
+            return BTreeSet::new();
+        }
+
+        let is_own = |spec: &ZoneEgress| spec.zone.is_empty() || spec.zone == self.client_zone();
+        let world = self.reader.world();
+        world
+            .list(Kind::ZoneEgress)
+            .filter(|egress| is_wanted(egress) && egress.view().is_some_and(is_own))
+            .filter_map(|egress| self.resolve_first(dialled_address(egress, None)?))
+            .collect()
+    }
+
+    fn has_identities(&self) -> bool {
+        self.record(TopologyInput::MeshIdentities);
+        let world = self.reader.world();
+        world.has_any(Kind::MeshIdentity, self.mesh_name)
+    }
+
+    fn resolve(&self, HostPort { host, port }: HostPort<'w>) -> Option<DialAddress<'w>> {
+        if host.parse::<IpAddr>().is_ok() {
+            return Some(DialAddress::at(host, port));
+        }
+        let addresses = self.reader.resolved(host)?;
+        Some(DialAddress {
+            ip: addresses.first(),
+            port,
+            other_ips: addresses.others(),
+        })
+    }
+
+    fn resolve_first(&self, address: HostPort<'w>) -> Option<DialAddress<'w>> {
+        Some(DialAddress::at(self.resolve(address)?.ip, address.port))
+    }
+
+    pub(crate) fn client_zone(&self) -> &'w str {
+        self.own_zone.unwrap_or_default()
+    }
+}
