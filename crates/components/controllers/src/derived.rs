@@ -8,8 +8,8 @@ use super::{
     collectors::{self, References},
     effort::Effort,
     hostnames::{self, NameRequest, Names},
-    mesh_services::proxy_facts,
     multi_zone::Matches,
+    proxy_facts::proxy_facts,
     vips::Allocator,
     workloads::{Workloads, workload_of},
 };

@@ -6,7 +6,7 @@
 //! then proxies keep what they have. So a live mesh changes who vouches for it, and back, without a
 //! refused connection.
 
-use super::mesh_services::Plan;
+use crate::plan::{Plan, later};
 use ikada_ca::{external::External, identity_ca};
 use ikada_model::{
     DataplaneInsight, Json, Key, Kind, Kri, Labels, Mesh, Resource, Timestamp,
@@ -87,10 +87,6 @@ fn condition(kind: &str, found: Result<&str, &Failure>, message: &str) -> Condit
 
 fn is_of_global(resource: &Resource) -> bool {
     resource.label(labels::ORIGIN) == Some("global")
-}
-
-pub fn later(at: Timestamp, by: Duration) -> Timestamp {
-    Timestamp(at.0.saturating_add(i64::try_from(by.as_nanos()).unwrap_or(i64::MAX)))
 }
 
 /// A Secret is, or was, part of the CA of an identity.
@@ -452,10 +448,10 @@ impl Subject<'_> {
             let left = end
                 .duration_since(self.now.0.system_time())
                 .map_err(|_| CaError::Expired)?;
-            look_again(plan, later(self.now.0, left));
+            plan.run_again_at(later(self.now.0, left));
         }
         self.is_verified(&ca, trusted, memory)
-            .inspect_err(|_| look_again(plan, later(self.now.0, TRUST_TIMEOUT)))?;
+            .inspect_err(|_| plan.run_again_at(later(self.now.0, TRUST_TIMEOUT)))?;
         Ok(ca.cert_pem)
     }
 
@@ -564,7 +560,7 @@ impl Subject<'_> {
             return Ok(pair);
         }
         if memory.is_store_incomplete {
-            look_again(plan, later(self.now.0, COMPLETENESS_POLL));
+            plan.run_again_at(later(self.now.0, COMPLETENESS_POLL));
             let why = "no CA is created until the zone has read its Kubernetes cluster";
             return Err(("ProviderInitializationError", why.to_owned()));
         }
@@ -745,13 +741,9 @@ impl Subject<'_> {
         if age >= TRUST_TIMEOUT || (age >= head_start && self.insights().all(knows)) {
             return true;
         }
-        look_again(plan, later(at, end - age));
+        plan.run_again_at(later(at, end - age));
         false
     }
-}
-
-fn look_again(plan: &mut Plan, at: Timestamp) {
-    plan.next = Some(plan.next.map_or(at, |known| known.min(at)));
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! `availableServices` of this zone's ZoneIngresses: which legacy services other zones find here.
 
 use super::{
-    GATHER, LONGEST_GATHER, RETRY, SHARE,
+    leader::{LONGEST_GATHER, RETRY, gather_time},
     stages::{self, Stage},
-    write,
+    writing::write,
 };
 use ikada_config::ZoneProxies;
 use ikada_model::{
@@ -422,7 +422,7 @@ pub async fn run_ingresses(
                 update.ops.extend(report);
             }
             drop(world);
-            let gather = (began.elapsed() * SHARE).clamp(GATHER, LONGEST_GATHER);
+            let gather = gather_time(began.elapsed());
             let mut again = (!update.ops.is_empty()).then_some(numbers_due);
             if again.is_some_and(|due| update.is_urgent || due <= began) {
                 let mut notes = Vec::new();

@@ -1,7 +1,10 @@
 //! Meshes that are large, multiply their resources, or claim each other's names.
 
 use crate::{
-    Dirty, Memory, ServiceOptions, Work, stages,
+    ServiceOptions,
+    changes::{Dirty, Work},
+    planner::MeshPlanner,
+    stages,
     testing::{changed, labelled, put},
 };
 use ikada_model::{Key, Kind, labels::TAG_SERVICE};
@@ -17,17 +20,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A leader that plans what each change affects, as the loop does.
 struct Leader {
     world: World,
-    memory: Memory,
+    planner: MeshPlanner,
 }
 
 impl Leader {
     fn new(budget: Limits, meshes: &[&str]) -> Leader {
+        let mut planner = MeshPlanner::new(&ServiceOptions::default(), &mut Vec::new());
+        planner.budget = budget;
+
         let mut leader = Leader {
             world: World::empty(),
-            memory: Memory {
-                budget,
-                ..Memory::new(&ServiceOptions::default(), &mut Vec::new())
-            },
+            planner,
         };
         leader.write(meshes.iter().map(|name| mesh(name)).collect());
         leader
@@ -41,7 +44,7 @@ impl Leader {
             let mut dirty = Dirty::default();
             dirty.touched(&changes, &world);
             if dirty.all {
-                self.memory.start_over(&world);
+                self.planner.start_over(&world);
                 dirty.meshes = world
                     .list(Kind::Mesh)
                     .map(|mesh| (mesh.key.name.clone(), Work::WHOLE))
@@ -49,7 +52,7 @@ impl Leader {
             }
             for (mesh, part) in dirty.meshes {
                 let plan = self
-                    .memory
+                    .planner
                     .plan(&world, &mesh, &part, &ServiceOptions::default());
                 ops.extend(plan.ops.into_iter().chain(stages::report(
                     &world,
@@ -341,7 +344,7 @@ fn a_table_grows_beyond_one_commit_and_keeps_every_address() {
             .all(|(key, entry)| entry.outbounds.len() == if key.starts_with('2') { 3 } else { 1 })
     );
 
-    leader.memory = Memory::new(&ServiceOptions::default(), &mut Vec::new());
+    leader.planner = MeshPlanner::new(&ServiceOptions::default(), &mut Vec::new());
     let written = leader.write(vec![instance("home", "new", &note)]);
     assert!(
         written

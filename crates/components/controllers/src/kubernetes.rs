@@ -108,7 +108,9 @@ pub fn cluster_addresses(pod: &Resource, inbound: &Inbound) -> Option<Vec<(IpAdd
 #[cfg(test)]
 mod tests {
     use crate::{
-        Dirty, Memory, ServiceOptions, Work,
+        ServiceOptions,
+        changes::{Dirty, Work},
+        planner::MeshPlanner,
         testing::{apply, changed, dataplane, labelled, put},
     };
     use ikada_model::{Json, Key, Kind, labels};
@@ -163,8 +165,8 @@ mod tests {
         })
     }
 
-    fn planned(world: &World, memory: &mut Memory, work: &Work) -> World {
-        let plan = memory.plan(world, "m", work, &ServiceOptions::default());
+    fn planned(world: &World, planner: &mut MeshPlanner, work: &Work) -> World {
+        let plan = planner.plan(world, "m", work, &ServiceOptions::default());
         assert_eq!(plan.notes, Vec::<String>::new());
         apply(world, plan.ops)
     }
@@ -186,14 +188,14 @@ mod tests {
             let active = world.find(Kind::MeshService, "m", "active.shop").unwrap();
             active.spec.text().contains("green_shop_svc_80")
         };
-        let mut memory = Memory::new(&ServiceOptions::default(), &mut Vec::new());
+        let mut planner = MeshPlanner::new(&ServiceOptions::default(), &mut Vec::new());
 
-        let world = planned(&apply(&World::empty(), all), &mut memory, &Work::WHOLE);
+        let world = planned(&apply(&World::empty(), all), &mut planner, &Work::WHOLE);
         assert!(accepts_green(&world));
         let switching = world.find(Kind::Dataplane, "m", "green-1.shop").unwrap();
         assert_eq!(super::selecting(&world, switching), ["active.shop"]);
 
-        let world = planned(&apply(&world, vec![green()]), &mut memory, &Work::WHOLE);
+        let world = planned(&apply(&world, vec![green()]), &mut planner, &Work::WHOLE);
         assert!(!accepts_green(&world));
     }
 
@@ -228,15 +230,15 @@ mod tests {
             service("pay", "10.96.0.8", &[(labels::ENV, "universal")]),
             dataplane("vm", "pay", 80),
         ];
-        let mut memory = Memory::new(&ServiceOptions::default(), &mut Vec::new());
-        let before = planned(&apply(&World::empty(), all), &mut memory, &Work::WHOLE);
+        let mut planner = MeshPlanner::new(&ServiceOptions::default(), &mut Vec::new());
+        let before = planned(&apply(&World::empty(), all), &mut planner, &Work::WHOLE);
 
         let generators = super::installed::hostname_generators().map(|it| {
             let name = it["name"].as_str().unwrap();
             put(Kind::HostnameGenerator, "", name, it["spec"].clone())
         });
         let after = apply(&before, generators.into());
-        let after = planned(&after, &mut memory, &Work::WHOLE);
+        let after = planned(&after, &mut planner, &Work::WHOLE);
 
         for (name, host) in [
             ("web.shop", "web.shop.svc.default.mesh.local"),
@@ -282,8 +284,8 @@ mod tests {
             pod("web-1", "web", "", "NotReady"),
             dataplane("vm", "web", 80),
         ];
-        let mut memory = Memory::new(&ServiceOptions::default(), &mut Vec::new());
-        let world = planned(&apply(&World::empty(), all), &mut memory, &Work::WHOLE);
+        let mut planner = MeshPlanner::new(&ServiceOptions::default(), &mut Vec::new());
+        let world = planned(&apply(&World::empty(), all), &mut planner, &Work::WHOLE);
         let status = |world: &World, kind, name: &str| {
             world.status_of(world.get(&Key::new(kind, "m", name)).unwrap())
         };
@@ -314,7 +316,7 @@ mod tests {
         let mut dirty = Dirty::default();
         dirty.touched(&changes, &world);
         assert!(
-            !memory
+            !planner
                 .plan(
                     &world,
                     "m",
@@ -326,7 +328,7 @@ mod tests {
                 )
                 .whole
         );
-        let world = planned(&world, &mut memory, &dirty.meshes["m"]);
+        let world = planned(&world, &mut planner, &dirty.meshes["m"]);
         assert_eq!(
             world
                 .find(Kind::MeshService, "m", "web.shop")
@@ -336,7 +338,7 @@ mod tests {
             "Available"
         );
         assert_eq!(
-            memory
+            planner
                 .plan(&world, "m", &Work::WHOLE, &ServiceOptions::default())
                 .ops,
             []
@@ -358,7 +360,7 @@ mod tests {
         ];
         let world = planned(
             &apply(&World::empty(), all),
-            &mut Memory::new(&ServiceOptions::default(), &mut Vec::new()),
+            &mut MeshPlanner::new(&ServiceOptions::default(), &mut Vec::new()),
             &Work::WHOLE,
         );
         let entries = Table::of(&world, "m").entries;

@@ -1,7 +1,7 @@
 //! The count of certificates of each legacy service (`kuma.io/service`) in a PERMISSIVE mesh. It
 //! decides when a client speaks mTLS.
 
-use super::{mesh_services::proxy_facts, synced_services::is_synced};
+use super::{proxy_facts::proxy_facts, synced_services::is_synced};
 use ikada_model::{
     Dataplane, Json, Key, Kind, Mesh, Resource,
     kinds::service_insight::ServiceInsight,

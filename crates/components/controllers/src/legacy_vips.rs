@@ -2,8 +2,10 @@
 //! to the host names of VirtualOutbounds and of cross-mesh gateways.
 
 use super::{
-    Touched, cross_mesh, kubernetes,
-    mesh_services::{NO_PORT, Plan, is_local},
+    changes::Touched,
+    cross_mesh, kubernetes,
+    mesh_services::{NO_PORT, is_local},
+    plan::Plan,
     vips::{Allocator, CidrError},
 };
 use ikada_model::{

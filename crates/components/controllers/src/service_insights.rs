@@ -4,7 +4,7 @@
 
 use super::{
     legacy::{store_insight, wants_insight},
-    write,
+    writing::write,
 };
 use ikada_metrics::Metrics;
 use ikada_model::{Kind, Mesh, Resource};

@@ -1,6 +1,6 @@
 //! Runs the controllers of services on a copy of the world, to preview their result.
 
-use crate::{Memory, ServiceOptions, Work};
+use crate::{ServiceOptions, changes::Work, planner::MeshPlanner};
 use ikada_model::{Json, Kind, Resource, kinds::mesh_identity::MeshIdentityStatus};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 
@@ -10,20 +10,20 @@ const ROUNDS: usize = 8;
 /// The world with the MeshServices, virtual IPs and host names that the leader would derive from
 /// it. Nothing is stored.
 pub fn settle(mut world: World, options: &ServiceOptions) -> World {
-    let mut memory = Memory::new(options, &mut Vec::new());
+    let mut planner = MeshPlanner::new(options, &mut Vec::new());
     let meshes: Vec<_> = world
         .list(Kind::Mesh)
         .map(|mesh| mesh.key.name.clone())
         .collect();
     for _ in 0..ROUNDS {
-        memory.start_over(&world);
+        planner.start_over(&world);
         let before = world.index();
         for mesh in &meshes {
             // Another attempt would use up the budget again.
-            if memory.is_stopped(mesh) {
+            if planner.is_stopped(mesh) {
                 continue;
             }
-            let ops = memory.plan(&world, mesh, &Work::WHOLE, options).ops;
+            let ops = planner.plan(&world, mesh, &Work::WHOLE, options).ops;
             apply(&mut world, ops);
             let ops = world
                 .list_in(Kind::MeshIdentity, mesh)

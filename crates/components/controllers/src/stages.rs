@@ -4,7 +4,7 @@
 //! charges [`budget`] before it allocates such a product. One that exceeds the budget writes
 //! nothing, so what it derived before stays. Other stages and other meshes go on.
 
-use crate::mesh_services::Plan;
+use crate::plan::Plan;
 use ikada_model::Kind;
 use ikada_policy::{
     budget::{self, Exceeded, Limits},

@@ -4,7 +4,7 @@
 use super::{hostnames::Names, vips::Allocator};
 use ikada_model::{Json, Kind, Resource, labels};
 use ikada_world::{Expect, Op, Put, World};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::Arc;
 
 /// It came from the global.
@@ -31,18 +31,8 @@ pub fn plan(
 ) -> Option<Op> {
     let mut status = json!({"tls": {}, "dataplaneProxies": {}});
     let stored = service.status.parsed();
-    match stored
-        .pointer("/vips/0/ip")
-        .and_then(Value::as_str)
-        .map(str::to_owned)
-        .or_else(|| vips.allocate(&service.key))
-    {
-        Some(ip) => status["vips"] = json!([{ "ip": ip }]),
-        None if vips.is_empty() => {}
-        None => notes.push(format!(
-            "no virtual IP is left for {}: widen ipam.meshService.cidr",
-            service.key
-        )),
+    if let Some(list) = vips.keep_or_allocate(&service.key, &stored, notes) {
+        status["vips"] = list;
     }
     let (addresses, generators) = names.status(Kind::MeshService, service.name());
     for (field, list) in [
@@ -71,7 +61,7 @@ pub fn plan(
 mod tests {
     use super::{
         super::{
-            Touched,
+            changes::Touched,
             mesh_services::{self, Context},
             testing::{apply, dataplane, labelled, put},
         },

@@ -1,9 +1,16 @@
 //! How the controllers plan and write together.
 
 use super::*;
-use ikada_model::{Json, Key, Labels};
+use crate::{
+    changes::{Dirty, Work},
+    planner::MeshPlanner,
+    writing::write,
+};
+use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{Options, RaftStore};
-use ikada_world::Expect;
+use ikada_world::{Command, Expect, Op, Put, Replicator, World};
+use std::{collections::BTreeMap, sync::Arc};
+use tokio_util::sync::CancellationToken;
 
 /// Random changes of few things, so that they meet: whoever looks at the touched part alone
 /// leaves nothing to do for one who looks at everything.
@@ -40,7 +47,7 @@ fn parts_of_random_changes(by_workload: bool, semantics: &str, steps: usize) -> 
             .wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % n
     };
-    let mut memory = Memory::new(&options, &mut Vec::new());
+    let mut planner = MeshPlanner::new(&options, &mut Vec::new());
     let mut world = testing::apply(
         &World::empty(),
         vec![testing::put(
@@ -213,14 +220,14 @@ fn parts_of_random_changes(by_workload: bool, semantics: &str, steps: usize) -> 
             world = next;
             dirty.touched(&changes, &world);
             let part = if std::mem::take(&mut dirty.all) {
-                memory.start_over(&world);
+                planner.start_over(&world);
                 dirty.meshes.clear();
                 Some(Work::WHOLE)
             } else {
                 dirty.meshes.remove("m")
             };
             let Some(part) = part else { break };
-            let plan = memory.plan(&world, "m", &part, &options);
+            let plan = planner.plan(&world, "m", &part, &options);
             parts += usize::from(!plan.whole);
             ops = plan.ops;
             if ops.is_empty() {
@@ -228,7 +235,7 @@ fn parts_of_random_changes(by_workload: bool, semantics: &str, steps: usize) -> 
             }
         }
         // Somebody who remembers nothing.
-        let mut judge = Memory::new(&options, &mut Vec::new());
+        let mut judge = MeshPlanner::new(&options, &mut Vec::new());
         judge.start_over(&world);
         let left = judge.plan(&world, "m", &Work::WHOLE, &options).ops;
         assert!(left.is_empty(), "after step {step}: {left:#?}");
@@ -381,16 +388,16 @@ fn after_a_restore_every_kind_of_service_has_the_address_that_it_had() {
 
     let addresses = |arrivals: [&str; 2]| {
         let options = ServiceOptions::default();
-        let mut memory = Memory::new(&options, &mut Vec::new());
+        let mut planner = MeshPlanner::new(&options, &mut Vec::new());
         let mut world = backup.clone();
         for name in arrivals {
             world = testing::apply(&world, services(name));
-            let plan = memory.plan(&world, "m", &Work::WHOLE, &options);
+            let plan = planner.plan(&world, "m", &Work::WHOLE, &options);
             world = testing::apply(&world, plan.ops);
         }
 
         let mut all = BTreeMap::new();
-        for (kind, _) in memory.allocators() {
+        for (kind, _) in planner.allocators() {
             all.extend(vips::stored(&world, kind).map(|(key, it)| (it, key.to_string())));
         }
         let legacy = ikada_policy::legacy::addresses::Table::of(&world, "m").entries;

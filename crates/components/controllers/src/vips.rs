@@ -9,6 +9,7 @@ use ikada_model::{Json, Key, Kind};
 use ikada_pki::sha256;
 use ikada_world::World;
 use serde::Deserialize;
+use serde_json::{Value, json};
 use std::{
     collections::{HashMap, HashSet},
     net::Ipv4Addr,
@@ -291,6 +292,25 @@ impl Allocator {
             let holder = self.holders.get(address);
             holder.is_some_and(|holder| holder.unused_since.is_some())
         })
+    }
+
+    /// The list `vips` for the status of a MeshService, with the address of its `stored` status or
+    /// else a new one.
+    pub fn keep_or_allocate(
+        &mut self,
+        service: &Key,
+        stored: &Value,
+        notes: &mut Vec<String>,
+    ) -> Option<Value> {
+        let kept = stored["vips"][0]["ip"].as_str().map(str::to_owned);
+        let ip = kept.or_else(|| self.allocate(service));
+
+        if ip.is_none() && !self.is_empty() {
+            notes.push(format!(
+                "no virtual IP is left for {service}: widen ipam.meshService.cidr"
+            ));
+        }
+        ip.map(|ip| json!([{ "ip": ip }]))
     }
 
     /// How often the CIDR was found used up since the last call.

@@ -1,7 +1,7 @@
 //! Workloads, one for each value of the label `kuma.io/workload` of local Dataplanes, and how many
 //! proxies each has.
 
-use super::mesh_services::{is_local, proxy_facts};
+use super::{mesh_services::is_local, proxy_facts::proxy_facts};
 use ikada_model::{
     Dataplane, Json, Key, Kind, Resource, ident,
     kinds::workload::{DataplaneProxies, WorkloadStatus},

@@ -4,7 +4,7 @@
 //! here, so it does not have to search the mesh.
 
 use super::{Grouping, is_local};
-use crate::{ServiceOptions, Touched, synced_services::is_synced};
+use crate::{ServiceOptions, changes::Touched, synced_services::is_synced};
 use ikada_model::{Kind, Mesh, MeshService, Resource};
 use ikada_world::World;
 use std::{collections::HashMap, sync::Arc};

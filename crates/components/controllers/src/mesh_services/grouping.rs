@@ -5,7 +5,7 @@ use ikada_model::{
     Dataplane, Kind, Labels, Mesh, MeshService, Resource,
     dataplane::Inbound,
     labels::{ENV, TAG_SERVICE, WORKLOAD},
-    mesh_service::{LabelSelector, Selector},
+    mesh_service::{LabelSelector, Selector, SelectorRule},
 };
 use ikada_policy::{budget, select::labels_match};
 use ikada_world::World;
@@ -21,6 +21,15 @@ pub(super) enum Grouping {
     /// In a v3 mesh the workload names it, unless the inbound still has a service tag. The switch
     /// therefore renames no service.
     TagsOrWorkloads,
+}
+
+/// The workload that a selector by labels names.
+pub(super) fn workload_in(selector: &Selector) -> Option<&str> {
+    let SelectorRule::Labels(wanted) = selector.rule() else {
+        return None;
+    };
+    let workload = wanted.match_labels.get(WORKLOAD)?;
+    (!workload.is_empty()).then_some(workload.as_str())
 }
 
 fn by_labels(match_labels: Labels) -> Selector {
@@ -69,9 +78,9 @@ impl Grouping {
     }
 
     /// The name that a change of a Dataplane touches if this selector selects it.
-    pub(super) fn touched_name(self, selector: &Selector) -> Option<&String> {
-        let workload = super::workload_in(selector).filter(|_| self == Grouping::TagsOrWorkloads);
-        super::service_of(selector).or(workload)
+    pub(super) fn touched_name(self, selector: &Selector) -> Option<&str> {
+        let workload = workload_in(selector).filter(|_| self == Grouping::TagsOrWorkloads);
+        selector.service_tag().or(workload)
     }
 
     /// The selector of a service that has these instances.

@@ -1,5 +1,8 @@
-use super::*;
+use super::{members::MAX_INBOUNDS_NAMED, *};
 use crate::testing::{apply, labelled, put};
+use ikada_model::{Json, labels::TAG_SERVICE};
+use ikada_world::{Expect, Op, Put};
+use serde_json::{Value, json};
 
 fn dataplane(name: &str, port: u32, protocol: &str) -> Op {
     let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": protocol});
