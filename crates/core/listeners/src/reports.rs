@@ -23,8 +23,6 @@ use std::{net::SocketAddr, time::Duration};
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// A report cuts a path to this length. By default, Envoy accepts none that is so long.
 const MAX_PATH_BYTES: usize = 64 << 10;
-/// The chains of release 0.5.0 cut a path and its query to this length.
-const FORMER_MAX_PATH_BYTES: usize = 4096;
 const MAX_METHOD_BYTES: usize = 64;
 
 // These are fields of `AccessLog`.
@@ -94,14 +92,8 @@ impl Call {
 
     /// The path without a query. It is `None` if the report may have cut it, or escaped a byte.
     pub(crate) fn whole_path(&self) -> Option<&str> {
-        let reported = self.path.as_deref()?;
-        let may_be_cut = matches!(reported.len(), FORMER_MAX_PATH_BYTES | MAX_PATH_BYTES..);
-        let path = match reported.split_once('?') {
-            Some((path, _)) => path,
-            None if may_be_cut => return None,
-            None => reported,
-        };
-        path.is_ascii().then_some(path)
+        let path = self.path.as_deref();
+        path.filter(|it| it.len() < MAX_PATH_BYTES && it.is_ascii())
     }
 }
 

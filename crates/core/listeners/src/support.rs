@@ -8,8 +8,8 @@ const WAITS_FOR_HANDSHAKE: u32 = 38;
 /// From this one on, a token bucket may be empty.
 const HAS_EMPTY_BUCKETS: u32 = 39;
 
-/// A [`crate::Layout`] keeps the value that it was first made with. The default gives the form of
-/// 0.4.0, in which every denial drains.
+/// A [`crate::Layout`] keeps the value that it was first made with. With the default, every
+/// denial drains.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Support {
     /// Permissions reach a chain that no longer changes, and a TCP inbound connects to the

@@ -94,7 +94,7 @@ impl CertificateWatch {
         let life = not_after.duration_since(issued).unwrap_or_default();
         let left = not_after.duration_since(now).unwrap_or_default();
 
-        // Kuma and nodes up to 0.5.0 renew only when a fifth is left.
+        // Kuma renews only when a fifth is left.
         let is_outage = self
             .disconnected_since
             .is_some_and(|since| since + LONGEST_RECONNECT.min(life / 50) <= now);

@@ -130,18 +130,16 @@ fn a_long_url_is_denied_if_its_path_may_be() {
         })
     };
 
-    assert!(denies("/admin/events?all"));
+    assert!(denies("/admin/events"));
     assert!(!denies("/administration"));
     assert!(denies("/x/../admin") && denies("/%61dmin"));
-    assert!(!denies("/a.b/..c/%20?back=/../%61"));
+    assert!(!denies("/a.b/..c/%20"));
     assert!(denies(&format!("{:x<5000}", "/admin/")));
     assert!(!denies(&format!("{:x<5000}", "/public/")));
-    // The chains of release 0.5.0 report the query too, and cut both.
-    assert!(denies(&format!("{:x<4096}", "/admin?token=")));
-    assert!(!denies(&format!("{:x<4096}", "/public?token=")));
+    assert!(!denies(&format!("{:x<4096}", "/public/")));
 
     let (_, by_name) = sidecar(&web([1], json!({}))).layout.permissions().remove(0);
-    for unknown in ["/".repeat(4096), "/".repeat(64 << 10), "/\u{ff}".to_owned()] {
+    for unknown in ["/".repeat(64 << 10), "/\u{ff}".to_owned()] {
         assert!(denies(&unknown));
         assert!(!by_name.deny(&Call {
             path: Some(unknown),

@@ -162,7 +162,7 @@ impl SeededRun {
         }
     }
 
-    /// A node rejects a proxy that reports a later revision, unless it runs 0.4.0 or Kuma.
+    /// A node rejects a proxy that reports a later revision, unless it runs Kuma.
     fn open_stream(&mut self, role: EnvoyRole) {
         let newest = self.proxy.history.len() - 1;
         let checks_revision = self.rng.u8(..12) > 0;
