@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 /// Tasks that are aborted when this value is dropped.
 ///
@@ -10,12 +11,13 @@ use tokio::task::JoinSet;
 pub struct TaskSet(JoinSet<()>);
 
 impl TaskSet {
+    /// The task runs in the current span.
     pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(task));
     }
 
     fn spawn_boxed(&mut self, task: BoxFuture<'static, ()>) {
-        self.0.spawn(task);
+        self.0.spawn(task.in_current_span());
     }
 
     /// Aborts the tasks, and waits until they have ended.

@@ -162,7 +162,7 @@ async fn call(
     let (head, body) = forwarder.open(request).await?.into_parts();
     let body = collect(body, MAX_RESPONSE).await?.to_bytes();
     if head.status == StatusCode::NOT_FOUND && !wants_token {
-        // Kuma and earlier versions report no nodes.
+        // Kuma reports no nodes.
         return Ok(Response::default());
     }
     if head.status == StatusCode::UNAUTHORIZED {

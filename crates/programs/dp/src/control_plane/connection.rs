@@ -41,7 +41,7 @@ pub struct NodeConnection {
     pub address: NodeAddress,
     /// The id of the node's cluster. It is empty for Kuma.
     pub cluster: String,
-    /// What the node said when the connection was opened. Kuma and 0.4.0 say nothing.
+    /// What the node said when the connection was opened. Kuma says nothing.
     pub first_state: Option<NodeState>,
     /// The node had no room then, and asked the proxy to return after this long.
     pub return_after: Option<Duration>,

@@ -4,6 +4,7 @@
 //! Envoy instead connects to a Unix socket, and the `forwarder` takes each stream to a node that
 //! works, with the current token. `upstream` chooses that node. `check_in` learns of new nodes and
 //! CAs, renews the token, and says when the proxy stops. `token` and `login` provide the token.
+//! `credentials` and `forwarding` start all this.
 //!
 //! It may connect to nodes and to the cloud's identity services, read the token and the CA, and
 //! keep what it learns in the state directory. It reads no xDS message.
@@ -11,12 +12,13 @@
 pub mod call;
 pub mod check_in;
 mod connection;
+pub mod credentials;
 mod forwarder;
+pub mod forwarding;
 mod identity;
 mod incarnations;
 pub mod login;
 mod nodes;
-mod reroute;
 mod revision;
 mod server_cas;
 mod settings;
@@ -27,7 +29,6 @@ pub use forwarder::{StreamForwarder, park};
 pub use identity::Identity;
 pub use incarnations::Incarnations;
 pub use nodes::{Nodes, addresses};
-pub use reroute::{reroute, without_token};
 pub use revision::ReceivedRevision;
 pub use server_cas::{FollowedCas, SERVER_CAS_FILE, read_saved_cas, without_trusted_cas};
 pub use settings::ControlPlaneSettings;

@@ -1,16 +1,16 @@
-//! The Envoy process, and the library that is preloaded into it.
+//! The Envoy process, its bootstrap configuration, and the library that is preloaded into it.
 //!
 //! It may start, signal and stop Envoys, read their output and their admin API, and write the
 //! library's files in the work or state directory. It never calls a node, and sends the relay no
 //! event.
 
+pub mod bootstrap;
 pub mod library;
 mod output;
 mod process;
-pub mod static_resources;
 pub mod watchdog;
 
 pub use process::{
     Envoy, EnvoyBinary, EnvoyVersion, HotRestart, Launch, find, hot_restart_version, try_out,
-    validate, version,
+    until_exited, validate, version,
 };

@@ -8,7 +8,7 @@ use crate::host::descriptors;
 use anyhow::{Context, anyhow, bail};
 use nix::{
     sys::{
-        signal::{Signal, killpg},
+        signal::{Signal, kill, killpg},
         wait::{WaitPidFlag, WaitStatus, waitpid},
     },
     unistd::Pid,
@@ -471,6 +471,14 @@ fn bind_to_parent(command: &mut std::process::Command) {
     // are async-signal-safe, and does not allocate.
     unsafe {
         command.pre_exec(hook);
+    }
+}
+
+/// Returns when all these Envoys have exited and were collected.
+pub async fn until_exited(envoys: Vec<i32>) {
+    let exists = |pid: &i32| kill(Pid::from_raw(*pid), None).is_ok();
+    while envoys.iter().any(exists) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 

@@ -2,16 +2,16 @@
 
 use super::{Proxy, first_use};
 use crate::{
-    control_plane::{self, ControlPlaneSettings, Nodes, token::Token},
-    envoy::EnvoyVersion,
+    control_plane::{ControlPlaneSettings, Nodes, token::Token},
+    envoy::{EnvoyVersion, bootstrap::EnvoyBootstrap},
     services::metrics::Application,
     xds::LoadServices,
 };
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::{StreamExt, stream::FuturesUnordered};
-use ikada_cli::{ServerTrust, client_builder, parse_yaml};
-use ikada_dp_common::{admin::AdminAddress, host};
+use ikada_cli::{ServerTrust, client_builder};
+use ikada_dp_common::host;
 use ikada_model::ProxyKind;
 use ikada_net::backoff::Backoff;
 use serde::{Deserialize, Serialize};
@@ -336,39 +336,68 @@ struct Networking {
     address: String,
 }
 
-/// What the control plane answered.
-#[derive(Debug, Clone)]
-pub struct Bootstrap {
-    /// Envoy's configuration.
-    pub yaml: String,
-    /// `admin` of it; `None` when switched off.
-    pub admin: Option<AdminAddress>,
+/// What the control plane answered. It is saved and passed on as its [`Origin`].
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(try_from = "Origin", into = "Origin")]
+pub struct BootstrapResponse {
+    pub envoy: EnvoyBootstrap,
     /// `networking.address` of the proxy.
     pub address: String,
     /// The applications of `Mesh.metrics`.
     pub aggregate: Vec<Application>,
-    /// The node that answered, and its answer as it came.
-    pub origin: Origin,
+    origin: Origin,
 }
 
-/// What a [`Bootstrap`] is made from.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Origin {
-    pub url: String,
+/// The node that answered, and its answer as it came.
+#[derive(Clone, Serialize, Deserialize)]
+struct Origin {
+    url: String,
     body: String,
 }
 
-impl Origin {
-    /// The same answer without the proxy's token, which the relay adds itself.
-    pub fn without_token(&self) -> anyhow::Result<Origin> {
-        let config = control_plane::without_token(&read(self.clone())?.yaml)?;
+impl BootstrapResponse {
+    /// The URL of the node that answered.
+    pub fn node(&self) -> &str {
+        &self.origin.url
+    }
+
+    /// Removes the proxy's token, which the relay adds itself.
+    pub fn remove_token(&mut self) -> anyhow::Result<()> {
+        self.envoy.remove_token();
+
         // The fields that this release does not know stay.
-        let mut body: serde_json::Map<String, Value> = serde_json::from_str(&self.body)?;
-        body.insert("bootstrap".to_owned(), STANDARD.encode(config).into());
-        Ok(Origin {
-            url: self.url.clone(),
-            body: serde_json::to_string(&body)?,
+        let mut body: serde_json::Map<String, Value> = serde_json::from_str(&self.origin.body)?;
+        let envoy = STANDARD.encode(self.envoy.to_string());
+        body.insert("bootstrap".to_owned(), envoy.into());
+        self.origin.body = serde_json::to_string(&body)?;
+        Ok(())
+    }
+}
+
+impl TryFrom<Origin> for BootstrapResponse {
+    type Error = anyhow::Error;
+
+    fn try_from(origin: Origin) -> anyhow::Result<BootstrapResponse> {
+        let response: Response = serde_json::from_str(&origin.body)
+            .context("the control plane's response cannot be read")?;
+        let yaml = STANDARD
+            .decode(&response.bootstrap)
+            .context("the bootstrap configuration is not base64")?;
+        let yaml = String::from_utf8(yaml).context("the bootstrap configuration is not UTF-8")?;
+
+        let sidecar = response.kuma_sidecar_configuration;
+        Ok(BootstrapResponse {
+            envoy: EnvoyBootstrap::parse(&yaml)?,
+            address: sidecar.networking.address,
+            aggregate: sidecar.metrics.aggregate.unwrap_or_default(),
+            origin,
         })
+    }
+}
+
+impl From<BootstrapResponse> for Origin {
+    fn from(response: BootstrapResponse) -> Origin {
+        response.origin
     }
 }
 
@@ -415,7 +444,7 @@ pub async fn fetch(
     settings: &ControlPlaneSettings,
     trust: &ServerTrust,
     request: &Request,
-) -> anyhow::Result<Bootstrap> {
+) -> anyhow::Result<BootstrapResponse> {
     let nodes = Nodes::new(settings);
     let start = Instant::now();
     let longest_pause = settings.retry_backoff.max(Duration::from_millis(50));
@@ -550,7 +579,7 @@ async fn call(
     client: &reqwest::Client,
     node: &str,
     request: &Request,
-) -> Result<Bootstrap, Failure> {
+) -> Result<BootstrapResponse, Failure> {
     let url = &format!("{node}/bootstrap");
     let mut response = client
         .post(url)
@@ -571,7 +600,7 @@ async fn call(
     }
     let text = String::from_utf8_lossy(&body);
     match status.as_u16() {
-        200 => read(Origin {
+        200 => BootstrapResponse::try_from(Origin {
             url: node.to_owned(),
             body: text.into_owned(),
         })
@@ -595,71 +624,5 @@ async fn call(
                 .trim_end()
                 .to_owned(),
         )),
-    }
-}
-
-pub fn read(origin: Origin) -> anyhow::Result<Bootstrap> {
-    let response: Response = serde_json::from_str(&origin.body)
-        .context("the control plane's response cannot be read")?;
-    let yaml = STANDARD
-        .decode(&response.bootstrap)
-        .context("the bootstrap configuration is not base64")?;
-    let yaml = String::from_utf8(yaml).context("the bootstrap configuration is not UTF-8")?;
-    let config =
-        parse_yaml(&yaml).map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
-    let SidecarConfiguration {
-        networking,
-        metrics,
-    } = response.kuma_sidecar_configuration;
-    Ok(Bootstrap {
-        admin: admin(&config)?,
-        address: networking.address,
-        aggregate: metrics.aggregate.unwrap_or_default(),
-        yaml,
-        origin,
-    })
-}
-
-/// `admin.address` of a bootstrap configuration.
-fn admin(config: &Value) -> anyhow::Result<Option<AdminAddress>> {
-    let Some(address) = config.pointer("/admin/address") else {
-        return Ok(None);
-    };
-    if let Some(path) = address.pointer("/pipe/path").and_then(Value::as_str) {
-        return Ok(Some(AdminAddress::Pipe(path.into())));
-    }
-    let ip = address
-        .pointer("/socketAddress/address")
-        .and_then(Value::as_str)
-        .and_then(|a| a.parse().ok());
-    let port = address
-        .pointer("/socketAddress/portValue")
-        .and_then(Value::as_u64)
-        .and_then(|p| u16::try_from(p).ok());
-    match (ip, port) {
-        (Some(ip), Some(port)) => Ok(Some(AdminAddress::Tcp(ip, port))),
-        _ => bail!("the bootstrap configuration's admin address cannot be read: {address}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn admin_addresses() {
-        let of = |v: Value| admin(&json!({"admin": {"address": v}})).unwrap().unwrap();
-        assert_eq!(
-            of(json!({"pipe": {"path": "/a/b.sock", "mode": 384}})),
-            AdminAddress::Pipe("/a/b.sock".into())
-        );
-        assert_eq!(
-            of(json!({"socketAddress": {"address": "127.0.0.1", "portValue": 9901}})),
-            AdminAddress::Tcp("127.0.0.1".parse().unwrap(), 9901)
-        );
-        assert!(admin(&json!({})).unwrap().is_none());
-        assert!(
-            admin(&json!({"admin": {"address": {"socketAddress": {"address": "x"}}}})).is_err()
-        );
     }
 }

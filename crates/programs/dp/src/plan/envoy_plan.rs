@@ -3,17 +3,17 @@
 
 use super::{
     BootstrapSettings, PlanSettings, Proxy,
-    bootstrap::{self, Bootstrap, Origin, Request},
+    bootstrap::{self, BootstrapResponse, Request},
     clone, first_use,
     outage::{Inputs, Reuse},
 };
 use crate::{
     control_plane::{
-        self, Identity,
+        Identity,
         login::Login,
         token::{self, Token},
     },
-    envoy::{self, EnvoyBinary},
+    envoy::{self, EnvoyBinary, bootstrap::XdsMode},
     host::workdir::WorkDir,
     xds::{self, LoadServices},
 };
@@ -33,28 +33,22 @@ const LOG_TARGET: &str = "ikada_dp::plan";
 pub const RETRIES: Duration = Duration::from_secs(10);
 
 /// What an Envoy is started from. One program passes it to the next across a reload, so fields may
-/// only be added.
+/// only be added, and need a default.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Plan {
     pub identity: Identity,
     pub has_ipv6: bool,
-    /// A plan of 0.3.0 lacks them.
-    #[serde(default)]
-    pub inputs: Option<Inputs>,
-    #[serde(default)]
+    pub inputs: Inputs,
     pub reuse: Reuse,
     /// Envoy is started with the library that holds connections.
-    #[serde(default)]
     pub has_library: bool,
     /// The library has passed its trial, so it can close the connections of a denied client.
-    #[serde(default)]
     pub closes_connections: bool,
     /// It was made for another Envoy or other flags, and is replaced when the outage ends.
-    #[serde(default)]
     pub is_outdated: bool,
-    origin: Origin,
-    #[serde(default)]
+    #[serde(rename = "origin")]
+    pub bootstrap: BootstrapResponse,
     token_id: Option<String>,
 }
 
@@ -154,12 +148,12 @@ impl Plan {
         Ok(Plan {
             identity: proxy.identity,
             has_ipv6,
-            inputs: Some(inputs.with_token(token.as_ref())),
+            inputs: inputs.with_token(token.as_ref()),
             reuse: Reuse::Never,
             has_library,
             closes_connections: request.promises_denials(),
             is_outdated: false,
-            origin: bootstrap.origin,
+            bootstrap,
             token_id,
         })
     }
@@ -183,15 +177,11 @@ impl Plan {
 
     /// Fails if this Envoy rejects the bootstrap configuration.
     pub async fn validate(&self, binary: &Path, dir: &WorkDir) -> anyhow::Result<()> {
-        let rerouted = control_plane::reroute(&self.bootstrap()?.yaml, &xds::relay_socket(dir, 0))?;
-        envoy::validate(
-            binary,
-            &dir.write_secret(
-                "checked-bootstrap.yaml",
-                xds::with_detour(rerouted.config, dir)?.as_bytes(),
-            )?,
-        )
-        .await
+        let mut bootstrap = self.bootstrap.envoy.clone();
+        bootstrap.reroute(&xds::relay_socket(dir, 0))?;
+        xds::add_detour(&mut bootstrap, dir)?;
+
+        envoy::validate(binary, &bootstrap.write(dir, "checked-bootstrap.yaml")?).await
     }
 
     /// Callers would be sent to a new port before Envoy finds that it cannot listen there.
@@ -229,8 +219,7 @@ impl Plan {
 
     /// Lets this new plan fall back to the configuration of an `earlier` one, if that fits.
     pub fn succeeding(mut self, earlier: &Plan) -> Plan {
-        if let Some(inputs) = &self.inputs
-            && inputs.difference(earlier).is_none()
+        if self.inputs.difference(earlier).is_none()
             && self.identity == earlier.identity
             && self.has_library == earlier.has_library
         {
@@ -249,21 +238,20 @@ impl Plan {
     }
 
     pub fn without_token(&self) -> anyhow::Result<Plan> {
-        Ok(Plan {
-            origin: self.origin.without_token()?,
-            ..self.clone()
-        })
+        let mut plan = self.clone();
+        plan.bootstrap.remove_token()?;
+        Ok(plan)
     }
 
     /// The address in the definition, or in the stored Dataplane.
     pub fn address(&self) -> Option<IpAddr> {
         match &self.identity.address {
             Some(address) => address.parse().ok(),
-            None => self.bootstrap().ok()?.address.parse().ok(),
+            None => self.bootstrap.address.parse().ok(),
         }
     }
 
-    pub fn bootstrap(&self) -> anyhow::Result<Bootstrap> {
-        bootstrap::read(self.origin.clone())
+    pub fn xds_mode(&self) -> XdsMode {
+        self.bootstrap.envoy.mode()
     }
 }

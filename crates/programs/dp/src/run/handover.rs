@@ -12,7 +12,6 @@
 
 use super::metrics_certificate::MetricsCertificate;
 use crate::{
-    envoy::library::Closer,
     host::{descriptors, workdir::write_secret},
     plan::Plan,
     xds::RelayDriver,
@@ -45,12 +44,9 @@ use std::{
 const LOG_TARGET: &str = "ikada_dp::handover";
 
 const STATE_FILE: &str = "handover.json";
-/// The check creates this file if the new program will read a saved catalogue, and take over the
-/// held connections. 0.3.0 does neither.
+/// The check creates this file if the new plan has services on first use. The new program then
+/// reads a saved catalogue, and takes over the held connections.
 pub const READS_CATALOGUE: &str = "checked-catalogue";
-/// The check creates this file if the new program will read Envoy's reports of open streams. It can
-/// go when no reload to 0.4.0 is supported.
-pub const READS_REPORTS: &str = "checked-reports";
 /// The name under which the next program finds the configuration.
 const CONFIGURATION: &str = "services";
 const OUTCOME_FILE: &str = "reload.outcome";
@@ -245,8 +241,6 @@ impl Handover {
         self.write_state(envoy, serving)?;
         let reads_catalogue = self.dir.join(READS_CATALOGUE);
         let _ = std::fs::remove_file(&reads_catalogue);
-        let reads_reports = self.dir.join(READS_REPORTS);
-        let _ = std::fs::remove_file(&reads_reports);
 
         let mut check = tokio::process::Command::new(&self.program);
         check
@@ -298,10 +292,6 @@ impl Handover {
         if let Some(saved) = driver.read(SidecarRelay::save_for_reload).flatten() {
             pass_on_configuration(&saved)
                 .context("cannot pass the configuration on to the new program")?;
-        }
-        if !reads_reports.exists() {
-            // The descriptors are named by their canonical paths.
-            Closer::release_reports(&self.dir.canonicalize()?);
         }
         self.write_state(envoy, serving)?;
 
@@ -377,14 +367,6 @@ pub async fn reap(mut predecessors: Vec<i32>) {
             }
             is_running
         });
-    }
-}
-
-/// Returns when [`reap`] has collected all these Envoys.
-pub async fn until_exited(envoys: Vec<i32>) {
-    let exists = |pid: &i32| kill(Pid::from_raw(*pid), None).is_ok();
-    while envoys.iter().any(exists) {
-        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 

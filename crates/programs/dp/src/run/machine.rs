@@ -83,22 +83,18 @@ fn other_change(settings: &PlanSettings, plan: &Plan) -> Option<Change> {
 
 /// An outdated plan can be replaced once the control plane is back.
 fn new_settings(prepared: &Prepared) -> Option<Change> {
-    let driver = &prepared.services.driver;
+    let driver = &prepared.driver;
     (prepared.plan.is_outdated && !driver.is_stale() && driver.is_connected() == Some(true))
         .then_some(Change::Settings)
 }
 
-async fn name_taken(
-    settings: &PlanSettings,
-    Prepared {
-        plan,
-        token,
-        admin,
-        services,
-        ..
-    }: &Prepared,
-) -> Change {
-    let Some(token) = token.as_ref().filter(|_| plan.identity.may_be_copy) else {
+async fn name_taken(settings: &PlanSettings, prepared: &Prepared) -> Change {
+    let plan = &prepared.plan;
+    let Some(token) = prepared
+        .token
+        .as_ref()
+        .filter(|_| plan.identity.may_be_copy)
+    else {
         return std::future::pending().await;
     };
     let settings = settings.retrying_for(Duration::ZERO);
@@ -106,8 +102,8 @@ async fn name_taken(
     loop {
         sleep(HOLDER_INTERVAL).await;
         // The control plane is asked only while it turns Envoy away.
-        if let Some(admin) = admin
-            && services.driver.is_connected() != Some(false)
+        if let Some(admin) = prepared.admin()
+            && prepared.driver.is_connected() != Some(false)
             && admin::fetch(admin, http::Request::get(CONNECTED), HOLDER_INTERVAL)
                 .await
                 .is_ok_and(|answer| answer.body().ends_with(b": 1\n"))

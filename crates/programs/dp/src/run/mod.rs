@@ -1,11 +1,14 @@
 //! `ikada-dp run`: the life of a proxy, from its first Envoy through reloads to its stop.
 //!
-//! The `runner` starts one Envoy after another. `prepare` joins the parts that each one needs, and
-//! `supervise` watches it. In a reload, `handover` replaces this program and `takeover` the Envoy.
+//! The `runner` starts one Envoy after another. `prepare` starts the parts that each one needs,
+//! and `supervise` watches it. In a reload, the new program makes its `check`, `handover` replaces
+//! this program, and `takeover` replaces the Envoy.
 //!
 //! It may handle signals, execute the next program, tell systemd, and use the sockets and files of
 //! a reload or a drain. It decides when each part starts and stops, but no xDS message.
 
+mod check;
+mod configs;
 pub mod drain;
 pub mod handover;
 mod machine;
@@ -13,7 +16,6 @@ mod metrics_certificate;
 pub mod pod;
 mod prepare;
 mod runner;
-mod services;
 mod supervise;
 mod takeover;
 mod warnings;
@@ -21,10 +23,9 @@ mod warnings;
 pub use handover::ReloadStep;
 pub use pod::PodSettings;
 pub use runner::run;
-pub use services::ServiceSettings;
 
-use crate::plan::PlanSettings;
-use std::{path::PathBuf, time::Duration};
+use crate::{plan::PlanSettings, services::rate_limit::RateLimitSettings};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub struct RunSettings {
     pub plan: PlanSettings,
@@ -38,6 +39,14 @@ pub struct RunSettings {
     pub watch_application: bool,
     /// The proxy does not start unless the CNI plugin has installed the Pod's rules.
     pub require_rules: bool,
+}
+
+pub struct ServiceSettings {
+    /// How often the documents that Envoy serves are fetched.
+    pub refresh_interval: Duration,
+    pub dns_upstream: Vec<SocketAddr>,
+    pub logs_dns_queries: bool,
+    pub rate_limit: Option<RateLimitSettings>,
 }
 
 /// How each Envoy is started and stopped.

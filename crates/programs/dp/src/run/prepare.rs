@@ -1,269 +1,73 @@
-//! Starts what an Envoy needs beside it: DNS, the relay, readiness and reporting.
+//! Starts the parts that one Envoy needs beside it. The `runner` then starts that Envoy.
+//!
+//! Each part has a `start`, which takes its configuration from `configs` and opens a span with the
+//! part's name. A part opens its sockets, spawns its tasks, and may add what Envoy needs for it to
+//! the `bootstrap` configuration.
 
-use super::{RunSettings, handover, pod, services::Services, takeover::NEXT_ADMIN_SOCKET};
+use super::{
+    RunSettings,
+    configs::{self, PartConfigs},
+};
 use crate::{
-    control_plane::{
-        self, Nodes, ReceivedRevision, StreamForwarder, check_in,
-        login::Login,
-        token::{Lifetime, Token},
-    },
-    envoy::{
-        self, EnvoyBinary,
-        library::{Closer, Library},
-    },
-    host::{
-        sockets::{listen_for_questions, listen_privately},
-        workdir::WorkDir,
-    },
+    control_plane::{StreamForwarder, check_in, credentials, forwarding, token::Token},
+    envoy::{EnvoyBinary, bootstrap::EnvoyBootstrap, library::Library},
+    host::workdir::WorkDir,
     plan::{
-        Plan, Proxy,
-        bootstrap::Bootstrap,
-        outage::{self, Reuse},
+        Plan, PlanSettings, Proxy,
+        outage::{self, LastGood, Reuse},
     },
     services::{
-        application,
-        probes::Prober,
+        access_log, application, dns, opa, probes, rate_limit,
         readiness::{self, Readiness},
-        report::SidecarReporter,
-        send::{self, Sender},
+        send, telemetry,
     },
-    xds::{self, ConnectionHolder, HOLD_SOCKET, RelayDriver, denials, relay_socket, with_detour},
+    xds::{
+        PartContext, RelayDriver, denials, first_use,
+        relay::{self, TakeoverNotice},
+    },
 };
-use anyhow::{Context, bail, ensure};
-use ikada_dp_common::{admin::AdminAddress, input::read_file};
+use ikada_dp_common::{admin::AdminAddress, tasks::TaskSet};
 use ikada_enroll::check_in::ProxyName;
-use ikada_model::{ProxyKind, kinds::mesh_opa};
-use ikada_relay::{
-    EnvoyRole, FallbackSource, RelayEvent, RelayStart, SavedConfiguration, SidecarRelay,
-};
-use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Instant,
-};
-use tokio::{net::UnixListener, sync::oneshot};
+use ikada_relay::{FallbackSource, SavedConfiguration};
+use std::{path::Path, sync::Arc, time::Instant};
+use tracing::{Instrument, debug_span};
 
 const LOG_TARGET: &str = "ikada_dp::prepare";
 
-/// The plan that the check before a hot restart has made.
-const CHECKED_PLAN: &str = "checked-plan.json";
-const LIBRARY_SOCKET: &str = "kuma-held";
-
+/// What one Envoy starts with, and the parts that run beside it.
 pub struct Prepared {
     pub plan: Plan,
-    pub services: Services,
-    pub readiness: Arc<Readiness>,
-    pub admin: Option<AdminAddress>,
-    pub token: Option<Token>,
-    /// The bootstrap configuration that Envoy starts with.
-    pub config: String,
+    /// The plan's bootstrap configuration, with the edits of the parts.
+    pub bootstrap: EnvoyBootstrap,
+    /// It is preloaded into Envoy.
     pub library: Option<Library>,
-    /// The previous Envoy can reach the control plane until this is taken. It is sent the process
-    /// ids of the earlier Envoys.
-    pub predecessor: Option<oneshot::Sender<Vec<i32>>>,
-    leaving_file: PathBuf,
+    /// The parts end when this is dropped.
+    pub tasks: TaskSet,
+    pub driver: Arc<RelayDriver>,
+    pub readiness: Arc<Readiness>,
+    pub token: Option<Token>,
+    /// This and the notice are `None` if Envoy connects to the control plane itself.
+    pub forwarder: Option<Arc<StreamForwarder>>,
+    pub takeover_notice: Option<TakeoverNotice>,
+    name: ProxyName,
 }
 
 impl Prepared {
+    pub fn admin(&self) -> Option<&AdminAddress> {
+        self.bootstrap.admin()
+    }
+
     /// Tells the control plane that no other Envoy follows this one under its name.
-    pub async fn announce_stop(&self, kind: ProxyKind) {
-        if let Some(forwarder) = &self.services.forwarder {
-            let proxy = ProxyName {
-                proxy_type: kind.as_str().to_owned(),
-                mesh: self.plan.identity.mesh.clone(),
-                name: self.plan.identity.name.clone(),
-            };
-            check_in::announce_stop(forwarder, proxy, self.leaving_file.exists()).await;
+    pub async fn announce_stop(&self, dir: &WorkDir) {
+        if let Some(forwarder) = &self.forwarder {
+            let leaves = dir.path().join(check_in::LEAVING_FILE).exists();
+            check_in::announce_stop(forwarder, self.name.clone(), leaves).await;
         }
     }
 }
 
-/// The check before a hot restart. It changes nothing that the running proxy uses.
-pub async fn check_reload(
-    settings: &RunSettings,
-    binary: &Path,
-    dir: &WorkDir,
-    state: &handover::State,
-) -> anyhow::Result<()> {
-    let installed = EnvoyBinary::new(binary, &settings.plan.library);
-    // An Envoy that loads a large mesh beside the running one could exhaust the memory.
-    if let Some(serving) = state.serving()
-        && xds::has_first_use(&serving.bootstrap()?.yaml)
-        && let Some(error) = installed.library_error(dir.path()).await
-    {
-        bail!("the new Envoy would load all services: restart the proxy to accept that: {error}");
-    }
-    let running = &state.hot_restart_version;
-    let new = envoy::hot_restart_version(binary).await?;
-    ensure!(
-        *running == new,
-        "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: \
-         restart the proxy instead"
-    );
-    let plan =
-        outage::reload_plan(&settings.plan, &installed, dir, state.serving().as_ref()).await?;
-    plan.validate(binary, dir).await?;
-    if xds::has_first_use(&plan.bootstrap()?.yaml) {
-        dir.write_secret(handover::READS_CATALOGUE, &[])?;
-    }
-    dir.write_secret(handover::READS_REPORTS, &[])?;
-    dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?)
-        .map(drop)
-}
-
-pub fn checked_plan(dir: &WorkDir) -> anyhow::Result<Plan> {
-    Ok(serde_json::from_str(&read_file(
-        &dir.path().join(CHECKED_PLAN),
-        "plan of the reload",
-    )?)?)
-}
-
-/// Serves the old Envoy of a reload: in full until it is `replaced`, and then only its permissions
-/// until it has exited.
-async fn serve_old_envoy(
-    listener: UnixListener,
-    forwarder: Arc<StreamForwarder>,
-    driver: Arc<RelayDriver>,
-    replaced: oneshot::Receiver<Vec<i32>>,
-) {
-    let earlier_envoys = tokio::select! {
-        biased;
-        pids = replaced => pids.unwrap_or_default(),
-        () = xds::serve(&listener, forwarder, &driver, EnvoyRole::Predecessor) => Vec::new(),
-    };
-
-    if driver.on_took_over() {
-        tokio::select! {
-            () = handover::until_exited(earlier_envoys) => {}
-            () = xds::serve_lingering(&listener, &driver) => {}
-        }
-        driver.on_lingering_exited();
-    }
-    control_plane::park(listener).await;
-}
-
-/// Starts the relays, and returns the configuration that leads the Envoy of this epoch to its own.
-/// The previous Envoy has one until `replaced`.
-fn start_relays(
-    settings: &RunSettings,
-    (proxy, token): (ProxyName, Option<Token>),
-    bootstrap: &Bootstrap,
-    (dir, epoch): (&WorkDir, u32),
-    replaced: oneshot::Receiver<Vec<i32>>,
-    (saved, revision): (Option<&SavedConfiguration>, Arc<ReceivedRevision>),
-    services: &mut Services,
-) -> anyhow::Result<String> {
-    let rerouted = control_plane::reroute(&bootstrap.yaml, &relay_socket(dir, epoch))?;
-    let endpoint = |url: &str| {
-        reqwest::Url::parse(url).ok().map(|url| {
-            (
-                url.host_str().map(str::to_owned),
-                url.port_or_known_default(),
-            )
-        })
-    };
-    // With bootstrapServer.params.xdsHost or xdsPort, the control plane names another address for
-    // xDS than the one that was dialled.
-    let is_dialled = endpoint(&rerouted.server) == endpoint(&bootstrap.origin.url);
-    let nodes = || {
-        if is_dialled {
-            Nodes::new(&settings.plan.control_plane)
-        } else {
-            Nodes::fixed(vec![rerouted.server.clone()]).remembering(&settings.plan.control_plane)
-        }
-    };
-    let new_forwarder =
-        || StreamForwarder::new(nodes(), token.clone(), revision.clone(), &rerouted.ca_pem);
-    let forwarder = Arc::new(new_forwarder()?);
-    services.forwarder = Some(forwarder.clone());
-    let earlier = |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch));
-    if xds::has_session(&bootstrap.yaml) {
-        let is_sidecar = settings.plan.kind() == ProxyKind::Dataplane;
-        let start = RelayStart {
-            epoch,
-            is_sidecar,
-            is_on_first_use: xds::has_first_use(&bootstrap.yaml),
-            saved,
-            ..RelayStart::default()
-        };
-        let driver = &services.driver;
-        driver.start(settings.plan.state_dir().unwrap_or(dir.path()), start);
-        services.tasks.spawn(driver.clone().keep_time());
-        if is_sidecar {
-            denials::start(driver, dir.path(), epoch, &mut services.tasks)
-                .context("cannot write to the work directory")?;
-        }
-    }
-    if services.driver.is_on_first_use() {
-        services
-            .tasks
-            .spawn(services.driver.clone().load_first_uses());
-        let next_admin = AdminAddress::Pipe(dir.socket(NEXT_ADMIN_SOCKET));
-        let admins = bootstrap
-            .admin
-            .iter()
-            .cloned()
-            .chain([next_admin])
-            .collect();
-        services
-            .tasks
-            .spawn(services.driver.clone().watch_warming(admins, epoch));
-        services.tasks.spawn(xds::serve_detour(
-            listen_for_questions(dir, HOLD_SOCKET)?,
-            services.driver.clone(),
-        ));
-    }
-    let listener = listen_privately(&relay_socket(dir, epoch))?;
-    let own = forwarder.clone();
-    let driver = services.driver.clone();
-    services
-        .tasks
-        .spawn(async move { xds::serve(&listener, own, &driver, EnvoyRole::Own).await });
-    if let Some(socket) = earlier(1) {
-        let listener = listen_privately(&socket)?;
-        let previous = Arc::new(new_forwarder()?.yielding_to(forwarder.clone()));
-        let driver = services.driver.clone();
-        services
-            .tasks
-            .spawn(serve_old_envoy(listener, previous, driver, replaced));
-    }
-    // That Envoy stops only when this one has taken over.
-    if let Some(socket) = earlier(2) {
-        services
-            .tasks
-            .spawn(control_plane::park(listen_privately(&socket)?));
-    }
-    if let Some(socket) = earlier(3) {
-        let _ = std::fs::remove_file(socket);
-    }
-    services.tasks.spawn(check_in::run(forwarder, proxy));
-    with_detour(rerouted.config, dir)
-}
-
-/// Returns the library that passes the connections of this epoch's Envoy to the holder.
-fn start_holder(
-    settings: &RunSettings,
-    dir: &WorkDir,
-    epoch: u32,
-    services: &mut Services,
-) -> anyhow::Result<Library> {
-    let holder = ConnectionHolder::new(listen_for_questions(dir, LIBRARY_SOCKET)?)?;
-    let library = Library::new(
-        &settings.plan.library,
-        holder.queues(),
-        &dir.socket(LIBRARY_SOCKET),
-        dir.path(),
-        epoch,
-    )?;
-    services.tasks.spawn(holder.run(services.driver.clone()));
-    let driver = services.driver.clone();
-    services.tasks.spawn(driver.restore_deleted_lists());
-    Ok(library)
-}
-
-/// `epoch` counts the hot restarts so far. Without a plan, this makes one with the control plane,
-/// or takes the saved one.
+/// `epoch` counts the hot restarts so far. Only the first Envoy of a process has no `plan` yet.
+/// `saved` is the xDS configuration that an earlier relay has passed on.
 pub async fn prepare(
     settings: &RunSettings,
     binary: &Path,
@@ -272,218 +76,157 @@ pub async fn prepare(
     plan: Option<Plan>,
     saved: Option<&SavedConfiguration>,
 ) -> anyhow::Result<Prepared> {
-    let last = plan
-        .is_none()
-        .then(|| outage::read(&settings.plan))
-        .flatten();
-    let last_address = last.as_ref().and_then(|last| last.own_address);
-    let known = plan.as_ref().map(|plan| plan.identity.clone());
-    let mut proxy = Proxy::read(&settings.plan, known, last_address).await?;
-    let hint = proxy.check_user()?;
-    let give_hint = || {
-        hint.iter()
-            .for_each(|hint| tracing::warn!(target: LOG_TARGET, "{hint}"))
+    let envoy = EnvoyBinary::new(binary, &settings.plan.library);
+    let mut context = PartContext {
+        dir,
+        driver: Arc::default(),
+        tasks: TaskSet::default(),
     };
-    give_hint();
-    let mut services = Services::start(&settings.services, &proxy, dir);
-    let start = Instant::now();
-    let installed = EnvoyBinary::new(binary, &settings.plan.library);
+
+    // 1. Read who the proxy is.
+    let (proxy, last_good) = read_proxy(&settings.plan, plan.as_ref()).await?;
+
+    // 2. Start what needs no control plane. A machine whose DNS is redirected must resolve other
+    //    names during an outage.
+    let dns = dns::start(configs::dns(settings, &proxy, dir), &mut context);
+    watch_firewall(&proxy, &mut context.tasks);
+
+    // 3. Get the plan, which has the bootstrap configuration, from a node or from the disk.
+    let began = Instant::now();
     let (plan, fallback) = match plan {
         Some(plan) => (plan, Some(FallbackSource::Predecessor)),
-        None => outage::first_plan(&settings.plan, &proxy, &installed, dir, last)
+        None => outage::first_plan(&settings.plan, &proxy, &envoy, dir, last_good)
             .await
-            .inspect_err(|_| give_hint())?,
+            .inspect_err(|_| drop(check_user(&proxy)))?,
     };
-    proxy.identity = plan.identity.clone();
-    let identity = &proxy.identity;
-    let bootstrap = plan.bootstrap()?;
+    let mut bootstrap = plan.bootstrap.envoy.clone();
     let token = Token::load(&settings.plan.token, dir)?;
-    let (predecessor, replaced) = oneshot::channel();
-    let is_renewable = token
-        .as_ref()
-        .is_some_and(|token| Lifetime::of_renewable(&token.current()).is_some());
-    let login = Login::of(&settings.plan.auth, &settings.plan.control_plane)?.zip(token.clone());
-    let is_renewable = is_renewable || login.is_some();
-    if let Some((login, token)) = login {
-        let driver = services.driver.clone();
-        services
-            .tasks
-            .spawn(login.repeat(token, move || driver.handle(RelayEvent::LoginRefused)));
-    }
-    let nodes = &settings.plan.control_plane;
-    let has_several_nodes =
-        nodes.follow_nodes || control_plane::addresses(&nodes.addresses).len() > 1;
-    // The kubelet replaces a Pod's token, which Envoy itself would send until it has expired.
-    let is_in_pod = settings.pod.is_some();
-    let needs_forwarder = is_renewable
-        || is_in_pod
-        || settings.hot_restart
-        || has_several_nodes
-        || xds::has_session(&bootstrap.yaml);
-    if let Some(token) = token
-        .clone()
-        .filter(|_| needs_forwarder || bootstrap.yaml.contains("file_based_metadata"))
-    {
-        services.tasks.spawn(token.follow());
-    }
-    let can_fall_back = plan.reuse != Reuse::Never && fallback.is_some();
-    let driver = services.driver.clone();
-    let revision = Arc::new(ReceivedRevision::load(
-        nodes,
-        can_fall_back || saved.is_some(),
-        move || driver.is(SidecarRelay::has_lasting_certificate),
-    ));
-    let proxy_name = ProxyName {
-        proxy_type: settings.plan.kind().as_str().to_owned(),
-        mesh: identity.mesh.clone(),
-        name: identity.name.clone(),
+    let configs = PartConfigs {
+        settings,
+        proxy: &proxy,
+        plan: &plan,
+        token: token.as_ref(),
+        envoy: &envoy,
+        dir,
+        driver: context.driver.clone(),
+        epoch,
+        saved,
     };
-    let mut config = match needs_forwarder {
-        true => start_relays(
-            settings,
-            (proxy_name, token.clone()),
-            &bootstrap,
-            (dir, epoch),
-            replaced,
-            (saved, revision),
-            &mut services,
-        )?,
-        false => bootstrap.yaml.clone(),
-    };
-    let driver = services.driver.clone();
-    if let Some(writer) = outage::start_writer(&settings.plan, &plan, token.clone(), driver) {
-        services.tasks.spawn(async move {
-            let _writer = writer;
-            std::future::pending::<()>().await;
-        });
-    }
-    match (plan.reuse, fallback) {
-        (Reuse::AtOnce, Some(fallback)) => {
-            services.driver.handle(RelayEvent::FallbackDue(fallback))
-        }
-        (Reuse::InOutage, Some(fallback)) => {
-            let driver = services.driver.clone();
-            services.tasks.spawn(driver.fall_back_in_outage(fallback));
-        }
-        _ => {}
-    }
-    let has_library = plan.has_library && xds::has_first_use(&bootstrap.yaml);
-    services
-        .driver
-        .keep_lists(dir.path(), epoch, has_library)
-        .context("cannot write to the work directory")?;
-    let mut library = has_library
-        .then(|| start_holder(settings, dir, epoch, &mut services))
-        .transpose()
-        .context("cannot hold connections until their services are loaded")?;
-    if services.driver.is(SidecarRelay::is_sidecar) {
-        let minor_version = installed.version().await?.minor();
-        config = denials::add_sink(config, &dir.socket(denials::SINK_SOCKET), minor_version)?;
-        config = application::add_runtime_layer(&config)?;
-        let sink = listen_for_questions(dir, denials::SINK_SOCKET)?;
-        services.tasks.spawn(denials::serve_sink(sink));
 
-        if plan.has_library || plan.closes_connections {
-            library = Closer::open(dir.path(), epoch)?.add_to(library, &settings.plan.library);
-        }
+    // 4. Lead Envoy's xDS through the relay to the nodes, and prepare for their outage.
+    credentials::start(configs.credentials()?, &mut context.tasks);
+    let mut forwarder = None;
+    let mut takeover_notice = None;
+    if configs.needs_forwarding() {
+        let forwarders =
+            forwarding::start(configs.forwarding(), &mut bootstrap, &mut context.tasks)?;
+        forwarder = Some(forwarders.own.clone());
+        takeover_notice = Some(relay::start(configs.relay(), forwarders, &mut context)?);
     }
-    let address = bootstrap
-        .address
-        .parse()
-        .ok()
-        .or_else(|| identity.address.as_deref()?.parse().ok());
-    let port = settings.plan.bootstrap.readiness_port;
-    let listener = readiness::bind(if is_in_pod {
-        pod::everywhere(port)
-    } else {
-        readiness_address(&bootstrap, address, port)
-    })
-    .await?;
-    if let Some(own_pod) = &settings.pod
-        && let Some(port) = own_pod.probe_port
-    {
-        let own = own_pod
-            .ip
-            .or(address)
-            .context("the probe proxy needs INSTANCE_IP")?;
-        let listener = tokio::net::TcpListener::bind(pod::everywhere(port)).await;
-        let listener = listener.with_context(|| {
-            format!(
-                "cannot listen on port {port} for probes: set kuma.io/application-probe-proxy-port"
-            )
-        })?;
-        services
-            .tasks
-            .spawn(Prober::new(own, own_pod.probes.clone()).serve(listener));
+    outage::start(configs.outage(), fallback, &mut context);
+
+    // 5. Hold connections until their service is loaded, and close those of denied clients. Both
+    //    need the relay, and use the library in Envoy.
+    let mut library = first_use::start(configs.first_use(), &mut bootstrap, &mut context)?;
+    if configs.is_sidecar() && bootstrap.mode().has_relay() {
+        denials::start(
+            configs.denials(),
+            &mut bootstrap,
+            &mut library,
+            &mut context,
+        )
+        .await?;
+        // The watch of the application starts later, in `supervise`.
+        application::add_runtime_layer(&mut bootstrap)?;
     }
-    tracing::info!(
-        target: LOG_TARGET,
-        name = %identity.name,
-        mesh = %identity.mesh,
-        work_dir = %dir.path().display(),
-        readiness = %listener.local_addr().map(|a| a.to_string()).unwrap_or_default(),
-        ms = start.elapsed().as_millis() as u64,
-        "{} the bootstrap configuration from {} for {}",
-        if plan.reuse == Reuse::AtOnce { "reusing" } else { "got" },
-        bootstrap.origin.url,
-        binary.display()
-    );
-    if settings.plan.kind() == ProxyKind::Dataplane {
-        services.start_reporting(&settings.services, &proxy, &bootstrap, dir)?;
+
+    // 6. Answer readiness checks and the kubelet's probes. Readiness waits for OPA policies.
+    let mut authorizer = None;
+    if configs.is_sidecar() && ikada_rego::has_evaluator() {
+        authorizer = opa::start(configs::documents(settings, dir), &mut context);
     }
-    let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
-    readiness.wait_for_routes(&services.driver);
-    if settings.plan.kind() == ProxyKind::Dataplane && ikada_rego::has_evaluator() {
-        // A proxy whose socket cannot be opened still serves. Envoy denies the requests that need a
-        // decision.
-        match listen_for_questions(dir, mesh_opa::SOCKET) {
-            Ok(listener) => readiness.wait_for(services.start_authorizer(listener)),
-            Err(e) => tracing::warn!(target: LOG_TARGET, "cannot evaluate OPA policies: {e:#}"),
-        }
+    let config = configs.readiness(&dns, authorizer);
+    let readiness = readiness::start(config, &context.driver, &mut context.tasks)?;
+    if let Some(config) = configs.probes()? {
+        probes::start(config, &mut context.tasks).await?;
     }
-    if let Some(admin) = bootstrap.admin.clone()
-        && settings.plan.kind() == ProxyKind::Dataplane
-    {
-        let opened = listen_for_questions(dir, send::ORDER_SOCKET)
-            .and_then(|listener| Ok((listener, send::add_to_bootstrap(&config, dir)?)));
-        match opened {
-            Ok((listener, with_entrance)) => {
-                config = with_entrance;
-                let reporter =
-                    SidecarReporter::new(readiness.clone(), services.dns_counters.clone());
-                let sender = Sender::new(admin, services.driver.clone(), dir, address, reporter);
-                services.tasks.spawn(sender.serve(listener));
-            }
-            Err(e) => tracing::warn!(
+    log_plan(&configs, &readiness, began);
+
+    // 7. Start the services that only a sidecar has.
+    if configs.is_sidecar() {
+        access_log::start(&configs.access_log(), &mut context.tasks)?;
+        let config = settings.services.rate_limit.as_ref();
+        let limiter = rate_limit::start(config, dir, &mut context.tasks)?;
+        telemetry::start(configs.telemetry(&dns, limiter), &mut context);
+
+        if let Err(e) = send::start(configs.send(&dns, &readiness), &mut bootstrap, &mut context) {
+            tracing::warn!(
                 target: LOG_TARGET,
                 "cannot send calls for `ikadactl why --send`: {e:#}"
-            ),
+            );
         }
     }
-    services.tasks.spawn(readiness::serve(
-        listener,
-        readiness.clone(),
-        services.driver.clone(),
-    ));
+
     Ok(Prepared {
+        name: configs.proxy_name(),
         plan,
-        services,
-        readiness,
-        admin: bootstrap.admin,
-        token,
-        config,
+        bootstrap,
         library,
-        predecessor: Some(predecessor),
-        leaving_file: dir.path().join(check_in::LEAVING_FILE),
+        tasks: context.tasks,
+        driver: context.driver,
+        readiness,
+        token,
+        forwarder,
+        takeover_notice,
     })
 }
 
-/// Beside a TCP admin; with the admin on a socket on loopback, of the proxy's address family.
-fn readiness_address(bootstrap: &Bootstrap, proxy: Option<IpAddr>, port: u16) -> SocketAddr {
-    let ip = match (&bootstrap.admin, proxy) {
-        (Some(AdminAddress::Tcp(ip, _)), _) => *ip,
-        (_, Some(IpAddr::V6(_))) => Ipv6Addr::LOCALHOST.into(),
-        _ => Ipv4Addr::LOCALHOST.into(),
+/// Takes the identity from the `plan`. Without one it reads the definition, and also returns what
+/// the last run has saved for an outage.
+async fn read_proxy(
+    settings: &PlanSettings,
+    plan: Option<&Plan>,
+) -> anyhow::Result<(Proxy, Option<LastGood>)> {
+    let (identity, last_good) = match plan {
+        Some(plan) => (Some(plan.identity.clone()), None),
+        None => (None, outage::read(settings)),
     };
-    SocketAddr::new(ip, port)
+    let last_address = last_good.as_ref().and_then(|it| it.own_address);
+
+    let proxy = Proxy::read(settings, identity, last_address).await?;
+    check_user(&proxy)?;
+    Ok((proxy, last_good))
+}
+
+/// Warns if the firewall's rules are probably for another user. That also explains why no node can
+/// be reached.
+fn check_user(proxy: &Proxy) -> anyhow::Result<()> {
+    if let Some(hint) = proxy.check_user()? {
+        tracing::warn!(target: LOG_TARGET, "{hint}");
+    }
+    Ok(())
+}
+
+/// Reports when the rules of a machine's transparent proxy are gone. Nothing removes those of a
+/// Pod, and those of a CNI plugin would not be recognized.
+fn watch_firewall(proxy: &Proxy, tasks: &mut TaskSet) {
+    if proxy.is_transparent() && !proxy.is_injected {
+        tasks.spawn(ikada_dp_firewall::watch().instrument(debug_span!("firewall")));
+    }
+}
+
+fn log_plan(configs: &PartConfigs<'_>, readiness: &Readiness, began: Instant) {
+    let plan = configs.plan;
+    tracing::info!(
+        target: LOG_TARGET,
+        name = %plan.identity.name,
+        mesh = %plan.identity.mesh,
+        work_dir = %configs.dir.path().display(),
+        readiness = %readiness.address,
+        ms = began.elapsed().as_millis() as u64,
+        "{} the bootstrap configuration from {} for {}",
+        if plan.reuse == Reuse::AtOnce { "reusing" } else { "got" },
+        plan.bootstrap.node(),
+        configs.envoy.path.display()
+    );
 }

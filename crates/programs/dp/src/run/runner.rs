@@ -2,9 +2,10 @@
 
 use super::{
     ReloadStep, RunSettings,
+    check::{check_reload, checked_plan},
     handover::{self, Handover},
     pod,
-    prepare::{Prepared, check_reload, checked_plan, prepare},
+    prepare::{Prepared, prepare},
     supervise::{self, End, Supervision},
     takeover::{self, Takeover, TakeoverError, TakeoverKind},
     warnings::report_warnings,
@@ -13,7 +14,7 @@ use crate::{
     envoy::{self, Envoy, HotRestart, Launch},
     host::workdir::WorkDir,
     plan::{Plan, outage},
-    services::readiness::{self, Readiness},
+    services::readiness::{Readiness, ReadyState},
     xds,
 };
 use anyhow::{Context, anyhow, bail};
@@ -173,22 +174,21 @@ impl Runner<'_> {
         {
             self.saved = None;
             envoy.keep_output();
-            if let Some(replaced) = prepared.predecessor.take() {
+            if let Some(notice) = prepared.takeover_notice.take() {
                 let handover = self.handover.as_ref();
                 let earlier_envoys = handover.map(|it| it.state.predecessors.clone());
                 // Nobody listens if this is the first Envoy.
-                let _ = replaced.send(earlier_envoys.unwrap_or_default());
+                let _ = notice.send(earlier_envoys.unwrap_or_default());
             }
             prepared
-                .services
                 .tasks
                 .spawn(report_ready(prepared.readiness.clone(), Instant::now()));
-            let driver = prepared.services.driver.clone();
+            let driver = prepared.driver.clone();
             let saving = outage::start_saving(&self.settings.plan, &prepared.plan, &driver);
             let mut while_serving = TaskSet::default();
             while_serving.spawn(report_warnings(driver.clone()));
             if driver.has_relay() {
-                while_serving.spawn(xds::sweep(driver.clone(), prepared.admin.clone()));
+                while_serving.spawn(xds::sweep(driver.clone(), prepared.admin().cloned()));
             }
             let end = match start_outcome {
                 StartOutcome::KeptWhileStopping => Ok(End::Stop { is_drained: false }),
@@ -220,8 +220,7 @@ impl Runner<'_> {
             let plan = match (end, start_outcome) {
                 (Ok(End::Stop { is_drained }), _) => {
                     if let Some(admin) = prepared
-                        .admin
-                        .as_ref()
+                        .admin()
                         .filter(|_| is_drained && self.settings.pod.is_some())
                     {
                         pod::finish_responses(admin).await;
@@ -235,11 +234,10 @@ impl Runner<'_> {
                         &mut envoy,
                         &mut self.signals.exit,
                         &prepared.readiness,
-                        prepared.admin.as_ref(),
+                        prepared.admin(),
                         drain_time,
                     );
-                    let ((), stopped) =
-                        tokio::join!(prepared.announce_stop(self.settings.plan.kind()), stop);
+                    let ((), stopped) = tokio::join!(prepared.announce_stop(&self.dir), stop);
                     stopped.map(|()| None)
                 }
                 (Ok(End::Failed(failure)), StartOutcome::TookOverFrom(previous))
@@ -296,12 +294,12 @@ impl Runner<'_> {
             };
             if !matches!(plan, Ok(Some(_))) {
                 // Envoy has failed, or the proxy may have moved while it drained.
-                prepared.announce_stop(self.settings.plan.kind()).await;
+                prepared.announce_stop(&self.dir).await;
             }
             envoy.finish_output().await;
             drop(saving);
             while_serving.shutdown().await;
-            prepared.services.tasks.shutdown().await;
+            prepared.tasks.shutdown().await;
             if let Some(plan) = plan? {
                 self.handover.iter_mut().for_each(Handover::start_over);
                 next = self.start(Some(plan)).await?;
@@ -328,9 +326,7 @@ impl Runner<'_> {
             handover.state.hot_restart_version = envoy::hot_restart_version(&self.binary).await?;
             handover.announce()?;
         }
-        let config = self
-            .dir
-            .write_secret("bootstrap.yaml", prepared.config.as_bytes())?;
+        let config = prepared.bootstrap.write(&self.dir, "bootstrap.yaml")?;
         let hot_restart = self
             .settings
             .hot_restart
@@ -355,13 +351,12 @@ impl Runner<'_> {
             launch: launch(self.settings, &self.binary, prepared),
             hot_restart: hot_restart(self.settings, self.dir.path(), self.epoch()),
             dir: &self.dir,
-            config: &prepared.config,
-            admin: prepared.admin.as_ref(),
+            bootstrap: &prepared.bootstrap,
             served,
-            driver: &prepared.services.driver,
+            driver: &prepared.driver,
             timeout,
             hang_timeout: self.settings.envoy.hang_timeout,
-            forwarder: prepared.services.forwarder.as_deref(),
+            forwarder: prepared.forwarder.as_deref(),
             kind,
         };
         takeover.run(self.signals.exit.received()).await
@@ -408,15 +403,15 @@ impl Runner<'_> {
         .await?;
         prepared.readiness.inherit();
         let taken = async {
-            let served = match serving.bootstrap()?.admin {
-                Some(admin) => takeover::active_config(&admin)
+            let served = match serving.bootstrap.envoy.admin() {
+                Some(admin) => takeover::active_config(admin)
                     .await
                     .context("the old Envoy does not say what it serves")?,
                 None => None,
             };
             prepared
                 .readiness
-                .set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
+                .set_admin_lost(matches!(prepared.admin(), Some(AdminAddress::Tcp(..))));
             self.take_over(
                 &prepared,
                 served,
@@ -444,9 +439,9 @@ impl Runner<'_> {
     /// The old Envoy may have followed the control plane during an attempt. What was saved before
     /// that would roll it back.
     async fn end_attempt(&mut self, mut prepared: Prepared) {
-        let driver = &prepared.services.driver;
+        let driver = &prepared.driver;
         self.saved = driver.read(SidecarRelay::save_predecessor).flatten();
-        prepared.services.tasks.shutdown().await;
+        prepared.tasks.shutdown().await;
     }
 
     /// Continues a reload in the new program. If the new Envoy fails, this program serves the old
@@ -464,7 +459,6 @@ impl Runner<'_> {
         let old = Envoy::adopt(Pid::from_raw(*old))?;
         tokio::spawn(handover::reap(earlier.to_vec()));
         let checked = checked_plan(&self.dir)?;
-        // Earlier versions do not pass their plan on.
         let serving = state.serving().unwrap_or_else(|| checked.clone());
         let is_outage = checked.ends_outage_of(&serving);
         let error = match self.replace(checked, &serving, old.pid()).await {
@@ -488,7 +482,7 @@ impl Runner<'_> {
         prepared.readiness.inherit();
         prepared
             .readiness
-            .set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
+            .set_admin_lost(matches!(prepared.admin(), Some(AdminAddress::Tcp(..))));
         let start_outcome = match error {
             TakeoverError::Stopping => StartOutcome::KeptWhileStopping,
             // An Envoy that is restarted would lack the same configuration.
@@ -514,7 +508,7 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
     let mut told = false;
     loop {
         match readiness.state().await {
-            (_, "READY") => {
+            ReadyState::Ready => {
                 notify(NotifyState::Ready);
                 return tracing::info!(
                     target: LOG_TARGET,
@@ -522,8 +516,8 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
                     "the proxy is ready"
                 );
             }
-            (_, "TERMINATING") => return,
-            (_, readiness::LISTENERS_REJECTED) if !told => {
+            ReadyState::Terminating => return,
+            ReadyState::ListenersRejected if !told => {
                 told = true;
                 tracing::warn!(
                     target: LOG_TARGET,

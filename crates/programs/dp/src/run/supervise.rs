@@ -10,7 +10,10 @@ use crate::{
     envoy::{self, Envoy, EnvoyBinary, watchdog},
     host::workdir::WorkDir,
     plan::Plan,
-    services::{application, readiness::Readiness},
+    services::{
+        application,
+        readiness::{Readiness, ReadyState},
+    },
 };
 use anyhow::{anyhow, ensure};
 use futures::future::{FutureExt, LocalBoxFuture, OptionFuture};
@@ -77,7 +80,7 @@ impl Supervision<'_> {
     /// Replaces this process by a hot restart if it can. Otherwise a `change` that cuts the proxy
     /// off gets the plan for a restart.
     async fn replace(&self, envoy: Pid, change: Option<Change>) -> anyhow::Result<Plan> {
-        let is_ready = self.prepared.readiness.state().await.1 == "READY";
+        let is_ready = self.prepared.readiness.state().await == ReadyState::Ready;
         let is_outage = change.as_ref().is_some_and(Change::is_outage);
         if let Some(handover) = self
             .handover
@@ -89,7 +92,7 @@ impl Supervision<'_> {
                     "checking the installed ikada-dp and Envoy for a hot restart"
                 );
                 let Err(error) = handover
-                    .reload(envoy, &self.prepared.plan, &self.prepared.services.driver)
+                    .reload(envoy, &self.prepared.plan, &self.prepared.driver)
                     .await;
                 if !is_outage {
                     return Err(error);
@@ -121,7 +124,7 @@ impl Supervision<'_> {
     async fn watch_application(&self) -> Infallible {
         let prepared = self.prepared;
         let is_watched = self.settings.watch_application && self.settings.pod.is_none();
-        if let Some(admin) = prepared.admin.as_ref().filter(|_| is_watched) {
+        if let Some(admin) = prepared.admin().filter(|_| is_watched) {
             let identity = &prepared.plan.identity;
             application::watch(identity, admin, &prepared.readiness, self.dir).await;
         }
@@ -132,7 +135,7 @@ impl Supervision<'_> {
     async fn drain_on_request(&self) {
         if self.handover.is_some() {
             let prepared = self.prepared;
-            let admin = prepared.admin.as_ref();
+            let admin = prepared.admin();
             match drain::serve(
                 self.dir,
                 &prepared.readiness,
@@ -166,12 +169,8 @@ impl Supervision<'_> {
         } = signals;
         let settings = self.settings;
         let pid = envoy.pid();
-        let admin = &self.prepared.admin;
-        let mut hang = std::pin::pin!(watchdog::hang(
-            admin.as_ref(),
-            pid,
-            settings.envoy.hang_timeout
-        ));
+        let admin = self.prepared.admin();
+        let mut hang = std::pin::pin!(watchdog::hang(admin, pid, settings.envoy.hang_timeout));
         let mut application = std::pin::pin!(self.watch_application());
         let mut drained = std::pin::pin!(self.drain_on_request().fuse());
         let watch = |pause| {
@@ -202,7 +201,7 @@ impl Supervision<'_> {
                 _ = user2.recv() => {
                     if !std::mem::replace(&mut is_drained, true) {
                         tracing::info!(target: LOG_TARGET, "draining the inbound listeners");
-                        order(admin.as_ref(), "/drain_listeners?inboundonly&graceful&skip_exit").await;
+                        order(admin, "/drain_listeners?inboundonly&graceful&skip_exit").await;
                     }
                 }
                 Some(_) = OptionFuture::from(hangup.as_mut().map(|signal| signal.recv())) => reason = Some(None),

@@ -3,7 +3,7 @@
 
 use crate::host::sockets::open_fifo;
 use anyhow::Context;
-use ikada_dp_common::{logging::ThrottledWarning, net::within};
+use ikada_dp_common::{logging::ThrottledWarning, net::within, tasks::TaskSet};
 use serde::Deserialize;
 use std::{
     collections::HashMap,
@@ -36,8 +36,15 @@ const RETRY: Duration = Duration::from_millis(500);
 /// How long lines wait for their receiver, and a connection for lines.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
 
+/// Creates the FIFO at this path, and forwards its lines.
+#[tracing::instrument(name = "access_log", level = "debug", skip_all)]
+pub fn start(fifo: &Path, tasks: &mut TaskSet) -> anyhow::Result<()> {
+    tasks.spawn(Streamer::create(fifo)?.run());
+    Ok(())
+}
+
 /// The FIFO, open for reading; removed when dropped.
-pub struct Streamer {
+struct Streamer {
     path: PathBuf,
     receiver: pipe::Receiver,
 }
@@ -96,7 +103,7 @@ impl Queue {
     }
 }
 
-/// Address and text of a line: JSON, or `address;text` of older control planes.
+/// Address and text of a line: JSON, or `address;text` of older versions of Kuma.
 fn parse(line: &str) -> Option<(String, String)> {
     if line.starts_with('{') {
         let line: Line = serde_json::from_str(line).ok()?;
@@ -115,7 +122,7 @@ impl Streamer {
     ///
     /// # Errors
     /// It cannot be made.
-    pub fn create(path: &Path) -> anyhow::Result<Streamer> {
+    fn create(path: &Path) -> anyhow::Result<Streamer> {
         let receiver = open_fifo(path, 0o666)
             .with_context(|| format!("cannot create the access log pipe {}", path.display()))?;
         Ok(Streamer {
@@ -125,7 +132,7 @@ impl Streamer {
     }
 
     /// Streams until dropped.
-    pub async fn run(mut self) {
+    async fn run(mut self) {
         let mut queues = HashMap::<String, Queue>::new();
         let all_queues = Arc::new(Semaphore::new(ALL_QUEUES_BYTES));
         let mut reader = BufReader::with_capacity(MAX_LINE, &mut self.receiver);

@@ -12,6 +12,7 @@ use ikada_dp_common::{
     host::Family,
     logging::ThrottledWarning,
     net::{HttpConnection, accept_all, collect, serve_http, within},
+    tasks::TaskSet,
 };
 use ikada_pki::tls::{Trust, client_config};
 use percent_encoding::percent_decode_str;
@@ -50,7 +51,26 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-pub struct Prober {
+pub struct ProbeConfig {
+    pub listen: SocketAddr,
+    /// The Pod's own address.
+    pub application: IpAddr,
+    /// The paths that injection has listed.
+    pub allowed: Vec<String>,
+}
+
+#[tracing::instrument(name = "probes", level = "debug", skip_all)]
+pub async fn start(config: ProbeConfig, tasks: &mut TaskSet) -> anyhow::Result<()> {
+    let port = config.listen.port();
+    let listener = TcpListener::bind(config.listen).await.with_context(|| {
+        format!("cannot listen on port {port} for probes: set kuma.io/application-probe-proxy-port")
+    })?;
+
+    tasks.spawn(Prober::new(config.application, config.allowed).serve(listener));
+    Ok(())
+}
+
+struct Prober {
     address: IpAddr,
     /// If it is empty, as under Kuma's injector, every path is served.
     allowed: Vec<String>,
@@ -83,7 +103,7 @@ fn option<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 impl Prober {
-    pub fn new(address: IpAddr, allowed: Vec<String>) -> Arc<Prober> {
+    fn new(address: IpAddr, allowed: Vec<String>) -> Arc<Prober> {
         Arc::new(Prober {
             address,
             allowed,
@@ -92,7 +112,7 @@ impl Prober {
     }
 
     /// Serves until dropped.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener) {
+    async fn serve(self: Arc<Self>, listener: TcpListener) {
         let serve = |stream| {
             let prober = self.clone();
             serve_http(stream, move |request| {

@@ -23,6 +23,7 @@ pub fn read_redis_url(file: &Path) -> anyhow::Result<(String, Redis)> {
 }
 
 /// Starts the service if it has settings. It ends with the `tasks`.
+#[tracing::instrument(name = "rate_limit", level = "debug", skip_all)]
 pub fn start(
     settings: Option<&RateLimitSettings>,
     dir: &WorkDir,

@@ -10,6 +10,7 @@ use ikada_dp_common::{
     admin::{self, AdminAddress},
     dynamic::Latest,
     net::{accept_all, serve_http},
+    tasks::TaskSet,
 };
 use ikada_dp_opa::Authorizer;
 use ikada_instance_health::InstanceHealth;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -31,18 +32,38 @@ const ENVOY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Once Envoy is ready, the names of the mesh are waited for this long.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Envoy asks for [`LAST_RESORT_PATH`] every second, until a node of 0.4.0 replaces its checks.
+/// Envoy asks for [`LAST_RESORT_PATH`] every second, until a node of Kuma replaces its checks.
 const LAST_RESORT_CHECK_EXPIRY: Duration = Duration::from_secs(30);
 
 /// Envoy's counts of the listener updates that it has applied and rejected.
 const LISTENER_UPDATES: &str =
     "/stats?filter=%5Elistener_manager%5C.lds%5C.update_(success%7Crejected)$";
 
-/// The answer of a new proxy whose listeners Envoy has rejected.
-pub const LISTENERS_REJECTED: &str = "NOT_READY: Envoy has rejected its listeners";
+/// Whether the proxy may get traffic.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum ReadyState {
+    Ready,
+    NotReady,
+    /// Envoy has rejected the listeners of a new proxy.
+    ListenersRejected,
+    /// The OPA policy of a new proxy is not compiled.
+    PolicyMissing,
+    Terminating,
+}
 
-/// The answer of a new proxy whose OPA policy is not compiled.
-const NO_POLICY: &str = "NOT_READY: the OPA policy is not compiled";
+impl ReadyState {
+    /// The response to `/ready`.
+    fn answer(self) -> (StatusCode, &'static str) {
+        let text = match self {
+            ReadyState::Ready => return (StatusCode::OK, "READY"),
+            ReadyState::NotReady => "NOT_READY",
+            ReadyState::ListenersRejected => "NOT_READY: Envoy has rejected its listeners",
+            ReadyState::PolicyMissing => "NOT_READY: the OPA policy is not compiled",
+            ReadyState::Terminating => "TERMINATING",
+        };
+        (StatusCode::SERVICE_UNAVAILABLE, text)
+    }
+}
 
 /// Whether an answer to Envoy's `/ready` is that of an Envoy which serves, but fails its health
 /// check.
@@ -50,15 +71,53 @@ pub fn is_draining(answer: &Response<Bytes>) -> bool {
     answer.body().trim_ascii() == b"DRAINING"
 }
 
-/// Shared state of the reporter.
-#[derive(Debug)]
+pub struct ReadinessConfig {
+    pub listen: SocketAddr,
+    /// An Envoy without an admin API counts as ready.
+    pub admin: Option<AdminAddress>,
+    /// A new proxy waits a while for these names, if it needs them.
+    pub records: Option<Latest<Records>>,
+    /// A new proxy is not ready before this has compiled its OPA policy.
+    pub authorizer: Option<Arc<Authorizer>>,
+}
+
+/// Serves the readiness port. It may be reachable from outside, so it has only `/ready`,
+/// [`LAST_RESORT_PATH`], [`ANSWERS_PATH`] and the counts of `/services`.
+#[tracing::instrument(name = "readiness", level = "debug", skip_all)]
+pub fn start(
+    config: ReadinessConfig,
+    driver: &Arc<RelayDriver>,
+    tasks: &mut TaskSet,
+) -> anyhow::Result<Arc<Readiness>> {
+    let listener = bind(config.listen)?;
+    let readiness = Arc::new(Readiness {
+        address: listener.local_addr()?,
+        admin: config.admin,
+        records: config.records,
+        authorizer: config.authorizer,
+        driver: driver.clone(),
+        has_policy: AtomicBool::new(false),
+        envoy_ready: OnceLock::new(),
+        has_listeners: AtomicBool::new(false),
+        terminating: AtomicBool::new(false),
+        is_inherited: AtomicBool::new(false),
+        is_admin_lost: AtomicBool::new(false),
+        last_resort_check: Mutex::new(None),
+        watched_health: Mutex::new(None),
+    });
+
+    tasks.spawn(serve(listener, readiness.clone()));
+    Ok(readiness)
+}
+
+/// What the readiness port answers from.
 pub struct Readiness {
-    /// `None`: Envoy has no admin; it counts as ready.
+    pub address: SocketAddr,
     admin: Option<AdminAddress>,
-    /// `None`: nobody needs them.
     records: Option<Latest<Records>>,
-    authorizer: OnceLock<Arc<Authorizer>>,
-    driver: OnceLock<Weak<RelayDriver>>,
+    authorizer: Option<Arc<Authorizer>>,
+    /// A new proxy is not ready before Envoy has accepted the routes of the relay's listeners.
+    driver: Arc<RelayDriver>,
     /// The proxy has had no OPA policy, or a compiled one. A later policy never takes it out of
     /// service.
     has_policy: AtomicBool,
@@ -77,51 +136,41 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Not terminating.
-    pub fn new(admin: Option<AdminAddress>, records: Option<Latest<Records>>) -> Arc<Readiness> {
-        Arc::new(Readiness {
-            admin,
-            records,
-            authorizer: OnceLock::new(),
-            driver: OnceLock::new(),
-            has_policy: AtomicBool::new(false),
-            envoy_ready: OnceLock::new(),
-            has_listeners: AtomicBool::new(false),
-            terminating: AtomicBool::new(false),
-            is_inherited: AtomicBool::new(false),
-            is_admin_lost: AtomicBool::new(false),
-            last_resort_check: Mutex::new(None),
-            watched_health: Mutex::new(None),
-        })
-    }
     /// From now on the answer is 503 `TERMINATING`.
     pub fn terminate(&self) {
         self.terminating.store(true, Ordering::Relaxed);
     }
+
     /// The proxy was ready under the previous program. What keeps a new proxy from being ready does
     /// not apply to it.
     pub fn inherit(&self) {
         self.is_inherited.store(true, Ordering::Relaxed);
     }
+
     pub fn set_admin_lost(&self, is_lost: bool) {
         self.is_admin_lost.store(is_lost, Ordering::Relaxed);
     }
+
     pub fn set_watched_health(&self, health: InstanceHealth) {
         *self.watched_health.lock() = Some(health);
     }
+
     pub fn watched_health(&self) -> Option<InstanceHealth> {
         *self.watched_health.lock()
     }
+
     /// The health for which the watch has made Envoy fail its check, if it has.
     fn fault_of_application(&self) -> Option<InstanceHealth> {
         self.watched_health()
             .filter(|health| *health != InstanceHealth::Ready)
     }
+
     /// Whether the node keeps the proxy as a last resort when Envoy fails its check.
     pub fn has_last_resorts(&self) -> bool {
         let check = *self.last_resort_check.lock();
         check.is_some_and(|time| time.elapsed() < LAST_RESORT_CHECK_EXPIRY)
     }
+
     /// The watch's result, unless the owner has stopped the proxy or has drained it through Envoy's
     /// admin API.
     pub async fn health(&self) -> InstanceHealth {
@@ -142,25 +191,16 @@ impl Readiness {
             None => InstanceHealth::Ready,
         }
     }
+
     async fn answer_last_resort_check(&self) -> (StatusCode, &'static str) {
         *self.last_resort_check.lock() = Some(Instant::now());
         check_result(self.health().await.encode().is_last_resort, "DRAINING")
     }
-    /// A new proxy is not ready before this has compiled its OPA policy.
-    pub fn wait_for(&self, authorizer: Arc<Authorizer>) {
-        self.authorizer.get_or_init(|| authorizer);
-    }
-    /// A new proxy is not ready before Envoy has accepted the routes of the relay's listeners.
-    pub fn wait_for_routes(&self, driver: &Arc<RelayDriver>) {
-        self.driver.get_or_init(|| Arc::downgrade(driver));
-    }
-    fn start(&self) -> Option<ListenerStart> {
-        self.driver.get()?.upgrade()?.listener_start()
-    }
+
     async fn lacks_policy(&self) -> bool {
         let Some(authorizer) = self
             .authorizer
-            .get()
+            .as_ref()
             .filter(|_| !self.has_policy.load(Ordering::Relaxed))
         else {
             return false;
@@ -169,6 +209,7 @@ impl Readiness {
         self.has_policy.fetch_or(is_ready, Ordering::Relaxed);
         !is_ready
     }
+
     fn waits_for_records(&self) -> bool {
         self.envoy_ready.get_or_init(Instant::now).elapsed() < RECORDS_TIMEOUT
             && self
@@ -176,11 +217,12 @@ impl Readiness {
                 .as_ref()
                 .is_some_and(|records| records.borrow().is_none())
     }
+
     /// Envoy calls itself ready after its first listener update, also when it has rejected that
     /// update. A proxy that has listeners already keeps them when it rejects a later update, and
     /// stays ready.
     async fn lacks_listeners(&self, admin: &AdminAddress) -> bool {
-        if self.start() == Some(ListenerStart::Rejected) {
+        if self.driver.listener_start() == Some(ListenerStart::Rejected) {
             return true;
         }
         if self.has_listeners.load(Ordering::Relaxed) {
@@ -202,43 +244,39 @@ impl Readiness {
         self.has_listeners.fetch_or(applied, Ordering::Relaxed);
         !applied && happened("update_rejected: ")
     }
-    async fn envoy_status(&self, admin: &AdminAddress) -> anyhow::Result<StatusCode> {
-        let answer = admin::fetch(admin, http::Request::get("/ready"), ENVOY_TIMEOUT).await?;
-        // The proxy stays ready, because the application's next start may wait for that.
-        if is_draining(&answer) && self.fault_of_application().is_some() {
-            return Ok(StatusCode::OK);
-        }
-        Ok(answer.status())
+
+    async fn is_envoy_ready(&self, admin: &AdminAddress) -> bool {
+        let answer = admin::fetch(admin, http::Request::get("/ready"), ENVOY_TIMEOUT).await;
+        answer.is_ok_and(|answer| {
+            // The proxy stays ready, because the application's next start may wait for that.
+            let is_drained_by_watch = is_draining(&answer) && self.fault_of_application().is_some();
+            answer.status() == StatusCode::OK || is_drained_by_watch
+        })
     }
-    /// Status and text.
-    pub async fn state(&self) -> (StatusCode, &'static str) {
+
+    pub async fn state(&self) -> ReadyState {
         if self.terminating.load(Ordering::Relaxed) {
-            return (StatusCode::SERVICE_UNAVAILABLE, "TERMINATING");
+            return ReadyState::Terminating;
         }
-        let Some(admin) = self
-            .admin
-            .as_ref()
-            .filter(|_| !self.is_admin_lost.load(Ordering::Relaxed))
-        else {
-            return (StatusCode::OK, "READY");
+        let admin = match &self.admin {
+            Some(admin) if !self.is_admin_lost.load(Ordering::Relaxed) => admin,
+            _ => return ReadyState::Ready,
         };
-        match self.envoy_status(admin).await {
-            Ok(status) if status == StatusCode::OK && self.lacks_policy().await => {
-                (StatusCode::SERVICE_UNAVAILABLE, NO_POLICY)
-            }
-            Ok(status) if status == StatusCode::OK && self.is_inherited.load(Ordering::Relaxed) => {
-                (StatusCode::OK, "READY")
-            }
-            Ok(_) if self.start() == Some(ListenerStart::Pending) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY")
-            }
-            Ok(status) if status == StatusCode::OK && self.lacks_listeners(admin).await => {
-                (StatusCode::SERVICE_UNAVAILABLE, LISTENERS_REJECTED)
-            }
-            Ok(status) if status == StatusCode::OK && !self.waits_for_records() => {
-                (StatusCode::OK, "READY")
-            }
-            _ => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"),
+
+        if !self.is_envoy_ready(admin).await {
+            ReadyState::NotReady
+        } else if self.lacks_policy().await {
+            ReadyState::PolicyMissing
+        } else if self.is_inherited.load(Ordering::Relaxed) {
+            ReadyState::Ready
+        } else if self.driver.listener_start() == Some(ListenerStart::Pending) {
+            ReadyState::NotReady
+        } else if self.lacks_listeners(admin).await {
+            ReadyState::ListenersRejected
+        } else if self.waits_for_records() {
+            ReadyState::NotReady
+        } else {
+            ReadyState::Ready
         }
     }
 }
@@ -251,11 +289,7 @@ fn check_result(passes: bool, failure: &'static str) -> (StatusCode, &'static st
     }
 }
 
-/// Binds the port; serving starts with [`serve`].
-///
-/// # Errors
-/// The port is taken.
-pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     let open = || {
         std::net::TcpListener::bind(address)
             .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
@@ -270,27 +304,20 @@ pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
         })
 }
 
-/// Serves until dropped. The port may be reachable from outside, so it has only `/ready`,
-/// [`LAST_RESORT_PATH`], [`ANSWERS_PATH`] and the counts of `/services`.
-pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, driver: Arc<RelayDriver>) {
+async fn serve(listener: TcpListener, readiness: Arc<Readiness>) {
     let serve = |stream| {
         let readiness = readiness.clone();
-        let driver = driver.clone();
         serve_http(stream, move |request| {
-            answer(request.uri().clone(), readiness.clone(), driver.clone())
+            answer(request.uri().clone(), readiness.clone())
         })
     };
     accept_all(|| listener.accept(), serve).await;
 }
 
-async fn answer(
-    uri: http::Uri,
-    readiness: Arc<Readiness>,
-    driver: Arc<RelayDriver>,
-) -> Response<Full<Bytes>> {
+async fn answer(uri: http::Uri, readiness: Arc<Readiness>) -> Response<Full<Bytes>> {
     if uri.path() == "/services" {
-        let mut response =
-            Response::new(Full::from(serde_json::json!(driver.status()).to_string()));
+        let status = serde_json::json!(readiness.driver.status());
+        let mut response = Response::new(Full::from(status.to_string()));
         response.headers_mut().insert(
             "content-type",
             http::HeaderValue::from_static("application/json"),
@@ -298,7 +325,7 @@ async fn answer(
         return response;
     }
     let (status, text) = match uri.path() {
-        "/ready" => readiness.state().await,
+        "/ready" => readiness.state().await.answer(),
         ANSWERS_PATH => check_result(readiness.health().await.encode().has_answers, "FAILING"),
         LAST_RESORT_PATH => readiness.answer_last_resort_check().await,
         _ => (StatusCode::NOT_FOUND, "404 page not found\n"),
@@ -319,6 +346,20 @@ async fn answer(
 mod tests {
     use super::*;
 
+    fn start_on(
+        port: u16,
+        admin: Option<AdminAddress>,
+        tasks: &mut TaskSet,
+    ) -> anyhow::Result<Arc<Readiness>> {
+        let config = ReadinessConfig {
+            listen: ([127, 0, 0, 1], port).into(),
+            admin,
+            records: None,
+            authorizer: None,
+        };
+        start(config, &Arc::default(), tasks)
+    }
+
     async fn get(port: u16, path: &str) -> StatusCode {
         let at = AdminAddress::Tcp("127.0.0.1".parse().unwrap(), port);
         admin::call(&at, http::Method::GET, path, Duration::from_secs(2))
@@ -337,7 +378,9 @@ mod tests {
                 }));
             }
         });
-        let readiness = Readiness::new(Some(AdminAddress::Tcp(address.ip(), address.port())), None);
+        let mut tasks = TaskSet::default();
+        let admin = AdminAddress::Tcp(address.ip(), address.port());
+        let readiness = start_on(0, Some(admin), &mut tasks).unwrap();
 
         assert_eq!(readiness.health().await, InstanceHealth::Drained);
         readiness.set_watched_health(InstanceHealth::Stopped);
@@ -347,42 +390,33 @@ mod tests {
     #[tokio::test]
     async fn asks_envoy_and_ends_with_terminating() {
         // Another reporter plays Envoy's admin: ready, then not.
-        let envoy = Readiness::new(None, None);
-        let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let envoy_port = listener.local_addr().unwrap().port();
-        tokio::spawn(serve(listener, envoy.clone(), Arc::default()));
-        let readiness = Readiness::new(
-            Some(AdminAddress::Tcp("127.0.0.1".parse().unwrap(), envoy_port)),
-            None,
-        );
-        let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        tokio::spawn(serve(listener, readiness.clone(), Arc::default()));
+        let mut tasks = TaskSet::default();
+        let envoy = start_on(0, None, &mut tasks).unwrap();
+        let admin = AdminAddress::Tcp(envoy.address.ip(), envoy.address.port());
+        let readiness = start_on(0, Some(admin), &mut tasks).unwrap();
+        let port = readiness.address.port();
+
         assert_eq!(get(port, "/ready").await, StatusCode::OK);
         assert_eq!(get(port, "/config_dump").await, StatusCode::NOT_FOUND);
         assert!(!readiness.has_last_resorts());
-        // A node of 0.5.0 adds this query.
-        assert_eq!(
-            get(port, "/last-resort?defaults=0.5.0").await,
-            StatusCode::OK
-        );
+        assert_eq!(get(port, LAST_RESORT_PATH).await, StatusCode::OK);
         assert!(readiness.has_last_resorts());
+
         envoy.terminate();
         assert_eq!(
-            readiness.state().await,
+            readiness.state().await.answer(),
             (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY")
         );
+
         readiness.terminate();
         assert!(get(port, LAST_RESORT_PATH).await.is_server_error());
-        assert_eq!(readiness.state().await.1, "TERMINATING");
-        assert!(
-            bind(([127, 0, 0, 1], port).into())
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("--readiness-port")
-        );
-        let nobody = Readiness::new(Some(AdminAddress::Pipe("/nonexistent.sock".into())), None);
-        assert_eq!(nobody.state().await.1, "NOT_READY");
+        assert_eq!(readiness.state().await.answer().1, "TERMINATING");
+
+        let taken = start_on(port, None, &mut tasks).err().unwrap();
+        assert!(taken.to_string().contains("--readiness-port"));
+
+        let nobody = AdminAddress::Pipe("/nonexistent.sock".into());
+        let readiness = start_on(0, Some(nobody), &mut tasks).unwrap();
+        assert_eq!(readiness.state().await, ReadyState::NotReady);
     }
 }

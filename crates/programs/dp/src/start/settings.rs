@@ -84,8 +84,6 @@ impl Run {
             refresh_interval: self.dynamic_configuration_interval,
             dns_upstream: self.dns.dns_upstream.clone(),
             logs_dns_queries: self.dns.dns_enable_logging,
-            is_resumed: self.reload_step.is_some(),
-            host_ip: self.host_ip.clone(),
             rate_limit: self.rate_limit_service.then(|| RateLimitSettings {
                 redis_url_file: self.redis_url_file.clone(),
             }),

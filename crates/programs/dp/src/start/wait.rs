@@ -129,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn localhost_finds_a_proxy_on_either_loopback_address() {
-        use crate::services::readiness::{Readiness, bind, serve};
+        use crate::services::readiness::{self, ReadinessConfig};
         // Containers often have no IPv6.
         let addresses: &[&str] = if std::net::TcpListener::bind("[::1]:0").is_ok() {
             &["127.0.0.1", "::1"]
@@ -137,18 +137,16 @@ mod tests {
             &["127.0.0.1"]
         };
         for ip in addresses {
-            let listener = bind((ip.parse::<IpAddr>().unwrap(), 0).into())
-                .await
-                .unwrap();
-            let url = format!(
-                "http://LocalHost:{}/ready",
-                listener.local_addr().unwrap().port()
-            );
-            tokio::spawn(serve(
-                listener,
-                Readiness::new(None, None),
-                Default::default(),
-            ));
+            let config = ReadinessConfig {
+                listen: (ip.parse::<IpAddr>().unwrap(), 0).into(),
+                admin: None,
+                records: None,
+                authorizer: None,
+            };
+            let mut tasks = ikada_dp_common::tasks::TaskSet::default();
+            let readiness = readiness::start(config, &Default::default(), &mut tasks).unwrap();
+            let url = format!("http://LocalHost:{}/ready", readiness.address.port());
+
             run(&Wait {
                 timeout: Duration::from_secs(30),
                 ..args(&url)

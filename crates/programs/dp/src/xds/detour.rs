@@ -1,15 +1,15 @@
-//! The way in which `ikada-dp` 0.3.0 holds a connection. The old Envoy of a reload from or to that
-//! release uses it, and its connections may come back through the new one. So does an Envoy whose
-//! library's lists cannot be written, and one that starts from a saved configuration although it
-//! cannot take the library.
+//! Holds a connection to a service that is not loaded, where the library cannot. That is so if the
+//! library's lists cannot be written, and for an Envoy that starts from a saved configuration
+//! although it cannot take the library. The old Envoy of a reload to a plan without first use
+//! holds its connections in this way too.
 //!
 //! Envoy holds a connection in a rate limit filter, which asks [`serve_detour`]. Then Envoy
 //! connects to a socket of its own, names the original addresses in a PROXY protocol header, and
 //! hands the connection to the service's listener.
 
-use super::{RelayDriver, has_first_use};
+use super::RelayDriver;
 use crate::{
-    envoy::static_resources::{add_static, pipe_cluster},
+    envoy::bootstrap::{EnvoyBootstrap, XdsMode, pipe_cluster},
     host::workdir::WorkDir,
 };
 use ikada_dp_common::{
@@ -18,8 +18,8 @@ use ikada_dp_common::{
 };
 use ikada_first_use::{HOLD_CLUSTER, HOLD_TIMEOUT, NAME, RETURN_CLUSTER};
 use prost::Message;
-use serde_json::{Value, json};
-use std::{net::SocketAddr, path::Path, sync::Arc};
+use serde_json::json;
+use std::{net::SocketAddr, sync::Arc};
 use tokio::net::UnixListener;
 
 const LOG_TARGET: &str = "ikada_dp::first_use::detour";
@@ -59,22 +59,14 @@ const OK: RateLimitResponse = RateLimitResponse { code: 1 };
 /// Envoy closes the connection.
 const OVER_LIMIT: RateLimitResponse = RateLimitResponse { code: 2 };
 
-/// Returns the bootstrap configuration with the detour, if it has services on first use.
-pub fn with_detour(config: String, dir: &WorkDir) -> anyhow::Result<String> {
-    if has_first_use(&config) {
-        add_detour(
-            &config,
-            &dir.socket(HOLD_SOCKET),
-            &dir.socket(RETURN_SOCKET),
-        )
-    } else {
-        Ok(config)
+/// Adds the detour if Envoy gets its services on first use. All Envoys of a proxy share its
+/// sockets.
+pub fn add_detour(bootstrap: &mut EnvoyBootstrap, dir: &WorkDir) -> anyhow::Result<()> {
+    if bootstrap.mode() != XdsMode::FirstUse {
+        return Ok(());
     }
-}
 
-/// All Envoys of a proxy share the sockets: that of [`serve_detour`], and the one that leads
-/// `back`.
-fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<String> {
+    let back = dir.socket(RETURN_SOCKET);
     let extension = |name: &str| format!("type.googleapis.com/envoy.extensions.{name}");
     let limits = |most: u32| {
         let thresholds = json!({
@@ -85,10 +77,10 @@ fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<String> 
         });
         json!({"thresholds": [thresholds]})
     };
-    let mut asking = pipe_cluster(HOLD_CLUSTER, hold, true);
+    let mut asking = pipe_cluster(HOLD_CLUSTER, &dir.socket(HOLD_SOCKET), true);
     asking["circuitBreakers"] = limits(MAX_HELD);
     // The service's own limits apply.
-    let mut returning = pipe_cluster(RETURN_CLUSTER, back, false);
+    let mut returning = pipe_cluster(RETURN_CLUSTER, &back, false);
     returning["circuitBreakers"] = limits(u32::MAX >> 1);
     let raw = json!({"@type": extension("transport_sockets.raw_buffer.v3.RawBuffer")});
     returning["transportSocket"] = json!({
@@ -120,14 +112,11 @@ fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<String> 
     let of_filters =
         ["listener", "tcp", "ratelimit", "proxy_proto"].map(|kind| format!("{kind}.{NAME}."));
     let of_clusters = [HOLD_CLUSTER, RETURN_CLUSTER].map(|name| format!("cluster.{name}."));
-    let mut config: Value = serde_json::from_str(config)?;
-    add_static(
-        &mut config,
+    bootstrap.add_static(
         vec![asking, returning],
         vec![listener],
         of_filters.into_iter().chain(of_clusters),
-    )?;
-    Ok(config.to_string())
+    )
 }
 
 /// Answers Envoy's rate limit filter when the service is loaded, until dropped.

@@ -260,7 +260,7 @@ impl RelayDriver {
     }
 
     /// The own Envoy alone accepts connections. Returns true if an old one lingers, which needs
-    /// [`super::serve_lingering`].
+    /// [`super::streams::serve_lingering`].
     pub fn on_took_over(&self) -> bool {
         self.parts.lock().links.remove(&EnvoyRole::Predecessor);
         self.handle(RelayEvent::TookOver);

@@ -1,7 +1,18 @@
 //! Gathers first uses into batches for the relay, and lets a DNS query or a connection wait until
 //! Envoy has its service.
 
-use super::{LOG_TARGET, RelayDriver, in_use::InUseFile};
+use super::{
+    LOG_TARGET, PartContext, RelayDriver, detour, hold, in_use::InUseFile, say_all_is_loaded,
+};
+use crate::{
+    envoy::{
+        bootstrap::{EnvoyBootstrap, XdsMode},
+        library::{Library, LibrarySettings},
+    },
+    host::sockets::listen_for_questions,
+};
+use anyhow::Context;
+use ikada_dp_common::admin::AdminAddress;
 use ikada_relay::{EnvoyRole, LoadProgress, RelayEvent, SessionEvent};
 use parking_lot::Mutex;
 use std::{
@@ -29,6 +40,52 @@ const OTHER_ENVOY_WARMING_TIMEOUT: Duration = Duration::from_secs(12);
 /// A first use waits this long for the control plane's newest changes, and for the services that
 /// were first used before it.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
+
+pub struct FirstUseConfig<'a> {
+    pub epoch: u32,
+    /// It is `None` unless the library is to hold connections.
+    pub library: Option<&'a LibrarySettings>,
+    /// The admin API of the new Envoy is here during a takeover.
+    pub next_admin: AdminAddress,
+}
+
+/// Starts what loads each service at its first use, if Envoy has that mode. Returns the library
+/// that holds Envoy's connections meanwhile.
+#[tracing::instrument(name = "first_use", level = "debug", skip_all)]
+pub fn start(
+    config: FirstUseConfig<'_>,
+    bootstrap: &mut EnvoyBootstrap,
+    context: &mut PartContext<'_>,
+) -> anyhow::Result<Option<Library>> {
+    let PartContext { dir, driver, tasks } = context;
+    let is_on_first_use = bootstrap.mode() == XdsMode::FirstUse;
+    if config.library.is_some() && !bootstrap.mode().has_relay() {
+        say_all_is_loaded("the control plane does not use delta xDS");
+    }
+
+    // The previous Envoy may have lists although this one has none.
+    let library = config.library.filter(|_| is_on_first_use);
+    driver
+        .keep_lists(dir.path(), config.epoch, library.is_some())
+        .context("cannot write to the work directory")?;
+    if !is_on_first_use {
+        return Ok(None);
+    }
+
+    let mut admins = Vec::from_iter(bootstrap.admin().cloned());
+    admins.push(config.next_admin);
+    tasks.spawn(driver.clone().load_first_uses());
+    tasks.spawn(driver.clone().watch_warming(admins, config.epoch));
+
+    let listener = listen_for_questions(dir, detour::HOLD_SOCKET)?;
+    tasks.spawn(detour::serve_detour(listener, driver.clone()));
+    detour::add_detour(bootstrap, dir)?;
+
+    library
+        .map(|settings| hold::start(settings, config.epoch, context))
+        .transpose()
+        .context("cannot hold connections until their services are loaded")
+}
 
 #[derive(Default)]
 pub(super) struct FirstUses {
@@ -84,7 +141,7 @@ impl Drop for WithoutCatalogue<'_> {
 impl RelayDriver {
     /// Passes the addresses that are first used on to the relay, until dropped. Those that come
     /// during a batch form the next one.
-    pub async fn load_first_uses(self: Arc<Self>) {
+    async fn load_first_uses(self: Arc<Self>) {
         loop {
             self.first_uses.has_batch.notified().await;
             let batch = self.first_uses.queued.lock().clone();
@@ -167,7 +224,7 @@ impl RelayDriver {
     }
 
     /// Has the control plane send all services and DNS names in place of the catalogue, for a next
-    /// program that would not read it.
+    /// plan without first use.
     pub async fn leave_catalogue(&self) -> Option<WithoutCatalogue<'_>> {
         if !self.is_on_first_use() {
             return None;

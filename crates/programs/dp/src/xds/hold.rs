@@ -3,10 +3,10 @@
 //! The library in Envoy ([`ikada_dp_hold`]) reads in its lists which connections must wait, and
 //! passes their sockets to this program. They go back when Envoy has the service.
 
-use super::RelayDriver;
+use super::{PartContext, RelayDriver};
 use crate::{
-    envoy::library::{HandedConnection, Lists, ReleaseQueue},
-    host::descriptors,
+    envoy::library::{HandedConnection, Library, LibrarySettings, Lists, ReleaseQueue},
+    host::{descriptors, sockets::listen_for_questions},
 };
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -29,6 +29,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 const LOG_TARGET: &str = "ikada_dp::first_use::hold";
 
+const LIBRARY_SOCKET: &str = "kuma-held";
 /// This program holds so many connections at a time. Further ones wait in the backlog of its
 /// socket, and the library closes those that do not fit there.
 const MAX_HELD: u64 = 4096;
@@ -41,8 +42,24 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// A list that somebody has deleted is written again within this time.
 const LIST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Starts the holder, and returns the library that passes it the connections of this epoch's Envoy.
+pub(super) fn start(
+    settings: &LibrarySettings,
+    epoch: u32,
+    context: &mut PartContext<'_>,
+) -> anyhow::Result<Library> {
+    let PartContext { dir, driver, tasks } = context;
+    let holder = ConnectionHolder::new(listen_for_questions(dir, LIBRARY_SOCKET)?)?;
+    let socket = dir.socket(LIBRARY_SOCKET);
+    let library = Library::new(settings, holder.queues(), &socket, dir.path(), epoch)?;
+
+    tasks.spawn(holder.run(driver.clone()));
+    tasks.spawn(driver.clone().restore_deleted_lists());
+    Ok(library)
+}
+
 /// Takes connections from the library, and gives them back when their services are loaded.
-pub struct ConnectionHolder {
+struct ConnectionHolder {
     listener: UnixListener,
     ipv4: ReleaseQueue,
     ipv6: ReleaseQueue,
@@ -53,7 +70,7 @@ pub struct ConnectionHolder {
 }
 
 impl ConnectionHolder {
-    pub fn new(listener: UnixListener) -> io::Result<ConnectionHolder> {
+    fn new(listener: UnixListener) -> io::Result<ConnectionHolder> {
         // The kernel also counts the sockets on their way against the limit of their sender.
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         let limit = setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard);
@@ -74,12 +91,12 @@ impl ConnectionHolder {
         }
     }
 
-    pub fn queues(&self) -> [(Family, &ReleaseQueue); 2] {
+    fn queues(&self) -> [(Family, &ReleaseQueue); 2] {
         [Family::Ipv4, Family::Ipv6].map(|family| (family, self.queue(family)))
     }
 
     /// Serves until dropped. With hot restart, the next holder continues with what is held then.
-    pub async fn run(self, driver: Arc<RelayDriver>) {
+    async fn run(self, driver: Arc<RelayDriver>) {
         let mut held: FuturesUnordered<_> = descriptors::release_all(KEPT_PREFIX)
             .into_iter()
             .filter_map(|kept| UnixStream::from_std(kept.into()).ok())
@@ -150,8 +167,8 @@ impl Drop for OnDetour<'_> {
 }
 
 impl RelayDriver {
-    /// Keeps the lists of the Envoy with this restart epoch, and of its predecessor. One that
-    /// `ikada-dp` 0.3.0 has started has no library, and no lists.
+    /// Keeps the lists of the Envoy with this restart epoch, and of its predecessor. One without
+    /// the library has no lists.
     pub fn keep_lists(&self, work_dir: &Path, epoch: u32, has_library: bool) -> io::Result<()> {
         if has_library && self.has_relay() {
             self.set_lists(EnvoyRole::Own, Lists::create(work_dir, epoch)?);
@@ -181,7 +198,7 @@ impl RelayDriver {
     }
 
     /// Writes the lists again after a cleaner of temporary files has deleted one, until dropped.
-    pub async fn restore_deleted_lists(self: Arc<Self>) {
+    async fn restore_deleted_lists(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LIST_CHECK_INTERVAL).await;
             for role in [EnvoyRole::Own, EnvoyRole::Predecessor] {
@@ -196,7 +213,7 @@ impl RelayDriver {
         }
     }
 
-    /// Has Envoy hold connections in the detour, for a next program that does not know the library.
+    /// Has Envoy hold connections in the detour, for a next plan without first use.
     pub async fn switch_to_detour(&self) -> Option<OnDetour<'_>> {
         const POLL_INTERVAL: Duration = Duration::from_millis(5);
         if !self.has_relay() {

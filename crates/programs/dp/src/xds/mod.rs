@@ -1,7 +1,7 @@
 //! Runs the state machine of `ikada-relay` for every proxy with delta xDS.
 //!
-//! The `driver` gives it each event, and carries out its actions. The other files each turn one
-//! source into events:
+//! `relay` starts it. The `driver` gives it each event, and carries out its actions. The other
+//! files each turn one source into events:
 //!
 //! | File | Source |
 //! |---|---|
@@ -20,24 +20,36 @@ pub mod denials;
 mod detour;
 mod driver;
 mod fallback;
-mod first_use;
+pub mod first_use;
 mod hold;
 mod in_use;
+pub mod relay;
 mod status;
 mod streams;
 mod sweep;
 mod warming;
 
-pub use detour::{HOLD_SOCKET, serve_detour, with_detour};
+pub use detour::add_detour;
 pub use driver::{DiskGuard, RelayDriver, SavingGuard};
-pub use hold::ConnectionHolder;
-pub use streams::{serve, serve_lingering};
 pub use sweep::sweep;
 
 use crate::host::workdir::WorkDir;
+use ikada_dp_common::tasks::TaskSet;
 use ikada_relay::FIRST_USE_LOG_TARGET as LOG_TARGET;
 use serde::Serialize;
-use std::{path::PathBuf, sync::Once};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Once},
+};
+
+/// What the parts beside one Envoy share while they start.
+pub struct PartContext<'a> {
+    pub dir: &'a WorkDir,
+    /// It ignores all events until the relay starts.
+    pub driver: Arc<RelayDriver>,
+    /// They end with that Envoy.
+    pub tasks: TaskSet,
+}
 
 /// When Envoy gets the listeners and clusters of services.
 #[derive(Debug, Clone, Copy, Default, PartialEq, clap::ValueEnum, Serialize)]
@@ -52,21 +64,6 @@ pub enum LoadServices {
 /// stream.
 pub fn relay_socket(dir: &WorkDir, epoch: u32) -> PathBuf {
     dir.socket(&format!("kuma-xds-{epoch}"))
-}
-
-/// Whether the Envoy of this bootstrap configuration uses delta xDS, and so gets a session.
-pub fn has_session(bootstrap: &str) -> bool {
-    bootstrap.contains("DELTA_GRPC")
-}
-
-/// Whether the Envoy of this bootstrap configuration gets marked resources over delta xDS.
-pub fn has_first_use(bootstrap: &str) -> bool {
-    let is_announced = bootstrap.contains(ikada_first_use::FEATURE);
-    let is_delta = has_session(bootstrap);
-    if is_announced && !is_delta {
-        say_all_is_loaded("the control plane does not use delta xDS");
-    }
-    is_announced && is_delta
 }
 
 /// Logs only the first reason.

@@ -63,9 +63,7 @@ async fn read<T: DeserializeOwned>(mut response: reqwest::Response) -> anyhow::R
             .ok()
             .context("its response cannot be read"),
         StatusCode::FORBIDDEN => bail!(Refused(text())),
-        StatusCode::NOT_FOUND => bail!(
-            "it does not know --auth-type: it is Kuma, Kong Mesh or an earlier version of Ikada"
-        ),
+        StatusCode::NOT_FOUND => bail!("it does not know --auth-type: it is Kuma or Kong Mesh"),
         status => bail!("it returned {status}: {}", text()),
     }
 }

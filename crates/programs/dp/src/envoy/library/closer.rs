@@ -67,14 +67,6 @@ impl Closer {
         }
     }
 
-    /// Keeps the FIFOs from a next program that would hold them open and never read them. A full
-    /// FIFO blocks all access logs of its Envoy, and that Envoy's exit.
-    pub fn release_reports(work_dir: &Path) {
-        for set in 0..FILE_SETS {
-            descriptors::release(&path(work_dir, set, "reports").to_string_lossy());
-        }
-    }
-
     fn path(&self, extension: &str) -> PathBuf {
         path(&self.work_dir, self.epoch, extension)
     }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 const PASSING_CLAIMS: [&str; 5] = ["jti", "iat", "nbf", "exp", RENEW_FOR];
 
 /// Each field is a hash.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Inputs {
     machine: String,
@@ -25,19 +25,15 @@ pub struct Inputs {
     /// The flags of a login by cloud identity, whose token does not outlast a reboot.
     login: Option<String>,
     token: Option<String>,
-    /// Its CA, or its address if no CA is given. 0.4.0 has this and `work_dir` only in `settings`.
-    control_plane: Option<String>,
-    work_dir: Option<String>,
-    /// Only 0.4.0 compares it.
-    envoy: String,
+    /// Its CA, or its address if no CA is given.
+    control_plane: String,
+    work_dir: String,
     settings: String,
 }
 
 /// Why an earlier configuration does not fit this proxy.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 pub enum Difference {
-    #[error("it is that of an earlier release")]
-    Release,
     #[error("it is that of a machine with another id")]
     Machine,
     #[error("it is that of a machine with another host name")]
@@ -101,11 +97,8 @@ impl Inputs {
             definition: fingerprint(&serde_json::to_string(&proxy.identity)?),
             login: login.as_deref().map(fingerprint),
             token: None,
-            control_plane: Some(fingerprint(
-                ca_pem.unwrap_or(&settings.control_plane.addresses),
-            )),
-            work_dir: Some(fingerprint(&dir.path().to_string_lossy())),
-            envoy: fingerprint(&envoy.build),
+            control_plane: fingerprint(ca_pem.unwrap_or(&settings.control_plane.addresses)),
+            work_dir: fingerprint(&dir.path().to_string_lossy()),
             settings: fingerprint(&serde_json::to_string(&lasting)?),
         })
     }
@@ -132,19 +125,12 @@ impl Inputs {
 
     /// Whether the control plane would now be asked for another bootstrap configuration.
     pub fn has_other_settings(&self, earlier: &Plan) -> bool {
-        let earlier = earlier.inputs.as_ref();
-        earlier.is_none_or(|earlier| earlier.settings != self.settings)
+        earlier.inputs.settings != self.settings
     }
 
     /// Compares only who the proxy is. Envoy decides whether the rest of a configuration fits.
     pub fn difference(&self, earlier: &Plan) -> Option<Difference> {
-        let Some(earlier) = &earlier.inputs else {
-            return Some(Difference::Release);
-        };
-        let has_other_issuer =
-            earlier.control_plane.is_some() && self.control_plane != earlier.control_plane;
-        let has_moved = earlier.work_dir.is_some() && self.work_dir != earlier.work_dir;
-
+        let earlier = &earlier.inputs;
         let all = [
             (self.machine != earlier.machine, Difference::Machine),
             (self.host_name != earlier.host_name, Difference::HostName),
@@ -155,8 +141,11 @@ impl Inputs {
             ),
             (self.login != earlier.login, Difference::Credential),
             (self.token != earlier.token, Difference::Credential),
-            (has_other_issuer, Difference::ControlPlane),
-            (has_moved, Difference::WorkDir),
+            (
+                self.control_plane != earlier.control_plane,
+                Difference::ControlPlane,
+            ),
+            (self.work_dir != earlier.work_dir, Difference::WorkDir),
         ];
         all.into_iter()
             .find_map(|(differs, difference)| differs.then_some(difference))

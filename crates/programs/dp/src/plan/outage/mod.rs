@@ -10,22 +10,22 @@ mod writer;
 
 pub use file::LastGood;
 pub use inputs::Inputs;
-pub use writer::{start_saving, start_writer};
+pub use writer::start_saving;
 
 use crate::{
-    control_plane::{call, login},
-    envoy::EnvoyBinary,
+    control_plane::{call, login, token::Token},
+    envoy::{EnvoyBinary, bootstrap::XdsMode},
     host::workdir::WorkDir,
     plan::{
         Plan, PlanSettings, Proxy,
         bootstrap::{self, NoBootstrap},
         first_use,
     },
-    xds,
+    xds::PartContext,
 };
 use file::StateFile;
 use ikada_dp_common::{host, net::within};
-use ikada_relay::{FallbackSource, RemovalReason};
+use ikada_relay::{FallbackSource, RelayEvent, RemovalReason};
 use inputs::Difference;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -37,15 +37,45 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When the Envoy of a plan gets the configuration of the Envoy before it.
-#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Reuse {
     /// The control plane has not answered, so the plan is the earlier one too.
     AtOnce,
     InOutage,
-    #[default]
     #[serde(other)]
     Never,
+}
+
+pub struct OutageConfig<'a> {
+    pub settings: &'a PlanSettings,
+    pub plan: &'a Plan,
+    pub token: Option<Token>,
+}
+
+/// Lets the relay save its configuration, and offers it the `fallback` when the plan says so.
+#[tracing::instrument(name = "outage", level = "debug", skip_all)]
+pub fn start(
+    config: OutageConfig<'_>,
+    fallback: Option<FallbackSource>,
+    context: &mut PartContext<'_>,
+) {
+    let PartContext { driver, tasks, .. } = context;
+    let writer = writer::start_writer(config.settings, config.plan, config.token, driver.clone());
+    if let Some(writer) = writer {
+        tasks.spawn(async move {
+            let _writer = writer;
+            std::future::pending::<()>().await;
+        });
+    }
+
+    match (config.plan.reuse, fallback) {
+        (Reuse::AtOnce, Some(fallback)) => driver.handle(RelayEvent::FallbackDue(fallback)),
+        (Reuse::InOutage, Some(fallback)) => {
+            tasks.spawn(driver.clone().fall_back_in_outage(fallback));
+        }
+        _ => {}
+    }
 }
 
 fn is_rejection(error: &anyhow::Error) -> bool {
@@ -161,7 +191,7 @@ async fn adapt_to_envoy(
     if plan.closes_connections {
         plan.closes_connections = binary.library_error(dir.path()).await.is_none();
     }
-    if xds::has_first_use(&plan.bootstrap()?.yaml)
+    if plan.xds_mode() == XdsMode::FirstUse
         && let Some(error) = binary.library_error(dir.path()).await
     {
         tracing::warn!(
@@ -218,7 +248,7 @@ pub async fn reload_plan(
         Err(error) => error,
     };
     let may_be_outage = error.is::<NoBootstrap>() || settings.auth.auth_type.is_some();
-    if !may_be_outage || is_rejection(&error) || !xds::has_session(&serving.bootstrap()?.yaml) {
+    if !may_be_outage || is_rejection(&error) || !serving.xds_mode().has_relay() {
         return Err(error);
     }
     let read = async {

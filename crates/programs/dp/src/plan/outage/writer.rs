@@ -30,10 +30,6 @@ fn state_file(settings: &PlanSettings) -> Option<StateFile> {
     StateFile::of(settings).filter(|_| settings.save_configuration)
 }
 
-fn plan_to_save(plan: &Plan) -> Option<Plan> {
-    plan.without_token().ok().filter(|it| it.inputs.is_some())
-}
-
 /// Keeps the configuration of the serving Envoy on disk, until the result is dropped. Returns
 /// `None` if nothing is saved for this proxy.
 pub fn start_saving(
@@ -42,7 +38,7 @@ pub fn start_saving(
     driver: &Arc<RelayDriver>,
 ) -> Option<SavingGuard> {
     let mut file = state_file(settings)?;
-    if !driver.has_relay() || plan_to_save(plan).is_none() {
+    if !driver.has_relay() || plan.without_token().is_err() {
         let _access = FILE_ACCESS.lock();
         file.remove("it cannot be kept up to date for this Envoy");
         return None;
@@ -51,7 +47,7 @@ pub fn start_saving(
 }
 
 /// Carries out the orders of a relay that has just started, until the result is dropped.
-pub fn start_writer(
+pub(super) fn start_writer(
     settings: &PlanSettings,
     plan: &Plan,
     token: Option<Token>,
@@ -66,7 +62,7 @@ pub fn start_writer(
     let writer = Writer {
         file,
         own_address: addresses.find(|ip| host::has_address(*ip)),
-        plan: plan_to_save(plan),
+        plan: plan.without_token().ok(),
         token,
         warning: ThrottledWarning::default(),
     };
@@ -152,9 +148,7 @@ impl Writer {
     fn encode(&self, configuration: SavedConfiguration) -> anyhow::Result<Vec<u8>> {
         let mut plan = self.plan.clone().context("its plan cannot be saved")?;
         // The token's file may have been replaced since the start.
-        plan.inputs = plan
-            .inputs
-            .map(|inputs| inputs.with_token(self.token.as_ref()));
+        plan.inputs = plan.inputs.with_token(self.token.as_ref());
         let content = Content {
             plan: serde_json::to_vec(&plan)?,
             own_address: self.own_address.as_ref().map(IpAddr::to_string),

@@ -4,10 +4,9 @@
 //! which nobody calls, and whose routes come from `ikada-dp`.
 
 use crate::{
-    envoy::static_resources::{add_static, pipe_cluster},
+    envoy::bootstrap::{EnvoyBootstrap, pipe_cluster},
     host::workdir::WorkDir,
 };
-use anyhow::Context;
 use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
@@ -16,8 +15,8 @@ use ikada_dp_common::{
     tasks::TaskSet,
 };
 use ikada_relay::RELOAD_GATE as NAME;
-use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use serde_json::json;
+use std::path::PathBuf;
 use tokio::sync::watch;
 
 /// Envoy needs a limit for its request, and a time for the next one.
@@ -68,14 +67,7 @@ impl Gate {
         self.is_open.send_replace(true);
     }
 
-    /// Returns the bootstrap configuration with the gate, and with another socket for the admin
-    /// API.
-    pub fn add_to(&self, config: &str, admin: Option<&Path>) -> anyhow::Result<String> {
-        let mut config: Value =
-            serde_json::from_str(config).context("the bootstrap configuration is not JSON")?;
-        if let Some((path, admin)) = config.pointer_mut("/admin/address/pipe/path").zip(admin) {
-            *path = admin.display().to_string().into();
-        }
+    pub fn add_to(&self, bootstrap: &mut EnvoyBootstrap) -> anyhow::Result<()> {
         let source = json!({
             "apiType": "REST",
             "transportApiVersion": "V3",
@@ -104,12 +96,10 @@ impl Gate {
         });
         // The gate would add 400 series to the proxy's metrics.
         let hidden = ["cluster", "listener", "http"].map(|kind| format!("{kind}.{NAME}."));
-        add_static(
-            &mut config,
+        bootstrap.add_static(
             vec![pipe_cluster(NAME, &self.server, false)],
             vec![listener],
             hidden,
-        )?;
-        Ok(config.to_string())
+        )
     }
 }

@@ -17,7 +17,7 @@ mod gate;
 
 use crate::{
     control_plane::StreamForwarder,
-    envoy::{Envoy, HotRestart, Launch, watchdog},
+    envoy::{Envoy, HotRestart, Launch, bootstrap::EnvoyBootstrap, watchdog},
     host::workdir::WorkDir,
     xds::RelayDriver,
 };
@@ -70,10 +70,8 @@ pub struct Takeover<'a> {
     pub launch: Launch<'a>,
     pub hot_restart: HotRestart<'a>,
     pub dir: &'a WorkDir,
-    /// The new Envoy's bootstrap configuration, as JSON.
-    pub config: &'a str,
-    /// Where that puts the admin API.
-    pub admin: Option<&'a AdminAddress>,
+    /// That of the new Envoy.
+    pub bootstrap: &'a EnvoyBootstrap,
     /// `None` if the old Envoy cannot tell. The new one must then reject nothing.
     pub served: Option<ActiveConfig>,
     /// It knows what the new Envoy does not get before its first use.
@@ -91,20 +89,19 @@ impl Takeover<'_> {
     /// to give up first.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<Envoy, TakeoverError> {
         // The new admin socket gets its real name last.
-        let sockets: Option<(PathBuf, &PathBuf)> = match self.admin {
+        let sockets: Option<(PathBuf, &PathBuf)> = match self.bootstrap.admin() {
             Some(AdminAddress::Pipe(real)) => Some((self.dir.socket(NEXT_ADMIN_SOCKET), real)),
             _ => None,
         };
-        let admin = sockets
-            .as_ref()
-            .map(|(next, _)| AdminAddress::Pipe(next.clone()))
-            .or_else(|| self.admin.cloned());
+        let mut bootstrap = self.bootstrap.clone();
+        if let Some((next, _)) = &sockets {
+            bootstrap.move_admin_socket(next);
+        }
         let gate = Gate::close(self.dir)?;
-        let config = gate.add_to(
-            self.config,
-            sockets.as_ref().map(|(next, _)| next.as_path()),
-        )?;
-        let config = self.dir.write_secret("bootstrap.yaml", config.as_bytes())?;
+        gate.add_to(&mut bootstrap)?;
+        let config = bootstrap.write(self.dir, "bootstrap.yaml")?;
+        let admin = bootstrap.admin();
+
         let uptime = self
             .served
             .as_ref()
@@ -112,7 +109,7 @@ impl Takeover<'_> {
         let mut channel = Channel::open(
             &self.hot_restart,
             uptime,
-            matches!(self.admin, Some(AdminAddress::Tcp(..))),
+            matches!(admin, Some(AdminAddress::Tcp(..))),
         )?;
         self.hot_restart.forget_failed_start()?;
         let mut envoy = self.launch.start(&config, Some(&self.hot_restart))?;
@@ -125,7 +122,7 @@ impl Takeover<'_> {
         let refusal = OptionFuture::from(forwarder.map(StreamForwarder::until_refused));
         let awaited = Cell::new("its admin API".to_owned());
         let verify = async {
-            if let Some(admin) = &admin {
+            if let Some(admin) = admin {
                 acceptance::wait(
                     admin,
                     self.hot_restart.epoch,
@@ -152,7 +149,7 @@ impl Takeover<'_> {
             Some(reason) = refusal => Err(TakeoverError::Refused(reason)),
             verified = verify => verified,
             proven = channel.until_proven() => proven.map_err(TakeoverError::from),
-            () = watchdog::hang(admin.as_ref(), pid, self.hang_timeout) => Err(TakeoverError::Hangs(self.hang_timeout)),
+            () = watchdog::hang(admin, pid, self.hang_timeout) => Err(TakeoverError::Hangs(self.hang_timeout)),
             () = tokio::time::sleep(self.timeout) => Err(TakeoverError::Late(awaited.take())),
         };
         if outcome.is_ok() && !is_trial {

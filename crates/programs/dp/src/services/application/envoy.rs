@@ -4,7 +4,9 @@ use super::{
     ADMIN_TIMEOUT,
     port::{ApplicationPort, PortProtocol},
 };
-use crate::{host::workdir::WorkDir, services::readiness::Readiness};
+use crate::{
+    envoy::bootstrap::EnvoyBootstrap, host::workdir::WorkDir, services::readiness::Readiness,
+};
 use http::Method;
 use ikada_dp_common::{
     admin::{self, AdminAddress},
@@ -20,17 +22,14 @@ const LOG_TARGET: &str = "ikada_dp::application::envoy";
 /// This file exists while Envoy may be out of service, so that a reload does not forget it.
 const MARKER: &str = "application-stopped";
 
-/// Returns the bootstrap configuration with the layer that [`ClosedPorts`] writes to.
-pub fn add_runtime_layer(config: &str) -> anyhow::Result<String> {
-    let mut config: Value = serde_json::from_str(config)?;
-    let layer = json!({"name": "ikada-watch", "adminLayer": {}});
-    match config.pointer_mut("/layeredRuntime/layers") {
-        // Envoy allows only one.
-        Some(Value::Array(layers)) if layers.iter().any(is_admin_layer) => {}
-        Some(Value::Array(layers)) => layers.push(layer),
-        _ => config["layeredRuntime"] = json!({"layers": [layer]}),
+/// Adds the layer that [`ClosedPorts`] writes to.
+pub fn add_runtime_layer(bootstrap: &mut EnvoyBootstrap) -> anyhow::Result<()> {
+    let layers = bootstrap.runtime_layers()?;
+    // Envoy allows only one.
+    if !layers.iter().any(is_admin_layer) {
+        layers.push(json!({"name": "ikada-watch", "adminLayer": {}}));
     }
-    Ok(config.to_string())
+    Ok(())
 }
 
 fn is_admin_layer(layer: &Value) -> bool {
@@ -217,9 +216,11 @@ mod tests {
 
     #[test]
     fn a_bootstrap_gets_one_admin_layer() {
-        let once = add_runtime_layer("{}").unwrap();
+        let mut bootstrap = EnvoyBootstrap::parse("{}").unwrap();
 
-        assert_eq!(once.matches("adminLayer").count(), 1);
-        assert_eq!(add_runtime_layer(&once).unwrap(), once);
+        add_runtime_layer(&mut bootstrap).unwrap();
+        add_runtime_layer(&mut bootstrap).unwrap();
+
+        assert_eq!(bootstrap.to_string().matches("adminLayer").count(), 1);
     }
 }

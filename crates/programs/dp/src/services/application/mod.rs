@@ -61,7 +61,7 @@ pub async fn watch(
         calls.advance(&mut watch);
 
         let health = match watch.health(Instant::now()) {
-            // A node of 0.4.0 would remove the instance.
+            // Kuma would remove the instance.
             InstanceHealth::Suspected(_) if !readiness.has_last_resorts() => InstanceHealth::Ready,
             health => health,
         };

@@ -3,6 +3,7 @@
 mod lookups;
 mod records;
 mod sockets;
+mod start;
 #[cfg(test)]
 mod tests;
 mod upstream;
@@ -10,11 +11,13 @@ mod upstream;
 pub use lookups::RecentLookups;
 pub use records::Records;
 pub use sockets::fallback;
-pub use upstream::Upstream;
+pub use start::{DnsConfig, DnsState, start};
 
 use crate::xds::RelayDriver;
 use hickory_proto::op::{Message, ResponseCode};
-use ikada_dp_common::{dynamic::Latest, logging::ThrottledWarning, net::accept_all};
+use ikada_dp_common::{
+    dynamic::Latest, logging::ThrottledWarning, net::accept_all, tasks::TaskSet,
+};
 use ikada_traffic::report::LookupError;
 use parking_lot::Mutex;
 use std::{
@@ -28,10 +31,9 @@ use std::{
 use tokio::{
     net::{TcpListener, TcpStream, UdpSocket},
     sync::Semaphore,
-    task::JoinSet,
     time::{sleep, timeout},
 };
-use upstream::{Transport, read_message, write_message};
+use upstream::{Transport, Upstream, read_message, write_message};
 
 const LOG_TARGET: &str = "ikada_dp::dns";
 
@@ -100,7 +102,7 @@ impl Server {
         {
             return;
         }
-        let mut listeners = JoinSet::new();
+        let mut listeners = TaskSet::default();
         loop {
             for address in wanted() {
                 let mut known = self.addresses.lock();

@@ -7,10 +7,10 @@
 
 use super::ORDER_SOCKET;
 use crate::{
-    envoy::static_resources::{add_static, pipe_cluster},
+    envoy::bootstrap::{EnvoyBootstrap, pipe_cluster},
     host::workdir::WorkDir,
 };
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use ikada_envoy::SEND_CLUSTER;
 use serde_json::json;
 use std::{
@@ -22,10 +22,8 @@ use tokio::{io::AsyncWriteExt, net::UnixStream};
 /// Envoy's socket.
 pub(super) const SOCKET: &str = "entrance";
 
-/// Returns the bootstrap configuration with the cluster and the listener. They have no statistics.
-pub fn add_to_bootstrap(config: &str, dir: &WorkDir) -> Result<String> {
-    let mut config = ikada_cli::parse_yaml(config)
-        .map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
+/// Adds the cluster and the listener. They have no statistics.
+pub(super) fn add_to(bootstrap: &mut EnvoyBootstrap, dir: &WorkDir) -> Result<()> {
     let header = json!({
         "@type": "type.googleapis.com/envoy.extensions.filters.listener.proxy_protocol.v3.\
                   ProxyProtocol",
@@ -45,11 +43,7 @@ pub fn add_to_bootstrap(config: &str, dir: &WorkDir) -> Result<String> {
     });
     let cluster = pipe_cluster(SEND_CLUSTER, &dir.socket(ORDER_SOCKET), false);
     let hidden = ["cluster", "listener", "proxy_proto"].map(|of| format!("{of}.{SEND_CLUSTER}."));
-    if let Some(root) = config.as_object_mut() {
-        root.entry("staticResources").or_insert_with(|| json!({}));
-    }
-    add_static(&mut config, vec![cluster], vec![listener], hidden)?;
-    Ok(config.to_string())
+    bootstrap.add_static(vec![cluster], vec![listener], hidden)
 }
 
 /// Connects to the listener of `destination`, as if from the proxy's own address.

@@ -7,9 +7,12 @@ mod call;
 mod entrance;
 mod outbound;
 
-pub use entrance::add_to_bootstrap;
-
-use crate::{host::workdir::WorkDir, services::report::SidecarReporter, xds::RelayDriver};
+use crate::{
+    envoy::bootstrap::EnvoyBootstrap,
+    host::sockets::listen_for_questions,
+    services::report::SidecarReporter,
+    xds::{PartContext, RelayDriver},
+};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -41,7 +44,7 @@ use tokio::{
 const LOG_TARGET: &str = "ikada_dp::send";
 
 /// The socket on which this program takes orders.
-pub const ORDER_SOCKET: &str = "orders";
+const ORDER_SOCKET: &str = "orders";
 
 /// The largest order, in bytes.
 const MAX_ORDER: usize = 256 << 10;
@@ -49,8 +52,40 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a call waits for the first use of its service.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
+pub struct SendConfig {
+    /// The address from which the application calls.
+    pub own_address: Option<IpAddr>,
+    pub reporter: SidecarReporter,
+}
+
+/// Takes the control plane's orders for calls and reports, if Envoy has an admin API.
+#[tracing::instrument(name = "send", level = "debug", skip_all)]
+pub fn start(
+    config: SendConfig,
+    bootstrap: &mut EnvoyBootstrap,
+    context: &mut PartContext<'_>,
+) -> Result<()> {
+    let PartContext { dir, driver, tasks } = context;
+    let Some(admin) = bootstrap.admin().cloned() else {
+        return Ok(());
+    };
+    let listener = listen_for_questions(dir, ORDER_SOCKET)?;
+    entrance::add_to(bootstrap, dir)?;
+
+    let sender = Arc::new(Sender {
+        admin,
+        driver: driver.clone(),
+        entrance: dir.socket(entrance::SOCKET),
+        own_address: config.own_address,
+        turn: Semaphore::new(1),
+        reporter: config.reporter,
+    });
+    tasks.spawn(sender.serve(listener));
+    Ok(())
+}
+
 /// Carries out orders.
-pub struct Sender {
+struct Sender {
     admin: AdminAddress,
     driver: Arc<RelayDriver>,
     /// The socket that leads to the listeners of a transparent proxy.
@@ -71,25 +106,8 @@ async fn page(admin: &AdminAddress, path: &str) -> Result<Bytes> {
 }
 
 impl Sender {
-    pub fn new(
-        admin: AdminAddress,
-        driver: Arc<RelayDriver>,
-        dir: &WorkDir,
-        own_address: Option<IpAddr>,
-        reporter: SidecarReporter,
-    ) -> Arc<Sender> {
-        Arc::new(Sender {
-            admin,
-            driver,
-            entrance: dir.socket(entrance::SOCKET),
-            own_address,
-            turn: Semaphore::new(1),
-            reporter,
-        })
-    }
-
     /// Serves until dropped.
-    pub async fn serve(self: Arc<Self>, listener: UnixListener) {
+    async fn serve(self: Arc<Self>, listener: UnixListener) {
         let serve = |stream| {
             let sender = self.clone();
             serve_http(stream, move |request| sender.clone().answer(request))

@@ -12,34 +12,69 @@ mod fifo;
 mod reports;
 mod sink;
 
-pub use sink::{add_sink, serve_sink};
-
-use super::RelayDriver;
-use crate::envoy::library::Closer;
+use super::{PartContext, RelayDriver};
+use crate::{
+    envoy::{
+        EnvoyBinary,
+        bootstrap::EnvoyBootstrap,
+        library::{Closer, Library, LibrarySettings},
+    },
+    host::sockets::listen_for_questions,
+};
+use anyhow::Context;
 use ikada_dp_common::tasks::TaskSet;
 use ikada_relay::EnvoyRole;
 use reports::Reports;
 use std::{io, path::Path, sync::Arc};
 
-/// The socket of the sink.
-pub const SINK_SOCKET: &str = "kuma-denied";
+const SINK_SOCKET: &str = "kuma-denied";
 
-/// Starts the tasks for the Envoy of this restart epoch, and for the one before it.
-pub fn start(
-    driver: &Arc<RelayDriver>,
+pub struct DenialConfig<'a> {
+    pub epoch: u32,
+    pub envoy: &'a EnvoyBinary<'a>,
+    /// It is `None` if this Envoy cannot take the library.
+    pub library: Option<&'a LibrarySettings>,
+}
+
+/// Starts the tasks for the Envoy of a sidecar, and for the one before it. Makes the `library`
+/// close connections, and creates it if no other part has.
+#[tracing::instrument(name = "denials", level = "debug", skip_all)]
+pub async fn start(
+    config: DenialConfig<'_>,
+    bootstrap: &mut EnvoyBootstrap,
+    library: &mut Option<Library>,
+    context: &mut PartContext<'_>,
+) -> anyhow::Result<()> {
+    let PartContext { dir, driver, tasks } = context;
+    let closer = read_reports(dir.path(), config.epoch, driver, tasks)
+        .context("cannot write to the work directory")?;
+
+    let minor_version = config.envoy.version().await?.minor();
+    sink::add_sink(bootstrap, &dir.socket(SINK_SOCKET), minor_version)?;
+    tasks.spawn(sink::serve_sink(listen_for_questions(dir, SINK_SOCKET)?));
+
+    if let Some(settings) = config.library {
+        *library = closer.add_to(library.take(), settings);
+    }
+    Ok(())
+}
+
+/// Returns the closer of this epoch's Envoy.
+fn read_reports(
     work_dir: &Path,
     epoch: u32,
+    driver: &Arc<RelayDriver>,
     tasks: &mut TaskSet,
-) -> io::Result<()> {
-    let closer = Closer::open(work_dir, epoch)?;
-    closer.release_next_files();
-    tasks.spawn(Reports::open(closer.clone())?.run(driver.clone()));
-    driver.with_links(EnvoyRole::Own, |links| links.closer = Some(closer));
+) -> io::Result<Closer> {
+    let own = Closer::open(work_dir, epoch)?;
+    own.release_next_files();
+    tasks.spawn(Reports::open(own.clone())?.run(driver.clone()));
+    driver.with_links(EnvoyRole::Own, |links| links.closer = Some(own.clone()));
 
     if let Some(earlier) = epoch.checked_sub(1) {
         let closer = Closer::open(work_dir, earlier)?;
         tasks.spawn(Reports::open(closer.clone())?.run(driver.clone()));
         driver.with_links(EnvoyRole::Predecessor, |links| links.closer = Some(closer));
     }
-    Ok(())
+    Ok(own)
 }

@@ -3,9 +3,9 @@
 //! Envoy's RBAC filter counts and logs a denial only at the client's first byte. So the connection
 //! waits here for a moment, and that byte closes it. No byte passes the filter.
 
-use crate::envoy::static_resources::{add_static, pipe_cluster};
+use crate::envoy::bootstrap::{EnvoyBootstrap, pipe_cluster};
 use ikada_listeners::{DECIDES_BEFORE_CONNECTING, DENIED_CLUSTER};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{collections::VecDeque, path::Path, time::Duration};
 use tokio::{
     net::UnixListener,
@@ -19,24 +19,24 @@ const MAX_WAITING: usize = 128;
 /// Without it, Envoy chooses the cluster before it knows the client.
 const LATE_CLUSTER_CHOICE: &str = "envoy.reloadable_features.tcp_proxy_delay_route_selection";
 
-/// Returns the bootstrap configuration with the sink, if an Envoy of this minor version can use it.
-pub fn add_sink(config: String, socket: &Path, minor_version: u32) -> anyhow::Result<String> {
+/// Adds the sink, if an Envoy of this minor version can use it.
+pub fn add_sink(
+    bootstrap: &mut EnvoyBootstrap,
+    socket: &Path,
+    minor_version: u32,
+) -> anyhow::Result<()> {
     if minor_version < DECIDES_BEFORE_CONNECTING {
-        return Ok(config);
+        return Ok(());
     }
 
-    let mut config: Value = serde_json::from_str(&config)?;
     let mut cluster = pipe_cluster(DENIED_CLUSTER, socket, false);
     cluster["circuitBreakers"] = json!({"thresholds": [{"maxConnections": MAX_WAITING}]});
     let hidden = [format!("cluster.{DENIED_CLUSTER}.")];
-    add_static(&mut config, vec![cluster], Vec::new(), hidden)?;
+    bootstrap.add_static(vec![cluster], Vec::new(), hidden)?;
 
     let layer = json!({"name": "ikada", "staticLayer": {LATE_CLUSTER_CHOICE: true}});
-    match config.pointer_mut("/layeredRuntime/layers") {
-        Some(Value::Array(layers)) => layers.push(layer),
-        _ => config["layeredRuntime"] = json!({"layers": [layer]}),
-    }
-    Ok(config.to_string())
+    bootstrap.runtime_layers()?.push(layer);
+    Ok(())
 }
 
 /// Accepts connections and closes them, until dropped.
