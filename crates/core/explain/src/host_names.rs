@@ -2,8 +2,9 @@
 //! assumes that the zone resolves each, and generates with a placeholder in place of its IP
 //! address.
 
-use ikada_envoy::host_names::{HostAddresses, ResolvedHosts, WITH_ADDRESSES, names};
+use ikada_envoy::host_names::{WITH_ADDRESSES, names};
 use ikada_model::kri::fnv1a64;
+use ikada_topology::{HostAddresses, ResolvedHosts};
 use ikada_world::World;
 use std::{collections::BTreeSet, net::Ipv4Addr};
 

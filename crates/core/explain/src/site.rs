@@ -4,6 +4,7 @@ use crate::{reader::ProxyConfig, zone::Zone};
 use ikada_envoy::{GenerateError, Generated, partial::DnsTable};
 use ikada_model::{Dataplane, Key, Kind, Resource};
 use ikada_policy::{MatchOptions, Proxy, legacy, match_kind};
+use ikada_topology::Topology;
 use ikada_world::{Expect, Op};
 use std::{
     cell::{OnceCell, RefCell},
@@ -43,6 +44,10 @@ impl MeshSite {
     /// The same mesh in a variant of the zone.
     pub(crate) fn with(&self, zone: Zone) -> MeshSite {
         MeshSite::new(Rc::new(zone), &self.mesh)
+    }
+
+    pub(crate) fn topology(&self) -> Topology<'_> {
+        Topology::new(&self.zone.world, &self.mesh, Some(self.zone.name()))
     }
 
     fn cached<E>(

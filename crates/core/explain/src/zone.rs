@@ -12,9 +12,7 @@ use ikada_envoy::{
     partial::{self, ClientClass, DnsTable},
     type_urls,
 };
-use ikada_model::{
-    Dataplane, Key, Kind, Mesh, ProxyId, Resource, labels::ORIGIN, release::Release,
-};
+use ikada_model::{Dataplane, Key, Kind, Mesh, ProxyId, Resource, labels::ORIGIN};
 use ikada_policy::{
     identity::{Selected, shown_identity},
     reachable::certificate_names,
@@ -48,8 +46,6 @@ pub(crate) struct Zone {
     stored_keys: Arc<BTreeMap<Key, Key>>,
     /// This control plane is its global, and it runs Kuma.
     pub(crate) runs_kuma: bool,
-    /// See [`ZoneView::release`].
-    pub(crate) release: Release,
     /// See [`ZoneView::notes`].
     pub(crate) notes: Arc<BTreeMap<Key, String>>,
 }
@@ -105,7 +101,6 @@ impl Explainer {
             zone.settings.hosts = view.hosts;
             zone.world = view.world;
             zone.stored_keys = view.stored_keys;
-            zone.release = view.release;
             zone.notes = view.notes;
         }
         zone
@@ -128,7 +123,6 @@ impl Explainer {
             zone.settings.hosts = Arc::new(host_names::placeholders(&view.world));
             zone.world = view.world;
             zone.stored_keys = Arc::new(view.stored_keys);
-            zone.release = view.release;
             zone.notes = Arc::new(view.notes);
         }
         zone
@@ -147,7 +141,6 @@ impl Explainer {
             last_metadata: Mutex::default(),
             stored_keys: Arc::default(),
             runs_kuma: false,
-            release: Release::default(),
             notes: Arc::default(),
         };
         if self.is_global {
@@ -215,7 +208,6 @@ impl Zone {
             last_metadata: Mutex::default(),
             stored_keys: self.stored_keys.clone(),
             runs_kuma: self.runs_kuma,
-            release: self.release,
             notes: self.notes.clone(),
         }
     }

@@ -2,8 +2,8 @@
 //! again. No controller derives a service or an address from those.
 
 use crate::{Explainer, host_names};
-use ikada_envoy::host_names::ResolvedHosts;
-use ikada_model::{Key, Kind, Resource, release::Release};
+use ikada_model::{Key, Kind, Resource};
+use ikada_topology::ResolvedHosts;
 use ikada_world::{Change, ChangeSet, Command, EntryMeta, Expect, Op, World};
 use ikada_zone_state::sync::{forms::MeshFacts, reader::Reader, view::ZoneView};
 use std::{collections::BTreeMap, sync::Arc};
@@ -17,7 +17,6 @@ pub(crate) struct SettledView {
     pub(crate) world: World,
     pub(crate) stored_keys: Arc<BTreeMap<Key, Key>>,
     pub(crate) notes: Arc<BTreeMap<Key, String>>,
-    pub(crate) release: Release,
     /// See [`host_names::placeholders`].
     pub(crate) hosts: Arc<ResolvedHosts>,
 }
@@ -38,7 +37,6 @@ impl Explainer {
                     world: (self.settle)(view.world, zone),
                     stored_keys: Arc::new(view.stored_keys),
                     notes: Arc::new(view.notes),
-                    release: view.release,
                     hosts: Arc::new(host_names::placeholders(global)),
                 }
             });

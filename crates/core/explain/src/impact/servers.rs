@@ -1,7 +1,7 @@
 //! The services whose servers a change alters.
 
 use ikada_envoy::service_name;
-use ikada_model::{Dataplane, Kind, MeshService, Resource, Tags};
+use ikada_model::{Dataplane, Kind, MeshService, Resource, Tags, mesh_service::SelectorRule};
 use ikada_world::World;
 use std::collections::BTreeSet;
 
@@ -58,11 +58,11 @@ fn may_select(service: &Resource, proxy: &Resource, dataplane: &Dataplane) -> bo
         })
     };
 
-    // A proxy stands for the equal ones with other names.
-    selector.dataplane_ref.is_some()
-        || selector.dataplane_tags.as_ref().is_some_and(has_all)
-        || selector
-            .dataplane_labels
-            .as_ref()
-            .is_some_and(|it| has_all(&it.match_labels))
+    match selector.rule() {
+        SelectorRule::Tags(tags) => has_all(tags),
+        SelectorRule::Labels(wanted) => has_all(&wanted.match_labels),
+        // A proxy stands for the equal ones with other names.
+        SelectorRule::Name(_) => true,
+        SelectorRule::Nothing => false,
+    }
 }

@@ -64,20 +64,5 @@ pub(super) fn doubts(
         .filter(|zone| zone.runs_kuma)
         .filter_map(|zone| of_kuma(zone, changed, changes_permissions));
     let offers = zones.iter().filter_map(echo::doubt_about_offers);
-    let previews = zones
-        .iter()
-        .flatten()
-        .filter(|zone| zone.release.traits().is_preview)
-        .map(|zone| {
-            format!(
-                "Zone {} runs Kuma {}, whose support is a preview.",
-                zone.name(),
-                zone.release
-            )
-        });
-    stale
-        .chain(differences)
-        .chain(previews)
-        .chain(offers)
-        .collect()
+    stale.chain(differences).chain(offers).collect()
 }

@@ -156,10 +156,8 @@ impl<'w> Survey<'w> {
                 .list(Kind::ZoneInsight)
                 .filter_map(|insight| Reader::of_insight(insight));
             self.explainer.is_global
-                && readers.any(|reader| {
-                    reader.release.traits().has_workloads_only
-                        || (self.mesh.is_v3() && !reader.knows_v3())
-                })
+                && self.mesh.is_v3()
+                && readers.any(|reader| !reader.knows_v3())
         })
     }
 

@@ -2,7 +2,7 @@
 
 use super::{
     TextMatcher, decode,
-    values::{MetadataTags, duration_text, host_and_port, non_empty, socket_of, tags_in, tags_of},
+    values::{MetadataTags, duration_text, non_empty, socket_of, tags_in, tags_of},
 };
 use envoy_types::pb::envoy::{
     config::{
@@ -24,6 +24,7 @@ use envoy_types::pb::envoy::{
 };
 use ikada_envoy::{DIRECT_BACKEND_METADATA, Generated, LAST_RESORT_METADATA, encode::unpack};
 use ikada_model::labels::{NOT_READY, TERMINATING};
+use ikada_model::url::join_host_port;
 
 /// One side's transport socket.
 #[derive(Clone, Default)]
@@ -178,7 +179,7 @@ impl EndpointView {
     }
 
     pub(crate) fn address(&self) -> String {
-        host_and_port(&self.host, self.port)
+        join_host_port(&self.host, self.port)
     }
 
     pub(crate) fn is_in(&self, subset: &MetadataTags) -> bool {

@@ -3,7 +3,7 @@
 use super::{
     FilterConfig, FilterView, HttpManager, RbacRules, TlsSettings, decode,
     filter::TcpFilter,
-    values::{host_and_port, non_empty, socket_of, tags_in},
+    values::{non_empty, socket_of, tags_in},
 };
 use envoy_types::pb::envoy::config::{
     core::v3::TrafficDirection,
@@ -11,6 +11,7 @@ use envoy_types::pb::envoy::config::{
 };
 use ikada_envoy::Generated;
 use ikada_model::labels::TAG_SERVICE;
+use ikada_model::url::join_host_port;
 
 #[derive(Default)]
 pub(crate) struct ListenerView {
@@ -78,7 +79,7 @@ impl ListenerView {
     }
 
     pub(crate) fn address(&self) -> String {
-        host_and_port(&self.host, self.port)
+        join_host_port(&self.host, self.port)
     }
 
     /// The filter chains with the default one.

@@ -22,7 +22,7 @@ pub(crate) use listener::{ChainView, ListenerView, is_inbound, listener_at};
 pub(crate) use routes::{
     action_of, direct_body, forwards, is_copy_for_methods, match_of, route_rates, targets_of,
 };
-pub(crate) use values::{MetadataTags, duration_text, from_json, host_and_port, share_of, to_json};
+pub(crate) use values::{MetadataTags, duration_text, from_json, share_of, to_json};
 
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use ikada_envoy::{Generated, type_urls};

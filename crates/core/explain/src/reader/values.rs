@@ -62,14 +62,6 @@ pub(super) fn socket_of(address: Option<&Address>) -> (&str, u32) {
     }
 }
 
-pub(crate) fn host_and_port(host: &str, port: u32) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
-}
-
 /// A duration as protobuf's JSON has it, with 0, 3, 6 or 9 decimals.
 pub(crate) fn duration_text(Duration { seconds, nanos }: Duration) -> String {
     let decimals = format!(".{:09}", nanos.unsigned_abs());

@@ -59,17 +59,6 @@ impl PathProxy<'_> {
         self.local_policies()
             .or_else(|| self.difference_of_kuma())
             .or_else(|| other_certificate(&self.site.zone, self.proxy))
-            .or_else(|| self.preview_release())
-    }
-
-    fn preview_release(&self) -> Option<String> {
-        let zone = &self.site.zone;
-        let name = zone.name();
-        let release = zone.release;
-        release
-            .traits()
-            .is_preview
-            .then(|| format!("zone {name} runs Kuma {release}, whose support is a preview"))
     }
 
     /// A sentence about what the zone was sent in place of the mesh's resources. It names first

@@ -1,15 +1,14 @@
 //! Names the permission that leaves the cluster of an ExternalService without endpoints.
 
 use super::journey::PathProxy;
-use ikada_model::{Dataplane, Kind, Mesh, kinds::external_service::ExternalService};
+use ikada_model::{Dataplane, Kind, kinds::external_service::ExternalService};
 use ikada_policy::external::ServerGuard;
 
 /// The text has no full stop.
 pub(super) fn denial(hop: &PathProxy<'_>, cluster: &str) -> Option<String> {
     let world = &hop.site.zone.world;
     let name = &hop.site.mesh;
-    let mesh = world.mesh(name)?.view::<Mesh>()?;
-    if mesh.routing.zone_egress && mesh.mtls_enabled() {
+    if hop.site.topology().routes_by_egress() {
         return None;
     }
 

@@ -4,7 +4,7 @@ use super::{
     CallExplainer,
     chain::{CallStop, ClientTls, ListenerMatch, ProxiedCall, UpstreamCluster},
     external,
-    ports::{PortIndex, ProxyPort},
+    ports::{ProxyPort, SitePorts},
     sources, zone_proxies,
 };
 use crate::{
@@ -277,16 +277,15 @@ impl PathProxy<'_> {
         let zone = &self.site.zone;
         let name = &upstream.cluster;
         let all = self.config.endpoints(name).unwrap_or_default();
-        let ports = self.uses_eds(name).then(|| PortIndex::of(self.site));
+        let ports = self.uses_eds(name).then(|| SitePorts::of(self.site));
 
         let listed = all.iter().take(MAX_LISTED).map(|endpoint| {
-            let address = endpoint.address();
-            let port = ports.as_ref().and_then(|it| it.by_address.get(&address));
+            let owner = ports.as_ref().and_then(|it| it.owner(endpoint));
             CallEndpoint {
-                address: zone.shown_address(&address),
+                address: zone.shown_address(&endpoint.address()),
                 zone: endpoint.zone.clone(),
                 priority: endpoint.priority.into(),
-                proxy: port.map(|port| ResourceId::from(zone.shown_key(&port.proxy.key))),
+                proxy: owner.map(|it| ResourceId::from(zone.shown_key(&it.proxy.key))),
             }
         });
 
@@ -416,8 +415,8 @@ impl PathProxy<'_> {
             ..sent.clone()
         };
 
-        let ports = PortIndex::of(self.site);
-        let mut ends = if ports.by_address.contains_key(&endpoint.address()) {
+        let ports = SitePorts::of(self.site);
+        let mut ends = if ports.owner(endpoint).is_some() {
             let outsider = PathProxy {
                 has_identity: false,
                 ..*self
@@ -497,17 +496,17 @@ impl PathProxy<'_> {
     fn locate(&self, endpoint: &EndpointView) -> Result<(Rc<MeshSite>, ProxyPort), String> {
         let here = self.site.zone.name();
         let address = endpoint.address();
-        let ports = PortIndex::of(self.site);
-        let found = ports.by_address.get(&address);
+        let ports = SitePorts::of(self.site);
+        let found = ports.owner(endpoint);
         if found.is_none()
             && let Some(gateway) = self.cross_mesh_gateway(&address)
         {
             return Ok(gateway);
         }
 
-        let zone = match found.map(|port| (port, port.other_zone(here))) {
-            Some((port, None)) => return Ok((Rc::clone(self.site), port.clone())),
-            Some((_, Some(zone))) => zone,
+        let zone = match found {
+            Some(owner) if !owner.zone.is_empty() && owner.zone != here => owner.zone.as_str(),
+            Some(owner) => return Ok((Rc::clone(self.site), ProxyPort::of_owner(owner))),
             None if !endpoint.zone.is_empty() && endpoint.zone != here => endpoint.zone.as_str(),
             None => {
                 return Err(format!(
@@ -523,7 +522,7 @@ impl PathProxy<'_> {
             ));
         }
         let site = self.inquiry.site(zone, &self.site.mesh);
-        let port = PortIndex::of(&site).ingress(&address).cloned();
+        let port = SitePorts::of(&site).ingress(&address);
         port.map(|port| (Rc::clone(&site), port))
             .ok_or_else(|| format!("Zone {zone} decides, and has synced no ingress."))
     }

@@ -3,9 +3,7 @@
 use super::{DESTINATION_KINDS, label_references};
 use crate::{reader::ListenerView, site::MeshSite};
 use ikada_envoy::{match_shared, service_name};
-use ikada_model::{
-    Kind, Kri, Resource, kinds::external_service::ExternalService, labels::TAG_SERVICE,
-};
+use ikada_model::{Kind, Kri, Resource, labels::TAG_SERVICE};
 use ikada_policy::{PolicySpec, find_by_kri, resource::ports, spec::tags_of};
 use ikada_world::World;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,14 +62,6 @@ pub(super) fn resources_named<'w>(world: &'w World, mesh: &str, name: &str) -> V
         .flat_map(|kind| world.with_display_name(kind, mesh, name))
         .map(|resource| &**resource)
         .collect()
-}
-
-/// Whether an ExternalService has this `kuma.io/service`.
-pub(super) fn is_external(world: &World, mesh: &str, service: &str) -> bool {
-    world
-        .list_in(Kind::ExternalService, mesh)
-        .filter_map(|it| it.view::<ExternalService>()?.tags.get(TAG_SERVICE))
-        .any(|tag| tag == service)
 }
 
 /// The services that a user's name can mean, as generation names them.

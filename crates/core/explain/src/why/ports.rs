@@ -1,47 +1,33 @@
-//! Finds the proxy that has an address.
+//! Finds the port of the next proxy at which the connection to an endpoint arrives.
 
 use crate::{
-    reader::{ListenerView, ProxyConfig, host_and_port, listener_at},
+    reader::{EndpointView, ListenerView, ProxyConfig, listener_at},
     site::MeshSite,
 };
-use ikada_model::{
-    Dataplane, Kind, Resource,
-    dataplane::Inbound,
-    kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
-};
+use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound, url::join_host_port};
 use ikada_policy::gateway::cross_mesh::listeners_of;
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use ikada_topology::{AddressIndex, AddressOwner, PortRole, ZoneHop, ZoneProxy, ZoneRole};
+use std::sync::Arc;
 
 /// The names of outbound listeners begin with one of these.
 const OUTBOUND_NAMES: [&str; 4] = ["outbound:", "kri_msvc_", "kri_extsvc_", "kri_mzsvc_"];
+const INGRESS: PortRole = PortRole::Zone(ZoneRole::Ingress);
 
-#[derive(Clone, Copy, PartialEq)]
-enum PortRole {
-    /// The inbound at this position of a Dataplane.
-    Inbound(usize),
-    Ingress,
-    Egress,
-    CrossMeshListener,
-}
-
-/// An inbound of a Dataplane, or the port of a zone proxy.
-#[derive(Clone)]
+/// An inbound, the port of a zone proxy, or a `crossMesh` listener.
 pub(super) struct ProxyPort {
     pub(super) proxy: Arc<Resource>,
     /// The port on which it listens, which may differ from the one that it advertises.
     pub(super) number: u32,
-    role: PortRole,
+    /// It is `None` for a `crossMesh` listener.
+    role: Option<PortRole>,
 }
 
 impl ProxyPort {
-    fn new(proxy: &Arc<Resource>, number: u32, role: PortRole) -> ProxyPort {
+    pub(super) fn of_owner(owner: &AddressOwner) -> ProxyPort {
         ProxyPort {
-            proxy: Arc::clone(proxy),
-            number,
-            role,
+            proxy: Arc::clone(&owner.proxy),
+            number: owner.port,
+            role: Some(owner.role),
         }
     }
 
@@ -60,26 +46,20 @@ impl ProxyPort {
                 let mut ports = listeners_of(world, proxy)
                     .into_iter()
                     .map(|it| it.spec.port);
-                let port = ports.find(|port| host_and_port(ip, *port) == address)?;
-                Some(ProxyPort::new(proxy, port, PortRole::CrossMeshListener))
+                let port = ports.find(|port| join_host_port(ip, *port) == address)?;
+                Some(ProxyPort {
+                    proxy: Arc::clone(proxy),
+                    number: port,
+                    role: None,
+                })
             })
     }
 
     pub(super) fn inbound(&self) -> Option<&Inbound> {
-        let PortRole::Inbound(at) = self.role else {
+        let PortRole::Inbound(at) = self.role? else {
             return None;
         };
         self.proxy.view::<Dataplane>()?.networking.inbound.get(at)
-    }
-
-    /// The zone of a zone proxy that was synced from another one.
-    pub(super) fn other_zone(&self, own: &str) -> Option<&str> {
-        let zone = match self.proxy.kind() {
-            Kind::ZoneIngress => &self.proxy.view::<ZoneIngress>()?.zone,
-            Kind::ZoneEgress => &self.proxy.view::<ZoneEgress>()?.zone,
-            _ => return None,
-        };
-        (!zone.is_empty() && zone != own).then_some(zone.as_str())
     }
 
     /// The listener that takes the connections to this port.
@@ -94,92 +74,62 @@ impl ProxyPort {
     }
 }
 
-/// The ports of a mesh's Dataplanes and of zone proxies, by the address that clients use.
-#[derive(Default)]
-pub(super) struct PortIndex {
-    pub(super) by_address: HashMap<String, ProxyPort>,
-    /// The ingresses of the zone itself.
-    ingresses: BTreeMap<String, ProxyPort>,
-    pub(super) has_egress: bool,
+/// The topology of a site, which later answers share.
+pub(super) struct SitePorts {
+    zone: String,
+    addresses: AddressIndex,
+    zone_proxies: Vec<ZoneProxy>,
 }
 
-impl PortIndex {
-    pub(super) fn of(site: &MeshSite) -> Arc<PortIndex> {
-        let kinds = [Kind::Dataplane, Kind::ZoneIngress, Kind::ZoneEgress];
-        site.zone
-            .derived(&site.mesh, &kinds, || PortIndex::build(site))
+impl SitePorts {
+    pub(super) fn of(site: &MeshSite) -> Arc<SitePorts> {
+        let kinds = [
+            Kind::Dataplane,
+            Kind::ZoneIngress,
+            Kind::ZoneEgress,
+            Kind::MeshZoneAddress,
+        ];
+        site.zone.derived(&site.mesh, &kinds, || SitePorts {
+            zone: site.zone.name().to_owned(),
+            addresses: AddressIndex::new(&site.topology(), &site.zone.settings.hosts),
+            zone_proxies: site.topology().zone_proxies(),
+        })
     }
 
-    fn build(site: &MeshSite) -> PortIndex {
-        let world = &site.zone.world;
-        let mut index = PortIndex::default();
-
-        for proxy in world.list_in(Kind::Dataplane, &site.mesh) {
-            index.add_dataplane(site, proxy);
-        }
-        for proxy in world.list(Kind::ZoneIngress) {
-            if let Some(at) = proxy.view::<ZoneIngress>().map(|it| &it.networking) {
-                let port = ProxyPort::new(proxy, at.port, PortRole::Ingress);
-                index.add(site, &at.advertised_address, at.advertised_port, port);
-            }
-        }
-        for proxy in world.list(Kind::ZoneEgress) {
-            if let Some(at) = proxy.view::<ZoneEgress>().map(|it| &it.networking) {
-                let port = ProxyPort::new(proxy, at.port, PortRole::Egress);
-                index.add(site, &at.address, at.port, port);
-            }
-        }
-        index
-    }
-
-    fn add_dataplane(&mut self, site: &MeshSite, proxy: &Arc<Resource>) {
-        let Some(networking) = proxy.view::<Dataplane>().map(|it| &it.networking) else {
-            return;
-        };
-
-        for (at, inbound) in networking.inbound.iter().enumerate() {
-            let port = ProxyPort::new(proxy, inbound.port, PortRole::Inbound(at));
-            self.add(site, networking.advertised(inbound), inbound.port, port);
-        }
-
-        for listener in &networking.listeners {
-            let host = if listener.address.is_empty() {
-                &networking.address
+    /// The owner of an endpoint of this zone's proxies. Zones may use the same private addresses,
+    /// so one that the endpoint cannot mean comes last.
+    pub(super) fn owner(&self, endpoint: &EndpointView) -> Option<&AddressOwner> {
+        let owners = self.addresses.owners(&endpoint.address());
+        owners.iter().max_by_key(|owner| {
+            if owner.zone == self.zone {
+                owner.role != INGRESS
             } else {
-                &listener.address
-            };
-            let role = if listener.kind == Kind::ZoneIngress.name() {
-                PortRole::Ingress
-            } else {
-                PortRole::Egress
-            };
-            let port = ProxyPort::new(proxy, listener.port, role);
-            self.add(site, host, listener.port, port);
-        }
-    }
-
-    fn add(&mut self, site: &MeshSite, host: &str, advertised: u32, port: ProxyPort) {
-        let resolved = site.zone.settings.hosts.get(host);
-        let mut ips = vec![resolved.map_or(host, |it| it.first())];
-        if let Some(resolved) = resolved
-            && port.role == PortRole::Ingress
-        {
-            ips.extend(resolved.others().iter().map(String::as_str));
-        }
-
-        self.has_egress |= port.role == PortRole::Egress;
-        for ip in ips {
-            let address = host_and_port(ip, advertised);
-            if port.role == PortRole::Ingress && port.other_zone(site.zone.name()).is_none() {
-                self.ingresses.insert(address.clone(), port.clone());
+                endpoint.zone.is_empty() || endpoint.zone == owner.zone
             }
-            self.by_address.insert(address, port.clone());
-        }
+        })
     }
 
-    /// The zone's ingress with this address, or else its first one.
-    pub(super) fn ingress(&self, address: &str) -> Option<&ProxyPort> {
-        let first = self.ingresses.values().next();
-        self.ingresses.get(address).or(first)
+    pub(super) fn can_dial(&self, hop: &ZoneHop<'_>) -> bool {
+        let mut all = self.zone_proxies.iter();
+        all.any(|proxy| proxy.hop() == *hop && proxy.dialled().is_some())
+    }
+
+    /// The zone's ingress with this address. Any other address is taken for a MeshZoneAddress,
+    /// which leads to the listener of a Dataplane.
+    pub(super) fn ingress(&self, address: &str) -> Option<ProxyPort> {
+        let mut owners = self.addresses.owners(address).iter();
+        if let Some(owner) = owners.rfind(|it| it.role == INGRESS && it.zone == self.zone) {
+            return Some(ProxyPort::of_owner(owner));
+        }
+
+        let own = self.zone_proxies.iter();
+        let proxy = own
+            .filter(|it| it.hop() == ZoneHop::ingress(&self.zone) && it.is_envoy())
+            .min_by_key(|it| it.resource.kind() != Kind::Dataplane)?;
+        Some(ProxyPort {
+            proxy: Arc::clone(&proxy.resource),
+            number: proxy.listens()?.port,
+            role: Some(INGRESS),
+        })
     }
 }

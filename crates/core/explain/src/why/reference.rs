@@ -1,47 +1,14 @@
-//! Finds the service that a question names, and says why a client or a service was not found.
+//! Finds the service that a question names.
 
 use super::{
-    CallExplainer, Question, WhyError, candidates_of,
-    outbound::{describe, is_external, resources_named},
+    CallExplainer, Question, WhyError,
+    outbound::{describe, resources_named},
 };
 use ikada_api_types::explain::CallPath;
-use ikada_model::{Kind, Kri, MeshService, Resource, kinds::zone_ingress::ZoneIngress};
+use ikada_model::{Kind, Kri, kinds::zone_ingress::ZoneIngress};
 use ikada_policy::resource::ports;
 use ikada_traffic::{Destination, ServiceAliases, ServiceKind, ServiceReference};
 use std::collections::BTreeSet;
-
-impl Question {
-    /// Asks about the calls of a stored Dataplane to exactly this destination, on any path.
-    pub fn to(client: &Resource, destination: &Destination) -> Question {
-        Question {
-            mesh: client.mesh().to_owned(),
-            client: client.name().to_owned(),
-            service: destination.name().to_owned(),
-            reference: Some(ServiceReference::of_destination(destination)),
-            port: match destination {
-                Destination::Service(_) => None,
-                Destination::Resource { port, .. } => Some(*port),
-            },
-            any_path: true,
-            ..Question::default()
-        }
-    }
-
-    /// The destination as it is written in `service_zone` and `service`. `ikadactl` splits it at
-    /// the first slash, so the zone may also be a kind.
-    pub fn written_reference(&self) -> ServiceReference {
-        match self.service_zone.as_str() {
-            "" => ServiceReference::parse(&self.service),
-            zone => ServiceReference::parse(&format!("{zone}/{}", self.service)),
-        }
-    }
-
-    pub(super) fn destination(&self) -> ServiceReference {
-        self.reference
-            .clone()
-            .unwrap_or_else(|| self.written_reference())
-    }
-}
 
 impl CallExplainer<'_> {
     /// Returns a user's question with its `reference`, and with the plain name as its `service`. A
@@ -66,11 +33,28 @@ impl CallExplainer<'_> {
     /// For each port of a service resource that one of these calls may go to, the text that selects
     /// only it. `zone` is that of the client.
     pub fn forms(&self, question: &Question, zone: &str, calls: &[CallPath]) -> BTreeSet<String> {
+        let ports = self.called_ports(question, zone, calls).into_iter();
+        ports
+            .map(|(kri, port)| format!("{}:{port}", ServiceReference::of_resource(&kri)))
+            .collect()
+    }
+
+    /// What one call of an answer goes to. `zone` is that of the client.
+    pub fn destination_of(&self, question: &Question, zone: &str, call: &CallPath) -> Destination {
+        let ports = self.called_ports(question, zone, std::slice::from_ref(call));
+        match ports.into_iter().next() {
+            Some((kri, port)) => Destination::Resource { kri, port },
+            None => Destination::Service(question.service.clone()),
+        }
+    }
+
+    /// The ports of service resources that one of these calls may go to.
+    fn called_ports(&self, question: &Question, zone: &str, calls: &[CallPath]) -> Vec<(Kri, u32)> {
         let site = self.site(zone, &question.mesh);
         let world = &site.zone.world;
         let reference = question.destination();
 
-        let mut forms = BTreeSet::new();
+        let mut found = Vec::new();
         for resource in resources_named(world, &question.mesh, &question.service) {
             let kri = Kri::of(resource);
             for (port, section) in ports(resource) {
@@ -78,11 +62,11 @@ impl CallExplainer<'_> {
                 if reference.matches(&kri, zone)
                     && calls.iter().any(|call| call.destination == description)
                 {
-                    forms.insert(format!("{}:{port}", ServiceReference::of_resource(&kri)));
+                    found.push((kri.clone(), port));
                 }
             }
         }
-        forms
+        found
     }
 
     fn find_by_name(&self, mesh: &str, written: &ServiceReference) -> Option<ServiceReference> {
@@ -166,8 +150,8 @@ impl CallExplainer<'_> {
         }
     }
 
-    /// In 0.4.0, `ZONE/NAME` also selected a service that is in no zone, such as a
-    /// MeshMultiZoneService. It still does if it selects nothing else.
+    /// If `ZONE/NAME` selects nothing else, it selects a service that is in no zone, such as a
+    /// MeshMultiZoneService.
     fn find_without_zone(
         &self,
         mesh: &str,
@@ -205,10 +189,10 @@ impl CallExplainer<'_> {
                 || self
                     .ingresses()
                     .any(|it| is_in_zone(&it.zone) && it.offers(mesh, name).next().is_some())
-                || reference.zone.is_none() && is_external(self.world, mesh, name))
+                || reference.zone.is_none() && self.topology(mesh).has_external_service(name))
     }
 
-    fn has_zone(&self, mesh: &str, zone: &str) -> bool {
+    pub(super) fn has_zone(&self, mesh: &str, zone: &str) -> bool {
         self.world.find(Kind::Zone, "", zone).is_some()
             || self.explainer.zone_names(self.world).contains(zone)
             || self.ingresses().any(|ingress| ingress.zone == zone)
@@ -216,40 +200,5 @@ impl CallExplainer<'_> {
                 .world
                 .list_in(Kind::MeshService, mesh)
                 .any(|service| service.zone() == zone)
-    }
-
-    /// The error for a client without a Dataplane. A sidecar deletes its Dataplane when it stops,
-    /// while its MeshService stays for a grace period.
-    pub(super) fn missing_client(&self, question: &Question) -> WhyError {
-        let Question {
-            mesh, client, zone, ..
-        } = question;
-        if !zone.is_empty() && !self.has_zone(mesh, zone) {
-            return WhyError::NoZone(zone.clone());
-        }
-
-        let mut services = self
-            .world
-            .with_display_name(Kind::MeshService, mesh, client);
-        if services.any(|it| {
-            (zone.is_empty() || self.explainer.zone_of(it) == zone) && self.selects_no_proxy(it)
-        }) {
-            WhyError::StoppedClient(client.clone())
-        } else {
-            question.no_client()
-        }
-    }
-
-    /// It is false for a MeshService whose Dataplanes this control plane does not have.
-    fn selects_no_proxy(&self, service: &Resource) -> bool {
-        let zone = self.explainer.zone_of(service);
-        let is_visible = service.zone().is_empty() || service.zone() == zone;
-        is_visible
-            && service.view::<MeshService>().is_some_and(|spec| {
-                let mut candidates = candidates_of(self.world, service.mesh(), spec).into_iter();
-                !candidates.any(|it| {
-                    self.explainer.zone_of(it) == zone && spec.selector.inbounds(it).is_some()
-                })
-            })
     }
 }

@@ -2,7 +2,7 @@
 //! those of another service do.
 
 use super::{
-    ClientQuestion, MAX_CALLS,
+    calls::{ClientQuestion, MAX_CALLS},
     chain::{ClientTls, ListenerMatch, ProxiedCall},
     outbound::{describe, resources_named},
 };

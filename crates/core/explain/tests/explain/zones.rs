@@ -441,12 +441,6 @@ fn an_answer_names_what_a_zone_of_another_release_was_sent() {
         Verdict::Unknown,
         "does not know sni in allow",
     );
-    expect(
-        &running("3.0.0"),
-        "backend",
-        Verdict::Unknown,
-        "does not know mtls",
-    );
 }
 
 #[test]
@@ -627,5 +621,23 @@ fn a_wrong_port_is_answered_with_the_right_one() {
     assert_eq!(
         why.calls[0].reason,
         "The service has no port 81. Call it on port 8080."
+    );
+}
+
+#[test]
+fn an_instance_and_the_ingress_of_another_zone_may_have_the_same_address() {
+    let mut ingress = ingress("10.0.0.4");
+    ingress["networking"]["advertisedPort"] = 8080.into();
+    let world = with(&zones(), backend("east", 4).into_iter().chain([ingress]));
+
+    let call = call(&world, "anywhere");
+
+    let owners = call.backends[0].endpoints.iter().map(|endpoint| {
+        let owner = endpoint.proxy.as_ref().unwrap();
+        (endpoint.zone.as_str(), owner.kind.as_str())
+    });
+    assert_eq!(
+        Vec::from_iter(owners),
+        [("east", "Dataplane"), ("west", "ZoneIngress")]
     );
 }

@@ -9,7 +9,6 @@ use ikada_ca::identity_ca;
 use ikada_envoy::{
     EGRESS_SERVICE, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
     generate_shared,
-    host_names::{HostAddresses, ResolvedHosts},
 };
 use ikada_model::{
     Dataplane, Key, Kind, Kri, Mesh, ProxyId, Resource,
@@ -18,6 +17,7 @@ use ikada_model::{
 };
 use ikada_pki::{Ca, DEFAULT_WORKLOAD_EXPIRY, PemPair};
 use ikada_policy::identity::{Selected, selected_identity};
+use ikada_topology::{HostAddresses, ResolvedHosts};
 use ikada_world::{Op, World, secrets};
 use serde_json::{Value, json};
 use std::{
