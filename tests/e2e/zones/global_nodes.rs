@@ -89,11 +89,11 @@ async fn a_zone_follows_a_global_whose_nodes_are_all_replaced() -> Result<()> {
 }
 
 /// Forwards connections to a port. They end when this future is dropped.
-async fn forward(listener: TcpListener, port: u16) -> Result<()> {
+pub async fn forward(listener: TcpListener, host: &str, port: u16) -> Result<()> {
     let mut connections = JoinSet::new();
     loop {
         let (mut from, _) = listener.accept().await?;
-        let mut to = TcpStream::connect(("127.0.0.1", port)).await?;
+        let mut to = TcpStream::connect((host, port)).await?;
         connections.spawn(async move { copy_bidirectional(&mut from, &mut to).await });
     }
 }
@@ -104,7 +104,7 @@ async fn a_zone_behind_a_forwarded_port_dials_nothing_else() -> Result<()> {
     let global = Global::start(dir.path(), &[]).await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = format!("grpcs://{}", listener.local_addr()?);
-    let forwarder = tokio::spawn(forward(listener, global.kds_port));
+    let forwarder = tokio::spawn(forward(listener, "127.0.0.1", global.kds_port));
     let env = [("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str())];
     let zone = global.zone(dir.path(), "east", &env).await?;
     has_logged(&zone, &[LEARNED]).await?;

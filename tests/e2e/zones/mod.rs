@@ -1,5 +1,6 @@
 //! A global and its zones: KDS, membership, recovery and cross-zone traffic.
 
+mod advertised_egress;
 mod applications;
 mod examples;
 mod faults;

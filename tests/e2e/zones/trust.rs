@@ -1,5 +1,6 @@
 //! Who vouches for proxies changes while requests cross zones.
 
+use super::advertised_egress::AdvertisedEgress;
 use crate::{
     mtls::{
         identities::{Traffic, identity},
@@ -95,6 +96,8 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
         calls(to_any, "MeshMultiZoneService", "any", server),
         calls(to_outside, "MeshExternalService", "outside", 80),
     ];
+    let mut egress = gate("ZoneEgress", egress)?;
+    let advertised = AdvertisedEgress::forward_to(&mut egress).await?;
     let _proxies = [
         west.sidecar(&envoy, &named(dataplane("web", server, app.port, &[])?))
             .await?,
@@ -104,7 +107,7 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
             &named(dataplane("cli", free_port()?, app.port, &outbounds)?),
         )
         .await?,
-        east.sidecar(&envoy, &gate("ZoneEgress", egress)?).await?,
+        east.sidecar(&envoy, &egress).await?,
     ];
     let mut address = resource(
         "MeshZoneAddress",
@@ -131,6 +134,11 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
         ))
         .await?;
     answers(to_outside, 1, |a| a.app == "outside").await?;
+
+    for node in [&east.cp, &global.cp] {
+        advertised.check_why(node).await?;
+    }
+    advertised.check_failure(&east.cp, to_outside).await?;
 
     // Everybody may inspect a configuration, and not everybody may read Secrets.
     let ca = ikada_pki::identity_ca("outside", std::time::SystemTime::now())?.bundle();

@@ -11,23 +11,22 @@ mod find;
 use crate::{
     destinations::{Destination, Destinations},
     reference::ServiceAliases,
-    zone_proxies::{ZoneProxies, host_port},
 };
 use ikada_api_types::{
     batch::ResourceId,
     service_map::{MapNode, NodeKind},
 };
 use ikada_model::{
-    Dataplane, JsonExt, Kind, Kri, MeshService, Resource,
+    Dataplane, Kind, Kri, MeshService, Resource,
     dataplane::{Inbound, Outbound},
-    kinds::{external_service::ExternalService, mesh_multi_zone_service::MeshMultiZoneService},
+    kinds::{external_service::ExternalService, zone_ingress::ZoneIngress},
     labels::{DISPLAY_NAME, ORIGIN, TAG_SERVICE, WORKLOAD},
-    mesh_service::{Port, TargetPort},
 };
 use ikada_policy::{
     backend::{CallSite, of_any_zone},
     resource::ports,
 };
+use ikada_topology::{ServiceInstance, Topology, ZoneProxy, name_in_zone};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -62,9 +61,8 @@ impl Proxy {
     /// The address and port of its first inbound that belongs to a node.
     pub(crate) fn address(&self, node: usize) -> Option<String> {
         let position = self.inbound_nodes.iter().position(|own| *own == node)?;
-        let networking = &self.resource.view::<Dataplane>()?.networking;
-        let inbound = networking.inbound.get(position)?;
-        Some(host_port(networking.advertised(inbound), inbound.port))
+        let instance = ServiceInstance::all_of(&self.resource).nth(position)?;
+        Some(instance.dialled().to_string())
     }
 }
 
@@ -78,6 +76,8 @@ pub struct Target {
     pub servers: Vec<(usize, usize)>,
     /// All inbounds that get the calls.
     pub inbounds: Vec<(usize, usize)>,
+    /// The MeshServices or the MeshExternalService that get the calls. A tag has none.
+    pub(crate) services: Vec<Arc<Resource>>,
 }
 
 /// The services of a mesh.
@@ -88,57 +88,22 @@ pub struct Directory {
     /// The proxies that this control plane knows.
     pub proxies: Vec<Proxy>,
     /// The ingresses and egresses that serve the mesh.
-    pub zone_proxies: ZoneProxies,
+    pub zone_proxies: Vec<ZoneProxy>,
     pub(crate) destinations: Destinations,
     /// The node for addresses outside of the mesh.
     pub(crate) passthrough: usize,
     targets: HashMap<Destination, Target>,
     by_id: HashMap<String, usize>,
     aliases: ServiceAliases,
-    own_zone: Option<String>,
+    pub(crate) world: World,
+    pub(crate) mesh: String,
+    pub(crate) own_zone: Option<String>,
 }
 
-/// The inbounds that a MeshService selects, as the index of a proxy and of its inbound.
-type Selection = Vec<(usize, usize)>;
-
-/// Resources by a tag or label that they have. Without it, each selector would read every resource.
-#[derive(Default)]
-struct Postings<'w>(HashMap<(&'w str, &'w str), Vec<usize>>);
-
-impl<'w> Postings<'w> {
-    fn add(&mut self, index: usize, pairs: impl Iterator<Item = (&'w String, &'w String)>) {
-        for (key, value) in pairs {
-            let list = self.0.entry((key.as_str(), value.as_str())).or_default();
-            if list.last() != Some(&index) {
-                list.push(index);
-            }
-        }
-    }
-
-    /// The resources that may have all pairs, of `count` in all.
-    fn candidates(&self, wanted: &'w BTreeMap<String, String>, count: usize) -> Vec<usize> {
-        let lists = wanted.iter().map(|(key, value)| {
-            self.0
-                .get(&(key.as_str(), value.as_str()))
-                .map(Vec::as_slice)
-                .unwrap_or_default()
-        });
-        lists
-            .min_by_key(|list| list.len())
-            .map_or_else(|| (0..count).collect(), <[usize]>::to_vec)
-    }
-}
-
-/// Whose resources a world has: those of one zone, or on a global those of all.
-#[derive(Clone, Copy)]
-pub(crate) struct Place<'w>(pub(crate) Option<&'w str>);
-
-impl<'w> Place<'w> {
-    pub(crate) fn zone_of(self, resource: &'w Resource) -> &'w str {
-        self.0
-            .filter(|_| resource.label(ORIGIN) != Some("global"))
-            .unwrap_or(resource.zone())
-    }
+/// A MeshService with its instances, each with the index of its proxy.
+struct SelectedInstances<'w> {
+    service: &'w Arc<Resource>,
+    instances: Vec<(usize, ServiceInstance<'w>)>,
 }
 
 pub(crate) fn inbounds(proxy: &Resource) -> &[Inbound] {
@@ -146,13 +111,6 @@ pub(crate) fn inbounds(proxy: &Resource) -> &[Inbound] {
         .view::<Dataplane>()
         .map(|dataplane| dataplane.networking.inbound.as_slice())
         .unwrap_or_default()
-}
-
-fn full_name(resource: &Resource) -> String {
-    match resource.namespace() {
-        "" => resource.display_name().to_owned(),
-        namespace => format!("{}.{namespace}", resource.display_name()),
-    }
 }
 
 /// A global adds the display name and the origin of its own resources only when it sends them to a
@@ -165,12 +123,9 @@ fn has_labels(resource: &Resource, wanted: &BTreeMap<String, String>) -> bool {
     })
 }
 
-fn leads_to(port: &Port, inbound: &Inbound) -> bool {
-    match &port.target_port {
-        Some(TargetPort::Name(name)) => *name == inbound.name,
-        Some(TargetPort::Number(number)) if *number > 0 => *number == inbound.port,
-        _ => port.port == inbound.port,
-    }
+fn destination(service: &Resource, port: u32) -> Destination {
+    let kri = Kri::of(service);
+    Destination::Resource { kri, port }
 }
 
 fn variant(proxy: &Resource) -> u64 {
@@ -186,76 +141,37 @@ fn variant(proxy: &Resource) -> u64 {
 }
 
 fn selections<'w>(
-    place: Place<'w>,
-    services: &[&'w Resource],
-    proxies: &[&'w Arc<Resource>],
-) -> Vec<Selection> {
-    let mut postings = Postings::default();
-    let mut by_name = HashMap::new();
-    for (index, proxy) in proxies.iter().copied().enumerate() {
-        postings.add(
-            index,
-            proxy
-                .labels
-                .iter()
-                .chain(inbounds(proxy).iter().flat_map(|inbound| &inbound.tags)),
-        );
-        by_name.insert((place.zone_of(proxy), full_name(proxy)), index);
-    }
-    let select = |resource: &'w Resource| -> Option<Selection> {
-        let service = resource.view::<MeshService>()?;
-        let zone = place.zone_of(resource);
-        let selector = &service.selector;
-        let candidates = match (
-            &selector.dataplane_tags,
-            &selector.dataplane_ref,
-            &selector.dataplane_labels,
-        ) {
-            (Some(tags), ..) => postings.candidates(tags, proxies.len()),
-            // A global has the proxy under another name, so the selector itself would not find it.
-            (None, Some(named), _) => {
-                let index = *by_name.get(&(zone, named.name.clone()))?;
-                return Some(
-                    (0..inbounds(proxies[index]).len())
-                        .map(|inbound| (index, inbound))
-                        .collect(),
-                );
-            }
-            (None, None, labels) => {
-                postings.candidates(&labels.as_ref()?.match_labels, proxies.len())
-            }
-        };
-        let mut found = Vec::new();
-        for index in candidates
-            .into_iter()
-            .filter(|index| place.zone_of(proxies[*index]) == zone)
-        {
-            let selected = selector.inbounds(proxies[index]).unwrap_or_default();
-            let all = inbounds(proxies[index]).iter().enumerate();
-            found.extend(
-                all.filter(|(_, inbound)| selected.iter().any(|s| std::ptr::eq(*s, *inbound)))
-                    .map(|(inbound, _)| (index, inbound)),
-            );
+    topology: Topology<'w>,
+    services: impl Iterator<Item = &'w Arc<Resource>>,
+    proxies: &[&Arc<Resource>],
+) -> Vec<SelectedInstances<'w>> {
+    let names = proxies.iter().map(|proxy| proxy.name());
+    let indexes: HashMap<&str, usize> = names.zip(0..).collect();
+
+    let select = |service: &'w Arc<Resource>| {
+        let instances = topology.instances(service).into_iter();
+        let instances = instances.filter_map(|it| Some((*indexes.get(it.proxy.name())?, it)));
+        SelectedInstances {
+            service,
+            instances: instances.collect(),
         }
-        Some(found)
     };
-    services
-        .iter()
-        .copied()
-        .map(|service| select(service).unwrap_or_default())
-        .collect()
+    services.map(select).collect()
 }
 
 impl Directory {
     /// Reads a mesh. `own_zone` is `None` on a global.
     pub fn of(world: &World, mesh: &str, own_zone: Option<&str>) -> Directory {
+        let topology = Topology::new(world, mesh, own_zone);
         let mut directory = Directory {
-            zone_proxies: ZoneProxies::of(world, mesh, own_zone),
+            zone_proxies: topology.zone_proxies(),
             aliases: ServiceAliases::of(world, mesh, own_zone.is_none()),
+            world: world.clone(),
+            mesh: mesh.to_owned(),
             own_zone: own_zone.map(str::to_owned),
             ..Directory::default()
         };
-        let place = Place(own_zone);
+
         // A Dataplane with only zone listeners forwards the calls of others.
         let is_zone_proxy =
             |d: &Dataplane| !d.networking.listeners.is_empty() && d.networking.inbound.is_empty();
@@ -263,18 +179,16 @@ impl Directory {
             .list_in(Kind::Dataplane, mesh)
             .filter(|r| r.view::<Dataplane>().is_some_and(|d| !is_zone_proxy(d)))
             .collect();
-        let services: Vec<&Resource> = world
-            .list_in(Kind::MeshService, mesh)
-            .map(|r| &**r)
-            .collect();
-        let selections = selections(place, &services, &proxies);
-        directory.add_proxies(place, &proxies, &services, &selections);
-        directory.add_tagged_services(world, mesh, place);
-        directory.add_mesh_services(place, &services, &selections);
-        directory.add_multi_zone_services(world, mesh, &services);
+        let selections = selections(topology, world.list_in(Kind::MeshService, mesh), &proxies);
+
+        directory.add_proxies(topology, &proxies, &selections);
+        directory.add_tagged_services(world, mesh, own_zone);
+        directory.add_mesh_services(topology, &selections);
+        directory.add_multi_zone_services(world, mesh, topology);
         directory.add_external_services(world, mesh);
         directory.passthrough =
             directory.node("passthrough", "", "outside the mesh", NodeKind::Passthrough);
+
         let tagged: BTreeSet<&str> = directory
             .targets
             .keys()
@@ -291,7 +205,7 @@ impl Directory {
             .flat_map(|kind| world.list_in(kind, mesh))
             .map(|r| &**r);
         directory.destinations = Destinations::new(tagged, resources);
-        directory.add_outbounds(world, mesh, place);
+        directory.add_outbounds(world, mesh, topology);
         for node in &mut directory.nodes {
             node.remote = own_zone.is_some_and(|own| !node.zone.is_empty() && node.zone != own);
         }
@@ -351,7 +265,7 @@ impl Directory {
         resource: &Resource,
         kind: NodeKind,
     ) -> usize {
-        let node = self.node(class, zone, &full_name(resource), kind);
+        let node = self.node(class, zone, &name_in_zone(resource), kind);
         self.nodes[node].resource = Some(ResourceId::from(&resource.key));
         resource
             .namespace()
@@ -383,22 +297,24 @@ impl Directory {
     /// that selects it, or else to its workload.
     fn add_proxies<'w>(
         &mut self,
-        place: Place<'w>,
+        topology: Topology<'w>,
         proxies: &[&'w Arc<Resource>],
-        services: &[&Resource],
-        selections: &[Selection],
+        selections: &[SelectedInstances<'w>],
     ) {
         let mut selected_by: HashMap<(usize, usize), &Resource> = HashMap::new();
-        for (service, selection) in services.iter().copied().zip(selections) {
-            for server in selection {
-                let known = selected_by.entry(*server).or_insert(service);
-                if proxies[server.0].label(WORKLOAD) == Some(service.display_name()) {
+        for SelectedInstances { service, instances } in selections {
+            for (index, instance) in instances {
+                let known = selected_by
+                    .entry((*index, instance.position))
+                    .or_insert(service);
+                if instance.proxy.label(WORKLOAD) == Some(service.display_name()) {
                     *known = service;
                 }
             }
         }
+
         for (index, resource) in proxies.iter().copied().enumerate() {
-            let zone = place.zone_of(resource);
+            let zone = topology.zone_of(resource);
             let workload = resource.label(WORKLOAD).unwrap_or(resource.display_name());
             let mut inbound_nodes = Vec::new();
             for (position, inbound) in inbounds(resource).iter().enumerate() {
@@ -409,7 +325,7 @@ impl Directory {
                     .filter(|s| inbound.service().is_none() || !s.namespace().is_empty());
                 let name = service.map_or_else(
                     || inbound.service().unwrap_or(workload).to_owned(),
-                    |service| full_name(service),
+                    |service| name_in_zone(service),
                 );
                 inbound_nodes.push(self.node("service", zone, &name, NodeKind::Service));
             }
@@ -444,8 +360,8 @@ impl Directory {
         }
     }
 
-    fn add_tagged_services(&mut self, world: &World, mesh: &str, place: Place<'_>) {
-        let mut all: BTreeMap<String, (BTreeSet<usize>, Selection)> = BTreeMap::new();
+    fn add_tagged_services(&mut self, world: &World, mesh: &str, own_zone: Option<&str>) {
+        let mut all: BTreeMap<String, (BTreeSet<usize>, Vec<_>)> = BTreeMap::new();
         for (index, proxy) in self.proxies.iter().enumerate() {
             for (position, inbound) in inbounds(&proxy.resource).iter().enumerate() {
                 let Some(service) = inbound.service() else {
@@ -456,26 +372,21 @@ impl Directory {
                 servers.push((index, position));
             }
         }
+
         // A zone knows the services of other zones only from their ingresses.
-        for ingress in world.list(Kind::ZoneIngress).filter(|_| place.0.is_some()) {
-            let spec = ingress.spec.value();
-            let Some(zone) = spec["zone"]
-                .as_str()
-                .filter(|zone| !zone.is_empty() && Some(*zone) != place.0)
-            else {
-                continue;
-            };
-            let offered = spec["availableServices"]
-                .items()
-                .iter()
-                .filter(|s| s["mesh"] == mesh && s["externalService"] != true);
-            for service in offered.filter_map(|offered| offered["tags"][TAG_SERVICE].as_str()) {
-                all.entry(service.to_owned())
-                    .or_default()
-                    .0
-                    .insert(self.node("service", zone, service, NodeKind::Service));
+        let ingresses = world
+            .list(Kind::ZoneIngress)
+            .filter_map(|it| it.view::<ZoneIngress>())
+            .filter(|it| own_zone.is_some_and(|own| it.is_remote(own)));
+        for ingress in ingresses {
+            let offers = ingress.available_services.iter();
+            let offers = offers.filter(|it| it.mesh == mesh && !it.external_service);
+            for service in offers.filter_map(|it| it.tags.get(TAG_SERVICE)) {
+                let node = self.node("service", &ingress.zone, service, NodeKind::Service);
+                all.entry(service.clone()).or_default().0.insert(node);
             }
         }
+
         for resource in world.list_in(Kind::ExternalService, mesh) {
             let Some(service) = resource
                 .view::<ExternalService>()
@@ -499,6 +410,7 @@ impl Directory {
                 node,
                 servers: self.distinct(servers.iter().copied()),
                 inbounds: servers,
+                services: Vec::new(),
             };
             self.targets.insert(Destination::Service(service), target);
         }
@@ -506,106 +418,55 @@ impl Directory {
 
     fn add_mesh_services<'w>(
         &mut self,
-        place: Place<'w>,
-        services: &[&'w Resource],
-        selections: &[Selection],
+        topology: Topology<'w>,
+        selections: &[SelectedInstances<'w>],
     ) {
-        for (resource, selection) in services.iter().copied().zip(selections) {
-            let node = self.node_of_resource(
-                "service",
-                place.zone_of(resource),
-                resource,
-                NodeKind::Service,
-            );
-            let members: BTreeSet<usize> = selection
+        for SelectedInstances { service, instances } in selections {
+            let zone = topology.zone_of(service);
+            let node = self.node_of_resource("service", zone, service, NodeKind::Service);
+            let members: BTreeSet<usize> = instances
                 .iter()
-                .map(|(proxy, inbound)| self.proxies[*proxy].inbound_nodes[*inbound])
+                .map(|(proxy, instance)| self.proxies[*proxy].inbound_nodes[instance.position])
                 .collect();
             self.set_members(node, &members);
-            for port in resource
-                .view::<MeshService>()
-                .into_iter()
-                .flat_map(|service| &service.ports)
-            {
-                let is_behind = |(proxy, inbound): &(usize, usize)| {
-                    leads_to(port, &inbounds(&self.proxies[*proxy].resource)[*inbound])
+
+            let spec = service.view::<MeshService>();
+            for port in spec.into_iter().flat_map(|spec| &spec.ports) {
+                let inbounds: Vec<_> = instances
+                    .iter()
+                    .filter(|(_, instance)| instance.serves(port))
+                    .map(|(proxy, instance)| (*proxy, instance.position))
+                    .collect();
+                let target = Target {
+                    node,
+                    servers: self.distinct(inbounds.iter().copied()),
+                    inbounds,
+                    services: vec![Arc::clone(service)],
                 };
-                let inbounds: Selection = selection.iter().copied().filter(is_behind).collect();
-                let servers = self.distinct(inbounds.iter().copied());
-                self.targets.insert(
-                    Destination::Resource {
-                        kri: Kri::of(resource),
-                        port: port.port,
-                    },
-                    Target {
-                        node,
-                        servers,
-                        inbounds,
-                    },
-                );
+                self.targets.insert(destination(service, port.port), target);
             }
         }
     }
 
-    fn add_multi_zone_services<'w>(
-        &mut self,
-        world: &'w World,
-        mesh: &str,
-        services: &[&'w Resource],
-    ) {
-        let mut postings = Postings::default();
-        services
-            .iter()
-            .copied()
-            .enumerate()
-            .for_each(|(index, service)| postings.add(index, service.labels.iter()));
+    fn add_multi_zone_services(&mut self, world: &World, mesh: &str, topology: Topology<'_>) {
         for resource in world.list_in(Kind::MeshMultiZoneService, mesh) {
-            let Some(selector) = resource
-                .view::<MeshMultiZoneService>()
-                .map(|spec| &spec.selector.mesh_service)
-            else {
-                continue;
-            };
-            let candidates = postings
-                .candidates(&selector.match_labels, services.len())
-                .into_iter()
-                .map(|index| services[index]);
-            let selected: Vec<Kri> = candidates
-                .filter(|service| selector.selects(&service.labels))
-                .map(Kri::of)
-                .collect();
+            let selected = topology.member_services(resource);
             let node = self.node_of_resource("multi-zone", "", resource, NodeKind::MultiZone);
+
             let mut members = BTreeSet::new();
             for (port, _) in ports(resource) {
-                let behind: Vec<&Target> = selected
-                    .iter()
-                    .filter_map(|kri| {
-                        self.target(&Destination::Resource {
-                            kri: kri.clone(),
-                            port,
-                        })
-                    })
-                    .collect();
-                members.extend(behind.iter().map(|target| target.node));
-                let servers = behind
-                    .iter()
-                    .flat_map(|target| target.servers.iter().copied())
-                    .collect();
-                let inbounds = behind
-                    .iter()
-                    .flat_map(|target| target.inbounds.iter().copied())
-                    .collect();
-                self.targets.insert(
-                    Destination::Resource {
-                        kri: Kri::of(resource),
-                        port,
-                    },
-                    Target {
-                        node,
-                        servers,
-                        inbounds,
-                    },
-                );
+                let mut target = Target {
+                    node,
+                    ..Target::default()
+                };
+                let behind = selected.iter().map(|service| destination(service, port));
+                for member in behind.filter_map(|it| self.target(&it)) {
+                    members.insert(member.node);
+                    target.servers.extend(&member.servers);
+                    target.inbounds.extend(&member.inbounds);
+                    target.services.extend_from_slice(&member.services);
+                }
+                self.targets.insert(destination(resource, port), target);
             }
             self.set_members(node, &members);
         }
@@ -619,35 +480,17 @@ impl Directory {
                 self.node_of_resource("external", resource.zone(), resource, NodeKind::External);
             self.nodes[node].zone.clear();
             for (port, _) in ports(resource) {
-                self.targets.insert(
-                    Destination::Resource {
-                        kri: Kri::of(resource),
-                        port,
-                    },
-                    Target {
-                        node,
-                        ..Target::default()
-                    },
-                );
+                let target = Target {
+                    node,
+                    services: vec![Arc::clone(resource)],
+                    ..Target::default()
+                };
+                self.targets.insert(destination(resource, port), target);
             }
         }
     }
 
-    fn add_outbounds<'w>(&mut self, world: &'w World, mesh: &str, place: Place<'w>) {
-        let all: Vec<&Resource> = DESTINATION_KINDS
-            .into_iter()
-            .flat_map(|kind| world.list_in(kind, mesh))
-            .map(|r| &**r)
-            .collect();
-        let mut postings = Postings::default();
-        let mut by_name = HashMap::<&str, Vec<usize>>::new();
-        for (index, resource) in all.iter().copied().enumerate() {
-            postings.add(index, resource.labels.iter());
-            by_name
-                .entry(resource.display_name())
-                .or_default()
-                .push(index);
-        }
+    fn add_outbounds<'w>(&mut self, world: &'w World, mesh: &str, topology: Topology<'w>) {
         let resolve = |outbound: &'w Outbound, zone: &str| -> Option<Destination> {
             let Some(wanted) = &outbound.backend_ref else {
                 return outbound
@@ -656,43 +499,32 @@ impl Directory {
                     .cloned()
                     .map(Destination::Service);
             };
-            let name = if wanted.labels.is_empty() {
-                Some(&wanted.name)
-            } else {
-                wanted.labels.get(DISPLAY_NAME)
-            };
-            let candidates = match name {
-                Some(name) => by_name.get(name.as_str())?.clone(),
-                None => postings.candidates(&wanted.labels, all.len()),
-            };
-            let of_kind = candidates
-                .into_iter()
-                .map(|index| all[index])
-                .filter(|r| r.kind().name() == wanted.kind);
+            let kind = Kind::by_name(&wanted.kind).filter(|it| DESTINATION_KINDS.contains(it))?;
+
             let found = if wanted.labels.is_empty() {
-                let is_own = |r: &'w Resource| place.zone_of(r) == zone;
-                let elsewhere = of_any_zone(of_kind.clone(), &wanted.name);
-                of_kind
-                    .filter(|r| is_own(r) || r.kind() != Kind::MeshService)
-                    .min_by_key(|r| !is_own(r))
-                    .or(elsewhere.filter(|_| world.is_v3(mesh)))?
+                let named = || world.with_display_name(kind, mesh, &wanted.name);
+                let is_own = |r: &'w Resource| topology.zone_of(r) == zone;
+                named()
+                    .filter(|r| is_own(r) || kind != Kind::MeshService)
+                    .min_by_key(|r| (!is_own(r), r.name()))
+                    .or_else(|| of_any_zone(named(), &wanted.name).filter(|_| world.is_v3(mesh)))?
             } else {
                 let site = CallSite::of_outbound(world.mesh_behaviour(mesh), zone);
                 let port = wanted.port.to_string();
-                of_kind
+                world
+                    .candidates(kind, mesh, &wanted.labels)
                     .filter(|r| has_labels(r, &wanted.labels))
                     .min_by_key(|r| (site.map(|site| site.distance(r, &port)), r.creation_time))?
             };
+
             let port = if wanted.port == 0 {
                 ports(found).first()?.0
             } else {
                 wanted.port
             };
-            Some(Destination::Resource {
-                kri: Kri::of(found),
-                port,
-            })
+            Some(destination(found, port))
         };
+
         // Dataplanes with equal outbounds share one list.
         let mut seen = BTreeSet::new();
         for proxy in &mut self.proxies {

@@ -4,7 +4,7 @@ use crate::{
     destinations::{Destination, stat_name},
     directory::{Directory, Proxy, inbounds},
     meter::{Meter, Sum},
-    zone_proxies::Hop,
+    zone_proxies::hop_id,
 };
 use ikada_api_types::service_map::{EdgeState, MapEdge, MapNode, MapProxy, NodeKind};
 use std::{
@@ -211,7 +211,7 @@ impl Graph {
             let hops: BTreeSet<_> = destinations
                 .flat_map(|destination| directory.hops(&nodes[from].zone, destination))
                 .collect();
-            let via = hops.iter().map(Hop::id).collect();
+            let via = hops.into_iter().map(hop_id).collect();
             let from = nodes[from].id.clone();
             let to = nodes[to].id.clone();
             (

@@ -45,4 +45,4 @@ pub use rejection::RejectionReason;
 pub use sample::sample;
 pub use stats::{ClusterStats, Counters, FILTER, ProxyStats, Rejection};
 pub use vanishing::Loss;
-pub use zone_proxies::{Hop, ZoneProxies, ZoneProxy};
+pub use zone_proxies::{hop_id, parse_hop_id};

@@ -6,11 +6,11 @@ use ikada_api_types::{
     check::{CheckReport, Finding, Severity},
     incident::{Incident, IncidentCause},
     send::HopRole,
-    service_map::ZoneProxyRole,
     zone_paths::{PathState, ZonePath},
 };
 use ikada_health::Visibility;
 use ikada_model::Kind;
+use ikada_topology::ZoneRole;
 use ikada_traffic::diagnosis::{DiagnosedFault, MeshCalls, ZonePair, describe};
 use ikada_world::World;
 use std::{
@@ -298,9 +298,8 @@ fn zone_facts<'a>(world: &World, meshes: &'a [MeshCalls]) -> BTreeMap<&'a str, Z
         for node in &calls.directory.nodes {
             zones.entry(&node.zone).or_default();
         }
-        for proxy in &calls.directory.zone_proxies.all {
-            zones.entry(&proxy.zone).or_default().has_ingress |=
-                proxy.role == ZoneProxyRole::Ingress;
+        for proxy in &calls.directory.zone_proxies {
+            zones.entry(&proxy.zone).or_default().has_ingress |= proxy.role == ZoneRole::Ingress;
         }
         for coverage in &calls.zones {
             let zone = zones.entry(&coverage.name).or_default();

@@ -1,13 +1,13 @@
 //! The input of the diagnosis, and which further readings it needs.
 
 use crate::{
-    ConnectionLog, Destination, Directory, Hop, Meter, ZoneProxy,
+    ConnectionLog, Destination, Directory, Meter,
     graph::is_passthrough,
     report::{MAX_ENTRIES, ProbeOutcome, SidecarReport},
     top::Focus,
 };
-use ikada_api_types::service_map::ZoneProxyRole;
 use ikada_model::{Kind, Resource};
+use ikada_topology::{ZoneHop, ZoneProxy, ZoneRole};
 use ikada_world::World;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Instant};
 
@@ -140,7 +140,7 @@ impl<'a> CallingProxy<'a> {
     }
 
     /// The zone proxies that its calls can pass, each with whether it makes such calls now.
-    pub fn hops(&self) -> BTreeSet<(Hop<'a>, bool)> {
+    pub fn hops(&self) -> BTreeSet<(ZoneHop<'a>, bool)> {
         if self.resource.kind() == Kind::ZoneIngress {
             return BTreeSet::new();
         }
@@ -202,13 +202,15 @@ impl<'a> CallingProxy<'a> {
         let hops = self.directory.hops(self.zone, destination);
         let is_there = |proxy: &ZoneProxy| {
             let is_next = match proxy.role {
-                ZoneProxyRole::Ingress => zone.is_empty() || zone == proxy.zone,
-                ZoneProxyRole::Egress => self.index.is_some(),
+                ZoneRole::Ingress => zone.is_empty() || zone == proxy.zone,
+                ZoneRole::Egress => self.index.is_some(),
             };
-            is_next && hops.contains(&proxy.hop()) && proxy.is_at(address)
+            is_next
+                && hops.contains(&proxy.hop())
+                && proxy.dialled().is_some_and(|it| it.may_be_at(address))
         };
 
-        let all = &self.directory.zone_proxies.all;
+        let all = &self.directory.zone_proxies;
         (0..all.len())
             .filter(|index| is_there(&all[*index]))
             .collect()
@@ -225,7 +227,7 @@ impl<'a> CallingProxy<'a> {
                 && let Some(proxy) = self
                     .zone_proxies_at(destination, endpoint.zone, endpoint.address)
                     .first()
-                && self.directory.zone_proxies.all[*proxy].role == ZoneProxyRole::Ingress
+                && self.directory.zone_proxies[*proxy].role == ZoneRole::Ingress
             {
                 found.extend(endpoint.address.parse::<SocketAddr>());
             }
@@ -271,7 +273,7 @@ impl<'a> MeshEvidence<'a> {
         };
 
         let mut all = Vec::new();
-        for (proxy, known) in directory.zone_proxies.all.iter().zip(&self.zone_proxies) {
+        for (proxy, known) in directory.zone_proxies.iter().zip(&self.zone_proxies) {
             all.extend(caller(&proxy.resource, &proxy.zone, None, known));
         }
         for (index, known) in self.proxies.iter().enumerate() {

@@ -2,7 +2,7 @@
 
 use super::{Analysis, ZonePair};
 use crate::{
-    Directory, Route, ZoneProxy,
+    Directory, Route,
     meter::rounded,
     top::{Focus, service_ref},
 };
@@ -10,8 +10,8 @@ use ikada_api_types::{
     check::Severity,
     incident::{Incident, IncidentCause as Cause},
     send::{Hop, HopRole},
-    service_map::ZoneProxyRole,
 };
+use ikada_topology::{ZoneProxy, ZoneRole};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_LISTED: usize = 10;
@@ -286,17 +286,17 @@ pub(super) fn place_in_zone(role: HopRole, zone: &str) -> Hop {
     }
 }
 
-pub(super) fn hop_role(role: ZoneProxyRole) -> HopRole {
+pub(super) fn hop_role(role: ZoneRole) -> HopRole {
     match role {
-        ZoneProxyRole::Ingress => HopRole::Ingress,
-        ZoneProxyRole::Egress => HopRole::Egress,
+        ZoneRole::Ingress => HopRole::Ingress,
+        ZoneRole::Egress => HopRole::Egress,
     }
 }
 
 pub(super) fn place_of_zone_proxy(proxy: &ZoneProxy) -> Hop {
     Hop {
         name: Some(proxy.resource.display_name().to_owned()),
-        address: proxy.address(),
+        address: proxy.dialled().map(|it| it.to_string()),
         ..place_in_zone(hop_role(proxy.role), &proxy.zone)
     }
 }

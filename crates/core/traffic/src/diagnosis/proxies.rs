@@ -5,7 +5,9 @@ use super::{
     chains::OwnFailures,
     fault::{PLACES, place_in_zone, place_of_zone_proxy},
 };
-use crate::{graph::nodes_of, report::LookupError, span, top::tally::Tally};
+use crate::{
+    graph::nodes_of, report::LookupError, span, top::tally::Tally, zone_proxies::zone_proxy_id,
+};
 use ikada_api_types::{incident::IncidentCause as Cause, send::HopRole};
 use ikada_model::Resource;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +73,6 @@ impl<'a> Analysis<'a> {
             });
         let zone_proxies = directory
             .zone_proxies
-            .all
             .iter()
             .enumerate()
             .map(|(index, proxy)| AskedProxy {
@@ -106,7 +107,7 @@ impl<'a> Analysis<'a> {
             ProxyIndex::ZoneProxy(index) => {
                 let fault = self.fault(position);
                 fault.zone_proxies.insert(index);
-                fault.add_place(place_of_zone_proxy(&directory.zone_proxies.all[index]));
+                fault.add_place(place_of_zone_proxy(&directory.zone_proxies[index]));
             }
         }
     }
@@ -172,7 +173,7 @@ impl<'a> Analysis<'a> {
                         let summary = format!(
                             "{kind} {name} of zone {zone:?} has stopped, hangs or is cut off."
                         );
-                        let subject = self.evidence.directory.zone_proxies.all[index].id();
+                        let subject = zone_proxy_id(&self.evidence.directory.zone_proxies[index]);
                         self.add(Cause::ProxyUnreachable, &subject, summary)
                     }
                 };

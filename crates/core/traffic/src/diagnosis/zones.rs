@@ -10,17 +10,15 @@ use super::{
     fault::{hop_role, place_in_zone, place_of_zone_proxy},
 };
 use crate::{
-    Destination, Hop, ZoneProxy,
+    Destination,
     connections::{ConnectionOutcome, LastConnection},
     report::ProbeOutcome,
-    zone_proxies::host_port,
+    zone_proxies::{hop_id, zone_proxy_id},
 };
 use ikada_api_types::{
-    incident::IncidentCause as Cause,
-    send::HopRole,
-    service_map::{NodeKind, ZoneProxyRole},
-    zone_paths::ZonePath,
+    incident::IncidentCause as Cause, send::HopRole, service_map::NodeKind, zone_paths::ZonePath,
 };
+use ikada_topology::{HostPort, ZoneHop, ZoneProxy, ZoneRole};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -128,13 +126,13 @@ impl<'a> Analysis<'a> {
                     continue;
                 };
 
-                let proxy = &directory.zone_proxies.all[*first];
+                let proxy = &directory.zone_proxies[*first];
                 let to = match proxy.role {
-                    ZoneProxyRole::Ingress => &proxy.zone,
-                    ZoneProxyRole::Egress if ["", caller.zone].contains(&endpoint.zone) => {
+                    ZoneRole::Ingress => &proxy.zone,
+                    ZoneRole::Egress if ["", caller.zone].contains(&endpoint.zone) => {
                         ZonePath::EXTERNAL
                     }
-                    ZoneProxyRole::Egress => endpoint.zone,
+                    ZoneRole::Egress => endpoint.zone,
                 };
                 if self.evidence.is_drained(to) {
                     continue;
@@ -184,17 +182,16 @@ impl<'a> Analysis<'a> {
         from: &str,
         address: &str,
     ) -> Option<&'a ZoneProxy> {
+        let is_address = |own: HostPort<'_>| own.to_string() == address;
         let is_there = |other: &ZoneProxy| {
-            let listens = other.listens.as_ref().filter(|_| other.zone == from);
-
-            other.dialled == proxy.dialled
-                || other.address().as_deref() == Some(address)
-                || listens.is_some_and(|(host, port)| host_port(host, *port) == address)
+            other.dialled() == proxy.dialled()
+                || other.dialled().is_some_and(is_address)
+                || (other.zone == from && other.listens().is_some_and(is_address))
         };
 
-        let all = &self.evidence.directory.zone_proxies.all;
+        let all = &self.evidence.directory.zone_proxies;
         all.iter().find(|other| {
-            [proxy.role, other.role] == [ZoneProxyRole::Ingress; 2]
+            [proxy.role, other.role] == [ZoneRole::Ingress; 2]
                 && other.zone != proxy.zone
                 && is_there(other)
         })
@@ -258,13 +255,12 @@ impl<'a> Analysis<'a> {
                 })
         });
 
-        let role = directory.zone_proxies.all[at.proxies[0]].role;
-        let hop = directory.zone_proxies.all[at.proxies[0]].hop();
+        let role = directory.zone_proxies[at.proxies[0]].role;
+        let hop = directory.zone_proxies[at.proxies[0]].hop();
         let is_behind = |proxy: &CallingProxy<'_>| {
             proxy.index.is_none()
                 && directory
-                    .zone_proxies
-                    .of_hop(hop)
+                    .proxies_of_hop(hop)
                     .any(|it| it.resource.key == proxy.resource.key)
         };
         let has_seen_calls = |proxy: &CallingProxy<'_>| {
@@ -278,7 +274,7 @@ impl<'a> Analysis<'a> {
                     .last_failed_to_connect(name)
                     .is_some_and(|it| it + SAME_TIME >= last.at);
                 // The connections of an ingress may come from other zones.
-                let has_passed = role == ZoneProxyRole::Egress
+                let has_passed = role == ZoneRole::Egress
                     && proxy
                         .meter
                         .latest(RECENT_SECONDS)
@@ -321,7 +317,7 @@ impl<'a> Analysis<'a> {
         let Some(failure) = failures.iter().map(|it| it.0).min() else {
             return;
         };
-        let all = &self.evidence.directory.zone_proxies.all;
+        let all = &self.evidence.directory.zone_proxies;
         let first = &all[at.proxies[0]];
 
         // A standby has never carried a call, so it must be known to run.
@@ -335,10 +331,14 @@ impl<'a> Analysis<'a> {
 
         // A name can have several addresses, and is the right one if any of them works.
         let mut reached = self.result.reached.get(&at.path).into_iter().flatten();
-        let working = reached.find(|it| *it != at.address && first.is_at(it));
+        let dialled = first.dialled();
+        let working =
+            reached.find(|it| *it != at.address && dialled.is_some_and(|own| own.may_be_at(it)));
         let working = working.cloned();
 
-        let may_be_misadvertised = runs && !has_worked && working.is_none();
+        // The cause `WrongAddress` and its fix are about an ingress.
+        let may_be_misadvertised =
+            first.role == ZoneRole::Ingress && runs && !has_worked && working.is_none();
         let position = self.add_address_fault(at, failure, may_be_misadvertised);
         if let Some(working) = working {
             let sentence = format!("The zone's other address {working} answers.");
@@ -386,7 +386,7 @@ impl<'a> Analysis<'a> {
         may_be_misadvertised: bool,
     ) -> usize {
         let evidence = self.evidence;
-        let proxy = &evidence.directory.zone_proxies.all[at.proxies[0]];
+        let proxy = &evidence.directory.zone_proxies[at.proxies[0]];
         let ZonePair { from, to } = &at.path;
         let name = format!(
             "{} {} at {}",
@@ -397,7 +397,7 @@ impl<'a> Analysis<'a> {
 
         if failure == AddressFailure::LosesLargePackets {
             let summary = format!("Large packets are lost between zone {from:?} and {name}.");
-            return self.add(Cause::LargePacketsLost, &proxy.id(), summary);
+            return self.add(Cause::LargePacketsLost, &zone_proxy_id(proxy), summary);
         }
 
         let mut reached = self.result.reached.keys();
@@ -415,31 +415,34 @@ impl<'a> Analysis<'a> {
                 other.resource.display_name(),
                 other.zone
             );
-            return self.add(Cause::WrongAddress, &proxy.id(), summary);
+            return self.add(Cause::WrongAddress, &zone_proxy_id(proxy), summary);
         }
 
         let how = symptom(failure == AddressFailure::Silent);
         let mut summary = format!("{name} {how} the connections of zone {from:?}");
-        if let Some((own, advertised)) = proxy.listens.as_ref().zip(proxy.dialled.as_ref())
+        if let Some((own, advertised)) = proxy.listens().zip(proxy.dialled())
             && own != advertised
         {
-            summary += &format!("; it listens on {}, port {}", own.0, own.1);
-            if may_be_misadvertised && (failure == AddressFailure::Refused || own.0 == advertised.0)
+            summary += &format!("; it listens on {}, port {}", own.host, own.port);
+            if may_be_misadvertised
+                && (failure == AddressFailure::Refused || own.host == advertised.host)
             {
                 summary += ", so the advertised address or port may be wrong.";
-                return self.add(Cause::WrongAddress, &proxy.id(), summary);
+                return self.add(Cause::WrongAddress, &zone_proxy_id(proxy), summary);
             }
         }
 
-        let position = self.add(Cause::ProxyUnreachable, &proxy.id(), summary + ".");
+        let position = self.add(
+            Cause::ProxyUnreachable,
+            &zone_proxy_id(proxy),
+            summary + ".",
+        );
         let fix = match proxy.role {
-            ZoneProxyRole::Egress => {
-                "Start the egress, and open its port to the proxies of its zone."
-            }
-            ZoneProxyRole::Ingress if self.fault(position).is_in_health => {
+            ZoneRole::Egress => "Start the egress, and open its port to the proxies of its zone.",
+            ZoneRole::Ingress if self.fault(position).is_in_health => {
                 "Start the ingress. If it runs, read its log: its token may have expired."
             }
-            ZoneProxyRole::Ingress => {
+            ZoneRole::Ingress => {
                 "Open that address to the calling zone in each firewall and load balancer on the \
                  way, and check that the ingress runs and advertises the right address. Behind \
                  NAT, give `ikada-dp join` the public one with --advertised-address."
@@ -469,7 +472,7 @@ impl<'a> Analysis<'a> {
                 caller.meter.window().recent(name).counters.no_endpoint > 0
                     || self.members_in(target.node, caller.zone).is_empty()
             };
-            let ingresses = hops.iter().filter(|hop| hop.role == ZoneProxyRole::Ingress);
+            let ingresses = hops.iter().filter(|hop| hop.role == ZoneRole::Ingress);
             let mut zones: Vec<&str> = ingresses.map(|hop| hop.zone).collect();
             if zones.is_empty() {
                 zones.push(ZonePath::EXTERNAL);
@@ -480,12 +483,11 @@ impl<'a> Analysis<'a> {
                     from: caller.zone.to_owned(),
                     to: to.to_owned(),
                 };
-                let is_missing = |hop: &&Hop<'_>| {
-                    (hop.role == ZoneProxyRole::Egress || hop.zone == to)
+                let is_missing = |hop: &&ZoneHop<'_>| {
+                    (hop.role == ZoneRole::Egress || hop.zone == to)
                         && directory
-                            .zone_proxies
-                            .of_hop(**hop)
-                            .all(|it| it.dialled.is_none())
+                            .proxies_of_hop(**hop)
+                            .all(|it| it.dialled().is_none())
                 };
 
                 let position = if self.evidence.is_drained(to) {
@@ -514,16 +516,16 @@ impl<'a> Analysis<'a> {
         position
     }
 
-    fn add_missing_zone_proxy(&mut self, hop: Hop<'a>, service: &str) -> usize {
+    fn add_missing_zone_proxy(&mut self, hop: ZoneHop<'a>, service: &str) -> usize {
         let zone = hop.zone;
         let need = format!("which the calls to {service} need");
 
-        if let Some(proxy) = self.evidence.directory.zone_proxies.of_hop(hop).next() {
+        if let Some(proxy) = self.evidence.directory.proxies_of_hop(hop).next() {
             let summary = format!(
                 "The ingress {} advertises no address, {need}.",
                 proxy.resource.display_name()
             );
-            let position = self.add(Cause::WrongAddress, &hop.id(), summary);
+            let position = self.add(Cause::WrongAddress, &hop_id(hop), summary);
 
             let fix = "Set advertisedAddress and advertisedPort of the ZoneIngress, or write a \
                        MeshZoneAddress for a Dataplane with a zone listener.";
@@ -532,20 +534,20 @@ impl<'a> Analysis<'a> {
             return position;
         }
 
-        let what = if hop.role == ZoneProxyRole::Egress {
+        let what = if hop.role == ZoneRole::Egress {
             "egress"
         } else {
             "ingress"
         };
         let position = self.add(
             Cause::ProxyMissing,
-            &hop.id(),
+            &hop_id(hop),
             format!("The zone {zone:?} has no {what}, {need}."),
         );
 
         let fault = self.fault(position);
         fault.add_place(place_in_zone(hop_role(hop.role), zone));
-        if hop.role == ZoneProxyRole::Egress {
+        if hop.role == ZoneRole::Egress {
             fault.incident.fix =
                 "Start a ZoneEgress in the zone. If it had one, read that proxy's log.".to_owned();
         }

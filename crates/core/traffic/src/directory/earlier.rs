@@ -14,6 +14,7 @@ impl Directory {
             });
             self.targets.entry(destination).or_insert(Target {
                 node,
+                services: target.services,
                 ..Target::default()
             });
         }

@@ -1,18 +1,15 @@
-//! The proxies that a call can pass, from its prediction and the stored resources.
+//! The proxies that a call can pass, from its prediction and the topology.
 
 use super::Counts;
-use crate::stat_name;
+use crate::{Destination, stat_name};
 use ikada_api_types::{
     explain::{CallEndpoint, CallPath, Why},
     send::{Hop, HopRole},
 };
-use ikada_model::{
-    Dataplane, Kind, Resource,
-    kinds::{
-        mesh::Mesh, zone_egress::ZoneEgress, zone_ingress::ZoneIngress,
-        zone_proxy_insight::ZoneProxyInsight,
-    },
-    labels::TAG_SERVICE,
+use ikada_model::{Kind, ProxyId, Resource, kinds::zone_proxy_insight::ZoneProxyInsight};
+use ikada_policy::find_by_kri;
+use ikada_topology::{
+    CallTarget, HostPort, ServiceInstance, Topology, ZoneHop, ZoneProxy, ZoneRole,
 };
 use ikada_world::World;
 use std::{
@@ -27,7 +24,7 @@ pub struct Station {
     pub hop: Hop,
     /// The proxy as this control plane stores it.
     pub proxy: Arc<Resource>,
-    /// For an ingress that advertises another address, the one on which it listens.
+    /// For a zone proxy that advertises another address, the one on which it listens.
     pub listens_on: Option<String>,
     /// Its clusters that carry the call, by their names in the statistics.
     pub clusters: BTreeSet<String>,
@@ -54,10 +51,13 @@ pub struct Way {
 
 /// The name that a proxy has in its zone. A global stores it with a hash.
 fn name_in_zone(proxy: &Resource, is_global: bool) -> String {
-    match proxy.namespace() {
-        _ if !is_global => proxy.name().to_owned(),
-        "" => proxy.display_name().to_owned(),
-        namespace => format!("{}.{namespace}", proxy.display_name()),
+    if is_global {
+        ikada_topology::name_in_zone(proxy)
+    } else if proxy.kind() == Kind::ZoneIngress {
+        // A zone stores the ingresses of other zones with a hash too.
+        proxy.display_name().to_owned()
+    } else {
+        proxy.name().to_owned()
     }
 }
 
@@ -79,57 +79,98 @@ pub fn find_client<'w>(
         .min_by_key(|proxy| name_in_zone(proxy, is_global) != prediction.client)
 }
 
-fn address(host: &str, port: u32) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
-}
-
 fn known(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
+/// A place of which no proxy is known.
+fn unnamed(role: HopRole, zone: &str, address: Option<String>) -> Hop {
+    Hop {
+        role,
+        name: None,
+        zone: known(zone),
+        address,
+    }
+}
+
+/// The zone proxies that the calls from a zone to a destination need.
+fn needed_hops<'a>(
+    world: &'a World,
+    topology: Topology<'a>,
+    from: &'a str,
+    destination: &'a Destination,
+) -> BTreeSet<ZoneHop<'a>> {
+    let target = match destination {
+        Destination::Service(service) => Some(CallTarget::Tag(service)),
+        Destination::Resource { kri, .. } => {
+            find_by_kri(world, kri).map(|it| CallTarget::Resource(it))
+        }
+    };
+    let paths = target.into_iter().flat_map(|it| topology.paths(from, it));
+    paths.flatten().collect()
+}
+
+/// The other zones in which a call can end. An endpoint need not say where it leads.
+fn remote_zones<'a>(
+    endpoints: &[&'a CallEndpoint],
+    hops: &BTreeSet<ZoneHop<'a>>,
+    from: &str,
+) -> BTreeSet<&'a str> {
+    let mut zones: BTreeSet<&str> = endpoints.iter().map(|it| it.zone.as_str()).collect();
+    if zones.is_empty() || zones.contains("") {
+        zones.extend(hops.iter().map(|hop| hop.zone));
+    }
+    zones.retain(|zone| !zone.is_empty() && *zone != from);
+    zones
+}
+
+/// Adds the proxies of one predicted call to its way.
 struct Finder<'a> {
     world: &'a World,
+    topology: Topology<'a>,
     mesh: &'a str,
     service: &'a str,
     /// The client's zone.
     zone: &'a str,
+    remote_zones: BTreeSet<&'a str>,
     is_global: bool,
     call: &'a CallPath,
+    endpoints: &'a [&'a CallEndpoint],
     way: Way,
 }
 
 impl Way {
-    /// Finds the proxies of a predicted call to `service`.
+    /// Finds the proxies of a predicted call.
     pub fn of(
         world: &World,
-        (mesh, service): (&str, &str),
+        (mesh, destination): (&str, &Destination),
         (prediction, call): (&Why, &CallPath),
         is_global: bool,
     ) -> Way {
-        let is_legacy = |external: &Arc<Resource>| {
-            external.spec.value()["tags"][TAG_SERVICE] == *call.destination
+        let zone = prediction.zone.as_str();
+        let topology = Topology::new(world, mesh, (!is_global).then_some(zone));
+        let hops = needed_hops(world, topology, zone, destination);
+        let zone_proxies = topology.zone_proxies();
+        let endpoints = Vec::from_iter(call.backends.iter().flat_map(|it| &it.endpoints));
+
+        let is_external = match destination {
+            Destination::Service(service) => topology.has_external_service(service),
+            Destination::Resource { kri, .. } => kri.kind == Kind::MeshExternalService,
         };
-        let is_external = call
-            .destination
-            .starts_with(Kind::MeshExternalService.name())
-            || world.list_in(Kind::ExternalService, mesh).any(is_legacy);
         let client = Hop {
-            role: HopRole::ClientSidecar,
             name: Some(prediction.client.clone()),
-            zone: known(&prediction.zone),
-            address: None,
+            ..unnamed(HopRole::ClientSidecar, zone, None)
         };
         let mut finder = Finder {
             world,
+            topology,
             mesh,
-            service,
-            zone: &prediction.zone,
+            service: destination.name(),
+            zone,
+            remote_zones: remote_zones(&endpoints, &hops, zone),
             is_global,
             call,
+            endpoints: &endpoints,
             way: Way {
                 client,
                 addresses: BTreeMap::new(),
@@ -139,11 +180,13 @@ impl Way {
                 unread: Vec::new(),
             },
         };
-        finder.add_zone_proxies();
-        finder.add_dataplanes();
-        let endpoints = finder.endpoints();
-        finder.way.add_endpoints(endpoints);
-        finder.way.missing = finder.missing();
+
+        for proxy in &zone_proxies {
+            finder.add_zone_proxy(proxy);
+        }
+        finder.add_servers();
+        finder.way.add_endpoints(endpoints.iter().copied());
+        finder.way.missing = finder.missing(&hops, &zone_proxies);
         finder.way.stations.sort_by_key(|station| station.hop.role);
         finder.way
     }
@@ -155,33 +198,33 @@ impl Way {
         let first_role = self.addresses.values().map(|hop| hop.role).min();
         if self.is_external && first_role == Some(HopRole::Application) {
             for address in client.endpoints.keys() {
-                way.addresses.entry(address.to_string()).or_insert(Hop {
-                    role: HopRole::Application,
-                    name: None,
-                    zone: None,
-                    address: Some(address.to_string()),
-                });
+                let hop = unnamed(HopRole::Application, "", Some(address.to_string()));
+                way.addresses.entry(address.to_string()).or_insert(hop);
             }
         }
         way
     }
 
-    /// Adds the endpoints of the client that no stored proxy has.
+    /// Adds the endpoints of the client that no stored proxy has, such as the IP address of an
+    /// egress that advertises a DNS name.
     pub fn add_endpoints<'e>(&mut self, endpoints: impl IntoIterator<Item = &'e CallEndpoint>) {
         for endpoint in endpoints {
-            let zone = known(&endpoint.zone);
-            let role = if zone.is_some() && zone != self.client.zone {
-                HopRole::Ingress
+            let address = Some(endpoint.address.clone());
+            let owner = endpoint.proxy.as_ref().map(|it| &it.name);
+            let mut hops = self.stations.iter().map(|station| &station.hop);
+            let egress = hops.find(|hop| hop.role == HopRole::Egress && hop.name.as_ref() == owner);
+
+            let hop = if let Some(egress) = egress {
+                Hop {
+                    address,
+                    ..egress.clone()
+                }
+            } else if !endpoint.zone.is_empty() && known(&endpoint.zone) != self.client.zone {
+                unnamed(HopRole::Ingress, &endpoint.zone, address)
             } else if self.is_external {
-                HopRole::Application
+                unnamed(HopRole::Application, &endpoint.zone, address)
             } else {
                 continue;
-            };
-            let hop = Hop {
-                role,
-                name: None,
-                zone,
-                address: Some(endpoint.address.clone()),
             };
             self.addresses
                 .entry(endpoint.address.clone())
@@ -190,45 +233,19 @@ impl Way {
     }
 }
 
-impl<'a> Finder<'a> {
-    fn endpoints(&self) -> impl Iterator<Item = &'a CallEndpoint> + use<'a> {
-        let backends = self.call.backends.iter();
-        backends.flat_map(|backend| &backend.endpoints)
+impl Finder<'_> {
+    fn is_dialled(&self, at: HostPort<'_>) -> bool {
+        let address = at.to_string();
+        self.endpoints.iter().any(|it| it.address == address)
     }
 
-    fn zone_of<'r>(&'r self, proxy: &'r Resource) -> &'r str {
-        let of_ingress = proxy
-            .view::<ZoneIngress>()
-            .map(|ingress| ingress.zone.as_str());
-        [of_ingress.unwrap_or_default(), proxy.zone(), self.zone]
-            .into_iter()
-            .find(|zone| !zone.is_empty())
-            .unwrap_or_default()
-    }
-
-    fn is_dialled(&self, address: &str, zone: &str) -> bool {
-        // Zones may use the same private addresses.
-        self.endpoints().any(|endpoint| {
-            endpoint.address == address
-                && (zone == self.zone || endpoint.zone.is_empty() || endpoint.zone == zone)
-        })
-    }
-
-    /// The other zones in which the call can end.
-    fn remote_zones(&self) -> BTreeSet<&'a str> {
-        let mut zones: BTreeSet<&str> = self.endpoints().map(|e| e.zone.as_str()).collect();
-        if zones.is_empty() || zones.contains("") {
-            let services = self.world.list_in(Kind::MeshService, self.mesh);
-            let named = services.filter(|service| service.display_name() == self.service);
-            let instances = self.world.dataplanes_of_service(self.mesh, self.service);
-            zones.extend(named.map(|service| service.zone()));
-            zones.extend(instances.map(|instance| instance.zone()));
-        }
-        if let Some((_, zone)) = self.call.destination.split_once(" in zone ") {
-            zones.retain(|known| *known == zone);
-        }
-        zones.retain(|zone| !zone.is_empty() && *zone != self.zone);
-        zones
+    /// A zone resolves the DNS name of an egress. The prediction then says whose address that is.
+    fn dials_egress(&self, egress: &Resource, at: HostPort<'_>) -> bool {
+        let is_resolved = |endpoint: &&CallEndpoint| {
+            let owner = endpoint.proxy.as_ref();
+            owner.is_some_and(|it| it.name == egress.name()) && at.may_be_at(&endpoint.address)
+        };
+        self.is_dialled(at) || self.endpoints.iter().any(is_resolved)
     }
 
     /// A zone proxy names a cluster as the client does, or by the mesh and the service.
@@ -245,7 +262,7 @@ impl<'a> Finder<'a> {
         let hop = Hop {
             role,
             name: Some(name_in_zone(proxy, self.is_global)),
-            zone: known(self.zone_of(proxy)),
+            zone: known(self.topology.zone_of(proxy)),
             address: at.first().filter(|_| at.len() == 1).cloned(),
         };
         for address in at {
@@ -271,146 +288,92 @@ impl<'a> Finder<'a> {
         &mut self.way.stations[place]
     }
 
-    fn add_zone_proxies(&mut self) {
-        for proxy in self.world.list(Kind::ZoneEgress) {
-            let Some(egress) = proxy.view::<ZoneEgress>() else {
-                continue;
-            };
-            let at = address(&egress.networking.address, egress.networking.port);
-            if self.zone_of(proxy) == self.zone && self.is_dialled(&at, self.zone) {
-                self.add(HopRole::Egress, proxy, vec![at]);
+    /// Adds an egress that the client dials, or an ingress of a zone in which the call can end.
+    fn add_zone_proxy(&mut self, proxy: &ZoneProxy) {
+        let resource = &proxy.resource;
+        let Some(listens) = proxy.listens() else {
+            return;
+        };
+        let is_remote = self.remote_zones.contains(proxy.zone.as_str());
+
+        let (role, at) = match (proxy.role, proxy.dialled()) {
+            (ZoneRole::Egress, Some(at))
+                if proxy.zone == self.zone && self.dials_egress(resource, at) =>
+            {
+                (HopRole::Egress, at)
             }
-        }
-        let remote = self.remote_zones();
-        for proxy in self.world.list(Kind::ZoneIngress) {
-            let Some(ZoneIngress { networking, .. }) = proxy.view() else {
-                continue;
-            };
-            if remote.contains(self.zone_of(proxy)) && networking.advertised_port != 0 {
-                let at = address(&networking.advertised_address, networking.advertised_port);
-                let own = address(&networking.address, networking.port);
-                let listens_on = (own != at).then_some(own);
-                let shown = Some(proxy.display_name().to_owned()).filter(|_| !self.is_global);
-                let station = self.add(HopRole::Ingress, proxy, vec![at.clone()]);
-                station.listens_on = listens_on;
-                // A zone stores the ingresses of other zones with a hash too.
-                if let Some(name) = shown {
-                    station.hop.name = Some(name.clone());
-                    let dialled = self.way.addresses.get_mut(&at);
-                    if let Some(hop) = dialled.filter(|hop| hop.name.is_some()) {
-                        hop.name = Some(name);
-                    }
-                }
+            (ZoneRole::Ingress, Some(at)) if is_remote => (HopRole::Ingress, at),
+            // Clients dial the MeshZoneAddress in front of such a listener.
+            (ZoneRole::Ingress, None) if is_remote && resource.kind() == Kind::Dataplane => {
+                (HopRole::Ingress, listens)
             }
-        }
+            _ => return,
+        };
+
+        let station = self.add(role, resource, vec![at.to_string()]);
+        station.listens_on = (listens != at).then(|| listens.to_string());
     }
 
-    /// Adds the servers, and the Dataplanes that are the zone proxies of one mesh.
-    fn add_dataplanes(&mut self) {
-        let remote = self.remote_zones();
+    /// Adds the sidecars that the client dials, and those in other zones that decide about it.
+    fn add_servers(&mut self) {
         let decisions = self.call.permissions.iter();
         let deciding: BTreeSet<&str> = decisions
             .flat_map(|decision| &decision.proxies)
             .map(String::as_str)
             .collect();
+
         for proxy in self.world.list_in(Kind::Dataplane, self.mesh) {
-            let Some(Dataplane { networking, .. }) = proxy.view() else {
-                continue;
-            };
-            let zone = self.zone_of(proxy).to_owned();
-            let is_remote = remote.contains(zone.as_str());
-            if !is_remote && zone != self.zone {
-                continue;
-            }
-            for listener in &networking.listeners {
-                let at = address(&listener.address, listener.port);
-                if is_remote && listener.kind == "ZoneIngress" {
-                    self.add(HopRole::Ingress, proxy, vec![at]);
-                } else if !is_remote && self.is_dialled(&at, &zone) {
-                    self.add(HopRole::Egress, proxy, vec![at]);
-                }
-            }
-            let inbounds = networking.inbound.iter();
-            let at = |inbound| address(networking.advertised(inbound), inbound.port);
-            let is_deciding = || {
-                deciding.contains(name_in_zone(proxy, self.is_global).as_str())
-                    || deciding.contains(proxy.display_name())
-            };
-            let serving: Vec<_> = if is_remote {
-                let is_server = is_deciding() && !self.way.is_external;
-                inbounds.filter(|_| is_server).collect()
-            } else {
-                inbounds
-                    .filter(|i| self.is_dialled(&at(*i), &zone))
-                    .collect()
-            };
+            let zone = self.topology.zone_of(proxy);
+            let is_remote_server = self.remote_zones.contains(zone)
+                && !self.way.is_external
+                && (deciding.contains(name_in_zone(proxy, self.is_global).as_str())
+                    || deciding.contains(proxy.display_name()));
+            let serving: Vec<_> = ServiceInstance::all_of(proxy)
+                .filter(|it| is_remote_server || zone == self.zone && self.is_dialled(it.dialled()))
+                .collect();
             if serving.is_empty() {
                 continue;
             }
-            let clusters = serving.iter().flat_map(|inbound| {
+
+            let clusters = serving.iter().flat_map(|ServiceInstance { inbound, .. }| {
                 [
                     format!("localhost_{}", inbound.workload_port()),
                     stat_name(&format!("self_inbound_dp_{}", inbound.section())),
                 ]
             });
-            let addresses = serving.iter().map(|inbound| at(*inbound)).collect();
+            let addresses = serving.iter().map(|it| it.dialled().to_string()).collect();
             self.add(HopRole::ServerSidecar, proxy, addresses).clusters = clusters.collect();
         }
     }
 
-    /// Whether a zone has such a zone proxy that is not known to be offline.
-    fn has(&self, kind: Kind, zone: &str) -> bool {
-        let insights = match kind {
-            Kind::ZoneIngress => Kind::ZoneIngressInsight,
-            _ => Kind::ZoneEgressInsight,
-        };
-        let may_run = |proxy: &&Arc<Resource>| {
-            let insight = self.world.find(insights, "", proxy.name());
-            let insight = insight.and_then(|insight| insight.view::<ZoneProxyInsight>());
-            insight.is_none_or(ZoneProxyInsight::is_online)
-        };
-        let of_mesh = self
-            .world
-            .list_in(Kind::Dataplane, self.mesh)
-            .filter(|proxy| {
-                let all = proxy.view::<Dataplane>().map(|d| &d.networking.listeners);
-                all.is_some_and(|all| all.iter().any(|listener| listener.kind == kind.name()))
-            });
-        let mut all = self.world.list(kind).filter(may_run).chain(of_mesh);
-        all.any(|proxy| self.zone_of(proxy) == zone)
+    /// Whether a zone proxy is not known to be offline.
+    fn may_run(&self, proxy: &ZoneProxy) -> bool {
+        let id = ProxyId::of(&proxy.resource.key);
+        let insight = id.and_then(|id| self.world.get(&id.insight()));
+        let insight = insight.and_then(|insight| insight.view::<ZoneProxyInsight>());
+        insight.is_none_or(ZoneProxyInsight::is_online)
     }
 
-    fn missing(&self) -> Option<Hop> {
-        let is_direct = |endpoint: &CallEndpoint| {
+    fn missing(&self, hops: &BTreeSet<ZoneHop<'_>>, zone_proxies: &[ZoneProxy]) -> Option<Hop> {
+        let is_direct = |endpoint: &&CallEndpoint| {
             let hop = self.way.addresses.get(&endpoint.address);
             hop.is_none_or(|hop| hop.role > HopRole::Ingress)
         };
-        if self.endpoints().any(is_direct) {
+        if self.endpoints.iter().any(is_direct) {
             return None;
         }
-        let absent = |role, zone: &str| Hop {
-            role,
-            name: None,
-            zone: known(zone),
-            address: None,
-        };
-        let remote = self.remote_zones();
-        let mesh = self.world.mesh(self.mesh)?.view::<Mesh>()?;
-        // A MeshService is reached without the egress.
-        let uses_egress = mesh.routing.zone_egress && self.call.destination == self.service;
-        let needs_egress = self
-            .call
-            .destination
-            .starts_with(Kind::MeshExternalService.name())
-            || uses_egress && (self.way.is_external || !remote.is_empty());
-        if needs_egress && !self.has(Kind::ZoneEgress, self.zone) {
-            return Some(absent(HopRole::Egress, self.zone));
+
+        let running = zone_proxies.iter().filter(|proxy| self.may_run(proxy));
+        let served: BTreeSet<ZoneHop<'_>> = running.map(ZoneProxy::hop).collect();
+        let egress = ZoneHop::egress(self.zone);
+        if hops.contains(&egress) && !served.contains(&egress) {
+            return Some(unnamed(HopRole::Egress, self.zone, None));
         }
-        // A zone knows the ingress that another zone has for one mesh only by its address.
-        let mut addresses = self.world.list_in(Kind::MeshZoneAddress, self.mesh);
-        let is_closed = !addresses.any(|address| remote.contains(address.zone()))
-            && !remote.iter().any(|zone| self.has(Kind::ZoneIngress, zone));
-        let zone = remote.first().filter(|_| is_closed)?;
-        Some(absent(HopRole::Ingress, zone))
+
+        let mut ingresses = self.remote_zones.iter().map(|zone| ZoneHop::ingress(zone));
+        if ingresses.any(|ingress| served.contains(&ingress)) {
+            return None;
+        }
+        Some(unnamed(HopRole::Ingress, self.remote_zones.first()?, None))
     }
 }

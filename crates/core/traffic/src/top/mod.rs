@@ -21,7 +21,7 @@ use ikada_api_types::{
         TopZone,
     },
 };
-use ikada_model::{Dataplane, Resource};
+use ikada_model::{Dataplane, Resource, url::join_host_port};
 use std::collections::{BTreeMap, BTreeSet};
 use tally::{Status, Tally, Upstream};
 
@@ -142,7 +142,7 @@ pub(crate) fn received(
     if let Some(Dataplane { networking, .. }) = proxy.resource.view() {
         for (inbound, node) in networking.inbound.iter().zip(&proxy.inbound_nodes) {
             let address = networking.inbound_address(inbound);
-            let address = crate::zone_proxies::host_port(address, inbound.port);
+            let address = join_host_port(address, inbound.port);
             let listener = stat_name(&format!("inbound:{address}"));
             reject(*node, Rejection::DeniedConnection(listener));
         }

@@ -193,7 +193,7 @@ impl Case {
             directory: &directory,
             focus: &Focus::default(),
             proxies: vec![known(&self.shop, &shop), known(&self.web, &web)],
-            zone_proxies: vec![known(&self.ingress, &ingress); directory.zone_proxies.all.len()],
+            zone_proxies: vec![known(&self.ingress, &ingress); directory.zone_proxies.len()],
             offline_zones: [].into(),
             sent: sent.as_ref(),
             now: start + Duration::from_secs(6) + self.age,

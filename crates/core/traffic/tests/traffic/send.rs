@@ -6,10 +6,13 @@ use ikada_api_types::{
     explain::Why,
     send::{Diagnosis, HopFailure, HopRole, SendOutcome},
 };
-use ikada_traffic::send::{
-    Answer, BodyEnd, Counts, EnvoyReply, InvalidOrder, Observation, Order, Way, diagnose,
+use ikada_model::{Kind, Kri};
+use ikada_traffic::{
+    Destination,
+    send::{Answer, BodyEnd, Counts, EnvoyReply, InvalidOrder, Observation, Order, Way, diagnose},
 };
-use serde_json::json;
+use ikada_world::World;
+use serde_json::{Value, json};
 
 const INGRESS: &str = "10.0.0.1:10001";
 const PASSED: &str = "cluster.web.upstream_cx_total: 1";
@@ -58,7 +61,8 @@ fn diagnosis_with_body(
     });
     let why = json!({"client": "client", "zone": "east", "identities": [], "calls": [call]});
     let why: Why = serde_json::from_value(why).unwrap();
-    let mut way = Way::of(&world, ("default", "web"), (&why, &why.calls[0]), true);
+    let web = Destination::Service("web".to_owned());
+    let mut way = Way::of(&world, ("default", &web), (&why, &why.calls[0]), true);
     assert_eq!(way.stations.len(), pages.len());
     for (station, page) in way.stations.iter_mut().zip(pages) {
         let is_wanted = |name: &str| station.clusters.contains(name);
@@ -142,6 +146,69 @@ fn no_denial_is_suggested_for_a_call_that_the_configuration_allows() {
     }
 }
 
+/// A world with these proxies and the MeshExternalService `pay`.
+fn with_pay(proxies: impl IntoIterator<Item = Value>) -> (World, Destination) {
+    let spec = json!({
+        "match": {"type": "HostnameGenerator", "port": 443, "protocol": "tcp"},
+        "endpoints": [{"address": "pay.example", "port": 443}],
+    });
+    let service = json!({"type": "MeshExternalService", "name": "pay", "spec": spec});
+    let world = world(proxies.into_iter().chain([service]));
+
+    let service = world.find(Kind::MeshExternalService, "default", "pay");
+    let kri = Kri::of(service.unwrap());
+    (world, Destination::Resource { kri, port: 443 })
+}
+
+#[test]
+fn an_egress_listener_is_on_the_way_at_the_address_that_clients_dial() {
+    for (advertised, listener, endpoint, listens_on) in [
+        (
+            "192.0.2.9",
+            "10.0.0.8",
+            "192.0.2.9:10002",
+            Some("10.0.0.8:10002"),
+        ),
+        (
+            "out.example",
+            "10.0.0.9",
+            "192.0.2.9:10002",
+            Some("10.0.0.9:10002"),
+        ),
+        ("", "10.0.0.8", "10.0.0.8:10002", None),
+        ("", "0.0.0.0", "10.0.0.9:10002", None),
+    ] {
+        let networking = json!({
+            "address": "10.0.0.9",
+            "advertisedAddress": advertised,
+            "listeners": [{"type": "ZoneEgress", "address": listener, "port": 10002}],
+        });
+        let egress = json!({"type": "Dataplane", "name": "out", "networking": networking});
+        let (world, pay) = with_pay([egress]);
+        let proxy = json!({"type": "Dataplane", "mesh": "default", "name": "out"});
+        let endpoints = json!([{"address": endpoint, "zone": "", "priority": 0, "proxy": proxy}]);
+        let backend =
+            json!({"cluster": "pay", "weight": 1, "totalEndpoints": 1, "endpoints": endpoints});
+        let call = json!({
+            "destination": "MeshExternalService pay:443",
+            "verdict": "allowed",
+            "reason": "",
+            "policies": [],
+            "backends": [backend],
+            "permissions": [],
+        });
+        let why = json!({"client": "client", "zone": "east", "identities": [], "calls": [call]});
+        let why: Why = serde_json::from_value(why).unwrap();
+
+        let way = Way::of(&world, ("default", &pay), (&why, &why.calls[0]), false);
+
+        assert_eq!(way.addresses[endpoint].role, HopRole::Egress, "{way:#?}");
+        assert_eq!(way.addresses[endpoint].name.as_deref(), Some("out"));
+        assert_eq!(way.stations[0].listens_on.as_deref(), listens_on);
+        assert_eq!(way.missing, None);
+    }
+}
+
 #[test]
 fn an_external_endpoint_with_a_dns_name_is_named_by_the_dialled_address() {
     let endpoints = json!([{"address": "pay.example:443", "zone": "", "priority": 0}]);
@@ -155,7 +222,8 @@ fn an_external_endpoint_with_a_dns_name_is_named_by_the_dialled_address() {
     });
     let why = json!({"client": "client", "zone": "east", "identities": [], "calls": [call]});
     let why: Why = serde_json::from_value(why).unwrap();
-    let way = Way::of(&world([]), ("default", "pay"), (&why, &why.calls[0]), false);
+    let (world, pay) = with_pay([]);
+    let way = Way::of(&world, ("default", &pay), (&why, &why.calls[0]), false);
     let seen = Observation {
         listener: "127.0.0.1:80".parse().unwrap(),
         endpoints: Vec::new(),

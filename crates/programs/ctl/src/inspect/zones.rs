@@ -7,6 +7,7 @@ use super::{
 use crate::base::{lenient, server_config::ServerConfig, table};
 use ikada_api_types::overview::{Overview, Program, Subscription};
 use ikada_model::labels::ORIGIN;
+use ikada_topology::HostPort;
 use time::OffsetDateTime;
 
 /// A zone that is turned off is offline.
@@ -70,20 +71,13 @@ pub fn zones(items: &[Overview], now: OffsetDateTime) -> String {
     })
 }
 
-/// The address that clients dial: the advertised one of an ingress, or that of an egress.
+/// The address that clients dial.
 fn address(proxy: &Overview) -> String {
-    let of_ingress = proxy.zone_ingress.as_ref().and_then(|ingress| {
-        let (_, host, port) = ingress.advertised()?;
-        Some((host, port))
-    });
-    let of_egress = proxy
-        .zone_egress
-        .as_ref()
-        .map(|egress| (egress.networking.address.as_str(), egress.networking.port));
-    match of_ingress.or(of_egress) {
-        Some((host, port)) => ikada_model::url::join_host_port(host, port),
-        None => "-".to_owned(),
-    }
+    let of_ingress = proxy.zone_ingress.as_ref().and_then(HostPort::of_ingress);
+    let of_egress = proxy.zone_egress.as_ref().map(HostPort::of_egress);
+    of_ingress
+        .or(of_egress)
+        .map_or_else(|| "-".to_owned(), |address| address.to_string())
 }
 
 /// The table of zone ingresses or egresses. The columns that kumactl lacks come last.

@@ -11,6 +11,7 @@ use ikada_shares::{Holder, spawn_blocking};
 use ikada_traffic::{
     Endpoints, Meter,
     diagnosis::{CallingProxy, ProxyReading},
+    hop_id,
 };
 use std::{
     sync::{
@@ -245,7 +246,7 @@ impl ProxyRead {
             let path = WatchedPath {
                 mesh: self.round.scope.mesh.clone(),
                 from: caller.zone.to_owned(),
-                hop: hop.id(),
+                hop: hop_id(hop),
                 has_calls,
                 can_probe: caller.meter.report().is_some(),
             };
@@ -293,10 +294,10 @@ impl ProxyRead {
         };
         let own = self.clone();
         let parse = move || {
-            let zone_proxies = &own.round.scope.directory.zone_proxies;
+            let directory = &own.round.scope.directory;
             let endpoints = Endpoints::parse(
                 &String::from_utf8_lossy(&page),
-                &zone_proxies.address_filter(),
+                &directory.zone_proxy_filter(),
             );
             let log = log.with_reading(endpoints, &meter);
             (own.caller(&meter).ingresses(&log), Arc::new(log))

@@ -102,7 +102,7 @@ impl MeshScope {
             }
         };
 
-        let zone_proxies = directory.zone_proxies.all.iter().filter(|proxy| {
+        let zone_proxies = directory.zone_proxies.iter().filter(|proxy| {
             let is_covered = visibility.covers(&proxy.zone) && focus.covers(&proxy.zone);
             proxy.is_envoy() && is_covered && may_view(&proxy.resource)
         });
@@ -178,7 +178,7 @@ impl MeshScope {
             directory,
             focus: &self.focus,
             proxies: vec![ProxyEvidence::default(); directory.proxies.len()],
-            zone_proxies: vec![ProxyEvidence::default(); directory.zone_proxies.all.len()],
+            zone_proxies: vec![ProxyEvidence::default(); directory.zone_proxies.len()],
             offline_zones: Default::default(),
             sent: self.sent.as_ref(),
             now: Instant::now().into_std(),
@@ -203,7 +203,6 @@ impl MeshScope {
             }
             for (listed, entry) in directory
                 .zone_proxies
-                .all
                 .iter()
                 .zip(&mut evidence.zone_proxies)
             {

@@ -25,8 +25,9 @@ use ikada_api_types::{
 use ikada_explain::{CallExplainer, Question, Request, WhyError};
 use ikada_model::{Dataplane, Kind, Mode, Resource};
 use ikada_shares::Pool;
-use ikada_traffic::send::{
-    Answer, Counts, DEFAULT_SECONDS, Order, Station, Way, diagnose, find_client, is_busy,
+use ikada_traffic::{
+    Destination,
+    send::{Answer, Counts, DEFAULT_SECONDS, Order, Station, Way, diagnose, find_client, is_busy},
 };
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -126,7 +127,7 @@ fn choose(
     inquiry: &CallExplainer<'_>,
     question: &Question,
     why: &Why,
-) -> Result<CallPath, ApiError> {
+) -> Result<(CallPath, Destination), ApiError> {
     let service = question.service.as_str();
     let mut calls = why.calls.clone();
     let reason = calls.first().map(|call| call.reason.clone());
@@ -143,7 +144,9 @@ fn choose(
         return Err(invalid(WhyError::Ambiguous(Vec::from_iter(forms))));
     }
     let first = calls.into_iter().next();
-    first.ok_or_else(|| not_sent(reason.unwrap_or_default()))
+    let call = first.ok_or_else(|| not_sent(reason.unwrap_or_default()))?;
+    let destination = inquiry.destination_of(question, &why.zone, &call);
+    Ok((call, destination))
 }
 
 async fn read(envoys: &dyn Envoys, station: &Station) -> Result<Counts, String> {
@@ -275,7 +278,7 @@ pub async fn answer(
             "the client is a gateway, so send a request to its listener",
         ));
     }
-    let mut chosen = chosen?;
+    let (mut chosen, destination) = chosen?;
     let listener = chosen.listener.as_deref().and_then(|at| at.parse().ok());
     order.listener = listener.ok_or_else(|| not_sent("the listener has no IP address"))?;
     order.destination = chosen.destination.clone();
@@ -285,7 +288,7 @@ pub async fn answer(
 
     let mut way = Way::of(
         &world,
-        (mesh, &order.service),
+        (mesh, &destination),
         (&prediction, &chosen),
         is_global,
     );

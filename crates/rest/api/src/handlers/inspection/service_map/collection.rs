@@ -14,7 +14,8 @@ use ikada_api_types::service_map::{MapStatistics, NodeKind, ServiceMap, ZoneCove
 use ikada_health::Survey;
 use ikada_model::now;
 use ikada_shares::{Holder, Permit, Pool};
-use ikada_traffic::{Directory, Graph, Proxy, ZoneProxy, sample, top::Focus};
+use ikada_topology::ZoneProxy;
+use ikada_traffic::{Directory, Graph, Proxy, sample, top::Focus};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
@@ -322,7 +323,7 @@ impl Collection {
                     .is_connected()
             })
         };
-        let zone_proxies = &self.directory.zone_proxies.all;
+        let zone_proxies = &self.directory.zone_proxies;
         self.is_zone_proxy_online = zone_proxies.iter().map(is_online).collect();
         self.scope = self.survey.as_ref().map(|survey| {
             Arc::new(MeshScope::new(

@@ -1,8 +1,9 @@
 //! The ingresses and egresses of a map.
 
 use crate::base::{auth::Action, backends::EnvoyPage, call::Call, collector::ProxyReadings};
-use ikada_api_types::service_map::{MapEdge, MapProxy, MapZoneProxies};
-use ikada_traffic::{Directory, Hop, ZoneProxy, diagnosis::DiagnosedFault};
+use ikada_api_types::service_map::{MapEdge, MapProxy, MapZoneProxies, ZoneProxyRole};
+use ikada_topology::{ZoneHop, ZoneProxy, ZoneRole};
+use ikada_traffic::{Directory, diagnosis::DiagnosedFault, hop_id, parse_hop_id};
 use std::collections::BTreeSet;
 
 /// The groups that exist, and those that an edge needs. `is_online` has one entry for each zone
@@ -14,10 +15,10 @@ pub(super) fn groups(
     faults: &[DiagnosedFault],
     edges: &[MapEdge],
 ) -> Vec<MapZoneProxies> {
-    let all = &directory.zone_proxies.all;
+    let all = &directory.zone_proxies;
     let needed = edges.iter().flat_map(|edge| &edge.via);
-    let needed = needed.filter_map(|id| Hop::parse(id));
-    let hops: BTreeSet<Hop<'_>> = all.iter().map(ZoneProxy::hop).chain(needed).collect();
+    let needed = needed.filter_map(|id| parse_hop_id(id));
+    let hops: BTreeSet<ZoneHop<'_>> = all.iter().map(ZoneProxy::hop).chain(needed).collect();
     let entry = |(index, proxy): (usize, &ZoneProxy)| {
         let meter = readings
             .get(&proxy.resource.key)
@@ -26,18 +27,21 @@ pub(super) fn groups(
         MapProxy {
             resource: (&proxy.resource.key).into(),
             name: proxy.resource.display_name().to_owned(),
-            address: proxy.address(),
+            address: proxy.dialled().map(|it| it.to_string()),
             online: is_online[index],
             fault: fault.map(|it| it.incident.cause),
             traffic: meter.and_then(|meter| directory.forwarded(meter)),
         }
     };
-    let group = |hop: Hop<'_>| {
+    let group = |hop: ZoneHop<'_>| {
         let members = all.iter().enumerate().filter(|it| it.1.hop() == hop);
         let proxies: Vec<MapProxy> = members.map(entry).collect();
         MapZoneProxies {
-            id: hop.id(),
-            role: hop.role,
+            id: hop_id(hop),
+            role: match hop.role {
+                ZoneRole::Egress => ZoneProxyRole::Egress,
+                ZoneRole::Ingress => ZoneProxyRole::Ingress,
+            },
             zone: hop.zone.to_owned(),
             total: proxies.len(),
             proxies,
