@@ -180,11 +180,7 @@ impl Explainer {
     }
 
     /// Lists the inbounds and outbounds of a Dataplane, with the names that Envoy has for them.
-    pub fn ports(&self, world: &World, proxy: &Resource) -> Result<ProxyPorts, EffectiveError> {
-        self.port_page(world, proxy, &PortQuery::default())
-    }
-
-    /// Lists the ports that a query selects, and generates only their services.
+    /// It lists those that a query selects, and generates only their services.
     pub fn port_page(
         &self,
         world: &World,

@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 
 fn ports(explainer: &Explainer, world: &World, proxy: &str) -> Vec<ProxyPort> {
     let found = explainer
-        .ports(
+        .port_page(
             world,
             world.find(Kind::Dataplane, "default", proxy).unwrap(),
+            &PortQuery::default(),
         )
         .unwrap();
     assert_eq!(found.error, None);

@@ -8,7 +8,7 @@ use ikada_api_types::{
     zone::StaleCause,
 };
 use ikada_controllers::{ServiceOptions, settle};
-use ikada_explain::{Explainer, Question, Request, Scope, WhyError};
+use ikada_explain::{Explainer, PortQuery, Question, Request, Scope, WhyError};
 use ikada_health::zone::stale_zones;
 use ikada_model::{Json, Key, Kind, Kri, Labels, Mode, Timestamp};
 use ikada_traffic::Destination;
@@ -321,7 +321,8 @@ fn a_multi_zone_service_is_shown_to_prefer_the_local_zone() {
     let web = world
         .find(Kind::Dataplane, "default", "web-1-of-east")
         .unwrap();
-    let mut ports = global().ports(&world, web).unwrap().ports.into_iter();
+    let page = global().port_page(&world, web, &PortQuery::default());
+    let mut ports = page.unwrap().ports.into_iter();
     let port = ports.find(|port| port.role == PortRole::Outbound && port.port == 1);
     let config = global()
         .effective(&world, web, Some(&port.unwrap().name))
