@@ -138,7 +138,7 @@ pub enum HoldEvent {
     ListsUnwritable,
     /// Somebody has deleted a list.
     ListsDeleted,
-    /// The next program does not know the library, so Envoy is to get the detour too.
+    /// The next plan has no first use, so Envoy is to get the detour too.
     DetourNeeded,
     /// The lists were removed, so the library lets every connection pass.
     LibrarySuspended,

@@ -9,7 +9,7 @@
 
 use super::RelayDriver;
 use crate::{
-    envoy::bootstrap::{EnvoyBootstrap, XdsMode, pipe_cluster},
+    envoy::bootstrap::{EnvoyBootstrap, XdsMode, pipe_cluster, proxy_protocol_listener},
     host::workdir::WorkDir,
 };
 use ikada_dp_common::{
@@ -93,28 +93,13 @@ pub fn add_detour(bootstrap: &mut EnvoyBootstrap, dir: &WorkDir) -> anyhow::Resu
             "transportSocket": {"name": "envoy.transport_sockets.raw_buffer", "typedConfig": raw},
         },
     });
-    let header = json!({
-        "@type": extension("filters.listener.proxy_protocol.v3.ProxyProtocol"),
-        "statPrefix": NAME,
-    });
-    // Whoever can connect to it can claim any source address.
-    let listener = json!({
-        "name": NAME,
-        "statPrefix": NAME,
-        "address": {"pipe": {"path": back, "mode": 0o600}},
-        "useOriginalDst": true,
-        "listenerFilters": [{
-            "name": "envoy.filters.listener.proxy_protocol",
-            "typedConfig": header,
-        }],
-        "filterChains": [{}],
-    });
+
     let of_filters =
         ["listener", "tcp", "ratelimit", "proxy_proto"].map(|kind| format!("{kind}.{NAME}."));
     let of_clusters = [HOLD_CLUSTER, RETURN_CLUSTER].map(|name| format!("cluster.{name}."));
     bootstrap.add_static(
         vec![asking, returning],
-        vec![listener],
+        vec![proxy_protocol_listener(NAME, &back)],
         of_filters.into_iter().chain(of_clusters),
     )
 }

@@ -190,6 +190,28 @@ pub fn pipe_cluster(name: &str, socket: &Path, is_grpc: bool) -> Value {
     cluster
 }
 
+/// A listener on a Unix socket that reads the addresses from a PROXY protocol header, and hands the
+/// connection to the destination's listener. Whoever can connect to it can claim any source
+/// address, and calls with the proxy's identity.
+pub fn proxy_protocol_listener(name: &str, socket: &Path) -> Value {
+    let header = json!({
+        "@type": "type.googleapis.com/envoy.extensions.filters.listener.proxy_protocol.v3.\
+                  ProxyProtocol",
+        "statPrefix": name,
+    });
+    json!({
+        "name": name,
+        "statPrefix": name,
+        "address": {"pipe": {"path": socket, "mode": 0o600}},
+        "useOriginalDst": true,
+        "listenerFilters": [{
+            "name": "envoy.filters.listener.proxy_protocol",
+            "typedConfig": header,
+        }],
+        "filterChains": [{}],
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

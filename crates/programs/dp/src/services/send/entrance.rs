@@ -7,12 +7,11 @@
 
 use super::ORDER_SOCKET;
 use crate::{
-    envoy::bootstrap::{EnvoyBootstrap, pipe_cluster},
+    envoy::bootstrap::{EnvoyBootstrap, pipe_cluster, proxy_protocol_listener},
     host::workdir::WorkDir,
 };
 use anyhow::Result;
 use ikada_envoy::SEND_CLUSTER;
-use serde_json::json;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::Path,
@@ -24,23 +23,7 @@ pub(super) const SOCKET: &str = "entrance";
 
 /// Adds the cluster and the listener. They have no statistics.
 pub(super) fn add_to(bootstrap: &mut EnvoyBootstrap, dir: &WorkDir) -> Result<()> {
-    let header = json!({
-        "@type": "type.googleapis.com/envoy.extensions.filters.listener.proxy_protocol.v3.\
-                  ProxyProtocol",
-        "statPrefix": SEND_CLUSTER,
-    });
-    // Whoever can connect to it calls with the proxy's identity.
-    let listener = json!({
-        "name": SEND_CLUSTER,
-        "statPrefix": SEND_CLUSTER,
-        "address": {"pipe": {"path": dir.socket(SOCKET), "mode": 0o600}},
-        "useOriginalDst": true,
-        "listenerFilters": [{
-            "name": "envoy.filters.listener.proxy_protocol",
-            "typedConfig": header,
-        }],
-        "filterChains": [{}],
-    });
+    let listener = proxy_protocol_listener(SEND_CLUSTER, &dir.socket(SOCKET));
     let cluster = pipe_cluster(SEND_CLUSTER, &dir.socket(ORDER_SOCKET), false);
     let hidden = ["cluster", "listener", "proxy_proto"].map(|of| format!("{of}.{SEND_CLUSTER}."));
     bootstrap.add_static(vec![cluster], vec![listener], hidden)
