@@ -1,6 +1,6 @@
-//! A real zone under a server that opens its streams as a global of Kuma does.
+//! A real zone or global, and a peer that opens its streams as Kuma does.
 
-use crate::node::intake::framed;
+use crate::node::intake::{GRPC, call, framed};
 use anyhow::Result;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{
@@ -10,7 +10,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use ikada_harness::{Node, WAIT_LIMIT, ctl, shows, wait_until};
+use ikada_harness::{Global, Node, WAIT_LIMIT, ctl, shows, wait_until};
 use ikada_kds::{Direction, Item, Protocol, kuma::codec, proto::kuma::Response};
 use ikada_model::{Json, Key, Kind, Labels};
 use prost::Message;
@@ -18,7 +18,9 @@ use serde_json::json;
 use std::{convert::Infallible, path::Path};
 use tokio::net::TcpListener;
 use tokio_stream::StreamExt;
-use tonic::{Status, body::Body};
+use tonic::{Code, Status, body::Body};
+
+const REFUSAL: &str = "Ikada does not sync with Kuma 3";
 
 /// The global has one Mesh without any field.
 fn first_response(kind: Kind) -> Bytes {
@@ -72,34 +74,73 @@ async fn zone_under(dir: &Path, version: &'static str) -> Result<Node> {
         ("KUMA_MULTIZONE_ZONE_NAME", "east"),
         ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()),
     ];
-    let zone = Node::start(dir, &env, &[]).await?;
-    shows(&zone, "/meshes", |all| all["items"][0]["name"] == "shop").await?;
-    Ok(zone)
+    Node::start(dir, &env, &[]).await
 }
 
-async fn check_reports(zone: &Node, text: &str) -> Result<()> {
+async fn check_reports(node: &Node, text: &str) -> Result<()> {
     wait_until(text, WAIT_LIMIT, || async {
-        String::from_utf8_lossy(&ctl(Some(zone), &["check"]).await.stdout).contains(text)
+        String::from_utf8_lossy(&ctl(Some(node), &["check"]).await.stdout).contains(text)
     })
     .await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn a_global_of_an_unknown_version_is_reported_and_its_mesh_is_of_3_0() -> Result<()> {
+async fn a_global_of_an_unknown_version_is_reported() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let zone = zone_under(dir.path(), "3.4.0").await?;
-    shows(&zone, "/meshes/shop", |mesh| {
-        mesh["labels"]["ikada.io/semantics"] == "v3"
-    })
+    let zone = zone_under(dir.path(), "2.15.0").await?;
+    shows(&zone, "/meshes", |all| all["items"][0]["name"] == "shop").await?;
+    check_reports(&zone, "2.15.0").await
+}
+
+#[tokio::test]
+async fn a_zone_refuses_a_global_of_kuma_3_and_says_why() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let zone = zone_under(dir.path(), "3.0.0").await?;
+    let reason = format!("the global runs Kuma 3.0.0: {REFUSAL}");
+
+    check_reports(&zone, &reason).await?;
+
+    assert!(zone.process.output().contains(&reason));
+    assert_eq!(zone.api.get("/meshes/shop").await?.status, 404);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_global_refuses_a_zone_of_kuma_3_and_says_why() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let global = Global::start(dir.path(), &[]).await?;
+    let token = global.token("east", "cp").await?;
+    let mut headers = vec![GRPC, ("client-id", "east"), ("authorization", &token)];
+    let version = json!({"kumaCp": {"version": "3.0.0"}});
+    let node = json!({"id": "east", "metadata": {"version": version, "features": ["hash-suffix"]}});
+    let subscription = codec::encode_request(&json!({"node": node, "typeUrl": "Mesh"}))?;
+
+    let path = Protocol::Kuma.path(Direction::ToZone);
+    let ended = call(
+        global.kds_port,
+        path,
+        &headers,
+        framed(false, &subscription),
+    )
     .await?;
-    check_reports(&zone, "3.4.0").await
+    assert_eq!(ended, (200, Code::Aborted));
+    let reason = format!("the zone runs Kuma 3.0.0: {REFUSAL}");
+    check_reports(&global.cp, &reason).await?;
+    assert!(global.cp.process.output().contains(&reason));
+
+    headers.push(("zone-version", "v3"));
+    let path = Protocol::Kuma.path(Direction::ToGlobal);
+    let ended = call(global.kds_port, path, &headers, Vec::new()).await?;
+    assert_eq!(ended, (200, Code::FailedPrecondition));
+    check_reports(&global.cp, &format!("was refused: {REFUSAL}")).await
 }
 
 #[tokio::test]
 async fn a_zone_says_what_a_2_13_global_rejects() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let zone = zone_under(dir.path(), "2.13.10").await?;
+    shows(&zone, "/meshes", |all| all["items"][0]["name"] == "shop").await?;
     let networking = json!({"address": "127.0.0.1", "inbound": [{"port": 80, "servicePort": 81}]});
     let proxy =
         json!({"type": "Dataplane", "mesh": "shop", "name": "cart", "networking": networking});

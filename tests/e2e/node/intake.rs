@@ -10,7 +10,7 @@ use std::io::Write;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-const GRPC: (&str, &str) = ("content-type", "application/grpc");
+pub const GRPC: (&str, &str) = ("content-type", "application/grpc");
 
 pub fn framed(is_compressed: bool, message: &[u8]) -> Vec<u8> {
     [
@@ -30,7 +30,7 @@ fn empty_items(count: usize) -> Vec<u8> {
 }
 
 /// The HTTP status and the gRPC code of a call with this body.
-async fn call(
+pub async fn call(
     port: u16,
     path: &str,
     headers: &[(&str, &str)],

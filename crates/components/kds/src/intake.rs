@@ -153,8 +153,6 @@ pub(crate) enum Rejection {
     Wire(#[from] ikada_model::protobuf::wire::WireError),
     #[error(transparent)]
     Admission(#[from] ikada_admission::AdmissionError),
-    #[error(transparent)]
-    Unprotected(#[from] crate::kuma::meshes::Loss),
     #[error("its spec is no {expected}")]
     WrongMessage { expected: &'static str },
 }

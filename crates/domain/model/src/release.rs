@@ -21,7 +21,7 @@ pub enum Release {
     /// Kuma 2.14.
     #[default]
     V2_14,
-    /// Kuma 3.0, as of a development commit.
+    /// Kuma 3.0, as of a development commit. Only its `kuma-dp` and its `kumactl` are served.
     V3_0,
 }
 
@@ -40,8 +40,6 @@ pub struct Traits {
     pub has_admin_socket: bool,
     /// It knows a proxy by its workload and its labels, and every mesh has Exclusive services.
     pub has_workloads_only: bool,
-    /// Its source was read, but it was never run.
-    pub is_preview: bool,
 }
 
 const KUMA_2_13: Traits = Traits {
@@ -51,7 +49,6 @@ const KUMA_2_13: Traits = Traits {
     missing_kinds: &[Kind::MeshZoneAddress, Kind::MeshOpenTelemetryBackend],
     has_admin_socket: false,
     has_workloads_only: false,
-    is_preview: false,
 };
 
 const KUMA_2_14: Traits = Traits {
@@ -61,7 +58,6 @@ const KUMA_2_14: Traits = Traits {
     missing_kinds: &[],
     has_admin_socket: true,
     has_workloads_only: false,
-    is_preview: false,
 };
 
 const KUMA_3_0: Traits = Traits {
@@ -96,7 +92,6 @@ const KUMA_3_0: Traits = Traits {
     ],
     has_admin_socket: true,
     has_workloads_only: true,
-    is_preview: true,
 };
 
 /// The major and the minor version. A development build has the number 0.0, which says nothing.
@@ -109,6 +104,8 @@ fn number(version: &str) -> Option<[u32; 2]> {
 impl Release {
     /// All releases, the oldest first.
     pub const ALL: [Release; 3] = [Release::V2_13, Release::V2_14, Release::V3_0];
+    /// The releases that may be a zone or a global of Ikada.
+    pub const SYNCED: [Release; 2] = [Release::V2_13, Release::V2_14];
 
     /// Its row of the table.
     pub fn traits(self) -> &'static Traits {

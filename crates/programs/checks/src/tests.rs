@@ -233,10 +233,10 @@ fn zones_that_are_offline_frozen_or_incomplete_are_found() {
         let stream = json!({"connectTime": now(), "version": {"kumaCp": {"version": version}}});
         of(json!({"subscriptions": [stream]}))
     };
-    assert_findings(&running("3.0.0"), &[]);
+    assert_findings(&running("2.13.10"), &[]);
     assert_findings(
-        &running("3.4.0"),
-        &[(Topic::Versions, Severity::Warning, "treated as Kuma 3.0")],
+        &running("2.15.0"),
+        &[(Topic::Versions, Severity::Warning, "treated as Kuma 2.14")],
     );
     assert_findings(
         &of(json!({"subscriptions": [{"disconnectTime": days_later(-3)}]})),

@@ -1,7 +1,6 @@
 //! Kuma's protocol: delta xDS with a subscription for each kind.
 
 pub mod codec;
-pub(crate) mod meshes;
 mod receiver;
 mod sender;
 

@@ -141,7 +141,16 @@ impl DeltaSender {
         let version = metadata["version"]["kumaCp"]["version"].text();
         let reader = match &self.announcement {
             Some(announced) => Reader::ikada(announced.clone()),
-            None => Reader::silent(version, &self.features, &text("config")),
+            None => Reader::silent(version, &self.features, &text("config")).map_err(|why| {
+                let peer = match self.end.direction {
+                    Direction::ToZone => "zone",
+                    Direction::ToGlobal => "global",
+                };
+                LinkError(format!(
+                    "the {peer} runs Kuma {}: {why}",
+                    shortened(version)
+                ))
+            })?,
         };
         self.projection = Projection::new(&self.end, reader);
         self.peer = Some(Introduction {

@@ -27,6 +27,7 @@ use ikada_model::{Kind, ident};
 use ikada_world::World;
 use ikada_zone_state::{
     history::MAX_LINEAGE,
+    sync::reader::UnsupportedRelease,
     zones::{Incarnation, Peer, incarnation},
 };
 use parking_lot::Mutex;
@@ -41,8 +42,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{
-    Request, Response, Status, body::Body, codec::CompressionEncoding, metadata::MetadataValue,
-    server::Grpc,
+    Code, Request, Response, Status, body::Body, codec::CompressionEncoding,
+    metadata::MetadataValue, server::Grpc,
 };
 
 /// Zones that may appear by connecting.
@@ -314,6 +315,10 @@ impl Global {
             .borrow()
             .check(&tokens::deciding(&world), (zone, address), token, opened)
             .map_err(|why| unauthenticated(&why))?;
+        // The stream with a zone's resources names no version, but Kuma 3 marks all its calls.
+        if text("zone-version") == Some("v3") {
+            return Err(Status::failed_precondition(UnsupportedRelease.to_string()));
+        }
         if world.find(Kind::Zone, "", zone).is_none() && world.list(Kind::Zone).count() >= MAX_ZONES
         {
             return Err(Status::resource_exhausted(format!(
@@ -466,7 +471,12 @@ impl Global {
             return;
         }
         tracing::warn!(zone, %address, "a zone is refused: {reason}");
-        if is_known && status.code() == tonic::Code::Unauthenticated {
+        if is_known
+            && matches!(
+                status.code(),
+                Code::Unauthenticated | Code::FailedPrecondition
+            )
+        {
             let text = format!("a call from {address} under this name was refused: {reason}");
             self.node
                 .edit_insight(zone, false, |insight| insight.note_rejection(&text, now()))

@@ -266,7 +266,11 @@ async fn a_zone_learns_kumas_release_at_once_and_answers_when_its_store_is_compl
     let sending = Sending::new(&node, "east", Protocol::Kuma, Caller::default());
 
     let first_response = async {
-        sending.release().wait_for(Option::is_some).await.unwrap();
+        sending
+            .is_peer_supported()
+            .wait_for(|it| *it)
+            .await
+            .unwrap();
         assert!(timeout(Duration::from_secs(1), sent.recv()).await.is_err());
 
         let key = Key::new(Kind::ZoneIngress, "", "ingress");

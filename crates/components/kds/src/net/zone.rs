@@ -443,7 +443,7 @@ impl Zone<'_> {
         };
         let giving = async {
             // An Ikada global ends a stream that stays unanswered. Kuma's stream has to open now,
-            // because its meshes cannot be read without the release that it names there.
+            // because nothing is stored until Kuma has named its release there.
             if protocol == Protocol::Ikada {
                 self.wait_for_complete_store().await;
             }
@@ -484,7 +484,7 @@ impl Zone<'_> {
             end,
             protocol,
             wire(Direction::ToZone),
-            Some(sending.release()),
+            Some(sending.is_peer_supported()),
             || known.notify_one(),
             complete,
         );

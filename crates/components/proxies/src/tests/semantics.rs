@@ -5,14 +5,17 @@ use super::{
     *,
 };
 use ikada_model::{
-    labels::{DISPLAY_NAME, LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, TAG_SERVICE, WORKLOAD},
-    mesh::{V3_SETTING, adopt_v3},
+    labels::{
+        DISPLAY_NAME, LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, SEMANTICS, TAG_SERVICE, WORKLOAD,
+    },
+    mesh::{V3, V3_SETTING, make_exclusive},
 };
 
 async fn put(b: &Bench, kind: Kind, name: &str, mut spec: Value) {
     let mut labels = Labels::new();
     if kind == Kind::Mesh {
-        adopt_v3(&mut labels, &mut spec);
+        labels.insert(SEMANTICS.to_owned(), V3.to_owned());
+        make_exclusive(&mut spec);
     }
     let key = Key::new(kind, "default", name);
     b.apply(vec![Op::Put(Put::new(key, labels, spec.into()))])

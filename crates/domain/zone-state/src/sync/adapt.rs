@@ -59,7 +59,7 @@ impl Adapted {
 fn without_kind(draft: &mut Draft<'_>) -> Difference {
     let kind = draft.kind();
     draft.withhold();
-    let consequence = if forms::guards_inbounds(kind, &draft.spec) {
+    let consequence = if own_fields::needs_stand_in(kind, &draft.spec) {
         draft.close_selected();
         forms::CLOSED
     } else {

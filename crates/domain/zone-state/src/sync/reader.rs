@@ -83,15 +83,24 @@ impl Reader {
     /// The peer of a ZoneInsight when it last connected. That is a zone on the global, and the
     /// global in a zone. It is `None` for a peer that would now be refused.
     pub fn of_insight(insight: &Resource) -> Option<Reader> {
+        Reader::last_peer(insight)?.ok()
+    }
+
+    /// Whether the last peer of a stored ZoneInsight would now be refused.
+    pub fn is_refused(insight: &Resource) -> bool {
+        Reader::last_peer(insight).is_some_and(|peer| peer.is_err())
+    }
+
+    fn last_peer(insight: &Resource) -> Option<Result<Reader, UnsupportedRelease>> {
         let insight = insight.spec.value();
         let sync = &insight["sync"];
         // Every write asks, and most peers run this build.
         static OWN: LazyLock<Value> = LazyLock::new(|| Capabilities::default().names().into());
         if sync["capabilities"] == *OWN {
-            return Some(Reader::default());
+            return Some(Ok(Reader::default()));
         }
         if let Some(announced) = Capabilities::from_json(&sync["capabilities"]) {
-            return Some(Reader::ikada(announced));
+            return Some(Ok(Reader::ikada(announced)));
         }
         let newest = |pointer: &str| {
             let mut streams = insight["subscriptions"].items().iter().rev();
@@ -104,12 +113,11 @@ impl Reader {
             .get("features")
             .map_or_else(|| FEATURES.to_vec(), listed_features);
         version.or(settings)?;
-        Reader::silent(
+        Some(Reader::silent(
             version.unwrap_or_default(),
             &listed,
             settings.unwrap_or_default(),
-        )
-        .ok()
+        ))
     }
 
     /// Whether it knows the forms and meanings that Kuma 3.0 has added.

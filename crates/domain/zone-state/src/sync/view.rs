@@ -11,7 +11,7 @@ use super::{
     reader::Reader,
     rules::Direction,
 };
-use ikada_model::{Json, Key, Kind, Labels, Resource, labels, release::Release};
+use ikada_model::{Json, Key, Kind, Labels, Resource, labels};
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World, record::ResourceRecordV1};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,8 +24,6 @@ pub struct ZoneView {
     pub stored_keys: BTreeMap<Key, Key>,
     /// How the zone deviates from what was written, by the key of the written resource.
     pub notes: BTreeMap<Key, String>,
-    /// The release of Kuma whose forms the zone reads.
-    pub release: Release,
 }
 
 /// The key that a resource had before its zone synced it. On Kubernetes the name ends with the
@@ -139,7 +137,6 @@ impl ZoneView {
             world,
             stored_keys,
             notes,
-            release: reader.release,
         }
     }
 }

@@ -96,6 +96,11 @@ pub const NOTES: &[UpgradeNote] = &[
         detector: Resources(traffic::normalized_paths),
     },
     UpgradeNote {
+        id: "kuma-3",
+        fix: "Run Kuma 2.13, Kuma 2.14 or Ikada there, or the zone stops syncing.",
+        detector: Resources(traffic::refused_peers),
+    },
+    UpgradeNote {
         id: "atomic-apply",
         fix: "Split a folder whose changes exceed one write. Render templates with `validate \
               --print`, and give --prune-mesh to a prune that empties a mesh.",

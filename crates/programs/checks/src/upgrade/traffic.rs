@@ -1,4 +1,4 @@
-//! Detects the permissions and meshes that an upgrade affects.
+//! Detects the permissions, meshes and zones that an upgrade affects.
 
 use super::{
     AffectedItem,
@@ -6,6 +6,7 @@ use super::{
 };
 use ikada_model::{Kind, kinds::mesh_traffic_permission::RuleConf};
 use ikada_world::World;
+use ikada_zone_state::sync::reader::Reader;
 use serde::Deserialize;
 
 #[derive(Default, Deserialize)]
@@ -17,6 +18,15 @@ struct PermissionRules {
 #[derive(Deserialize)]
 struct PermissionRule {
     default: Option<RuleConf>,
+}
+
+/// On a global the zones that run Kuma 3, and in a zone its global if that does.
+pub(super) fn refused_peers(world: &World) -> Vec<AffectedItem> {
+    world
+        .list(Kind::ZoneInsight)
+        .filter(|insight| Reader::is_refused(insight))
+        .map(|insight| Changed.on(&insight.key, "the other side runs Kuma 3"))
+        .collect()
 }
 
 /// The permissions with paths that have relied on the former default of `ambiguousSlashes`.

@@ -53,3 +53,10 @@
   labels: {note: cross-mesh-permissions}
   selectors: [{match: {kuma.io/service: between}}]
   conf: {listeners: [{port: 8080, protocol: HTTP, crossMesh: true, hostname: between.mesh}]}
+- type: ZoneInsight
+  name: west
+  labels: {note: kuma-3}
+  subscriptions: [{version: {kumaCp: {version: 3.0.0}}}]
+- type: ZoneInsight
+  name: east
+  subscriptions: [{version: {kumaCp: {version: 2.13.9}}}]

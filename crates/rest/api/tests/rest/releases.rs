@@ -42,7 +42,11 @@ async fn kumactl_cannot_remove_what_it_does_not_know() {
     let mut by_sni = for_all.clone();
     by_sni["spec"]["rules"][0]["default"]["allow"][0]["sni"] =
         json!({"type": "Exact", "value": "bank"});
+    let mut with_from = for_all.clone();
+    let from = json!([{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]);
+    with_from["spec"] = json!({"targetRef": {"kind": "Dataplane"}, "from": from});
     for (version, stored, sent) in [
+        ("3.0.0", &with_from, &for_all),
         ("3.0.0", &secure, &plain),
         ("3.0.0", &by_name, &for_all),
         ("2.13.10", &by_sni, &for_all),
@@ -143,9 +147,9 @@ async fn only_an_unconfined_writer_may_have_a_denial_widened() {
     let app = App::started(options).await;
     app.store
         .apply(Rbac::default().defaults(&app.store.world()));
-    let by_tag = json!({"kind": "MeshService", "name": "web"});
+    let by_name = json!({"kind": "Dataplane", "labels": {"kuma.io/display-name": "web"}});
     let by_label = json!({"kind": "Dataplane", "labels": {"app": "web"}});
-    let when = json!([{"targetRef": by_tag}, {"targetRef": by_label}]);
+    let when = json!([{"targetRef": by_name}, {"targetRef": by_label}]);
     let rules = json!([{"mesh": "default", "access": ["CREATE", "UPDATE"], "when": when}]);
     let subjects = json!([{"type": "Group", "name": "web"}]);
     for resource in [
@@ -160,14 +164,20 @@ async fn only_an_unconfined_writer_may_have_a_denial_widened() {
         .await;
     let bearer = format!("Bearer {}", token.text);
     let tenant = ("authorization", bearer.as_str());
-    let denial = permission(by_tag, "deny");
+    let denial = permission(by_name, "deny");
     assert_eq!(send(&app, "PUT", tenant, &denial).await.status, 201);
 
-    let insight = json!({"subscriptions": [{"version": {"kumaCp": {"version": "3.0.0"}}}]});
+    let insight = json!({"subscriptions": [{"version": {"kumaCp": {"version": "2.13.10"}}}]});
     let key = Key::new(Kind::ZoneInsight, "", "west");
-    app.store
-        .preload(vec![Resource::new(key, Json::from_value(&insight))])
-        .await;
+    let insight = Resource::new(key, Json::from_value(&insight));
+    let mesh = json!({
+        "type": "Mesh",
+        "name": "default",
+        "labels": {"ikada.io/semantics": "v3"},
+        "meshServices": {"mode": "Exclusive"},
+    });
+    let mesh = ikada_model::rest::from_value_verbatim(&mesh).unwrap();
+    app.store.preload(vec![insight, mesh]).await;
     let answer = send(&app, "PUT", tenant, &denial).await;
     assert!(
         answer.status == 403 && answer.text.contains("restrict others"),
@@ -183,7 +193,7 @@ async fn only_an_unconfined_writer_may_have_a_denial_widened() {
     assert!(
         answer
             .text
-            .contains("zones that run Kuma 3.0 (west) do not know"),
+            .contains("zones that run Kuma 2.13 (west) do not know"),
         "{answer:?}"
     );
 }

@@ -6,7 +6,7 @@ mod schema;
 mod stock;
 
 use crate::site::Site;
-use ikada_kds::{Direction, Item, Protocol};
+use ikada_kds::{Direction, Item, Protocol, kuma::codec};
 use ikada_model::{
     Json, JsonExt, Key, Kind, Labels, Resource, decode, release::Release, rest, yaml,
 };
@@ -17,7 +17,7 @@ use ikada_zone_state::sync::{
     view::ZoneView,
 };
 use serde_json::{Value, json};
-use stock::{Subscriber, node};
+use stock::{Subscriber, node, node_without_optional_target};
 
 /// A mesh that every release reads alike. It allows `web` and `crawler`, but not `guest`.
 const BASE: &str = "
@@ -141,7 +141,7 @@ fn every_form_has_an_example_that_uses_it() {
     for form in forms::ALL {
         let uses_it = |example: &Value| {
             let site = site_with(example);
-            let reader = Reader::silent(example["peer"].text(), &FEATURES, "");
+            let reader = Reader::silent(example["peer"].text(), &FEATURES, "").unwrap();
             let inputs = MeshFacts::inputs(&Exporter::of_global(&[]), &site.world, "default", None);
             let facts = MeshFacts::of(&reader, &inputs);
             example["resources"]
@@ -169,7 +169,7 @@ fn a_peer_reads_each_example_alike_or_more_strictly() {
 fn no_release_opens_a_mesh_that_changes_from_example_to_example() {
     let mut examples = examples();
     examples.retain(|example| !example["toGlobal"].is_true());
-    for release in Release::ALL {
+    for release in Release::SYNCED {
         for (index, first) in examples.iter().enumerate() {
             let mut global = site_with(first);
             let node = node(release);
@@ -205,21 +205,21 @@ fn no_release_opens_a_mesh_that_changes_from_example_to_example() {
 }
 
 #[test]
-fn a_mesh_with_mtls_is_closed_in_3_0_before_it_loses_its_identity() {
+fn proxies_are_closed_before_they_lose_their_identity() {
     let example = examples()
         .into_iter()
-        .find(|it| it["form"] == "mtls")
+        .find(|it| it["form"] == "the identity provider Extension")
         .unwrap();
-    let mut global = site_with(&example);
-    let mut subscriber = Subscriber::new(&global, &node(Release::V3_0), Kind::all());
+    let mut global = site_with(&Value::Null);
+    let mut subscriber = Subscriber::new(&global, &node(Release::V2_13), Kind::all());
     let open = subscriber.sync(&mut global);
     subscriber.answered.clear();
-    global.delete(Kind::MeshIdentity, "all");
+    global.put(example["resources"].items().to_vec());
     subscriber.slow = Some(Kind::MeshProxyPatch);
     subscriber.sync(&mut global);
     assert_eq!(subscriber.answered, [Kind::MeshProxyPatch]);
     let closed = subscriber.sync(&mut global);
-    assert_no_more_open(Release::V3_0, &global, &closed);
+    assert_no_more_open(Release::V2_13, &global, &closed);
     assert_eq!(
         subscriber.answered,
         [Kind::MeshProxyPatch, Kind::MeshIdentity]
@@ -237,9 +237,8 @@ fn a_mesh_with_mtls_is_closed_in_3_0_before_it_loses_its_identity() {
 
 #[test]
 fn a_zone_of_an_unknown_version_gets_every_denial() {
-    for (version, release) in [("4.1.0", Release::V3_0), ("2.8.0", Release::V2_13)] {
-        let mut node = node(Release::V3_0);
-        node["metadata"]["version"]["kumaCp"]["version"] = version.into();
+    for (version, release) in [("2.15.0", Release::V2_14), ("2.8.0", Release::V2_13)] {
+        let node = node_without_optional_target(version);
         let mut global = site_with(&examples()[0]);
         let mut subscriber = Subscriber::new(&global, &node, Kind::all());
         let sent = subscriber.sync(&mut global);
@@ -247,8 +246,40 @@ fn a_zone_of_an_unknown_version_gets_every_denial() {
         assert_no_more_open(release, &global, &sent);
         let lacks_target =
             |it: &Value| it["spec"]["rules"].is_array() && it["spec"]["targetRef"].is_null();
-        assert_eq!(sent.iter().any(lacks_target), release == Release::V3_0);
+        assert!(!sent.iter().any(lacks_target));
     }
+}
+
+#[test]
+fn a_zone_or_a_global_of_kuma_3_is_refused_and_sent_nothing() {
+    for (mut site, direction, peer) in [
+        (site_with(&Value::Null), Direction::ToZone, "zone"),
+        (Site::new("east"), Direction::ToGlobal, "global"),
+    ] {
+        for version in ["3.0.0", "4.1.0", "0.0.0-preview.v348b6528bc"] {
+            let node = node_without_optional_target(version);
+            let request = json!({"node": node, "typeUrl": "MeshTrafficPermission"});
+            let request = codec::encode_request(&request).unwrap();
+            let mut sender = Protocol::Kuma.sender(site.end(direction, "east"));
+
+            let why = sender.receive(request, &site.world).unwrap_err().0;
+
+            let expected = format!("the {peer} runs Kuma {version}: Ikada does not sync with");
+            assert!(why.starts_with(&expected), "{why}");
+            assert_eq!(sender.poll(site.snapshot()), None);
+        }
+    }
+}
+
+#[test]
+fn a_zone_stores_nothing_until_the_release_of_its_global_is_known() {
+    let mesh = item(&json!({"type": "Mesh", "name": "shop"}));
+    let secret = item(&json!({"type": "GlobalSecret", "name": "key", "data": "a2V5"}));
+
+    let zone = stock::zone_under(&[mesh, secret]);
+
+    assert_eq!(zone.names(Kind::Mesh), ["shop"]);
+    assert_eq!(zone.names(Kind::GlobalSecret).len(), 1);
 }
 
 fn item(resource: &Value) -> Item {
@@ -259,38 +290,4 @@ fn item(resource: &Value) -> Item {
         spec: resource.spec.clone(),
         status: None,
     }
-}
-
-#[test]
-fn a_mesh_has_the_meanings_of_its_globals_release() {
-    for release in Release::ALL {
-        let zone = stock::zone_under(release, &[item(&json!({"type": "Mesh", "name": "shop"}))]);
-        assert_eq!(zone.world.is_v3("shop"), release == Release::V3_0);
-    }
-}
-
-#[test]
-fn a_zone_keeps_the_protections_that_the_upgrade_of_its_global_drops() {
-    let empty = json!({"type": "Mesh", "name": "default"});
-    let mut secure = empty.clone();
-    secure["mtls"] =
-        json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
-    secure["networking"] = json!({"outbound": {"passthrough": false}});
-    let mut zone = stock::zone_under(Release::V2_14, &[item(&secure)]);
-    let mut receiver = Protocol::Kuma.receiver(zone.end(Direction::ToZone, "east"));
-    receiver.set_release(Some(Release::V3_0));
-    zone.serve(&mut *receiver).unwrap();
-    let identity = yaml::parse_documents(BASE).unwrap().remove(1);
-    let closed = json!({"default": {"passthroughMode": "None"}});
-    let closed = json!({"type": "MeshPassthrough", "name": "closed", "spec": closed});
-    for (resource, is_kept) in [(empty, true), (identity, true), (closed, false)] {
-        let item = item(&resource);
-        let response = stock::response(item.key.kind, &[item]);
-        receiver.receive(response, &zone.world).unwrap();
-        zone.serve(&mut *receiver).unwrap();
-        let mesh = zone.world.mesh("default").unwrap();
-        assert_eq!(mesh.spec.value()["mtls"].is_object(), is_kept, "{resource}");
-        assert_eq!(receiver.report().refused_count, u64::from(is_kept));
-    }
-    assert!(zone.world.is_v3("default"));
 }

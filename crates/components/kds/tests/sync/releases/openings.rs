@@ -9,7 +9,7 @@ use ikada_model::{JsonExt, release::Release};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The proxy `cart-1` has the label `app: cart`, and before 3.0 the service tag `cart`.
+/// The proxy `cart-1` has the label `app: cart`.
 const SERVERS: [&str; 2] = ["cart", "till"];
 const GATEWAY: &str = "gate";
 const CLIENTS: [&str; 3] = ["web", "crawler", "guest"];
@@ -30,10 +30,8 @@ impl Zone {
     }
 
     fn has_labels(&self, wanted: &Value, app: &str) -> bool {
-        let has_names = match self.release {
-            None => self.mesh()["labels"]["ikada.io/semantics"] == "v3",
-            Some(release) => release == Release::V3_0,
-        };
+        let has_names =
+            self.release.is_none() && self.mesh()["labels"]["ikada.io/semantics"] == "v3";
         wanted.entries().all(|(name, value)| match name.as_str() {
             "app" => value == app,
             "kuma.io/display-name" => has_names && *value == format!("{app}-1"),
@@ -42,17 +40,11 @@ impl Zone {
     }
 
     fn selects(&self, target: &Value, app: &str) -> bool {
-        let own_type = if app == GATEWAY { "Gateway" } else { "Sidecar" };
-        let types = &target["proxyTypes"];
-        (types.is_null() || types.texts().any(|it| it == own_type))
-            && match target["kind"].text() {
-                "" | "Mesh" => true,
-                "Dataplane" if target["name"].is_string() => target["name"] == format!("{app}-1"),
-                "Dataplane" => self.has_labels(&target["labels"], app),
-                "MeshService" => target["name"] == app,
-                "MeshSubset" => target["tags"]["kuma.io/service"] == app,
-                _ => false,
-            }
+        match target["kind"].text() {
+            "" | "Mesh" => true,
+            "Dataplane" => self.has_labels(&target["labels"], app),
+            other => panic!("the model has no targets of the kind {other}"),
+        }
     }
 
     /// The specs that select a proxy, the weakest first.
@@ -61,14 +53,11 @@ impl Zone {
         all.retain(|policy| self.selects(&policy["spec"]["targetRef"], app));
         all.sort_by_key(|policy| {
             let target = &policy["spec"]["targetRef"];
-            let kinds = ["Dataplane", "MeshSubset", "MeshService"];
-            let rank = kinds.iter().position(|kind| target["kind"] == *kind);
             let name = policy["labels"]
                 .get("kuma.io/display-name")
                 .unwrap_or(&policy["name"]);
             (
-                rank,
-                target["name"].is_string(),
+                target["kind"] == "Dataplane",
                 std::cmp::Reverse(name.text().to_owned()),
             )
         });
@@ -84,8 +73,7 @@ impl Zone {
 
     fn has_certificate(&self, app: &str) -> bool {
         let mesh = &self.mesh()["spec"];
-        let is_exclusive =
-            self.release == Some(Release::V3_0) || mesh["meshServices"]["mode"] == "Exclusive";
+        let is_exclusive = mesh["meshServices"]["mode"] == "Exclusive";
         let identities = self.all("MeshIdentity").map(|it| &it["spec"]);
         let narrowest = identities
             .filter(|it| self.has_labels(&it["selector"]["dataplane"]["matchLabels"], app))
@@ -97,18 +85,8 @@ impl Zone {
     /// Every filter of the examples is an RBAC filter that allows nobody, and so is every module.
     fn is_closed(&self, app: &str, origin: &str) -> bool {
         let patches = self.policies("MeshProxyPatch", app).into_iter();
-        let templates = self.all("ProxyTemplate").map(|it| &it["spec"]);
-        let templates =
-            templates.filter(|it| it["selectors"][0]["match"]["kuma.io/service"] == app);
-        let mut all = patches
-            .flat_map(|it| it["default"]["appendModifications"].items())
-            .chain(templates.flat_map(|it| it["conf"]["modifications"].items()))
-            .map(|it| &it["networkFilter"]["match"]);
-        let has_tags = |tags: &Value| {
-            tags.is_null()
-                || (self.release != Some(Release::V3_0) && tags["kuma.io/service"] == app)
-        };
-        all.any(|it| it["origin"] == origin && has_tags(&it["listenerTags"]))
+        let mut all = patches.flat_map(|it| it["default"]["appendModifications"].items());
+        all.any(|it| it["networkFilter"]["match"]["origin"] == origin)
             || (origin == "inbound" && !self.policies("MeshOPA", app).is_empty())
     }
 
@@ -118,15 +96,7 @@ impl Zone {
             let mut items = rules.iter().flat_map(|rule| rule["default"][list].items());
             items.any(|item| matches(item, client, sni))
         };
-        let from = self.items("MeshTrafficPermission", app, &["from"]);
-        let last = from
-            .iter()
-            .rfind(|it| self.selects(&it["targetRef"], client));
-        let action = last.map_or("", |it| it["default"]["action"].text());
-        if rules.is_empty() {
-            return action == "Allow";
-        }
-        action != "Deny" && !lists("deny") && (lists("allow") || lists("allowWithShadowDeny"))
+        !lists("deny") && (lists("allow") || lists("allowWithShadowDeny"))
     }
 
     fn rate(&self, app: &str, client: &str) -> u64 {
@@ -150,9 +120,6 @@ impl Zone {
             .is_some_and(|it| it["default"]["mode"] == "Permissive");
         if is_permissive || !self.has_certificate(app) {
             all.insert(format!("{app} accepts plain text"));
-        }
-        if self.mesh()["spec"]["constraints"].is_null() {
-            all.insert(format!("any proxy can join and call {app}"));
         }
         for client in CLIENTS {
             for sni in ["bank", "other"] {

@@ -9,33 +9,12 @@ const UNKNOWN_IN_2_13: &str = "\
     allow.sni allowWithShadowDeny.sni deny.sni matches.sni openTelemetry.backendRef \
     endpoints.priority provider.extension selector.dataplaneLabels networking.listeners \
     inbound.protocol";
-const UNKNOWN_IN_3_0: &str = "\
-    Mesh.mtls Mesh.constraints Mesh.routing Mesh.networking Mesh.metrics Mesh.logging Mesh.tracing \
-    Mesh.meshServices inbound.tags selector.dataplaneTags openTelemetry.endpoint MeshTrust.origin \
-    default.healthyPanicThreshold ringHash.hashPolicies maglev.hashPolicies";
 
-fn is_reference(parent: &str) -> bool {
-    matches!(parent, "targetRef" | "backendRefs" | "backendRef")
-}
-
-fn is_unknown(release: Release, kind: &str, parent: &str, field: &str) -> bool {
-    let is_in = |list: &str| {
-        list.split(' ')
-            .any(|it| it.split_once('.') == Some((parent, field)))
-    };
-    match release {
-        Release::V2_13 => {
-            let lacks_matches = matches!(kind, "MeshTimeout" | "MeshRateLimit" | "MeshAccessLog");
-            is_in(UNKNOWN_IN_2_13) || (lacks_matches && field == "matches")
-        }
-        Release::V2_14 => false,
-        Release::V3_0 => {
-            let is_removed = matches!(field, "name" | "namespace" | "mesh" | "tags" | "proxyTypes");
-            is_in(UNKNOWN_IN_3_0)
-                || (parent == kind && field == "from")
-                || (kind != "Dataplane" && is_reference(parent) && is_removed)
-        }
-    }
+fn is_unknown_in_2_13(kind: &str, parent: &str, field: &str) -> bool {
+    let mut listed = UNKNOWN_IN_2_13.split(' ');
+    let lacks_matches = matches!(kind, "MeshTimeout" | "MeshRateLimit" | "MeshAccessLog");
+    listed.any(|it| it.split_once('.') == Some((parent, field)))
+        || (lacks_matches && field == "matches")
 }
 
 /// Calls `visit` with each object and the name of its field, the innermost first.
@@ -54,19 +33,13 @@ fn walk(value: &mut Value, name: &str, visit: &mut dyn FnMut(&str, &mut Value)) 
 
 fn is_invalid(release: Release, kind: &str, name: &str, object: &Value) -> bool {
     let has = |list: &str| !object[list].items().is_empty();
-    let target = object["targetRef"]["kind"].text();
-    let is_v3 = release == Release::V3_0;
     if name == kind {
         let is_external = |to: &Value| to["targetRef"]["kind"] == "MeshExternalService";
-        return (is_v3 && !matches!(target, "" | "Mesh" | "Dataplane"))
-            || match kind {
-                "MeshTrafficPermission" => !has("rules") && !has("from"),
-                "MeshCircuitBreaker" if is_v3 => false,
-                "MeshLoadBalancingStrategy" if !is_v3 => {
-                    object["to"].items().iter().any(is_external)
-                }
-                _ => has("rules") && has("to"),
-            };
+        return match kind {
+            "MeshTrafficPermission" => !has("rules") && !has("from"),
+            "MeshLoadBalancingStrategy" => object["to"].items().iter().any(is_external),
+            _ => has("rules") && has("to"),
+        };
     }
     match (release, name) {
         (_, "openTelemetry") => {
@@ -77,13 +50,6 @@ fn is_invalid(release: Release, kind: &str, name: &str, object: &Value) -> bool 
             kind == "Dataplane" && !has("inbound") && object["gateway"].is_null()
         }
         (Release::V2_13, "inbound" | "gateway") => object["tags"]["kuma.io/service"].is_null(),
-        (Release::V3_0, "caCert" | "clientCert" | "clientKey") => object["type"].is_null(),
-        (Release::V3_0, _) if is_reference(name) => {
-            !matches!(object["kind"].text(), "Mesh" | "Dataplane") && object["labels"].is_null()
-        }
-        (Release::V3_0, _) => {
-            matches!(object["type"].text(), "ServiceTag" | "SourceIP" | "BUILTIN")
-        }
         _ => false,
     }
 }
@@ -92,7 +58,6 @@ fn knows_kind(release: Release, kind: &str) -> bool {
     match kind {
         "MeshOPA" | "OPAPolicy" => false,
         "MeshZoneAddress" | "MeshOpenTelemetryBackend" => release != Release::V2_13,
-        "ProxyTemplate" | "TrafficPermission" => release != Release::V3_0,
         _ => true,
     }
 }
@@ -104,7 +69,8 @@ pub fn stored(release: Release, resource: &Value) -> Option<Value> {
     let mut is_valid = knows_kind(release, kind);
     walk(&mut stored["spec"], kind, &mut |name, object| {
         let fields = object.as_object_mut().unwrap();
-        fields.retain(|field, _| !is_unknown(release, kind, name, field));
+        fields
+            .retain(|field, _| release != Release::V2_13 || !is_unknown_in_2_13(kind, name, field));
         is_valid &= !is_invalid(release, kind, name, object);
     });
     is_valid.then_some(stored)

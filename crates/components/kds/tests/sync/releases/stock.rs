@@ -13,16 +13,21 @@ use std::collections::BTreeMap;
 
 /// The `node` with which a release subscribes.
 pub fn node(release: Release) -> Value {
-    let mut features = vec![
+    let mut node = node_without_optional_target(&format!("{release}.1"));
+    let features = node["metadata"]["features"].as_array_mut().unwrap();
+    features.push("optional-top-level-target-ref".into());
+    node
+}
+
+/// The `node` of an early Kuma 2, and of Kuma 3.
+pub fn node_without_optional_target(version: &str) -> Value {
+    let features = [
         "zone-token",
         "hash-suffix",
         "hg-mz-selector",
         "producer-policy-flow",
     ];
-    if release != Release::V3_0 {
-        features.push("optional-top-level-target-ref");
-    }
-    let version = json!({"kumaCp": {"version": format!("{release}.1")}});
+    let version = json!({"kumaCp": {"version": version}});
     json!({"id": "east", "metadata": {"version": version, "features": features}})
 }
 
@@ -103,7 +108,7 @@ impl Subscriber {
     }
 }
 
-pub fn response(kind: Kind, items: &[Item]) -> Bytes {
+fn response(kind: Kind, items: &[Item]) -> Bytes {
     let of_kind = items.iter().filter(|item| item.key.kind == kind);
     let response = Response {
         resources: of_kind
@@ -117,10 +122,10 @@ pub fn response(kind: Kind, items: &[Item]) -> Bytes {
 }
 
 /// An Ikada zone that is sent these items, and only then learns its global's release.
-pub fn zone_under(release: Release, items: &[Item]) -> Site {
+pub fn zone_under(items: &[Item]) -> Site {
     let mut zone = Site::new("east");
     let mut receiver = Protocol::Kuma.receiver(zone.end(Direction::ToZone, "east"));
-    receiver.set_release(None);
+    receiver.set_sender_supported(false);
     zone.serve(&mut *receiver).unwrap();
     for kind in Direction::ToZone.kinds() {
         receiver
@@ -131,8 +136,8 @@ pub fn zone_under(release: Release, items: &[Item]) -> Site {
     receiver.stop_waiting();
     zone.serve(&mut *receiver).unwrap();
     assert!(receiver.is_identified() && !receiver.is_complete());
-    assert_eq!(zone.names(Kind::Mesh), [""; 0]);
-    receiver.set_release(Some(release));
+    assert!(items.iter().all(|item| zone.world.get(&item.key).is_none()));
+    receiver.set_sender_supported(true);
     zone.serve(&mut *receiver).unwrap();
     assert!(receiver.is_complete());
     assert_eq!(receiver.report().refused, [""; 0]);

@@ -14,8 +14,7 @@ pub use behaviour::{
 };
 pub use metrics::prometheus_conf;
 pub use semantics::{
-    SELECTED_BY_LABELS, V2, V3, V3_SETTING, adopt_v3, asks_for_v3, lacks_display_name,
-    make_exclusive,
+    SELECTED_BY_LABELS, V2, V3, V3_SETTING, asks_for_v3, lacks_display_name, make_exclusive,
 };
 
 use super::KindSpec;

@@ -31,12 +31,6 @@ pub fn asks_for_v3(labels: &Labels) -> bool {
     labels.get(SEMANTICS).is_some_and(|value| value == V3)
 }
 
-/// Gives a Mesh the meanings of Kuma 3.0.
-pub fn adopt_v3(labels: &mut Labels, spec: &mut Value) {
-    labels.insert(SEMANTICS.to_owned(), V3.to_owned());
-    make_exclusive(spec);
-}
-
 /// Writes the mode of a v3 mesh into its spec, for the readers that do not know the label.
 pub fn make_exclusive(spec: &mut Value) {
     if let Some(fields) = spec.as_object_mut() {

@@ -127,12 +127,9 @@ impl<'a> Draft<'a> {
         }
         let mesh = mesh_of(&self.item.key);
         let mut patch = own_fields::deny_all(mesh, &self.item.labels, &Json::from_value(&written));
-        let Some(target) = selection::widen(self, &patch["targetRef"]) else {
-            return;
-        };
-        patch["targetRef"] = target;
+        patch["targetRef"] = selection::widen(self, &patch["targetRef"]);
         // Without a certificate, a proxy would also send its own calls as plain text.
-        if matches!(self.kind(), Kind::Mesh | Kind::MeshIdentity)
+        if self.kind() == Kind::MeshIdentity
             && let Value::Array(all) = &mut patch["default"]["appendModifications"]
             && let Some(mut outbound) = all.first().cloned()
         {

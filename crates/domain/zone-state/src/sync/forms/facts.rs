@@ -2,7 +2,7 @@
 
 use super::{Draft, draft::is_set, selection};
 use crate::sync::{export::Exporter, item::Item, reader::Reader, rules::Direction};
-use ikada_model::{JsonExt, Key, Kind, Resource, labels, mesh::asks_for_v3};
+use ikada_model::{Key, Kind, Resource, labels, mesh::asks_for_v3};
 use ikada_world::World;
 use std::collections::BTreeSet;
 
@@ -13,8 +13,6 @@ pub struct MeshFacts {
     pub(super) is_v3: bool,
     /// The mesh has `mtls`, under which an inbound without `rules` obeys older permissions.
     pub(super) has_mtls: bool,
-    /// Every proxy gets a certificate from a MeshIdentity that Kuma can issue.
-    pub(super) has_identity_for_all: bool,
     /// The kinds of which a restriction is sent with a wider target, and so has less precedence.
     pub(super) widened_kinds: BTreeSet<Kind>,
     /// The MeshOpenTelemetryBackends.
@@ -32,9 +30,8 @@ pub fn mesh_of(key: &Key) -> &str {
 
 impl MeshFacts {
     /// The kinds from which they follow.
-    pub const KINDS: [Kind; 5] = [
+    pub const KINDS: [Kind; 4] = [
         Kind::Mesh,
-        Kind::MeshIdentity,
         Kind::MeshOpenTelemetryBackend,
         Kind::MeshTLS,
         Kind::MeshPassthrough,
@@ -48,22 +45,10 @@ impl MeshFacts {
                 .copied()
                 .filter(move |item| item.key.kind == kind)
         };
-        let selects_all = |identity: &Item| {
-            let selector = &identity.spec.value()["selector"]["dataplane"];
-            selector.is_object() && selector["matchLabels"].entries().next().is_none()
-        };
-        // A narrower identity that issues nothing keeps the wider one from its proxies.
-        let leaves_no_gap = |identity: &Item| {
-            let spec = identity.spec.value();
-            matches!(spec["provider"]["type"].text(), "Bundled" | "Spire")
-                || !(selects_all(identity) || is_set(&spec["selector"]))
-        };
         let mut facts = MeshFacts {
             is_v3: of_kind(Kind::Mesh).any(|mesh| asks_for_v3(&mesh.labels)),
             has_mtls: of_kind(Kind::Mesh)
                 .any(|mesh| is_set(&mesh.spec.value()["mtls"]["enabledBackend"])),
-            has_identity_for_all: of_kind(Kind::MeshIdentity).any(selects_all)
-                && of_kind(Kind::MeshIdentity).all(leaves_no_gap),
             widened_kinds: BTreeSet::new(),
             collectors: of_kind(Kind::MeshOpenTelemetryBackend).cloned().collect(),
         };

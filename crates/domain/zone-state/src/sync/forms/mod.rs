@@ -9,7 +9,6 @@
 mod draft;
 mod facts;
 mod meshes;
-mod references;
 mod rules;
 mod selection;
 mod services;
@@ -17,19 +16,17 @@ mod telemetry;
 
 pub(super) use draft::Draft;
 pub use facts::{MeshFacts, mesh_of};
-pub(super) use selection::guards_inbounds;
 
 use super::{item::Item, reader::Reader, rules::Direction};
 use ikada_model::{
     Kind,
     release::{
         OPTIONAL_TARGET,
-        Release::{self, V2_13, V3_0},
+        Release::{self, V2_13},
     },
 };
 
 pub(super) const CLOSED: &str = "the proxies that it may select there deny all inbound connections";
-const NO_EFFECT: &str = "it has no effect there";
 
 /// What a translation has done.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,9 +50,9 @@ impl Outcome {
 pub enum Lacking {
     /// One release of Kuma.
     Kuma(Release),
-    /// Kuma 2.x, and Ikada before it had the meanings of 3.0.
+    /// Those that lack the meanings of a v3 mesh, as Kuma 2.x does.
     BeforeV3,
-    /// Those that neither list nor imply a feature.
+    /// Those that do not list a feature.
     Feature(&'static str),
 }
 
@@ -72,9 +69,7 @@ pub struct Form {
 
 /// Stands for all policies with a `targetRef`.
 const POLICIES: &[Kind] = &[];
-const MESH: &[Kind] = &[Kind::Mesh];
 const PERMISSION: &[Kind] = &[Kind::MeshTrafficPermission];
-const TELEMETRY: &[Kind] = &[Kind::MeshAccessLog, Kind::MeshTrace, Kind::MeshMetric];
 
 /// Every such form, in the order of translation. A test fails if a row has no example.
 pub static ALL: &[Form] = &[
@@ -117,7 +112,7 @@ pub static ALL: &[Form] = &[
     Form {
         name: "openTelemetry.backendRef",
         lacking: Lacking::Kuma(V2_13),
-        kinds: TELEMETRY,
+        kinds: &[Kind::MeshAccessLog, Kind::MeshTrace, Kind::MeshMetric],
         translate: telemetry::backend_ref,
     },
     Form {
@@ -153,7 +148,7 @@ pub static ALL: &[Form] = &[
     Form {
         name: "the label ikada.io/semantics",
         lacking: Lacking::BeforeV3,
-        kinds: MESH,
+        kinds: &[Kind::Mesh],
         translate: meshes::semantics,
     },
     Form {
@@ -178,138 +173,13 @@ pub static ALL: &[Form] = &[
         name: "load balancing for a MeshExternalService",
         lacking: Lacking::BeforeV3,
         kinds: &[Kind::MeshLoadBalancingStrategy],
-        translate: references::balanced_external_service,
+        translate: services::balanced_external_service,
     },
     Form {
         name: "a circuit breaker with both rules and to",
         lacking: Lacking::BeforeV3,
         kinds: &[Kind::MeshCircuitBreaker],
         translate: rules::split,
-    },
-    Form {
-        name: "mtls",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: MESH,
-        translate: meshes::mtls,
-    },
-    Form {
-        name: "constraints",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: MESH,
-        translate: meshes::constraints,
-    },
-    Form {
-        name: "networking.outbound.passthrough",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: MESH,
-        translate: meshes::passthrough,
-    },
-    Form {
-        name: "the routing, metrics, logging or tracing of a Mesh",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: MESH,
-        translate: meshes::other_settings,
-    },
-    Form {
-        name: "a mesh whose services are not Exclusive",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: MESH,
-        translate: meshes::service_mode,
-    },
-    Form {
-        name: "a name that is no RFC 1035 label",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[
-            Kind::Mesh,
-            Kind::MeshService,
-            Kind::MeshExternalService,
-            Kind::MeshMultiZoneService,
-        ],
-        translate: meshes::name,
-    },
-    Form {
-        name: "the origin of a MeshTrust",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::MeshTrust],
-        translate: meshes::trust_origin,
-    },
-    Form {
-        name: "a permission with from",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: PERMISSION,
-        translate: rules::permission_from,
-    },
-    Form {
-        name: "a patch for the tags of listeners",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::MeshProxyPatch],
-        translate: selection::listener_tags,
-    },
-    Form {
-        name: "a targetRef with a name, tags or proxyTypes",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: POLICIES,
-        translate: selection::target,
-    },
-    Form {
-        name: "the targetRef that another policy selects by",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::MeshTLS, Kind::MeshPassthrough],
-        translate: selection::precedence,
-    },
-    Form {
-        name: "a destination with a name or tags",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: POLICIES,
-        translate: references::destinations,
-    },
-    Form {
-        name: "a backend with a name or tags",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::MeshHTTPRoute, Kind::MeshTCPRoute],
-        translate: references::backends,
-    },
-    Form {
-        name: "openTelemetry.endpoint",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: TELEMETRY,
-        translate: telemetry::endpoint,
-    },
-    Form {
-        name: "the healthyPanicThreshold of a health check",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::MeshHealthCheck],
-        translate: services::panic_threshold,
-    },
-    Form {
-        name: "nested hashPolicies or their type SourceIP",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::MeshLoadBalancingStrategy],
-        translate: services::hash_policies,
-    },
-    Form {
-        name: "the list from",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: POLICIES,
-        translate: rules::from,
-    },
-    Form {
-        name: "secret, inline or inlineString in tls.verification",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::MeshExternalService],
-        translate: services::data_sources,
-    },
-    Form {
-        name: "dataplaneTags or the identity ServiceTag",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::MeshService],
-        translate: services::service_tags,
-    },
-    Form {
-        name: "the tags, builtin gateways and other removed fields of a Dataplane",
-        lacking: Lacking::Kuma(V3_0),
-        kinds: &[Kind::Dataplane],
-        translate: services::removed_from_dataplane,
     },
 ];
 

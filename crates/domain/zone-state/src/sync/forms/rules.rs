@@ -1,17 +1,16 @@
-//! The lists `rules` and `from`, which configure inbounds.
+//! The list `rules`, which configures inbounds.
 
 use super::{
     CLOSED, Draft, Outcome,
     draft::{is_set, objects, take},
 };
-use ikada_model::{GoDuration, JsonExt, Kind, labels};
+use ikada_model::{GoDuration, JsonExt, labels};
 use serde_json::{Value, json};
 
 /// A SPIFFE ID that no certificate has.
-pub(super) const NO_IDENTITY: &str = "spiffe://needs-ikada.invalid/nobody";
+const NO_IDENTITY: &str = "spiffe://needs-ikada.invalid/nobody";
 /// The limits of a MeshRateLimit, each with the field of its rate.
 const RATES: [(&str, &str); 2] = [("http", "requestRate"), ("tcp", "connectionRate")];
-const RULES_LEFT_OUT: Outcome = Outcome::Differs("these rules are left out there");
 
 /// A match for no client. It keeps a permission valid, and keeps its inbounds from falling back to
 /// older permissions.
@@ -69,7 +68,8 @@ pub(super) fn fault_sni(draft: &mut Draft<'_>) -> Outcome {
 }
 
 pub(super) fn matches(draft: &mut Draft<'_>) -> Outcome {
-    RULES_LEFT_OUT.only_if(draft.retain("rules", |rule| !is_set(&rule["matches"])))
+    let has_lost_rules = draft.retain("rules", |rule| !is_set(&rule["matches"]));
+    Outcome::Differs("these rules are left out there").only_if(has_lost_rules)
 }
 
 fn per_second(rate: &Value) -> Option<f64> {
@@ -139,39 +139,4 @@ pub(super) fn split(draft: &mut Draft<'_>) -> Outcome {
         take(target, "sectionName");
     }
     Outcome::Alike
-}
-
-pub(super) fn denies_in_from(permission: &Value) -> bool {
-    let mut items = permission["from"].items().iter();
-    items.any(|item| item["default"]["action"] == "Deny")
-}
-
-/// `from` knows clients by their tags, from which no SPIFFE ID of a MeshIdentity follows.
-pub(super) fn permission_from(draft: &mut Draft<'_>) -> Outcome {
-    if !is_set(&draft.spec["from"]) {
-        return Outcome::Unused;
-    }
-    draft.withhold();
-    if !denies_in_from(&draft.spec) {
-        return Outcome::Differs("it allows nobody there");
-    }
-    draft.close_selected();
-    Outcome::Differs(CLOSED)
-}
-
-pub(super) fn from(draft: &mut Draft<'_>) -> Outcome {
-    let has_lost_items = draft.retain("from", |item| item["targetRef"]["kind"] == "Mesh");
-    let Some(items) = take(&mut draft.spec, "from") else {
-        return RULES_LEFT_OUT.only_if(has_lost_items);
-    };
-    let rule = |item: &Value| json!({"default": item["default"]});
-    draft.spec["rules"] = items.items().iter().map(rule).collect();
-    if draft.kind() != Kind::MeshCircuitBreaker {
-        split(draft);
-    }
-    if has_lost_items {
-        RULES_LEFT_OUT
-    } else {
-        Outcome::Alike
-    }
 }

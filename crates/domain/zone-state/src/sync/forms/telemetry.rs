@@ -1,27 +1,20 @@
-//! OpenTelemetry collectors. Kuma 2.13 knows one only by its address, and 3.0 only as a resource.
+//! OpenTelemetry collectors. Kuma 2.13 knows one only by its address.
 
 use super::{
     Draft, MeshFacts, Outcome,
     draft::{is_set, objects, take},
 };
-use ikada_model::{JsonExt, Kind, labels};
-use serde_json::{Value, json};
+use ikada_model::{JsonExt, url::join_host_port};
+use serde_json::Value;
 
 const DEFAULT_PORT: u64 = 4317;
-/// The most MeshOpenTelemetryBackends that are made for one policy.
-const MAX_STAND_INS: usize = 8;
 
-/// Calls `replace` with the value of `field` and the rest of each collector that has it. The
-/// backend is left out if that returns `None`.
-fn replace_field(
-    spec: &mut Value,
-    field: &str,
-    mut replace: impl FnMut(&Value, &mut Value) -> Option<()>,
-) -> Outcome {
+/// Replaces each reference to a collector by its address. A backend without one is left out.
+pub(super) fn backend_ref(draft: &mut Draft<'_>) -> Outcome {
     let mut is_used = false;
     let mut is_complete = true;
     for path in ["default", "to|from|rules/*/default"] {
-        for conf in objects(spec, path) {
+        for conf in objects(&mut draft.spec, path) {
             let Some(Value::Array(backends)) = conf.get_mut("backends") else {
                 continue;
             };
@@ -29,13 +22,17 @@ fn replace_field(
                 let Some(collector) = backend.get_mut("openTelemetry") else {
                     return true;
                 };
-                let Some(value) = take(collector, field) else {
+                let Some(reference) = take(collector, "backendRef") else {
                     return true;
                 };
-                let is_replaced = replace(&value, collector).is_some();
+
                 is_used = true;
-                is_complete &= is_replaced;
-                is_replaced
+                let Some(address) = address(draft.facts, &reference["labels"]) else {
+                    is_complete = false;
+                    return false;
+                };
+                collector["endpoint"] = address.into();
+                true
             });
         }
     }
@@ -64,49 +61,5 @@ fn address(facts: &MeshFacts, wanted: &Value) -> Option<String> {
     if found.next().is_some() || !is_plain || !is_set(&endpoint["address"]) {
         return None;
     }
-    Some(match endpoint["address"].text() {
-        host if host.contains(':') => format!("[{host}]:{port}"),
-        host => format!("{host}:{port}"),
-    })
-}
-
-pub(super) fn backend_ref(draft: &mut Draft<'_>) -> Outcome {
-    let facts = draft.facts;
-    replace_field(&mut draft.spec, "backendRef", |reference, collector| {
-        collector["endpoint"] = address(facts, &reference["labels"])?.into();
-        Some(())
-    })
-}
-
-fn collector_at(endpoint: &str) -> Option<Value> {
-    let mut host = endpoint;
-    let mut port = DEFAULT_PORT;
-    if let Some((before, after)) = endpoint.rsplit_once(':')
-        && (before.ends_with(']') || !before.contains(':'))
-    {
-        host = before;
-        port = after.parse::<u16>().ok()?.into();
-    }
-    let endpoint = json!({"address": host.trim_matches(['[', ']']), "port": port});
-    Some(json!({"endpoint": endpoint, "protocol": "grpc"}))
-}
-
-pub(super) fn endpoint(draft: &mut Draft<'_>) -> Outcome {
-    let kind = Kind::MeshOpenTelemetryBackend;
-    let mut spec = draft.spec.take();
-    let mut known: Vec<Value> = Vec::new();
-    let outcome = replace_field(&mut spec, "endpoint", |endpoint, collector| {
-        let index = known.iter().take_while(|it| *it != endpoint).count();
-        let purpose = format!("collector-{index}");
-        if index == known.len() {
-            let resource = collector_at(endpoint.text()).filter(|_| index < MAX_STAND_INS)?;
-            draft.add_stand_in(kind, &purpose, &resource);
-            known.push(endpoint.clone());
-        }
-        let wanted = json!({labels::DISPLAY_NAME: draft.stand_in_name(&purpose)});
-        collector["backendRef"] = json!({"kind": kind.name(), "labels": wanted});
-        Some(())
-    });
-    draft.spec = spec;
-    outcome
+    Some(join_host_port(endpoint["address"].text(), port))
 }
