@@ -7,7 +7,7 @@ use ikada_model::Kind;
 use ikada_request_budget::cost;
 use ikada_testkit::shapes::{self, Shape};
 use serde_json::json;
-use std::process::Command;
+use std::{process::Command, time::Instant};
 use tokio::task::JoinSet;
 
 const AT_ONCE: usize = 8;
@@ -46,7 +46,7 @@ async fn capped_node(dir: &tempfile::TempDir) -> Result<Node> {
     Ok(node)
 }
 
-/// The status and the text of each answer.
+/// The status and the text of each answer. `--nocapture` shows how long they took.
 async fn send_at_once(
     node: &Node,
     method: &str,
@@ -57,6 +57,7 @@ async fn send_at_once(
     let url = format!("http://127.0.0.1:{}{path}", node.api.port);
     let body = Bytes::from(body);
 
+    let started = Instant::now();
     let mut calls = JoinSet::new();
     for _ in 0..AT_ONCE {
         let request = http.request(method.parse()?, &url).body(body.clone());
@@ -67,6 +68,7 @@ async fn send_at_once(
         });
     }
     let answers: Result<_> = calls.join_all().await.into_iter().collect();
+    println!("{:?} for {path}, {} bytes", started.elapsed(), body.len());
     answers.with_context(|| node.process.output())
 }
 

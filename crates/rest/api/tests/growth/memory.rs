@@ -83,6 +83,12 @@ impl Write {
         }
     }
 
+    /// A preview's impact generates proxies, within the budget of generation.
+    fn without_impact(mut self) -> Write {
+        self.body.insert_str(1, r#""skipImpact":true,"#);
+        self
+    }
+
     fn estimate(&self) -> usize {
         cost::of_json(self.body.as_bytes(), self.resource_depth).bytes
     }
@@ -203,6 +209,11 @@ fn estimates_hold(every: usize) {
         if peak > estimate {
             // The first request may have filled a table that the process keeps.
             (_, peak) = write.measure(&runtime);
+        }
+        if peak > estimate && matches!(entrance, Preview) {
+            let (same_status, lower_peak) = write.without_impact().measure(&runtime);
+            assert_eq!(same_status, status);
+            peak = lower_peak;
         }
         if peak > estimate && status < 300 {
             peak = peak.saturating_sub(peak_of_generation(*kind, &shape.with_copies(copies)));
