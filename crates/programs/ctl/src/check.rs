@@ -3,9 +3,10 @@
 mod upgrade;
 
 use crate::base::{
-    args::{Format, Output, Root},
+    args::{Output, Root},
     client::Client,
-    config, output, table,
+    config, table,
+    typed::print_report,
 };
 use clap::Args;
 use ikada_api_types::{
@@ -18,7 +19,6 @@ use ikada_checks::upgrade::{
 };
 use ikada_model::{Timestamp, escape::escape};
 use reqwest::StatusCode;
-use serde::Serialize;
 use std::{fmt::Write, path::PathBuf, process::ExitCode};
 
 /// Seconds by which this machine's clock may differ from the node's.
@@ -315,7 +315,7 @@ pub async fn run(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
         Err(report) => (report, 3),
     };
 
-    print(args.output.output, &report, text)?;
+    print_report(args.output.output, &report, text)?;
     Ok(ExitCode::from(code))
 }
 
@@ -326,7 +326,7 @@ async fn check_upgrade(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
     };
     let ignored = note_ids().filter(|id| args.ignore.contains(&IgnoredCheck::UpgradeNote(id)));
     report.ignore(&Vec::from_iter(ignored));
-    print(args.output.output, &report, upgrade::text)?;
+    print_report(args.output.output, &report, upgrade::text)?;
 
     if args.if_readable {
         report
@@ -334,14 +334,6 @@ async fn check_upgrade(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
             .retain(|finding| finding.item.impact != UpgradeImpact::Unknown);
     }
     Ok(ExitCode::from(upgrade::exit_code(&report)))
-}
-
-fn print<R: Serialize>(format: Format, report: &R, text: fn(&R) -> String) -> anyhow::Result<()> {
-    match format {
-        Format::Table => output::write(text(report).as_bytes()),
-        Format::Json => output::line(&output::pretty_json(&serde_json::to_string(report)?)),
-        Format::Yaml => output::write(output::yaml(&serde_json::to_value(report)?)?.as_bytes()),
-    }
 }
 
 #[cfg(test)]

@@ -223,13 +223,7 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         renew_for: args.renew_for.clone(),
         addresses: args.cp_address.clone(),
     };
-    let answer = Client::new(root)?
-        .call(
-            Method::POST,
-            "/enrollments",
-            Some(&serde_json::to_value(request)?),
-        )
-        .await?;
+    let answer = Client::new(root)?.post("/enrollments", &request).await?;
     anyhow::ensure!(
         ![404, 405].contains(&answer.status.as_u16()),
         "this control plane cannot enroll: it is Kuma, or an earlier version of Ikada"

@@ -1,6 +1,8 @@
 //! Reads the Kubernetes form of resources, as kubectl applies it.
 
-use crate::base::{args::Root, client::Client, lenient, server_config::ServerConfig};
+use crate::base::{
+    args::Root, client::Client, lenient, output::first_names, server_config::ServerConfig,
+};
 use anyhow::Context;
 use ikada_k8s_resources::{FileObject, Refusal, Scope, Zone, kind_of, scope, to_rest};
 use ikada_model::{JsonExt, escape::escape};
@@ -83,13 +85,6 @@ impl Destination {
 /// The note about the objects that were skipped.
 pub fn skipped_note(names: &[String]) -> String {
     const NAMED: usize = 10;
-    let more = if names.len() > NAMED {
-        format!(" and {} more", names.len() - NAMED)
-    } else {
-        String::new()
-    };
-    format!(
-        "Skipped, because only Kubernetes stores them: {}{more}",
-        names[..names.len().min(NAMED)].join(", ")
-    )
+    let names = first_names(names.iter(), NAMED);
+    format!("Skipped, because only Kubernetes stores them: {names}")
 }

@@ -86,14 +86,9 @@ pub async fn call<T: DeserializeOwned>(
 }
 
 fn decode<T: DeserializeOwned>(client: &Client, path: &str, answer: Answer) -> anyhow::Result<T> {
-    if answer.status == StatusCode::NOT_FOUND && !answer.is_absent() {
-        let endpoint = path.split('?').next().unwrap_or(path);
-        bail!(
-            "{} has no {endpoint}: it is not an Ikada control plane, or it runs an older version",
-            client.address()
-        );
-    }
-    serde_json::from_str(&answer.ok()?.body).context("the control plane's answer cannot be read")
+    let endpoint = path.split('?').next().unwrap_or(path);
+    let answer = answer.ok_from_ikada(client, endpoint)?;
+    serde_json::from_str(&answer.body).context("the control plane's answer cannot be read")
 }
 
 /// The preview that a write is held to: that of `--preview-id`, or the one for a person at a

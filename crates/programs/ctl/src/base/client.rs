@@ -94,6 +94,17 @@ impl Answer {
         self.status == StatusCode::NOT_FOUND
             && serde_json::from_str::<ErrorBody>(&self.body).is_ok_and(|p| !p.title.is_empty())
     }
+    /// Like [`Answer::ok`], but the error says so if the server lacks this endpoint of Ikada's.
+    pub fn ok_from_ikada(self, client: &Client, endpoint: &str) -> anyhow::Result<Answer> {
+        if self.status == StatusCode::NOT_FOUND && !self.is_absent() {
+            bail!(
+                "{} has no {endpoint}: it is not an Ikada control plane, or it runs an older \
+                 version",
+                client.address()
+            );
+        }
+        self.ok()
+    }
     /// Parses the body as JSON.
     pub fn json(&self) -> anyhow::Result<Value> {
         serde_json::from_str(&self.body)
@@ -365,24 +376,12 @@ impl Client {
     pub async fn answer(&self, mut response: reqwest::Response) -> anyhow::Result<Answer> {
         warn_of_stale_zones(&response);
         let status = response.status();
-        let lasting_warnings = response
-            .headers()
-            .get("ikada-lasting-warnings")
-            .and_then(|v| v.to_str().ok()?.parse().ok());
-        let warning = response
-            .headers()
-            .get("ikada-warning")
-            .and_then(|v| v.to_str().ok())
-            .map(str::to_owned);
-        let etag = response
-            .headers()
-            .get("etag")
-            .and_then(|v| v.to_str().ok())
-            .map(str::to_owned);
-        let revision = response
-            .headers()
-            .get("ikada-revision")
-            .and_then(|v| v.to_str().ok()?.parse().ok());
+        let header = |name: &str| response.headers().get(name)?.to_str().ok();
+        let lasting_warnings = header("ikada-lasting-warnings").and_then(|v| v.parse().ok());
+        let warning = header("ikada-warning").map(str::to_owned);
+        let etag = header("etag").map(str::to_owned);
+        let revision = header("ikada-revision").and_then(|v| v.parse().ok());
+
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
             if bytes.len() + chunk.len() > MAX_ANSWER {

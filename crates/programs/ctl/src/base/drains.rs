@@ -1,6 +1,9 @@
 //! Says which proxies close connections because of a change. `diff` and `apply` share it.
 
-use crate::base::{client::Client, output::warn};
+use crate::base::{
+    client::Client,
+    output::{and_more, first_names, warn},
+};
 use ikada_api_types::{
     batch::BatchRequest,
     explain::{AffectedProxy, Drain, Impact, Preview, PreviewRequest},
@@ -25,10 +28,10 @@ pub fn lines(impact: &Impact, limit: usize) -> Vec<String> {
     }
 
     let line = |(reason, drained): (&str, Vec<(&AffectedProxy, &Drain)>)| {
-        let named = drained.iter().take(limit);
-        let names = Vec::from_iter(named.map(|(proxy, drain)| name(proxy, drain, has_zones)));
-        let others = more(drained.len() - names.len());
-        format!("{}{others}: {reason}", names.join(", "))
+        let names = drained
+            .iter()
+            .map(|(proxy, drain)| name(proxy, drain, has_zones));
+        format!("{}: {reason}", first_names(names, limit))
     };
     by_reason.into_iter().map(line).collect()
 }
@@ -40,16 +43,9 @@ fn name(proxy: &AffectedProxy, drain: &Drain, has_zones: bool) -> String {
     }
     // Otherwise the listener has the address of the equal proxy.
     if proxy.same_as.is_none() {
-        name += &format!(" ({}{})", drain.listener, more(drain.others));
+        name += &format!(" ({}{})", drain.listener, and_more(drain.others));
     }
     name
-}
-
-fn more(count: usize) -> String {
-    match count {
-        0 => String::new(),
-        _ => format!(" and {count} more"),
-    }
 }
 
 /// What a write is about to drain. It is `None` if the control plane has not said.

@@ -4,6 +4,7 @@
 use crate::base::{
     client::{self, Answer, Client, collection, encode, item},
     fields::meta,
+    output::first_names,
     pages::{all_items, page},
 };
 use anyhow::{Result, bail};
@@ -51,23 +52,14 @@ fn full_name(resource: &ResourceMeta) -> String {
 fn choices(found: &[ResourceMeta]) -> String {
     let names: Vec<String> = found.iter().map(full_name).collect();
     let is_unique = |name: &String| names.iter().filter(|other| *other == name).count() == 1;
-    let shown = names
-        .iter()
-        .zip(found)
-        .take(SUGGESTIONS)
-        .map(|(name, resource)| {
-            if is_unique(name) {
-                name.as_str()
-            } else {
-                &resource.name
-            }
-        });
-    let more = if found.len() > SUGGESTIONS {
-        format!(" and {} more", found.len() - SUGGESTIONS)
-    } else {
-        String::new()
-    };
-    format!("{}{more}", shown.collect::<Vec<_>>().join(", "))
+    let shown = names.iter().zip(found).map(|(name, resource)| {
+        if is_unique(name) {
+            name.as_str()
+        } else {
+            &resource.name
+        }
+    });
+    first_names(shown, SUGGESTIONS)
 }
 
 impl<'a> QualifiedName<'a> {

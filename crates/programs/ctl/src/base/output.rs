@@ -54,6 +54,21 @@ pub fn line(text: &str) -> anyhow::Result<()> {
     write(format!("{text}\n").as_bytes())
 }
 
+/// What follows a list from which `count` items are left out.
+pub fn and_more(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!(" and {count} more"),
+    }
+}
+
+/// The first `limit` names, and the number of the others.
+pub fn first_names(names: impl ExactSizeIterator<Item: Into<String>>, limit: usize) -> String {
+    let more = and_more(names.len().saturating_sub(limit));
+    let first: Vec<String> = names.take(limit).map(Into::into).collect();
+    first.join(", ") + &more
+}
+
 /// Indents JSON by two spaces and keeps the order of its keys. `json` is valid JSON.
 pub fn pretty_json(json: &str) -> String {
     let mut out = String::with_capacity(json.len() * 2);

@@ -1,7 +1,7 @@
 //! Asks the control plane what a change would do, and describes the impact on proxies. `diff` and
 //! `convert` share it.
 
-use crate::base::{batch, client::Client, drains, fields::hide_keys};
+use crate::base::{batch, client::Client, drains, fields::hide_keys, output::first_names};
 use ikada_api_types::explain::{
     AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, PermissionChange, Preview, PreviewRequest,
     Verdict,
@@ -130,18 +130,13 @@ fn write_envoy_changes(out: &mut String, impact: &Impact, limit: usize) -> std::
                 p.id.name.clone()
             }
         };
-        let names: Vec<String> = proxies.iter().take(limit).map(name).collect();
-        let others = if proxies.len() > limit {
-            format!(" and {} more", proxies.len() - limit)
-        } else {
-            String::new()
-        };
+        let names = first_names(proxies.iter().map(name), limit);
         let shown = proxies
             .iter()
             .find_map(|proxy| proxy.same_as.as_ref())
             .map(|name| format!(" (shown for {name})"))
             .unwrap_or_default();
-        writeln!(out, "\n{}{others}{shown}:", names.join(", "))?;
+        writeln!(out, "\n{names}{shown}:")?;
         error.iter().try_for_each(|error| {
             writeln!(out, "  ! The configuration could not be generated: {error}")
         })?;

@@ -70,6 +70,19 @@ pub fn print<T: DeserializeOwned>(
     }
 }
 
+/// Prints what a command has found out itself. `text` makes the form for people.
+pub fn print_report<R: Serialize>(
+    format: Format,
+    report: &R,
+    text: impl FnOnce(&R) -> String,
+) -> Result<()> {
+    match format {
+        Format::Table => output::write(text(report).as_bytes()),
+        Format::Yaml => output::write(output::yaml(&serde_json::to_value(report)?)?.as_bytes()),
+        Format::Json => output::line(&output::pretty_json(&serde_json::to_string(report)?)),
+    }
+}
+
 /// Prints a complete list. `table` makes the form for people.
 pub fn print_items<T: DeserializeOwned>(
     total: u64,

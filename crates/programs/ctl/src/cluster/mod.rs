@@ -240,13 +240,7 @@ fn ok_or_force_hint(answer: Answer) -> anyhow::Result<Answer> {
 
 async fn get(client: &Client, path: &str) -> anyhow::Result<Value> {
     let answer = client.get(path).await?;
-    if answer.status == reqwest::StatusCode::NOT_FOUND && !answer.is_absent() {
-        bail!(
-            "{} has no /cluster: it is not an Ikada control plane, or it runs an older version",
-            client.address()
-        );
-    }
-    answer.ok()?.json()
+    answer.ok_from_ikada(client, "/cluster")?.json()
 }
 
 /// The id of a member given by id or name.

@@ -86,13 +86,11 @@ fn grouped(all: &[Kept], is_full: bool) -> Vec<String> {
             .or_default()
             .push(&id.name);
     }
+    let limit = if is_full { usize::MAX } else { NAMED };
     let mut lines = Vec::new();
-    for ((kind, reason), mut names) in groups {
-        let mut more = String::new();
-        if !is_full && names.len() > NAMED {
-            more = format!(" and {} more", names.split_off(NAMED).len());
-        }
-        lines.push(format!("{kind} {}{more}: {reason}.", names.join(", ")));
+    for ((kind, reason), names) in groups {
+        let names = output::first_names(names.into_iter(), limit);
+        lines.push(format!("{kind} {names}: {reason}."));
     }
     lines
 }

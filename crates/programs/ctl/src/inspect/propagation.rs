@@ -1,9 +1,8 @@
 //! `inspect propagation`: how recent changes have reached the proxies.
 
-use crate::base::{args::Format, client::Client, table, typed};
+use crate::base::{args::Format, client::Client, output::and_more, table, typed};
 use anyhow::bail;
 use ikada_api_types::propagation::{ChangeReport, Figures, PropagationReport};
-use reqwest::StatusCode;
 use serde_json::json;
 use std::fmt::Write;
 
@@ -22,14 +21,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let last = if revision.is_some() { MOST } else { last };
     let answer = client.get(&format!("/_propagation?last={last}")).await?;
-    if answer.status == StatusCode::NOT_FOUND && !answer.is_absent() {
-        bail!(
-            "{} has no /_propagation: it is not an Ikada control plane, or it runs an older \
-             version",
-            client.address()
-        );
-    }
-    let answer = answer.ok()?;
+    let answer = answer.ok_from_ikada(client, "/_propagation")?;
     let Some(revision) = revision else {
         return typed::print(format, &answer.json()?, changes);
     };
@@ -84,12 +76,7 @@ fn what(change: &ChangeReport) -> String {
         format!("{}/{}", first.mesh, first.name)
     };
     let more = (change.resources.len() - 1).saturating_add(change.more_resources);
-    let more = if more == 0 {
-        String::new()
-    } else {
-        format!(" and {more} more")
-    };
-    format!("{} {} {name}{more}", first.change, first.kind)
+    format!("{} {} {name}{}", first.change, first.kind, and_more(more))
 }
 
 fn stages(change: &ChangeReport) -> [(&'static str, Option<Figures>); 5] {

@@ -10,11 +10,12 @@ mod unsafe_calls;
 mod vips;
 
 use crate::base::{
-    args::{Format, Output, Root},
+    args::{Output, Root},
     client::Client,
     config::ApiServer,
     consent::ConsentFlags,
     output, table,
+    typed::print_report,
 };
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
@@ -23,7 +24,7 @@ use ikada_model::{Key, Mode, escape::escape};
 use ikada_policy::external::{SKIP, TLS_VERIFICATION};
 use ikada_world::World;
 use plan::Plan;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde::Serialize;
 use side::Side;
 use std::{collections::BTreeMap, fmt::Write, path::PathBuf};
@@ -340,11 +341,7 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
         report.obstacles.extend(cut_off);
         report.obstacles.extend(closed_gateways);
     }
-    match args.output.output {
-        Format::Table => output::write(report.text().as_bytes())?,
-        Format::Json => output::line(&output::pretty_json(&serde_json::to_string(&report)?))?,
-        Format::Yaml => output::write(output::yaml(&serde_json::to_value(&report)?)?.as_bytes())?,
-    }
+    print_report(args.output.output, &report, |report| report.text())?;
     if args.consent.dry_run {
         report
             .obstacles
@@ -374,13 +371,7 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
         last.cluster_id = Some(source.index.cluster_id.clone()).filter(|id| !id.is_empty());
     }
     for (done, request) in requests.iter().enumerate() {
-        let answer = to
-            .call(
-                Method::POST,
-                "/_import",
-                Some(&serde_json::to_value(request)?),
-            )
-            .await;
+        let answer = to.post("/_import", request).await;
         if answer
             .as_ref()
             .is_ok_and(|answer| answer.status == StatusCode::NOT_FOUND)

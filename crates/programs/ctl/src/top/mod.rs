@@ -6,6 +6,7 @@ use crate::base::{
     args::{Format, Output, Root},
     client::{Client, encode},
     names, output,
+    typed::print_report,
 };
 use anyhow::{Context, Result};
 use clap::Args;
@@ -128,10 +129,5 @@ pub async fn run(root: &Root, args: &Top) -> Result<()> {
         return args.live(&client).await;
     }
     let answer = args.sample(&client).await?;
-    let text = match format {
-        Format::Table => text::render(&answer, &args.mesh),
-        Format::Json => output::pretty_json(&serde_json::to_string(&answer)?) + "\n",
-        Format::Yaml => output::yaml(&serde_json::to_value(&answer)?)?,
-    };
-    output::write(text.as_bytes())
+    print_report(format, &answer, |answer| text::render(answer, &args.mesh))
 }

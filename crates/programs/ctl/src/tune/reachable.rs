@@ -115,20 +115,11 @@ impl Entry {
     }
 
     fn missing(&self) -> String {
-        let named: Vec<String> = self
-            .not_asked
-            .iter()
-            .take(NAMED)
-            .map(|proxy| format!("{} ({})", proxy.dataplane, proxy.reason))
-            .collect();
-        let more = if self.not_asked.len() > NAMED {
-            format!(" and {} more", self.not_asked.len() - NAMED)
-        } else {
-            String::new()
-        };
+        let proxies = self.not_asked.iter();
+        let names = proxies.map(|proxy| format!("{} ({})", proxy.dataplane, proxy.reason));
         format!(
-            "These proxies could not be asked: {}{more}.",
-            named.join(", ")
+            "These proxies could not be asked: {}.",
+            output::first_names(names, NAMED)
         )
     }
 

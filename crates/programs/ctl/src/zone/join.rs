@@ -31,7 +31,7 @@ use ikada_api_types::{
     zone::{GlobalAccess, JoinRequest, ZoneExport, ZoneLink},
 };
 use ikada_model::{Kind, escape::escape, labels::ORIGIN, mesh::ca_rotation_secret};
-use reqwest::{Method, StatusCode, Url};
+use reqwest::{Method, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
@@ -50,12 +50,7 @@ pub struct Status {
 /// `GET /zone`.
 pub async fn status(zone: &Client) -> Result<Status> {
     let answer = zone.get("/zone").await?;
-    ensure!(
-        answer.status != StatusCode::NOT_FOUND,
-        "{} has no /zone: it is not an Ikada control plane, or it runs an older version",
-        zone.address()
-    );
-    let answer = answer.ok()?.json()?;
+    let answer = answer.ok_from_ikada(zone, "/zone")?.json()?;
     Ok(Status {
         link: decode(&answer)?,
         overview: decode(&answer)?,

@@ -111,6 +111,3 @@ export function useGet<P extends GetPath>(
 export function useJson<T>(path: string, query?: Query, live?: Live): UseQueryResult<T> {
   return useLive(keyOf(path, query), (signal) => getJson<T>(path, query, signal), live);
 }
-
-/** Repeats all reads of the open page, as after a write. */
-export const refresh = () => queryClient.invalidateQueries();

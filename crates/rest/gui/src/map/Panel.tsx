@@ -1,6 +1,6 @@
 import { X } from "lucide-react";
 import { type ReactNode, useEffect, useId, useRef } from "react";
-import { Button } from "../ui";
+import { Button, useEscape } from "../ui";
 
 /** A panel beside the map. Unlike a drawer it covers nothing, so the selection stays in view. */
 export function Panel({
@@ -23,18 +23,7 @@ export function Panel({
       if (opener instanceof HTMLElement && document.activeElement === document.body) opener.focus();
     };
   }, []);
-  useEffect(() => {
-    const onKey = (event: KeyboardEvent) => {
-      if (
-        event.key === "Escape" &&
-        !event.defaultPrevented &&
-        !document.querySelector("dialog[open]")
-      )
-        onClose();
-    };
-    window.addEventListener("keydown", onKey);
-    return () => window.removeEventListener("keydown", onKey);
-  }, [onClose]);
+  useEscape(onClose);
   return (
     <section className="card map-panel" aria-labelledby={id} tabIndex={-1} ref={panel}>
       <div className="panel-header">

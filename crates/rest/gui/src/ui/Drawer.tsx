@@ -10,6 +10,22 @@ interface Props {
   children: ReactNode;
 }
 
+/** Closes a panel at the key Escape, unless a dialog is open above it. */
+export function useEscape(onClose: () => void) {
+  useEffect(() => {
+    const onKey = (event: KeyboardEvent) => {
+      if (
+        event.key === "Escape" &&
+        !event.defaultPrevented &&
+        !document.querySelector("dialog[open]")
+      )
+        onClose();
+    };
+    window.addEventListener("keydown", onKey);
+    return () => window.removeEventListener("keydown", onKey);
+  }, [onClose]);
+}
+
 /**
  * A panel at the right edge, beside which the page stays usable. Render it while a parameter of the
  * URL is set (`useParam`).
@@ -31,18 +47,7 @@ export function Drawer({
       if (opener instanceof HTMLElement) opener.focus({ preventScroll: true });
     };
   }, []);
-  useEffect(() => {
-    const onKey = (event: KeyboardEvent) => {
-      if (
-        event.key === "Escape" &&
-        !event.defaultPrevented &&
-        !document.querySelector("dialog[open]")
-      )
-        onClose();
-    };
-    window.addEventListener("keydown", onKey);
-    return () => window.removeEventListener("keydown", onKey);
-  }, [onClose]);
+  useEscape(onClose);
   return (
     <div
       className={wide ? "drawer wide" : "drawer"}
