@@ -4,17 +4,17 @@
 
 use crate::{
     destination::{last_resorts::address_of, spread::LABELS, zone_shares::FAILOVER_SUB_ZONE},
-    wire::{encode::unpack, proto::u32v},
+    wire::{
+        encode::unpack,
+        proto::{endpoint_at, u32v},
+    },
 };
 use envoy_types::pb::{
     envoy::{
         config::{
             cluster::v3::Cluster,
             core::v3::{Address, Locality, Node, TransportSocket, transport_socket::ConfigType},
-            endpoint::v3::{
-                ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
-                lb_endpoint::HostIdentifier,
-            },
+            endpoint::v3::{ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints},
         },
         extensions::transport_sockets::tls::v3::{
             UpstreamTlsContext, common_tls_context::ValidationContextType,
@@ -67,16 +67,10 @@ fn is_local_instance(group: &LocalityLbEndpoints, endpoint: &LbEndpoint) -> bool
 
 /// Encodes the assignment of a cluster with these instances.
 pub fn assignment(cluster: &str, instances: &[EncodedAddress]) -> Vec<u8> {
-    let endpoints = instances.iter().filter_map(|address| {
-        let endpoint = Endpoint {
-            address: Some(Address::decode(address.as_slice()).ok()?),
-            ..Default::default()
-        };
-        Some(LbEndpoint {
-            host_identifier: Some(HostIdentifier::Endpoint(endpoint)),
-            ..Default::default()
-        })
-    });
+    let endpoints = instances
+        .iter()
+        .filter_map(|address| Address::decode(address.as_slice()).ok())
+        .map(|address| endpoint_at(Some(address)));
     let group = LocalityLbEndpoints {
         locality: Some(Locality::default()),
         lb_endpoints: endpoints.collect(),

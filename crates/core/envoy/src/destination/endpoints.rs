@@ -10,16 +10,13 @@ use crate::{
     },
     view::MeshView,
     wire::{
-        proto::{socket, string_struct},
+        proto::{endpoint_at, socket, string_struct},
         resources::weight,
     },
 };
 use envoy_types::pb::envoy::config::{
     core::v3::{Locality, Metadata},
-    endpoint::v3::{
-        ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
-        lb_endpoint::HostIdentifier,
-    },
+    endpoint::v3::{ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints},
 };
 use ikada_instance_health::ignores_suspicions;
 use ikada_model::{
@@ -29,7 +26,7 @@ use ikada_model::{
     labels::{self, TAG_SERVICE},
     mesh_service::{InstanceCounts, Port},
 };
-use ikada_policy::budget;
+use ikada_policy::{budget, select::tags_match};
 use ikada_topology::{DialAddress, ServiceInstance, is_from_global};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -306,13 +303,6 @@ pub(crate) fn identities(mesh_view: &MeshView<'_>, service: &Resource) -> BTreeS
         .collect()
 }
 
-/// `*` stands for any value.
-fn has_tags(tags: &Tags, wanted: &Tags) -> bool {
-    wanted
-        .iter()
-        .all(|(k, v)| tags.get(k).is_some_and(|has| v == "*" || has == v))
-}
-
 /// Everything of a legacy service that has these tags. Returns the counts of this zone.
 fn add_legacy(
     out: &mut Localities,
@@ -371,7 +361,7 @@ fn local_share(mesh_view: &MeshView<'_>) -> u32 {
 /// The ways to what other zones have of a legacy service with these tags.
 fn add_offers(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wanted: &Tags) {
     let mut offers = mesh_view.topology().offers(service);
-    offers.retain(|(_, offer)| has_tags(&offer.tags, wanted));
+    offers.retain(|(_, offer)| tags_match(wanted, &offer.tags));
     let weights = zone_shares::ingress_weights(mesh_view, &offers);
     let of_all_zones = weights.values().copied().fold(0, u32::saturating_add);
 
@@ -418,7 +408,7 @@ pub(crate) fn add_external_services(
         .topology()
         .external_services(&mesh_view.world.settings().zone, service)
         .into_iter()
-        .filter(|(_, spec)| has_tags(&spec.tags, wanted))
+        .filter(|(_, spec)| tags_match(wanted, &spec.tags))
     {
         add_egresses(out, mesh_view, &spec.tags);
     }
@@ -460,7 +450,7 @@ pub(crate) fn add_inbounds(
     let instances: Vec<_> = mesh_view
         .topology()
         .tagged_instances(service)
-        .filter(|it| has_tags(&it.inbound.tags, tags))
+        .filter(|it| tags_match(tags, &it.inbound.tags))
         .map(|at| LocalInstance {
             at,
             availability: at.inbound.availability(&at.proxy.labels),
@@ -530,15 +520,11 @@ pub(crate) fn lb_endpoint(
             .filter_metadata
             .insert("io.kuma.labels".to_owned(), string_struct(labels));
     }
-    let endpoint = Endpoint {
-        address: socket(address, port),
-        ..Default::default()
-    };
+
     LbEndpoint {
         metadata: (!metadata.filter_metadata.is_empty()).then_some(metadata),
         load_balancing_weight: weight(share.clamp(1, MAX_WEIGHT)),
-        host_identifier: Some(HostIdentifier::Endpoint(endpoint)),
-        ..Default::default()
+        ..endpoint_at(socket(address, port))
     }
 }
 

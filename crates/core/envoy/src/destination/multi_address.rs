@@ -6,11 +6,12 @@
 
 use crate::{
     destination::endpoints::{MAX_WEIGHT, lb_endpoint},
-    wire::{proto::socket, resources::weight},
+    wire::{
+        proto::{endpoint_at, socket},
+        resources::weight,
+    },
 };
-use envoy_types::pb::envoy::config::endpoint::v3::{
-    Endpoint, LbEndpoint, lb_endpoint::HostIdentifier,
-};
+use envoy_types::pb::envoy::config::endpoint::v3::LbEndpoint;
 use ikada_model::Tags;
 use ikada_policy::budget;
 use ikada_topology::DialAddress;
@@ -74,10 +75,7 @@ pub(super) fn expand(all: Vec<MultiAddressEndpoint>, factor: u32) -> Vec<LbEndpo
         let mut others = Vec::new();
         for ((ip, port), position) in endpoint.others.iter().zip(1..) {
             others.push(LbEndpoint {
-                host_identifier: Some(HostIdentifier::Endpoint(Endpoint {
-                    address: socket(ip, *port),
-                    ..Default::default()
-                })),
+                host_identifier: endpoint_at(socket(ip, *port)).host_identifier,
                 load_balancing_weight: weight_at(position),
                 ..endpoint.first.clone()
             });

@@ -7,14 +7,14 @@ use crate::{
     context::{GenerateError, Generated, type_urls},
     view::{ProxyView, Refusal},
     wire::{
-        proto::{ads, boolv, transport_socket},
+        proto::{ads, boolv, inline_text, transport_socket},
         resources::{ResourceSet, TLS, encoded},
         tls,
     },
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use envoy_types::pb::envoy::{
-    config::core::v3::{self as core, TransportSocket, data_source::Specifier},
+    config::core::v3::TransportSocket,
     extensions::transport_sockets::tls::v3::{
         CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret, TlsCertificate,
         TlsParameters, common_tls_context::ValidationContextType, secret,
@@ -285,12 +285,7 @@ pub fn listener_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFla
 }
 
 fn secret_of(name: &str, pair: &PemPair, redacted: bool) -> Generated {
-    let text = |text: &str| {
-        Some(core::DataSource {
-            specifier: Some(Specifier::InlineString(text.to_owned())),
-            ..Default::default()
-        })
-    };
+    let text = |text: &str| Some(inline_text(text));
     let private_key = text(if redacted { HIDDEN } else { &pair.key_pem });
     // Kuma ends the chain with an empty line.
     let certificate = TlsCertificate {

@@ -13,7 +13,7 @@ use crate::{
     policies::{self, traffic_permission::cross_mesh::control_port},
     view::{ProxyView, Refusal},
     wire::{
-        hcm::{http, manager, tcp_proxy},
+        hcm::{http, manager, tcp_clusters, tcp_proxy},
         naming::gateway_listener,
         proto::{ads, boolv, socket, u32v},
         resources::{
@@ -27,11 +27,8 @@ use envoy_types::pb::envoy::{
         core::v3::TrafficDirection,
         listener::v3::{self as envoy_listener, FilterChainMatch},
     },
-    extensions::filters::network::{
-        http_connection_manager::v3::{Rds, http_connection_manager::RouteSpecifier},
-        tcp_proxy::v3::tcp_proxy::{
-            ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight,
-        },
+    extensions::filters::network::http_connection_manager::v3::{
+        Rds, http_connection_manager::RouteSpecifier,
     },
 };
 use ikada_model::{Kind, Resource, kinds::mesh_gateway::UdpListener};
@@ -271,22 +268,13 @@ impl Builder<'_, '_> {
         clusters: &[(String, u32)],
         attempts: Option<u32>,
     ) -> Option<NetworkFilter> {
+        if clusters.is_empty() {
+            return None;
+        }
+
         let mut tcp = tcp_proxy(&self.proxy.dataplane.identifying_service(), "");
         tcp.max_connect_attempts = attempts.and_then(u32v);
-        tcp.cluster_specifier = Some(match clusters {
-            [] => return None,
-            [(name, _)] => ClusterSpecifier::Cluster(name.clone()),
-            many => {
-                let clusters = many.iter().map(|(name, weight)| ClusterWeight {
-                    name: name.clone(),
-                    weight: *weight,
-                    ..Default::default()
-                });
-                ClusterSpecifier::WeightedClusters(WeightedCluster {
-                    clusters: clusters.collect(),
-                })
-            }
-        });
+        tcp.cluster_specifier = Some(tcp_clusters(clusters));
         Some(NetworkFilter::TcpProxy(Box::new(tcp)))
     }
 

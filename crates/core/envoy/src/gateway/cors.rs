@@ -1,11 +1,11 @@
 //! The CORS filter of a gateway's routes.
 
 use crate::{
-    policies::http_route::{header, matching},
+    policies::http_route::header,
     wire::{
         encode::pack,
         headers,
-        proto::{boolv, exact},
+        proto::{boolv, exact, header_with, matching},
         resources::{Hcm, http_filter},
     },
 };
@@ -181,11 +181,7 @@ fn expression(origin: &Origin) -> String {
 }
 
 fn has(name: &str, expression: &str) -> HeaderMatcher {
-    header(&HeaderMatch {
-        match_type: Some(HeaderMatchType::RegularExpression),
-        name: name.to_owned(),
-        value: expression.to_owned(),
-    })
+    header_with(name, matching(expression))
 }
 
 /// The condition that a preflight announces this header, or that it does not.

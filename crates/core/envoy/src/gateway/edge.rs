@@ -6,7 +6,7 @@ use crate::{
     view::ProxyView,
     wire::{
         encode::pack,
-        proto::{boolv, seconds, u32v},
+        proto::{boolv, listener_filter, seconds, u32v},
         resources::http_filter,
     },
 };
@@ -17,7 +17,7 @@ use envoy_types::pb::{
                 Http2ProtocolOptions, HttpProtocolOptions, TypedExtensionConfig,
                 http_protocol_options::HeadersWithUnderscoresAction,
             },
-            listener::v3::{ListenerFilter, listener_filter::ConfigType},
+            listener::v3::ListenerFilter,
         },
         extensions::{
             compression::gzip::compressor::v3::Gzip,
@@ -71,12 +71,10 @@ pub(super) fn internal_networks(
 
 /// The listener filter that reads the PROXY protocol. It must come before the TLS inspector.
 pub(super) fn proxy_protocol() -> ListenerFilter {
-    let config_type = Some(ConfigType::TypedConfig(pack(&ProxyProtocol::default())));
-    ListenerFilter {
-        name: "envoy.filters.listener.proxy_protocol".to_owned(),
-        config_type,
-        ..Default::default()
-    }
+    listener_filter(
+        "envoy.filters.listener.proxy_protocol",
+        &ProxyProtocol::default(),
+    )
 }
 
 /// Sets Kuma's values for the edge, and those that the listener has in their place.

@@ -7,24 +7,24 @@ use super::{
 use crate::{
     policies::{
         conf::{decimal, duration, fraction},
-        http_route::{header, matching, redirect_code, regex, replace_path},
+        http_route::{header, redirect_code, replace_path},
         route_options::limit_to_branch,
     },
     view::{ProxyView, Refusal},
     wire::{
+        hcm::direct_response,
         headers,
         naming::{SENDER, sender},
-        proto::{boolv, exact, seconds, u32v},
+        proto::{boolv, exact, inline_text, matching, safe_regex, seconds, u32v},
     },
 };
 use envoy_types::pb::envoy::config::{
     core::v3::{
-        DataSource, HeaderValueOption, RuntimeFractionalPercent, data_source::Specifier,
-        header_value_option::HeaderAppendAction,
+        HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
     },
     route::v3::{
-        DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route,
-        RouteAction, RouteMatch, VirtualHost, WeightedCluster,
+        HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch,
+        VirtualHost, WeightedCluster,
         header_matcher::HeaderMatchSpecifier,
         query_parameter_matcher::QueryParameterMatchSpecifier,
         redirect_action::{PathRewriteSpecifier, SchemeRewriteSpecifier},
@@ -109,21 +109,9 @@ pub(super) fn answer_all(status: u32, text: &str) -> Route {
     };
     Route {
         r#match: Some(everything),
-        action: Some(answer(status, text)),
+        action: Some(direct_response(status, Some(inline_text(text)))),
         ..Default::default()
     }
-}
-
-fn answer(status: u32, text: &str) -> Action {
-    let body = DataSource {
-        specifier: Some(Specifier::InlineString(text.to_owned())),
-        ..Default::default()
-    };
-    Action::DirectResponse(DirectResponseAction {
-        status,
-        body: Some(body),
-        ..Default::default()
-    })
 }
 
 /// Builds routes, and collects their backends.
@@ -221,7 +209,7 @@ impl<'p, 'a> Routes<'p, 'a> {
                 entry,
                 self.proxy.behaviour(),
             )),
-            None if shares.is_empty() => answer(500, NO_BACKENDS),
+            None if shares.is_empty() => direct_response(500, Some(inline_text(NO_BACKENDS))),
             None => Action::Route(self.forward(&shares)),
         };
         let mut route = Route {
@@ -374,7 +362,7 @@ fn matcher(entry: &Entry<'_>) -> RouteMatch {
             PathSpecifier::PathSeparatedPrefix(entry.path.trim_end_matches('/').to_owned())
         }
         PathMatchType::PathPrefix => PathSpecifier::Prefix(entry.path.clone()),
-        PathMatchType::RegularExpression => PathSpecifier::SafeRegex(regex(&entry.path)),
+        PathMatchType::RegularExpression => PathSpecifier::SafeRegex(safe_regex(&entry.path)),
     });
     let found = RouteMatch {
         path_specifier,

@@ -9,7 +9,7 @@ use crate::{
     context::{Generated, type_urls},
     wire::{
         encode::pack,
-        proto::{boolv, sanitize, socket_address, u32v},
+        proto::{boolv, listener_filter, sanitize, socket_address, u32v},
         resources::encoded,
     },
 };
@@ -19,9 +19,7 @@ use envoy_types::pb::{
             core::v3::{
                 Address, TrafficDirection, UdpSocketConfig, address, socket_address::Protocol,
             },
-            listener::v3::{
-                Listener, ListenerFilter, UdpListenerConfig, listener_filter::ConfigType,
-            },
+            listener::v3::{Listener, UdpListenerConfig},
         },
         extensions::filters::udp::udp_proxy::v3::{
             Route, UdpProxyConfig, udp_proxy_config::RouteSpecifier,
@@ -121,11 +119,10 @@ fn listener(name: &str, ip: &str, port: u32) -> Listener {
             downstream_socket_config: Some(sockets()),
             ..Default::default()
         }),
-        listener_filters: vec![ListenerFilter {
-            name: "envoy.filters.udp_listener.udp_proxy".to_owned(),
-            config_type: Some(ConfigType::TypedConfig(pack(&proxy))),
-            ..Default::default()
-        }],
+        listener_filters: vec![listener_filter(
+            "envoy.filters.udp_listener.udp_proxy",
+            &proxy,
+        )],
         ..Default::default()
     }
 }

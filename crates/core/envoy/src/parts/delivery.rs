@@ -17,6 +17,7 @@ use crate::{
     wire::{
         encode::pack,
         headers,
+        proto::{header_with, matching},
         resources::{ClusterItem, Hcm},
     },
 };
@@ -25,10 +26,7 @@ use envoy_types::pb::envoy::{
         accesslog::v3::{AccessLogFilter, ResponseFlagFilter, access_log_filter::FilterSpecifier},
         common::mutation_rules::v3::{self as mutation_rules, header_mutation::Action},
         core::v3::{HeaderValue, HeaderValueOption, header_value_option::HeaderAppendAction},
-        route::v3::{
-            HeaderMatcher, RetryPolicy, Route, RouteConfiguration,
-            header_matcher::HeaderMatchSpecifier,
-        },
+        route::v3::{HeaderMatcher, RetryPolicy, Route, RouteConfiguration},
     },
     extensions::filters::{
         http::{
@@ -39,7 +37,6 @@ use envoy_types::pb::envoy::{
             HttpFilter, ResponseMapper, http_filter::ConfigType,
         },
     },
-    r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
 };
 
 /// The header of a reply to a request that the application never got.
@@ -152,7 +149,7 @@ pub(crate) fn set_initial_conditions(policy: &mut RetryPolicy) {
     policy.retry_on = RETRY_ON_FIRST_FAILURE.to_owned();
     policy
         .retriable_headers
-        .push(regex_matcher(ATTEMPT, FIRST_GATEWAY_ERROR));
+        .push(header_with(ATTEMPT, matching(FIRST_GATEWAY_ERROR)));
 }
 
 /// Sets the default conditions of gRPC. Every call is a POST, so its routes need no copy.
@@ -205,22 +202,7 @@ fn copy_for_methods(route: &Route) -> Route {
     let conditions = copy.r#match.get_or_insert_default();
     conditions.headers.push(HeaderMatcher {
         invert_match: true,
-        ..regex_matcher(":method", IDEMPOTENT_METHODS)
+        ..header_with(":method", matching(IDEMPOTENT_METHODS))
     });
     copy
-}
-
-fn regex_matcher(header: &str, regex: &str) -> HeaderMatcher {
-    let values = StringMatcher {
-        match_pattern: Some(MatchPattern::SafeRegex(RegexMatcher {
-            regex: regex.to_owned(),
-            ..Default::default()
-        })),
-        ..Default::default()
-    };
-    HeaderMatcher {
-        name: header.to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(values)),
-        ..Default::default()
-    }
 }

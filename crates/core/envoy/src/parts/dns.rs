@@ -9,15 +9,14 @@ use crate::{
     memo::{ByPtr, Remembered, weight},
     view::{MeshView, ProxyView},
     wire::{
-        encode::pack,
-        proto::{boolv, seconds, socket_address},
+        proto::{boolv, listener_filter, seconds, socket_address},
         resources::{ResourceSet, encoded},
     },
 };
 use envoy_types::pb::envoy::{
     config::{
         core::v3::{Address, TrafficDirection, address, socket_address::Protocol as Transport},
-        listener::v3::{Listener, ListenerFilter, listener_filter},
+        listener::v3::Listener,
     },
     data::dns::v3::{
         DnsTable,
@@ -212,11 +211,7 @@ fn dns_listener(name: &str, ipv6: bool, port: u32, domains: &Domains) -> Listene
         address: Some(Address {
             address: Some(address::Address::SocketAddress(at)),
         }),
-        listener_filters: vec![ListenerFilter {
-            name: "envoy.filters.udp.dns_filter".to_owned(),
-            config_type: Some(listener_filter::ConfigType::TypedConfig(pack(&config))),
-            ..Default::default()
-        }],
+        listener_filters: vec![listener_filter("envoy.filters.udp.dns_filter", &config)],
         traffic_direction: TrafficDirection::Inbound as i32,
         // UDP needs one socket per worker.
         enable_reuse_port: boolv(true),

@@ -6,19 +6,16 @@ use crate::{
     parts::relay::{self, Relays},
     view::{MeshView, ProxyView},
     wire::{
-        hcm::{http, manager},
+        hcm::{direct_response, http, manager},
         naming::socket_path,
-        proto::{exact, pipe, u32v},
+        proto::{exact, header_with, inline_text, pipe, u32v},
         resources::{Chain, ListenerItem, ProxyPart, ResourceSet, encoded},
     },
 };
 use envoy_types::pb::envoy::config::{
-    core::v3::{DataSource, HeaderValue, HeaderValueOption, data_source},
+    core::v3::{HeaderValue, HeaderValueOption},
     listener::v3::Listener,
-    route::v3::{
-        DirectResponseAction, HeaderMatcher, Route, RouteMatch,
-        header_matcher::HeaderMatchSpecifier, route, route_match::PathSpecifier,
-    },
+    route::v3::{HeaderMatcher, Route, RouteMatch, route_match::PathSpecifier},
 };
 use ikada_pki::sha256;
 use ikada_policy::budget;
@@ -153,27 +150,13 @@ fn routes(mesh_view: &MeshView<'_>, listener: &str, path: &str, body: &str) -> [
             ..Default::default()
         })
     };
-    let answer = |status: u32, body: Option<&str>| {
-        let body = body.map(|b| DataSource {
-            specifier: Some(data_source::Specifier::InlineString(b.to_owned())),
-            ..Default::default()
-        });
-        Some(route::Action::DirectResponse(DirectResponseAction {
-            status,
-            body,
-            ..Default::default()
-        }))
-    };
+
     let unified = format!("{listener}_{}", path.trim_start_matches('/'));
     let (unchanged, changed) = match mesh_view.naming.unified {
         true => (format!("{unified}_not_modified"), unified),
         false => (String::new(), format!("{listener}:{path}")),
     };
-    let known = HeaderMatcher {
-        name: "If-None-Match".to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact(&etag))),
-        ..Default::default()
-    };
+    let known = header_with("If-None-Match", exact(&etag));
     let header = HeaderValue {
         key: "Etag".to_owned(),
         value: etag,
@@ -183,13 +166,13 @@ fn routes(mesh_view: &MeshView<'_>, listener: &str, path: &str, body: &str) -> [
         Route {
             name: unchanged,
             r#match: at(vec![known]),
-            action: answer(304, None),
+            action: Some(direct_response(304, None)),
             ..Default::default()
         },
         Route {
             name: changed,
             r#match: at(Vec::new()),
-            action: answer(200, Some(body)),
+            action: Some(direct_response(200, Some(inline_text(body)))),
             response_headers_to_add: vec![HeaderValueOption {
                 header: Some(header),
                 ..Default::default()

@@ -8,7 +8,7 @@ use super::resilience::RESILIENCE_FEATURE;
 use crate::{
     view::{MeshView, ProxyView},
     wire::{
-        proto::{seconds, u32v},
+        proto::{matching, seconds, u32v},
         resources::{Chain, ClusterItem, Hcm, ProxyPart, ResourceSet},
     },
 };
@@ -18,7 +18,6 @@ use envoy_types::pb::{
         extensions::upstreams::http::v3::http_protocol_options::{
             UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
         },
-        r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
     },
     google::protobuf::UInt32Value,
 };
@@ -204,11 +203,5 @@ fn pass_http_features(hcm: &mut Hcm, ignored_upgrades: &str) {
     let http1 = hcm.manager.http_protocol_options.get_or_insert_default();
     http1.allow_custom_methods = true;
     http1.enable_trailers = true;
-    http1.ignore_http_11_upgrade = vec![StringMatcher {
-        match_pattern: Some(MatchPattern::SafeRegex(RegexMatcher {
-            regex: ignored_upgrades.to_owned(),
-            ..Default::default()
-        })),
-        ..Default::default()
-    }];
+    http1.ignore_http_11_upgrade = vec![matching(ignored_upgrades)];
 }

@@ -6,7 +6,7 @@ use crate::{
     view::ProxyView,
     wire::{
         hcm::{http, manager, to_cluster},
-        proto::{boolv, socket},
+        proto::{boolv, safe_regex, socket},
         resources::{Chain, ListenerItem, ProxyPart, ResourceSet},
     },
 };
@@ -19,7 +19,7 @@ use envoy_types::pb::envoy::{
             route::Action, route_match::PathSpecifier,
         },
     },
-    r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher},
+    r#type::matcher::v3::RegexMatchAndSubstitute,
 };
 use ikada_model::dataplane::ProbeEndpoint;
 
@@ -102,12 +102,8 @@ fn route(endpoint: &ProbeEndpoint, inbounds: &[Inb<'_>]) -> Route {
         .find(|i| i.inbound.workload_port() == endpoint.inbound_port)
     {
         Some(inbound) => {
-            let pattern = Some(RegexMatcher {
-                regex: ".*".to_owned(),
-                ..Default::default()
-            });
             let regex_rewrite = Some(RegexMatchAndSubstitute {
-                pattern,
+                pattern: Some(safe_regex(".*")),
                 substitution: target.replace('\\', r"\\"),
             });
             Action::Route(RouteAction {

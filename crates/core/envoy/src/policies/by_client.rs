@@ -4,12 +4,12 @@
 use super::conf;
 use crate::wire::{
     encode::{pack, unpack},
-    proto::{exact, prefix},
+    proto::{exact, inline_text, matching, prefix},
     resources::{Chain, ListenerItem, NetworkFilter, network_filter},
 };
 use envoy_types::pb::envoy::{
     config::{
-        core::v3::{DataSource, SubstitutionFormatString, data_source, substitution_format_string},
+        core::v3::{SubstitutionFormatString, substitution_format_string},
         listener::v3::filter::ConfigType,
         route::v3::{Route, route, route_action::ClusterSpecifier},
     },
@@ -17,10 +17,7 @@ use envoy_types::pb::envoy::{
         common::set_filter_state::v3::{FilterStateValue, filter_state_value},
         network::set_filter_state::v3::Config,
     },
-    r#type::matcher::v3::{
-        FilterStateMatcher, RegexMatcher, StringMatcher, filter_state_matcher,
-        string_matcher::MatchPattern,
-    },
+    r#type::matcher::v3::{FilterStateMatcher, StringMatcher, filter_state_matcher},
 };
 use ikada_model::{Match, MatchType, ValueMatch};
 use ikada_policy::{InboundRule, budget, merge};
@@ -192,14 +189,7 @@ fn identity(mesh: &str, id: &ValueMatch) -> StringMatcher {
                 }
                 regex.push(c);
             }
-            let pattern = MatchPattern::SafeRegex(RegexMatcher {
-                regex: regex + end,
-                ..Default::default()
-            });
-            StringMatcher {
-                match_pattern: Some(pattern),
-                ..Default::default()
-            }
+            matching(&(regex + end))
         }
     }
 }
@@ -248,10 +238,7 @@ fn subsumes(wide: &Match, narrow: &Match) -> bool {
 // versions still need it.
 #[expect(deprecated)]
 pub(super) fn state_value(key: &str, format: &str) -> FilterStateValue {
-    let source = DataSource {
-        specifier: Some(data_source::Specifier::InlineString(format.to_owned())),
-        ..Default::default()
-    };
+    let source = inline_text(format);
     let format = SubstitutionFormatString {
         format: Some(substitution_format_string::Format::TextFormatSource(source)),
         ..Default::default()
@@ -294,6 +281,7 @@ mod tests {
         proto::seconds,
         resources::{Hcm, ProxyPart},
     };
+    use envoy_types::pb::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
     use ikada_model::{Json, Key, Kind, Resource};
     use ikada_policy::RuleOrigin;
     use serde_json::json;

@@ -12,15 +12,13 @@ use crate::{
     wire::{
         encode::pack,
         naming::SENDER,
+        proto::{header_with, matching},
         resources::{Chain, ListenerItem, ProxyPart, ResourceSet, http_filter},
     },
 };
 use envoy_types::pb::{
     envoy::{
-        config::{
-            core::v3::TypedExtensionConfig,
-            route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
-        },
+        config::{core::v3::TypedExtensionConfig, route::v3::HeaderMatcher},
         extensions::{
             common::matching::v3::ExtensionWithMatcher,
             filters::{
@@ -36,7 +34,6 @@ use envoy_types::pb::{
                 network::http_connection_manager::v3::HttpFilter,
             },
         },
-        r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
     },
     xds::{
         core::v3::TypedExtensionConfig as MatchedAction,
@@ -237,16 +234,8 @@ fn headers(subset: &[SubsetTag]) -> Vec<HeaderMatcher> {
     let mut has: Vec<&SubsetTag> = subset.iter().filter(|t| !t.not).collect();
     has.sort_by_key(|t| &t.key);
     let header = |tags: &[&SubsetTag], invert_match| HeaderMatcher {
-        name: SENDER.to_owned(),
         invert_match,
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(StringMatcher {
-            match_pattern: Some(MatchPattern::SafeRegex(RegexMatcher {
-                regex: regex(tags),
-                ..Default::default()
-            })),
-            ..Default::default()
-        })),
-        ..Default::default()
+        ..header_with(SENDER, matching(&regex(tags)))
     };
     let positive = (!has.is_empty()).then(|| header(&has, false));
     positive
@@ -296,6 +285,10 @@ pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use envoy_types::pb::envoy::{
+        config::route::v3::header_matcher::HeaderMatchSpecifier,
+        r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
+    };
     use serde_json::json;
 
     #[test]

@@ -11,8 +11,8 @@ use crate::{
     policies::outbound_rules::Effective,
     view::{MeshView, Refusal},
     wire::{
-        hcm::{http, manager},
-        proto::{boolv, exact, inline, prefix, seconds, u32v},
+        hcm::{direct_response, http, manager},
+        proto::{boolv, exact, header_with, inline, matching, prefix, safe_regex, seconds, u32v},
         resources::{Chain, Protocol},
     },
 };
@@ -22,8 +22,8 @@ use envoy_types::pb::envoy::{
             HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
         },
         route::v3::{
-            DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route,
-            RouteAction, RouteMatch, WeightedCluster,
+            HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch,
+            WeightedCluster,
             header_matcher::HeaderMatchSpecifier,
             query_parameter_matcher::QueryParameterMatchSpecifier,
             redirect_action::{PathRewriteSpecifier, RedirectResponseCode, SchemeRewriteSpecifier},
@@ -36,9 +36,7 @@ use envoy_types::pb::envoy::{
             weighted_cluster::ClusterWeight,
         },
     },
-    r#type::matcher::v3::{
-        RegexMatchAndSubstitute, RegexMatcher, StringMatcher, string_matcher::MatchPattern,
-    },
+    r#type::matcher::v3::RegexMatchAndSubstitute,
 };
 use ikada_model::{
     BackendRef, JsonExt, Kind, Kri, Resource,
@@ -342,7 +340,7 @@ fn entry_routes(
     let forms = match entry.matcher.path.as_ref().map(|path| path.match_type) {
         Some(PathMatchType::Exact) => vec![(Form::Whole, PathSpecifier::Path(value.to_owned()))],
         Some(PathMatchType::RegularExpression) => {
-            vec![(Form::Whole, PathSpecifier::SafeRegex(regex(value)))]
+            vec![(Form::Whole, PathSpecifier::SafeRegex(safe_regex(value)))]
         }
         _ if value == "/" => vec![(Form::Prefix, PathSpecifier::Prefix("/".to_owned()))],
         // Envoy's path_separated_prefix breaks when it is rewritten to "/".
@@ -381,15 +379,8 @@ fn action(
     own: &Arc<Destination>,
     needed: &mut Vec<Arc<Destination>>,
 ) -> Result<route::Action, Refusal> {
-    let answer = |status, text: &str| {
-        Ok(route::Action::DirectResponse(DirectResponseAction {
-            status,
-            body: inline(text),
-            ..Default::default()
-        }))
-    };
     if entry.is_rejected {
-        return answer(404, NO_RULE);
+        return Ok(direct_response(404, inline(NO_RULE)));
     }
     // A sidecar sends HTTP/2, which a TCP port hands to its application.
     let takes_tcp = entry.options.has_http2();
@@ -401,7 +392,7 @@ fn action(
         _ => Split::default(),
     };
     if split.found.is_empty() {
-        return answer(500, NO_BACKEND);
+        return Ok(direct_response(500, inline(NO_BACKEND)));
     }
     let cluster_specifier = match split.clusters().as_slice() {
         [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
@@ -437,20 +428,6 @@ fn action(
     Ok(route::Action::Route(action))
 }
 
-pub(crate) fn regex(text: &str) -> RegexMatcher {
-    RegexMatcher {
-        regex: text.to_owned(),
-        ..Default::default()
-    }
-}
-
-pub(crate) fn matching(text: &str) -> StringMatcher {
-    StringMatcher {
-        match_pattern: Some(MatchPattern::SafeRegex(regex(text))),
-        ..Default::default()
-    }
-}
-
 /// A header condition as policies write it.
 pub(crate) fn header(h: &HeaderMatch) -> HeaderMatcher {
     let specifier = match h.match_type() {
@@ -470,11 +447,10 @@ pub(crate) fn header(h: &HeaderMatch) -> HeaderMatcher {
 
 /// Only the first condition on a header counts.
 fn headers(m: &Match) -> Vec<HeaderMatcher> {
-    let method = m.method.as_ref().map(|method| HeaderMatcher {
-        name: ":method".to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact(method))),
-        ..Default::default()
-    });
+    let method = m
+        .method
+        .as_ref()
+        .map(|method| header_with(":method", exact(method)));
     let mut seen = BTreeSet::new();
     method
         .into_iter()
@@ -554,7 +530,7 @@ fn absolute(path: &str) -> String {
 /// Replaces the whole path. In a substitution, a backslash would start a reference to a group.
 pub(crate) fn replace_path(by: &str) -> RegexMatchAndSubstitute {
     RegexMatchAndSubstitute {
-        pattern: Some(regex(".*")),
+        pattern: Some(safe_regex(".*")),
         substitution: absolute(by).replace('\\', "\\\\"),
     }
 }

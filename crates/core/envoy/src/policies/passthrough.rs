@@ -2,15 +2,15 @@
 
 mod resolved;
 
-use super::{conf, http_route::matching};
+use super::conf;
 use crate::{
     parts::transparent::original_dst,
     view::ProxyView,
     wire::{
         encode::pack,
-        hcm::{http, manager, prefix_route, tcp_proxy, to_cluster},
+        hcm::{direct_response, http, manager, prefix_route, tcp_proxy, to_cluster},
         inspectors::{self, HTTP_INSPECTOR},
-        proto::{cidr, seconds, u32v},
+        proto::{cidr, header_with, inline_text, matching, seconds, u32v},
         resources::{
             Chain, ClusterItem, HttpVersion, ListenerItem, NetworkFilter, ResourceSet,
             TLS_INSPECTOR,
@@ -19,14 +19,10 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::{
-        core::v3::{DataSource, data_source},
         listener::v3::{
             FilterChainMatch, ListenerFilter, ListenerFilterChainMatchPredicate, listener_filter,
         },
-        route::v3::{
-            DirectResponseAction, HeaderMatcher, VirtualHost, header_matcher::HeaderMatchSpecifier,
-            route,
-        },
+        route::v3::VirtualHost,
     },
     extensions::filters::listener::{
         http_inspector::v3::HttpInspector, original_dst::v3::OriginalDst,
@@ -516,14 +512,7 @@ fn virtual_host(name: &str, domains: Vec<String>, cluster: &str) -> VirtualHost 
     if domains.iter().any(|domain| domain.ends_with(":*")) {
         // The domain `a.example:*` also matches the host `a.example:x.other.example`, which Envoy
         // would then resolve.
-        let host_and_port = Some(HeaderMatchSpecifier::StringMatch(matching(
-            "[^:]+(:[0-9]{1,5})?",
-        )));
-        let header = HeaderMatcher {
-            name: ":authority".to_owned(),
-            header_match_specifier: host_and_port,
-            ..Default::default()
-        };
+        let header = header_with(":authority", matching("[^:]+(:[0-9]{1,5})?"));
         route.r#match.get_or_insert_default().headers.push(header);
     }
     VirtualHost {
@@ -535,16 +524,8 @@ fn virtual_host(name: &str, domains: Vec<String>, cluster: &str) -> VirtualHost 
 }
 
 fn no_match() -> VirtualHost {
-    let body = DataSource {
-        specifier: Some(data_source::Specifier::InlineString(NOT_ALLOWED.to_owned())),
-        ..Default::default()
-    };
     let mut route = prefix_route("/", Default::default());
-    route.action = Some(route::Action::DirectResponse(DirectResponseAction {
-        status: 503,
-        body: Some(body),
-        ..Default::default()
-    }));
+    route.action = Some(direct_response(503, Some(inline_text(NOT_ALLOWED))));
     VirtualHost {
         name: "no_match".to_owned(),
         domains: vec!["*".to_owned()],

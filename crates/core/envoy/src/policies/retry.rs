@@ -12,7 +12,7 @@ use crate::{
     policies::outbound_rules::Lookup,
     wire::{
         encode::pack,
-        proto::{exact, string_struct, u32v},
+        proto::{exact, header_with, string_struct, u32v},
         resources::{Chain, ListenerItem, Protocol},
     },
 };
@@ -20,8 +20,7 @@ use envoy_types::pb::envoy::{
     config::{
         core::v3::Metadata,
         route::v3::{
-            HeaderMatcher, RetryPolicy, Route,
-            header_matcher::HeaderMatchSpecifier,
+            RetryPolicy, Route,
             retry_policy::{
                 self, RateLimitedRetryBackOff, RetryBackOff, RetryHostPredicate,
                 retry_host_predicate,
@@ -330,13 +329,11 @@ fn http_policy(conf: &Http) -> RetryPolicy {
             "RefusedStream" => words.push("refused-stream"),
             "Http3PostConnectFailure" => words.push("http3-post-connect-failure"),
             _ => match (w.strip_prefix("HttpMethod"), w.parse::<u32>()) {
-                (Some(method), _) => out.retriable_request_headers.push(HeaderMatcher {
-                    name: ":method".to_owned(),
-                    header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact(
-                        &method.to_ascii_uppercase(),
-                    ))),
-                    ..Default::default()
-                }),
+                (Some(method), _) => {
+                    let method = exact(&method.to_ascii_uppercase());
+                    out.retriable_request_headers
+                        .push(header_with(":method", method));
+                }
                 (None, Ok(code)) => out.retriable_status_codes.push(code),
                 (None, Err(_)) => {}
             },

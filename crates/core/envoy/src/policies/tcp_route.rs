@@ -10,13 +10,10 @@ use crate::{
     policies::outbound_rules::Effective,
     view::{MeshView, Refusal},
     wire::{
-        hcm::tcp_proxy,
+        hcm::{tcp_clusters, tcp_proxy},
         proto::sanitize,
         resources::{Chain, NetworkFilter, Protocol},
     },
-};
-use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::{
-    ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight,
 };
 use ikada_model::{BackendRef, Kind, Resource, kinds::mesh_tcp_route::Rule};
 use ikada_policy::{PolicySpec, ToRules};
@@ -86,19 +83,7 @@ pub(crate) fn make(
         return Ok(Some(Chain::default()));
     }
     let mut proxy = tcp_proxy(own.label(), &own.cluster);
-    proxy.cluster_specifier = Some(match split.clusters().as_slice() {
-        [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
-        many => {
-            let clusters = many.iter().map(|(name, weight)| ClusterWeight {
-                name: name.clone(),
-                weight: *weight,
-                ..Default::default()
-            });
-            ClusterSpecifier::WeightedClusters(WeightedCluster {
-                clusters: clusters.collect(),
-            })
-        }
-    });
+    proxy.cluster_specifier = Some(tcp_clusters(&split.clusters()));
     needed.extend(split.into_destinations());
     let mut filters = Vec::new();
     if own.protocol == Protocol::Kafka {

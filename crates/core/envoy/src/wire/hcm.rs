@@ -1,27 +1,27 @@
 //! HTTP connection managers, static clusters and plain routes that several generators share.
 
 use crate::wire::{
-    proto::{boolv, cidr, sanitize},
+    proto::{boolv, cidr, endpoint_at, sanitize},
     resources::{Chain, ClusterItem, Hcm, NetworkFilter, ProxyPart, router},
 };
 use envoy_types::pb::envoy::{
     config::{
         cluster::v3::cluster::DiscoveryType,
-        core::v3::Address,
-        endpoint::v3::{
-            ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
-            lb_endpoint::HostIdentifier,
-        },
+        core::v3::{Address, DataSource},
+        endpoint::v3::{ClusterLoadAssignment, LocalityLbEndpoints},
         route::v3::{
-            Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost, route,
-            route_action::ClusterSpecifier, route_match,
+            DirectResponseAction, Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost,
+            route, route_action::ClusterSpecifier, route_match,
         },
     },
     extensions::filters::network::{
         http_connection_manager::v3::{
             HttpConnectionManager, http_connection_manager::InternalAddressConfig,
         },
-        tcp_proxy::v3::{TcpProxy, tcp_proxy},
+        tcp_proxy::v3::{
+            TcpProxy,
+            tcp_proxy::{self, weighted_cluster::ClusterWeight},
+        },
     },
 };
 use ikada_policy::budget;
@@ -87,6 +87,30 @@ pub(crate) fn to_cluster(cluster: &str) -> RouteAction {
     }
 }
 
+/// An answer from Envoy itself.
+pub(crate) fn direct_response(status: u32, body: Option<DataSource>) -> route::Action {
+    route::Action::DirectResponse(DirectResponseAction {
+        status,
+        body,
+        ..Default::default()
+    })
+}
+
+/// Where a TCP proxy sends its connections: to one cluster, or to several by their weights.
+pub(crate) fn tcp_clusters(clusters: &[(String, u32)]) -> tcp_proxy::ClusterSpecifier {
+    if let [(name, _)] = clusters {
+        return tcp_proxy::ClusterSpecifier::Cluster(name.clone());
+    }
+    let weighted = clusters.iter().map(|(name, weight)| ClusterWeight {
+        name: name.clone(),
+        weight: *weight,
+        ..Default::default()
+    });
+    tcp_proxy::ClusterSpecifier::WeightedClusters(tcp_proxy::WeightedCluster {
+        clusters: weighted.collect(),
+    })
+}
+
 /// A TCP proxy to one cluster.
 pub(crate) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> TcpProxy {
     budget::bytes(size_of::<Chain>() + size_of::<TcpProxy>() + stat_prefix.len() + cluster.len());
@@ -105,17 +129,11 @@ pub(crate) fn http(hcm: Hcm) -> NetworkFilter {
 /// A STATIC cluster with one endpoint.
 pub(crate) fn static_cluster(name: &str, address: Option<Address>, part: ProxyPart) -> ClusterItem {
     let mut item = ClusterItem::new(name, DiscoveryType::Static, part);
-    let endpoint = LbEndpoint {
-        host_identifier: Some(HostIdentifier::Endpoint(Endpoint {
-            address,
-            ..Default::default()
-        })),
-        ..Default::default()
-    };
+
     item.cluster.load_assignment = Some(ClusterLoadAssignment {
         cluster_name: name.to_owned(),
         endpoints: vec![LocalityLbEndpoints {
-            lb_endpoints: vec![endpoint],
+            lb_endpoints: vec![endpoint_at(address)],
             ..Default::default()
         }],
         ..Default::default()

@@ -3,12 +3,18 @@
 use crate::wire::encode::pack;
 use envoy_types::pb::{
     envoy::{
-        config::core::v3::{
-            Address, ApiConfigSource, ApiVersion, CidrRange, ConfigSource, DataSource, GrpcService,
-            Metadata, Pipe, SocketAddress, TransportSocket, address, api_config_source,
-            config_source, data_source, grpc_service, socket_address, transport_socket,
+        config::{
+            core::v3::{
+                Address, ApiConfigSource, ApiVersion, CidrRange, ConfigSource, DataSource,
+                GrpcService, Metadata, Pipe, SocketAddress, TransportSocket, address,
+                api_config_source, config_source, data_source, grpc_service, socket_address,
+                transport_socket,
+            },
+            endpoint::v3::{Endpoint, LbEndpoint, lb_endpoint::HostIdentifier},
+            listener::v3::{ListenerFilter, listener_filter::ConfigType},
+            route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
         },
-        r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
+        r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
     },
     google::protobuf::{self, BoolValue, Duration, Struct, UInt32Value},
 };
@@ -73,6 +79,30 @@ pub(crate) fn inline(text: &str) -> Option<DataSource> {
         ..Default::default()
     })
 }
+/// Inline text.
+pub(crate) fn inline_text(text: impl Into<String>) -> DataSource {
+    DataSource {
+        specifier: Some(data_source::Specifier::InlineString(text.into())),
+        ..Default::default()
+    }
+}
+/// A file beside the proxy.
+pub(crate) fn local_file(path: &str) -> DataSource {
+    DataSource {
+        specifier: Some(data_source::Specifier::Filename(path.to_owned())),
+        ..Default::default()
+    }
+}
+/// An endpoint that has only its address.
+pub(crate) fn endpoint_at(address: Option<Address>) -> LbEndpoint {
+    LbEndpoint {
+        host_identifier: Some(HostIdentifier::Endpoint(Endpoint {
+            address,
+            ..Default::default()
+        })),
+        ..Default::default()
+    }
+}
 /// "Over the same ADS stream".
 pub(crate) fn ads() -> ConfigSource {
     ConfigSource {
@@ -112,6 +142,36 @@ pub(crate) fn transport_socket<M: Message + Name>(name: &str, config: &M) -> Tra
     TransportSocket {
         name: name.to_owned(),
         config_type: Some(transport_socket::ConfigType::TypedConfig(pack(config))),
+    }
+}
+/// A listener filter with its typed config.
+pub(crate) fn listener_filter<M: Message + Name>(name: &str, config: &M) -> ListenerFilter {
+    ListenerFilter {
+        name: name.to_owned(),
+        config_type: Some(ConfigType::TypedConfig(pack(config))),
+        ..Default::default()
+    }
+}
+/// A regular expression.
+pub(crate) fn safe_regex(text: &str) -> RegexMatcher {
+    RegexMatcher {
+        regex: text.to_owned(),
+        ..Default::default()
+    }
+}
+/// A string that matches a regular expression.
+pub(crate) fn matching(regex: &str) -> StringMatcher {
+    StringMatcher {
+        match_pattern: Some(MatchPattern::SafeRegex(safe_regex(regex))),
+        ..Default::default()
+    }
+}
+/// The condition that a header has such a value.
+pub(crate) fn header_with(name: &str, value: StringMatcher) -> HeaderMatcher {
+    HeaderMatcher {
+        name: name.to_owned(),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(value)),
+        ..Default::default()
     }
 }
 /// Exact string.

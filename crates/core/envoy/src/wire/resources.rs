@@ -8,17 +8,14 @@ use crate::{
     wire::{
         encode::{TYPE_PREFIX, canonical, pack, version},
         inspectors, keepalive,
-        proto::{sanitize, seconds, u32v},
+        proto::{listener_filter, sanitize, seconds, u32v},
     },
 };
 use envoy_types::pb::envoy::{
     config::{
         cluster::v3::{CircuitBreakers, Cluster, circuit_breakers::Thresholds, cluster},
         core::v3::{RoutingPriority, TransportSocket},
-        listener::v3::{
-            Filter, FilterChain, FilterChainMatch, Listener, ListenerFilter, filter,
-            listener_filter,
-        },
+        listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, filter},
         route::v3::{Route, RouteConfiguration},
     },
     extensions::{
@@ -362,13 +359,8 @@ impl ListenerItem {
             .iter()
             .all(|f| f.name != TLS_INSPECTOR)
         {
-            self.listener.listener_filters.push(ListenerFilter {
-                name: TLS_INSPECTOR.to_owned(),
-                config_type: Some(listener_filter::ConfigType::TypedConfig(pack(
-                    &TlsInspector::default(),
-                ))),
-                ..Default::default()
-            });
+            let inspector = listener_filter(TLS_INSPECTOR, &TlsInspector::default());
+            self.listener.listener_filters.push(inspector);
         }
     }
     pub(crate) fn finish(self) -> Listener {

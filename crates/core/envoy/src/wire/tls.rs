@@ -5,7 +5,9 @@ use crate::{
     wire::{
         encode::{pack, unpack},
         naming::Naming,
-        proto::{ads, boolv, exact, grpc, inline, prefix, string_struct, transport_socket},
+        proto::{
+            ads, boolv, exact, grpc, inline, local_file, prefix, string_struct, transport_socket,
+        },
         resources::{ResourceSet, TLS, encoded},
     },
 };
@@ -328,15 +330,9 @@ impl Limits {
 
 /// Server side with a certificate from files beside the proxy; anybody may connect.
 pub(crate) fn from_files(certificate: &str, key: &str) -> TransportSocket {
-    let file = |path: &str| {
-        Some(DataSource {
-            specifier: Some(data_source::Specifier::Filename(path.to_owned())),
-            ..Default::default()
-        })
-    };
     let own = TlsCertificate {
-        certificate_chain: file(certificate),
-        private_key: file(key),
+        certificate_chain: Some(local_file(certificate)),
+        private_key: Some(local_file(key)),
         ..Default::default()
     };
     let common = CommonTlsContext {

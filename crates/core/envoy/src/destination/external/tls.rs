@@ -2,11 +2,11 @@
 
 use super::{Caller, credentials::Credentials};
 use crate::wire::{
-    proto::{exact, inline, prefix, transport_socket},
+    proto::{exact, inline, inline_text, local_file, prefix, transport_socket},
     resources::TLS,
 };
 use envoy_types::pb::envoy::{
-    config::core::v3::{self as core, TransportSocket, data_source::Specifier},
+    config::core::v3::{self as core, TransportSocket},
     extensions::transport_sockets::tls::v3::{
         CertificateValidationContext, CommonTlsContext, SubjectAltNameMatcher, TlsCertificate,
         TlsParameters, UpstreamTlsContext, common_tls_context::ValidationContextType,
@@ -201,12 +201,7 @@ fn parameters(versions: &TlsVersions) -> TlsParameters {
 
 fn system_ca(caller: &Caller) -> core::DataSource {
     let said = &caller.system_ca;
-    core::DataSource {
-        specifier: Some(Specifier::Filename(
-            if said.is_empty() { SYSTEM_CA } else { said }.to_owned(),
-        )),
-        ..Default::default()
-    }
+    local_file(if said.is_empty() { SYSTEM_CA } else { said })
 }
 
 fn source(caller: &Caller, style: Style, pem: &str) -> Option<core::DataSource> {
@@ -214,9 +209,6 @@ fn source(caller: &Caller, style: Style, pem: &str) -> Option<core::DataSource> 
     match style {
         _ if !caller.redacted => inline(pem),
         Style::Direct => inline(REDACTED),
-        Style::Egress => Some(core::DataSource {
-            specifier: Some(Specifier::InlineString(REDACTED.to_owned())),
-            ..Default::default()
-        }),
+        Style::Egress => Some(inline_text(REDACTED)),
     }
 }

@@ -2,16 +2,13 @@
 
 use crate::{
     policies::reporter::{self, Reporter},
-    wire::encode::pack,
+    wire::{encode::pack, proto::inline_text},
 };
 use envoy_types::pb::{
     envoy::{
         config::{
             accesslog::v3::{AccessLog, access_log},
-            core::v3::{
-                DataSource, SubstitutionFormatString, data_source,
-                substitution_format_string::Format as Form,
-            },
+            core::v3::{SubstitutionFormatString, substitution_format_string::Format as Form},
         },
         extensions::access_loggers::{
             file::v3::{FileAccessLog, file_access_log},
@@ -126,10 +123,7 @@ fn logger(name: &str, config: Any) -> AccessLog {
 fn file(path: &str, message: ProtoValue, format: Option<&Format>) -> AccessLog {
     let form = match message.kind {
         Some(value::Kind::StructValue(fields)) => Form::JsonFormat(fields),
-        Some(value::Kind::StringValue(text)) => Form::TextFormatSource(DataSource {
-            specifier: Some(data_source::Specifier::InlineString(text)),
-            ..Default::default()
-        }),
+        Some(value::Kind::StringValue(text)) => Form::TextFormatSource(inline_text(text)),
         _ => Form::JsonFormat(Struct::default()),
     };
     let omit_empty_values = format.and_then(|f| f.omit_empty_values).unwrap_or(false);

@@ -11,26 +11,22 @@ use crate::{
     view::ProxyView,
     wire::{
         encode::pack,
-        proto::boolv,
+        proto::{boolv, exact, inline_text},
         resources::{Chain, ListenerItem, NetworkFilter, ProxyPart, ResourceSet, http_filter},
     },
 };
 use entry::{Traffic, entry};
 use envoy_types::pb::{
     envoy::{
-        config::{
-            accesslog::v3::{
-                AccessLog, AccessLogFilter, ExtensionFilter, MetadataFilter,
-                access_log_filter::FilterSpecifier, extension_filter,
-            },
-            core::v3::{DataSource, data_source},
+        config::accesslog::v3::{
+            AccessLog, AccessLogFilter, ExtensionFilter, MetadataFilter,
+            access_log_filter::FilterSpecifier, extension_filter,
         },
         extensions::{
             access_loggers::filters::cel::v3::ExpressionFilter, filters::http::lua::v3::Lua,
         },
         r#type::matcher::v3::{
-            MetadataMatcher, StringMatcher, ValueMatcher, metadata_matcher,
-            string_matcher::MatchPattern,
+            MetadataMatcher, ValueMatcher, metadata_matcher,
             value_matcher::{MatchPattern as ValuePattern, NullMatch},
         },
     },
@@ -269,10 +265,7 @@ fn of_client(m: &Match) -> Option<AccessLogFilter> {
 /// Requests of one route, or those of none that has a conf of its own.
 fn of_route(route: Option<&str>) -> AccessLogFilter {
     let pattern = match route {
-        Some(kri) => ValuePattern::StringMatch(StringMatcher {
-            match_pattern: Some(MatchPattern::Exact(kri.to_owned())),
-            ..Default::default()
-        }),
+        Some(kri) => ValuePattern::StringMatch(exact(kri)),
         None => ValuePattern::NullMatch(NullMatch {}),
     };
     let key = metadata_matcher::PathSegment {
@@ -375,10 +368,7 @@ fn tell_routes(chain: &mut Chain, confs: &BTreeMap<String, Conf>) {
                 .filter_metadata
                 .insert(LUA.to_owned(), fields);
         }
-        let script = DataSource {
-            specifier: Some(data_source::Specifier::InlineString(SCRIPT.to_owned())),
-            ..Default::default()
-        };
+        let script = inline_text(SCRIPT);
         hcm.manager.http_filters.insert(
             0,
             http_filter(

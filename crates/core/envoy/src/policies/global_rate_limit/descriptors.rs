@@ -2,14 +2,17 @@
 //! applies to it.
 
 use super::Limited;
-use crate::wire::{encode::pack, proto::u32v, resources::http_filter};
+use crate::wire::{
+    encode::pack,
+    proto::{header_with, matching, u32v},
+    resources::http_filter,
+};
 use envoy_types::pb::{
     envoy::{
         config::{
             core::v3::TypedExtensionConfig,
             route::v3::{
-                HeaderMatcher, RateLimit,
-                header_matcher::HeaderMatchSpecifier,
+                RateLimit,
                 rate_limit::{
                     Action, Override,
                     action::{ActionSpecifier, GenericKey, HeaderValueMatch, MaskedRemoteAddress},
@@ -24,12 +27,9 @@ use envoy_types::pb::{
             },
             rate_limit_descriptors::expr::v3::{Descriptor, descriptor::ExprSpecifier},
         },
-        r#type::{
-            matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
-            metadata::v3::{
-                MetadataKey,
-                metadata_key::{PathSegment, path_segment::Segment},
-            },
+        r#type::metadata::v3::{
+            MetadataKey,
+            metadata_key::{PathSegment, path_segment::Segment},
         },
     },
     google::protobuf::{Struct, Value, value::Kind},
@@ -156,19 +156,8 @@ fn quote(character: char) -> String {
 /// also matches bytes that are not UTF-8.
 fn has_value(name: &str, value: &str) -> ActionSpecifier {
     let quoted: String = value.chars().map(quote).collect();
-    let regex = RegexMatcher {
-        regex: format!(r"(\C*,[ \t]*)?{quoted}([ \t]*,\C*)?"),
-        ..Default::default()
-    };
-    let matcher = StringMatcher {
-        match_pattern: Some(MatchPattern::SafeRegex(regex)),
-        ..Default::default()
-    };
-    let header = HeaderMatcher {
-        name: name.to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(matcher)),
-        ..Default::default()
-    };
+    let regex = format!(r"(\C*,[ \t]*)?{quoted}([ \t]*,\C*)?");
+    let header = header_with(name, matching(&regex));
     let descriptor_key = format!("header:{name}");
     let descriptor_value = literal(value);
     ActionSpecifier::HeaderValueMatch(HeaderValueMatch {

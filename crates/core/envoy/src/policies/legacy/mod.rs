@@ -23,15 +23,13 @@ use crate::{
     wire::{
         headers,
         naming::SENDER,
+        proto::safe_regex,
         resources::{Chain, ClusterItem, ListenerItem, Protocol, ProxyPart, ResourceSet},
     },
 };
-use envoy_types::pb::envoy::{
-    config::{
-        core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction},
-        route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
-    },
-    r#type::matcher::v3::RegexMatcher,
+use envoy_types::pb::envoy::config::{
+    core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction},
+    route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
 };
 use ikada_model::{Kind, Mesh, Resource, Tags};
 use ikada_policy::{
@@ -181,10 +179,7 @@ fn sent_by(policy: &Resource) -> Vec<HeaderMatcher> {
     } else {
         format!("({})", each.join("|"))
     };
-    let specifier = HeaderMatchSpecifier::SafeRegexMatch(RegexMatcher {
-        regex,
-        ..Default::default()
-    });
+    let specifier = HeaderMatchSpecifier::SafeRegexMatch(safe_regex(&regex));
     vec![HeaderMatcher {
         name: SENDER.to_owned(),
         header_match_specifier: Some(specifier),

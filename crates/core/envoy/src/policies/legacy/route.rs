@@ -6,7 +6,7 @@ use crate::{
     policies::{load_balancing, split::Split},
     wire::{
         hcm::{prefix_route, tcp_proxy},
-        proto::{boolv, exact, sanitize, u32v},
+        proto::{boolv, exact, safe_regex, sanitize, u32v},
         resources::{Chain, ClusterItem, NetworkFilter, Protocol},
     },
 };
@@ -19,7 +19,7 @@ use envoy_types::pb::envoy::{
         weighted_cluster::ClusterWeight,
     },
     extensions::filters::network::tcp_proxy::v3::tcp_proxy as tcp,
-    r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher},
+    r#type::matcher::v3::RegexMatchAndSubstitute,
 };
 use ikada_model::{
     Kind, Resource,
@@ -155,16 +155,9 @@ pub(super) fn of_rule(rule: &Rule<'_>) -> Route {
     }
 }
 
-fn regex(text: &str) -> RegexMatcher {
-    RegexMatcher {
-        regex: text.to_owned(),
-        ..Default::default()
-    }
-}
-
 fn replacement(given: &RegexReplace) -> RegexMatchAndSubstitute {
     RegexMatchAndSubstitute {
-        pattern: Some(regex(&given.pattern)),
+        pattern: Some(safe_regex(&given.pattern)),
         substitution: given.substitution.clone(),
     }
 }
@@ -177,7 +170,7 @@ fn conditions(given: &Match) -> RouteMatch {
         Some(StringMatcher {
             regex: Some(pattern),
             ..
-        }) => PathSpecifier::SafeRegex(regex(pattern)),
+        }) => PathSpecifier::SafeRegex(safe_regex(pattern)),
         Some(StringMatcher {
             prefix: Some(prefix),
             ..
@@ -209,7 +202,7 @@ fn header(name: &str, matcher: &StringMatcher) -> HeaderMatcher {
         StringMatcher {
             regex: Some(pattern),
             ..
-        } => HeaderMatchSpecifier::SafeRegexMatch(regex(pattern)),
+        } => HeaderMatchSpecifier::SafeRegexMatch(safe_regex(pattern)),
         StringMatcher { exact: value, .. } => {
             HeaderMatchSpecifier::StringMatch(exact(value.as_deref().unwrap_or_default()))
         }
