@@ -384,12 +384,13 @@ impl Zone {
         )
     }
 
+    fn mesh_of(&self, proxy: &Resource) -> Option<&Mesh> {
+        self.world.mesh(proxy.mesh())?.view()
+    }
+
     /// Whether a Dataplane's certificate comes from a MeshIdentity.
     pub(crate) fn has_mesh_identity(&self, proxy: &Resource) -> bool {
-        let mesh = self
-            .world
-            .mesh(proxy.mesh())
-            .and_then(|mesh| mesh.view::<Mesh>());
+        let mesh = self.mesh_of(proxy);
         mesh.is_some_and(|mesh| {
             matches!(
                 shown_identity(&self.world, mesh, proxy, self.name(), true),
@@ -400,10 +401,7 @@ impl Zone {
 
     /// The names in a Dataplane's certificate. There are none without mTLS.
     pub(crate) fn identities(&self, proxy: &Resource) -> Vec<String> {
-        let mesh = self
-            .world
-            .mesh(proxy.mesh())
-            .and_then(|mesh| mesh.view::<Mesh>());
+        let mesh = self.mesh_of(proxy);
         let Some((mesh, dataplane)) = mesh.zip(proxy.view::<Dataplane>()) else {
             return Vec::new();
         };

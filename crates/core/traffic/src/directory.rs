@@ -34,7 +34,8 @@ use std::{
     sync::Arc,
 };
 
-const DESTINATION_KINDS: [Kind; 3] = [
+/// The kinds of resources that a client can call.
+pub const DESTINATION_KINDS: [Kind; 3] = [
     Kind::MeshService,
     Kind::MeshMultiZoneService,
     Kind::MeshExternalService,

@@ -3,8 +3,9 @@
 
 use ikada_api_types::insights::{ProxyCounts, ServiceInsight};
 use ikada_model::{
-    Dataplane, DataplaneInsight, Kind, Mesh, Resource,
+    Dataplane, DataplaneInsight, JsonExt, Kind, Mesh, Resource,
     dataplane::GatewayType,
+    kinds::external_service::ExternalService,
     labels::{TAG_SERVICE, ZONE},
     mesh::MeshServicesMode,
 };
@@ -73,48 +74,23 @@ impl Service {
         }
     }
 
-    fn of_stored(v: &Value) -> Self {
-        let count = |field: &str| {
-            v.pointer(&format!("/dataplanes/{field}"))
-                .and_then(Value::as_u64)
-                .unwrap_or(0)
-        };
-        let kind = v
-            .get("serviceType")
-            .and_then(Value::as_str)
-            .unwrap_or(INTERNAL);
-        let texts = |field: &str| {
-            v.get(field)
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-        };
-        let issued = v
-            .get("issuedBackends")
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten();
+    fn of_stored(stored: &Value) -> Self {
+        let count = |field: &str| stored["dataplanes"][field].as_u64().unwrap_or(0);
+        let kind = TYPES.into_iter().find(|it| stored["serviceType"] == *it);
+        let zones = stored["zones"].items().iter().filter_map(Value::as_str);
+        let issued = stored["issuedBackends"].as_object().into_iter().flatten();
+        let address = stored["addressPort"].as_str().unwrap_or_default();
+
         Service {
             online: count("online"),
             offline: count("offline"),
-            status: Some(
-                v.get("status")
-                    .and_then(Value::as_str)
-                    .unwrap_or("none")
-                    .to_owned(),
-            ),
-            kind: TYPES.into_iter().find(|t| *t == kind).unwrap_or(INTERNAL),
-            zones: texts("zones").collect(),
+            status: Some(stored["status"].as_str().unwrap_or("none").to_owned()),
+            kind: kind.unwrap_or(INTERNAL),
+            zones: zones.map(str::to_owned).collect(),
             issued: issued
                 .filter_map(|(k, n)| Some((k.clone(), n.as_u64()?)))
                 .collect(),
-            address: v
-                .get("addressPort")
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-                .to_owned(),
+            address: address.to_owned(),
         }
     }
 
@@ -232,25 +208,18 @@ fn count_services(world: &World, mesh: &Resource) -> BTreeMap<String, Service> {
         .list_in(Kind::ExternalService, mesh.name())
         .filter(|_| !exclusive)
     {
-        let spec = r.spec.value();
-        let tag = |name: &str| {
-            spec.get("tags")
-                .and_then(|t| t.get(name))
-                .and_then(Value::as_str)
-        };
-        let Some(service) = tag(TAG_SERVICE) else {
+        let Some(spec) = r.view::<ExternalService>() else {
             continue;
         };
-        let s = all.entry(service.to_owned()).or_default();
+        let Some(service) = spec.tags.get(TAG_SERVICE) else {
+            continue;
+        };
+        let s = all.entry(service.clone()).or_default();
         s.kind = EXTERNAL;
         // Nobody looks whether it is there.
         s.status = Some("not_available".to_owned());
-        s.address = spec
-            .pointer("/networking/address")
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_owned();
-        s.zones.extend(tag(ZONE).map(str::to_owned));
+        s.address.clone_from(&spec.networking.address);
+        s.zones.extend(spec.tags.get(ZONE).cloned());
     }
     all
 }

@@ -404,6 +404,21 @@ fn add(counter: &mut u64, count: u64) {
     *counter = counter.saturating_add(count);
 }
 
+/// The counter for a statistic in a scope below a cluster, such as `cluster.web.grpc`.
+fn counter_of_part(part: &str, stat: &str) -> Option<fn(&mut Counters) -> &mut u64> {
+    Some(match (part, stat) {
+        // These are UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
+        ("grpc", "2" | "4" | "12" | "13" | "14" | "15") => |c| &mut c.grpc_errors,
+        // This is PERMISSION_DENIED, which a denied gRPC call gets in place of a 403.
+        ("grpc", "7") => |c| &mut c.grpc_denials,
+        ("ratelimit", "over_limit") => |c| &mut c.over_limit,
+        ("ext_authz", "denied") => |c| &mut c.authz_denials,
+        ("health_check", "network_failure") => |c| &mut c.unanswered_health_checks,
+        ("ssl", _) if stat.starts_with("fail_verify_") => |c| &mut c.rejected_certificates,
+        _ => return None,
+    })
+}
+
 impl ProxyStats {
     /// Reads a page, whether or not it is filtered. Lines that it does not know are skipped.
     pub fn parse(page: &str) -> ProxyStats {
@@ -522,39 +537,10 @@ impl ProxyStats {
             return self.add_rejection(Rejection::Request(stat_name(cluster), reason), value);
         }
         let value = value.parse::<u64>().ok().filter(|value| *value > 0)?;
-        // The statuses are UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and
-        // DATA_LOSS.
-        if let ("2" | "4" | "12" | "13" | "14" | "15", Some(cluster)) =
-            (stat, scope.strip_suffix(".grpc"))
+        if let Some((cluster, part)) = scope.rsplit_once('.')
+            && let Some(counter) = counter_of_part(part, stat)
         {
-            let errors = &mut self.cluster(cluster)?.counters.grpc_errors;
-            *errors = errors.saturating_add(value);
-            return Some(());
-        }
-        // This is PERMISSION_DENIED, which a denied gRPC call gets in place of a 403.
-        if let ("7", Some(cluster)) = (stat, scope.strip_suffix(".grpc")) {
-            self.cluster(cluster)?.counters.grpc_denials = value;
-            return Some(());
-        }
-        if let ("over_limit", Some(cluster)) = (stat, scope.strip_suffix(".ratelimit")) {
-            self.cluster(cluster)?.counters.over_limit = value;
-            return Some(());
-        }
-        if let ("denied", Some(cluster)) = (stat, scope.strip_suffix(".ext_authz")) {
-            self.cluster(cluster)?.counters.authz_denials = value;
-            return Some(());
-        }
-        if let ("network_failure", Some(cluster)) = (stat, scope.strip_suffix(".health_check")) {
-            self.cluster(cluster)?.counters.unanswered_health_checks = value;
-            return Some(());
-        }
-        if let Some(cluster) = scope.strip_suffix(".ssl")
-            && stat.starts_with("fail_verify_")
-        {
-            add(
-                &mut self.cluster(cluster)?.counters.rejected_certificates,
-                value,
-            );
+            add(counter(&mut self.cluster(cluster)?.counters), value);
             return Some(());
         }
         if let Some(Ok(status @ 100..600)) = stat.strip_prefix("upstream_rq_").map(str::parse) {

@@ -179,11 +179,7 @@ fn of_plain_text(
 
 /// The first objects, and the number of the others.
 fn named(objects: &[String]) -> String {
-    let (first, others) = objects.split_at(objects.len().min(CheckReport::LISTED));
-    match others.len() {
-        0 => first.join(", "),
-        count => format!("{} and {count} more", first.join(", ")),
-    }
+    ikada_traffic::first_names(objects, CheckReport::LISTED)
 }
 
 fn of_takeover(takeover: &TakeoverFacts) -> Finding {

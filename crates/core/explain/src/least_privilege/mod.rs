@@ -10,7 +10,7 @@ mod rollback;
 
 pub use allow::AllowError;
 
-use crate::{Explainer, Permissions};
+use crate::{Explainer, Permissions, zone_view};
 use calls::Calls;
 use ikada_api_types::{
     batch::ResourceId,
@@ -27,7 +27,7 @@ use ikada_traffic::{
         OBSERVED, Remainder, Selector, allow_by_rules, names, trust_domain, without_allow_all,
     },
 };
-use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
+use ikada_world::{Expect, Op, Put, World};
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -153,19 +153,7 @@ fn edited(world: &World, edits: &Edits) -> World {
             expect: Expect::Any,
         },
     };
-    let entry = EntryMeta {
-        index: world.index() + 1,
-        time: ikada_model::now(),
-    };
-    world
-        .apply(
-            entry,
-            &Command {
-                id: u128::from(entry.index).to_be_bytes(),
-                ops: edits.iter().map(op).collect(),
-            },
-        )
-        .0
+    zone_view::edited(world, edits.iter().map(op).collect())
 }
 
 impl Subject<'_> {

@@ -2,7 +2,7 @@
 
 use super::calls::Calls;
 use ikada_api_types::observed_permissions::{CallStatus, ObservedProxy, PermissionPlan};
-use ikada_traffic::{Directory, Observed, StatsError, span};
+use ikada_traffic::{Directory, Observed, StatsError, first_names, span};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names that a sentence lists before it only counts.
@@ -17,13 +17,7 @@ fn naming<T: AsRef<str>>(sentence: &str, names: impl IntoIterator<Item = T>) -> 
         .into_iter()
         .map(|name| name.as_ref().to_owned())
         .collect();
-    let named: Vec<&str> = all.iter().take(NAMED).map(String::as_str).collect();
-    let more = if all.len() > NAMED {
-        format!(" and {} more", all.len() - NAMED)
-    } else {
-        String::new()
-    };
-    (!all.is_empty()).then(|| format!("{sentence}: {}{more}.", named.join(", ")))
+    (!all.is_empty()).then(|| format!("{sentence}: {}.", first_names(&all, NAMED)))
 }
 
 fn proxies(directory: &Directory, observed: &Observed) -> Vec<ObservedProxy> {

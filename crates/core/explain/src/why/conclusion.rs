@@ -1,6 +1,7 @@
 //! Sums up the ways in which a call can end, as one verdict with its reason.
 
 use ikada_api_types::explain::{CallPath, PermissionDecision, Verdict};
+use ikada_traffic::first_names;
 use std::collections::BTreeSet;
 
 /// The verdict of a call that can end in these ways. It is allowed only if each of them is known to
@@ -67,13 +68,7 @@ fn conclusion_of(decisions: &[&PermissionDecision]) -> (Verdict, String) {
 /// connected.
 pub(super) fn note_about(never_connected: &BTreeSet<String>) -> Option<String> {
     const MAX_NAMED: usize = 5;
-    let names =
-        Vec::from_iter(never_connected.iter().take(MAX_NAMED).map(String::as_str)).join(", ");
-    let more = if never_connected.len() > MAX_NAMED {
-        format!(" and {} more", never_connected.len() - MAX_NAMED)
-    } else {
-        String::new()
-    };
+    let names = first_names(never_connected, MAX_NAMED);
     match never_connected.len() {
         0 => None,
         1 => Some(format!(
@@ -81,7 +76,7 @@ pub(super) fn note_about(never_connected: &BTreeSet<String>) -> Option<String> {
              does."
         )),
         _ => Some(format!(
-            " NOTE: The proxies {names}{more} have never connected, and a call through them fails \
+            " NOTE: The proxies {names} have never connected, and a call through them fails \
              until they do."
         )),
     }

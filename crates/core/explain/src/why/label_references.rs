@@ -8,6 +8,7 @@ use crate::site::MeshSite;
 use ikada_api_types::explain::CallBackend;
 use ikada_model::{JsonExt, Kind, Labels, Resource, labels::ZONE};
 use ikada_policy::resolve_port;
+use ikada_traffic::DESTINATION_KINDS;
 use ikada_traffic::Destinations;
 use serde::Deserialize;
 use serde_json::Value;
@@ -115,7 +116,7 @@ impl PathProxy<'_> {
         }
 
         let MeshSite { zone, mesh, .. } = &**self.site;
-        let inputs = [&ROUTE_KINDS[..], &super::DESTINATION_KINDS, &[Kind::Mesh]].concat();
+        let inputs = [&ROUTE_KINDS[..], &DESTINATION_KINDS, &[Kind::Mesh]].concat();
         let routes = zone.derived(mesh, &inputs, || {
             let all = ROUTE_KINDS
                 .into_iter()

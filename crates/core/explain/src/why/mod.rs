@@ -37,7 +37,7 @@ use calls::ClientQuestion;
 use conclusion::unreachable;
 use ikada_api_types::explain::{CallPath, Verdict, Why};
 use ikada_health::ProxyHealth;
-use ikada_model::{Kind, Resource};
+use ikada_model::Resource;
 use ikada_topology::Topology;
 use ikada_world::World;
 use journey::PathProxy;
@@ -49,12 +49,6 @@ use std::{
     rc::Rc,
     time::Instant,
 };
-
-const DESTINATION_KINDS: [Kind; 3] = [
-    Kind::MeshService,
-    Kind::MeshMultiZoneService,
-    Kind::MeshExternalService,
-];
 
 /// Answers questions about one world, and caches the configurations that it generates for them.
 pub struct CallExplainer<'a> {

@@ -1,10 +1,11 @@
 //! Which service an outbound leads to, and which outbounds a question needs.
 
-use super::{DESTINATION_KINDS, label_references};
+use super::label_references;
 use crate::{reader::ListenerView, site::MeshSite};
 use ikada_envoy::{match_shared, service_name};
 use ikada_model::{Kind, Kri, Resource, labels::TAG_SERVICE};
 use ikada_policy::{PolicySpec, find_by_kri, resource::ports, spec::tags_of};
+use ikada_traffic::DESTINATION_KINDS;
 use ikada_world::World;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,9 @@
 //! A call to explain, and why there may be no answer.
 
-use super::DESTINATION_KINDS;
 use crate::Request;
 use ikada_envoy::GenerateError;
 use ikada_model::{Dataplane, Kind, Resource};
-use ikada_traffic::{Destination, ServiceReference};
+use ikada_traffic::{DESTINATION_KINDS, Destination, ServiceReference};
 use ikada_world::World;
 
 /// A call to explain.

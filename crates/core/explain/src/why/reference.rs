@@ -7,7 +7,9 @@ use super::{
 use ikada_api_types::explain::CallPath;
 use ikada_model::{Kind, Kri, kinds::zone_ingress::ZoneIngress};
 use ikada_policy::resource::ports;
-use ikada_traffic::{Destination, ServiceAliases, ServiceKind, ServiceReference};
+use ikada_traffic::{
+    DESTINATION_KINDS, Destination, ServiceAliases, ServiceKind, ServiceReference,
+};
 use std::collections::BTreeSet;
 
 impl CallExplainer<'_> {
@@ -101,7 +103,7 @@ impl CallExplainer<'_> {
     ) -> Result<ServiceReference, WhyError> {
         let site = self.site(client_zone, mesh);
         let aliases = ServiceAliases::of(&site.zone.world, mesh, false);
-        let stored = super::DESTINATION_KINDS
+        let stored = DESTINATION_KINDS
             .into_iter()
             .filter_map(|kind| self.world.find(kind, mesh, &written.name));
         let resources = aliases

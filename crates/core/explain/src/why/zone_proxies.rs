@@ -1,10 +1,10 @@
 //! Finds the missing ingress or egress that leaves a cluster without endpoints.
 
-use super::{DESTINATION_KINDS, journey::PathProxy, ports::SitePorts};
+use super::{journey::PathProxy, ports::SitePorts};
 use ikada_model::Mesh;
 use ikada_policy::{find_by_kri, identity::issues_certificates};
 use ikada_topology::{CallTarget, ZoneHop, ZoneRole};
-use ikada_traffic::{Destination, Destinations};
+use ikada_traffic::{DESTINATION_KINDS, Destination, Destinations};
 use std::collections::BTreeSet;
 
 /// The service resources of a mesh, by the names of their clusters.

@@ -2,8 +2,8 @@
 
 use super::{AffectedItem, UpgradeImpact::Changed};
 use ikada_policy::{external, gateway::cross_mesh};
+use ikada_traffic::first_names;
 use ikada_world::World;
-use std::collections::BTreeSet;
 
 /// The most clients or meshes that a message names.
 const MAX_NAMED: usize = 10;
@@ -16,7 +16,7 @@ pub(super) fn unverified_servers(world: &World) -> Vec<AffectedItem> {
 
 pub(super) fn leaked_external_calls(world: &World) -> Vec<AffectedItem> {
     let affected = |call: external::LeakedCall| {
-        let clients = named(&call.clients);
+        let clients = first_names(&call.clients, MAX_NAMED);
         let message = format!("calls from {clients} will fail: {}", call.denial);
         Changed.on(&call.server, message)
     };
@@ -30,18 +30,10 @@ pub(super) fn closed_cross_mesh_listeners(world: &World) -> Vec<AffectedItem> {
             "its crossMesh listener denies each client that no MeshTrafficPermission for the \
              service {} allows, such as those of the meshes {}",
             closed.service,
-            named(&closed.meshes)
+            first_names(&closed.meshes, MAX_NAMED)
         );
         Changed.on(&closed.gateway, message)
     };
     let all = cross_mesh::closed_listeners(world).into_iter();
     all.map(affected).collect()
-}
-
-fn named(all: &BTreeSet<String>) -> String {
-    let first = Vec::from_iter(all.iter().take(MAX_NAMED).map(String::as_str)).join(", ");
-    match all.len().saturating_sub(MAX_NAMED) {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
 }
