@@ -2,10 +2,10 @@
 //! why, and hold no more than they may.
 
 use crate::{
-    machine::{Limits, Machine, Variant},
+    machine::{Machine, Variant},
     resource::{Interner, Resource},
     snapshot::SnapshotBuilder,
-    stream::{Delta, Full, Protocol},
+    stream::read_request,
     type_url::{CLUSTER, ENDPOINTS, LISTENER, ORDER, SECRET},
 };
 use bytes::Bytes;
@@ -190,10 +190,10 @@ fn stream(message: impl Strategy<Value = Vec<u8>> + 'static) -> impl Strategy<Va
 }
 
 fn machine(variant: Variant) -> Machine {
-    let limits = Limits {
+    let limits = crate::Options {
         max_names: 20,
         nack_backoff: Duration::from_secs(1),
-        ..Limits::from(&crate::Options::default())
+        ..Default::default()
     };
     let table = Interner::default();
     let mut b = SnapshotBuilder::new(&table);
@@ -211,25 +211,25 @@ fn machine(variant: Variant) -> Machine {
             body: Bytes::from_static(b"\x12\x00"),
         });
     }
-    let mut machine = Machine::new(variant, limits);
+    let mut machine = Machine::new(variant, limits.into());
     machine.on_snapshot(Arc::new(b.build().unwrap()));
     machine
 }
 
 /// Reads a stream to its end as the task of a stream does. Gives the requests that were taken, or
 /// why it was refused.
-async fn read<P: Protocol>(bytes: &[u8], piece: usize) -> Result<usize, Status> {
+async fn read(variant: Variant, bytes: &[u8], piece: usize) -> Result<usize, Status> {
     let pieces: Vec<_> = bytes
         .chunks(piece)
         .map(|c| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(c))))
         .collect();
     let mut requests = ikada_request_budget::grpc::Intake::new(Default::default(), LIMIT)
         .messages(StreamBody::new(tokio_stream::iter(pieces)));
-    let mut machine = machine(P::VARIANT);
+    let mut machine = machine(variant);
     let mut now = Instant::now();
     let mut taken = 0;
     while let Some(message) = requests.message().await? {
-        let (_, request) = P::read(message)?;
+        let (_, request) = read_request(variant, message)?;
         machine
             .on_request(request, now)
             .map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
@@ -240,11 +240,11 @@ async fn read<P: Protocol>(bytes: &[u8], piece: usize) -> Result<usize, Status> 
     Ok(taken)
 }
 
-fn check<P: Protocol>(bytes: &[u8], piece: usize) -> Result<(), TestCaseError> {
+fn check(variant: Variant, bytes: &[u8], piece: usize) -> Result<(), TestCaseError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
-    if let Err(status) = runtime.block_on(read::<P>(bytes, piece)) {
+    if let Err(status) = runtime.block_on(read(variant, bytes, piece)) {
         let expected = matches!(
             status.code(),
             Code::InvalidArgument | Code::ResourceExhausted | Code::Unimplemented
@@ -258,17 +258,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
     #[test]
     fn delta_requests(bytes in stream(delta()), piece in 1..300usize) {
-        check::<Delta>(&bytes, piece)?;
+        check(Variant::Delta, &bytes, piece)?;
     }
     #[test]
     fn full_requests(bytes in stream(full()), piece in 1..300usize) {
-        check::<Full>(&bytes, piece)?;
+        check(Variant::StateOfTheWorld, &bytes, piece)?;
     }
     #[test]
     fn noise(bytes in prop::collection::vec(any::<u8>(), 0..3000), piece in 1..300usize) {
-        check::<Delta>(&bytes, piece)?;
-        check::<Full>(&bytes, piece)?;
-        check::<Delta>(&frame(bytes.get(..bytes.len().min(LIMIT)).unwrap()), piece)?;
+        check(Variant::Delta, &bytes, piece)?;
+        check(Variant::StateOfTheWorld, &bytes, piece)?;
+        check(Variant::Delta, &frame(bytes.get(..bytes.len().min(LIMIT)).unwrap()), piece)?;
     }
     /// However it arrives, the same is read.
     #[test]
@@ -276,8 +276,8 @@ proptest! {
         let bytes: Vec<u8> = messages.iter().flat_map(|m| frame(m)).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let show = |r: Result<usize, Status>| r.map_err(|s| s.message().to_owned());
-        let a = runtime.block_on(read::<Delta>(&bytes, piece));
-        let b = runtime.block_on(read::<Delta>(&bytes, usize::MAX));
+        let a = runtime.block_on(read(Variant::Delta, &bytes, piece));
+        let b = runtime.block_on(read(Variant::Delta, &bytes, usize::MAX));
         prop_assert_eq!(show(a), show(b));
     }
 }
@@ -288,7 +288,9 @@ fn limits_are_named() {
         .build()
         .unwrap();
     let said = |bytes: &[u8]| {
-        let status = runtime.block_on(read::<Delta>(bytes, 7)).unwrap_err();
+        let status = runtime
+            .block_on(read(Variant::Delta, bytes, 7))
+            .unwrap_err();
         (status.code(), status.message().to_owned())
     };
     assert_eq!(

@@ -30,9 +30,12 @@ struct Outbox {
 }
 
 impl Outbox {
-    /// Wakers are woken after the lock is released.
-    fn reader(&mut self) -> Option<Waker> {
-        self.reader.take()
+    fn transport(&self) -> Transport {
+        match (self.gone, self.response.is_some()) {
+            (true, _) => Transport::Gone,
+            (false, true) => Transport::Busy,
+            (false, false) => Transport::Idle,
+        }
     }
 }
 
@@ -45,6 +48,7 @@ impl Pipe {
     }
 }
 
+/// Wakers are woken after the lock is released.
 fn wake(waker: Option<Waker>) {
     if let Some(w) = waker {
         w.wake();
@@ -68,12 +72,7 @@ pub(crate) struct Responses(Pipe);
 
 impl Responses {
     pub fn state(&self) -> Transport {
-        let s = self.0.lock();
-        match (s.gone, s.response.is_some()) {
-            (true, _) => Transport::Gone,
-            (false, true) => Transport::Busy,
-            (false, false) => Transport::Idle,
-        }
+        self.0.lock().transport()
     }
     /// When the transport last took a piece of a response.
     pub fn taken(&self) -> Option<Instant> {
@@ -85,7 +84,7 @@ impl Responses {
         let reader = {
             let mut s = self.0.lock();
             s.response = Some(response);
-            s.reader()
+            s.reader.take()
         };
         wake(reader);
     }
@@ -94,12 +93,7 @@ impl Responses {
         std::future::poll_fn(|cx| {
             // The lock is held from the look to the waker, so nothing is missed.
             let mut s = self.0.lock();
-            let now = match (s.gone, s.response.is_some()) {
-                (true, _) => Transport::Gone,
-                (false, true) => Transport::Busy,
-                (false, false) => Transport::Idle,
-            };
-            if now != from {
+            if s.transport() != from {
                 return Poll::Ready(());
             }
             s.writer = Some(cx.waker().clone());
@@ -115,7 +109,7 @@ impl Responses {
         let reader = {
             let mut s = self.0.lock();
             s.end.get_or_insert(status);
-            s.reader()
+            s.reader.take()
         };
         wake(reader);
     }

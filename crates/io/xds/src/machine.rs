@@ -55,42 +55,6 @@ pub(crate) enum Variant {
     StateOfTheWorld,
 }
 
-/// Limits and delays of a stream.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
-    pub max_names: usize,
-    pub nack_backoff: Duration,
-    pub nack_retry: Duration,
-    pub endpoint_grace: Duration,
-    pub warming_grace: Duration,
-    pub warming_limit: Duration,
-    pub ack_timeout: Duration,
-}
-
-impl From<&Options> for Limits {
-    fn from(options: &Options) -> Self {
-        let Options {
-            max_names,
-            nack_backoff,
-            nack_retry,
-            endpoint_grace,
-            warming_grace,
-            warming_limit,
-            ack_timeout,
-            ..
-        } = *options;
-        Limits {
-            max_names,
-            nack_backoff,
-            nack_retry,
-            endpoint_grace,
-            warming_grace,
-            warming_limit,
-            ack_timeout,
-        }
-    }
-}
-
 /// A response to send.
 #[derive(Debug, Clone)]
 pub(crate) struct Outgoing {
@@ -159,8 +123,8 @@ impl Diff {
 /// The state of one stream.
 #[derive(Debug)]
 pub(crate) struct Machine {
-    variant: Variant,
-    limits: Limits,
+    pub variant: Variant,
+    options: Arc<Options>,
     /// In serving order.
     types: Vec<TypeState>,
     snapshot: Option<Arc<Snapshot>>,
@@ -188,10 +152,10 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub fn new(variant: Variant, limits: Limits) -> Self {
+    pub fn new(variant: Variant, options: Arc<Options>) -> Self {
         Machine {
             variant,
-            limits,
+            options,
             types: Vec::new(),
             snapshot: None,
             has_target: false,
@@ -292,7 +256,7 @@ impl Machine {
         request: Request,
         now: Instant,
     ) -> Result<Option<Verdict>, Refusal> {
-        request.check(self.limits.max_names)?;
+        request.check(self.options.max_names)?;
         let wanted = (rank(&request.type_url), &*request.type_url);
         let (first, at) = match self
             .types
@@ -311,7 +275,7 @@ impl Machine {
         };
         let variant = self.variant;
         self.settle_until
-            .get_or_insert(now + self.limits.endpoint_grace);
+            .get_or_insert(now + self.options.endpoint_grace);
         let typed = self
             .snapshot
             .as_ref()
@@ -332,7 +296,7 @@ impl Machine {
                     verdict = Some((pending, None));
                 }
                 Answer::Nack(pending, message) => {
-                    let retry_at = now + self.limits.nack_retry;
+                    let retry_at = now + self.options.nack_retry;
                     let is_catalogue = &*request.type_url == CATALOGUE;
                     let rejected = if is_catalogue && catalogue::blames_manifest(&message) {
                         t.accept(variant, &pending);
@@ -348,7 +312,7 @@ impl Machine {
                     // accepted before.
                     self.synced_told = false;
                     t.hold_until =
-                        (!is_retry && !is_catalogue).then(|| now + self.limits.nack_backoff);
+                        (!is_retry && !is_catalogue).then(|| now + self.options.nack_backoff);
                     verdict = Some((pending, Some((message, rejected, is_retry))));
                 }
             }
@@ -372,7 +336,7 @@ impl Machine {
                 t.subscribe_difference(typed, first, subscribe, unsubscribe, initial);
             }
         }
-        t.check(self.limits.max_names)?;
+        t.check(self.options.max_names)?;
         if &*request.type_url == ENDPOINTS && !self.expected_endpoints.is_empty() {
             self.expected_endpoints.retain(|n| !t.wants(n));
         }
@@ -406,7 +370,7 @@ impl Machine {
             .collect();
         if !fresh.is_empty() {
             self.expected_endpoints.extend(fresh);
-            self.expected_until = Some(now + self.limits.endpoint_grace);
+            self.expected_until = Some(now + self.options.endpoint_grace);
         }
     }
 
@@ -452,7 +416,7 @@ impl Machine {
             .iter()
             .flat_map(|t| [t.hold_until, t.retry_at()])
             .flatten();
-        let phases = [self.limits.warming_grace, self.warming_limit()];
+        let phases = [self.options.warming_grace, self.warming_limit()];
         let waits = self
             .types
             .iter()
@@ -481,7 +445,7 @@ impl Machine {
         for t in &mut self.types {
             if let Some(p) = &mut t.pending {
                 let age = now.saturating_duration_since(p.sent_at);
-                if !p.overdue_told && age >= self.limits.ack_timeout {
+                if !p.overdue_told && age >= self.options.ack_timeout {
                     p.overdue_told = true;
                     let nonce = p.nonce;
                     return Some((t.type_url().clone(), nonce, age));
@@ -506,7 +470,7 @@ impl Machine {
             .iter()
             .filter_map(|t| t.pending.as_ref())
             .filter(|p| !p.overdue_told)
-            .map(|p| p.sent_at + self.limits.ack_timeout)
+            .map(|p| p.sent_at + self.options.ack_timeout)
             .min()
     }
 
@@ -601,7 +565,7 @@ impl Machine {
                 pending.sent_at = replaced.sent_at;
                 pending.overdue_told = replaced.overdue_told;
             }
-            self.replace_clusters_at = Some(now + self.limits.warming_grace);
+            self.replace_clusters_at = Some(now + self.options.warming_grace);
             self.has_newer_clusters = false;
             let changed: Vec<_> = t
                 .pending

@@ -2,9 +2,10 @@
 
 use crate::{
     grpc::{ResponseBody, pipe},
+    machine::Variant,
     options::Options,
     source::Source,
-    stream::{Delta, Full, Incoming, Protocol, run},
+    stream::{Incoming, run},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
@@ -69,7 +70,7 @@ impl<S> NamedService for Ads<S> {
 }
 
 impl<S: Source> Ads<S> {
-    fn start<P: Protocol, B>(&self, request: Request<Messages<B>>) -> ResponseBody
+    fn start<B>(&self, variant: Variant, request: Request<Messages<B>>) -> ResponseBody
     where
         B: Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<tonic::codegen::StdError>,
@@ -79,15 +80,16 @@ impl<S: Source> Ads<S> {
         let peer = parts.extensions.get::<PeerAddr>().map(|p| p.0);
         let incoming = Incoming {
             id,
+            variant,
             requests,
             credential: credential(&parts.headers),
             peer,
             revision: parts.extensions.get::<PeerRevision>().map(|r| r.0),
             permit: parts.extensions.remove::<crate::StreamPermit>(),
         };
-        self.0.options.counts(P::VARIANT).started();
+        self.0.options.counts(variant).started();
         let (responses, body) = pipe();
-        tokio::spawn(run::<P, S, B>(
+        tokio::spawn(run(
             self.0.source.clone(),
             self.0.options.clone(),
             incoming,
@@ -134,8 +136,8 @@ where
         let mut response = match self.0.intake.accept(request) {
             Ok(request) => Response::new(
                 match request.uri().path().strip_prefix(PATH).unwrap_or_default() {
-                    "/DeltaAggregatedResources" => self.start::<Delta, B>(request),
-                    "/StreamAggregatedResources" => self.start::<Full, B>(request),
+                    "/DeltaAggregatedResources" => self.start(Variant::Delta, request),
+                    "/StreamAggregatedResources" => self.start(Variant::StateOfTheWorld, request),
                     _ => ResponseBody::ended(Status::unimplemented("no such method")),
                 },
             ),

@@ -5,7 +5,7 @@
 use crate::{
     extensions::Extensions,
     grpc::{Responses, Transport},
-    machine::{Limits, Machine, Outgoing, Request, Update, Variant, Verdict},
+    machine::{Machine, Outgoing, Request, Update, Variant, Verdict},
     options::Options,
     response::Response,
     source::{CloseReason, Nack, Sent, Session, Source, StreamHandle, StreamOpen, Unacknowledged},
@@ -27,66 +27,45 @@ use tonic::Status;
 /// Most bytes of an `error_detail` message that are looked at and passed on.
 const MAX_ERROR_BYTES: usize = 8192;
 
-/// A variant of the protocol: its requests in our form.
-pub(crate) trait Protocol: Send + 'static {
-    const VARIANT: Variant;
-    fn read(request: Bytes) -> Result<(Option<Node>, Request), Status>;
-}
+/// Decodes a request of either variant into our form.
+pub(crate) fn read_request(
+    variant: Variant,
+    message: Bytes,
+) -> Result<(Option<Node>, Request), Status> {
+    let request = |url: &str, response_nonce, detail, update| Request {
+        type_url: type_url::shared(url),
+        response_nonce,
+        error: error(detail),
+        update,
+    };
 
-pub(crate) struct Delta;
-pub(crate) struct Full;
-
-impl Protocol for Delta {
-    const VARIANT: Variant = Variant::Delta;
-    fn read(request: Bytes) -> Result<(Option<Node>, Request), Status> {
-        let r: DeltaRequest = decode(request)?;
-        let update = Update::Difference {
-            subscribe: r.resource_names_subscribe,
-            unsubscribe: r.resource_names_unsubscribe,
-            initial: r.initial_resource_versions,
-        };
-        Ok((
-            r.node,
-            Request {
-                type_url: type_url::shared(&r.type_url),
-                response_nonce: r.response_nonce,
-                error: error(r.error_detail),
-                update,
-            },
-        ))
-    }
-}
-
-impl Protocol for Full {
-    const VARIANT: Variant = Variant::StateOfTheWorld;
-    fn read(request: Bytes) -> Result<(Option<Node>, Request), Status> {
-        let r: FullRequest = decode(request)?;
-        let update = Update::Full {
-            names: r.resource_names,
-            version_info: r.version_info,
-        };
-        Ok((
-            r.node,
-            Request {
-                type_url: type_url::shared(&r.type_url),
-                response_nonce: r.response_nonce,
-                error: error(r.error_detail),
-                update,
-            },
-        ))
+    match variant {
+        Variant::Delta => {
+            let r: DeltaRequest = decode(message)?;
+            let update = Update::Difference {
+                subscribe: r.resource_names_subscribe,
+                unsubscribe: r.resource_names_unsubscribe,
+                initial: r.initial_resource_versions,
+            };
+            let request = request(&r.type_url, r.response_nonce, r.error_detail, update);
+            Ok((r.node, request))
+        }
+        Variant::StateOfTheWorld => {
+            let r: FullRequest = decode(message)?;
+            let update = Update::Full {
+                names: r.resource_names,
+                version_info: r.version_info,
+            };
+            let request = request(&r.type_url, r.response_nonce, r.error_detail, update);
+            Ok((r.node, request))
+        }
     }
 }
 
 fn error(detail: Option<ErrorDetail>) -> Option<String> {
     detail.map(|s| {
         let mut message = s.message;
-        if message.len() > MAX_ERROR_BYTES {
-            let cut = (0..=MAX_ERROR_BYTES)
-                .rev()
-                .find(|i| message.is_char_boundary(*i))
-                .unwrap_or(0);
-            message.truncate(cut);
-        }
+        message.truncate(message.floor_char_boundary(MAX_ERROR_BYTES));
         // Envoy quotes the resource that it rejects, and the message goes into logs and insights.
         if let Some(at) = message.find("PRIVATE KEY") {
             message.replace_range(at.., "[a key and the rest of the message are left out]");
@@ -98,6 +77,7 @@ fn error(detail: Option<ErrorDetail>) -> Option<String> {
 /// What the transport knows of a stream.
 pub(crate) struct Incoming<B> {
     pub id: u64,
+    pub variant: Variant,
     pub requests: Messages<B>,
     pub credential: Result<Option<String>, Status>,
     pub peer: Option<SocketAddr>,
@@ -106,7 +86,7 @@ pub(crate) struct Incoming<B> {
 }
 
 /// The task of a stream.
-pub(crate) async fn run<P: Protocol, S: Source, B>(
+pub(crate) async fn run<S: Source, B>(
     source: Arc<S>,
     options: Arc<Options>,
     incoming: Incoming<B>,
@@ -115,9 +95,9 @@ pub(crate) async fn run<P: Protocol, S: Source, B>(
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<tonic::codegen::StdError>,
 {
-    let end = match open::<P, S, B>(&source, &options, incoming, &responses).await {
+    let end = match open(&source, &options, incoming, &responses).await {
         // By reference: what is handed to an async function by value has two places in its state.
-        Ok(mut opened) => opened.serve::<P>(&options, &responses).await,
+        Ok(mut opened) => opened.serve(&options, &responses).await,
         Err(end) => end,
     };
     responses.end(end);
@@ -150,11 +130,12 @@ struct Opened<S: Session, B> {
     node_id: Box<str>,
     handle: StreamHandle,
     id: u64,
+    variant: Variant,
 }
 
 /// The first request, and what the source says to it. Boxed, as all that is needed only then: what
 /// is kept across a wait is kept as long as the stream lives. `Err` = how the stream ends.
-async fn open<P: Protocol, S: Source, B>(
+async fn open<S: Source, B>(
     source: &Arc<S>,
     options: &Options,
     incoming: Incoming<B>,
@@ -167,6 +148,7 @@ where
     let opening = async move {
         let Incoming {
             id,
+            variant,
             mut requests,
             credential,
             peer,
@@ -196,12 +178,12 @@ where
         // The message holds its share of the budget until the node is admitted, because its decoded
         // form is kept until then.
         let _reserved = first.clone();
-        let extensions = Extensions::of_request(first.clone(), P::VARIANT == Variant::Delta);
-        let report = match P::VARIANT {
+        let extensions = Extensions::of_request(first.clone(), variant == Variant::Delta);
+        let report = match variant {
             Variant::Delta => decode::<ReportRequest>(first.clone()).map_err(Some)?.report,
             Variant::StateOfTheWorld => None,
         };
-        let (node, first) = P::read(first).map_err(Some)?;
+        let (node, first) = read_request(variant, first).map_err(Some)?;
         let Some(node) = node.filter(|n| !n.id.is_empty()) else {
             return Err(Some(Status::invalid_argument(
                 "the first request of a stream must carry the node and its id",
@@ -237,7 +219,7 @@ where
             resumes,
             returns,
             report,
-            delta: P::VARIANT == Variant::Delta,
+            delta: variant == Variant::Delta,
             peer,
             revision,
             handle: handle.clone(),
@@ -259,6 +241,7 @@ where
             node_id,
             handle,
             id,
+            variant,
         }))
     };
     tokio::select! {
@@ -272,13 +255,9 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<tonic::codegen::StdError>,
 {
-    async fn serve<P: Protocol>(
-        &mut self,
-        options: &Options,
-        responses: &Responses,
-    ) -> Option<Status> {
+    async fn serve(&mut self, options: &Arc<Options>, responses: &Responses) -> Option<Status> {
         let first = self.first.take()?;
-        let machine = Machine::new(P::VARIANT, Limits::from(options))
+        let machine = Machine::new(self.variant, options.clone())
             .with_drain_time(self.closing.session.drain_time());
         let mut stream = Stream {
             session: &self.closing.session,
@@ -289,9 +268,7 @@ where
             unread_since: None,
             question: None,
         };
-        let (reason, status) = stream
-            .serve::<P, B>(&mut self.requests, first, &self.handle)
-            .await;
+        let (reason, status) = stream.serve(&mut self.requests, first, &self.handle).await;
         tracing::debug!(stream = self.id, %reason, "Stream ended.");
         self.closing.reason = reason;
         status
@@ -335,7 +312,7 @@ fn renewed(question: &mut Option<Box<Question>>) -> impl Future<Output = ()> {
 }
 
 impl<S: Session> Stream<'_, S> {
-    async fn serve<P: Protocol, B>(
+    async fn serve<B>(
         &mut self,
         requests: &mut Messages<B>,
         first: Box<First>,
@@ -371,7 +348,7 @@ impl<S: Session> Stream<'_, S> {
                         Err(status) if is_transport_error(&status) => return (CloseReason::Client(format!(": {}", status.message())), None),
                         Err(status) => return (CloseReason::Refused(status.message().to_owned()), Some(status)),
                     };
-                    if let Err(end) = self.on_message::<P>(&message) {
+                    if let Err(end) = self.on_message(&message) {
                         return end;
                     }
                 }
@@ -469,16 +446,17 @@ impl<S: Session> Stream<'_, S> {
         Response::new(Variant::Delta, out, &self.options.identifier)
     }
 
-    fn on_message<P: Protocol>(&mut self, message: &Bytes) -> Result<(), End> {
+    fn on_message(&mut self, message: &Bytes) -> Result<(), End> {
         let unreadable = |status: Status| {
             (
                 CloseReason::Refused(status.message().to_owned()),
                 Some(status),
             )
         };
-        let (node, request) = P::read(message.clone()).map_err(unreadable)?;
+        let variant = self.machine.variant;
+        let (node, request) = read_request(variant, message.clone()).map_err(unreadable)?;
         self.check_node(node)?;
-        if P::VARIANT != Variant::Delta || &*request.type_url != REPORT_TYPE {
+        if variant != Variant::Delta || &*request.type_url != REPORT_TYPE {
             return self.on_request(request);
         }
         let report = decode::<ReportRequest>(message.clone())
@@ -702,6 +680,7 @@ mod tests {
             .chain(tokio_stream::pending());
         let incoming = Incoming {
             id: 1,
+            variant: Variant::Delta,
             requests: intake().messages(http_body_util::StreamBody::new(requests)),
             credential: Ok(None),
             peer: None,
@@ -713,7 +692,7 @@ mod tests {
             write_timeout: Duration::from_secs(30),
             ..Options::default()
         });
-        let task = tokio::spawn(run::<Delta, Large, _>(source, options, incoming, responses));
+        let task = tokio::spawn(run(source, options, incoming, responses));
         // A piece of 16 KiB every 20 s: the whole takes longer than the limit.
         let mut bytes = 0;
         while bytes < 100 << 10 {
@@ -749,13 +728,14 @@ mod tests {
         let requests = intake().messages(http_body_util::Empty::<Bytes>::new());
         let incoming = Incoming {
             id: 1,
+            variant: Variant::Delta,
             requests,
             credential: Ok(None),
             peer: None,
             revision: None,
             permit: None,
         };
-        let task = run::<Delta, Nowhere, _>(Arc::new(Nowhere), Arc::default(), incoming, pipe().0);
+        let task = run(Arc::new(Nowhere), Arc::default(), incoming, pipe().0);
         let size = std::mem::size_of_val(&task);
         assert!(size <= 2048, "the task of a stream has {size} bytes");
     }

@@ -59,7 +59,7 @@ impl Machine {
                 .is_some_and(|pending| pending.removals.iter().all(|name| &**name != MANIFEST));
             keeps_manifest && t.has_or_is_sent(MANIFEST)
         });
-        !has_older_pages || (removes && waited < self.limits.warming_limit)
+        !has_older_pages || (removes && waited < self.options.warming_limit)
     }
 
     /// Whether pages may be removed. The whole catalogue goes only after what replaces it.

@@ -34,7 +34,7 @@ struct Sidecar {
 impl Sidecar {
     fn subscribed(types: &[&str]) -> Sidecar {
         let mut sidecar = Sidecar {
-            machine: Machine::new(Variant::Delta, Limits::from(&Options::default())),
+            machine: Machine::new(Variant::Delta, Arc::default()),
             now: Instant::now(),
             replica: Replica::default(),
         };

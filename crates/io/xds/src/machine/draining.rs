@@ -158,9 +158,9 @@ impl Machine {
     /// How long listeners and routes wait for the clusters that they name.
     pub(super) fn warming_limit(&self) -> Duration {
         if *self.inherited_clusters() == InheritedClusters::InUse {
-            self.limits.warming_limit.max(INHERITED_WARMING_LIMIT)
+            self.options.warming_limit.max(INHERITED_WARMING_LIMIT)
         } else {
-            self.limits.warming_limit
+            self.options.warming_limit
         }
     }
 
@@ -224,7 +224,7 @@ impl Machine {
 
     /// When even a busy Envoy has sent the first request of each type, if clusters wait for that.
     pub(super) fn first_requests_deadline(&self) -> Option<Instant> {
-        let until = self.settle_until? + self.limits.warming_limit;
+        let until = self.settle_until? + self.options.warming_limit;
         self.has_unknown_clusters().then_some(until)
     }
 }

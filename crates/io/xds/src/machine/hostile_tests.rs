@@ -9,10 +9,10 @@ use crate::{
 use proptest::prelude::*;
 use std::collections::HashMap;
 
-fn limits() -> Limits {
-    Limits {
+fn limits() -> Options {
+    Options {
         max_names: 6,
-        ..Limits::from(&Options::default())
+        ..Options::default()
     }
 }
 
@@ -100,7 +100,7 @@ fn names(picked: &[usize]) -> Vec<String> {
 }
 
 fn run(variant: Variant, ops: Vec<Op>) -> Result<(), TestCaseError> {
-    let mut m = Machine::new(variant, limits());
+    let mut m = Machine::new(variant, limits().into());
     let mut now = Instant::now();
     let mut outstanding: HashMap<Arc<str>, String> = HashMap::new();
     let mut used = BTreeSet::new();
@@ -238,7 +238,7 @@ proptest! {
 
 #[test]
 fn too_many_types() {
-    let mut m = Machine::new(Variant::Delta, limits());
+    let mut m = Machine::new(Variant::Delta, limits().into());
     let update = Update::Difference {
         subscribe: vec![],
         unsubscribe: vec![],

@@ -15,15 +15,20 @@ use std::collections::{HashMap, VecDeque};
 /// Longer than any test: the client always asks for endpoints, its clusters always warm up, and
 /// what it rejects stays invalid.
 const NEVER: Duration = Duration::from_secs(100_000);
-const LIMITS: Limits = Limits {
-    max_names: 100,
-    nack_backoff: Duration::from_secs(5),
-    nack_retry: NEVER,
-    endpoint_grace: NEVER,
-    warming_grace: Duration::from_secs(1),
-    warming_limit: NEVER,
-    ack_timeout: Duration::from_secs(60),
-};
+
+fn limits() -> Options {
+    Options {
+        max_names: 100,
+        nack_backoff: Duration::from_secs(5),
+        nack_retry: NEVER,
+        endpoint_grace: NEVER,
+        warming_grace: Duration::from_secs(1),
+        warming_limit: NEVER,
+        ack_timeout: Duration::from_secs(60),
+        ..Options::default()
+    }
+}
+
 const CLUSTERS: [&str; 4] = ["ca", "cb", "cc", "cd"];
 const LISTENERS: [&str; 3] = ["la", "lb", "lc"];
 /// Content that the client rejects.
@@ -157,7 +162,7 @@ impl Sim {
     fn new(variant: Variant) -> Self {
         let mut sim = Sim {
             variant,
-            machine: Machine::new(variant, LIMITS),
+            machine: Machine::new(variant, limits().into()),
             now: Instant::now(),
             to_client: VecDeque::new(),
             to_server: VecDeque::new(),

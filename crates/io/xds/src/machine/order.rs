@@ -66,7 +66,7 @@ impl Machine {
         {
             return Release::Everything;
         }
-        if waited < self.limits.warming_grace {
+        if waited < self.options.warming_grace {
             return Release::Nothing;
         }
         let cold = self.cold_clusters(snapshot);

@@ -25,7 +25,7 @@ type Entry = (&'static str, &'static str, &'static str);
 impl Client {
     fn subscribed(variant: Variant, version: &str) -> Client {
         let mut client = Client {
-            machine: Machine::new(variant, Limits::from(&Options::default())),
+            machine: Machine::new(variant, Arc::default()),
             now: Instant::now(),
             has: BTreeMap::new(),
         };
@@ -316,7 +316,7 @@ const NEW_ROUTE: [Entry; 2] = [(CLUSTER, "new", "new"), (LISTENER, "out", "\x03n
 impl Client {
     /// An Envoy that has the cluster `old` from another control plane.
     fn reconnected(variant: Variant) -> Client {
-        let machine = Machine::new(variant, Limits::from(&Options::default()));
+        let machine = Machine::new(variant, Arc::default());
         let mut client = Client {
             machine: machine.with_drain_time(Some(DRAIN_TIME)),
             now: Instant::now(),
