@@ -2,7 +2,7 @@
 
 use crate::net::{exchange, within};
 use bytes::Bytes;
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{io, net::IpAddr, path::PathBuf, time::Duration};
 use tokio::net::{TcpStream, UnixStream};
 
 /// Longest answer, in bytes: the metrics of a proxy with a thousand destinations fit.
@@ -38,6 +38,15 @@ pub async fn fetch(
         }
     })
     .await
+}
+
+/// Whether [`fetch`] has failed because nobody listens.
+pub fn is_closed(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref().map(io::Error::kind);
+    matches!(
+        kind,
+        Some(io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+    )
 }
 
 /// Sends a request without a body, and returns only the status.

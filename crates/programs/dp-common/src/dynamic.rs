@@ -8,7 +8,7 @@ use crate::{
 };
 use http::{HeaderValue, StatusCode};
 use serde::de::DeserializeOwned;
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,13 +63,6 @@ impl Source {
         let request = etag.iter().fold(http::Request::get(path), |request, etag| {
             request.header("if-none-match", etag)
         });
-        // Envoy has the listener only while there is some document.
-        let is_closed = |e: &io::Error| {
-            matches!(
-                e.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
-            )
-        };
         match admin::fetch(&AdminAddress::Pipe(self.socket.clone()), request, TIMEOUT).await {
             Ok(answer) if answer.status() == StatusCode::OK => {
                 *etag = answer.headers().get("etag").cloned();
@@ -83,7 +76,8 @@ impl Source {
             Ok(answer) if answer.status() != StatusCode::NOT_FOUND => {
                 anyhow::bail!("Envoy returned {}", answer.status())
             }
-            Err(e) if !e.downcast_ref().is_some_and(is_closed) => return Err(e),
+            // Envoy has the listener only while there is some document.
+            Err(e) if !admin::is_closed(&e) => return Err(e),
             _ => {
                 *etag = None;
                 to.send_if_modified(|document| document.take().is_some());

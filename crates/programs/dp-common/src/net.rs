@@ -64,15 +64,22 @@ pub fn listen_at(path: &Path) -> anyhow::Result<UnixListener> {
     UnixListener::bind(path).with_context(failed)
 }
 
-/// Answers the HTTP/1 requests of a connection.
-pub fn serve_http<F: Future<Output = Response<Full<Bytes>>> + Send + 'static>(
-    stream: impl Stream,
-    answer: impl Fn(Request<Incoming>) -> F + Send + 'static,
-) -> BoxFuture<'static, anyhow::Result<()>> {
-    serve_boxed(
-        Box::new(stream),
-        Box::new(move |request| answer(request).boxed()),
-    )
+/// Answers the HTTP/1 requests of all connections, until dropped.
+pub async fn serve_http<S: Stream, A, Accepted, Answered>(
+    accept: impl Fn() -> Accepted,
+    answer: impl Fn(Request<Incoming>) -> Answered + Clone + Send + 'static,
+) where
+    Accepted: Future<Output = io::Result<(S, A)>>,
+    Answered: Future<Output = Response<Full<Bytes>>> + Send + 'static,
+{
+    let serve = move |stream: S| {
+        let answer = answer.clone();
+        serve_boxed(
+            Box::new(stream),
+            Box::new(move |request| answer(request).boxed()),
+        )
+    };
+    accept_all(accept, serve).await;
 }
 
 type HttpHandler = dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Full<Bytes>>> + Send;

@@ -5,6 +5,16 @@ use crate::{
     question::{self, Question},
     window::Verdict,
 };
+use envoy_types::pb::{
+    envoy::{
+        config::core::v3::HeaderValue,
+        service::ratelimit::v3::{
+            RateLimitResponse,
+            rate_limit_response::{DescriptorStatus, RateLimit},
+        },
+    },
+    google::protobuf,
+};
 use ikada_dp_common::{
     grpc::{self, Code},
     net::{collect, within},
@@ -35,50 +45,6 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct RateLimitResponse {
-    #[prost(int32, tag = "1")]
-    code: i32,
-    #[prost(message, repeated, tag = "2")]
-    statuses: Vec<Status>,
-    #[prost(message, repeated, tag = "3")]
-    response_headers: Vec<Header>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Status {
-    #[prost(int32, tag = "1")]
-    code: i32,
-    #[prost(message, optional, tag = "2")]
-    limit: Option<Rate>,
-    #[prost(uint32, tag = "3")]
-    remaining: u32,
-    #[prost(message, optional, tag = "4")]
-    until_reset: Option<Seconds>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Rate {
-    #[prost(uint32, tag = "1")]
-    num: u32,
-    #[prost(int32, tag = "2")]
-    unit: i32,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Seconds {
-    #[prost(uint64, tag = "1")]
-    seconds: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Header {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(string, tag = "2")]
-    value: String,
-}
-
 fn answer(question: &Question, verdicts: &[Verdict]) -> RateLimitResponse {
     let code = |is_allowed| if is_allowed { 1 } else { 2 };
     let statuses = question
@@ -89,16 +55,19 @@ fn answer(question: &Question, verdicts: &[Verdict]) -> RateLimitResponse {
             let unit = [(1000, 1), (60_000, 2), (3_600_000, 3), (86_400_000, 4)]
                 .into_iter()
                 .find(|(length, _)| *length == counter.limit.interval);
-            Status {
+            DescriptorStatus {
                 code: code(verdict.is_allowed),
-                limit: Some(Rate {
-                    num: counter.limit.num,
+                current_limit: Some(RateLimit {
+                    name: String::new(),
+                    requests_per_unit: counter.limit.num,
                     unit: unit.map_or(0, |(_, unit)| unit),
                 }),
-                remaining: verdict.remaining,
-                until_reset: Some(Seconds {
-                    seconds: verdict.reset.div_ceil(1000),
+                limit_remaining: verdict.remaining,
+                duration_until_reset: Some(protobuf::Duration {
+                    seconds: verdict.reset.div_ceil(1000).cast_signed(),
+                    nanos: 0,
                 }),
+                quota: None,
             }
         });
     let wait = verdicts
@@ -106,14 +75,18 @@ fn answer(question: &Question, verdicts: &[Verdict]) -> RateLimitResponse {
         .filter(|verdict| !verdict.is_allowed)
         .map(|verdict| verdict.reset.div_ceil(1000))
         .max();
-    let retry_after = wait.filter(|_| !question.is_shadow).map(|seconds| Header {
-        key: "retry-after".to_owned(),
-        value: seconds.to_string(),
-    });
+    let retry_after = wait
+        .filter(|_| !question.is_shadow)
+        .map(|seconds| HeaderValue {
+            key: "retry-after".to_owned(),
+            value: seconds.to_string(),
+            ..Default::default()
+        });
     RateLimitResponse {
-        code: code(wait.is_none()),
+        overall_code: code(wait.is_none()),
         statuses: statuses.collect(),
-        response_headers: retry_after.into_iter().collect(),
+        response_headers_to_add: retry_after.into_iter().collect(),
+        ..Default::default()
     }
 }
 

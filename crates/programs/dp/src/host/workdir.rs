@@ -169,11 +169,7 @@ impl WorkDir {
     /// The path of a [socket](WorkDir::socket) in the work directory of another process.
     pub fn socket_in(directory: &Path, name: &str) -> PathBuf {
         let mut path = directory.join(name).display().to_string();
-        let mut end = path.len().min(98);
-        while !path.is_char_boundary(end) {
-            end -= 1;
-        }
-        path.truncate(end);
+        path.truncate(path.floor_char_boundary(98));
         PathBuf::from(path + ".sock")
     }
 }

@@ -40,6 +40,7 @@ use std::{
     process::Stdio,
     time::{Duration, Instant, SystemTime},
 };
+use tokio::time::timeout;
 
 const LOG_TARGET: &str = "ikada_dp::handover";
 
@@ -248,7 +249,8 @@ impl Handover {
             .env_remove("NOTIFY_SOCKET")
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let output = tokio::time::timeout(CHECK_TIMEOUT.min(time_left(&self.dir)), check.output())
+        let step_limit = || CHECK_TIMEOUT.min(time_left(&self.dir));
+        let output = timeout(step_limit(), check.output())
             .await
             .context("the new program did not finish its check")?;
         let output = output.with_context(|| format!("cannot run {}", self.program.display()))?;
@@ -267,25 +269,18 @@ impl Handover {
                 }
             );
         }
-        let _without_catalogue = if reads_catalogue.exists() {
+        let _without_first_use = if reads_catalogue.exists() {
             None
         } else {
-            tokio::time::timeout(
-                CHECK_TIMEOUT.min(time_left(&self.dir)),
-                driver.leave_catalogue(),
-            )
-            .await
-            .context("the control plane has not sent all services, which the new program needs")?
-        };
-        let _on_detour = if reads_catalogue.exists() {
-            None
-        } else {
-            tokio::time::timeout(
-                CHECK_TIMEOUT.min(time_left(&self.dir)),
-                driver.switch_to_detour(),
-            )
-            .await
-            .context("Envoy does not yet hold connections as the new program expects")?
+            let without_catalogue = timeout(step_limit(), driver.leave_catalogue())
+                .await
+                .context(
+                    "the control plane has not sent all services, which the new program needs",
+                )?;
+            let on_detour = timeout(step_limit(), driver.switch_to_detour())
+                .await
+                .context("Envoy does not yet hold connections as the new program expects")?;
+            Some((on_detour, without_catalogue))
         };
         // The next program replaces the file only after its takeover.
         driver.flush().await;

@@ -340,6 +340,23 @@ impl Runner<'_> {
         }))
     }
 
+    /// Starts the parts for a proxy that was ready before the reload.
+    async fn prepare_in_reload(&self, plan: Plan) -> anyhow::Result<Prepared> {
+        let epoch = self.epoch();
+        let saved = self.saved.as_ref();
+        let prepared = prepare(
+            self.settings,
+            &self.binary,
+            &self.dir,
+            epoch,
+            Some(plan),
+            saved,
+        )
+        .await?;
+        prepared.readiness.inherit();
+        Ok(prepared)
+    }
+
     async fn take_over(
         &mut self,
         prepared: &Prepared,
@@ -392,16 +409,7 @@ impl Runner<'_> {
         old: Pid,
         kind: TakeoverKind,
     ) -> Result<Running, TakeoverError> {
-        let prepared = prepare(
-            self.settings,
-            &self.binary,
-            &self.dir,
-            self.epoch(),
-            Some(checked),
-            self.saved.as_ref(),
-        )
-        .await?;
-        prepared.readiness.inherit();
+        let prepared = self.prepare_in_reload(checked).await?;
         let taken = async {
             let served = match serving.bootstrap.envoy.admin() {
                 Some(admin) => takeover::active_config(admin)
@@ -470,16 +478,7 @@ impl Runner<'_> {
             Err(error) => error,
         };
         self.handover.iter_mut().for_each(Handover::step_back);
-        let prepared = prepare(
-            self.settings,
-            &self.binary,
-            &self.dir,
-            self.epoch(),
-            Some(serving),
-            self.saved.as_ref(),
-        )
-        .await?;
-        prepared.readiness.inherit();
+        let prepared = self.prepare_in_reload(serving).await?;
         prepared
             .readiness
             .set_admin_lost(matches!(prepared.admin(), Some(AdminAddress::Tcp(..))));

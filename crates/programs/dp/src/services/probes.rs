@@ -4,14 +4,15 @@
 //! only the probes that injection has listed, and tells nothing but whether they have passed.
 
 use anyhow::{Context, ensure};
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{Empty, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_dp_common::{
+    grpc,
     host::Family,
     logging::ThrottledWarning,
-    net::{HttpConnection, accept_all, collect, serve_http, within},
+    net::{HttpConnection, collect, serve_http, within},
     tasks::TaskSet,
 };
 use ikada_pki::tls::{Trust, client_config};
@@ -113,13 +114,8 @@ impl Prober {
 
     /// Serves until dropped.
     async fn serve(self: Arc<Self>, listener: TcpListener) {
-        let serve = |stream| {
-            let prober = self.clone();
-            serve_http(stream, move |request| {
-                prober.clone().answer(request.into_parts().0)
-            })
-        };
-        accept_all(|| listener.accept(), serve).await;
+        let answer = move |request: http::Request<_>| self.clone().answer(request.into_parts().0);
+        serve_http(|| listener.accept(), answer).await;
     }
 
     async fn answer(self: Arc<Self>, request: Parts) -> Response<Full<Bytes>> {
@@ -284,13 +280,9 @@ impl Prober {
         .await?;
         let mut driver = JoinSet::new();
         driver.spawn(connection);
-        let message = HealthCheckRequest {
+        let frame = grpc::framed(&HealthCheckRequest {
             service: service.to_owned(),
-        }
-        .encode_to_vec();
-        let mut frame = vec![0];
-        frame.put_u32(message.len().try_into()?);
-        frame.extend(message);
+        });
         let request = Request::post(format!(
             "http://{}/grpc.health.v1.Health/Check",
             SocketAddr::new(self.address, port)

@@ -9,7 +9,7 @@ use http_body_util::Full;
 use ikada_dp_common::{
     admin::{self, AdminAddress},
     dynamic::Latest,
-    net::{accept_all, serve_http},
+    net::serve_http,
     tasks::TaskSet,
 };
 use ikada_dp_opa::Authorizer;
@@ -305,13 +305,8 @@ fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
 }
 
 async fn serve(listener: TcpListener, readiness: Arc<Readiness>) {
-    let serve = |stream| {
-        let readiness = readiness.clone();
-        serve_http(stream, move |request| {
-            answer(request.uri().clone(), readiness.clone())
-        })
-    };
-    accept_all(|| listener.accept(), serve).await;
+    let answer = move |request: http::Request<_>| answer(request.uri().clone(), readiness.clone());
+    serve_http(|| listener.accept(), answer).await;
 }
 
 async fn answer(uri: http::Uri, readiness: Arc<Readiness>) -> Response<Full<Bytes>> {
@@ -372,11 +367,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(serve_http(stream, |_| async {
-                    Response::new(Full::from("DRAINING\n"))
-                }));
-            }
+            let answer = |_| async { Response::new(Full::from("DRAINING\n")) };
+            serve_http(|| listener.accept(), answer).await;
         });
         let mut tasks = TaskSet::default();
         let admin = AdminAddress::Tcp(address.ip(), address.port());

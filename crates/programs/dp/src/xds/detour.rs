@@ -12,12 +12,14 @@ use crate::{
     envoy::bootstrap::{EnvoyBootstrap, XdsMode, pipe_cluster, proxy_protocol_listener},
     host::workdir::WorkDir,
 };
+use envoy_types::pb::envoy::service::ratelimit::v3::{
+    RateLimitRequest, RateLimitResponse, rate_limit_response::Code,
+};
 use ikada_dp_common::{
     grpc::{self, Messages},
     net::within,
 };
 use ikada_first_use::{HOLD_CLUSTER, HOLD_TIMEOUT, NAME, RETURN_CLUSTER};
-use prost::Message;
 use serde_json::json;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::net::UnixListener;
@@ -29,35 +31,6 @@ pub const HOLD_SOCKET: &str = "kuma-hold";
 const RETURN_SOCKET: &str = "kuma-back";
 /// Envoy holds this many connections at a time, and closes further ones.
 const MAX_HELD: u32 = 4096;
-
-/// Only the first entry is read.
-#[derive(Clone, PartialEq, Message)]
-struct RateLimitRequest {
-    #[prost(message, repeated, tag = "2")]
-    descriptors: Vec<Descriptor>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Descriptor {
-    #[prost(message, repeated, tag = "1")]
-    entries: Vec<Entry>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Entry {
-    #[prost(string, tag = "2")]
-    value: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct RateLimitResponse {
-    #[prost(int32, tag = "1")]
-    code: i32,
-}
-
-const OK: RateLimitResponse = RateLimitResponse { code: 1 };
-/// Envoy closes the connection.
-const OVER_LIMIT: RateLimitResponse = RateLimitResponse { code: 2 };
 
 /// Adds the detour if Envoy gets its services on first use. All Envoys of a proxy share its
 /// sockets.
@@ -126,9 +99,13 @@ async fn answer(request: grpc::Request, driver: Arc<RelayDriver>) -> grpc::Respo
         );
         Ok(())
     };
-    let answer = within(HOLD_TIMEOUT, load)
+    // Envoy closes a connection that is over the limit.
+    let code = within(HOLD_TIMEOUT, load)
         .await
         .inspect_err(|e| tracing::debug!(target: LOG_TARGET, "a held connection is closed: {e:#}"))
-        .map_or(OVER_LIMIT, |()| OK);
-    grpc::unary(Ok(answer))
+        .map_or(Code::OverLimit, |()| Code::Ok);
+    grpc::unary(Ok(RateLimitResponse {
+        overall_code: code.into(),
+        ..Default::default()
+    }))
 }

@@ -8,7 +8,7 @@ use ikada_model::JsonExt;
 use ikada_net::backoff::Backoff;
 use ikada_relay::{ActiveConfig, ListenerStart};
 use serde_json::Value;
-use std::{cell::Cell, io, time::Duration};
+use std::{cell::Cell, time::Duration};
 
 const LOG_TARGET: &str = "ikada_dp::takeover::acceptance";
 
@@ -35,15 +35,9 @@ async fn get_json(admin: &AdminAddress, path: &str) -> anyhow::Result<Value> {
 
 /// Returns `None` if nobody listens on the admin API.
 pub async fn active_config(admin: &AdminAddress) -> anyhow::Result<Option<ActiveConfig>> {
-    let is_closed = |e: &io::Error| {
-        matches!(
-            e.kind(),
-            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
-        )
-    };
     let mut config = match get(admin, STATISTICS).await {
         Ok(statistics) => ActiveConfig::parse(&statistics),
-        Err(e) if e.downcast_ref().is_some_and(is_closed) => return Ok(None),
+        Err(e) if admin::is_closed(&e) => return Ok(None),
         Err(e) => return Err(e),
     };
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
 use ikada_dp_common::{
-    net::{accept_all, listen_at, serve_http},
+    net::{listen_at, serve_http},
     tasks::TaskSet,
 };
 use ikada_relay::RELOAD_GATE as NAME;
@@ -49,11 +49,7 @@ impl Gate {
         let mut task = TaskSet::default();
         let socket = listen_at(&server)?;
         task.spawn(async move {
-            let serve = |stream: tokio::net::UnixStream| {
-                let seen = seen.clone();
-                serve_http(stream, move |_| routes(seen.clone()))
-            };
-            accept_all(|| socket.accept(), serve).await;
+            serve_http(|| socket.accept(), move |_| routes(seen.clone())).await;
         });
         Ok(Gate {
             server,

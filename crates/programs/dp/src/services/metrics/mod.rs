@@ -14,10 +14,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, request::Parts};
 use http_body_util::Full;
-use ikada_dp_common::{
-    dynamic::Latest,
-    net::{accept_all, serve_http},
-};
+use ikada_dp_common::{dynamic::Latest, net::serve_http};
 use ikada_model::GoDuration;
 use scrape::{Scope, ScrapeRequest, Slot, VIA, beside};
 use selection::Selection;
@@ -160,13 +157,8 @@ impl Metrics {
 
     /// Answers Envoy until dropped.
     pub async fn serve(self: Arc<Self>, listener: UnixListener) {
-        let serve = |stream| {
-            let metrics = self.clone();
-            serve_http(stream, move |request| {
-                metrics.clone().answer(request.into_parts().0)
-            })
-        };
-        accept_all(|| listener.accept(), serve).await;
+        let answer = move |request: http::Request<_>| self.clone().answer(request.into_parts().0);
+        serve_http(|| listener.accept(), answer).await;
     }
 
     async fn answer(self: Arc<Self>, request: Parts) -> Response<Full<Bytes>> {

@@ -496,7 +496,7 @@ fn source_for(targets: &[SocketAddr]) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_dp_common::net::{accept_all, serve_http};
+    use ikada_dp_common::net::serve_http;
 
     fn respond(path: &str) -> http::Response<http_body_util::Full<bytes::Bytes>> {
         let redirect = |status: u16, to: &str| {
@@ -525,12 +525,10 @@ mod tests {
     async fn scraped(paths: &[&str], budget: usize) -> Vec<bool> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port().into();
-        let serve = |stream| {
-            serve_http(stream, |request| {
-                std::future::ready(respond(request.uri().path()))
-            })
+        let answer = |request: http::Request<hyper::body::Incoming>| {
+            std::future::ready(respond(request.uri().path()))
         };
-        tokio::spawn(async move { accept_all(|| listener.accept(), serve).await });
+        tokio::spawn(async move { serve_http(|| listener.accept(), answer).await });
         let applications: Vec<_> = paths
             .iter()
             .map(|path| Application {

@@ -20,7 +20,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use ikada_dp_common::{
     admin::{self, AdminAddress},
-    net::{Stream, accept_all, collect, serve_http, within},
+    net::{Stream, collect, serve_http, within},
 };
 use ikada_traffic::{
     send::{Counts, MAX_DURATION, Observation, Order, SIDECAR_BUSY},
@@ -108,11 +108,8 @@ async fn page(admin: &AdminAddress, path: &str) -> Result<Bytes> {
 impl Sender {
     /// Serves until dropped.
     async fn serve(self: Arc<Self>, listener: UnixListener) {
-        let serve = |stream| {
-            let sender = self.clone();
-            serve_http(stream, move |request| sender.clone().answer(request))
-        };
-        accept_all(|| listener.accept(), serve).await;
+        let answer = move |request| self.clone().answer(request);
+        serve_http(|| listener.accept(), answer).await;
     }
 
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Full<Bytes>> {
