@@ -192,6 +192,21 @@ pub(crate) fn empty_params() -> CertificateParams {
     params
 }
 
+/// Gives a certificate a new P-256 key, and signs it with that.
+pub(crate) fn self_signed(params: &CertificateParams) -> Result<PemPair> {
+    let key = key::p256()?;
+    Ok(PemPair {
+        cert_pem: params.self_signed(&key).map_err(crypto)?.pem(),
+        key_pem: key.serialize_pem(),
+    })
+}
+
+pub(crate) fn server_names(names: &[String], addresses: &[IpAddr]) -> Result<Vec<SanType>> {
+    let names = names.iter().map(|name| ascii(name).map(SanType::DnsName));
+    let addresses = addresses.iter().map(|ip| Ok(SanType::IpAddress(*ip)));
+    names.chain(addresses).collect()
+}
+
 /// Our own server certificate: self-signed P-256, empty subject, CA:TRUE (clients get it as their
 /// CA bundle), SANs as given, valid from five minutes before `now` for ten years. (Kuma makes an
 /// RSA key; the shape is otherwise its own.)
@@ -219,20 +234,8 @@ pub fn self_signed_server(
         KeyUsagePurpose::KeyCertSign,
     ];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    for name in hostnames {
-        params
-            .subject_alt_names
-            .push(SanType::DnsName(ascii(name)?));
-    }
-    params
-        .subject_alt_names
-        .extend(ips.iter().copied().map(SanType::IpAddress));
-    let key = key::p256()?;
-    let cert = params.self_signed(&key).map_err(crypto)?;
-    Ok(PemPair {
-        cert_pem: cert.pem(),
-        key_pem: key.serialize_pem(),
-    })
+    params.subject_alt_names = server_names(hostnames, ips)?;
+    self_signed(&params)
 }
 
 fn root(
@@ -260,14 +263,11 @@ fn root(
     if let Some(uri) = uri {
         params.subject_alt_names.push(SanType::URI(ascii(&uri)?));
     }
-    let (key, key_pem) = match rsa_bits {
-        0 => {
-            let key = key::p256()?;
-            let pem = key.serialize_pem();
-            (key, pem)
-        }
-        bits => key::rsa(bits)?,
-    };
+
+    if rsa_bits == 0 {
+        return self_signed(&params);
+    }
+    let (key, key_pem) = key::rsa(rsa_bits)?;
     let cert = params.self_signed(&key).map_err(crypto)?;
     Ok(PemPair {
         cert_pem: cert.pem(),
@@ -407,7 +407,7 @@ impl Ca {
         self.signer.sign(params, public_key)
     }
 
-    fn issue(&self, mut params: CertificateParams) -> Result<(String, String, String)> {
+    pub(crate) fn issue(&self, mut params: CertificateParams) -> Result<(String, String, String)> {
         let serial = random_serial();
         let hex = hex::encode(serial.to_bytes());
         params.serial_number = Some(serial);

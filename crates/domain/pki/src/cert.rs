@@ -101,13 +101,19 @@ fn ip(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
+pub(crate) fn x509(der: &[u8]) -> Result<X509Certificate<'_>> {
+    X509Certificate::from_der(der)
+        .map(|(_, certificate)| certificate)
+        .map_err(|e| Error::Certificate(e.to_string()))
+}
+
 /// Reads one DER certificate.
 ///
 /// # Errors
 /// [`Error::Certificate`] with the parser's reason.
 pub fn parse_certificate(der: &[u8]) -> Result<CertInfo> {
     let bad = |e: &dyn std::fmt::Display| Error::Certificate(e.to_string());
-    let (_, cert) = X509Certificate::from_der(der).map_err(|e| bad(&e))?;
+    let cert = x509(der)?;
     let constraints = cert.basic_constraints().map_err(|e| bad(&e))?;
     let usage = cert.key_usage().map_err(|e| bad(&e))?;
     let mut info = CertInfo {
@@ -157,11 +163,9 @@ pub(crate) fn bundle_der(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
 /// # Errors
 /// It has no certificate, or one that cannot be read.
 pub fn check_bundle(pem: &str) -> Result<()> {
-    bundle_der(pem)?.iter().try_for_each(|der| {
-        X509Certificate::from_der(der)
-            .map(drop)
-            .map_err(|e| Error::Certificate(e.to_string()))
-    })
+    bundle_der(pem)?
+        .iter()
+        .try_for_each(|der| x509(der).map(drop))
 }
 
 /// The certificates of a bundle of trusted CAs, without any key or other text beside them.
@@ -231,10 +235,7 @@ pub fn key_matches(cert_pem: &str, key_pem: &str) -> Result<bool> {
 /// does not load such a one as its own.
 pub fn forbids_handshakes(cert_pem: &str) -> bool {
     let chain = certificates_der(cert_pem).unwrap_or_default();
-    let Some((_, leaf)) = chain
-        .first()
-        .and_then(|der| X509Certificate::from_der(der).ok())
-    else {
+    let Some(Ok(leaf)) = chain.first().map(|der| x509(der)) else {
         return false;
     };
     let is_ec = leaf.public_key().algorithm.algorithm

@@ -2,14 +2,14 @@
 
 use crate::{
     Error, Result,
-    ca::{Ca, PemPair, crypto, empty_params, random_serial, seconds, set_ca_validity, validity},
+    ca::{Ca, PemPair, ascii, crypto, empty_params, random_serial, seconds, validity},
     cert::parse_certificate,
     key,
+    server::ikada_ca,
 };
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
-    ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
-    string::Ia5String,
+    CertificateParams, CertificateSigningRequestParams, ExtendedKeyUsagePurpose, IsCa,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
 };
 use rustls::pki_types::CertificateSigningRequestDer;
 use std::time::{Duration, SystemTime};
@@ -31,23 +31,7 @@ const MAX_REQUEST: usize = 4096;
 /// # Errors
 /// The library cannot sign; a clock before 1970.
 pub fn cluster_ca(cluster: &str, now: SystemTime) -> Result<PemPair> {
-    let mut params = empty_params();
-    set_ca_validity(&mut params, CLUSTER_CA_EXPIRY, now)?;
-    params.serial_number = Some(random_serial());
-    params
-        .distinguished_name
-        .push(DnType::OrganizationName, "Ikada");
-    params
-        .distinguished_name
-        .push(DnType::CommonName, format!("Ikada cluster {cluster}"));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = key::p256()?;
-    let cert = params.self_signed(&key).map_err(crypto)?;
-    Ok(PemPair {
-        cert_pem: cert.pem(),
-        key_pem: key.serialize_pem(),
-    })
+    ikada_ca(&format!("Ikada cluster {cluster}"), now)
 }
 
 /// A fresh P-256 key as PKCS#8 PEM.
@@ -126,9 +110,7 @@ impl Ca {
         validity(&mut params, now, SKEW, end)?;
         params.serial_number = Some(random_serial());
         params.use_authority_key_identifier_extension = true;
-        params.subject_alt_names = vec![SanType::URI(
-            Ia5String::try_from(uri).map_err(|_| Error::Name(uri.to_owned()))?,
-        )];
+        params.subject_alt_names = vec![SanType::URI(ascii(uri)?)];
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![

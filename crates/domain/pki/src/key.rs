@@ -1,6 +1,6 @@
 //! RSA and EC private keys and their encodings.
 
-use crate::{Error, Result};
+use crate::{Error, Result, private_key_der};
 use aws_lc_rs::{encoding::AsDer, rsa};
 use ikada_text::pem;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256};
@@ -74,9 +74,7 @@ pub(crate) fn rsa_public_of(private: &[u8]) -> Result<Vec<u8>> {
 
 /// Any private key in PEM (PKCS#8, PKCS#1, SEC 1) ready to sign certificates.
 pub(crate) fn signing_key(pem: &str) -> Result<KeyPair> {
-    let der =
-        PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::NoPem("private key"))?;
-    KeyPair::try_from(&der).map_err(|e| Error::Key(e.to_string()))
+    KeyPair::try_from(&private_key_der(pem)?).map_err(|e| Error::Key(e.to_string()))
 }
 
 /// PEM of a private key under the label that fits its encoding.

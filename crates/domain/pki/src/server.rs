@@ -3,20 +3,18 @@
 
 use crate::{
     Error, PemPair, Result,
-    ca::{Ca, crypto, empty_params, random_serial, set_ca_validity, validity},
-    cert::certificates_der,
+    ca::{Ca, empty_params, random_serial, self_signed, server_names, set_ca_validity, validity},
+    cert::{certificates_der, x509},
     cluster::CLUSTER_CA_EXPIRY,
     key,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
-    SanType, string::Ia5String,
 };
 use std::{
     net::IpAddr,
     time::{Duration, SystemTime},
 };
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// How far before `now` these certificates start, against skewed clocks of proxies.
 const SKEW: Duration = Duration::from_secs(3600);
@@ -42,14 +40,13 @@ fn ca_params(organization: &str, common_name: &str) -> CertificateParams {
 /// # Errors
 /// The library cannot sign; a clock before 1970.
 pub fn server_ca(name: &str, now: SystemTime) -> Result<PemPair> {
-    let mut params = ca_params("Ikada", &format!("Ikada servers {name}"));
+    ikada_ca(&format!("Ikada servers {name}"), now)
+}
+
+pub(crate) fn ikada_ca(common_name: &str, now: SystemTime) -> Result<PemPair> {
+    let mut params = ca_params("Ikada", common_name);
     set_ca_validity(&mut params, CLUSTER_CA_EXPIRY, now)?;
-    let key = key::p256()?;
-    let cert = params.self_signed(&key).map_err(crypto)?;
-    Ok(PemPair {
-        cert_pem: cert.pem(),
-        key_pem: key.serialize_pem(),
-    })
+    self_signed(&params)
 }
 
 impl Ca {
@@ -74,24 +71,11 @@ impl Ca {
         }
         let mut params = empty_params();
         validity(&mut params, now, SKEW, end)?;
-        params.serial_number = Some(random_serial());
-        params.use_authority_key_identifier_extension = true;
-        for name in names {
-            params.subject_alt_names.push(SanType::DnsName(
-                Ia5String::try_from(name.as_str()).map_err(|_| Error::Name(name.clone()))?,
-            ));
-        }
-        params
-            .subject_alt_names
-            .extend(addresses.iter().copied().map(SanType::IpAddress));
-        params.is_ca = IsCa::ExplicitNoCa;
+        params.subject_alt_names = server_names(names, addresses)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = key::p256()?;
-        Ok(PemPair {
-            cert_pem: self.sign(&params, &key)?,
-            key_pem: key.serialize_pem(),
-        })
+        let (cert_pem, key_pem, _) = self.issue(params)?;
+        Ok(PemPair { cert_pem, key_pem })
     }
 
     /// A second certificate for the key of `other`, a [`server_ca`], issued by this CA. Sent along
@@ -101,10 +85,9 @@ impl Ca {
     /// # Errors
     /// `other` is damaged, or one of them has ended.
     pub fn vouch_for(&self, other: &PemPair, now: SystemTime) -> Result<String> {
-        let bad = |e: &dyn std::fmt::Display| Error::Certificate(e.to_string());
         let chain = certificates_der(&other.cert_pem)?;
         let der = chain.first().ok_or(Error::NoPem("certificate"))?;
-        let (_, cert) = X509Certificate::from_der(der).map_err(|e| bad(&e))?;
+        let cert = x509(der)?;
         let organization = cert
             .subject()
             .iter_organization()
@@ -121,7 +104,7 @@ impl Ca {
             .not_after
             .min(self.info().not_after);
         if end <= now {
-            return Err(bad(&"it has ended"));
+            return Err(Error::Certificate("it has ended".to_owned()));
         }
         let mut params = ca_params(organization, common_name);
         validity(&mut params, now, SKEW, end)?;

@@ -1,12 +1,12 @@
 //! Issues a certificate that nobody gets, and verifies it as a proxy would, to find a provided CA
 //! that would break mTLS before it is stored.
 
-use crate::{Ca, Error, Result, certificates_der};
+use crate::{Ca, Error, Result, cert::x509, certificates_der};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, SystemTime},
 };
-use x509_parser::prelude::{FromDer, GeneralName, GeneralSubtree, X509Certificate};
+use x509_parser::prelude::{GeneralName, GeneralSubtree};
 
 /// Checks the issuer, the signature and the name constraints of a trial certificate for a proxy of
 /// this mesh. Dates are not checked.
@@ -29,8 +29,8 @@ pub fn verify_trial_certificate(cert_pem: &str, key_pem: &str, mesh: &str) -> Re
     let (Some(leaf_der), Some(ca_der)) = (leaves.first(), authorities.first()) else {
         return Err(Error::NoPem("certificate"));
     };
-    let leaf = parse(leaf_der)?;
-    let ca = parse(ca_der)?;
+    let leaf = x509(leaf_der)?;
+    let ca = x509(ca_der)?;
     if leaf.issuer().as_raw() != ca.subject().as_raw() {
         return Err(Error::Trial(
             "its issuer is not the subject of the CA".to_owned(),
@@ -59,12 +59,6 @@ pub fn verify_trial_certificate(cert_pem: &str, key_pem: &str, mesh: &str) -> Re
         }
     }
     Ok(())
-}
-
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
-    X509Certificate::from_der(der)
-        .map(|(_, certificate)| certificate)
-        .map_err(|e| Error::Certificate(e.to_string()))
 }
 
 fn uri_hosts<'a>(subtrees: &Option<Vec<GeneralSubtree<'a>>>) -> Vec<&'a str> {

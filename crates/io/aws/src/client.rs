@@ -4,11 +4,11 @@ use crate::{Environment, Request};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use ikada_net::{
-    http_client::read_body,
+    http_client::{read_body, system_cas},
     outgoing::{Redirects, Route, Rules},
     retry::Retries,
 };
-use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
+use ikada_pki::tls::{Trust, client_config};
 use reqwest::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 use std::{
@@ -97,9 +97,7 @@ impl Client {
         match self.env.setting("AWS_CA_BUNDLE", "ca_bundle")? {
             Some(path) => ikada_fs::read_text(path.as_ref())
                 .with_context(|| format!("cannot read AWS_CA_BUNDLE or ca_bundle, {path}")),
-            None => SYSTEM_CA_PATHS
-                .iter()
-                .find_map(|path| std::fs::read_to_string(path).ok())
+            None => system_cas()
                 .context("this system has no trusted CAs: install them or set AWS_CA_BUNDLE"),
         }
     }

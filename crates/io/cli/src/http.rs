@@ -2,7 +2,7 @@
 
 use anyhow::{Context, bail};
 use ikada_net::outgoing::{Redirects, Route, Rules};
-use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
+use ikada_pki::tls::{Trust, client_config};
 use std::{path::Path, time::Duration};
 
 /// One name may stand for all nodes of a cluster, and its addresses share this time.
@@ -28,19 +28,9 @@ pub fn trust_pem(trust: &ServerTrust) -> anyhow::Result<Option<String>> {
     if let Some(pem) = &trust.ca_pem {
         return Ok(Some(pem.clone()));
     }
-    // On Windows these paths lead to folders that any user may create.
-    for path in SYSTEM_CA_PATHS
-        .iter()
-        .map(Path::new)
-        .filter(|p| cfg!(unix) && p.exists())
-    {
-        if let Ok(pem) = std::fs::read_to_string(path) {
-            return Ok(Some(pem));
-        }
-    }
-    bail!(
+    ikada_net::http_client::system_cas().map(Some).context(
         "this system has no CA bundle to verify the control plane's certificate: set \
-         --ca-cert-file, or --skip-verify to skip verification"
+         --ca-cert-file, or --skip-verify to skip verification",
     )
 }
 

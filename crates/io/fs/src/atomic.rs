@@ -41,6 +41,7 @@ pub fn write_with(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -
     #[cfg(unix)]
     use {atomic_write_file::unix::OpenOptionsExt as _, std::os::unix::fs::OpenOptionsExt as _};
 
+    // Preserving the owner would also call `fchown`, which the node's systemd unit forbids.
     let options = &mut AtomicWriteFile::options();
     #[cfg(unix)]
     options

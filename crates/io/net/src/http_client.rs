@@ -1,9 +1,10 @@
-//! Helpers for the clients of [`outgoing`](crate::outgoing): another address after a failure, and
-//! bounded responses.
+//! Helpers for the clients of [`outgoing`](crate::outgoing): the system's CAs, another address
+//! after a failure, and bounded responses.
 
 use crate::lookup;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use ikada_pki::tls::SYSTEM_CA_PATHS;
 use reqwest::{
     ClientBuilder,
     dns::{Addrs, Name, Resolve, Resolving},
@@ -13,6 +14,22 @@ use std::{
     net::SocketAddr,
     sync::Arc,
 };
+
+/// Returns the operating system's bundle of trusted CAs, in PEM.
+pub fn system_cas() -> Option<String> {
+    // On Windows these paths lead to folders that any user may create.
+    if cfg!(windows) {
+        return None;
+    }
+    SYSTEM_CA_PATHS
+        .iter()
+        .find_map(|path| std::fs::read_to_string(path).ok())
+}
+
+/// Returns an error and all its causes, because a client's own message hides them.
+pub fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    Vec::from_iter(anyhow::Chain::new(error).map(ToString::to_string)).join(": ")
+}
 
 /// Makes a client start with another address of a name after each failure. A server that accepts
 /// connections and then hangs or fails would otherwise get every retry.

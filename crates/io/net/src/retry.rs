@@ -79,10 +79,10 @@ mod tests {
     async fn only_what_had_no_effect_is_repeated() {
         assert_eq!(delays(Method::POST, 429, None).await.len(), 3);
         assert_eq!(delays(Method::GET, 503, Some("0")).await.len(), 3);
-        assert_eq!(delays(Method::POST, 503, Some("0")).await, []);
-        assert_eq!(delays(Method::PUT, 504, Some("0")).await, []);
-        assert_eq!(delays(Method::GET, 503, None).await, []);
-        assert_eq!(delays(Method::GET, 403, Some("0")).await, []);
+        assert!(delays(Method::POST, 503, Some("0")).await.is_empty());
+        assert!(delays(Method::PUT, 504, Some("0")).await.is_empty());
+        assert!(delays(Method::GET, 503, None).await.is_empty());
+        assert!(delays(Method::GET, 403, Some("0")).await.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -94,7 +94,7 @@ mod tests {
             "99999999999999999999999",
             "Fri, 31 Dec 9999 23:59:59 GMT",
         ] {
-            assert_eq!(throttled(far).await, [], "{far}");
+            assert!(throttled(far).await.is_empty(), "{far}");
         }
         for now in ["Sun, 06 Nov 1994 08:49:37 GMT", "soon", "-1"] {
             assert_eq!(throttled(now).await.len(), 3, "{now}");

@@ -1,6 +1,7 @@
 //! Why an export fails.
 
 use http::StatusCode;
+use ikada_net::http_client::with_causes;
 use std::{error::Error, io, path::PathBuf, time::Duration};
 
 /// The names of gRPC's status codes, from 0.
@@ -49,13 +50,6 @@ impl ExportError {
     pub(crate) fn transport(error: reqwest::Error) -> ExportError {
         ExportError::Transport(error.without_url().into())
     }
-}
-
-fn with_causes(error: &(dyn Error + 'static)) -> String {
-    std::iter::successors(Some(error), |&error| error.source())
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
 }
 
 /// Why the TLS configuration cannot be built.

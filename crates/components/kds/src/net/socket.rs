@@ -18,7 +18,7 @@ use ikada_net::{
     outgoing::Route,
     proxy::{Proxy, ProxyError},
 };
-use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
+use ikada_pki::tls::{Trust, client_config};
 use ikada_zone_state::zones::GlobalAccess;
 use parking_lot::Mutex;
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
@@ -50,9 +50,7 @@ pub(super) fn trusted_bundle(access: &GlobalAccess) -> String {
         return access.ca_pem.clone();
     }
 
-    let mut paths = SYSTEM_CA_PATHS.iter();
-    let of_system = paths.find_map(|path| std::fs::read_to_string(path).ok());
-    of_system.unwrap_or_default()
+    ikada_net::http_client::system_cas().unwrap_or_default()
 }
 
 /// Tries the addresses of a name in a random order, because an unfit node still accepts TCP.
@@ -206,7 +204,7 @@ impl GlobalDialer<'_> {
         peer: Option<SocketAddr>,
     ) -> Result<GlobalSocket, LinkError> {
         let activity = Activity::default();
-        let tcp = Metered(tcp, activity.clone());
+        let tcp = activity.meter(tcp);
 
         let stream = if self.address.is_secure {
             let tls = activity.unless_silent(self.limit, self.handshake(tcp));

@@ -26,14 +26,17 @@ struct Clients {
 /// The text has no certificate that can be read.
 pub fn client_verifier(bundle: &str) -> Result<Arc<dyn ClientCertVerifier>> {
     let own = bundle_der(bundle)?;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(own.iter().cloned());
+    let webpki = webpki_verifier(own.clone())?;
+    Ok(Arc::new(Clients { own, webpki }))
+}
+
+fn webpki_verifier(roots: Vec<CertificateDer<'static>>) -> Result<Arc<dyn ClientCertVerifier>> {
+    let mut anchors = RootCertStore::empty();
+    anchors.add_parsable_certificates(roots);
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let webpki = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    Ok(Arc::new(Clients {
-        own,
-        webpki: webpki.map_err(|e| Error::Certificate(e.to_string()))?,
-    }))
+    WebPkiClientVerifier::builder_with_provider(Arc::new(anchors), provider)
+        .build()
+        .map_err(|e| Error::Certificate(e.to_string()))
 }
 
 /// Whether Envoy takes a chain (PEM, leaf first) for one of a trust domain with this bundle: it has
@@ -50,12 +53,7 @@ pub fn check_member(bundle: &str, chain: &str, now: SystemTime) -> Result<()> {
         return Err(bad(&"no root CA is trusted: one that signed itself has \
                          to be among the trusted certificates"));
     }
-    let mut anchors = RootCertStore::empty();
-    anchors.add_parsable_certificates(roots);
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(anchors), provider)
-        .build()
-        .map_err(|e| bad(&e))?;
+    let verifier = webpki_verifier(roots)?;
     let mut chain = bundle_der(chain)?.into_iter();
     let leaf = chain.next().ok_or(Error::NoPem("certificate"))?;
     let links: Vec<_> = chain.chain(links).collect();

@@ -8,8 +8,11 @@ use super::{
     jwt::{JwtError, PublicKey, signed_claims},
 };
 use ikada_model::JsonExt;
-use ikada_net::outgoing::{Redirects, Route, Rules, is_downgrade};
-use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
+use ikada_net::{
+    http_client::{read_body, system_cas, with_causes},
+    outgoing::{Redirects, Route, Rules, is_downgrade},
+};
+use ikada_pki::tls::{Trust, client_config};
 use parking_lot::Mutex;
 use reqwest::{
     RequestBuilder, StatusCode, Url,
@@ -18,7 +21,6 @@ use reqwest::{
 use serde::Deserialize;
 use serde_json::Value;
 use std::{
-    error::Error,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -116,11 +118,6 @@ pub(super) fn secure_url(text: &str) -> Result<Url, UrlError> {
     }
 }
 
-fn with_causes(error: &dyn Error) -> String {
-    let causes = std::iter::successors(Some(error), |&error| error.source());
-    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
-}
-
 fn unavailable(error: reqwest::Error) -> LoginError {
     LoginError::Unavailable(with_causes(&error))
 }
@@ -146,21 +143,14 @@ impl Answer {
             .map_err(|error| {
                 LoginError::Unavailable(format!("cannot call {url}: {}", with_causes(&error)))
             })?;
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
-            body.extend_from_slice(&chunk);
-            if body.len() > MAX_ANSWER {
-                return Err(LoginError::Unavailable(format!(
-                    "the answer of {} is larger than 1 MiB",
-                    response.url()
-                )));
-            }
-        }
+        let body = read_body(&mut response, MAX_ANSWER, |_| Ok(()))
+            .await
+            .map_err(|error| LoginError::Unavailable(format!("cannot read {url}: {error:#}")))?;
         Ok(Answer {
             url: response.url().clone(),
             status: response.status(),
             headers: response.headers().clone(),
-            body,
+            body: body.into(),
         })
     }
 
@@ -207,11 +197,7 @@ impl Issuer {
             name
         };
         let issuer = secure_url(first).map_err(|e| LoginError::Settings(e.to_string()))?;
-        let cas = ca_pem.or_else(|| {
-            SYSTEM_CA_PATHS
-                .iter()
-                .find_map(|path| std::fs::read_to_string(path).ok())
-        });
+        let cas = ca_pem.or_else(system_cas);
         let tls = match &cas {
             Some(pem) => client_config(Trust::Bundle(pem)),
             None if issuer.scheme() == "http" => client_config(Trust::Anything),

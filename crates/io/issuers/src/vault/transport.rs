@@ -10,11 +10,11 @@ use ikada_model::{
     mesh::external_ca::{VaultAuth, VaultServer},
 };
 use ikada_net::{
-    http_client::read_body,
+    http_client::{read_body, system_cas},
     lookup,
     outgoing::{Redirects, Route, Rules, is_downgrade},
 };
-use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
+use ikada_pki::tls::{Trust, client_config};
 use parking_lot::Mutex;
 use reqwest::{
     Client, Response, StatusCode, Url,
@@ -195,11 +195,7 @@ impl Transport {
         let mut config = if self.skip_verify || url.scheme() == "http" {
             client_config(Trust::Anything)?
         } else {
-            let bundle = ca.clone().or_else(|| {
-                SYSTEM_CA_PATHS
-                    .iter()
-                    .find_map(|path| std::fs::read_to_string(path).ok())
-            });
+            let bundle = ca.clone().or_else(system_cas);
             client_config(Trust::Bundle(
                 &bundle.context("this system has no trusted CAs: set tls.caCert")?,
             ))

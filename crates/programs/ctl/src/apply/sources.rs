@@ -1,10 +1,13 @@
 //! Where resources come from: files, directories, URLs, standard input.
 
 use crate::base::output::warn;
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use ikada_cli::{ServerTrust, client_with, read_bounded};
 use ikada_model::yaml::{Document, documents};
-use ikada_net::outgoing::{Redirects, Route, Rules};
+use ikada_net::{
+    http_client::read_body,
+    outgoing::{Redirects, Route, Rules},
+};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -69,19 +72,10 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<SourceDocument>> {
             .with_context(failed)?
             .error_for_status()
             .with_context(failed)?;
-        let mut bytes = Vec::new();
-        while let Some(chunk) = response.chunk().await.with_context(failed)? {
-            // What the server announces is no bound.
-            if (bytes.len() + chunk.len()) as u64 > MAX_INPUT {
-                bail!("{source} is longer than {MAX_INPUT} bytes");
-            }
-            bytes.extend_from_slice(&chunk);
-        }
-        return Ok(split(
-            source,
-            &ikada_text::encoding::decode(&bytes)
-                .map_err(|e| anyhow!("cannot read {source}: {e}"))?,
-        ));
+        let bytes = read_body(&mut response, MAX_INPUT as usize, |_| Ok(()))
+            .await
+            .with_context(failed)?;
+        return Ok(split(source, &read_bounded(&*bytes, source, MAX_INPUT)?));
     }
     let path = Path::new(source);
     let failed = || format!("cannot read {source}");
