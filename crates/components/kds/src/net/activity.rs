@@ -4,17 +4,12 @@
 //! it.
 
 use parking_lot::Mutex;
-use std::{
-    io,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::AsyncRead,
     time::{Instant, timeout},
 };
+use tokio_util::io::InspectReader;
 
 /// A read of this many bytes carries more than heartbeats.
 const PAYLOAD_BYTES: usize = 512;
@@ -26,6 +21,9 @@ const MIN_RATE: u64 = 4000;
 pub(super) fn transfer_time(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 / MIN_RATE)
 }
+
+/// A socket that records its reads.
+pub(super) type Metered<S> = InspectReader<S, Box<dyn FnMut(&[u8]) + Send + Sync>>;
 
 struct LastRead {
     any: Instant,
@@ -58,6 +56,15 @@ impl Activity {
         }
     }
 
+    /// Makes a socket record its reads.
+    pub fn meter<S: AsyncRead>(&self, socket: S) -> Metered<S> {
+        let activity = self.clone();
+        InspectReader::new(
+            socket,
+            Box::new(move |read: &[u8]| activity.record(read.len())),
+        )
+    }
+
     /// How long nothing but heartbeats has arrived.
     pub fn since_payload(&self) -> Duration {
         self.0.lock().payload.elapsed()
@@ -82,40 +89,6 @@ impl Activity {
     }
 }
 
-/// A socket that records its reads.
-pub(super) struct Metered<S>(pub S, pub Activity);
-
-impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        let result = Pin::new(&mut self.0).poll_read(cx, buf);
-        self.1.record(buf.filled().len() - before);
-        result
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,7 +103,7 @@ mod tests {
     async fn read_trickle(sent: usize) -> (bool, Activity) {
         let (mut far, near) = duplex(64);
         let activity = Activity::default();
-        let mut socket = Metered(near, activity.clone());
+        let mut socket = activity.meter(near);
         tokio::spawn(async move {
             for _ in 0..sent {
                 sleep(Duration::from_secs(5)).await;

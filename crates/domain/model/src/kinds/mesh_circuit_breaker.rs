@@ -6,7 +6,7 @@ use crate::{
     kind::Kind,
     meta::ValidateContext,
     policy::{
-        common::{self, FROM_DEPRECATED, IntOrString, PolicySpec},
+        common::{self, IntOrString, PolicySpec},
         target_ref::{self, Allowed, TargetRefKind as K, TopLevel},
     },
     schema::{Describe, Schema},
@@ -164,7 +164,7 @@ static SCHEMA: LazyLock<Schema> =
 /// What is known of the kind.
 pub static KIND: KindSpec = KindSpec {
     validate,
-    warnings,
+    warnings: common::deprecations::<Conf>,
     ..KindSpec::spec(Kind::MeshCircuitBreaker, || &SCHEMA)
 };
 
@@ -217,10 +217,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
             target_ref::validate(
                 &item.target_ref,
                 &at.field("targetRef"),
-                &Allowed {
-                    kinds,
-                    ..Allowed::default()
-                },
+                &Allowed::only(kinds),
                 out,
             );
             validate_conf(&item.default, &at.field("default"), out);
@@ -317,14 +314,4 @@ fn validate_outlier_detection(o: &OutlierDetection, at: &Path, out: &mut Violati
         common::uint_positive(f.request_volume, &at.field("requestVolume"), out);
         common::percentage_int(f.threshold, &at.field("threshold"), out);
     }
-}
-
-fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(MeshCircuitBreaker(spec)) = common::read(spec, &mut Violations::new()) else {
-        return Vec::new();
-    };
-    let from = (!spec.from().is_empty()).then(|| FROM_DEPRECATED.to_owned());
-    from.into_iter()
-        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
-        .collect()
 }

@@ -79,18 +79,6 @@ pub static KIND: KindSpec = KindSpec {
     ..KindSpec::spec(Kind::MeshFaultInjection, || &SCHEMA)
 };
 
-const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
-    system: &[K::MeshGateway],
-    gateway_tags: true,
-};
-
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else {
         return;
@@ -99,7 +87,13 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let from = spec.from();
     let rules = spec.rules();
     let root = Path::of("spec");
-    target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
+    target_ref::validate_top(
+        ctx,
+        spec.target_ref.as_ref(),
+        &TopLevel::USUAL,
+        spec.is_inbound(),
+        out,
+    );
     if !rules.is_empty() && !from.is_empty() {
         out.add(&root, "field 'from' must be empty when 'rules' is defined");
     }
@@ -130,10 +124,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         target_ref::validate(
             &item.target_ref,
             &at.field("targetRef"),
-            &Allowed {
-                kinds,
-                ..Allowed::default()
-            },
+            &Allowed::only(kinds),
             out,
         );
         validate_conf(&item.default, &at.field("default"), out);

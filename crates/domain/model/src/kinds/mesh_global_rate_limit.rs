@@ -234,18 +234,6 @@ pub static KIND: KindSpec = KindSpec {
     ..KindSpec::spec(Kind::MeshGlobalRateLimit, || &SCHEMA)
 };
 
-const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
-    system: &[K::MeshGateway],
-    gateway_tags: true,
-};
-
 /// Each conf, with its list and its index there.
 fn confs(spec: &PolicySpec<Conf>) -> impl Iterator<Item = (&'static str, usize, &Conf)> {
     let items = [("to", spec.to()), ("from", spec.from())].into_iter();
@@ -268,7 +256,13 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         return;
     };
     let root = Path::of("spec");
-    target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
+    target_ref::validate_top(
+        ctx,
+        spec.target_ref.as_ref(),
+        &TopLevel::USUAL,
+        spec.is_inbound(),
+        out,
+    );
     common::to_from_rules(spec.to().len(), spec.from().len(), spec.rules().len(), out);
     let top = spec.target_ref.as_ref().map_or(K::Mesh, |top| top.kind);
     if top == K::MeshGateway && spec.is_inbound() {
@@ -280,15 +274,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     for (list, items) in [("to", spec.to()), ("from", spec.from())] {
         for (i, item) in items.iter().enumerate() {
             let at = root.field(list).index(i).field("targetRef");
-            target_ref::validate(
-                &item.target_ref,
-                &at,
-                &Allowed {
-                    kinds: &[K::Mesh],
-                    ..Allowed::default()
-                },
-                out,
-            );
+            target_ref::validate(&item.target_ref, &at, &Allowed::only(&[K::Mesh]), out);
         }
     }
     for (i, _) in spec

@@ -166,10 +166,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         target_ref::validate(
             &item.target_ref,
             &at.field("targetRef"),
-            &Allowed {
-                kinds,
-                ..Allowed::default()
-            },
+            &Allowed::only(kinds),
             out,
         );
         validate_conf(&item.default, &at.field("default"), out);

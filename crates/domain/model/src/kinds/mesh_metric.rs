@@ -10,7 +10,7 @@ use crate::{
     policy::{
         common::{self, SingleSpec},
         otel::{self, Collector, ENDPOINT_DEPRECATED},
-        target_ref::{self, TargetRefKind as K, TopLevel},
+        target_ref::{self, TopLevel},
     },
     schema::{Describe, Schema},
     url::is_host_port,
@@ -242,18 +242,6 @@ pub static KIND: KindSpec = KindSpec {
     ..KindSpec::spec(Kind::MeshMetric, || &SCHEMA)
 };
 
-const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
-    system: &[K::MeshGateway],
-    gateway_tags: true,
-};
-
 /// Some paths have a segment too many: clients know them so.
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let Some(SingleSpec {
@@ -263,7 +251,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     else {
         return;
     };
-    target_ref::validate_top(ctx, target_ref.as_ref(), &TOP, false, out);
+    target_ref::validate_top(ctx, target_ref.as_ref(), &TopLevel::USUAL, false, out);
     let root = Path::of("spec.default");
     let profiles = conf.sidecar.and_then(|s| s.profiles).unwrap_or_default();
     if let Err(reason) = profiles.check_pattern_memory() {

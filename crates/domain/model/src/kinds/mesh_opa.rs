@@ -22,7 +22,7 @@ use crate::{
     meta::ValidateContext,
     policy::{
         common::{self, SingleSpec},
-        target_ref::{self, TargetRefKind as K, TopLevel},
+        target_ref::{self, TopLevel},
     },
     resource::Resource,
     schema::{Describe, Schema},
@@ -358,15 +358,8 @@ pub static KIND: KindSpec = KindSpec {
 };
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
-    system: &[K::MeshGateway],
     gateway_tags: false,
+    ..TopLevel::USUAL
 };
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {

@@ -110,15 +110,8 @@ pub static KIND: KindSpec = KindSpec {
 };
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
     system: &[K::MeshGateway, K::MeshHTTPRoute],
-    gateway_tags: true,
+    ..TopLevel::USUAL
 };
 
 /// Shortest time that can be counted in.
@@ -165,10 +158,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         target_ref::validate(
             &item.target_ref,
             &at.field("targetRef"),
-            &Allowed {
-                kinds: &[K::Mesh],
-                ..Allowed::default()
-            },
+            &Allowed::only(&[K::Mesh]),
             out,
         );
         validate_conf(&item.default, &at.field("default"), false, out);

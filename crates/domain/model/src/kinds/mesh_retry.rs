@@ -248,20 +248,13 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 /// What is known of the kind.
 pub static KIND: KindSpec = KindSpec {
     validate,
-    warnings,
+    warnings: common::deprecations::<Conf>,
     ..KindSpec::spec(Kind::MeshRetry, || &SCHEMA)
 };
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
     system: &[K::MeshGateway, K::MeshHTTPRoute],
-    gateway_tags: true,
+    ..TopLevel::USUAL
 };
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
@@ -284,10 +277,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         target_ref::validate(
             &item.target_ref,
             &at.field("targetRef"),
-            &Allowed {
-                kinds,
-                ..Allowed::default()
-            },
+            &Allowed::only(kinds),
             out,
         );
         // The extra segment `conf` is in the paths that clients see.
@@ -426,15 +416,6 @@ fn validate_times(
             );
         }
     }
-}
-
-fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(MeshRetry(spec)) = common::read(spec, &mut Violations::new()) else {
-        return Vec::new();
-    };
-    target_ref::top_level_warning(spec.target_ref.as_ref())
-        .into_iter()
-        .collect()
 }
 
 #[cfg(test)]

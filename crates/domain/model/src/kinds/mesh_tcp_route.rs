@@ -67,23 +67,11 @@ pub static KIND: KindSpec = KindSpec {
     ..KindSpec::spec(Kind::MeshTCPRoute, || &SCHEMA)
 };
 
-const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
-    system: &[K::MeshGateway],
-    gateway_tags: true,
-};
-
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let Some(spec) = common::read::<MeshTCPRoute>(spec, out) else {
         return;
     };
-    target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, false, out);
+    target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TopLevel::USUAL, false, out);
     let gateway = spec
         .target_ref
         .as_ref()
@@ -112,10 +100,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         target_ref::validate(
             &to.target_ref,
             &at.field("targetRef"),
-            &Allowed {
-                kinds,
-                ..Allowed::default()
-            },
+            &Allowed::only(kinds),
             out,
         );
         for (j, rule) in to.rules.iter().enumerate() {

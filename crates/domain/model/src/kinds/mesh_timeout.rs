@@ -6,7 +6,7 @@ use crate::{
     kind::Kind,
     meta::ValidateContext,
     policy::{
-        common::{self, FROM_DEPRECATED, PolicySpec},
+        common::{self, PolicySpec},
         matches,
         target_ref::{self, Allowed, TargetRefKind as K, TopLevel},
     },
@@ -63,20 +63,13 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(common::lists::<Conf, Conf>);
 /// What is known of the kind.
 pub static KIND: KindSpec = KindSpec {
     validate,
-    warnings,
+    warnings: common::deprecations::<Conf>,
     ..KindSpec::spec(Kind::MeshTimeout, || &SCHEMA)
 };
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
     system: &[K::MeshGateway, K::MeshHTTPRoute],
-    gateway_tags: true,
+    ..TopLevel::USUAL
 };
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
@@ -95,10 +88,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     } else {
         for (i, item) in from.iter().enumerate() {
             let at = root.field("from").index(i);
-            let allowed = Allowed {
-                kinds: &[K::Mesh],
-                ..Allowed::default()
-            };
+            let allowed = Allowed::only(&[K::Mesh]);
             target_ref::validate(&item.target_ref, &at.field("targetRef"), &allowed, out);
             validate_conf(&item.default, &at.field("default"), top, false, out);
         }
@@ -118,10 +108,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         target_ref::validate(
             &item.target_ref,
             &at.field("targetRef"),
-            &Allowed {
-                kinds,
-                ..Allowed::default()
-            },
+            &Allowed::only(kinds),
             out,
         );
         validate_conf(&item.default, &at.field("default"), top, false, out);
@@ -217,14 +204,4 @@ fn validate_conf(conf: &Conf, at: &Path, top: K, by_client: bool, out: &mut Viol
             );
         }
     }
-}
-
-fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(MeshTimeout(spec)) = common::read(spec, &mut Violations::new()) else {
-        return Vec::new();
-    };
-    let from = (!spec.from().is_empty()).then(|| FROM_DEPRECATED.to_owned());
-    from.into_iter()
-        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
-        .collect()
 }

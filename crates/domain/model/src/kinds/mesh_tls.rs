@@ -5,7 +5,7 @@ use crate::{
     kind::Kind,
     meta::ValidateContext,
     policy::{
-        common::{self, FROM_DEPRECATED, PolicySpec},
+        common::{self, PolicySpec},
         target_ref::{self, Allowed, TargetRefKind as K, TopLevel},
     },
     schema::{Describe, Schema},
@@ -97,7 +97,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 /// What is known of the kind.
 pub static KIND: KindSpec = KindSpec {
     validate,
-    warnings,
+    warnings: common::deprecations::<Conf>,
     ..KindSpec::spec(Kind::MeshTLS, || &SCHEMA)
 };
 
@@ -130,10 +130,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         target_ref::validate(
             &item.target_ref,
             &at.field("targetRef"),
-            &Allowed {
-                kinds: &[K::Mesh],
-                ..Allowed::default()
-            },
+            &Allowed::only(&[K::Mesh]),
             out,
         );
         validate_conf(&item.default, whole_mesh, &at.field("default"), out);
@@ -164,14 +161,4 @@ fn validate_conf(conf: &Conf, whole_mesh: bool, at: &Path, out: &mut Violations)
             "min version must be lower than max",
         );
     }
-}
-
-fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
-    let Some(spec) = common::read::<PolicySpec<Conf>>(spec, &mut Violations::new()) else {
-        return Vec::new();
-    };
-    let from = (!spec.from().is_empty()).then(|| FROM_DEPRECATED.to_owned());
-    from.into_iter()
-        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
-        .collect()
 }

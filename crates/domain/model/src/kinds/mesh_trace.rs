@@ -7,7 +7,7 @@ use crate::{
     policy::{
         common::{self, IntOrString, SingleSpec},
         otel::{self, Collector, ENDPOINT_DEPRECATED},
-        target_ref::{self, TargetRefKind as K, TopLevel},
+        target_ref::{self, TopLevel},
     },
     schema::{Describe, Schema},
     url::{self, RequestUri},
@@ -154,15 +154,8 @@ pub static KIND: KindSpec = KindSpec {
 };
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
-    system: &[K::MeshGateway],
     gateway_tags: false,
+    ..TopLevel::USUAL
 };
 
 const EMPTY: &str = "must not be empty";

@@ -149,15 +149,9 @@ pub static KIND: KindSpec = KindSpec {
 };
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
     system: &[],
     gateway_tags: false,
+    ..TopLevel::USUAL
 };
 
 fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
@@ -174,10 +168,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     if rules.is_empty() && from.is_empty() {
         out.add(&root, "at least one of 'from' or 'rules' has to be defined");
     }
-    let allowed = Allowed {
-        kinds: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset],
-        ..Allowed::default()
-    };
+    let allowed = Allowed::only(&[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset]);
     for (i, item) in from.iter().enumerate() {
         let at = root.field("from").index(i);
         target_ref::validate(&item.target_ref, &at.field("targetRef"), &allowed, out);

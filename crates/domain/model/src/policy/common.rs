@@ -1,9 +1,13 @@
 //! Values and checks that many policy kinds share.
 
-use super::{matches::Match, target_ref::TargetRef};
+use super::{
+    matches::Match,
+    target_ref::{self, TargetRef},
+};
 use crate::{
     duration::GoDuration,
     ident::is_rfc1123_subdomain,
+    meta::ValidateContext,
     schema::{Describe, Pattern, Schema, int_or_text, text},
     violation::{Path, Violations},
 };
@@ -134,6 +138,20 @@ pub fn to_from_rules(to: usize, from: usize, rules: usize, out: &mut Violations)
 
 /// The standard warning about `from`.
 pub const FROM_DEPRECATED: &str = "'from' field is deprecated, use 'rules' instead";
+
+/// The warnings of a kind whose only deprecated forms are `from` and some top-level targets.
+pub fn deprecations<C: DeserializeOwned + Default>(
+    _: &ValidateContext<'_>,
+    spec: &Value,
+) -> Vec<String> {
+    let Ok(spec) = PolicySpec::<C>::deserialize(spec) else {
+        return Vec::new();
+    };
+    let from = (!spec.from().is_empty()).then(|| FROM_DEPRECATED.to_owned());
+    from.into_iter()
+        .chain(target_ref::top_level_warning(spec.target_ref.as_ref()))
+        .collect()
+}
 
 /// Spec of a policy with `to`, `from` or `rules`; `C` is the conf of `to` and `from` items, `R`
 /// that of rules. A kind uses the lists that its schema has.

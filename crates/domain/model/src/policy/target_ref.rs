@@ -215,6 +215,16 @@ pub struct Allowed<'a> {
     pub invalid_name: Option<&'a str>,
 }
 
+impl<'a> Allowed<'a> {
+    /// These kinds, without any exception.
+    pub fn only(kinds: &'a [TargetRefKind]) -> Self {
+        Allowed {
+            kinds,
+            ..Allowed::default()
+        }
+    }
+}
+
 /// Checks a backendRef found at `path`.
 pub fn validate_backend(
     backend: &BackendRef,
@@ -348,6 +358,22 @@ pub struct TopLevel<'a> {
     pub system: &'a [TargetRefKind],
     /// See [`Allowed`].
     pub gateway_tags: bool,
+}
+
+impl TopLevel<'_> {
+    /// What most kinds accept: any choice of proxies, and with the role `system` a gateway's
+    /// listeners.
+    pub const USUAL: TopLevel<'static> = TopLevel {
+        always: &[
+            TargetRefKind::Mesh,
+            TargetRefKind::MeshSubset,
+            TargetRefKind::MeshService,
+            TargetRefKind::MeshServiceSubset,
+            TargetRefKind::Dataplane,
+        ],
+        system: &[TargetRefKind::MeshGateway],
+        gateway_tags: true,
+    };
 }
 
 /// Checks the optional `spec.targetRef`.

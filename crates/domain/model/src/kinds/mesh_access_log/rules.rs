@@ -59,10 +59,7 @@ pub(super) fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violat
             target_ref::validate(
                 &item.target_ref,
                 &at.field("targetRef"),
-                &Allowed {
-                    kinds,
-                    ..Allowed::default()
-                },
+                &Allowed::only(kinds),
                 out,
             );
             validate_conf(&item.default, &at.field("default"), out);

@@ -15,24 +15,12 @@ use crate::{
 use serde_json::Value;
 use std::{collections::BTreeSet, net::IpAddr};
 
-const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
-    system: &[K::MeshGateway],
-    gateway_tags: true,
-};
-
 /// The validator of the kind.
 pub(super) fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let Some(spec) = common::read::<MeshHTTPRoute>(spec, out) else {
         return;
     };
-    target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, false, out);
+    target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TopLevel::USUAL, false, out);
     let gateway = spec
         .target_ref
         .as_ref()
@@ -51,10 +39,7 @@ pub(super) fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violat
         target_ref::validate(
             &to.target_ref,
             &at.field("targetRef"),
-            &Allowed {
-                kinds,
-                ..Allowed::default()
-            },
+            &Allowed::only(kinds),
             out,
         );
         if !gateway && to.hostnames.as_ref().is_some_and(|h| !h.is_empty()) {

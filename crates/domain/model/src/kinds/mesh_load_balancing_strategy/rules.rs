@@ -59,15 +59,7 @@ pub(super) fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violat
                 K::MeshExternalService,
             ];
             let kinds = if gateway { &kinds[..3] } else { kinds };
-            target_ref::validate(
-                &item.target_ref,
-                &target,
-                &Allowed {
-                    kinds,
-                    ..Allowed::default()
-                },
-                out,
-            );
+            target_ref::validate(&item.target_ref, &target, &Allowed::only(kinds), out);
         }
         validate_conf(item, &at.field("default"), out);
     }

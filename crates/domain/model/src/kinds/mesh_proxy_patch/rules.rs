@@ -8,7 +8,7 @@ use crate::{
     native,
     policy::{
         common::{self, SingleSpec},
-        target_ref::{self, TargetRefKind as K, TopLevel},
+        target_ref::{self, TopLevel},
     },
     protobuf::Message,
     violation::{Path, Violations},
@@ -16,15 +16,8 @@ use crate::{
 use serde_json::Value;
 
 const TOP: TopLevel<'_> = TopLevel {
-    always: &[
-        K::Mesh,
-        K::MeshSubset,
-        K::MeshService,
-        K::MeshServiceSubset,
-        K::Dataplane,
-    ],
-    system: &[K::MeshGateway],
     gateway_tags: false,
+    ..TopLevel::USUAL
 };
 
 const UNDEFINED: &str = "must be defined";
