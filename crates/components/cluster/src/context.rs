@@ -16,7 +16,7 @@ use ikada_raft::{
     Clock, ClusterId, MembershipError, RaftStatus, RaftStore, Randomness, Role, Settings,
 };
 use ikada_send_sync::SendSync;
-use ikada_world::{Applied, Command, Op, ProposeError, Replicator};
+use ikada_world::{Applied, Op, ProposeError, Replicator};
 use std::{
     collections::BTreeMap,
     io,
@@ -122,12 +122,7 @@ impl NodeContext {
     }
 
     pub(crate) async fn propose(&self, ops: Vec<Op>) -> Result<Applied, ProposeError> {
-        self.store
-            .propose(Command {
-                id: self.store.new_id(),
-                ops,
-            })
-            .await
+        self.store.propose_ops(ops).await
     }
 
     /// A connection to another node for calls, where it is now if it has moved. Waits while many

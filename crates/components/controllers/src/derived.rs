@@ -23,7 +23,7 @@ use ikada_model::{
     mesh_service::Vip,
 };
 use ikada_policy::budget;
-use ikada_world::{Change, Expect, Op, Put, World};
+use ikada_world::{Change, Op, Put, World};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
@@ -284,9 +284,8 @@ impl Derived {
         if !r.status.is_empty() {
             ops.push(Op::Put(Put {
                 status: Some(Json::default()),
-                expect: Expect::Version(r.version),
                 times: Some((r.creation_time, r.modification_time)),
-                ..Put::new(r.key.clone(), r.labels.clone(), r.spec.clone())
+                ..Put::replacing(r, r.spec.clone())
             }));
         }
         if world.status_overlay(&r.key) != Some(&status) {
@@ -304,6 +303,7 @@ mod tests {
     use super::*;
     use crate::testing::{apply, changed, dataplane, labelled, put};
     use ikada_model::{Timestamp, labels};
+    use ikada_world::Expect;
     use serde_json::{Value, json};
 
     /// A world and what was made of it so far.

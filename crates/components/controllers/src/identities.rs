@@ -160,14 +160,9 @@ pub fn plan(
         if identity.status != status {
             plan.ops.push(Op::Put(Put {
                 status: Some(status),
-                expect: Expect::Version(identity.version),
                 // It says since when its users want it like this.
                 times: Some((identity.creation_time, identity.modification_time)),
-                ..Put::new(
-                    identity.key.clone(),
-                    identity.labels.clone(),
-                    identity.spec.clone(),
-                )
+                ..Put::replacing(identity, identity.spec.clone())
             }));
         }
     }

@@ -20,7 +20,7 @@ use ikada_policy::{
     derived::{Problem, SYNCED_RECORD_BYTES},
     gateway::cross_mesh,
 };
-use ikada_world::{Change, ChangeSet, Expect, Op, Put, Replicator, World};
+use ikada_world::{Change, ChangeSet, Op, Put, Replicator, World};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -337,14 +337,7 @@ fn with_services(ingress: &Resource, services: &[AvailableService]) -> Op {
             )
         }));
     }
-    Op::Put(Put {
-        expect: Expect::Version(ingress.version),
-        ..Put::new(
-            ingress.key.clone(),
-            ingress.labels.clone(),
-            Json::from_value(&spec),
-        )
-    })
+    Op::Put(Put::replacing(ingress, Json::from_value(&spec)))
 }
 
 /// The writes that bring the ingresses of a zone up to date, as [`run_ingresses`] would make them.

@@ -3,7 +3,7 @@
 
 use super::{hostnames::Names, vips::Allocator};
 use ikada_model::{Json, Kind, Resource, labels};
-use ikada_world::{Expect, Op, Put, World};
+use ikada_world::{Op, Put, World};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -44,15 +44,9 @@ pub fn plan(
         }
     }
     (stored != status).then(|| {
-        let unchanged = Put::new(
-            service.key.clone(),
-            service.labels.clone(),
-            service.spec.clone(),
-        );
         Op::Put(Put {
             status: Some(Json::from_value(&status)),
-            expect: Expect::Version(service.version),
-            ..unchanged
+            ..Put::replacing(service, service.spec.clone())
         })
     })
 }

@@ -1,6 +1,6 @@
 //! Writes the operations of a plan to the store.
 
-use ikada_world::{Command, Op, ProposeError, Replicator};
+use ikada_world::{Op, ProposeError, Replicator};
 
 /// The most operations in one command.
 const CHUNK: usize = 500;
@@ -16,12 +16,7 @@ pub async fn write(
 ) -> Result<(), ProposeError> {
     let mut todo: Vec<Vec<Op>> = ops.chunks(CHUNK).rev().map(<[Op]>::to_vec).collect();
     while let Some(mut ops) = todo.pop() {
-        let command = Command {
-            id: store.new_id(),
-            ops: ops.clone(),
-        };
-
-        let reason = match store.propose(command).await {
+        let reason = match store.propose_ops(ops.clone()).await {
             Ok(_) => continue,
             Err(ProposeError::TooLarge { .. } | ProposeError::Unreadable(_)) if ops.len() > 1 => {
                 let rest = ops.split_off(ops.len() / 2);

@@ -12,7 +12,7 @@ use ikada_model::{
     labels::{DISPLAY_NAME, MESH, ORIGIN, TRUST_OF_ZONE, ZONE},
 };
 use ikada_policy::identity::add_pem;
-use ikada_world::{ChangeSet, Command, Expect, Op, Put, Replicator, World};
+use ikada_world::{ChangeSet, Expect, Op, Put, Replicator, World};
 use ikada_zone_state::trust::ZoneTrust;
 use serde_json::json;
 use std::{
@@ -332,13 +332,7 @@ pub async fn run(store: Arc<dyn Replicator>, stop: CancellationToken) {
         }
         said = objections;
         for op in ops {
-            if let Err(error) = store
-                .propose(Command {
-                    id: store.new_id(),
-                    ops: vec![op],
-                })
-                .await
-            {
+            if let Err(error) = store.propose_ops(vec![op]).await {
                 tracing::warn!(
                     %error,
                     "cannot copy a zone's MeshTrust for the other zones; retrying"

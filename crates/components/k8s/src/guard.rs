@@ -11,7 +11,7 @@ use crate::{
     watch::Update,
 };
 use ikada_model::{Json, Key, Kind, Labels};
-use ikada_world::{Command, Expect, Op, ProposeError, Put, Replicator, World};
+use ikada_world::{Expect, Op, ProposeError, Put, Replicator, World};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -61,13 +61,7 @@ impl Record {
             expect: self.version.map_or(Expect::Absent, Expect::Version),
             ..Put::new(Record::key(), Labels::new(), spec)
         };
-        store
-            .propose(Command {
-                id: store.new_id(),
-                ops: vec![Op::Put(put)],
-            })
-            .await
-            .map(drop)
+        store.propose_ops(vec![Op::Put(put)]).await.map(drop)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::rules::Direction;
 use ikada_model::{Key, Kind, Resource, labels};
-use ikada_world::{Expect, Op, Put, World};
+use ikada_world::{Op, Put, World};
 use ikada_zone_state::holds::Authority;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -59,9 +59,8 @@ pub(crate) fn own_resources<'w>(
 pub(crate) fn detach(r: &Resource) -> Op {
     Op::Put(Put {
         owner: Some(r.key.clone()),
-        expect: Expect::Version(r.version),
         times: Some((r.creation_time, r.modification_time)),
-        ..Put::new(r.key.clone(), r.labels.clone(), r.spec.clone())
+        ..Put::replacing(r, r.spec.clone())
     })
 }
 

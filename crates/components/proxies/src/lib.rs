@@ -32,10 +32,7 @@ use ikada_envoy::{Assignments, FirstUse, Settings, catalogue::NoCatalogue};
 use ikada_metrics::Metrics;
 #[cfg(test)]
 use ikada_model::now;
-use ikada_model::{
-    DataplaneInsight, Mode, ProxyId, Resource, dataplane_insight::Subscription,
-    kinds::zone_proxy_insight::ZoneProxyInsight,
-};
+use ikada_model::{Mode, ProxyId, Resource, dataplane_insight::subscriptions};
 use ikada_request_budget::Load;
 use ikada_send_sync::SendSync;
 use ikada_world::Replicator;
@@ -253,16 +250,6 @@ impl Proxies {
     fn all(&self) -> Vec<Arc<Proxy>> {
         self.table.lock().values().cloned().collect()
     }
-}
-
-/// The streams in the insight of a proxy of any type, oldest first.
-fn subscriptions(insight: &Resource) -> &[Subscription] {
-    let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
-    insight
-        .view::<DataplaneInsight>()
-        .map(|i| &i.subscriptions[..])
-        .or_else(of_zone_proxy)
-        .unwrap_or_default()
 }
 
 /// The decoded `data` of a secret.

@@ -203,12 +203,7 @@ impl RaftStore {
             expect,
             ..Put::new(RECORD.clone(), Labels::new(), Json::from_value(&spec))
         };
-        self.propose(Command {
-            id: self.new_id(),
-            ops: vec![Op::Put(put)],
-        })
-        .await
-        .map(drop)
+        self.propose_ops(vec![Op::Put(put)]).await.map(drop)
     }
 
     /// On the leader: refuses a node that cannot read the state or the log. Keep the result until
@@ -231,12 +226,9 @@ impl RaftStore {
         drop(self.announcements.writes.write().await);
         let unavailable = |e: &dyn std::fmt::Display| MembershipError::Unavailable(e.to_string());
         // Commands whose proposers gave up are applied before this one.
-        self.propose(Command {
-            id: self.new_id(),
-            ops: Vec::new(),
-        })
-        .await
-        .map_err(|e| unavailable(&e))?;
+        self.propose_ops(Vec::new())
+            .await
+            .map_err(|e| unavailable(&e))?;
         let refused = |capability: Capability, place: String| MembershipError::Incapable {
             capability: capability.to_string(),
             place,

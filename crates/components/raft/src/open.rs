@@ -392,25 +392,13 @@ mod tests {
                 Labels::new(),
                 Json::default(),
             );
-            store
-                .propose(Command {
-                    id: store.new_id(),
-                    ops: vec![Op::Put(put)],
-                })
-                .await
-                .unwrap();
+            store.propose_ops(vec![Op::Put(put)]).await.unwrap();
         }
         let delete = Op::Delete {
             key: Key::new(Kind::MeshTimeout, "default", "t-3"),
             expect: ikada_world::Expect::Any,
         };
-        store
-            .propose(Command {
-                id: store.new_id(),
-                ops: vec![delete],
-            })
-            .await
-            .unwrap();
+        store.propose_ops(vec![delete]).await.unwrap();
         store.shutdown().await.unwrap();
     }
 

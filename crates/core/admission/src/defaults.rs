@@ -275,10 +275,7 @@ fn renew_admin_ca(stored: &Resource, now: Timestamp) -> Option<Op> {
         .renewed_ca(DEFAULT_CA_EXPIRY, now.system_time())
         .ok()??;
     let spec = secrets::spec(renewed.bundle().as_bytes());
-    Some(Op::Put(Put {
-        expect: Expect::Version(stored.version),
-        ..Put::new(stored.key.clone(), stored.labels.clone(), spec)
-    }))
+    Some(Op::Put(Put::replacing(stored, spec)))
 }
 
 fn global_secret(name: &str, data: &[u8]) -> Op {

@@ -6,10 +6,9 @@ use ikada_api_types::{
     health::{HealthState, HealthStatus},
 };
 use ikada_model::{
-    Dataplane, DataplaneInsight, ProxyId, Resource,
+    Dataplane, ProxyId, Resource,
     dataplane::State,
-    dataplane_insight::Subscription,
-    kinds::zone_proxy_insight::ZoneProxyInsight,
+    dataplane_insight::subscriptions,
     labels::{FAILING, NOT_READY},
 };
 use ikada_world::World;
@@ -140,15 +139,6 @@ impl ProxyHealth {
             }
         })
     }
-}
-
-pub(crate) fn subscriptions(insight: &Resource) -> &[Subscription] {
-    let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
-    insight
-        .view::<DataplaneInsight>()
-        .map(|insight| &insight.subscriptions[..])
-        .or_else(of_zone_proxy)
-        .unwrap_or_default()
 }
 
 pub(crate) fn insight_of<'w>(world: &'w World, proxy: &Resource) -> Option<&'w Resource> {

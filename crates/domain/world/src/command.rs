@@ -1,6 +1,6 @@
 //! Commands: the only way to change a world.
 
-use ikada_model::{Json, Key, Labels, Timestamp, resource::Shown};
+use ikada_model::{Json, Key, Labels, Resource, Timestamp, resource::Shown};
 use std::fmt;
 
 /// Idempotency key. The same key applied twice has the effect of once, and answers what it answered
@@ -79,6 +79,14 @@ impl Put {
             owner: None,
             expect: Expect::Any,
             times: None,
+        }
+    }
+
+    /// Writes a stored resource again with this spec, unless it has changed meanwhile.
+    pub fn replacing(stored: &Resource, spec: Json) -> Self {
+        Put {
+            expect: Expect::Version(stored.version),
+            ..Put::new(stored.key.clone(), stored.labels.clone(), spec)
         }
     }
 }

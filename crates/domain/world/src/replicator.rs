@@ -4,7 +4,7 @@ use crate::{
     author::Author,
     capabilities::{Capability, MemberCapabilities, Unreadable},
     change::ChangeSet,
-    command::{Applied, Command, Rejection},
+    command::{Applied, Command, Op, Rejection},
     fitness::Fitness,
     quota::{Quota, QuotaExceeded},
     world::World,
@@ -91,6 +91,11 @@ pub struct NewTerm {
 pub trait Replicator: Send + Sync + 'static {
     /// Replicates and applies a command.
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError>;
+    /// Proposes these operations as one command with a new id.
+    async fn propose_ops(&self, ops: Vec<Op>) -> Result<Applied, ProposeError> {
+        let id = self.new_id();
+        self.propose(Command { id, ops }).await
+    }
     /// [`Replicator::propose`] on behalf of an author. A store without a version history ignores
     /// the author.
     async fn propose_as(&self, command: Command, _author: Author) -> Result<Applied, ProposeError> {

@@ -12,7 +12,7 @@ use crate::{
 };
 use ikada_ca::external::External;
 use ikada_model::{Mode, now};
-use ikada_world::{Command, Op, Replicator, World};
+use ikada_world::{Op, Replicator, World};
 use parking_lot::Mutex;
 use std::{
     sync::{
@@ -335,13 +335,7 @@ impl Link {
 }
 
 async fn write(node: &Node, op: Op) -> Result<(), IssueError> {
-    let written = node
-        .store
-        .propose(Command {
-            id: node.store.new_id(),
-            ops: vec![op],
-        })
-        .await;
+    let written = node.store.propose_ops(vec![op]).await;
     written
         .map(drop)
         .map_err(|e| IssueError::Unavailable(format!("the answer of the CA cannot be stored: {e}")))

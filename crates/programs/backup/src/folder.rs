@@ -267,7 +267,7 @@ mod tests {
     use super::*;
     use ikada_model::{Json, Key, Kind, Labels};
     use ikada_raft::{Options, RaftStore};
-    use ikada_world::{Command, Op, Put, Replicator};
+    use ikada_world::{Op, Put, Replicator};
     use std::os::unix::fs::PermissionsExt;
 
     const CLUSTER: &str = "0123abcd-0000-4000-8000-000000000000";
@@ -282,13 +282,7 @@ mod tests {
             Labels::new(),
             Json::from_value(&serde_json::json!({"data": "hunter2"})),
         );
-        store
-            .propose(Command {
-                id: store.new_id(),
-                ops: vec![Op::Put(put)],
-            })
-            .await
-            .unwrap();
+        store.propose_ops(vec![Op::Put(put)]).await.unwrap();
         store.archive().await.unwrap()
     }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use ikada_model::{Key, Kind, Resource, rest};
-use ikada_world::{Command, Expect, Op, ProposeError, Put, Replicator};
+use ikada_world::{Expect, Op, ProposeError, Put, Replicator};
 use std::{collections::BTreeMap, path::Path};
 
 /// Operations of one command when the whole bundle does not fit into one entry.
@@ -61,23 +61,12 @@ pub async fn load(store: &dyn Replicator, path: &Path) -> Result<usize> {
             })
         })
         .collect();
-    let whole = store
-        .propose(Command {
-            id: store.new_id(),
-            ops: ops.clone(),
-        })
-        .await;
+    let whole = store.propose_ops(ops.clone()).await;
     match whole {
         Ok(_) => {}
         Err(ProposeError::TooLarge { .. }) => {
             for chunk in ops.chunks(CHUNK) {
-                store
-                    .propose(Command {
-                        id: store.new_id(),
-                        ops: chunk.to_vec(),
-                    })
-                    .await
-                    .context(PARTLY)?;
+                store.propose_ops(chunk.to_vec()).await.context(PARTLY)?;
             }
         }
         Err(e) => return Err(e).context("cannot store the bundle"),

@@ -6,7 +6,7 @@ use crate::leader::Leader;
 use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_k8s_resources::{MIRROR, Object};
 use ikada_model::{Key, Kind, labels};
-use ikada_world::{Command, Expect, Op, Put, World};
+use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::{
     sync::rules::Direction,
     zones::{Peer, may_cross},
@@ -117,8 +117,7 @@ impl GlobalCopies {
         }));
 
         for ops in batches(ops) {
-            let id = store.new_id();
-            let proposed = store.propose(Command { id, ops }).await;
+            let proposed = store.propose_ops(ops).await;
             proposed.map_err(|error| Obstacle::Copies(error.to_string()))?;
         }
 

@@ -9,7 +9,6 @@ use crate::{api::CONFIG_MAPS, leader::Leader, object::collection};
 use ikada_admission::import::{Import, vip};
 use ikada_k8s_resources::{Object, lenient};
 use ikada_model::{Json, Kind, Resource};
-use ikada_world::Command;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -139,9 +138,8 @@ pub(super) async fn adopt(leader: &Leader) -> Result<bool, Obstacle> {
         let ops = import
             .ops(mode, &store.world(), ikada_model::now())
             .map_err(|error| Obstacle::Inheritance(error.to_string()))?;
-        let id = store.new_id();
         store
-            .propose(Command { id, ops })
+            .propose_ops(ops)
             .await
             .map_err(|error| Obstacle::Inheritance(error.to_string()))?;
     }

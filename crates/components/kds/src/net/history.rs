@@ -2,7 +2,7 @@
 
 use super::node::{ATTEMPTS, TICK};
 use crate::machine::LinkError;
-use ikada_world::{Command, ProposeError, Replicator};
+use ikada_world::{ProposeError, Replicator};
 use ikada_zone_state::history;
 use std::sync::Arc;
 
@@ -20,13 +20,7 @@ pub(super) async fn begin_history(store: &dyn Replicator, cluster: &str) -> Resu
         if ops.is_empty() {
             return Ok(());
         }
-        match store
-            .propose(Command {
-                id: store.new_id(),
-                ops,
-            })
-            .await
-        {
+        match store.propose_ops(ops).await {
             Ok(_) | Err(ProposeError::Rejected(_)) => {}
             Err(error) => return Err(error.into()),
         }

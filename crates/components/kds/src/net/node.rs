@@ -283,15 +283,7 @@ impl Node {
     /// False: somebody else was faster.
     pub async fn propose(&self, ops: Vec<Op>) -> Result<bool, LinkError> {
         let store = &self.options.store;
-        Self::was_applied(
-            store
-                .propose(Command {
-                    id: store.new_id(),
-                    ops,
-                })
-                .await,
-        )
-        .await
+        Self::was_applied(store.propose_ops(ops).await).await
     }
 
     /// [`Node::propose`] for what was received on the connection with a zone. The sender becomes

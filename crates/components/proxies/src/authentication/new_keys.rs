@@ -17,7 +17,7 @@ use ikada_enroll::{
 };
 use ikada_model::{Key, Kind, Timestamp, labels, now};
 use ikada_pki::token::{KeyScope, key_id, unverified_claims};
-use ikada_world::{Change, Command, World};
+use ikada_world::{Change, World};
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
@@ -175,11 +175,8 @@ impl Proxies {
             token_expiry: renewable_validity(token).map(expiry),
             ..KeyReceipt::default()
         };
-        let command = Command {
-            id: self.store.new_id(),
-            ops: Vec::from_iter(absent::on_enrollment(name, mesh, receipt)),
-        };
-        if let Err(error) = self.store.propose(command).await {
+        let ops = Vec::from_iter(absent::on_enrollment(name, mesh, receipt));
+        if let Err(error) = self.store.propose_ops(ops).await {
             tracing::warn!(id, %error, "no rotation will name this enrollment token");
         }
     }

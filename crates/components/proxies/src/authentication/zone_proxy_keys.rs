@@ -6,7 +6,7 @@ use crate::Proxies;
 use ikada_ca::zone_proxy_key::{self, FIRST_NAME};
 use ikada_model::{JsonExt, Key, Kind, Labels, Resource};
 use ikada_pki::token::generate_signing_key;
-use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
+use ikada_world::{Expect, Op, ProposeError, Put, World};
 use std::sync::Arc;
 
 /// The id of the first key. Later keys append to it what they append to its name.
@@ -73,13 +73,10 @@ impl Proxies {
         let put = Put::new(key, Labels::new(), zone_proxy_key::spec(&pem));
         match self
             .store
-            .propose(Command {
-                id: self.store.new_id(),
-                ops: vec![Op::Put(Put {
-                    expect: Expect::Absent,
-                    ..put
-                })],
-            })
+            .propose_ops(vec![Op::Put(Put {
+                expect: Expect::Absent,
+                ..put
+            })])
             .await
         {
             // Another node has created it meanwhile.
@@ -116,12 +113,7 @@ impl Proxies {
             })
             .collect();
         if !ops.is_empty() {
-            self.store
-                .propose(Command {
-                    id: self.store.new_id(),
-                    ops,
-                })
-                .await?;
+            self.store.propose_ops(ops).await?;
         }
         self.enrollment_key_ids().await
     }

@@ -6,7 +6,7 @@ use crate::Proxies;
 use ikada_ca::external::External;
 use ikada_issuers::{Link, Node};
 use ikada_model::{Key, Kind, ProxyId, ProxyKind, Timestamp};
-use ikada_world::{Change, Command, World};
+use ikada_world::{Change, World};
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 use tokio::{
@@ -97,16 +97,7 @@ impl Proxies {
                 if !leftovers.is_empty() && *leadership.borrow() {
                     let store = self.store.clone();
                     // What is left now is deleted after the next change.
-                    tasks.spawn(async move {
-                        drop(
-                            store
-                                .propose(Command {
-                                    id: store.new_id(),
-                                    ops: leftovers,
-                                })
-                                .await,
-                        )
-                    });
+                    tasks.spawn(async move { drop(store.propose_ops(leftovers).await) });
                 }
             }
             is_stale = tokio::select! {

@@ -9,7 +9,7 @@ use super::replicas::{OnlineShare, ReplicaShares, is_online};
 use crate::{Proxies, ProxyId, subscriptions};
 use ikada_ca::rotation::absent;
 use ikada_model::{Json, Mode, ProxyKind, Resource};
-use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
+use ikada_world::{Expect, Op, ProposeError, Put, World};
 use serde::Deserialize;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -76,12 +76,7 @@ impl Absence {
         spec[OFFLINE_SECONDS] = self.age.as_secs().into();
         Some(Op::Put(Put {
             owner: insight.owner.clone(),
-            expect: Expect::Version(insight.version),
-            ..Put::new(
-                insight.key.clone(),
-                insight.labels.clone(),
-                Json::from(spec),
-            )
+            ..Put::replacing(insight, Json::from(spec))
         }))
     }
 }
@@ -231,11 +226,7 @@ impl Proxies {
                 continue;
             }
 
-            let command = Command {
-                id: self.store.new_id(),
-                ops,
-            };
-            match (self.store.propose(command).await, reason) {
+            match (self.store.propose_ops(ops).await, reason) {
                 (Ok(_), Some(reason)) => tracing::info!(proxy = %id, reason, "deregistered"),
                 (Ok(_) | Err(ProposeError::Rejected(_)), _) => {}
                 (Err(error), _) => return Err(error),

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, authentication::AuthError};
 use ikada_model::Dataplane;
-use ikada_world::{Command, ProposeError, World};
+use ikada_world::{ProposeError, World};
 use std::{
     net::{IpAddr, SocketAddr},
     sync::{
@@ -264,12 +264,7 @@ impl Proxies {
         }
 
         if self.is_pending(pending) {
-            self.store
-                .propose(Command {
-                    id: self.store.new_id(),
-                    ops,
-                })
-                .await?;
+            self.store.propose_ops(ops).await?;
             tracing::info!(proxy = %id, "deregistered");
         }
         Ok(None)

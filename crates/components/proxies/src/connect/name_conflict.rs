@@ -15,7 +15,7 @@ use crate::{
 };
 use ikada_enroll::check_in::original_name;
 use ikada_model::{Json, Labels, Resource, Timestamp, now};
-use ikada_world::{Command, Expect, Op, Put, World};
+use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
@@ -266,15 +266,7 @@ impl Proxies {
         };
         let store = self.store.clone();
         // If this fails, the proxy's next attempt writes it.
-        tokio::spawn(async move {
-            store
-                .propose(Command {
-                    id: store.new_id(),
-                    ops: vec![Op::Put(put)],
-                })
-                .await
-                .ok()
-        });
+        tokio::spawn(async move { store.propose_ops(vec![Op::Put(put)]).await.ok() });
     }
 
     /// Puts a conflict into the insight, until the other proxy has not been seen for a while. It is

@@ -24,7 +24,7 @@ use ikada_model::{
     now,
 };
 use ikada_request_budget::cost;
-use ikada_world::{Command, Op, ProposeError, Put, Reason, World};
+use ikada_world::{Op, ProposeError, Put, Reason, World};
 use ikada_xds::{Source, StreamOpen};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -335,10 +335,7 @@ impl Proxies {
             {
                 Some(claim) => self
                     .store
-                    .propose(Command {
-                        id: self.store.new_id(),
-                        ops: vec![Op::Put(put), claim],
-                    })
+                    .propose_ops(vec![Op::Put(put), claim])
                     .await
                     .map(drop),
                 None => self.connect.registrations.put(&self.store, put).await,

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{Proxies, ProxyId, subscriptions};
 use ikada_model::{ProxyKind, Resource};
-use ikada_world::{Command, Op, ProposeError, World, restore};
+use ikada_world::{Op, ProposeError, World, restore};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -145,8 +145,7 @@ impl Proxies {
 
     /// Returns false if another write came first.
     async fn propose_unless_outdated(&self, ops: Vec<Op>) -> Result<bool, ProposeError> {
-        let id = self.store.new_id();
-        match self.store.propose(Command { id, ops }).await {
+        match self.store.propose_ops(ops).await {
             Ok(_) => Ok(true),
             Err(ProposeError::Rejected(_)) => Ok(false),
             Err(error) => Err(error),

@@ -23,7 +23,7 @@ use envoy_types::pb::envoy::service::health::v3::{
     health_discovery_service_server::{HealthDiscoveryService, HealthDiscoveryServiceServer},
 };
 use ikada_model::Kind;
-use ikada_world::{ChangeSet, Command, Op, ProposeError, Put, World};
+use ikada_world::{ChangeSet, Op, ProposeError, Put, World};
 use parking_lot::Mutex;
 use report::Report;
 use std::{
@@ -264,14 +264,7 @@ impl Proxies {
                 return true;
             }
             let dataplanes = ops.len();
-            match self
-                .store
-                .propose(Command {
-                    id: self.store.new_id(),
-                    ops,
-                })
-                .await
-            {
+            match self.store.propose_ops(ops).await {
                 Ok(_) => {
                     tracing::debug!(dataplanes, "wrote the health of inbounds");
                     return true;

@@ -10,7 +10,7 @@ use ikada_model::{
     dataplane::State,
     labels::{BY_WATCH, FAILING, NOT_READY, SUSPECTED},
 };
-use ikada_world::{Expect, Put};
+use ikada_world::Put;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -121,12 +121,7 @@ impl Report {
         if !self.differs_from(stored) {
             return None;
         }
-        let mut put = Put::new(
-            stored.key.clone(),
-            stored.labels.clone(),
-            stored.spec.clone(),
-        );
-        put.expect = Expect::Version(stored.version);
+        let mut put = Put::replacing(stored, stored.spec.clone());
         self.edit(stored.view::<Dataplane>()?, &mut put);
         Some(put)
     }

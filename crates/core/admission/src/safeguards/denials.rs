@@ -2,8 +2,8 @@
 
 use super::{
     Harm,
-    issuers::{Certificate, CertificateChange, Certificates, MeshChange, SPIFFE},
-    permissions::{Clients, InboundAccess, Item, Permission, TAG},
+    issuers::{Certificate, CertificateChange, Certificates, MeshChange},
+    permissions::{InboundAccess, Item, Permission},
 };
 use ikada_model::{
     Mode, TargetRefKind,
@@ -12,6 +12,7 @@ use ikada_model::{
 };
 use ikada_policy::{
     InboundKey, PolicyIndex, Proxy, order,
+    reachable::{ItemClients, SPIFFE, TAG},
     spec::{Role, role},
 };
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -49,7 +50,7 @@ impl<'n> NameIndex<'n> {
     }
 
     /// At least the certificates of these clients.
-    fn candidates(&self, clients: &Clients) -> &[(&'n str, usize)] {
+    fn candidates(&self, clients: &ItemClients) -> &[(&'n str, usize)] {
         let prefix = clients.prefix();
         let rest = &self.0[self.0.partition_point(|(name, _)| *name < prefix)..];
         &rest[..rest.partition_point(|(name, _)| name.starts_with(prefix))]
@@ -68,7 +69,7 @@ impl<'n> Running<'n> {
         Running { all, index }
     }
 
-    fn has(&self, clients: &Clients) -> bool {
+    fn has(&self, clients: &ItemClients) -> bool {
         let mut candidates = self.index.candidates(clients).iter();
         candidates.any(|(_, position)| clients.includes(&self.all[*position].all))
     }
@@ -93,13 +94,13 @@ impl IdSpace {
         })
     }
 
-    fn contains(&self, clients: &Clients) -> bool {
+    fn contains(&self, clients: &ItemClients) -> bool {
         let name = clients.prefix();
         name.starts_with(&self.prefix) || (!self.is_of_identity && name.starts_with(TAG))
     }
 
     /// Whether an item names clients of this space. One that is in both belongs to the narrower.
-    fn claims(&self, clients: &Clients, other: &IdSpace) -> bool {
+    fn claims(&self, clients: &ItemClients, other: &IdSpace) -> bool {
         self.contains(clients)
             && !(other.contains(clients) && other.prefix.len() > self.prefix.len())
     }
@@ -135,7 +136,7 @@ impl<'w> IdMove<'w> {
         })
     }
 
-    fn renames(&self, clients: &Clients) -> bool {
+    fn renames(&self, clients: &ItemClients) -> bool {
         let zone_tag = format!("{TAG}{ZONE}/");
         let mut zones = clients.texts().iter();
         let is_elsewhere = zones.any(|name| {

@@ -9,11 +9,12 @@ use ikada_model::{
     },
     labels::{ORIGIN, ZONE},
 };
-use ikada_policy::{identity::has_identities, reachable::certificate_names};
+use ikada_policy::{
+    identity::has_identities,
+    reachable::{SPIFFE, certificate_names},
+};
 use ikada_world::{Change, World};
 use std::{cmp::Reverse, collections::BTreeSet};
-
-pub(super) const SPIFFE: &str = "spiffe://";
 
 /// The certificate of a proxy.
 #[derive(Clone, PartialEq, Eq)]

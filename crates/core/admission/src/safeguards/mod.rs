@@ -17,7 +17,7 @@ mod tests;
 use crate::{AdmissionError, Context, Settings};
 use ikada_ca::mesh_ca::enabled_backend;
 use ikada_model::{Key, Kind, Mesh, Timestamp, Violation};
-use ikada_world::{Change, Command, EntryMeta, Expect, Op, Put, World};
+use ikada_world::{Change, Command, EntryMeta, Expect, Op, Put, World, versions::mesh_of};
 use issuers::MeshChange;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -70,14 +70,6 @@ impl Harm {
             None => message,
         };
         AdmissionError::Invalid(vec![Violation::new(field, message)])
-    }
-}
-
-fn mesh_of(key: &Key) -> &str {
-    if key.kind == Kind::Mesh {
-        &key.name
-    } else {
-        &key.mesh
     }
 }
 

@@ -1,14 +1,13 @@
 //! MeshTrafficPermissions as items about the names in a client's certificate, and what the items of
 //! one inbound decide.
 
-use super::issuers::SPIFFE;
 use ikada_model::{
-    JsonExt, Kind, MatchType, Resource, Tags, kinds::mesh_traffic_permission::RequestMatch,
-    labels::TAG_SERVICE,
+    JsonExt, Kind, MatchType, Resource, kinds::mesh_traffic_permission::RequestMatch,
 };
 use ikada_policy::{
     PolicySpec,
     permission::denies,
+    reachable::{ItemClients, SPIFFE},
     spec::{is_shadow, tags_of},
 };
 use ikada_world::World;
@@ -18,51 +17,10 @@ use std::{
     sync::Arc,
 };
 
-/// How a certificate of the mesh's CA names a tag.
-pub(super) const TAG: &str = "kuma://";
-
-/// The clients that an item is about.
-pub(super) enum Clients {
-    /// Those that have all these names. Without names, that is every client.
-    Named(Vec<String>),
-    Prefix(String),
-}
-
-impl Clients {
-    fn with_tags(mesh: &str, tags: &Tags) -> Clients {
-        let name = |(tag, value): (&String, &String)| match tag.as_str() {
-            TAG_SERVICE => format!("{SPIFFE}{mesh}/{value}"),
-            _ => format!("{TAG}{tag}/{value}"),
-        };
-        let named = tags.iter().filter(|(_, value)| *value != "*");
-        Clients::Named(named.map(name).collect())
-    }
-
-    pub(super) fn includes(&self, names: &[String]) -> bool {
-        match self {
-            Clients::Named(wanted) => wanted.iter().all(|name| names.contains(name)),
-            Clients::Prefix(prefix) => names.iter().any(|name| name.starts_with(prefix)),
-        }
-    }
-
-    /// The names, or the prefix.
-    pub(super) fn texts(&self) -> &[String] {
-        match self {
-            Clients::Named(names) => names,
-            Clients::Prefix(prefix) => std::slice::from_ref(prefix),
-        }
-    }
-
-    /// Each of the clients has a name that begins with this. A SPIFFE ID goes before a tag.
-    pub(super) fn prefix(&self) -> &str {
-        self.texts().iter().max().map_or(SPIFFE, String::as_str)
-    }
-}
-
 /// An item of `from`, or of a list in `rules`.
 pub(super) struct Item<'w> {
     pub(super) policy: &'w Resource,
-    pub(super) clients: Clients,
+    pub(super) clients: ItemClients,
     /// Its conditions on the server name and the request, if it has any.
     pub(super) condition: Option<RequestMatch>,
     pub(super) denies: bool,
@@ -89,7 +47,7 @@ impl<'w> Permission<'w> {
         for item in &spec.from {
             items.extend(tags_of(&item.target_ref).map(|tags| Item {
                 policy,
-                clients: Clients::with_tags(policy.mesh(), &tags),
+                clients: ItemClients::with_tags(policy.mesh(), &tags),
                 condition: None,
                 denies: denies(&item.conf),
                 is_from: true,
@@ -118,8 +76,8 @@ impl<'w> Permission<'w> {
     /// Whether it allows every call of a whole mesh or trust domain, and denies none.
     pub(super) fn allows_everyone(&self) -> bool {
         let is_wide = |item: &Item<'_>| match &item.clients {
-            Clients::Named(names) => names.is_empty(),
-            Clients::Prefix(prefix) => !prefix.trim_start_matches(SPIFFE).contains('/'),
+            ItemClients::Named(names) => names.is_empty(),
+            ItemClients::Prefix(prefix) => !prefix.trim_start_matches(SPIFFE).contains('/'),
         };
         let mut unconditional = self.items.iter().filter(|it| it.condition.is_none());
         !self.denies() && unconditional.any(is_wide)
@@ -130,9 +88,9 @@ impl<'w> Item<'w> {
     /// An item that names no client denies everyone, or allows nobody.
     fn of_rule(policy: &'w Resource, mut item: RequestMatch, denies: bool) -> Option<Self> {
         let clients = match item.client.spiffe_id.take() {
-            Some(id) if id.kind == MatchType::Prefix => Clients::Prefix(id.value),
-            Some(id) => Clients::Named(vec![id.value]),
-            None if denies || item.client.sni.is_some() => Clients::Named(Vec::new()),
+            Some(id) if id.kind == MatchType::Prefix => ItemClients::Prefix(id.value),
+            Some(id) => ItemClients::Named(vec![id.value]),
+            None if denies || item.client.sni.is_some() => ItemClients::Named(Vec::new()),
             None => return None,
         };
         Some(Item {
@@ -151,7 +109,7 @@ pub(super) struct InboundAccess<'p> {
     pub(super) items: Vec<&'p Item<'p>>,
     /// Only `rules` allow, and `from` denies only certificates of the mesh's CA.
     by_rules: bool,
-    /// The positions of the items, by [`Clients::prefix`].
+    /// The positions of the items, by [`ItemClients::prefix`].
     by_prefix: HashMap<&'p str, Vec<usize>>,
     prefix_lengths: BTreeSet<usize>,
 }

@@ -18,7 +18,7 @@ mod routes;
 mod table;
 
 pub use graph::{Delta, Graph};
-pub use permission::certificate_names;
+pub use permission::{ItemClients, SPIFFE, TAG, certificate_names};
 pub use table::{Kept, Table};
 
 use ikada_model::{Kind, Resource};

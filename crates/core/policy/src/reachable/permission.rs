@@ -12,8 +12,9 @@ use ikada_model::{Dataplane, JsonExt, Kind, Resource, Tags, labels::TAG_SERVICE}
 use serde_json::Value;
 use std::sync::Arc;
 
-pub(super) const SPIFFE: &str = "spiffe://";
-pub(super) const TAG: &str = "kuma://";
+pub const SPIFFE: &str = "spiffe://";
+/// How a certificate of the mesh's CA names a tag.
+pub const TAG: &str = "kuma://";
 
 /// The names in the certificate that the mesh's CA issues to a Dataplane.
 pub fn certificate_names(resource: &Resource, dataplane: &Dataplane) -> Vec<String> {
@@ -29,12 +30,44 @@ pub fn certificate_names(resource: &Resource, dataplane: &Dataplane) -> Vec<Stri
     services.chain(tags).collect()
 }
 
+/// The clients that an item of a permission is about.
 #[derive(Debug)]
-pub(super) enum Clients {
-    /// Those that have all these names. Without any names, that is every client.
+pub enum ItemClients {
+    /// Those that have all these names. Without names, that is every client.
     Named(Vec<String>),
     /// Those that have a name with this prefix.
     Prefix(String),
+}
+
+impl ItemClients {
+    pub fn with_tags(mesh: &str, tags: &Tags) -> ItemClients {
+        let name = |(tag, value): (&String, &String)| match tag.as_str() {
+            TAG_SERVICE => format!("{SPIFFE}{mesh}/{value}"),
+            _ => format!("{TAG}{tag}/{value}"),
+        };
+        let named = tags.iter().filter(|(_, value)| *value != "*");
+        ItemClients::Named(named.map(name).collect())
+    }
+
+    pub fn includes(&self, names: &[String]) -> bool {
+        match self {
+            ItemClients::Named(wanted) => wanted.iter().all(|name| names.contains(name)),
+            ItemClients::Prefix(prefix) => names.iter().any(|name| name.starts_with(prefix)),
+        }
+    }
+
+    /// The names, or the prefix.
+    pub fn texts(&self) -> &[String] {
+        match self {
+            ItemClients::Named(names) => names,
+            ItemClients::Prefix(prefix) => std::slice::from_ref(prefix),
+        }
+    }
+
+    /// Each of the clients has a name that begins with this. A SPIFFE ID goes before a tag.
+    pub fn prefix(&self) -> &str {
+        self.texts().iter().max().map_or(SPIFFE, String::as_str)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +81,7 @@ pub(super) enum Effect {
 #[derive(Debug)]
 pub(super) struct Permission {
     pub(super) source: Arc<Resource>,
-    pub(super) items: Vec<(Clients, Effect)>,
+    pub(super) items: Vec<(ItemClients, Effect)>,
     pub(super) has_rules: bool,
     /// Whether it takes the decision away from TrafficPermissions.
     pub(super) decides: bool,
@@ -59,9 +92,12 @@ impl Permission {
         let mesh = source.mesh();
         let mut items = Vec::new();
         if source.kind() == Kind::TrafficPermission {
-            items.extend(
-                sources(source).map(|tags| (with_tags(mesh, tags), Effect::From { allows: true })),
-            );
+            items.extend(sources(source).map(|tags| {
+                (
+                    ItemClients::with_tags(mesh, tags),
+                    Effect::From { allows: true },
+                )
+            }));
         }
         let spec = source.view::<PolicySpec>();
         let has_rules = spec.is_some_and(|spec| !spec.rules.is_empty());
@@ -73,7 +109,7 @@ impl Permission {
             let allows = !denies(&item.conf);
             decides = true;
             if allows || tags.values().all(|value| value != "*") {
-                items.push((with_tags(mesh, &tags), Effect::From { allows }));
+                items.push((ItemClients::with_tags(mesh, &tags), Effect::From { allows }));
             }
         }
         for rule in spec.into_iter().flat_map(|spec| &spec.rules) {
@@ -81,7 +117,7 @@ impl Permission {
             let list = |field: &'static str| conf[field].items().iter();
             let allowed = list("allow")
                 .chain(list("allowWithShadowDeny"))
-                .map(|item| by_id(item).unwrap_or(Clients::Named(Vec::new())));
+                .map(|item| by_id(item).unwrap_or(ItemClients::Named(Vec::new())));
             items.extend(allowed.map(|clients| (clients, Effect::Rule { allows: true })));
             items.extend(
                 list("deny")
@@ -99,32 +135,16 @@ impl Permission {
     }
 }
 
-fn with_tags(mesh: &str, tags: &Tags) -> Clients {
-    let name = |(tag, value): (&String, &String)| {
-        if tag == TAG_SERVICE {
-            format!("{SPIFFE}{mesh}/{value}")
-        } else {
-            format!("{TAG}{tag}/{value}")
-        }
-    };
-    Clients::Named(
-        tags.iter()
-            .filter(|(_, value)| *value != "*")
-            .map(name)
-            .collect(),
-    )
-}
-
 /// The clients of an item of `rules`. Envoy joins a certificate's names with commas, so a value
 /// that has one is not about a single name.
-fn by_id(item: &Value) -> Option<Clients> {
+fn by_id(item: &Value) -> Option<ItemClients> {
     let value = item["spiffeID"]["value"]
         .as_str()
         .filter(|value| value.starts_with(SPIFFE) && !value.contains(','))?
         .to_owned();
     match item["spiffeID"]["type"].as_str()? {
-        "Exact" => Some(Clients::Named(vec![value])),
-        "Prefix" => Some(Clients::Prefix(value)),
+        "Exact" => Some(ItemClients::Named(vec![value])),
+        "Prefix" => Some(ItemClients::Prefix(value)),
         _ => None,
     }
 }

@@ -4,7 +4,7 @@
 use super::{
     Audience, Service,
     inbounds::Guard,
-    permission::{Clients, Effect, Permission, SPIFFE, TAG},
+    permission::{Effect, ItemClients, Permission, SPIFFE, TAG},
 };
 use crate::{budget, deadline};
 use ikada_model::Kind;
@@ -87,13 +87,13 @@ impl Table {
         for (position, (clients, _)) in permission.items.iter().enumerate() {
             let name = match clients {
                 // A service's name is rarer than other tags.
-                Clients::Named(names) => names
+                ItemClients::Named(names) => names
                     .iter()
                     .find(|name| name.starts_with(SPIFFE))
                     .or(names.first())
                     .cloned()
                     .unwrap_or_default(),
-                Clients::Prefix(prefix) => {
+                ItemClients::Prefix(prefix) => {
                     self.prefix_lengths.insert(prefix.len());
                     prefix.clone()
                 }
@@ -122,11 +122,10 @@ impl Table {
             .chain(prefixes)
             .chain([""])
             .collect();
-        let matches =
-            |(permission, item): &ItemId| match &self.permissions[*permission].0.items[*item].0 {
-                Clients::Named(wanted) => wanted.iter().all(|name| names.contains(name)),
-                Clients::Prefix(prefix) => names.iter().any(|name| name.starts_with(prefix)),
-            };
+        let matches = |(permission, item): &ItemId| {
+            let (clients, _) = &self.permissions[*permission].0.items[*item];
+            clients.includes(names)
+        };
         let mut items: Vec<ItemId> = keys
             .into_iter()
             .filter_map(|key| self.items.get(key))

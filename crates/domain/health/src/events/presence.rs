@@ -1,12 +1,12 @@
 //! Notices when zones, ingresses and egresses come and go.
 
 use super::Journal;
-use crate::{
-    proxy::{insight_of, subscriptions},
-    zone::ZoneHealth,
-};
+use crate::{proxy::insight_of, zone::ZoneHealth};
 use ikada_api_types::events::EventKind;
-use ikada_model::{Dataplane, Key, Kind, ProxyId, Resource, Timestamp, labels::ORIGIN};
+use ikada_model::{
+    Dataplane, Key, Kind, ProxyId, Resource, Timestamp, dataplane_insight::subscriptions,
+    labels::ORIGIN,
+};
 use ikada_world::World;
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! DataplaneInsight: its shape, as it is never written over REST, and a typed view of what the
 //! control plane itself asks of it. The rest, which is most of it, stays text.
 
-use super::KindSpec;
+use super::{KindSpec, zone_proxy_insight::ZoneProxyInsight};
 use crate::{
     kind::Kind,
     protobuf::{Proto, Type, Unread},
@@ -29,6 +29,16 @@ pub struct DataplaneInsight {
     #[serde(rename = "openTelemetry")]
     #[proto(4)]
     pub open_telemetry: Unread<Option<OpenTelemetry>>,
+}
+
+/// The streams in the insight of a proxy of any type, oldest first.
+pub fn subscriptions(insight: &Resource) -> &[Subscription] {
+    let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
+    insight
+        .view::<DataplaneInsight>()
+        .map(|i| &i.subscriptions[..])
+        .or_else(of_zone_proxy)
+        .unwrap_or_default()
 }
 
 /// A stream.

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
     use ikada_model::{Json, Key, Kind, Labels};
     use ikada_raft::Options;
-    use ikada_world::{Command, Op, Put, Replicator};
+    use ikada_world::{Op, Put, Replicator};
 
     #[tokio::test]
     async fn an_archive_arrives_whole_and_a_client_that_leaves_ends_it() {
@@ -202,13 +202,7 @@ mod tests {
                 Labels::new(),
                 spec.clone(),
             );
-            store
-                .propose(Command {
-                    id: store.new_id(),
-                    ops: vec![Op::Put(put)],
-                })
-                .await
-                .unwrap();
+            store.propose_ops(vec![Op::Put(put)]).await.unwrap();
         }
         let mut got = archive(store.clone()).await.unwrap();
         let mut whole = Vec::new();

@@ -17,7 +17,7 @@ use ikada_config::{
 use ikada_model::Mode;
 use ikada_raft::RaftStore;
 use ikada_send_sync::SendSync;
-use ikada_world::{Command, Replicator, World};
+use ikada_world::{Replicator, World};
 use ikada_zone_state::zones::GlobalAccess;
 use parking_lot::Mutex;
 use std::{
@@ -389,14 +389,7 @@ impl Agreement {
                         .into_iter()
                         .chain(Identity::record_if_missing(&world, &record.identity, node))
                         .collect();
-                    if let Err(error) = self
-                        .store
-                        .propose(Command {
-                            id: self.store.new_id(),
-                            ops,
-                        })
-                        .await
-                    {
+                    if let Err(error) = self.store.propose_ops(ops).await {
                         tracing::debug!(
                             %error,
                             "this control plane instance is not registered yet"

@@ -160,7 +160,7 @@ fn living(world: &World, status: &RaftStatus, timeout: Duration) -> BTreeSet<Str
 mod tests {
     use super::*;
     use ikada_raft::{Member, MemberStatus, Options, Progress};
-    use ikada_world::{Command, Replicator};
+    use ikada_world::Replicator;
     use serde_json::json;
 
     #[tokio::test]
@@ -181,13 +181,7 @@ mod tests {
                 Labels::new(),
                 Json::from_value(&json!({"instance": id})),
             );
-            store
-                .propose(Command {
-                    id: store.new_id(),
-                    ops: vec![Op::Put(put)],
-                })
-                .await
-                .unwrap();
+            store.propose_ops(vec![Op::Put(put)]).await.unwrap();
         }
         let world = store.world();
         let mut status = store.status();

@@ -3,7 +3,7 @@
 use ikada_api_types::events::Event;
 use ikada_health::events::{Class, Journal, Record, Source};
 use ikada_model::Kind;
-use ikada_world::{Command, ProposeError, Replicator};
+use ikada_world::{ProposeError, Replicator};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -121,8 +121,7 @@ impl Recorder {
         let journal = self.journal();
         let ops = self.record.write(&self.store.world(), &journal);
         if !ops.is_empty() {
-            let id = self.store.new_id();
-            self.store.propose(Command { id, ops }).await?;
+            self.store.propose_ops(ops).await?;
         }
         Ok(())
     }

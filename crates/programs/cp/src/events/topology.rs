@@ -5,7 +5,7 @@ use ikada_api_types::events::{Event, EventKind};
 use ikada_health::events::{Class, Record, Roster, Source, of_nodes};
 use ikada_model::{Kind, now};
 use ikada_raft::RaftStore;
-use ikada_world::{Change, Command, Expect, Op, Replicator, World};
+use ikada_world::{Change, Expect, Op, Replicator, World};
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -118,8 +118,7 @@ async fn delete_former_journals(store: &RaftStore) {
     if ops.is_empty() {
         return;
     }
-    let id = store.new_id();
-    if let Err(error) = store.propose(Command { id, ops }).await {
+    if let Err(error) = store.propose_ops(ops).await {
         tracing::debug!(%error, "the events of removed nodes are deleted later");
     }
 }

@@ -8,7 +8,7 @@ use ikada_config::Config;
 use ikada_model::{Kind, labels};
 use ikada_profiler::Tasks;
 use ikada_raft::RaftStore;
-use ikada_world::{Command, Op, ProposeError, Replicator};
+use ikada_world::{Op, ProposeError, Replicator};
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -123,14 +123,7 @@ impl Node {
                 labels::compute(config.mode, &config.zone, kind, "", spec, &mut put.labels);
             }
         }
-        match self
-            .store
-            .propose(Command {
-                id: self.store.new_id(),
-                ops,
-            })
-            .await
-        {
+        match self.store.propose_ops(ops).await {
             Ok(_) => tracing::info!(
                 what = "AccessRole \"admin\" and AccessRoleBinding \"default\"",
                 "created"

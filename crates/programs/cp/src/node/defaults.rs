@@ -8,7 +8,7 @@ use ikada_admission::{
 use ikada_model::{Mode, Resource, Timestamp, now};
 use ikada_pki::RENEWAL_CHECK_INTERVAL;
 use ikada_profiler::Tasks;
-use ikada_world::{Command, ProposeError, Reason, Replicator};
+use ikada_world::{ProposeError, Reason, Replicator};
 use ikada_zone_state::zones;
 use std::time::Duration;
 
@@ -23,8 +23,7 @@ async fn create(store: &dyn Replicator, missing: Vec<Ensure>) -> Result<()> {
         if let Some(reason) = store.fitness().doubtful_clock {
             bail!("cannot create {what}: {reason}");
         }
-        let id = store.new_id();
-        match store.propose(Command { id, ops }).await {
+        match store.propose_ops(ops).await {
             Ok(_) => tracing::info!(what, "created"),
             Err(ProposeError::Rejected(r))
                 if matches!(r.reason, Reason::AlreadyExists | Reason::Conflict) => {}
@@ -179,8 +178,7 @@ mod tests {
     }
 
     async fn write(store: &RaftStore, op: Op) {
-        let id = store.new_id();
-        store.propose(Command { id, ops: vec![op] }).await.unwrap();
+        store.propose_ops(vec![op]).await.unwrap();
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@ use crate::{
     cluster::{Identity, Readiness, Step},
     diagnostics::Diagnostics,
 };
-use ikada_world::{Command, Op, Replicator};
+use ikada_world::{Op, Replicator};
 use ikada_zone_state::rename;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -67,13 +67,7 @@ impl Node {
     }
 
     async fn commit(&self, ops: Vec<Op>) -> bool {
-        let proposed = self
-            .store
-            .propose(Command {
-                id: self.store.new_id(),
-                ops,
-            })
-            .await;
+        let proposed = self.store.propose_ops(ops).await;
         proposed
             .inspect_err(
                 |error| tracing::debug!(%error, "a change of the zone's name was not committed"),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow};
 use ikada_ca::node_ca::{NodeCa, NodeCaRole};
 use ikada_model::{Json, Key, Labels};
 use ikada_pki::CLUSTER_CA_EXPIRY;
-use ikada_world::{Change, ChangeSet, Command, Expect, Op, ProposeError, Put, Replicator, World};
+use ikada_world::{Change, ChangeSet, Expect, Op, ProposeError, Put, Replicator, World};
 use std::time::SystemTime;
 
 /// Attempts to write it while others do.
@@ -49,8 +49,7 @@ async fn write(
         expect,
         ..Put::new(key(), Labels::new(), spec)
     })];
-    let id = store.new_id();
-    store.propose(Command { id, ops }).await.map(drop)
+    store.propose_ops(ops).await.map(drop)
 }
 
 /// Renews the CA if it is due and this node leads.

@@ -3,7 +3,7 @@
 use super::stored::close_subscriptions;
 use crate::{Proxies, ProxyId, subscriptions};
 use ikada_model::{Json, JsonExt, ProxyKind};
-use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
+use ikada_world::{Op, ProposeError, Put, World};
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
@@ -67,16 +67,8 @@ impl Proxies {
             if !close_subscriptions(&mut spec, is_abandoned) {
                 continue;
             }
-            let op = Op::Put(Put {
-                expect: Expect::Version(r.version),
-                ..Put::new(r.key.clone(), r.labels.clone(), Json::from_value(&spec))
-            });
-            let command = Command {
-                id: self.store.new_id(),
-                ops: vec![op],
-            };
-
-            match self.store.propose(command).await {
+            let op = Op::Put(Put::replacing(r, Json::from_value(&spec)));
+            match self.store.propose_ops(vec![op]).await {
                 // A rejection means that another node has just written the insight.
                 Ok(_) | Err(ProposeError::Rejected(_)) => {}
                 Err(error) => {

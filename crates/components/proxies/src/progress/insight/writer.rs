@@ -3,7 +3,7 @@
 use super::queue::BURST;
 use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId};
 use ikada_model::{Json, Labels};
-use ikada_world::{Command, Expect, Op, ProposeError, Put, Reason, World};
+use ikada_world::{Expect, Op, ProposeError, Put, Reason, World};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -188,12 +188,8 @@ impl Proxies {
             if puts.is_empty() {
                 continue;
             }
-            let command = Command {
-                id: self.store.new_id(),
-                ops: puts.iter().map(|(op, _)| op.clone()).collect(),
-            };
-
-            match self.store.propose(command).await {
+            let ops = puts.iter().map(|(op, _)| op.clone()).collect();
+            match self.store.propose_ops(ops).await {
                 Ok(_) => {}
                 Err(ProposeError::Rejected(_) | ProposeError::TooLarge { .. })
                     if puts.len() > 1 =>

@@ -123,10 +123,7 @@ fn failed(error: ikada_pki::Error) -> Obstacle {
 
 fn overwrite(stored: &Resource, spec: Json) -> Result<Op, Obstacle> {
     check_owned(stored)?;
-    Ok(Op::Put(Put {
-        expect: Expect::Version(stored.version),
-        ..Put::new(stored.key.clone(), stored.labels.clone(), spec)
-    }))
+    Ok(Op::Put(Put::replacing(stored, spec)))
 }
 
 impl ClusterKeys<'_> {

@@ -3,7 +3,7 @@
 use crate::ticks;
 use ikada_ca::rotation::absent;
 use ikada_model::now;
-use ikada_world::{Command, Replicator};
+use ikada_world::Replicator;
 use std::{sync::Arc, time::Duration};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -21,11 +21,7 @@ pub async fn keep_forgetting(store: Arc<dyn Replicator>) {
 
         let deletions = absent::cleanup(&store.world(), now());
         for ops in deletions.chunks(DELETIONS_PER_COMMAND) {
-            let command = Command {
-                id: store.new_id(),
-                ops: ops.to_vec(),
-            };
-            if let Err(error) = store.propose(command).await {
+            if let Err(error) = store.propose_ops(ops.to_vec()).await {
                 tracing::debug!(%error, "cannot delete records of absent proxies; retrying later");
             }
         }
