@@ -129,14 +129,7 @@ fn unmeasured_status(shared: &NodeContext) -> NodeStatus {
 
 /// Measures the round trip to every other member, over a connection that is open already.
 async fn round_trips(shared: &NodeContext) -> Vec<RoundTrip> {
-    let others: Vec<Member> = shared
-        .store
-        .status()
-        .members
-        .into_iter()
-        .map(|m| m.member)
-        .filter(|m| m.id != shared.node())
-        .collect();
+    let others = shared.other_members();
     let measured = others.iter().map(|m| async {
         let mut times = Vec::new();
         let measuring = async {

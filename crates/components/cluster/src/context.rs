@@ -13,7 +13,7 @@ use crate::{
 };
 use ikada_model::Timestamp;
 use ikada_raft::{
-    Clock, ClusterId, MembershipError, RaftStatus, RaftStore, Randomness, Role, Settings,
+    Clock, ClusterId, Member, MembershipError, RaftStatus, RaftStore, Randomness, Role, Settings,
 };
 use ikada_send_sync::SendSync;
 use ikada_world::{Applied, Op, ProposeError, Replicator};
@@ -141,6 +141,12 @@ impl NodeContext {
                 .await?
                 .in_place(place),
         )
+    }
+
+    /// All members but this node.
+    pub(crate) fn other_members(&self) -> Vec<Member> {
+        let members = self.store.status().members.into_iter().map(|m| m.member);
+        members.filter(|member| member.id != self.node()).collect()
     }
 
     /// Carries a call out on the leader, wherever that is; waits through an election.

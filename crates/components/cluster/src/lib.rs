@@ -60,10 +60,10 @@ mod tests;
 mod proto;
 
 pub use context::Relay;
-pub use error::{ClusterError, StartError};
+pub use error::StartError;
 pub use ikada_api_types::cluster_status::{
-    AbandonedNode, ClusterStatus, Health, Measured, MemberInfo, NewToken, NodeRole, TokenInfo,
-    TuneReport, TunedSetting,
+    AbandonedNode, ClusterError, ClusterStatus, Health, Measured, MemberInfo, NewToken, NodeRole,
+    TokenInfo, TuneReport, TunedSetting,
 };
 pub use node::{ClusterNode, start};
 pub use options::{CERTIFICATE_LIFE, DEFAULT_PEER_PORT, Join, Options};

@@ -173,13 +173,12 @@ impl NodeContext {
         let rounds = async {
             loop {
                 sleep(RETRY_INTERVAL).await;
-                let mut others = self.store.status().members;
-                others.retain(|other| other.member.id != self.node());
+                let others = self.other_members();
                 self.probes
                     .members
                     .lock()
-                    .retain(|id, _| others.iter().any(|other| other.member.id == *id));
-                join_all(others.iter().map(|other| self.probe_member(&other.member))).await;
+                    .retain(|id, _| others.iter().any(|other| other.id == *id));
+                join_all(others.iter().map(|other| self.probe_member(other))).await;
 
                 if others.is_empty() {
                     changes.changed().await.ok();

@@ -39,14 +39,7 @@ impl ClusterNode {
         question: &[u8],
         within: Duration,
     ) -> BTreeMap<u64, RelayedAnswer> {
-        let others = self
-            .shared
-            .store
-            .status()
-            .members
-            .into_iter()
-            .map(|m| m.member)
-            .filter(|m| m.id != self.shared.node());
+        let others = self.shared.other_members().into_iter();
         let calls = others.map(|member| async move {
             let call = async {
                 let mut peer = self.shared.call(&member.address, member.id).await.ok()?;
@@ -75,15 +68,7 @@ impl ClusterNode {
         let first = async {
             let _turn = QUESTIONS.acquire(Holder::current()).await;
             let mut calls = JoinSet::new();
-            for member in self
-                .shared
-                .store
-                .status()
-                .members
-                .into_iter()
-                .map(|m| m.member)
-                .filter(|m| m.id != self.shared.node())
-            {
+            for member in self.shared.other_members() {
                 let shared = self.shared.clone();
                 let question = question.to_vec();
                 calls.spawn(async move {

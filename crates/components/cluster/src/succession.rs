@@ -225,14 +225,8 @@ impl NodeContext {
     }
 
     fn member_addresses(&self) -> BTreeSet<String> {
-        let others = self
-            .store
-            .status()
-            .members
+        self.other_members()
             .into_iter()
-            .map(|m| m.member)
-            .filter(|member| member.id != self.node());
-        others
             .map(|member| member.address)
             .filter(|address| !address.is_empty() && *address != self.advertise)
             .collect()

@@ -110,7 +110,7 @@ impl NodeContext {
                             return self.end(&why, &closing).await;
                         }
                         if me.is_some_and(|me| self.differs(me)) {
-                            self.announce_to_all(&status).await;
+                            self.announce_to_all().await;
                         }
                     }
                 }
@@ -145,13 +145,8 @@ impl NodeContext {
 
     /// A follower at a new address hears of no leader, since none can reach it: it calls all
     /// members, and the leader is one of them.
-    async fn announce_to_all(&self, status: &RaftStatus) {
-        for m in status
-            .members
-            .iter()
-            .map(|m| &m.member)
-            .filter(|m| m.id != self.node())
-        {
+    async fn announce_to_all(&self) {
+        for m in self.other_members() {
             if let Ok(mut peer) = self.call(&m.address, m.id).await
                 && peer.administer(self.announcement(), ANSWER).await.is_ok()
             {

@@ -105,19 +105,7 @@ pub(crate) fn open_dir(options: &Options, settings: &Settings) -> Result<Opened,
         log.sync()?;
     }
     let state = log.state();
-    if let Some(purged) = state.purged
-        && position
-            .last
-            .as_ref()
-            .is_none_or(|l| l.index < purged.index)
-    {
-        let at = position
-            .last
-            .as_ref()
-            .map_or_else(|| "nothing".to_owned(), |l| mark(l).to_string());
-        let what = format!("the log begins after {purged}, the newest snapshot has {at}");
-        return Err(StoreError::damaged(&dir.snapshots(), 0, what).into());
-    }
+    refuse_gap(state.purged, &position, &dir.snapshots())?;
     encryption::reseal(&dir, &log, &snapshots)?;
     let snapshot_due = replace_unreadable(&snapshots, state.purged, &position)?;
     let snapshots = Arc::new(snapshots);
@@ -172,6 +160,23 @@ fn replace_unreadable(
         }
         Err(e) => Err(e),
     }
+}
+
+/// Fails if entries are missing between a state and the log that was purged up to `purged`.
+pub(crate) fn refuse_gap(
+    purged: Option<Mark>,
+    position: &Position,
+    dir: &Path,
+) -> Result<(), StoreError> {
+    let last = position.last.as_ref();
+    if let Some(purged) = purged
+        && last.is_none_or(|last| last.index < purged.index)
+    {
+        let at = last.map_or_else(|| "nothing".to_owned(), |last| mark(last).to_string());
+        let what = format!("the log begins after {purged}, the newest snapshot has {at}");
+        return Err(StoreError::damaged(dir, 0, what));
+    }
+    Ok(())
 }
 
 /// The state of the newest snapshot; without one, of an empty log. One that cannot be read counts

@@ -1,7 +1,50 @@
-//! The state of a cluster, its join tokens, and the results of tuning.
+//! The state of a cluster, its join tokens, the results of tuning, and its errors.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// Why an administrative call fails. The text is one line that says what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClusterError {
+    /// An argument is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// There is no such member or token.
+    #[error("{0}")]
+    NotFound(String),
+    /// It would harm the cluster, or it does not fit its state.
+    #[error("{message}")]
+    Refused {
+        /// Why, and what to do instead.
+        message: String,
+        /// Whether the same call with `force` is carried out.
+        forcible: bool,
+    },
+    /// Nothing was changed: there is no leader or no quorum, or the member does not answer.
+    #[error("{0}")]
+    Unavailable(String),
+    /// No answer came in time. The call may still take effect.
+    #[error("{0}")]
+    Unknown(String),
+}
+
+impl ClusterError {
+    /// A refusal that `force` does not override.
+    pub fn refused(message: impl Into<String>) -> Self {
+        ClusterError::Refused {
+            message: message.into(),
+            forcible: false,
+        }
+    }
+
+    /// A refusal that `force` overrides.
+    pub fn forcible(message: impl Into<String>) -> Self {
+        ClusterError::Refused {
+            message: message.into(),
+            forcible: true,
+        }
+    }
+}
 
 /// What a node is at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

@@ -8,4 +8,6 @@ pub mod outgoing;
 pub mod proxy;
 pub mod reconnect;
 pub mod retry;
+#[cfg(target_os = "linux")]
+pub mod socket_info;
 pub mod tcp;

@@ -69,14 +69,7 @@ impl DataDir {
         keyring: Option<Arc<Keyring>>,
         new: impl FnOnce() -> Identity,
     ) -> Result<DataDir> {
-        let missing: Vec<&Path> = path
-            .ancestors()
-            .filter(|p| !p.as_os_str().is_empty())
-            .take_while(|p| {
-                disk.list(p)
-                    .is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
-            })
-            .collect();
+        let missing = make::missing_dirs(&*disk, path);
         disk.create_dir_all(path).map_err(|e| match e.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
                 StoreError::NotADataDir {
@@ -125,16 +118,7 @@ impl DataDir {
         }
         disk.sync_dir(path)
             .map_err(|e| StoreError::io("sync", path, e))?;
-        // The names of new directories must survive a power loss too.
-        for parent in missing.iter().filter_map(|p| p.parent()) {
-            let parent = if parent.as_os_str().is_empty() {
-                Path::new(".")
-            } else {
-                parent
-            };
-            disk.sync_dir(parent)
-                .map_err(|e| StoreError::io("sync", parent, e))?;
-        }
+        make::sync_names(&*disk, &missing)?;
         let Found {
             identity,
             format,

@@ -4,9 +4,9 @@ use super::{
     ArchiveError, READ_BYTES, Source, fill, first_node, new_identity, position_of, replay,
 };
 use crate::{
-    open::{contradicts, read_newest},
+    open::{contradicts, read_newest, refuse_gap},
     options::Options,
-    types::{NodeRecord, Position, mark},
+    types::{NodeRecord, Position},
 };
 use ikada_store::{
     ClusterId, DataDir, FileLog, Identity, LogState, LogStore, Mark, NewDir, SnapshotStore,
@@ -287,23 +287,7 @@ fn read_all(
             uncommitted: 0,
         });
     }
-    if let Some(purged) = purged
-        && position
-            .last
-            .as_ref()
-            .is_none_or(|l| l.index < purged.index)
-    {
-        let at = position
-            .last
-            .as_ref()
-            .map_or_else(|| "nothing".to_owned(), |l| mark(l).to_string());
-        return Err(StoreError::damaged(
-            path,
-            0,
-            format!("the log begins after {purged}, the newest snapshot has {at}"),
-        )
-        .into());
-    }
+    refuse_gap(purged, &position, path)?;
     let uncommitted = replay(&log, &mut position)?;
     Ok(RecoveredState {
         position,

@@ -9,24 +9,22 @@ use crate::connection::Io;
 use bytes::Bytes;
 use futures::{StreamExt, future::ready, stream, stream::BoxStream};
 use http::{Request, Response, Uri};
-use hyper::body::{Body as HttpBody, Frame};
+use http_body_util::{BodyStream, StreamBody};
+use hyper::body::Frame;
 use parking_lot::Mutex;
 use std::{
     convert::Infallible,
-    io,
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::watch,
     time::{Instant, sleep, timeout},
 };
+use tokio_util::io::InspectReader;
 use tonic::body::Body;
 use tower::Service;
 
@@ -54,11 +52,16 @@ impl ReceiveProgress {
             steps: watch::Sender::new(()),
             max_silence: Mutex::new(max_silence),
         });
-        let counted = CountedIo {
-            io,
-            progress: progress.clone(),
-        };
+        let recorder = progress.clone();
+        let counted = InspectReader::new(io, move |read: &[u8]| recorder.record(read.len() as u64));
         (Box::new(counted), progress)
+    }
+
+    fn record(&self, read: u64) {
+        let before = self.bytes.fetch_add(read, Ordering::Relaxed);
+        if (before + read) / STEP_BYTES > before / STEP_BYTES {
+            self.steps.send_replace(());
+        }
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -121,7 +124,8 @@ impl ReceiveProgress {
             sleep(REPORT_INTERVAL).await;
             steps.changed().await.ok().map(|()| ((), steps))
         });
-        Response::new(Body::new(ReportsBody(reports.boxed())))
+        let frames = reports.map(|()| Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"."))));
+        Response::new(Body::new(StreamBody::new(frames)))
     }
 }
 
@@ -137,79 +141,11 @@ pub(crate) fn request_reports(conn: &Conn) -> ProgressReports {
 
     stream::once(response)
         .filter_map(|response| ready(response.ok().map(Response::into_body)))
-        .flat_map(|mut body| stream::poll_fn(move |cx| Pin::new(&mut body).poll_frame(cx)))
+        .flat_map(BodyStream::new)
         .take_while(|frame| ready(frame.is_ok()))
         .map(drop)
         .chain(stream::pending())
         .boxed()
-}
-
-struct ReportsBody(ProgressReports);
-
-impl HttpBody for ReportsBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let report = std::task::ready!(self.0.poll_next_unpin(cx));
-        Poll::Ready(report.map(|()| Ok(Frame::data(Bytes::from_static(b".")))))
-    }
-}
-
-struct CountedIo {
-    io: Io,
-    progress: Arc<ReceiveProgress>,
-}
-
-impl AsyncRead for CountedIo {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let filled = buf.filled().len();
-        let result = Pin::new(&mut self.io).poll_read(cx, buf);
-
-        let read = (buf.filled().len() - filled) as u64;
-        let before = self.progress.bytes.fetch_add(read, Ordering::Relaxed);
-        if (before + read) / STEP_BYTES > before / STEP_BYTES {
-            self.progress.steps.send_replace(());
-        }
-        result
-    }
-}
-
-impl AsyncWrite for CountedIo {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
-    }
 }
 
 #[cfg(test)]

@@ -24,6 +24,30 @@ const MAKING_TMP: &str = "MAKING.tmp";
 /// Far above what any maker writes.
 const MAX_MAKING_BYTES: usize = 4096;
 
+/// The directory and those above it, as far as they do not exist yet.
+pub(super) fn missing_dirs<'a>(disk: &dyn Disk, path: &'a Path) -> Vec<&'a Path> {
+    let is_missing = |dir: &&Path| {
+        disk.list(dir)
+            .is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
+    };
+    let ancestors = path.ancestors().filter(|dir| !dir.as_os_str().is_empty());
+    ancestors.take_while(is_missing).collect()
+}
+
+/// Makes the names of new directories survive a power loss.
+pub(super) fn sync_names(disk: &dyn Disk, created: &[&Path]) -> Result<()> {
+    for parent in created.iter().filter_map(|dir| dir.parent()) {
+        let parent = if parent.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            parent
+        };
+        disk.sync_dir(parent)
+            .map_err(|e| StoreError::io("sync", parent, e))?;
+    }
+    Ok(())
+}
+
 /// A directory that is being made. It becomes a data directory by [`NewDir::finish`], all at once;
 /// before that nobody opens it as one, and whoever makes it may start over.
 pub struct NewDir {
@@ -45,28 +69,13 @@ impl NewDir {
         keyring: Option<Arc<Keyring>>,
         what: &str,
     ) -> Result<NewDir> {
-        let missing: Vec<&Path> = path
-            .ancestors()
-            .filter(|p| !p.as_os_str().is_empty())
-            .take_while(|p| {
-                disk.list(p)
-                    .is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
-            })
-            .collect();
+        let missing = missing_dirs(&*disk, path);
         disk.create_dir_all(path)
             .map_err(|e| StoreError::io("create", path, e))?;
         refuse_used(&*disk, path, what)?;
         let lock = take_lock(&*disk, path)?;
         refuse_used(&*disk, path, what)?;
-        for parent in missing.iter().filter_map(|p| p.parent()) {
-            let parent = if parent.as_os_str().is_empty() {
-                Path::new(".")
-            } else {
-                parent
-            };
-            disk.sync_dir(parent)
-                .map_err(|e| StoreError::io("sync", parent, e))?;
-        }
+        sync_names(&*disk, &missing)?;
         NewDir {
             disk,
             path: path.to_path_buf(),

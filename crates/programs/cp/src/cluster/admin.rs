@@ -3,8 +3,8 @@
 use super::{Agreement, Monitor};
 use async_trait::async_trait;
 use bytes::Bytes;
-use ikada_api::cluster::{ClusterAdmin, ClusterError, Snapshot};
-use ikada_cluster::{ClusterNode, ClusterStatus, NewToken, TokenInfo, TuneReport};
+use ikada_api::cluster::{ClusterAdmin, Snapshot};
+use ikada_cluster::{ClusterError, ClusterNode, ClusterStatus, NewToken, TokenInfo, TuneReport};
 use ikada_raft::RaftStore;
 use ikada_world::ProposeError;
 use std::{
@@ -22,17 +22,6 @@ const PART: usize = 64 << 10;
 /// Administration of the cluster that this node is a member of.
 pub struct Admin(pub Arc<ClusterNode>, pub Arc<Agreement>, pub Arc<Monitor>);
 
-pub(super) fn error(e: ikada_cluster::ClusterError) -> ClusterError {
-    use ikada_cluster::ClusterError as E;
-    match e {
-        E::Invalid(text) => ClusterError::Invalid(text),
-        E::NotFound(text) => ClusterError::NotFound(text),
-        E::Refused { message, forcible } => ClusterError::Refused { message, forcible },
-        E::Unavailable(text) => ClusterError::Unavailable(text),
-        E::Unknown(text) => ClusterError::Unknown(text),
-    }
-}
-
 #[async_trait]
 impl ClusterAdmin for Admin {
     async fn status(&self) -> Result<ClusterStatus, ClusterError> {
@@ -45,7 +34,7 @@ impl ClusterAdmin for Admin {
         let is_overloaded = members.iter().any(|member| member.overload.is_some());
         warnings.extend(absent.as_ref().map(|absent| absent.warning(is_overloaded)));
 
-        let mut status = self.0.status_with(warnings).await.map_err(error)?;
+        let mut status = self.0.status_with(warnings).await?;
         if let Some(absent) = absent {
             absent.amend(&mut status.health);
         }
@@ -57,25 +46,22 @@ impl ClusterAdmin for Admin {
         voter: bool,
         uses: u32,
     ) -> Result<NewToken, ClusterError> {
-        self.0
-            .create_join_token(valid_for, voter, uses)
-            .await
-            .map_err(error)
+        self.0.create_join_token(valid_for, voter, uses).await
     }
     async fn join_tokens(&self) -> Result<Vec<TokenInfo>, ClusterError> {
-        self.0.join_tokens().await.map_err(error)
+        self.0.join_tokens().await
     }
     async fn revoke_join_token(&self, id: &str) -> Result<(), ClusterError> {
-        self.0.revoke_join_token(id).await.map_err(error)
+        self.0.revoke_join_token(id).await
     }
     async fn promote(&self, node: u64, force: bool) -> Result<(), ClusterError> {
-        self.0.promote(node, force).await.map_err(error)
+        self.0.promote(node, force).await
     }
     async fn remove(&self, node: u64, force: bool) -> Result<(), ClusterError> {
-        self.0.remove(node, force).await.map_err(error)
+        self.0.remove(node, force).await
     }
     async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, ClusterError> {
-        self.0.transfer_leader(to).await.map_err(error)
+        self.0.transfer_leader(to).await
     }
     async fn snapshot(&self) -> Result<Snapshot, ClusterError> {
         archive(self.0.store()).await
@@ -90,10 +76,10 @@ impl ClusterAdmin for Admin {
         Ok(stream(archive))
     }
     async fn tune(&self, apply: bool) -> Result<TuneReport, ClusterError> {
-        self.0.tune(apply).await.map_err(error)
+        self.0.tune(apply).await
     }
     async fn untune(&self) -> Result<(), ClusterError> {
-        self.0.untune().await.map_err(error)
+        self.0.untune().await
     }
     async fn adopt_ca(&self) -> Result<String, ClusterError> {
         crate::tls::adopt(&*self.0.store())

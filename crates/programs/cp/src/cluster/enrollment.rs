@@ -1,11 +1,11 @@
 //! Makes enrollment tokens: a credential together with the addresses of this cluster and its CA.
 
-use super::{Agreement, admin};
+use super::Agreement;
 use crate::tls::Identity;
 use async_trait::async_trait;
-use ikada_api::{ApprovedEnrollment, Credential, Enroller, cluster::ClusterError};
+use ikada_api::{ApprovedEnrollment, Credential, Enroller};
 use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentRequest};
-use ikada_cluster::ClusterNode;
+use ikada_cluster::{ClusterError, ClusterNode};
 use ikada_config::Config;
 use ikada_enroll::{
     ClusterSettings, Invitation, NodeInvitation, ProxyInvitation, ProxyRole, SidecarPort,
@@ -141,8 +141,7 @@ impl Enrollments {
         let made = self
             .cluster
             .create_join_token(valid_for, true, uses)
-            .await
-            .map_err(admin::error)?;
+            .await?;
         let config = self.agreement.current();
         let is_global = config.mode == Mode::Global;
         let mode = zones::mode(config.mode, &self.cluster.store().world());

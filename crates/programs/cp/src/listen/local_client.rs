@@ -5,16 +5,13 @@
 //! can point it at any local port, and a TCP route adds no header. Only the process at the other
 //! end tells such a connection from that of a local user.
 
-use nix::{
-    sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket},
-    unistd::{Uid, User, geteuid},
-};
+use ikada_net::socket_info::{SocketInfo, look_up};
+use nix::unistd::{Uid, User, geteuid};
 use std::{
     collections::{HashMap, HashSet},
     fs,
     io::{self, Read},
-    net::{IpAddr, SocketAddr},
-    os::fd::AsRawFd,
+    net::SocketAddr,
     sync::{Arc, LazyLock},
 };
 use tokio::sync::OnceCell;
@@ -84,10 +81,10 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
             Err(_) => users.extend(user_of(*pid)),
         }
     }
-    let is_proxy = match owner(client, server) {
-        Ok(Owner { inode: 0, .. }) => return Opener::Gone,
-        Ok(Owner { uid, .. }) if !is_owning_user(uid) => return Opener::Unprivileged,
-        Ok(Owner { uid, inode, .. }) => {
+    let is_proxy = match look_up(client, server) {
+        Ok(SocketInfo { inode: 0, .. }) => return Opener::Gone,
+        Ok(SocketInfo { uid, .. }) if !is_owning_user(uid) => return Opener::Unprivileged,
+        Ok(SocketInfo { uid, inode, .. }) => {
             // The unit hides the processes of other users.
             let is_proxy_user = || {
                 User::from_uid(Uid::from_raw(uid))
@@ -99,7 +96,7 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
         }
         // If this end is still open, a NAT rule has hidden the client's socket.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return if owner(server, client).is_ok_and(|own| own.is_established) {
+            return if look_up(server, client).is_ok_and(|own| own.is_established) {
                 Opener::Unprivileged
             } else {
                 Opener::Gone
@@ -227,83 +224,6 @@ fn socket_of(file: &fs::DirEntry) -> io::Result<Option<u32>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-struct Owner {
-    uid: u32,
-    /// It is 0 after the process has closed the socket.
-    inode: u32,
-    is_established: bool,
-}
-
-/// Asks the kernel for the client's socket, as sock_diag(7) describes. `/proc/net/tcp` would list
-/// every connection of the node.
-fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Owner> {
-    const SOCK_DIAG_BY_FAMILY: u16 = 20;
-    const NLM_F_REQUEST: u16 = 1;
-    const TCP_ESTABLISHED: u8 = 1;
-    const REQUEST_BYTES: u32 = 72;
-    let address = |ip: IpAddr| match ip {
-        IpAddr::V4(ip) => [&ip.octets()[..], &[0; 12]].concat(),
-        IpAddr::V6(ip) => ip.octets().to_vec(),
-    };
-    let family = if client.is_ipv4() {
-        AddressFamily::Inet
-    } else {
-        AddressFamily::Inet6
-    };
-    let header = [
-        &REQUEST_BYTES.to_ne_bytes()[..],
-        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
-        &NLM_F_REQUEST.to_ne_bytes(),
-        &[0; 8],
-    ]
-    .concat();
-    let any_state = [0xff; 4];
-    let any_interface = [0; 4];
-    let no_cookie = [0xff; 8];
-    let ends = [
-        &client.port().to_be_bytes()[..],
-        &server.port().to_be_bytes(),
-        &address(client.ip()),
-        &address(server.ip()),
-    ]
-    .concat();
-    let request = [
-        &header[..],
-        &[family as u8, SockProtocol::Tcp as u8, 0, 0],
-        &any_state,
-        &ends,
-        &any_interface,
-        &no_cookie,
-    ]
-    .concat();
-    let netlink = socket(
-        AddressFamily::Netlink,
-        SockType::Datagram,
-        SockFlag::SOCK_CLOEXEC,
-        SockProtocol::NetlinkSockDiag,
-    )?;
-    send(netlink.as_raw_fd(), &request, MsgFlags::empty())?;
-    let mut answer = [0; 1024];
-    recv(netlink.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT)?;
-    let number = |at: usize| {
-        u32::from_ne_bytes([answer[at], answer[at + 1], answer[at + 2], answer[at + 3]])
-    };
-    if answer[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
-        return Err(io::Error::from_raw_os_error(
-            number(16).cast_signed().saturating_neg(),
-        ));
-    }
-    // If the connection is gone, the kernel answers with whatever listens on the client's port.
-    if answer[22..24] != server.port().to_be_bytes() {
-        return Err(io::ErrorKind::NotFound.into());
-    }
-    Ok(Owner {
-        uid: number(80),
-        inode: number(84),
-        is_established: answer[17] == TCP_ESTABLISHED,
-    })
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! What the API needs from the rest of its process. `cp` implements these traits.
 
-use crate::base::cluster_admin::ClusterError;
 use async_trait::async_trait;
 use ikada_api_types::{
     batch::Rollout,
     ca::Awaited,
     check::CheckReport,
+    cluster_status::ClusterError,
     enrollment::{Enrollment, EnrollmentRequest},
     propagation::PropagationReport,
     storage::NodeStorage,

@@ -8,7 +8,9 @@ use crate::base::error::{ApiError, Parameter};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::StatusCode;
-use ikada_api_types::cluster_status::{ClusterStatus, NewToken, TokenInfo, TuneReport};
+use ikada_api_types::cluster_status::{
+    ClusterError, ClusterStatus, NewToken, TokenInfo, TuneReport,
+};
 use std::{io, time::Duration};
 use tokio::sync::mpsc;
 
@@ -84,32 +86,6 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// # Errors
     /// No leader.
     async fn adopt_ca(&self) -> Result<String, ClusterError>;
-}
-
-/// Why an administrative call fails. The text is one line that says what to do.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ClusterError {
-    /// 400: a value of the request.
-    #[error("{0}")]
-    Invalid(String),
-    /// 404: no such member or token.
-    #[error("{0}")]
-    NotFound(String),
-    /// 409: it would harm the cluster.
-    #[error("{message}")]
-    Refused {
-        /// How it would, and what to do instead.
-        message: String,
-        /// Whether the same call with `force` is carried out; the answer then has a parameter
-        /// `force`.
-        forcible: bool,
-    },
-    /// 503: no leader, no majority, or the member does not answer. Nothing was changed.
-    #[error("{0}")]
-    Unavailable(String),
-    /// 504: no answer in time; it may still take effect.
-    #[error("{0}")]
-    Unknown(String),
 }
 
 /// `GET /cluster/snapshot`: the bytes of the archive as they are made.

@@ -5,9 +5,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ikada_api::{
     ApiOptions,
-    cluster::{ClusterAdmin, ClusterError, Snapshot},
+    cluster::{ClusterAdmin, Snapshot},
 };
-use ikada_api_types::cluster_status::{ClusterStatus, NewToken, TokenInfo, TuneReport};
+use ikada_api_types::cluster_status::{
+    ClusterError, ClusterStatus, NewToken, TokenInfo, TuneReport,
+};
 use serde_json::{Value, json};
 use std::{
     io,
