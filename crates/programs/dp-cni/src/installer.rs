@@ -17,8 +17,6 @@ use std::{
 };
 use tokio::{sync::watch, task::JoinHandle};
 
-const LOG_TARGET: &str = "ikada_dp::cni::installer";
-
 /// The network's own plugin may rewrite its configuration at any time. Pods that start before the
 /// next check get no rules.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -62,7 +60,7 @@ async fn follow_daemon_set(is_deleted: watch::Sender<bool>) {
         let pause = match watched.await {
             Ok(()) => INTERVAL,
             Err(error) => {
-                tracing::debug!(target: LOG_TARGET, "cannot watch the DaemonSet: {error:#}");
+                tracing::debug!("cannot watch the DaemonSet: {error:#}");
                 Duration::from_secs(5)
             }
         };
@@ -118,7 +116,7 @@ impl Installer {
         network::check_programs(&self.conf_dir, &self.entry(), &self.bin_dir)?;
         let written = network::chain(&self.conf_dir, &self.entry())?;
         if let Some(file) = &written {
-            tracing::info!(target: LOG_TARGET, "the CNI plugin was added to {}", file.display());
+            tracing::info!("the CNI plugin was added to {}", file.display());
         }
         Ok(written.is_some())
     }
@@ -185,17 +183,14 @@ impl Installer {
             }
         };
         if stays {
-            tracing::info!(target: LOG_TARGET, "the CNI plugin stays, because its DaemonSet does");
+            tracing::info!("the CNI plugin stays, because its DaemonSet does");
             return Ok(());
         }
         // The program stays, because a runtime may remove a Pod's network with the configuration
         // that created it.
         network::unchain(&self.conf_dir, None)?;
         remove(&self.credentials())?;
-        tracing::info!(
-            target: LOG_TARGET,
-            "the CNI plugin was removed from the network configuration"
-        );
+        tracing::info!("the CNI plugin was removed from the network configuration");
         Ok(())
     }
 }

@@ -15,8 +15,6 @@ use ikada_dp_common::logging::ThrottledWarning;
 use serde::Deserialize;
 use std::{collections::BTreeSet, time::Duration};
 
-const LOG_TARGET: &str = "ikada_dp::cni::installer";
-
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A candidate may first have to pull its images, for which this leaves half an hour.
 const ROUNDS: u32 = 180;
@@ -144,7 +142,6 @@ impl Candidates {
         for pod in self.stuck(pods.items) {
             match api.evict(&pod).await {
                 Ok(()) => tracing::info!(
-                    target: LOG_TARGET,
                     namespace = pod.namespace,
                     name = pod.name,
                     "evicted a Pod that started before the CNI plugin"
@@ -161,7 +158,7 @@ impl Candidates {
 /// Runs after the plugin was installed, until no candidate is left or [`ROUNDS`] have passed.
 pub async fn evict() {
     let Ok(node) = std::env::var("NODE_NAME") else {
-        tracing::warn!(target: LOG_TARGET, "NODE_NAME is not set, so no stuck Pod is evicted");
+        tracing::warn!("NODE_NAME is not set, so no stuck Pod is evicted");
         return;
     };
     let mut candidates = Candidates::new(node);

@@ -1,8 +1,5 @@
 //! The code that `ikada-dp` shares with its parts: the CNI plugin, the firewall, the OPA service
 //! and the rate limit service.
-//!
-//! Users see log targets in JSON logs, and select them with `--log-filter`. A module of a `dp-*`
-//! crate therefore logs under a fixed `LOG_TARGET`, which does not depend on where its code is.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]

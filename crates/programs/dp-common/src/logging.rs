@@ -3,8 +3,6 @@
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-const LOG_TARGET: &str = "ikada_dp::logging";
-
 /// A warning about a failure that can repeat. It is logged at most once a minute.
 #[derive(Debug, Default)]
 pub struct ThrottledWarning(Mutex<Option<Instant>>);
@@ -14,7 +12,7 @@ impl ThrottledWarning {
         let mut last = self.0.lock();
         if last.is_none_or(|at| at.elapsed() > Duration::from_secs(60)) {
             *last = Some(Instant::now());
-            tracing::warn!(target: LOG_TARGET, "{text}");
+            tracing::warn!("{text}");
         }
     }
 }

@@ -20,8 +20,6 @@ use tokio::{
     task::JoinSet,
 };
 
-const LOG_TARGET: &str = "ikada_dp::net";
-
 /// A listener serves this many connections at a time. Further ones wait in the backlog.
 const MAX_CONNECTIONS: usize = 128;
 
@@ -46,7 +44,7 @@ pub async fn accept_all<S, A, Accepted, Served>(
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             },
             Some(end) = connections.join_next() => if let Ok(Err(e)) = end {
-                tracing::debug!(target: LOG_TARGET, "a connection failed: {e:#}");
+                tracing::debug!("a connection failed: {e:#}");
             },
         }
     }

@@ -11,8 +11,6 @@ use ikada_dp_common::flags::Switch;
 use serde_json::json;
 use std::path::PathBuf;
 
-const LOG_TARGET: &str = "ikada_dp::redirect::args";
-
 /// `install transparent-proxy`.
 #[derive(Debug, Args)]
 #[command(
@@ -169,10 +167,7 @@ impl Install {
             });
         }
         if self.iptables_logs {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "--iptables-logs has no effect: trace packets with `nft monitor trace`"
-            );
+            tracing::warn!("--iptables-logs has no effect: trace packets with `nft monitor trace`");
         }
         let inbound = json!({
             "enabled": self.redirect_inbound,

@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-const LOG_TARGET: &str = "ikada_dp::redirect::config";
-
 /// The default port of the DNS server.
 pub const DNS_PORT: u16 = 15053;
 /// The file with the machine's name servers.
@@ -180,10 +178,7 @@ impl Config {
                 .and_then(|fields| fields.as_object_mut()?.remove(key))
                 .is_some()
             {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    "{key} of the transparent proxy configuration has no effect"
-                );
+                tracing::warn!("{key} of the transparent proxy configuration has no effect");
             }
         }
         // The rules always come before those that the machine has.

@@ -37,8 +37,6 @@ use tokio::{
     time::timeout,
 };
 
-const LOG_TARGET: &str = "ikada_dp::redirect::guard";
-
 const TICK: Duration = Duration::from_millis(250);
 /// The rules are listed at this interval. The probe tries only one of them, and cannot tell the
 /// ordinary table from the held one.
@@ -54,7 +52,6 @@ fn configuration(args: &Guard) -> anyhow::Result<(Config, u32)> {
         .and_then(|config| Ok((super::proxy_user(&config.user)?, config)));
     let (user, config) = read.or_else(|e| {
         tracing::error!(
-            target: LOG_TARGET,
             "the configuration cannot be used, so all ports except 22 are redirected: {e:#}"
         );
         let closed = Config::of(vec![
@@ -149,8 +146,8 @@ fn install(config: &Config, machine: &Machine, firewall: Firewall) -> anyhow::Re
 /// directory.
 fn publish(report: Option<&str>) {
     match report {
-        Some(report) => tracing::warn!(target: LOG_TARGET, "{report}"),
-        None => tracing::info!(target: LOG_TARGET, "the transparent proxy rules come first again"),
+        Some(report) => tracing::warn!("{report}"),
+        None => tracing::info!("the transparent proxy rules come first again"),
     }
     let Some(file) = std::env::var_os("RUNTIME_DIRECTORY")
         .map(|directory| Path::new(&directory).join(precedence::REPORT))
@@ -160,7 +157,7 @@ fn publish(report: Option<&str>) {
     if let Err(e) = fs::write(&file, report.unwrap_or_default())
         .and_then(|()| fs::set_permissions(&file, fs::Permissions::from_mode(0o644)))
     {
-        tracing::warn!(target: LOG_TARGET, "cannot write {}: {e}", file.display());
+        tracing::warn!("cannot write {}: {e}", file.display());
     }
 }
 
@@ -235,7 +232,6 @@ pub async fn guard(args: &Guard) -> anyhow::Result<()> {
                     .await
                     .inspect_err(|e| {
                         tracing::warn!(
-                            target: LOG_TARGET,
                             "the rules cannot be protected from `nft flush ruleset`: {e:#}"
                         )
                     })
@@ -244,7 +240,6 @@ pub async fn guard(args: &Guard) -> anyhow::Result<()> {
             }
             super::open_bridges(&machine);
             tracing::info!(
-                target: LOG_TARGET,
                 firewall = firewall.name(),
                 protected = may_hold,
                 "installed the transparent proxy rules"

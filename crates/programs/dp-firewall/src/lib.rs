@@ -29,8 +29,6 @@ use nix::unistd::{Uid, User};
 use rules::Machine;
 use std::io::Write;
 
-const LOG_TARGET: &str = "ikada_dp::redirect";
-
 const SSH: u16 = 22;
 const NO_FIREWALL: &str = "this machine has neither nft nor iptables: install the package nftables";
 
@@ -131,11 +129,10 @@ pub fn install(args: &Install) -> anyhow::Result<()> {
              --exclude-inbound-ports {SSH}, or confirm with --redirect-ssh"
         );
         ensure!(config.dry_run || !host::listens_on(SSH), advice);
-        tracing::warn!(target: LOG_TARGET, "{advice}");
+        tracing::warn!("{advice}");
     }
     if has_rules_of_kuma() {
         tracing::warn!(
-            target: LOG_TARGET,
             "this machine also has transparent proxy rules from kumactl: remove them with \
              `kumactl uninstall transparent-proxy`"
         );
@@ -155,7 +152,7 @@ pub fn install(args: &Install) -> anyhow::Result<()> {
     if !config.dry_run {
         open_bridges(&machine);
         if let Some(report) = precedence::report(firewall, &families(&config)) {
-            tracing::warn!(target: LOG_TARGET, "{report}");
+            tracing::warn!("{report}");
         }
     }
     Ok(())
@@ -189,10 +186,7 @@ pub fn is_installed_in_pod(config: &Config, proxy_user: u32) -> anyhow::Result<b
 /// A failure leaves the rest of the machine working, and nothing exposed.
 fn open_bridges(machine: &Machine) {
     if let Err(e) = containers::open_only(&machine.bridges) {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "the proxy cannot reach the published ports of containers: {e:#}"
-        );
+        tracing::warn!("the proxy cannot reach the published ports of containers: {e:#}");
     }
 }
 
@@ -305,10 +299,7 @@ fn machine(config: &Config) -> anyhow::Result<Machine> {
     let dns = &config.redirect.dns;
     let proxy_user = proxy_user(&config.user)?;
     if proxy_user == 0 {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "the proxy's user is root, so all of root's traffic bypasses the mesh"
-        );
+        tracing::warn!("the proxy's user is root, so all of root's traffic bypasses the mesh");
     }
     let mut name_servers = Vec::new();
     if dns.enabled && !dns.capture_all {

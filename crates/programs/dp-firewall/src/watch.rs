@@ -6,8 +6,6 @@ use ikada_dp_common::{host::Family, net::within};
 use std::{net::Ipv4Addr, time::Duration};
 use tokio::net::UdpSocket;
 
-const LOG_TARGET: &str = "ikada_dp::redirect::watch";
-
 const INTERVAL: Duration = Duration::from_secs(5);
 const ADVICE: &str =
     "traffic bypasses the mesh and its mTLS until root runs `ikada-dp install transparent-proxy`";
@@ -59,25 +57,18 @@ pub async fn watch() {
             .map(|now| (before.replace(now), now))
         {
             Ok((None, false)) => tracing::warn!(
-                target: LOG_TARGET,
                 "the transparent proxy rules of ikada-dp are not installed: unless those of \
                  kumactl are, {ADVICE}"
             ),
             Ok((Some(true), false)) => {
-                tracing::error!(
-                    target: LOG_TARGET,
-                    "the transparent proxy rules are gone: {ADVICE}"
-                )
+                tracing::error!("the transparent proxy rules are gone: {ADVICE}")
             }
             Ok((None | Some(false), true)) => {
-                tracing::info!(target: LOG_TARGET, "the transparent proxy rules are in force")
+                tracing::info!("the transparent proxy rules are in force")
             }
             Ok(_) => {}
             Err(e) => {
-                tracing::debug!(
-                    target: LOG_TARGET,
-                    "cannot probe the transparent proxy rules: {e:#}"
-                )
+                tracing::debug!("cannot probe the transparent proxy rules: {e:#}")
             }
         }
         let now = if before == Some(true) {
@@ -87,7 +78,7 @@ pub async fn watch() {
         };
         now.iter()
             .filter(|obstacle| !reported.contains(*obstacle))
-            .for_each(|obstacle| tracing::warn!(target: LOG_TARGET, "{obstacle}"));
+            .for_each(|obstacle| tracing::warn!("{obstacle}"));
         reported = now;
         tokio::time::sleep(INTERVAL).await;
     }

@@ -39,8 +39,6 @@ use tokio::{
 };
 use wire::{CheckRequest, CheckResponse};
 
-const LOG_TARGET: &str = "ikada_dp::opa";
-
 /// A `CheckRequest` holds the headers and a body, in which Envoy may have replaced bytes.
 const MAX_REQUEST: usize = 4 * MAX_BODY_BYTES as usize;
 /// Envoy's default limit of requests to a cluster.
@@ -162,7 +160,7 @@ impl Authorizer {
             return;
         }
         let Some(document) = newest else {
-            tracing::info!(target: LOG_TARGET, "the proxy no longer has an OPA policy");
+            tracing::info!("the proxy no longer has an OPA policy");
             if let Some(removed) = self.policy.send_replace(None) {
                 self.keep_for_draining(removed);
             }

@@ -5,8 +5,6 @@ use ikada_model::kinds::mesh_opa::Document;
 use ikada_rego::{Decision, DocumentError, EvaluationError};
 use ikada_rego_workers::{Programs, Question};
 
-const LOG_TARGET: &str = "ikada_dp::opa::policy";
-
 pub struct Policy {
     /// Without it every request passes.
     enforced: Option<Programs>,
@@ -30,7 +28,7 @@ impl Policy {
             log_failure(why, programs.error().is_none());
         } else {
             let modules = document.modules.len();
-            tracing::info!(target: crate::LOG_TARGET, modules, "the OPA policy is in use");
+            tracing::info!(modules, "the OPA policy is in use");
         }
         Policy {
             enforced,
@@ -47,10 +45,7 @@ impl Policy {
         let shadow = Programs::of(document, true, self.shadow.as_ref()).await;
         let error = shadow.as_ref().and_then(Programs::error).cloned();
         if let Some(why) = &error {
-            tracing::error!(
-                target: LOG_TARGET,
-                "the OPA modules in shadow mode are not evaluated: {why}"
-            );
+            tracing::error!("the OPA modules in shadow mode are not evaluated: {why}");
         }
         Policy {
             enforced: self.enforced.clone(),
@@ -115,14 +110,10 @@ impl Policy {
 fn log_failure(why: &DocumentError, keeps_previous: bool) {
     if keeps_previous {
         tracing::error!(
-            target: crate::LOG_TARGET,
             "the new OPA policy cannot be used, so the previous one stays in use: {why}"
         );
     } else {
-        tracing::error!(
-            target: crate::LOG_TARGET,
-            "the OPA policy cannot be used, so requests get no decision: {why}"
-        );
+        tracing::error!("the OPA policy cannot be used, so requests get no decision: {why}");
     }
 }
 
@@ -134,7 +125,6 @@ fn log(question: &Question, outcome: &Result<Decision, EvaluationError>, shadow:
     let allowed = decision.is_some_and(|decision| decision.allowed);
     let package = decision.and_then(|decision| decision.package.as_deref());
     tracing::info!(
-        target: LOG_TARGET,
         allowed,
         shadow,
         package,

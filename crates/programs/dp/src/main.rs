@@ -8,7 +8,7 @@
 //! Each folder's `mod.rs` says what it may touch. A folder imports only those after it: `start`,
 //! `join`, `run`, `plan`, `services`, `xds`, `control_plane`, `envoy`, `host`.
 //!
-//! Users select log lines by target. A file whose path is not its target has a `LOG_TARGET`.
+//! The files of a first use log under `ikada_dp::first_use`, which the manual names.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]

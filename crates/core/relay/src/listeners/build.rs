@@ -3,8 +3,6 @@
 use ikada_listeners::{EXTENSIONS, Support, closed_port};
 use prost::Message;
 
-const LOG_TARGET: &str = "ikada_dp::listeners::build";
-
 /// Without one of these, a TCP inbound decides at the client's first byte.
 const DECISION_EXTENSIONS: [&str; 2] = [
     "envoy.filters.network.set_filter_state",
@@ -63,7 +61,6 @@ impl Build {
         let missing = EXTENSIONS.iter().find(|name| !has(name));
         if let Some(extension) = missing {
             tracing::warn!(
-                target: LOG_TARGET,
                 extension,
                 "Envoy lacks an extension, so each change drains its listener"
             );

@@ -35,8 +35,6 @@ use std::{
     mem::take,
 };
 
-const LOG_TARGET: &str = "ikada_dp::listeners::stage";
-
 /// One response ends the keep-alive connections of this many retired chains at once. That costs
 /// Envoy memory, so the others wait until a sweep has found that they have connections.
 const MAX_ENDED_AT_ONCE: usize = 32;
@@ -234,12 +232,7 @@ impl ListenerStage {
             LISTENER => self.on_listeners(&mut request),
             ROUTES | FILTER_CONFIG => {
                 if let Some(Rejection { listener, error }) = self.routes.on_request(&mut request) {
-                    tracing::debug!(
-                        target: LOG_TARGET,
-                        listener,
-                        "Envoy has rejected routes: {}",
-                        error.message
-                    );
+                    tracing::debug!(listener, "Envoy has rejected routes: {}", error.message);
                     if !self.is_following(&listener) {
                         self.stream.failed.insert(listener);
                     }
@@ -458,11 +451,7 @@ impl ListenerStage {
             if let Some(name) = self.stream.failed.pop_first() {
                 self.fall_back(name, &mut responses);
             } else if let Some(name) = self.successor.removals.pop_first() {
-                tracing::info!(
-                    target: LOG_TARGET,
-                    name,
-                    "a denial drains a listener of the previous Envoy"
-                );
+                tracing::info!(name, "a denial drains a listener of the previous Envoy");
                 self.successor.removed.insert(name.clone());
                 self.serve_routes(&name);
                 responses.push(Response {
@@ -507,7 +496,6 @@ impl ListenerStage {
         for (reason, names) in drained {
             let first = names.first().map(String::as_str);
             tracing::info!(
-                target: LOG_TARGET,
                 count = names.len(),
                 first,
                 %reason,

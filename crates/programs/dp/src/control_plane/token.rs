@@ -26,8 +26,6 @@ use std::{
 };
 use tokio::sync::Notify;
 
-const LOG_TARGET: &str = "ikada_dp::token";
-
 /// The file in the work directory that Envoy reads.
 pub const COPY: &str = "ikada-dp.token";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -222,7 +220,7 @@ impl Token {
     pub fn use_renewal(&self) {
         let value = newest(self.current(), self.unsaved.lock().clone());
         if value != self.current() {
-            tracing::info!(target: LOG_TARGET, id = id(&value), "renewed the token");
+            tracing::info!(id = id(&value), "renewed the token");
             *self.value.lock() = value;
         }
     }
@@ -254,7 +252,7 @@ impl Token {
         if value != self.current() {
             write_secret(&self.copy, value.as_bytes())?;
             *self.value.lock() = value;
-            tracing::info!(target: LOG_TARGET, file = %source.display(), "reloaded the token");
+            tracing::info!(file = %source.display(), "reloaded the token");
         }
         Ok(())
     }

@@ -34,8 +34,6 @@ use tokio::{
     sync::{OnceCell, oneshot},
 };
 
-const LOG_TARGET: &str = "ikada_dp::envoy";
-
 /// After SIGTERM Envoy may take this long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// After Envoy has exited, its last output is waited for this long. A process that it started may
@@ -540,7 +538,7 @@ impl Envoy {
     /// Sends a signal to Envoy.
     pub fn signal(&self, signal: Signal) {
         if let Err(e) = killpg(self.group, signal) {
-            tracing::debug!(target: LOG_TARGET, "cannot signal Envoy: {e}");
+            tracing::debug!("cannot signal Envoy: {e}");
         }
     }
     /// Waits for its end.
@@ -584,10 +582,7 @@ impl Envoy {
             .await
             .is_err()
         {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "Envoy did not exit after SIGTERM and is being killed"
-            );
+            tracing::warn!("Envoy did not exit after SIGTERM and is being killed");
             self.signal(Signal::SIGKILL);
         }
         self.wait().await.map(|_| ())

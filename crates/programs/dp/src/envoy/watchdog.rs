@@ -11,8 +11,6 @@ use sd_notify::NotifyState;
 use std::{fs, io, time::Duration};
 use tokio::time::error::Elapsed;
 
-const LOG_TARGET: &str = "ikada_dp::watchdog";
-
 /// Envoy is asked this often within the limit.
 const PROBES: u32 = 8;
 /// A main thread that is busy and silent for this many times the limit is in an endless loop.
@@ -90,7 +88,6 @@ pub async fn hang(admin: Option<&AdminAddress>, envoy: Pid, limit: Duration) {
         }
         if silence.missed > 0 && silence.missed.is_multiple_of(PROBES) {
             tracing::warn!(
-                target: LOG_TARGET,
                 "Envoy has been busy for {:?}, probably with a large configuration",
                 turn * silence.missed
             );

@@ -22,8 +22,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-const LOG_TARGET: &str = "ikada_dp::bootstrap";
-
 /// Version of Kuma that this program reports; control planes check compatibility by it.
 pub const KUMA_VERSION: &str = "2.14.3";
 /// The advice for a certificate that lacks the name that was dialled.
@@ -526,7 +524,6 @@ pub async fn fetch(
             .is_none_or(|(last, at)| *last != reason || at.elapsed() > Duration::from_secs(30))
         {
             tracing::warn!(
-                target: LOG_TARGET,
                 address = %settings.addresses,
                 "waiting for the control plane: {reason}"
             );

@@ -26,8 +26,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-const LOG_TARGET: &str = "ikada_dp::clone";
-
 /// The record's file in the state directory.
 pub const RECORD_FILE: &str = "machine.json";
 /// A proxy that stays connected for this long is alive, if a machine answers at its address. Had
@@ -264,7 +262,6 @@ async fn is_taken(
     while let Some(holder) = other_holder(settings, identity, token, own).await? {
         let since = since.get_or_insert_with(|| {
             tracing::info!(
-                target: LOG_TARGET,
                 "a proxy at {holder} has the name {}; waiting to see whether that was this machine",
                 identity.name
             );
@@ -323,7 +320,6 @@ pub async fn settle(
     if is_copy {
         let name = clone_name(&record.name, &format!("{} {now:?}", record.name));
         tracing::info!(
-            target: LOG_TARGET,
             "this machine is a clone of that of {}, so its proxy is called {name}",
             record.name
         );
@@ -338,14 +334,11 @@ pub async fn settle(
     record
         .settle_addresses(identity, &now.address)
         .iter()
-        .for_each(|warning| tracing::warn!(target: LOG_TARGET, "{warning}"));
+        .for_each(|warning| tracing::warn!("{warning}"));
     if stored.as_ref() != Some(&record) {
         let saved = write_secret(&file, &serde_json::to_vec(&record)?);
         saved.unwrap_or_else(|e| {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "a copy of this machine may not be recognized: {e:#}"
-            )
+            tracing::warn!("a copy of this machine may not be recognized: {e:#}")
         });
     }
     if bound != record.name {
@@ -365,7 +358,7 @@ pub async fn settle(
             })?,
         );
         if let Err(e) = token.save() {
-            tracing::warn!(target: LOG_TARGET, "the token of this clone may be lost: {e:#}");
+            tracing::warn!("the token of this clone may be lost: {e:#}");
             token.use_renewal();
         }
     }

@@ -27,8 +27,6 @@ use std::{
     time::Duration,
 };
 
-const LOG_TARGET: &str = "ikada_dp::plan";
-
 /// A proxy that is serving waits this long for the control plane.
 pub const RETRIES: Duration = Duration::from_secs(10);
 
@@ -86,7 +84,7 @@ impl Plan {
         let serving = serving.map(|plan| &plan.identity);
         let version = binary.version().await?.clone();
         if let Some(warning) = version.warning() {
-            tracing::warn!(target: LOG_TARGET, "{warning}");
+            tracing::warn!("{warning}");
         }
         let trust = settings.control_plane.trust()?;
         let inputs = Inputs::new(
@@ -112,7 +110,7 @@ impl Plan {
         let has_ipv6 = host::has_ipv6();
         let obstacle = first_use::obstacle(&settings.bootstrap, &proxy, binary, dir.path()).await;
         if let Some(reason) = &obstacle {
-            tracing::warn!(target: LOG_TARGET, "all services are loaded at once: {reason}");
+            tracing::warn!("all services are loaded at once: {reason}");
         }
         let has_library = first_use::is_asked_for(&settings.bootstrap, &proxy)
             && binary.library_error(dir.path()).await.is_none();
@@ -137,10 +135,7 @@ impl Plan {
         if request.promises_denials()
             && let Some(error) = binary.library_error(dir.path()).await
         {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "a denial closes the connections of all clients: {error}"
-            );
+            tracing::warn!("a denial closes the connections of all clients: {error}");
             request.withdraw_denials();
         }
         let bootstrap = bootstrap::fetch(&settings.control_plane, &trust, &request).await?;

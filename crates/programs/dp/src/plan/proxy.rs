@@ -8,8 +8,6 @@ use ikada_dp_firewall::config::{self, Config, DNS_PORT};
 use ikada_model::ProxyKind;
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
-const LOG_TARGET: &str = "ikada_dp::proxy";
-
 #[derive(Clone)]
 pub struct ProxySettings {
     pub definition: DefinitionSettings,
@@ -100,7 +98,6 @@ impl Proxy {
         });
         if let Some(dns) = dns.filter(|dns| dns.enabled && Some(dns.port) != dns_port) {
             tracing::warn!(
-                target: LOG_TARGET,
                 "DNS is redirected to port {}, where ikada-dp does not serve DNS: check \
                  --dns-enabled and --dns-proxy-port",
                 dns.port

@@ -12,8 +12,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const LOG_TARGET: &str = "ikada_dp::resource";
-
 /// Where the definition of the proxy comes from.
 #[derive(Clone)]
 pub struct DefinitionSettings {
@@ -108,7 +106,7 @@ fn from_definition(
 ) -> anyhow::Result<Identity> {
     vars.iter()
         .filter_map(|v| v.split_note("--dataplane-var"))
-        .for_each(|note| tracing::warn!(target: LOG_TARGET, "{note}"));
+        .for_each(|note| tracing::warn!("{note}"));
     let vars = variables(Pairs::all(vars));
     let text = render(text, &vars).context("the dataplane definition cannot be rendered")?;
     let found = documents(&text);
@@ -220,11 +218,7 @@ fn fill_from_host(
                  as one"
             );
         }
-        tracing::info!(
-            target: LOG_TARGET,
-            name,
-            "the definition has no name, so the host name is used"
-        );
+        tracing::info!(name, "the definition has no name, so the host name is used");
         fields.insert("name".to_owned(), name.into());
     }
     if let Some(networking) = fields
@@ -234,7 +228,6 @@ fn fill_from_host(
     {
         let address = host_address()?;
         tracing::info!(
-            target: LOG_TARGET,
             %address,
             "the definition has no networking.address, so this machine's address is used"
         );

@@ -17,8 +17,6 @@ use tokio::{
     net::UnixStream,
 };
 
-const LOG_TARGET: &str = "ikada_dp::drain";
-
 const SOCKET: &str = "ikada-drain";
 /// How long the proxy may take to answer, and to finish after its drain time.
 const MARGIN: Duration = Duration::from_secs(10);
@@ -37,7 +35,6 @@ pub async fn serve(
     let _ = requester.write_u64(drain_time.as_secs()).await;
 
     tracing::info!(
-        target: LOG_TARGET,
         seconds = drain_time.as_secs_f64(),
         "draining the inbounds before the application stops"
     );
@@ -52,7 +49,7 @@ pub async fn request(work_dir: &Path) -> anyhow::Result<()> {
     let socket = WorkDir::socket_in(work_dir, SOCKET);
     let mut proxy = match UnixStream::connect(&socket).await {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
-            tracing::info!(target: LOG_TARGET, "no proxy waits for a drain");
+            tracing::info!("no proxy waits for a drain");
             return Ok(());
         }
         connected => connected.with_context(|| format!("cannot use {}", socket.display()))?,

@@ -42,8 +42,6 @@ use std::{
 };
 use tokio::time::timeout;
 
-const LOG_TARGET: &str = "ikada_dp::handover";
-
 const STATE_FILE: &str = "handover.json";
 /// The check creates this file if the new plan has services on first use. The new program then
 /// reads a saved catalogue, and takes over the held connections.
@@ -195,11 +193,11 @@ impl Handover {
         let error = outcome
             .err()
             .map(|error| format!("{error:#}"))
-            .inspect(|error| tracing::error!(target: LOG_TARGET, "nothing was reloaded: {error}"))
+            .inspect(|error| tracing::error!("nothing was reloaded: {error}"))
             .unwrap_or_default();
         let _ = fs::remove_file(dir.join(DEADLINE_FILE));
         if let Err(e) = write_secret(&dir.join(OUTCOME_FILE), error.as_bytes()) {
-            tracing::warn!(target: LOG_TARGET, "cannot report the outcome of the reload: {e:#}");
+            tracing::warn!("cannot report the outcome of the reload: {e:#}");
         }
     }
 
@@ -297,7 +295,6 @@ impl Handover {
             .map(|arg| CString::new(arg.into_vec()))
             .collect::<Result<Vec<_>, _>>()?;
         tracing::info!(
-            target: LOG_TARGET,
             program = %self.program.display(),
             "handing over to the new program"
         );
@@ -358,7 +355,7 @@ pub async fn reap(mut predecessors: Vec<i32>) {
         predecessors.retain(|pid| {
             let is_running = is_running(Pid::from_raw(*pid));
             if !is_running {
-                tracing::info!(target: LOG_TARGET, pid, "the previous Envoy has exited");
+                tracing::info!(pid, "the previous Envoy has exited");
             }
             is_running
         });

@@ -32,8 +32,6 @@ use ikada_relay::{FallbackSource, SavedConfiguration};
 use std::{path::Path, sync::Arc, time::Instant};
 use tracing::{Instrument, debug_span};
 
-const LOG_TARGET: &str = "ikada_dp::prepare";
-
 /// What one Envoy starts with, and the parts that run beside it.
 pub struct Prepared {
     pub plan: Plan,
@@ -160,10 +158,7 @@ pub async fn prepare(
         telemetry::start(configs.telemetry(&dns, limiter), &mut context);
 
         if let Err(e) = send::start(configs.send(&dns, &readiness), &mut bootstrap, &mut context) {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "cannot send calls for `ikadactl why --send`: {e:#}"
-            );
+            tracing::warn!("cannot send calls for `ikadactl why --send`: {e:#}");
         }
     }
 
@@ -202,7 +197,7 @@ async fn read_proxy(
 /// be reached.
 fn check_user(proxy: &Proxy) -> anyhow::Result<()> {
     if let Some(hint) = proxy.check_user()? {
-        tracing::warn!(target: LOG_TARGET, "{hint}");
+        tracing::warn!("{hint}");
     }
     Ok(())
 }
@@ -218,7 +213,6 @@ fn watch_firewall(proxy: &Proxy, tasks: &mut TaskSet) {
 fn log_plan(configs: &PartConfigs<'_>, readiness: &Readiness, began: Instant) {
     let plan = configs.plan;
     tracing::info!(
-        target: LOG_TARGET,
         name = %plan.identity.name,
         mesh = %plan.identity.mesh,
         work_dir = %configs.dir.path().display(),

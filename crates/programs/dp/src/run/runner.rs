@@ -29,8 +29,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-const LOG_TARGET: &str = "ikada_dp::run";
-
 /// A proxy that is not ready after this is worth a line in the log.
 const SLOW_START: Duration = Duration::from_secs(15);
 /// After a failed takeover, a change of the machine is followed again only after this long.
@@ -121,10 +119,7 @@ fn open_work_dir(settings: &RunSettings) -> anyhow::Result<WorkDir> {
     match settings.plan.state_dir() {
         Some(state) if settings.plan.save_configuration && settings.work_dir.is_none() => {
             WorkDir::open_for_state(state).or_else(|e| {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    "a saved configuration cannot be used without --work-dir: {e:#}"
-                );
+                tracing::warn!("a saved configuration cannot be used without --work-dir: {e:#}");
                 WorkDir::open(None)
             })
         }
@@ -244,10 +239,7 @@ impl Runner<'_> {
                     if handover::is_running(previous) =>
                 {
                     // An exit would close the connections of the previous Envoy too.
-                    tracing::error!(
-                        target: LOG_TARGET,
-                        "{failure}; it is started once more beside the previous one"
-                    );
+                    tracing::error!("{failure}; it is started once more beside the previous one");
                     match self
                         .take_over(
                             &prepared,
@@ -280,7 +272,6 @@ impl Runner<'_> {
                     last_crash = Some(Instant::now());
                     if self.saved.is_some() {
                         tracing::error!(
-                            target: LOG_TARGET,
                             "{failure}; it is started again with the configuration that ikada-dp \
                              holds"
                         );
@@ -316,7 +307,6 @@ impl Runner<'_> {
             prepared = preparing => prepared?,
             () = self.signals.exit.received() => {
                 tracing::info!(
-                    target: LOG_TARGET,
                     "ikada-dp stopped before the control plane responded"
                 );
                 return Ok(None);
@@ -389,7 +379,6 @@ impl Runner<'_> {
     ) -> Result<Running, TakeoverError> {
         if checked.is_edit_of(serving) {
             tracing::info!(
-                target: LOG_TARGET,
                 "the definition has changed, so the new Envoy is first tried with the previous one"
             );
             let trial = self
@@ -510,7 +499,6 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
             ReadyState::Ready => {
                 notify(NotifyState::Ready);
                 return tracing::info!(
-                    target: LOG_TARGET,
                     ms = start.elapsed().as_millis() as u64,
                     "the proxy is ready"
                 );
@@ -519,7 +507,6 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
             ReadyState::ListenersRejected if !told => {
                 told = true;
                 tracing::warn!(
-                    target: LOG_TARGET,
                     "the proxy is not ready: Envoy has rejected its listeners; see Envoy's log, \
                      or lastError in the DataplaneInsight"
                 );
@@ -527,7 +514,6 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
             _ if !told && start.elapsed() > SLOW_START => {
                 told = true;
                 tracing::warn!(
-                    target: LOG_TARGET,
                     "the proxy is not ready after {SLOW_START:?}: a large mesh takes a while to \
                      load, but if the log has \"authentication failed\", the token is not valid \
                      for this proxy"

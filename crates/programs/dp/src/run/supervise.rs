@@ -26,8 +26,6 @@ use nix::{sys::signal::Signal, unistd::Pid};
 use sd_notify::NotifyState;
 use std::{convert::Infallible, os::unix::process::ExitStatusExt, path::Path, time::Duration};
 
-const LOG_TARGET: &str = "ikada_dp::supervise";
-
 /// Longest wait for Envoy's admin to take an order.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time that systemd is asked to allow for a stop, besides the drain time.
@@ -60,14 +58,8 @@ pub async fn order(admin: Option<&AdminAddress>, path: &str) {
     let Some(admin) = admin else { return };
     match admin::call(admin, http::Method::POST, path, ADMIN_TIMEOUT).await {
         Ok(status) if status.is_success() => {}
-        Ok(status) => tracing::warn!(
-            target: LOG_TARGET,
-            "Envoy's admin API returned {status} for {path}"
-        ),
-        Err(e) => tracing::warn!(
-            target: LOG_TARGET,
-            "Envoy's admin API did not respond to {path}: {e:#}"
-        ),
+        Ok(status) => tracing::warn!("Envoy's admin API returned {status} for {path}"),
+        Err(e) => tracing::warn!("Envoy's admin API did not respond to {path}: {e:#}"),
     }
 }
 
@@ -87,22 +79,19 @@ impl Supervision<'_> {
             .filter(|_| is_ready && (change.is_none() || self.can_reload()))
         {
             if !(is_outage && self.is_unreachable) {
-                tracing::info!(
-                    target: LOG_TARGET,
-                    "checking the installed ikada-dp and Envoy for a hot restart"
-                );
+                tracing::info!("checking the installed ikada-dp and Envoy for a hot restart");
                 let Err(error) = handover
                     .reload(envoy, &self.prepared.plan, &self.prepared.driver)
                     .await;
                 if !is_outage {
                     return Err(error);
                 }
-                tracing::warn!(target: LOG_TARGET, "the hot restart has failed: {error:#}");
+                tracing::warn!("the hot restart has failed: {error:#}");
             }
             // The old Envoy still carries the application's own calls, so it gives way only to a
             // program that runs.
             envoy::try_out(self.binary, self.dir.path()).await?;
-            tracing::warn!(target: LOG_TARGET, "nobody can reach the proxy, so Envoy is restarted");
+            tracing::warn!("nobody can reach the proxy, so Envoy is restarted");
         }
         ensure!(
             is_outage,
@@ -145,10 +134,7 @@ impl Supervision<'_> {
             .await
             {
                 Ok(()) => return,
-                Err(e) => tracing::warn!(
-                    target: LOG_TARGET,
-                    "the proxy cannot drain before its application: {e:#}"
-                ),
+                Err(e) => tracing::warn!("the proxy cannot drain before its application: {e:#}"),
             }
         }
         std::future::pending().await
@@ -200,7 +186,7 @@ impl Supervision<'_> {
                 _ = user1.recv() => envoy.signal(Signal::SIGUSR1),
                 _ = user2.recv() => {
                     if !std::mem::replace(&mut is_drained, true) {
-                        tracing::info!(target: LOG_TARGET, "draining the inbound listeners");
+                        tracing::info!("draining the inbound listeners");
                         order(admin, "/drain_listeners?inboundonly&graceful&skip_exit").await;
                     }
                 }
@@ -208,7 +194,6 @@ impl Supervision<'_> {
                 // A new Envoy would undo the drain.
                 change = &mut changed, if replacing.is_none() && !is_drained => {
                     tracing::warn!(
-                        target: LOG_TARGET,
                         "the machine has changed, so Envoy is replaced: {change}"
                     );
                     reason = Some(Some(change));
@@ -241,7 +226,6 @@ pub async fn stop(
     notify(NotifyState::Stopping);
     if !drain_time.is_zero() {
         tracing::info!(
-            target: LOG_TARGET,
             seconds = drain_time.as_secs_f64(),
             "draining connections; a second signal stops the proxy at once"
         );
@@ -257,14 +241,12 @@ pub async fn stop(
         tokio::select! {
             () = tokio::time::sleep(drain_time) => {}
             () = exit.received() => tracing::info!(
-                target: LOG_TARGET,
                 "a second signal ended the drain early"
             ),
             status = envoy.wait() => {
                 let status = status?;
                 ensure!(status.success() || status.signal() == Some(Signal::SIGTERM as i32), "Envoy exited while draining: {status}");
                 tracing::warn!(
-                    target: LOG_TARGET,
                     "Envoy received the stop signal too, so its connections were not drained; set \
                      KillMode=mixed in the systemd unit"
                 );
@@ -273,6 +255,6 @@ pub async fn stop(
         }
     }
     envoy.stop().await?;
-    tracing::info!(target: LOG_TARGET, "the proxy has stopped");
+    tracing::info!("the proxy has stopped");
     Ok(())
 }

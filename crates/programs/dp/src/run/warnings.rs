@@ -10,8 +10,6 @@ use sd_notify::NotifyState;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
-const LOG_TARGET: &str = "ikada_dp::outage::report";
-
 /// A warning is repeated at this interval.
 const REMINDER: Duration = Duration::from_secs(600);
 const STALE: &str = "the configuration is stale: the proxy has started from its last good one, \
@@ -57,18 +55,18 @@ impl Warnings {
     /// Logs what differs from the `known` warnings.
     fn log_since(self, known: Warnings) {
         if self.is_stale && !known.is_stale {
-            tracing::warn!(target: LOG_TARGET, "{STALE}");
+            tracing::warn!("{STALE}");
         } else if known.is_stale && !self.is_stale {
-            tracing::info!(target: LOG_TARGET, "the control plane has confirmed the configuration");
+            tracing::info!("the control plane has confirmed the configuration");
         }
 
         if self.certificate != known.certificate {
             match self.certificate {
                 Some(it) if it.state == CertificateState::Expired => {
-                    tracing::error!(target: LOG_TARGET, "{}", describe(it));
+                    tracing::error!("{}", describe(it));
                 }
-                Some(it) => tracing::warn!(target: LOG_TARGET, "{}", describe(it)),
-                None => tracing::info!(target: LOG_TARGET, "the certificate was replaced"),
+                Some(it) => tracing::warn!("{}", describe(it)),
+                None => tracing::info!("the certificate was replaced"),
             }
         }
     }

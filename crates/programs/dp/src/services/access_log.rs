@@ -18,8 +18,6 @@ use tokio::{
     time::timeout,
 };
 
-const LOG_TARGET: &str = "ikada_dp::access_log";
-
 /// Longest line, in bytes; a longer one is dropped.
 const MAX_LINE: usize = 64 * 1024;
 /// Lines that wait for one address; more are dropped.
@@ -149,7 +147,7 @@ impl Streamer {
                 Ok(0) => return,
                 Ok(_) => {}
                 Err(e) => {
-                    tracing::warn!(target: LOG_TARGET, "access logs are no longer streamed: {e}");
+                    tracing::warn!("access logs are no longer streamed: {e}");
                     return;
                 }
             }
@@ -164,7 +162,7 @@ impl Streamer {
             let Some((address, text)) =
                 parse(String::from_utf8_lossy(&line).trim_end_matches('\n'))
             else {
-                tracing::debug!(target: LOG_TARGET, "an access log line cannot be read");
+                tracing::debug!("an access log line cannot be read");
                 continue;
             };
             queues.retain(|_, queue| !queue.lines.is_closed());

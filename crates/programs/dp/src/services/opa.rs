@@ -6,15 +6,13 @@ use ikada_dp_opa::Authorizer;
 use ikada_model::kinds::mesh_opa::SOCKET;
 use std::sync::Arc;
 
-const LOG_TARGET: &str = "ikada_dp::prepare";
-
 /// Returns `None` if it cannot start. The proxy then still serves, and Envoy denies the requests
 /// that need a decision.
 #[tracing::instrument(name = "opa", level = "debug", skip_all)]
 pub fn start(documents: Source, context: &mut PartContext<'_>) -> Option<Arc<Authorizer>> {
     let PartContext { dir, driver, tasks } = context;
     let listener = listen_for_questions(dir, SOCKET)
-        .inspect_err(|e| tracing::warn!(target: LOG_TARGET, "cannot evaluate OPA policies: {e:#}"))
+        .inspect_err(|e| tracing::warn!("cannot evaluate OPA policies: {e:#}"))
         .ok()?;
 
     let authorizer = Authorizer::new(documents);

@@ -21,8 +21,6 @@ use std::{
     sync::Arc,
 };
 
-const LOG_TARGET: &str = "ikada_dp::services";
-
 pub struct TelemetryConfig<'a> {
     pub identity: &'a Identity,
     pub documents: Source,
@@ -56,7 +54,7 @@ pub fn start(config: TelemetryConfig<'_>, context: &mut PartContext<'_>) {
     let metrics = Metrics::new(name, scraper, policy.clone(), config.aggregate);
     match listen_at(&dir.socket(&format!("kuma-mh-{name}-{mesh}"))) {
         Ok(listener) => tasks.spawn(metrics.clone().serve(listener)),
-        Err(e) => tracing::warn!(target: LOG_TARGET, "cannot serve metrics to Prometheus: {e:#}"),
+        Err(e) => tracing::warn!("cannot serve metrics to Prometheus: {e:#}"),
     }
 
     let collectors = Arc::new(Collectors {
@@ -85,7 +83,6 @@ pub fn start(config: TelemetryConfig<'_>, context: &mut PartContext<'_>) {
 fn first_collectors<T>(mut all: Vec<T>) -> Vec<T> {
     if all.len() > MAX_COLLECTORS {
         tracing::warn!(
-            target: LOG_TARGET,
             "policies name {} OpenTelemetry collectors; only the first {MAX_COLLECTORS} get data",
             all.len()
         );
@@ -129,10 +126,7 @@ impl Collectors {
                         .clone()
                         .push(exporter, collector.refresh_interval),
                 ),
-                Err(e) => tracing::warn!(
-                    target: LOG_TARGET,
-                    "cannot send metrics to a collector: {e:#}"
-                ),
+                Err(e) => tracing::warn!("cannot send metrics to a collector: {e:#}"),
             }
         }
     }
@@ -152,7 +146,6 @@ impl Collectors {
             match self.own_socket(&backend.socket_path).and_then(listen_at) {
                 Ok(listener) => tasks.spawn(otel::relay(listener, exporters)),
                 Err(e) => tracing::warn!(
-                    target: LOG_TARGET,
                     backend = backend.name,
                     "cannot forward traces and logs: {e:#}"
                 ),
@@ -166,7 +159,6 @@ impl Collectors {
         let mut destination = found
             .inspect_err(|e| {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     backend = backend.name,
                     "cannot send {} to the collector: {e:#}",
                     signal.name()

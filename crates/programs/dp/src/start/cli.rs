@@ -23,8 +23,6 @@ use ikada_log::LogArgs;
 use ikada_model::ProxyKind;
 use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
 
-const LOG_TARGET: &str = "ikada_dp::cli";
-
 /// Run Envoy as the data plane proxy of an Ikada (or Kuma) mesh.
 #[derive(Debug, Parser)]
 #[command(name = "ikada-dp", version)]
@@ -505,7 +503,7 @@ impl Unused {
             ),
         ] {
             if value.as_ref().is_some_and(|value| value != "0") {
-                tracing::warn!(target: LOG_TARGET, "{name} has no effect: {why}");
+                tracing::warn!("{name} has no effect: {why}");
             }
         }
     }

@@ -14,14 +14,11 @@ use crate::{
 use ikada_log::LogLevel;
 use std::sync::Arc;
 
-const LOG_TARGET: &str = "ikada_dp::proxy";
-
 impl Run {
     pub fn warn_of_unused_flags(&self) {
         self.unused.warn();
         if self.pod.application_probe_proxy_port != 0 && self.probe_port().is_none() {
             tracing::warn!(
-                target: LOG_TARGET,
                 "KUMA_APPLICATION_PROBE_PROXY_PORT has no effect outside a Pod: use the probes of \
                  the Dataplane"
             );

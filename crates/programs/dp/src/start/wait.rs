@@ -8,8 +8,6 @@ use std::{
     time::Instant,
 };
 
-const LOG_TARGET: &str = "ikada_dp::wait";
-
 /// The addresses to poll, and the path. Only loopback hosts are allowed: another machine's answer
 /// says nothing about this one.
 fn target(args: &Wait) -> anyhow::Result<(Vec<AdminAddress>, String)> {
@@ -77,7 +75,7 @@ pub async fn run(args: &Wait) -> anyhow::Result<()> {
         if start.elapsed() + args.check_frequency > args.timeout {
             bail!("the proxy is not ready after {:?}: {reason}", args.timeout);
         }
-        tracing::debug!(target: LOG_TARGET, "the proxy is not ready: {reason}");
+        tracing::debug!("the proxy is not ready: {reason}");
         tokio::time::sleep(args.check_frequency).await;
     }
 }

@@ -18,8 +18,6 @@ use std::{
     sync::Arc,
 };
 
-const LOG_TARGET: &str = "ikada_dp::denials::closer";
-
 /// At most three Envoys run at a time, so they use three sets of files in turn.
 const FILE_SETS: u32 = 3;
 
@@ -84,7 +82,6 @@ impl Closer {
 
         let warn = |error: &io::Error| {
             tracing::warn!(
-                target: LOG_TARGET,
                 %error,
                 "cannot close single connections"
             )

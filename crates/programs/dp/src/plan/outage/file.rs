@@ -17,8 +17,6 @@ use std::{
     time::Duration,
 };
 
-const LOG_TARGET: &str = "ikada_dp::outage::file";
-
 const NAME: &str = "configuration";
 /// The start of the name of a file that is being written.
 const UNFINISHED: &str = ".configuration.";
@@ -183,13 +181,11 @@ impl StateFile {
         let removed = fs::remove_file(path).and_then(|()| ikada_fs::portable::sync_dir(&self.dir));
         match &removed {
             Ok(()) => tracing::warn!(
-                target: LOG_TARGET,
                 file = %self,
                 "removed the saved configuration: {reason}"
             ),
             Err(e) => {
                 tracing::error!(
-                    target: LOG_TARGET,
                     file = %self,
                     reason,
                     "cannot remove the saved configuration: {e}"

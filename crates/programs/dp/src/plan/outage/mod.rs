@@ -30,8 +30,6 @@ use inputs::Difference;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-const LOG_TARGET: &str = "ikada_dp::outage";
-
 /// A proxy that has a saved configuration waits this long for its login and its bootstrap.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -95,7 +93,7 @@ pub fn read(settings: &PlanSettings) -> Option<LastGood> {
         return None;
     }
     file.read().unwrap_or_else(|e| {
-        tracing::warn!(target: LOG_TARGET, %file, "the saved configuration is not used: {e}");
+        tracing::warn!(%file, "the saved configuration is not used: {e}");
         None
     })
 }
@@ -124,7 +122,6 @@ pub async fn first_plan(
                 file.remove(&difference.to_string());
             }
             _ => tracing::info!(
-                target: LOG_TARGET,
                 %file,
                 "the saved configuration is not used: {difference}"
             ),
@@ -140,7 +137,6 @@ pub async fn first_plan(
 
     if let Some(ip) = last.own_address.filter(|ip| !host::has_address(*ip)) {
         tracing::info!(
-            target: LOG_TARGET,
             %file,
             "the saved configuration is not used while the machine lacks {ip}"
         );
@@ -164,7 +160,6 @@ pub async fn first_plan(
         && let Err(e) = adapt_to_envoy(&mut plan, binary, dir).await
     {
         tracing::warn!(
-            target: LOG_TARGET,
             %file,
             "the saved configuration cannot be used after all: {e:#}"
         );
@@ -182,7 +177,6 @@ async fn adapt_to_envoy(
     if plan.is_outdated {
         plan.validate(binary.path, dir).await?;
         tracing::warn!(
-            target: LOG_TARGET,
             "the saved configuration is for another Envoy or other flags, which take full effect \
              at the first reload or restart after the outage"
         );
@@ -194,10 +188,7 @@ async fn adapt_to_envoy(
     if plan.xds_mode() == XdsMode::FirstUse
         && let Some(error) = binary.library_error(dir.path()).await
     {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "connections to new services pass Envoy twice until a restart: {error}"
-        );
+        tracing::warn!("connections to new services pass Envoy twice until a restart: {error}");
         plan.has_library = false;
         // A reload to this Envoy would be rejected.
         plan.is_outdated = false;
@@ -226,7 +217,6 @@ async fn ask_once(
         Err(other) => format!("{other:#}"),
     };
     tracing::warn!(
-        target: LOG_TARGET,
         age_seconds = last.age.as_secs(),
         "the control plane is not available, so the proxy starts from its saved configuration: \
          {reason}"

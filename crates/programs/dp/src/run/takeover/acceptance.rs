@@ -10,8 +10,6 @@ use ikada_relay::{ActiveConfig, ListenerStart};
 use serde_json::Value;
 use std::{cell::Cell, time::Duration};
 
-const LOG_TARGET: &str = "ikada_dp::takeover::acceptance";
-
 /// The counters of every subscription.
 const STATISTICS: &str = "/stats?usedonly&filter=%5C.update_(attempt%7Csuccess%7Crejected)$";
 /// Envoy does not answer while it loads clusters.
@@ -138,10 +136,7 @@ pub async fn wait(
                 return Err(TakeoverError::Rejected(format!("{rejected} ({reason})")));
             }
             Ok(None) => {}
-            Err(e) => tracing::debug!(
-                target: LOG_TARGET,
-                "the new Envoy does not answer yet: {e:#}"
-            ),
+            Err(e) => tracing::debug!("the new Envoy does not answer yet: {e:#}"),
         }
     }
 }

@@ -8,8 +8,6 @@ use ikada_instance_health::{
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-const LOG_TARGET: &str = "ikada_dp::application::calls";
-
 /// Envoy goes through all its counters for a reading. If that is slow, the interval grows to this
 /// many times its duration, but at most doubles.
 const PAUSE_FACTOR: u32 = 50;
@@ -49,7 +47,6 @@ impl<'a> CallReader<'a> {
                     self.update_probes(watch, now);
                 }
                 Err(error) => tracing::debug!(
-                    target: LOG_TARGET,
                     %error,
                     "cannot read the counters of the inbounds"
                 ),
@@ -72,7 +69,6 @@ impl<'a> CallReader<'a> {
             let probe = running.try_join_next().and_then(Result::ok);
             if let Some(outcome) = probe {
                 tracing::debug!(
-                    target: LOG_TARGET,
                     address = %port.address,
                     ?outcome,
                     ?calls,

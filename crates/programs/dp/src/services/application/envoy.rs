@@ -17,8 +17,6 @@ use ikada_listeners::closed_port;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fs};
 
-const LOG_TARGET: &str = "ikada_dp::application::envoy";
-
 /// This file exists while Envoy may be out of service, so that a reload does not forget it.
 const MARKER: &str = "application-stopped";
 
@@ -64,14 +62,12 @@ impl<'a> ClosedPorts<'a> {
             match admin::call(self.admin, Method::POST, &path, ADMIN_TIMEOUT).await {
                 // An Envoy without the layer has no such filters either.
                 Ok(status) => tracing::debug!(
-                    target: LOG_TARGET,
                     path,
                     %status,
                     "told Envoy of the closed ports"
                 ),
                 Err(error) => {
                     return tracing::debug!(
-                        target: LOG_TARGET,
                         %error,
                         "cannot tell Envoy of closed ports"
                     );
@@ -167,17 +163,11 @@ impl<'a> EnvoyHealth<'a> {
         self.readiness.set_watched_health(health);
         if is_ready {
             fs::remove_file(self.dir.path().join(MARKER)).ok();
-            tracing::info!(target: LOG_TARGET, "the application gets traffic again");
+            tracing::info!("the application gets traffic again");
         } else if health == InstanceHealth::Stopped {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "the application has stopped listening, so it gets no traffic"
-            );
+            tracing::warn!("the application has stopped listening, so it gets no traffic");
         } else {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "the application hangs or fails every call, so calls avoid it"
-            );
+            tracing::warn!("the application hangs or fails every call, so calls avoid it");
         }
     }
 

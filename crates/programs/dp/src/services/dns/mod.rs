@@ -35,8 +35,6 @@ use tokio::{
 };
 use upstream::{Transport, Upstream, read_message, write_message};
 
-const LOG_TARGET: &str = "ikada_dp::dns";
-
 /// Questions that wait for the machine's name servers; more get SERVFAIL.
 const MAX_HANDED_ON: usize = 256;
 /// Longest question over UDP, in bytes.
@@ -128,7 +126,7 @@ impl Server {
             }
             sleep(RETRY).await;
         };
-        tracing::info!(target: LOG_TARGET, %address, "serving DNS");
+        tracing::info!(%address, "serving DNS");
         self.clone().serve(udp, tcp).await;
     }
 
@@ -219,7 +217,6 @@ impl Server {
 
         if let Some(query) = question.query().filter(|_| self.logs_questions) {
             tracing::info!(
-                target: LOG_TARGET,
                 name = query.name().to_ascii(),
                 kind = %query.query_type(),
                 source,

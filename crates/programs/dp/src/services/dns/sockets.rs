@@ -25,8 +25,6 @@ use std::{
 };
 use tokio::net::{TcpListener, UdpSocket};
 
-const LOG_TARGET: &str = "ikada_dp::dns::sockets";
-
 fn open(address: SocketAddr, kind: SockType, shares_port: bool) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() {
         AddressFamily::Inet
@@ -129,7 +127,6 @@ pub async fn fallback(port: u16, name_servers: Vec<SocketAddr>) -> anyhow::Resul
         served.push(server.clone().serve(udp, tcp));
     }
     tracing::info!(
-        target: LOG_TARGET,
         port,
         "forwarding DNS queries whenever no sidecar serves them"
     );

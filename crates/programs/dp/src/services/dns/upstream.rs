@@ -21,8 +21,6 @@ use tokio::{
     time::timeout,
 };
 
-const LOG_TARGET: &str = "ikada_dp::dns::upstream";
-
 /// Time for all servers together. Clients give up on a query after five seconds.
 const TIMEOUT: Duration = Duration::from_millis(4600);
 /// Time for a server that is known to be down, unless it is the last one.
@@ -123,7 +121,6 @@ impl Upstream {
                 }
                 Ok(Err(e)) => {
                     tracing::debug!(
-                        target: LOG_TARGET,
                         %server,
                         "a DNS query to the name server failed: {e}"
                     )
@@ -153,7 +150,6 @@ impl Upstream {
                 health.down.remove(&server);
             } else if health.down.insert(server) {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     %server,
                     "the name server does not respond; the next one is tried sooner until it does"
                 );

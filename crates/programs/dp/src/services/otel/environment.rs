@@ -6,8 +6,6 @@ use ikada_otlp_client::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-const LOG_TARGET: &str = "ikada_dp::otel::environment";
-
 /// The ends of the variables' names, and what the control plane calls them.
 const FIELDS: [(&str, &str); 9] = [
     ("endpoint", "endpointPresent"),
@@ -78,10 +76,7 @@ impl Environment {
                         drop(layer.insert(field, value.to_owned()))
                     }
                     Some(_) => {
-                        tracing::warn!(
-                            target: LOG_TARGET,
-                            "{name} is ignored: its value is not valid"
-                        );
+                        tracing::warn!("{name} is ignored: its value is not valid");
                         invalid.push(format!("{scope}.{field}"));
                     }
                 }

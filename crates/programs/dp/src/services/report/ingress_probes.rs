@@ -15,8 +15,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-const LOG_TARGET: &str = "ikada_dp::report::ingress_probes";
-
 /// An address is probed at most this often.
 const MIN_INTERVAL: Duration = Duration::from_secs(3);
 /// An outcome counts for this long, unless the next probe has ended.
@@ -73,7 +71,7 @@ impl IngressProbes {
             let probes = self.clone();
             started.push(tokio::spawn(async move {
                 let outcome = probe(address).await;
-                tracing::debug!(target: LOG_TARGET, %address, ?outcome, "probed an ingress");
+                tracing::debug!(%address, ?outcome, "probed an ingress");
                 probes.0.lock().insert(
                     address,
                     ProbeState {

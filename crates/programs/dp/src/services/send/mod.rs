@@ -41,8 +41,6 @@ use tokio::{
     time::timeout,
 };
 
-const LOG_TARGET: &str = "ikada_dp::send";
-
 /// The socket on which this program takes orders.
 const ORDER_SOCKET: &str = "orders";
 
@@ -148,7 +146,6 @@ impl Sender {
         let outbound = Outbound::find(&self.admin, order.listener).await?;
         let before = self.counts(order, true).await?;
         tracing::info!(
-            target: LOG_TARGET,
             listener = %order.listener,
             "sending a call for the control plane"
         );

@@ -13,8 +13,6 @@ use nix::sys::signal::{Signal, kill};
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-const LOG_TARGET: &str = "ikada_dp::denials::reports";
-
 /// The connections that are found within this time are closed together.
 const GATHERING: Duration = Duration::from_millis(100);
 /// A connection that does not fit into one list is reported again.
@@ -98,7 +96,7 @@ impl Reports {
     }
 
     fn on_denied(&mut self, report: &StreamReport) {
-        tracing::debug!(target: LOG_TARGET, peer = %report.peer, "an open stream is denied");
+        tracing::debug!(peer = %report.peer, "an open stream is denied");
         let now = Instant::now();
         let downstream = [report.peer, report.local].map(encode);
         let [first, last] = self.denied.entry(downstream).or_insert([now; 2]);
@@ -126,7 +124,7 @@ impl Reports {
             .iter()
             .filter(|it| self.denied.contains_key(*it));
         let count = clients.count();
-        tracing::info!(target: LOG_TARGET, count, "closing denied connections");
+        tracing::info!(count, "closing denied connections");
 
         if let Err(error) = self.closer.close(&order) {
             self.fault = Some(StreamFault::NotClosed);
@@ -167,7 +165,6 @@ impl Reports {
         self.fifo.replace()?;
         self.is_broken = false;
         tracing::warn!(
-            target: LOG_TARGET,
             path = %self.closer.reports().display(),
             "the FIFO for Envoy's reports was lost, so Envoy reopens its logs with a new one"
         );
