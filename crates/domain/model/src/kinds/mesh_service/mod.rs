@@ -154,7 +154,7 @@ pub struct Port {
     /// The port number.
     #[schema(required, signed)]
     pub port: u32,
-    /// The port or name of the inbound. The default is the same port.
+    /// The port or name of the inbound. Without it, the port has no endpoints.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target_port: Option<TargetPort>,
     /// The protocol of the port.
