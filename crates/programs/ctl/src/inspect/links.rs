@@ -288,6 +288,7 @@ mod tests {
             "behind": 3,
             "behindSince": "T2",
             "refusedByPeer": ["Secret a\nb"],
+            "refusedCountByPeer": 1,
             "held": {"count": 2, "reason": "new", "examples": ["web"]},
         });
         assert_eq!(
