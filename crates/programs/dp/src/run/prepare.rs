@@ -95,6 +95,7 @@ pub async fn prepare(
         Some(plan) => (plan, Some(FallbackSource::Predecessor)),
         None => outage::first_plan(&settings.plan, &proxy, &envoy, dir, last_good)
             .await
+            // Its warning is repeated beside the error, because it may be the cause.
             .inspect_err(|_| drop(check_user(&proxy)))?,
     };
     let mut bootstrap = plan.bootstrap.envoy.clone();
@@ -193,8 +194,7 @@ async fn read_proxy(
     Ok((proxy, last_good))
 }
 
-/// Warns if the firewall's rules are probably for another user. That also explains why no node can
-/// be reached.
+/// Warns if the firewall's rules are probably for another user.
 fn check_user(proxy: &Proxy) -> anyhow::Result<()> {
     if let Some(hint) = proxy.check_user()? {
         tracing::warn!("{hint}");

@@ -12,9 +12,9 @@ pub fn init(args: &LogArgs) -> anyhow::Result<()> {
     } else {
         "warn"
     };
+    let own = format!("ikada_dp={level},ikada_relay={level},ikada_rate_limit={level}");
     let filter = tracing_subscriber::EnvFilter::try_new(
-        format!("{libraries},hickory_proto=off,ikada_dp={level},ikada_rate_limit={level},{more}")
-            .trim_end_matches(','),
+        format!("{libraries},hickory_proto=off,{own},{more}").trim_end_matches(','),
     );
     // No rate limit: `--dns-enable-logging` logs every query, and repeated warnings go through
     // `ThrottledWarning`.
