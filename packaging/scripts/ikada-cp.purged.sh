@@ -18,8 +18,8 @@ rm -f /etc/systemd/system/ikada-cp.service.d/00-no-reload.conf
 rmdir /etc/systemd/system/ikada-cp.service.d 2> /dev/null || true
 
 for data in /var/lib/ikada-cp /var/lib/private/ikada-cp; do
-  for name in IDENTITY LOCK MAKING kubernetes-keys.json log peer snapshots state tls; do
-    rm -rf "${data:?}/$name" "${data:?}/$name.tmp"
+  for name in IDENTITY LOCK MAKING hosts.json kubernetes-keys.json log peer snapshots state tls; do
+    rm -rf "${data:?}/$name" "${data:?}/$name.tmp" "${data:?}/.$name".??????
   done
   rm -rf "$data"/before-recovery-*
 done

@@ -6,7 +6,7 @@
 
 use atomic_write_file::AtomicWriteFile;
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Write},
     path::Path,
 };
@@ -56,13 +56,24 @@ pub fn write_with(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -
     file.commit()
 }
 
+/// Removes what interrupted writes of this file have left. Nobody else may be writing it.
+pub fn remove_unfinished(path: &Path) {
+    let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
+    for entry in fs::read_dir(path.with_file_name("."))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        if entry.file_name().to_string_lossy().starts_with(&prefix) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;
-    use std::{
-        fs,
-        os::unix::fs::{MetadataExt, symlink},
-    };
+    use std::os::unix::fs::{MetadataExt, symlink};
 
     #[test]
     fn a_secret_inherits_no_mode_and_follows_no_link() {

@@ -10,10 +10,11 @@ use http::Method;
 use serde_json::json;
 
 /// The names that a node and a recovery create in the data directory, without their suffixes.
-const OWN_DATA: [&str; 9] = [
+const OWN_DATA: [&str; 10] = [
     "IDENTITY",
     "LOCK",
     "MAKING",
+    "hosts.json",
     "kubernetes-keys.json",
     "log",
     "peer",

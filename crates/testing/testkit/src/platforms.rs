@@ -114,7 +114,11 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
     let mut found = Vec::new();
     while let Some(member) = todo.pop() {
         // Their manifests name these for Linux only.
-        let for_linux = [("ikadactl", "ikada-enroll"), ("ikada-rego-workers", "nix")];
+        let for_linux = [
+            ("ikadactl", "ikada-enroll"),
+            ("ikada-net", "nix"),
+            ("ikada-rego-workers", "nix"),
+        ];
         let dependencies = members[member]
             .dependencies()
             .filter(|name| !for_linux.contains(&(member, *name)));
@@ -126,7 +130,7 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
             }
         }
         let folder = members[member].folder().join("src");
-        let guarded_files = ["tests.rs", "owner.rs", "worker/os.rs"];
+        let guarded_files = ["tests.rs", "owner.rs", "socket_info.rs", "worker/os.rs"];
         for file in files(&folder)
             .into_iter()
             .filter(|file| !guarded_files.iter().any(|name| file.ends_with(name)))

@@ -88,6 +88,7 @@ pub(super) fn update(rotator: &Rotator) -> io::Result<()> {
         rotator.rotation.max_bytes,
     );
 
+    ikada_fs::atomic::remove_unfinished(&retained);
     ikada_fs::atomic::write_with(&retained, |file| {
         let mut out = BufWriter::new(file);
         read(&files, oldest, |user, text| {

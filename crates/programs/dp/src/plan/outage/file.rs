@@ -18,8 +18,8 @@ use std::{
 };
 
 const NAME: &str = "configuration";
-/// The start of the name of a file that is being written.
-const UNFINISHED: &str = ".configuration.";
+/// What a crash of 0.6.0 may have left.
+const FORMER_UNFINISHED: &str = "configuration.new";
 const FORMAT: &[u8] = b"ikada-dp configuration 1\n";
 const MAX_BYTES: u64 = 256 << 20;
 
@@ -161,11 +161,8 @@ impl StateFile {
 
     /// What a crash has left may be large, and holds private keys.
     fn remove_unfinished(&self) {
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
-                let _ = fs::remove_file(entry.path());
-            }
-        }
+        ikada_fs::atomic::remove_unfinished(&self.dir.join(NAME));
+        let _ = fs::remove_file(self.dir.join(FORMER_UNFINISHED));
     }
 
     /// Removes the file if there is one, and logs the `reason`. Returns false if it may stay.
@@ -214,12 +211,13 @@ mod tests {
             plan: b"plan".to_vec(),
             ..Content::default()
         };
-        // As in a crash, nothing cleans up after this write.
+        // The copy of the temporary file stands for what a crash leaves.
         ikada_fs::atomic::write_with(&path, |_| {
             let unfinished = fs::read_dir(dir.path())?.next().unwrap()?.path();
             fs::copy(&unfinished, unfinished.with_extension("crash0")).map(drop)
         })
         .unwrap();
+        fs::write(dir.path().join(FORMER_UNFINISHED), "left by 0.6.0").unwrap();
         file.write(&content.encode_to_vec()).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
