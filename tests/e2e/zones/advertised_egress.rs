@@ -76,7 +76,7 @@ impl AdvertisedEgress {
         let egress =
             json!({"role": "egress", "name": "gate", "zone": "east", "address": self.address});
 
-        let sent = ask_until(node, &WHY_SEND, "/cause", "connectionRefused").await?;
+        let sent = ask_until(node, &WHY_SEND, "/cause", "connectionFailed").await?;
         assert_eq!(sent["hop"], egress, "{sent:#}");
 
         let calls = tokio::spawn(async move {

@@ -103,6 +103,16 @@ impl Destinations {
         }
     }
 
+    /// All names that a cluster can have, since proxies differ in how they name it. It reads every
+    /// name.
+    pub(crate) fn names_of(&self, cluster: &str) -> impl Iterator<Item = &str> {
+        let own = self.of_cluster(cluster);
+        self.by_name
+            .iter()
+            .filter(move |(_, others)| others.iter().any(|it| own.contains(it)))
+            .map(|(name, _)| name.as_str())
+    }
+
     /// What a cluster leads to. Services such as `a.b` and `a_b` share their statistics, so there
     /// can be several. There is none for the clusters of inbounds, of passthrough and of the proxy
     /// itself.

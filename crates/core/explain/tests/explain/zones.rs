@@ -14,7 +14,7 @@ use ikada_model::{Json, Key, Kind, Kri, Labels, Mode, Timestamp};
 use ikada_traffic::Destination;
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 fn global() -> Explainer {
     let settle = Arc::new(|world: World, zone: &str| {
@@ -638,7 +638,7 @@ fn an_instance_and_the_ingress_of_another_zone_may_have_the_same_address() {
         (endpoint.zone.as_str(), owner.kind.as_str())
     });
     assert_eq!(
-        Vec::from_iter(owners),
-        [("east", "Dataplane"), ("west", "ZoneIngress")]
+        BTreeSet::from_iter(owners),
+        [("east", "Dataplane"), ("west", "ZoneIngress")].into()
     );
 }

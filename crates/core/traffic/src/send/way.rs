@@ -1,7 +1,7 @@
 //! The proxies that a call can pass, from its prediction and the topology.
 
 use super::Counts;
-use crate::{Destination, stat_name};
+use crate::{DESTINATION_KINDS, Destination, Destinations, stat_name};
 use ikada_api_types::{
     explain::{CallEndpoint, CallPath, Why},
     send::{Hop, HopRole},
@@ -124,12 +124,36 @@ fn remote_zones<'a>(
     zones
 }
 
+/// The names that zone proxies may have for the clusters of a call. A ZoneIngress or ZoneEgress
+/// puts the mesh before a tag. A Dataplane always uses the KRI, also if the client does not.
+fn zone_proxy_clusters(
+    world: &World,
+    mesh: &str,
+    destination: &Destination,
+    call: &CallPath,
+) -> BTreeSet<String> {
+    let resources = DESTINATION_KINDS
+        .into_iter()
+        .flat_map(|kind| world.list_in(kind, mesh));
+    let known = Destinations::new([], resources.map(|it| &**it));
+
+    let mut names = BTreeSet::from([destination.name()]);
+    for backend in &call.backends {
+        names.insert(&backend.cluster);
+        names.extend(known.names_of(&backend.cluster));
+    }
+
+    let prefixes = ["", &format!("{mesh}:"), "self_zone_"];
+    let prefixed = |name: &str| prefixes.map(|prefix| stat_name(&format!("{prefix}{name}")));
+    names.into_iter().flat_map(prefixed).collect()
+}
+
 /// Adds the proxies of one predicted call to its way.
 struct Finder<'a> {
     world: &'a World,
     topology: Topology<'a>,
     mesh: &'a str,
-    service: &'a str,
+    zone_proxy_clusters: BTreeSet<String>,
     /// The client's zone.
     zone: &'a str,
     remote_zones: BTreeSet<&'a str>,
@@ -165,7 +189,7 @@ impl Way {
             world,
             topology,
             mesh,
-            service: destination.name(),
+            zone_proxy_clusters: zone_proxy_clusters(world, mesh, destination, call),
             zone,
             remote_zones: remote_zones(&endpoints, &hops, zone),
             is_global,
@@ -248,16 +272,6 @@ impl Finder<'_> {
         self.is_dialled(at) || self.endpoints.iter().any(is_resolved)
     }
 
-    /// A zone proxy names a cluster as the client does, or by the mesh and the service.
-    fn zone_proxy_clusters(&self) -> BTreeSet<String> {
-        let of_client = self.call.backends.iter().map(|b| b.cluster.as_str());
-        of_client
-            .chain([self.service])
-            .flat_map(|name| [name.to_owned(), format!("{}:{name}", self.mesh)])
-            .map(|name| stat_name(&name))
-            .collect()
-    }
-
     fn add(&mut self, role: HopRole, proxy: &Arc<Resource>, at: Vec<String>) -> &mut Station {
         let hop = Hop {
             role,
@@ -282,7 +296,7 @@ impl Finder<'_> {
             hop,
             proxy: proxy.clone(),
             listens_on: None,
-            clusters: self.zone_proxy_clusters(),
+            clusters: self.zone_proxy_clusters.clone(),
             counts: None,
         });
         &mut self.way.stations[place]

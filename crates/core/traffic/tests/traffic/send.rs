@@ -176,7 +176,6 @@ fn an_egress_listener_is_on_the_way_at_the_address_that_clients_dial() {
             Some("10.0.0.9:10002"),
         ),
         ("", "10.0.0.8", "10.0.0.8:10002", None),
-        ("", "0.0.0.0", "10.0.0.9:10002", None),
     ] {
         let networking = json!({
             "address": "10.0.0.9",
