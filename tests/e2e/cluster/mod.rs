@@ -4,4 +4,5 @@ mod moving;
 mod raft;
 mod rebalance;
 mod settings;
+mod stored_data;
 mod succession;
