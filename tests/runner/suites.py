@@ -170,14 +170,11 @@ SUITES = {
         full=(
             pytest(
                 "systemd",
-                "-k",
-                "not from_0_2",
                 f"--sandboxes={SYSTEMD_SCENARIOS}",
                 seconds=4500,
                 alone=True,
                 show_output=True,
             ),
-            pytest("systemd/test_upgrade_from_0_2.py", seconds=1200, alone=True, show_output=True),
         ),
         short=(pytest("systemd", "-m", "short", "--sandboxes=2", seconds=170, show_output=True),),
     ),

@@ -11,7 +11,6 @@ from tests.system.harness import (
 from tests.system.harness.packages import ENVOY_PACKAGE, PACKAGE_NAMES
 from tests.system.harness.releases import (
     LAST_RELEASE,
-    build_release,
     last_release_programs,
     printed_steps,
 )
@@ -20,8 +19,6 @@ from tests.system.harness.systemd import (
 )
 
 from .site import INSTALL
-
-RELEASE_0_2 = "26aac69"
 
 
 def unit_of(commit: str, name: str) -> str:
@@ -54,15 +51,6 @@ def package_last_release(current: Path, out: Path) -> None:
         (root / "DEBIAN/control").write_text(control.replace(version, f"{version}~{LAST_RELEASE}"))
         run("dpkg-deb", "-Znone", "--build", root, out)
         shutil.rmtree(root)
-
-
-def copy_release_0_2(out: Path) -> None:
-    """Puts a node's programs and unit of that release into `out`. It had no packages."""
-    programs = build_release(RELEASE_0_2)
-    out.mkdir()
-    for name in ("ikada-cp", "ikadactl"):
-        shutil.copy(programs / name, out)
-    (out / "ikada-cp.service").write_text(unit_of(RELEASE_0_2, "ikada-cp.service"))
 
 
 def new_ikadactl(node: SystemdMachine) -> str:

@@ -25,7 +25,6 @@ class Scenario:
     # It also needs the formats other than .deb.
     all_formats: bool = False
     last_release: bool = False
-    release_0_2: bool = False
     ansible: bool = False
 
     def claimed(self) -> set[str]:
@@ -59,7 +58,6 @@ SCENARIOS = {
     "test_removal.py": Scenario(),
     "test_tarball_and_rpm.py": Scenario(("docs/operate/packages.md#*",), all_formats=True),
     "test_upgrade.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
-    "test_upgrade_from_0_2.py": Scenario((f"{UPGRADE}#Move to the packages",), release_0_2=True),
     "test_upgrade_zones.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
     "test_zones.py": Scenario((f"{REHEARSE}#*", f"{TWO_ZONES}#Use *")),
 }

@@ -16,7 +16,7 @@ from tests.system.harness.debian import build_image
 from tests.system.harness.packages import ENVOY_PACKAGE, build_packages
 from tests.system.harness.systemd import cgroup_root, remove_cgroups
 
-from .releases import copy_release_0_2, package_last_release
+from .releases import package_last_release
 from .scenarios import Scenario
 
 ANSIBLE_VENV = TARGET / "ansible"
@@ -57,8 +57,6 @@ class Workspace:
             build_packages(PROGRAMS, self.packages, f"--envoy={ENVOY}", "--formats=deb")
         if any(one.last_release for one in scenarios):
             package_last_release(self.packages, self.files / "released")
-        if any(one.release_0_2 for one in scenarios):
-            copy_release_0_2(self.files / "0.2.0")
         if any(one.ansible for one in scenarios):
             install_ansible()
         for name in {one.image for one in scenarios if one.image}:
