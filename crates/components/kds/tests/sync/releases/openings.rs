@@ -9,7 +9,7 @@ use ikada_model::{JsonExt, release::Release};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The proxy `cart-1` has the label `app: cart`.
+/// The proxy `cart-1` has the label `app: cart`, and the service tag `cart`.
 const SERVERS: [&str; 2] = ["cart", "till"];
 const GATEWAY: &str = "gate";
 const CLIENTS: [&str; 3] = ["web", "crawler", "guest"];
@@ -43,6 +43,7 @@ impl Zone {
         match target["kind"].text() {
             "" | "Mesh" => true,
             "Dataplane" => self.has_labels(&target["labels"], app),
+            "MeshSubset" => target["tags"]["kuma.io/service"] == app,
             other => panic!("the model has no targets of the kind {other}"),
         }
     }
