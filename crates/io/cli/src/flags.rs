@@ -43,18 +43,12 @@ impl Items {
 }
 
 fn split_note<T: std::fmt::Debug>(flag: &str, parts: &[T], example: &str) -> Option<String> {
-    let all = || {
-        parts
-            .iter()
-            .map(|p| format!("{p:?}"))
-            .collect::<Vec<_>>()
-            .join(" and ")
-    };
+    let quoted: Vec<String> = parts.iter().map(|part| format!("{part:?}")).collect();
     (parts.len() > 1).then(|| {
         format!(
             "{flag}: commas separate values, as in kumactl, so this is {}. To keep a comma in a \
              value, write {flag} '\"{example}\"'",
-            all()
+            quoted.join(" and ")
         )
     })
 }

@@ -6,6 +6,7 @@ use http::{HeaderMap, response::Parts};
 use ikada_net::retry::retry_after;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message;
+use prost_types::{Any, Duration as Delay};
 use std::{borrow::Cow, time::Duration};
 
 /// The longest response that is read, in bytes, before and after decompression.
@@ -28,7 +29,7 @@ pub struct PartialSuccess {
     pub detail: String,
 }
 
-/// `google.rpc.Status`. It and the messages below are gRPC's, so `opentelemetry-proto` does not
+/// `google.rpc.Status`. It and the message below are gRPC's, so `opentelemetry-proto` does not
 /// have them.
 #[derive(Message)]
 struct Status {
@@ -38,27 +39,11 @@ struct Status {
     details: Vec<Any>,
 }
 
-#[derive(Message)]
-struct Any {
-    #[prost(string, tag = "1")]
-    type_url: String,
-    #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
-}
-
 /// `google.rpc.RetryInfo`.
 #[derive(Message)]
 struct RetryInfo {
     #[prost(message, optional, tag = "1")]
     delay: Option<Delay>,
-}
-
-#[derive(Message)]
-struct Delay {
-    #[prost(int64, tag = "1")]
-    seconds: i64,
-    #[prost(int32, tag = "2")]
-    nanos: i32,
 }
 
 fn header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {

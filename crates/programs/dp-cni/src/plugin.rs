@@ -53,8 +53,7 @@ pub fn run() -> ExitCode {
 fn answer(version: &mut String) -> anyhow::Result<Option<Value>> {
     let command = std::env::var("CNI_COMMAND")
         .context("CNI_COMMAND is not set: only a container runtime runs this plugin")?;
-    let request = ikada_cli::read_bounded(std::io::stdin(), "the request", MAX_REQUEST)
-        .map_err(anyhow::Error::msg)?;
+    let request = ikada_cli::read_bounded(std::io::stdin(), "the request", MAX_REQUEST)?;
     let request = serde_json::from_str::<Value>(&request);
     if let Some(given) = request
         .as_ref()

@@ -4,7 +4,6 @@
 //! `ikada-dp copy-inputs` runs as root before, and puts copies into the unit's runtime directory.
 
 use anyhow::Context;
-use ikada_cli::read_bounded;
 use std::{
     fs::File,
     io::{self, Write},
@@ -41,13 +40,9 @@ pub fn open(path: &Path) -> io::Result<File> {
 }
 
 fn read(path: &Path, what: &str, copies: Option<PathBuf>) -> anyhow::Result<String> {
-    let name = format!("the {what} {}", path.display());
-    read_bounded(
-        open_or_copy(path, copies).with_context(|| format!("cannot read {name}"))?,
-        &name,
-        MAX_INPUT,
-    )
-    .map_err(anyhow::Error::msg)
+    open_or_copy(path, copies)
+        .and_then(|file| ikada_fs::read_text_up_to(file, MAX_INPUT))
+        .with_context(|| format!("cannot read the {what} {}", path.display()))
 }
 
 /// The text of a file, or of its copy if the file cannot be opened. Errors call it `what`.
@@ -60,20 +55,12 @@ pub fn read_file_or_stdin(path: &Path, what: &str) -> anyhow::Result<String> {
     if path != Path::new("-") {
         return read_file(path, what);
     }
-    static INPUT: OnceLock<anyhow::Result<String>> = OnceLock::new();
-    let read = || {
-        read_bounded(
-            std::io::stdin().lock(),
-            &format!("the {what} on standard input"),
-            MAX_INPUT,
-        )
-        .map_err(anyhow::Error::msg)
-    };
-    INPUT
-        .get_or_init(read)
-        .as_ref()
-        .cloned()
-        .map_err(anyhow::Error::msg)
+
+    static INPUT: OnceLock<io::Result<String>> = OnceLock::new();
+    match INPUT.get_or_init(|| ikada_fs::read_text_up_to(io::stdin().lock(), MAX_INPUT)) {
+        Ok(text) => Ok(text.clone()),
+        Err(error) => anyhow::bail!("cannot read the {what} on standard input: {error}"),
+    }
 }
 
 /// `ikada-dp copy-inputs`. A file that cannot be read gets no copy, and `run` then reports it.

@@ -21,10 +21,7 @@ use reqwest::{
     dns::{Addrs, Name, Resolve, Resolving},
     header::LOCATION,
 };
-use rustls::{
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    sign::{CertifiedKey, SingleCertAndKey},
-};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
@@ -202,11 +199,10 @@ impl Transport {
             .context("tls.caCert")?
         };
         if let (Some(cert), Some(key)) = (cert, key) {
-            let chain = CertificateDer::pem_slice_iter(cert.as_bytes())
-                .collect::<Result<_, _>>()
+            let chain = ikada_pki::certificates_der(cert)
                 .ok()
                 .context("clientCert is not PEM")?;
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+            let key = ikada_pki::private_key_der(key)
                 .ok()
                 .context("clientKey is not a key in PEM")?;
             let pair = CertifiedKey::from_der(chain, key, config.crypto_provider())

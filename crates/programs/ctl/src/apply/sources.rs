@@ -55,7 +55,7 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<SourceDocument>> {
         const STDIN: &str = "standard input";
         return Ok(split(
             STDIN,
-            &read_bounded(std::io::stdin().lock(), STDIN, MAX_INPUT).map_err(anyhow::Error::msg)?,
+            &read_bounded(std::io::stdin().lock(), STDIN, MAX_INPUT)?,
         ));
     }
     if source.starts_with("http://") || source.starts_with("https://") {
@@ -175,10 +175,7 @@ pub fn check_complete(sources: &[String]) -> Result<(), Unread> {
 fn read_file(path: &Path) -> anyhow::Result<Vec<SourceDocument>> {
     let name = path.display().to_string();
     let file = std::fs::File::open(path).with_context(|| format!("cannot read {name}"))?;
-    Ok(split(
-        &name,
-        &read_bounded(file, &name, MAX_INPUT).map_err(anyhow::Error::msg)?,
-    ))
+    Ok(split(&name, &read_bounded(file, &name, MAX_INPUT)?))
 }
 
 #[cfg(test)]
