@@ -14,7 +14,7 @@ mod gateways;
 mod index;
 mod legacy;
 mod mesh;
-mod mesh_gates;
+mod mesh_zone_proxies;
 mod permitted;
 mod policy;
 mod proxy;
@@ -197,7 +197,7 @@ impl Planner {
             }
             if i < changes.policy.len() {
                 self.zones(&mut wake, key, change);
-                self.mesh_gates(&mut wake, key, change);
+                self.mesh_zone_proxies(&mut wake, key, change);
                 self.gateways(&mut wake, key, change);
             }
             if !wake.slots.is_empty() {
@@ -264,7 +264,7 @@ impl Planner {
             wake.add(self.index.of(&Fact::Host(name.as_str().into())));
         }
         self.zones_resolved(&mut wake, names);
-        self.mesh_gates_resolved(&mut wake);
+        self.mesh_zone_proxies_resolved(&mut wake);
         self.across_meshes(&mut wake);
         for dataplane in self.world.list(Kind::Dataplane) {
             self.addresses(&mut wake, dataplane, names);

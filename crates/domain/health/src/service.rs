@@ -148,7 +148,7 @@ fn tally_mesh_service<'w>(
         ..Tally::default()
     };
 
-    // With its own share, a narrow selector is counted after the wide ones too.
+    // Even when wide selectors have used up all steps, a narrow one is counted.
     *steps += STEPS_EACH;
     let candidates = Vec::from_iter(topology.candidates(service).take(*steps + 1));
     tally.is_uncounted = candidates.len() > *steps;
@@ -249,8 +249,9 @@ pub(crate) fn of_mesh<'w>(
     let mut all = by_tag(members, is_exclusive);
 
     let topology = Topology::new(world, mesh.name(), visibility.zone.as_deref());
-    let mut steps = BASE_STEPS + STEPS_EACH * members.len();
-    for service in world.list_in(Kind::MeshService, mesh.name()) {
+    let services = Vec::from_iter(world.list_in(Kind::MeshService, mesh.name()));
+    let mut steps = BASE_STEPS + STEPS_EACH * (members.len() + services.len());
+    for service in services {
         let zone = topology.zone_of(service);
         if !zone.is_empty() && visibility.covers(zone) {
             // A MeshService replaces the `kuma.io/service` of its name.

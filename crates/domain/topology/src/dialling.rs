@@ -122,7 +122,7 @@ impl<'w, R: ZoneReader<'w>> Topology<'w, R> {
                 .filter(|it| ZoneRole::of_listener(it) == ZoneRole::Egress)
                 .filter(|it| it.state == State::Ready)
                 .peekable();
-            if ready.peek().is_some() {
+            if proxy.label(label) == Some("enabled") && ready.peek().is_some() {
                 let addresses =
                     ready.filter_map(|it| self.resolve_first(dialled_address(proxy, Some(it))?));
                 found.push((&**proxy, addresses.collect()));

@@ -4,7 +4,7 @@
 use crate::{
     destination::{
         Destination, Target,
-        endpoints::{Localities, add_gate},
+        endpoints::{Localities, add_dialled},
     },
     memo::{inputs::Input, reach::Read},
     view::MeshView,
@@ -91,7 +91,7 @@ pub(crate) fn add_listeners(
             .into_iter()
             .filter(|listener| tags_match(tags, &listener.tags))
         {
-            add_gate(
+            add_dialled(
                 out,
                 mesh_view,
                 DialAddress::at(address, listener.spec.port),

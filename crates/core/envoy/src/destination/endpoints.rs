@@ -64,12 +64,14 @@ impl Destination {
                     .zone_ingresses(resource.zone())
                     .into_iter()
                     .filter(|_| mesh_view.mtls().is_some());
-                ingresses.for_each(|gate| add_gate(&mut out, mesh_view, gate, &resource.labels, 1));
+                ingresses.for_each(|dialled| {
+                    add_dialled(&mut out, mesh_view, dialled, &resource.labels, 1)
+                });
             }
             Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => {
                 match self.mesh_egresses(mesh_view) {
                     Some(own) => own.listeners.iter().for_each(|(ip, port)| {
-                        add_gate(
+                        add_dialled(
                             &mut out,
                             mesh_view,
                             DialAddress::at(ip, *port),
@@ -194,10 +196,10 @@ fn add_remote_members(
         let share = match zone.counts.ready {
             _ if !weighs_zones(mesh_view, resource) => 1,
             0 => INSTANCE_WEIGHT,
-            ready => zone_shares::gate_weight(ready, ingresses.len()),
+            ready => zone_shares::zone_proxy_weight(ready, ingresses.len()),
         };
-        for gate in ingresses {
-            let mut endpoint = MultiAddressEndpoint::of(gate, &tags, share);
+        for dialled in ingresses {
+            let mut endpoint = MultiAddressEndpoint::of(dialled, &tags, share);
             if !zone.is_available {
                 last_resorts::mark(&mut endpoint.first);
             }
@@ -350,7 +352,7 @@ fn local_share(mesh_view: &MeshView<'_>) -> u32 {
         .mtls()
         .into_iter()
         .flat_map(|_| mesh_view.topology().remote_ingresses())
-        .map(|(gate, _)| gate)
+        .map(|(dialled, _)| dialled)
         .collect();
     if !ingresses.is_empty() && mesh_view.behaviour().is_ikada() {
         return INSTANCE_WEIGHT;
@@ -365,16 +367,17 @@ fn add_offers(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wan
     let weights = zone_shares::ingress_weights(mesh_view, &offers);
     let of_all_zones = weights.values().copied().fold(0, u32::saturating_add);
 
-    for (gate, offer) in offers {
+    for (dialled, offer) in offers {
         if mesh_view.topology().routes_by_egress() {
             let egresses = mesh_view.topology().serving_egresses();
-            let share = zone_shares::gate_weight(of_all_zones / INSTANCE_WEIGHT, egresses.len());
+            let share =
+                zone_shares::zone_proxy_weight(of_all_zones / INSTANCE_WEIGHT, egresses.len());
             for egress in egresses {
                 add_offer(out, mesh_view, (egress, offer), &offer.tags, share);
             }
         } else {
-            let share = weights.get(&gate).copied().unwrap_or(offer.instances);
-            add_offer(out, mesh_view, (gate, offer), &offer.tags, share);
+            let share = weights.get(&dialled).copied().unwrap_or(offer.instances);
+            add_offer(out, mesh_view, (dialled, offer), &offer.tags, share);
         }
     }
 }
@@ -383,11 +386,11 @@ fn add_offers(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wan
 pub(crate) fn add_offer(
     out: &mut Localities,
     mesh_view: &MeshView<'_>,
-    (gate, offer): (DialAddress<'_>, &AvailableService),
+    (dialled, offer): (DialAddress<'_>, &AvailableService),
     tags: &Tags,
     share: u32,
 ) {
-    let mut endpoint = MultiAddressEndpoint::of(gate, tags, share);
+    let mut endpoint = MultiAddressEndpoint::of(dialled, tags, share);
     if offer.is_last_resort {
         last_resorts::mark(&mut endpoint.first);
     }
@@ -419,21 +422,21 @@ fn add_egresses(out: &mut Localities, mesh_view: &MeshView<'_>, tags: &Tags) {
         .topology()
         .serving_egresses()
         .into_iter()
-        .for_each(|gate| add_gate(out, mesh_view, gate, tags, 1));
+        .for_each(|dialled| add_dialled(out, mesh_view, dialled, tags, 1));
 }
 
 /// A zone proxy, with the tags of what is behind it.
-pub(crate) fn add_gate(
+pub(crate) fn add_dialled(
     out: &mut Localities,
     mesh_view: &MeshView<'_>,
-    gate: DialAddress<'_>,
+    dialled: DialAddress<'_>,
     tags: &Tags,
     share: u32,
 ) {
     let zone = tags.get(labels::ZONE).map_or("", String::as_str);
     out.entry(place(mesh_view, zone))
         .or_default()
-        .push(MultiAddressEndpoint::of(gate, tags, share));
+        .push(MultiAddressEndpoint::of(dialled, tags, share));
 }
 
 /// The local ready inbounds and last resorts that have all these tags.

@@ -105,7 +105,7 @@ impl Destination {
             }
             Target::Legacy { .. } => {
                 let offers = topology.offers(self.label());
-                let addresses = count_addresses(offers.into_iter().map(|(gate, _)| gate));
+                let addresses = count_addresses(offers.into_iter().map(|(dialled, _)| dialled));
                 let egresses = || topology.routes_by_egress() && topology.egresses().len() > 1;
                 // A destination without a zone proxy must not read more, or it would depend on it.
                 let has_other_path =

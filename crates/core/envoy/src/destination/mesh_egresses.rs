@@ -57,7 +57,7 @@ impl Destination {
 fn find_egresses(mesh_view: &MeshView<'_>) -> Egresses {
     let world = &mesh_view.world;
     let zone = &mesh_view.world.settings().zone;
-    world.reader.read(Read::MeshGates);
+    world.reader.read(Read::MeshZoneProxies);
     world.note(Input::All(Kind::MeshIdentity, mesh_view.mesh_name.into()));
 
     let mut found = Egresses::default();

@@ -32,13 +32,16 @@ impl From<LbEndpoint> for MultiAddressEndpoint {
 }
 
 impl MultiAddressEndpoint {
-    pub(super) fn of(gate: DialAddress<'_>, tags: &Tags, share: u32) -> Self {
-        let first = lb_endpoint((gate.ip, gate.port), tags, &Tags::new(), share);
-        for _ in gate.other_ips {
+    pub(super) fn of(dialled: DialAddress<'_>, tags: &Tags, share: u32) -> Self {
+        let first = lb_endpoint((dialled.ip, dialled.port), tags, &Tags::new(), share);
+        for _ in dialled.other_ips {
             budget::bytes(size_of::<LbEndpoint>() + 1024 + first.encoded_len());
         }
 
-        let others = gate.other_ips.iter().map(|ip| (ip.clone(), gate.port));
+        let others = dialled
+            .other_ips
+            .iter()
+            .map(|ip| (ip.clone(), dialled.port));
         MultiAddressEndpoint {
             first,
             others: others.collect(),

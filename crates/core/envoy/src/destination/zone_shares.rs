@@ -33,9 +33,9 @@ const COUNTS_METADATA: &str = "io.ikada.instances";
 pub(crate) type CountsByZone = BTreeMap<String, InstanceCounts>;
 
 /// The weight of each of several zone proxies that lead to the same instances.
-pub(super) fn gate_weight(instances: u32, gates: usize) -> u32 {
-    let gates = u32::try_from(gates).unwrap_or(u32::MAX).max(1);
-    instances.saturating_mul(INSTANCE_WEIGHT).div_ceil(gates)
+pub(super) fn zone_proxy_weight(instances: u32, proxies: usize) -> u32 {
+    let proxies = u32::try_from(proxies).unwrap_or(u32::MAX).max(1);
+    instances.saturating_mul(INSTANCE_WEIGHT).div_ceil(proxies)
 }
 
 /// The weights of the ingresses that offer a legacy service. Envoy keeps one endpoint at an
@@ -50,17 +50,17 @@ pub(crate) fn ingress_weights<'a>(
     }
 
     let mut zones: BTreeMap<Option<&String>, BTreeMap<DialAddress<'a>, u32>> = BTreeMap::new();
-    for (gate, offer) in offers {
+    for (dialled, offer) in offers {
         if !offer.is_last_resort && !offer.external_service {
-            let gates = zones.entry(offer.tags.get(labels::ZONE)).or_default();
-            let instances = gates.entry(*gate).or_default();
+            let proxies = zones.entry(offer.tags.get(labels::ZONE)).or_default();
+            let instances = proxies.entry(*dialled).or_default();
             *instances = instances.saturating_add(offer.instances);
         }
     }
 
-    for gates in zones.values() {
-        for (gate, instances) in gates {
-            weights.insert(*gate, gate_weight(*instances, gates.len()));
+    for proxies in zones.values() {
+        for (dialled, instances) in proxies {
+            weights.insert(*dialled, zone_proxy_weight(*instances, proxies.len()));
         }
     }
     weights

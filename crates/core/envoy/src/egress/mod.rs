@@ -105,17 +105,17 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let mut localities = Localities::new();
     let mut cluster = eds_cluster(&name);
     let weights = zone_shares::ingress_weights(proxy, &offers);
-    for (gate, offer) in &offers {
+    for (dialled, offer) in &offers {
         let tags = offer
             .tags
             .clone()
             .into_iter()
             .chain(mesh_tag(proxy))
             .collect();
-        let share = weights.get(gate).copied().unwrap_or(offer.instances);
-        endpoints::add_offer(&mut localities, proxy, (*gate, *offer), &tags, share);
+        let share = weights.get(dialled).copied().unwrap_or(offer.instances);
+        endpoints::add_offer(&mut localities, proxy, (*dialled, *offer), &tags, share);
     }
-    let has_several = count_addresses(offers.iter().map(|(gate, _)| *gate)) > 1;
+    let has_several = count_addresses(offers.iter().map(|(dialled, _)| *dialled)) > 1;
     let paths = if has_several {
         Paths::Several
     } else {

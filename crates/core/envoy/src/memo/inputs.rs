@@ -483,7 +483,7 @@ impl<'a> WorldReader<'a> for &Tracked<'a> {
                 Input::ZoneProxies
             }
             TopologyInput::MeshZoneAddresses => {
-                self.reader.read(Read::MeshGates);
+                self.reader.read(Read::MeshZoneProxies);
                 Input::All(Kind::MeshZoneAddress, mesh.into())
             }
         });

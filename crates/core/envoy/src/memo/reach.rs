@@ -46,7 +46,7 @@ pub enum Read {
     ZoneProxies,
     /// The MeshZoneAddresses of the mesh, and its Dataplanes that are egresses with their
     /// identities.
-    MeshGates,
+    MeshZoneProxies,
     /// Other meshes, their CAs and their cross-mesh gateways.
     OtherMeshes,
     /// The permissions that decide whether the proxy may call an ExternalService.

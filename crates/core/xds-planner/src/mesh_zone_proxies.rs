@@ -7,7 +7,7 @@ use ikada_model::{Key, Kind, labels::LISTENER_ZONE_EGRESS};
 use ikada_world::Change;
 
 impl Planner {
-    pub(crate) fn mesh_gates(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
+    pub(crate) fn mesh_zone_proxies(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
         let read = match key.kind {
             Kind::Dataplane
                 if change
@@ -16,9 +16,9 @@ impl Planner {
                     .chain(&change.after)
                     .any(|r| r.label(LISTENER_ZONE_EGRESS).is_some()) =>
             {
-                Read::MeshGates
+                Read::MeshZoneProxies
             }
-            Kind::MeshZoneAddress | Kind::MeshIdentity => Read::MeshGates,
+            Kind::MeshZoneAddress | Kind::MeshIdentity => Read::MeshZoneProxies,
             Kind::Secret => Read::Secret(key.name.clone()),
             _ => return,
         };
@@ -26,15 +26,15 @@ impl Planner {
     }
 
     /// One of their addresses may be among the DNS names that have other addresses now.
-    pub(crate) fn mesh_gates_resolved(&self, wake: &mut Wake<'_>) {
+    pub(crate) fn mesh_zone_proxies_resolved(&self, wake: &mut Wake<'_>) {
         let egresses = wake
             .after
             .list(Kind::Dataplane)
             .filter(|r| r.label(LISTENER_ZONE_EGRESS).is_some());
-        for gate in egresses.chain(wake.after.list(Kind::MeshZoneAddress)) {
+        for proxy in egresses.chain(wake.after.list(Kind::MeshZoneAddress)) {
             wake.add(
                 self.index
-                    .of(&Fact::Read(gate.key.mesh.clone(), Read::MeshGates)),
+                    .of(&Fact::Read(proxy.key.mesh.clone(), Read::MeshZoneProxies)),
             );
         }
     }
