@@ -13,7 +13,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const ALONE_INTERVAL: Duration = Duration::from_secs(30);
 
 impl NodeContext {
-    /// Runs on every node.
+    /// Keeps the record current, because a member can restart with another program.
     pub(crate) async fn run_capabilities(self: Arc<Self>, stop: CancellationToken) {
         let mut changed = self.store.watch_status();
         let refreshing = async {

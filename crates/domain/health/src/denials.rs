@@ -15,7 +15,7 @@ pub const LIBRARY_OFF_FEATURE: &str = "feature-without-envoy-library";
 pub enum DenialLimit {
     NotConnected,
     /// It runs `kuma-dp`, or an `ikada-dp` without delta xDS or its library in Envoy.
-    OlderProgram,
+    UnsupportedProgram,
     /// Its operator has turned the library in Envoy off.
     LibraryOff,
     /// It has a TCP inbound, and an Envoy that decides only at the client's first byte.
@@ -41,7 +41,7 @@ impl DenialLimit {
             return Some(DenialLimit::LibraryOff);
         }
         if !features.any(|feature| feature == DENIAL_FEATURE) {
-            return Some(DenialLimit::OlderProgram);
+            return Some(DenialLimit::UnsupportedProgram);
         }
 
         let version = stream["version"]["envoy"]["version"].as_str()?;
@@ -59,7 +59,7 @@ impl fmt::Display for DenialLimit {
             DenialLimit::NotConnected => f.write_str(
                 "are not connected, so one that still runs keeps its earlier policies until it is",
             ),
-            DenialLimit::OlderProgram => f.write_str(
+            DenialLimit::UnsupportedProgram => f.write_str(
                 "run kuma-dp, or an ikada-dp that lacks delta xDS or its library in Envoy. There a \
                  denial drains all connections of an inbound, and a denied TCP client may reach \
                  the application until it sends a byte",

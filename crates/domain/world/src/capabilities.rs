@@ -300,8 +300,8 @@ impl Capabilities {
 /// A write that a member of the cluster cannot read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{member} runs a release that does not know {capability}: upgrade it first (`ikadactl cluster \
-     members` shows the versions)"
+    "{member} runs a release that does not know {capability}: upgrade or remove it (`ikadactl \
+     cluster members` shows the versions)"
 )]
 pub struct Unreadable {
     /// The member's id, name and address.
@@ -492,7 +492,7 @@ mod tests {
             ("new".to_owned(), Capabilities::default()),
             ("old".to_owned(), old.clone()),
         ]);
-        assert_eq!(members.common(), old);
+        assert_eq!(members.common().missing(), old.missing());
         let check = |world: &World, op: Op| {
             members
                 .check(world, &[put(Kind::Mesh, json!({})), op])

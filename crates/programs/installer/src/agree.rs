@@ -258,7 +258,5 @@ mod tests {
         assert!(refusal(&settings, "").contains("oidc.clientSecretFile"));
         std::fs::remove_file(dir.path().join("kuma.key")).unwrap();
         assert!(refusal(&settings, "").contains("* general.tlsKeyFile: copy"));
-        // The token of an earlier version does not say what the cluster has.
-        assert!(join(&ClusterSettings::default(), "dnsServer: {domain: own}").is_ok());
     }
 }

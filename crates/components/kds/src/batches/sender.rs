@@ -152,7 +152,7 @@ impl BatchSender {
                     Direction::ToGlobal => "global",
                 };
                 LinkError(format!(
-                    "a node of the {peer} does not know {}: upgrade it first",
+                    "a node of the {peer} does not know {}: upgrade or remove it",
                     Capability::Baseline
                 ))
             })?;

@@ -8,8 +8,8 @@ use super::{
     rejections::Rejections,
     sending::{Caller, ReceiverState, Sending},
     stream::{
-        AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NODES,
-        NOT_A_METHOD, OUTGOING, PROBE, Pipe, RENEWED_TOKEN, Raw, Wire,
+        AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NODES, OUTGOING,
+        PROBE, Pipe, RENEWED_TOKEN, Raw, Wire,
     },
     tokens::{self, ZoneTokens},
 };
@@ -497,7 +497,7 @@ impl Global {
         });
         let is_probe = head.uri.path() == PROBE;
         if method.is_none() && !is_probe && head.uri.path() != HEALTH_CHECK {
-            return Status::unimplemented(NOT_A_METHOD).into_http();
+            return Status::unimplemented("this port is for the sync of zones").into_http();
         }
         if !ikada_request_budget::grpc::has_grpc_content_type(&head.headers) {
             return ikada_request_budget::grpc::Rejection::of_content_type().into_http();

@@ -34,8 +34,6 @@ pub(super) const DEPLOYMENT: &str = "ikada-global-id";
 /// A zone sets this header in a [`PROBE`] to ask for a renewed token, and the answer has the token
 /// in it.
 pub(super) const RENEWED_TOKEN: &str = "ikada-renewed-token";
-/// The global's answer to an unknown method.
-pub(super) const NOT_A_METHOD: &str = "this port is for the sync of zones";
 /// In the header `features`: the protocol between two Ikadas is spoken.
 pub(super) const BATCHES: &str = "ikada-batches";
 /// The header with the id of a zone's cluster.
