@@ -7,9 +7,8 @@ use crate::{
     mesh::tls_is_optional,
 };
 use ikada_envoy::Read;
-use ikada_model::{Key, MeshService, Resource, labels};
+use ikada_model::{JsonExt, Key, MeshService, Resource, labels};
 use ikada_world::World;
-use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// What generation reads of a status.
@@ -23,25 +22,13 @@ struct Status {
 impl Status {
     fn of(world: &World, resource: &Resource) -> Status {
         let status = world.status_of(resource);
-        let addresses = status
-            .get("addresses")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten();
+        let addresses = status["addresses"].items().iter();
         let host_names = addresses
             .filter_map(|a| a.get("hostname")?.as_str())
             .map(str::to_owned)
             .collect();
-        let tls = status
-            .pointer("/tls/status")
-            .and_then(Value::as_str)
-            .map(str::to_owned);
-        let vips = status
-            .get("vips")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .chain(status.get("vip"));
+        let tls = status["tls"]["status"].as_str().map(str::to_owned);
+        let vips = status["vips"].items().iter().chain(status.get("vip"));
         let vips = vips
             .filter_map(|vip| vip.get("ip")?.as_str())
             .map(str::to_owned)

@@ -8,8 +8,7 @@ use crate::{
     memo::{ByPtr, Remembered, weight},
     view::MeshView,
 };
-use ikada_model::Resource;
-use serde_json::Value;
+use ikada_model::{JsonExt, Resource};
 use std::{
     collections::{BTreeSet, HashMap},
     net::IpAddr,
@@ -113,22 +112,13 @@ pub(crate) fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> V
         return out;
     };
     let status = mesh_view.world.status_of(resource);
-    let addresses = status
-        .get("addresses")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten();
+    let addresses = status["addresses"].items().iter();
     out.names = addresses
         .filter_map(|a| a.get("hostname")?.as_str())
         .map(str::to_owned)
         .collect();
     // A MeshExternalService has one, the others a list.
-    let vips = status
-        .get("vips")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .chain(status.get("vip"));
+    let vips = status["vips"].items().iter().chain(status.get("vip"));
     for ip in vips.filter_map(|vip| vip.get("ip")?.as_str()?.parse::<IpAddr>().ok()) {
         ikada_policy::budget::bytes(128 * ports.len());
         out.ports.extend(ports.iter().map(|p| {

@@ -16,9 +16,10 @@ use ikada_model::{
         zone_ingress::ZoneIngress,
     },
     kri::fnv1a64,
-    labels::{DISPLAY_NAME, ORIGIN},
+    labels::DISPLAY_NAME,
     mesh::MeshServicesMode,
 };
+use ikada_topology::is_from_global;
 use ikada_world::{Change, ChangeSet, World};
 use serde::Deserialize;
 use std::{
@@ -92,10 +93,6 @@ enum SubjectState {
     Absent,
 }
 
-fn is_local(resource: &Resource) -> bool {
-    resource.label(ORIGIN) != Some("global")
-}
-
 fn is_available(service: &Resource) -> bool {
     service
         .view::<MeshService>()
@@ -122,7 +119,7 @@ fn ready_tags(proxy: &Resource) -> impl Iterator<Item = &str> {
 fn remote_ingress(resource: &Resource) -> Option<&ZoneIngress> {
     resource
         .view::<ZoneIngress>()
-        .filter(|ingress| !is_local(resource) && ingress.advertised().is_some())
+        .filter(|ingress| is_from_global(resource) && ingress.advertised().is_some())
 }
 
 fn remote_ingresses(world: &World) -> impl Iterator<Item = &ZoneIngress> {
@@ -182,7 +179,7 @@ impl WatchedSubject {
         let state = match self.kind {
             SubjectKind::MeshService => world
                 .find(Kind::MeshService, &self.mesh, &self.name)
-                .filter(|service| is_local(service) && !is_of_one_pod(service))
+                .filter(|service| !is_from_global(service) && !is_of_one_pod(service))
                 .map(|service| SubjectState::of_service(is_available(service))),
             SubjectKind::Tag | SubjectKind::TagFailover => self.state_of_tag(world),
             SubjectKind::MultiZoneFailover => self.state_of_multi_zone(world),
@@ -246,7 +243,7 @@ impl WatchedSubject {
                 .collect(),
         };
         members.retain(|member| selector.selects(&member.labels) && is_available(member));
-        if members.iter().any(|member| is_local(member)) {
+        if members.iter().any(|member| !is_from_global(member)) {
             return Some(SubjectState::Working);
         }
 
