@@ -116,13 +116,7 @@ impl Encoded {
     /// It cannot be sent; a client that turns out not to have it is told to the session
     /// ([`crate::Session::on_missing`]).
     pub fn held(name: &Arc<str>, type_url: &'static str, mark: &str) -> Arc<Self> {
-        let nothing = Resource {
-            name: name.clone(),
-            type_url,
-            version: 0,
-            body: Bytes::new(),
-        };
-        let new = Encoded::new(&nothing, text_version(mark), mark);
+        let new = Encoded::without_body(name, type_url, text_version(mark), mark);
         // Not the digest of the one that can be sent under this version: a stream has to see that
         // it is there.
         Arc::new(Encoded {
@@ -134,16 +128,20 @@ impl Encoded {
     /// A resource whose version will be known soon: nothing of it is sent, and what the client has
     /// of it is left as it is.
     pub fn undecided(name: &Arc<str>, type_url: &'static str) -> Arc<Self> {
+        Arc::new(Encoded {
+            presence: Presence::Undecided,
+            ..Encoded::without_body(name, type_url, 0, "")
+        })
+    }
+
+    fn without_body(name: &Arc<str>, type_url: &'static str, version: u64, text: &str) -> Self {
         let nothing = Resource {
             name: name.clone(),
             type_url,
             version: 0,
             body: Bytes::new(),
         };
-        Arc::new(Encoded {
-            presence: Presence::Undecided,
-            ..Encoded::new(&nothing, 0, "")
-        })
+        Encoded::new(&nothing, version, text)
     }
 
     /// A resource under a version of the wire. Reads from a cluster's body which assignment it
@@ -405,11 +403,9 @@ impl Interner {
         let key = end.iter().fold(mix(version, len as u64), |k, b| {
             k.rotate_left(8) ^ u64::from(*b)
         });
-        let shard = usize::try_from(key % SHARDS as u64)
-            .ok()
-            .and_then(|i| self.shards.get(i));
-        let lock = || shard.map(|s| s.lock().unwrap_or_else(PoisonError::into_inner));
-        if let Some(found) = lock().and_then(|s| s.get(key, |found| found.is(resource, version))) {
+        let shard = &self.shards[(key % SHARDS as u64) as usize];
+        let lock = || shard.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(found) = lock().get(key, |found| found.is(resource, version)) {
             return found;
         }
         let new = Arc::new(Encoded::stored_as(
@@ -418,13 +414,12 @@ impl Interner {
             &version_text(version),
             storage,
         ));
-        if let Some(mut shard) = lock() {
-            // Another thread may have been here meanwhile.
-            if let Some(found) = shard.get(key, |found| found.is(resource, version)) {
-                return found;
-            }
-            shard.put(key, &new);
+        let mut shard = lock();
+        // Another thread may have been here meanwhile.
+        if let Some(found) = shard.get(key, |found| found.is(resource, version)) {
+            return found;
         }
+        shard.put(key, &new);
         new
     }
     /// The list with the same resources that is there, else this one.

@@ -106,7 +106,7 @@ pub struct TokenSettings {
     pub state_dir: Option<PathBuf>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Token {
     value: Arc<Mutex<String>>,
     /// A renewal that has yet to be saved.
@@ -139,11 +139,8 @@ impl Token {
             return Ok(Some(Token {
                 value: Arc::new(Mutex::new(read(&copy).unwrap_or_default())),
                 copy,
-                source: None,
-                renewed: None,
                 is_from_login: true,
-                login_request: Arc::default(),
-                unsaved: Arc::default(),
+                ..Token::default()
             }));
         }
         let value = match (&settings.file, &settings.value) {
@@ -162,9 +159,7 @@ impl Token {
             value: Arc::new(Mutex::new(value)),
             source: settings.file.clone(),
             renewed,
-            is_from_login: false,
-            login_request: Arc::default(),
-            unsaved: Arc::default(),
+            ..Token::default()
         }))
     }
 

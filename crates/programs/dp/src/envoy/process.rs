@@ -409,7 +409,7 @@ impl Launch<'_> {
         }
         if self.concurrency > 0 {
             args.extend(["--concurrency".to_owned(), self.concurrency.to_string()]);
-        } else if cfg!(target_os = "linux") {
+        } else {
             args.push("--cpuset-threads".to_owned());
         }
         args
@@ -437,7 +437,6 @@ impl Launch<'_> {
         let stdout = pipe()?;
         let stderr = pipe()?;
         command.stdout(stdout.1).stderr(stderr.1);
-        #[cfg(target_os = "linux")]
         bind_to_parent(&mut command);
         let pid = command
             .spawn()
@@ -452,7 +451,6 @@ impl Launch<'_> {
 
 /// Kills the child when this thread ends, however it does: an Envoy without its launcher would
 /// never be drained.
-#[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 fn bind_to_parent(command: &mut std::process::Command) {
     let parent = nix::unistd::getpid();
@@ -516,14 +514,11 @@ impl Envoy {
     }
     /// Has the next program forward this Envoy's output.
     pub fn keep_output(&mut self) {
-        OUTPUTS
-            .into_iter()
-            .zip(&mut self.pipes)
-            .for_each(|(name, pipe)| {
-                pipe.take()
-                    .into_iter()
-                    .for_each(|pipe| descriptors::keep(name, pipe))
-            });
+        for (name, pipe) in OUTPUTS.into_iter().zip(&mut self.pipes) {
+            if let Some(pipe) = pipe.take() {
+                descriptors::keep(name, pipe);
+            }
+        }
     }
     pub fn pid(&self) -> Pid {
         self.group

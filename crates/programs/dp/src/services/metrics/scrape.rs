@@ -25,7 +25,7 @@ use std::{
     net::{IpAddr, SocketAddr, UdpSocket},
     sync::{
         Arc, LazyLock,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, SystemTime},
 };
@@ -167,7 +167,7 @@ impl Scraper {
         let mut up = Vec::new();
         let mut scope = |name: Option<String>, result: anyhow::Result<Families>| {
             let source = name.as_deref().unwrap_or("envoy");
-            up.push(by_source(source, f64::from(result.is_ok())));
+            up.push(labelled("source", source, result.is_ok().into()));
             let families = result
                 .inspect_err(|e| {
                     self.warning.log(format_args!(
@@ -203,41 +203,18 @@ impl Scraper {
     }
 
     fn of_launcher(&self, up: Vec<Sample>) -> Families {
-        let counters = [
-            ("local", &self.dns.local),
-            ("upstream", &self.dns.upstream),
-            ("failed", &self.dns.failed),
+        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        let questions = vec![
+            labelled("source", "local", load(&self.dns.local)),
+            labelled("source", "upstream", load(&self.dns.upstream)),
+            labelled("source", "failed", load(&self.dns.failed)),
         ];
-        let questions = counters
-            .map(|(source, count)| by_source(source, count.load(Ordering::Relaxed) as f64))
-            .into();
-        let family = |name: &str, kind, help: &str, samples| {
-            (
-                name.to_owned(),
-                Family {
-                    kind,
-                    help: help.to_owned(),
-                    samples,
-                },
-            )
-        };
-        let single = |value: u64| {
-            vec![Sample {
-                value: value as f64,
-                ..Sample::default()
-            }]
-        };
-        let lost = single(ikada_log::lost_lines());
         let status = self.driver.status();
-        let loads = [
-            ("dns", status.loads_by_dns),
-            ("connection", status.loads_by_connection),
+        let loads = vec![
+            labelled("trigger", "dns", status.loads_by_dns),
+            labelled("trigger", "connection", status.loads_by_connection),
         ];
-        let loads = loads.map(|(trigger, count)| Sample {
-            labels: PackedLabels::new([("trigger", trigger)]),
-            value: count as f64,
-            ..Sample::default()
-        });
+
         let of_first_use = [
             family(
                 "ikada_dp_services_known",
@@ -255,7 +232,7 @@ impl Scraper {
                 "ikada_dp_service_loads_total",
                 Kind::Counter,
                 "Addresses by what has first used them.",
-                loads.into(),
+                loads,
             ),
             family(
                 "ikada_dp_held_connections",
@@ -269,7 +246,7 @@ impl Scraper {
                 "ikada_dp_log_lines_lost_total",
                 Kind::Counter,
                 "Lines of ikada-dp and Envoy that could not be written to the log.",
-                lost,
+                single(ikada_log::lost_lines()),
             ),
             family(
                 "ikada_dp_configuration_stale",
@@ -321,24 +298,17 @@ impl Scraper {
         }
         if let Some(limiter) = &self.limiter {
             let stats = &limiter.stats;
-            let results = [
-                ("allowed", &stats.allowed),
-                ("over_limit", &stats.over_limit),
-                ("rejected", &stats.rejected),
-            ]
-            .map(|(result, count)| Sample {
-                labels: PackedLabels::new([("result", result)]),
-                value: count.load(Ordering::Relaxed) as f64,
-                ..Sample::default()
-            });
-            let [overflows, failures] = [&stats.overflows, &stats.redis_failures]
-                .map(|count| single(count.load(Ordering::Relaxed)));
+            let results = vec![
+                labelled("result", "allowed", load(&stats.allowed)),
+                labelled("result", "over_limit", load(&stats.over_limit)),
+                labelled("result", "rejected", load(&stats.rejected)),
+            ];
             families.extend([
                 family(
                     "ikada_dp_rate_limit_decisions_total",
                     Kind::Counter,
                     "Questions to the rate limit service by result.",
-                    results.into(),
+                    results,
                 ),
                 family(
                     "ikada_dp_rate_limit_keys",
@@ -350,13 +320,13 @@ impl Scraper {
                     "ikada_dp_rate_limit_overflows_total",
                     Kind::Counter,
                     "Requests of clients that got no counter of their own.",
-                    overflows,
+                    single(load(&stats.overflows)),
                 ),
                 family(
                     "ikada_dp_rate_limit_redis_failures_total",
                     Kind::Counter,
                     "Decisions made from memory because Redis failed.",
-                    failures,
+                    single(load(&stats.redis_failures)),
                 ),
             ]);
         }
@@ -470,10 +440,29 @@ impl Scraper {
     }
 }
 
-fn by_source(source: &str, value: f64) -> Sample {
+fn family(name: &str, kind: Kind, help: &str, samples: Vec<Sample>) -> (String, Family) {
+    let help = help.to_owned();
+    (
+        name.to_owned(),
+        Family {
+            kind,
+            help,
+            samples,
+        },
+    )
+}
+
+fn single(value: u64) -> Vec<Sample> {
+    vec![Sample {
+        value: value as f64,
+        ..Sample::default()
+    }]
+}
+
+fn labelled(label: &str, text: &str, value: u64) -> Sample {
     Sample {
-        labels: PackedLabels::new([("source", source)]),
-        value,
+        labels: PackedLabels::new([(label, text)]),
+        value: value as f64,
         ..Sample::default()
     }
 }
