@@ -3,7 +3,7 @@
 use super::Apply;
 use crate::base::{
     batch,
-    client::Client,
+    client::{Client, take_lines},
     exit,
     output::{self, warn},
     rollout::{RolloutWait, pending_list},
@@ -146,23 +146,8 @@ pub async fn run(
     let mut buffer = Vec::new();
     let mut last = WatchedWrite::default();
     while let Ok(Ok(Some(chunk))) = tokio::time::timeout(SILENCE, response.chunk()).await {
-        buffer.extend_from_slice(&chunk);
-        ensure!(
-            buffer.len() <= MAX_EVENT,
-            "the control plane sent an event of more than {MAX_EVENT} bytes"
-        );
-        let complete: Vec<u8> = buffer
-            .drain(
-                ..buffer
-                    .iter()
-                    .rposition(|byte| *byte == b'\n')
-                    .map_or(0, |at| at + 1),
-            )
-            .collect();
-        for data in String::from_utf8_lossy(&complete)
-            .lines()
-            .filter_map(|line| line.strip_prefix("data:"))
-        {
+        let lines = take_lines(&mut buffer, &chunk, MAX_EVENT)?;
+        for data in lines.lines().filter_map(|line| line.strip_prefix("data:")) {
             let now: WatchedWrite =
                 serde_json::from_str(data).context("the control plane's event cannot be read")?;
             progress(&last, &now)?;

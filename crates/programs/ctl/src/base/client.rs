@@ -125,6 +125,18 @@ pub fn encode(text: &str) -> String {
     out
 }
 
+/// Adds a chunk of an event stream to its unfinished line, and takes the lines that are complete.
+pub fn take_lines(buffer: &mut Vec<u8>, chunk: &[u8], max_bytes: usize) -> anyhow::Result<String> {
+    buffer.extend_from_slice(chunk);
+    if buffer.len() > max_bytes {
+        bail!("the control plane sent an event of more than {max_bytes} bytes");
+    }
+
+    let last_break = buffer.iter().rposition(|byte| *byte == b'\n');
+    let complete = buffer.drain(..last_break.map_or(0, |at| at + 1));
+    Ok(String::from_utf8_lossy(complete.as_slice()).into_owned())
+}
+
 /// Path of all resources of a kind, in the mesh when the kind lives in one.
 pub fn collection(kind: Kind, mesh: &str) -> String {
     let d = kind.descriptor();

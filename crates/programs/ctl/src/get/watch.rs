@@ -6,11 +6,11 @@ use super::{
     summary::Summary,
 };
 use crate::base::{
-    client::{Client, encode},
+    client::{Client, encode, take_lines},
     fields::meta,
     lenient, output,
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use ikada_model::Kind;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -165,20 +165,7 @@ pub async fn run(client: &Client, kind: Kind, name: Option<&str>, args: &Get) ->
         let mut is_synced = false;
         tracker.synced.clear();
         while let Ok(Ok(Some(chunk))) = tokio::time::timeout(SILENCE, response.chunk()).await {
-            buffer.extend_from_slice(&chunk);
-            ensure!(
-                buffer.len() <= MAX_LINE,
-                "the control plane sent an event of more than {MAX_LINE} bytes"
-            );
-            let complete: Vec<u8> = buffer
-                .drain(
-                    ..buffer
-                        .iter()
-                        .rposition(|byte| *byte == b'\n')
-                        .map_or(0, |at| at + 1),
-                )
-                .collect();
-            for line in String::from_utf8_lossy(&complete).lines() {
+            for line in take_lines(&mut buffer, &chunk, MAX_LINE)?.lines() {
                 if let Some(name) = line.strip_prefix("event:") {
                     name.trim().clone_into(&mut event);
                 } else if let Some(data) = line.strip_prefix("data:") {
