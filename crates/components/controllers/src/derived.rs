@@ -258,7 +258,7 @@ impl Derived {
             let ip =
                 address(&mut self.external, "/vip/ip", "meshExternalService").unwrap_or_default();
             let (addresses, hostname_generators) = index.external.status(r.kind(), r.name());
-            serde_json::to_value(MeshExternalServiceStatus {
+            serde_json::json!(MeshExternalServiceStatus {
                 vip: Vip { ip },
                 addresses,
                 hostname_generators,
@@ -268,7 +268,7 @@ impl Derived {
             let (addresses, hostname_generators) = index.multi_zone.status(r.kind(), r.name());
             let (mesh_services, condition) = index.matches.status(r.name());
             let vips = ip.map(|ip| Vip { ip }).into_iter().collect();
-            serde_json::to_value(MeshMultiZoneServiceStatus {
+            serde_json::json!(MeshMultiZoneServiceStatus {
                 addresses,
                 vips,
                 mesh_services,
@@ -276,9 +276,7 @@ impl Derived {
                 conditions: vec![condition],
             })
         };
-        let Ok(status) = status.map(|s| Json::from_value(&s)) else {
-            return Vec::new();
-        };
+        let status = Json::from_value(&status);
         let mut ops = Vec::new();
         // Of a restored resource, for one. What is laid over it does not hide every field.
         if !r.status.is_empty() {

@@ -18,7 +18,6 @@ use ikada_model::{
         mesh_trust::{CaBundle, CaBundleType, MeshTrust, MeshTrustStatus, Origin, Pem},
         status::{Condition, Truth},
     },
-    labels,
     pem::certificates,
 };
 use ikada_pki::{Ca, PemPair, identity_ca, parse_chain, tls::check_member};
@@ -26,8 +25,10 @@ use ikada_policy::{
     budget,
     identity::{has_identities, notice, trusts},
 };
+use ikada_topology::is_from_global;
 use ikada_world::{Expect, Op, Put, World, secrets};
 use ikada_zone_state::zones::Peer;
+use serde_json::json;
 use std::{
     collections::HashMap,
     sync::Arc,
@@ -83,10 +84,6 @@ fn condition(kind: &str, found: Result<&str, &Failure>, message: &str) -> Condit
         reason: reason.to_owned(),
         message: message.to_owned(),
     }
-}
-
-fn is_of_global(resource: &Resource) -> bool {
-    resource.label(labels::ORIGIN) == Some("global")
 }
 
 /// A Secret is, or was, part of the CA of an identity.
@@ -153,10 +150,7 @@ pub fn plan(
                 ..MeshIdentityStatus::default()
             }
         };
-        let Ok(status) = serde_json::to_value(status) else {
-            continue;
-        };
-        let status = Json::from_value(&status);
+        let status = Json::from_value(&json!(status));
         if identity.status != status {
             plan.ops.push(Op::Put(Put {
                 status: Some(status),
@@ -323,7 +317,7 @@ impl Subject<'_> {
     /// The global tells all zones to accept this CA.
     fn is_spread(&self, ca: &str) -> bool {
         trusts(self.world, self.identity.mesh()).any(|(r, t)| {
-            is_of_global(r) && t.trust_domain == self.domain && t.authorities().contains(ca)
+            is_from_global(r) && t.trust_domain == self.domain && t.authorities().contains(ca)
         })
     }
 
@@ -351,7 +345,7 @@ impl Subject<'_> {
             && self
                 .world
                 .list_in(Kind::MeshService, self.identity.mesh())
-                .any(|r| is_of_global(r))
+                .any(|r| is_from_global(r))
     }
 
     /// One step on the way of new terms: published, acknowledged, in use. True at its end.
@@ -424,13 +418,7 @@ impl Subject<'_> {
             .inspect(|pems| budget::bytes(pems.len()))
             .collect();
         if bundled.mesh_trust_creation == MeshTrustCreation::Enabled {
-            let made = self.trust(&ca.cert_pem, plan);
-            conditions.push(condition(
-                "MeshTrustCreated",
-                made.as_ref().map(|()| "MeshTrustCreated"),
-                "proxies have been sent the trust bundle",
-            ));
-            made.map_err(CaError::Condition)?;
+            self.publish(&ca.cert_pem, conditions, plan)?;
             trusted.push_str(&ca.cert_pem);
         }
         // What was verified once ends all the same, and nothing in the world changes then.
@@ -483,13 +471,8 @@ impl Subject<'_> {
             "the root of the external CA is known",
         ));
         let root = root.map_err(CaError::Condition)?;
-        let made = self.trust(&root, plan);
-        conditions.push(condition(
-            "MeshTrustCreated",
-            made.as_ref().map(|()| "MeshTrustCreated"),
-            "proxies have been sent the trust bundle",
-        ));
-        made.map(|()| root).map_err(CaError::Condition)
+        self.publish(&root, conditions, plan)?;
+        Ok(root)
     }
 
     /// Whether proxies that trust these certificates accept what the CA issues.
@@ -602,12 +585,28 @@ impl Subject<'_> {
         Ok(pair)
     }
 
+    /// Puts a CA into the identity's MeshTrust, and reports that as a condition.
+    fn publish(
+        &self,
+        ca: &str,
+        conditions: &mut Vec<Condition>,
+        plan: &mut Plan,
+    ) -> Result<(), CaError> {
+        let made = self.trust(ca, plan);
+        conditions.push(condition(
+            "MeshTrustCreated",
+            made.as_ref().map(|()| "MeshTrustCreated"),
+            "proxies have been sent the trust bundle",
+        ));
+        made.map_err(CaError::Condition)
+    }
+
     /// Has the MeshTrust of the identity, which has its name, tell of these certificates.
     fn trust(&self, ca: &str, plan: &mut Plan) -> Result<(), Failure> {
         let kri = Some(Kri::of(self.identity).to_string());
         let key = Key::new(Kind::MeshTrust, self.identity.mesh(), self.identity.name());
         let stored = self.world.get(&key);
-        if stored.is_some_and(|r| is_of_global(r)) {
+        if stored.is_some_and(|r| is_from_global(r)) {
             let why = format!(
                 "{key} is of the global control plane: rename it there, or set meshTrustCreation \
                  to Disabled"
@@ -663,22 +662,18 @@ impl Subject<'_> {
                 }),
             });
         }
-        let to_json = |value: serde_json::Result<serde_json::Value>| {
-            value
-                .map(|v| Json::from_value(&v))
-                .map_err(|e| ("MeshTrustCreationError", e.to_string()))
+        let status = MeshTrustStatus {
+            origin: Some(Origin { kri }),
         };
         plan.ops.push(Op::Put(Put {
-            status: Some(to_json(serde_json::to_value(MeshTrustStatus {
-                origin: Some(Origin { kri }),
-            }))?),
+            status: Some(Json::from_value(&json!(status))),
             // It outlives the identity: its certificates are in use until proxies have others.
             owner: Some(self.mesh.key.clone()),
             expect: stored.map_or(Expect::Absent, |r| Expect::Version(r.version)),
             ..Put::new(
                 key,
                 stored.map(|r| r.labels.clone()).unwrap_or_default(),
-                to_json(serde_json::to_value(&trust))?,
+                Json::from_value(&json!(trust)),
             )
         }));
         Ok(())

@@ -1,7 +1,7 @@
 //! The count of certificates of each legacy service (`kuma.io/service`) in a PERMISSIVE mesh. It
 //! decides when a client speaks mTLS.
 
-use super::{proxy_facts::proxy_facts, synced_services::is_synced};
+use super::proxy_facts::proxy_facts;
 use ikada_model::{
     Dataplane, Json, Key, Kind, Mesh, Resource,
     kinds::service_insight::ServiceInsight,
@@ -11,6 +11,7 @@ use ikada_policy::{
     budget,
     derived::{Item, SYNCED_RECORD_BYTES, distribute, write_records},
 };
+use ikada_topology::is_from_global;
 use ikada_world::{Expect, Op, World};
 use serde_json::{Map, Value, json};
 use std::{collections::BTreeMap, sync::Arc};
@@ -81,11 +82,11 @@ pub fn plan_insight(world: &World, mesh: &Arc<Resource>) -> Vec<Op> {
     // A global counts for all zones.
     if world
         .get(&insight_key(name, 0))
-        .is_some_and(|r| is_synced(r))
+        .is_some_and(|r| is_from_global(r))
     {
         let own = (1..)
             .map_while(|number| world.get(&insight_key(name, number)))
-            .filter(|r| !is_synced(r));
+            .filter(|r| !is_from_global(r));
         return own
             .map(|r| Op::Delete {
                 key: r.key.clone(),

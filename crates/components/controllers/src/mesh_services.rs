@@ -12,11 +12,12 @@ pub(crate) mod scope;
 mod tests;
 mod wanted;
 
-use crate::{changes::Touched, plan::Plan, synced_services::is_synced, vips::Allocator};
+use crate::{changes::Touched, plan::Plan, vips::Allocator};
 use grouping::Grouping;
 use ikada_model::{
     Key, Kind, Labels, Mesh, MeshService, Resource, Timestamp, labels, mesh::MeshServicesMode,
 };
+use ikada_topology::is_from_global;
 use ikada_world::World;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -56,7 +57,7 @@ type StoredService<'a> = (&'a Arc<Resource>, &'a MeshService);
 
 /// Whether a resource belongs to this zone.
 pub fn is_local(r: &Resource, zone: &str) -> bool {
-    (r.zone().is_empty() || r.zone() == zone) && !is_synced(r)
+    (r.zone().is_empty() || r.zone() == zone) && !is_from_global(r)
 }
 
 fn is_generated(labels: &Labels) -> bool {
@@ -152,7 +153,7 @@ fn affected_services<'a>(
     // One that was made under an earlier name of the zone is taken over when its instances are
     // back.
     let is_inherited = |service: &Resource| {
-        !is_synced(service)
+        !is_from_global(service)
             && mesh
                 .grouping
                 .candidates(mesh.world, mesh.name, service.name())

@@ -2,15 +2,11 @@
 //! are given by each zone.
 
 use super::{hostnames::Names, vips::Allocator};
-use ikada_model::{Json, Kind, Resource, labels};
+use ikada_model::{Json, Kind, Resource};
+use ikada_topology::is_from_global;
 use ikada_world::{Op, Put, World};
 use serde_json::json;
 use std::sync::Arc;
-
-/// It came from the global.
-pub fn is_synced(resource: &Resource) -> bool {
-    resource.label(labels::ORIGIN) == Some("global")
-}
 
 /// Those of a mesh.
 pub fn of_mesh<'w>(
@@ -19,7 +15,7 @@ pub fn of_mesh<'w>(
 ) -> impl Iterator<Item = &'w Arc<Resource>> + use<'w> {
     world
         .list_in(Kind::MeshService, mesh)
-        .filter(|r| is_synced(r))
+        .filter(|r| is_from_global(r))
 }
 
 /// What has to be written so that one has the status that it should have.
@@ -61,7 +57,7 @@ mod tests {
         },
         *,
     };
-    use ikada_model::Timestamp;
+    use ikada_model::{Timestamp, labels};
     use std::time::Duration;
 
     fn planned(world: &World, zone: &str) -> Vec<Op> {

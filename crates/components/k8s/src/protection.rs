@@ -14,7 +14,7 @@ use ikada_k8s_resources::{
     webhooks::{Request, with_objects},
 };
 use ikada_model::{Key, now};
-use ikada_world::{Command, EntryMeta, Expect, Op, World};
+use ikada_world::{Expect, Op, World};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -62,18 +62,11 @@ impl Runtime {
             return Vec::new();
         };
         let after = if is_deletion {
-            let entry = EntryMeta {
-                index: world.index() + 1,
-                time: now(),
+            let deletion = Op::Delete {
+                key: key.clone(),
+                expect: Expect::Any,
             };
-            let command = Command {
-                id: self.store.new_id(),
-                ops: vec![Op::Delete {
-                    key: key.clone(),
-                    expect: Expect::Any,
-                }],
-            };
-            world.apply(entry, &command).0
+            ikada_admission::applied(world, vec![deletion], now())
         } else {
             with_objects(zone, world, std::slice::from_ref(request.new_json))
         };

@@ -51,11 +51,11 @@ fn with_written(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Option
     }
     Some(applied(
         world,
-        Op::Put(Put::new(
+        vec![Op::Put(Put::new(
             key.clone(),
             Labels::new(),
             Json::from_value(&value),
-        )),
+        ))],
         now,
     ))
 }

@@ -45,7 +45,7 @@ pub use origin::Origin;
 pub use permissions::unproven_tags;
 pub use pipeline::{Admitted, Candidate, Context, WriteRequest, admit, admit_blocking, warnings};
 pub use rules::with_defaults;
-pub use warnings::{StoredWarnings, Warning, WarningKind, deprecations, stored_warnings};
+pub use warnings::{StoredWarnings, Warning, WarningKind, applied, deprecations, stored_warnings};
 pub use writer::owned_by_kubernetes;
 
 use ikada_ca::CaError;

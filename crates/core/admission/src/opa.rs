@@ -1,6 +1,6 @@
 //! The Rego modules of a MeshOPA or an OPAPolicy must compile, also when they are in Secrets.
 
-use crate::AdmissionError;
+use crate::{AdmissionError, warnings::listed};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use ikada_model::{
     Dataplane, JsonExt, Key, Kind, Resource, Violation,
@@ -284,16 +284,8 @@ pub(crate) fn of_deletion(world: &World, secret: &Resource) -> Option<String> {
         .collect();
     let effect =
         "Proxies keep their last policy until they restart or reload, and are not ready after that";
-    (!users.is_empty()).then(|| format!("the Secret is read by {}. {effect}", listed(&users)))
-}
-
-fn listed(names: &[String]) -> String {
-    let more = if names.len() > NAMED {
-        format!(" and {} more", names.len() - NAMED)
-    } else {
-        String::new()
-    };
-    format!("{}{more}", names[..names.len().min(NAMED)].join(", "))
+    (!users.is_empty())
+        .then(|| format!("the Secret is read by {}. {effect}", listed(&users, NAMED)))
 }
 
 /// The settings of a policy that have no effect. Those in a Secret are only counted.
@@ -309,7 +301,7 @@ pub(crate) fn unused(world: &World, policy: &Resource, conf: &Conf) -> Vec<Strin
     let what = if source.secret().is_some() {
         format!("{} of its settings", agent.ignored.len())
     } else {
-        listed(&agent.ignored)
+        listed(&agent.ignored, NAMED)
     };
     let warning = format!(
         "{}: Ikada ignores {what}. Only decision_logs.console has an effect",
@@ -426,7 +418,7 @@ pub(crate) fn of_proxies(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
         "do not evaluate it"
     };
     let about = |proxies: &[String], text: &str| {
-        (!proxies.is_empty()).then(|| format!("{text}: {}", listed(proxies)))
+        (!proxies.is_empty()).then(|| format!("{text}: {}", listed(proxies, NAMED)))
     };
     let mut warnings = Vec::new();
     warnings.extend(about(
@@ -491,7 +483,7 @@ fn problem(
         let with = if names.is_empty() {
             String::new()
         } else {
-            format!(" together with the MeshOPA {}", listed(&names))
+            format!(" together with the MeshOPA {}", listed(&names, NAMED))
         };
         return Some(Problem::DoesNotCompile(format!(
             "some proxies cannot compile it{with}, so they keep their last policy: {why}"

@@ -1,6 +1,7 @@
 //! Tells the writer of a resource what becomes of it in zones that lack its kind, or one of its
 //! fields or forms.
 
+use crate::warnings::listed;
 use ikada_model::{Resource, release::Release};
 use ikada_world::World;
 use ikada_zone_state::sync::{
@@ -10,16 +11,6 @@ use std::collections::BTreeMap;
 
 /// The zones that a message names before it only counts them.
 const NAMED: usize = 5;
-
-fn listed(mut names: Vec<&str>) -> String {
-    names.sort_unstable();
-    let more = names.len().saturating_sub(NAMED);
-    names.truncate(NAMED);
-    match more {
-        0 => names.join(", "),
-        _ => format!("{} and {more} more", names.join(", ")),
-    }
-}
 
 /// One warning for each way in which a peer would not act on a resource as it is written.
 pub(crate) fn warnings(exporter: &Exporter, world: &World, written: &Resource) -> Vec<String> {
@@ -33,14 +24,15 @@ pub(crate) fn warnings(exporter: &Exporter, world: &World, written: &Resource) -
         }
     }
     let mut all = Vec::new();
-    for ((release, difference), zones) in found {
+    for ((release, difference), mut zones) in found {
+        zones.sort_unstable();
         let program = if release == Release::default() {
             "Kuma or an older Ikada".to_owned()
         } else {
             format!("Kuma {release}")
         };
         let subject = match exporter.direction {
-            Direction::ToZone => format!("zones that run {program} ({}) do", listed(zones)),
+            Direction::ToZone => format!("zones that run {program} ({}) do", listed(&zones, NAMED)),
             Direction::ToGlobal if difference.is_minor => continue,
             Direction::ToGlobal => format!("the global runs {program} and does"),
         };

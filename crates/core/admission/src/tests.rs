@@ -221,7 +221,7 @@ fn a_secret_that_works_is_not_replaced_by_one_that_breaks_its_user() {
     let put = |world, (key, spec)| {
         crate::warnings::applied(
             &world,
-            Op::Put(Put::new(key, Labels::new(), spec)),
+            vec![Op::Put(Put::new(key, Labels::new(), spec))],
             ikada_model::now(),
         )
     };

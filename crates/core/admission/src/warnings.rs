@@ -320,7 +320,11 @@ impl<'a> Subject<'a> {
         }
         Cow::Owned(applied(
             self.cx.world,
-            Op::Put(Put::new(key.clone(), Labels::clone(labels), spec.clone())),
+            vec![Op::Put(Put::new(
+                key.clone(),
+                Labels::clone(labels),
+                spec.clone(),
+            ))],
             self.cx.now,
         ))
     }
@@ -381,20 +385,22 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// A copy of a world with one more operation applied.
-pub(crate) fn applied(world: &World, op: Op, time: Timestamp) -> World {
+/// The world as it would be after these operations. If they are rejected, its resources stay.
+pub fn applied(world: &World, ops: Vec<Op>, time: Timestamp) -> World {
+    let index = world.index() + 1;
+    let id = uuid::Uuid::new_v4().into_bytes();
     world
-        .apply(
-            EntryMeta {
-                index: world.index() + 1,
-                time,
-            },
-            &Command {
-                id: uuid::Uuid::new_v4().into_bytes(),
-                ops: vec![op],
-            },
-        )
+        .apply(EntryMeta { index, time }, &Command { id, ops })
         .0
+}
+
+/// The first `limit` names and the number of the others, as in `a, b and 3 more`.
+pub(crate) fn listed(names: &[impl std::borrow::Borrow<str>], limit: usize) -> String {
+    let first = names[..names.len().min(limit)].join(", ");
+    match names.len().saturating_sub(limit) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
 }
 
 /// Kuma's warnings about deprecated fields and names. They need no other resource, so a webhook can
@@ -461,20 +467,10 @@ pub(crate) fn of_frozen_zones(cx: Context<'_>, kind: Kind) -> Vec<Warning> {
         return Vec::new();
     }
     let frozen: Vec<&str> = ikada_zone_state::holds::frozen_zones(cx.world).collect();
-    let more = if frozen.len() > NAMED {
-        format!(" and {} more", frozen.len() - NAMED)
-    } else {
-        String::new()
-    };
-    let names = frozen
-        .iter()
-        .take(NAMED)
-        .copied()
-        .collect::<Vec<_>>()
-        .join(", ");
+    let names = listed(&frozen, NAMED);
     WarningKind::FrozenZones.of((!frozen.is_empty()).then(|| {
         format!(
-            "frozen zones will not get this change: {names}{more}. The global has lost data; \
+            "frozen zones will not get this change: {names}. The global has lost data; \
              `ikadactl inspect zones` shows how to go on"
         )
     }))
@@ -565,10 +561,10 @@ pub(crate) fn legacy_policy(s: &Subject<'_>) -> Vec<Warning> {
     let without = s.after.filter(|_| is_new_route).map(|after| {
         applied(
             after,
-            Op::Delete {
+            vec![Op::Delete {
                 key: key.clone(),
                 expect: Expect::Any,
-            },
+            }],
             s.cx.now,
         )
     });

@@ -1,5 +1,6 @@
 use super::*;
 use crate::testing::{apply, changed, labelled, put};
+use ikada_model::labels;
 use serde_json::{Value, json};
 
 /// A leader with its clocks.

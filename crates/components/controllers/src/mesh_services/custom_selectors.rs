@@ -4,8 +4,9 @@
 //! here, so it does not have to search the mesh.
 
 use super::{Grouping, is_local};
-use crate::{ServiceOptions, changes::Touched, synced_services::is_synced};
+use crate::{ServiceOptions, changes::Touched};
 use ikada_model::{Kind, Mesh, MeshService, Resource};
+use ikada_topology::is_from_global;
 use ikada_world::World;
 use std::{collections::HashMap, sync::Arc};
 
@@ -55,5 +56,5 @@ fn has_custom_selector(service: &Resource, grouping: Grouping, zone: &str) -> bo
 
     selected.is_none_or(|name| name != service.name())
         && !service.is_derived_from_kubernetes()
-        && (is_local(service, zone) || !is_synced(service))
+        && (is_local(service, zone) || !is_from_global(service))
 }

@@ -14,10 +14,10 @@ mod plain_text;
 #[cfg(test)]
 mod tests;
 
-use crate::{AdmissionError, Context, Settings};
+use crate::{AdmissionError, Context, Settings, applied};
 use ikada_ca::mesh_ca::enabled_backend;
 use ikada_model::{Key, Kind, Mesh, Timestamp, Violation};
-use ikada_world::{Change, Command, EntryMeta, Expect, Op, Put, World, versions::mesh_of};
+use ikada_world::{Change, Expect, Op, Put, World, versions::mesh_of};
 use issuers::MeshChange;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -94,17 +94,11 @@ pub async fn find_harm(
 
     let settings = cx.settings.clone();
     let before = cx.world.clone();
-    let entry = EntryMeta {
-        index: before.index() + 1,
-        time: cx.now,
-    };
-    let command = Command {
-        id: uuid::Uuid::new_v4().into_bytes(),
-        ops: ops.to_vec(),
-    };
+    let ops = ops.to_vec();
+    let now = cx.now;
     let compare = move || {
-        let (after, ..) = before.apply(entry, &command);
-        harm_between(&settings, &before, &after, intent, entry.time)
+        let after = applied(&before, ops, now);
+        harm_between(&settings, &before, &after, intent, now)
     };
     ikada_shares::spawn_blocking(compare)
         .await
