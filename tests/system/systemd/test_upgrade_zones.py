@@ -44,6 +44,9 @@ def history(node: SystemdMachine, flags: str = "") -> list[Json]:
     text = node.run(f"ikadactl history --all-meshes --limit 1000 -o json {flags}")
     # The API now shows this stored value as a word.
     page = json.loads(text.replace('"ikada.io/defaults": "0.5.0"', '"ikada.io/defaults": "ikada"'))
+    for change in page["items"]:
+        # The last release does not show this field.
+        change.pop("nextRevision", None)
     return list(page["items"])
 
 

@@ -12,6 +12,7 @@ HTTP_OPTIONS = rf"{CLUSTER}/typedExtensionProtocolOptions/[\w.]+HttpProtocolOpti
 HTTP_FILTER = r"/proxy \S+ in [\w-]+/Listener/.+http_connection_manager/typedConfig"
 EGRESS_CHAIN = r"/proxy egress/Listener/[^/]+/filter_chains/[^/]+"
 HSTS = r"/proxy edge-1 in mesh-gateways/RouteConfiguration/.+/responseHeadersToAdd/0"
+DIFF = r"/diff --exit-code -ojson in [\w-]+"
 EXPORTED_LABELS = r"/export [^/]+/output/[\w-]+/labels"
 
 # These values change with the time, or with any restart of a node.
@@ -60,5 +61,19 @@ REASONS = {
     ),
     "The global records a zone's tokens, to revoke them when the zone is deleted": (
         rf"{INSIGHT}/sync/tokenIds: absent -> .+",
+    ),
+    "An insight records the token of its proxy, to revoke it and to tell when it expires": (
+        rf'{INSIGHT}/metadata/ikada\.keys/token(Id|Expiry): absent -> ".+"',
+    ),
+    "`diff` fails for calls that would become unreachable, as behind the broken route": (
+        rf"{DIFF}/exit: 2 -> 1",
+    ),
+    "Some answers have a further field": (
+        rf'{DIFF}/output/previewId: absent -> "\w+"',
+        r"/history [^/]+/output/newestRevision: absent -> \d+",
+        r"/ca status [^/]+/output/authorities/[^/]+/ownSecrets: absent -> \[.+\]",
+    ),
+    "Every supported `ikada-dp` can close denied connections": (
+        rf'{CHECK}/notes/\d+: ".+ that is older or lacks delta .+" -> ".+ that lacks delta .+"',
     ),
 }

@@ -18,11 +18,16 @@ def contents(node: Node, token: str) -> Json:
     history = node.ctl("history", "--all-meshes", "--limit=1000", "-ojson")
     # The API and the export now show this stored value as a word.
     history = history.replace('"ikada.io/defaults": "0.5.0"', '"ikada.io/defaults": "ikada"')
+    changes = json.loads(history)["items"]
+    for change in changes:
+        # The last release does not show this field.
+        change.pop("nextRevision", None)
+
     export = ("export", "--include-secrets", "--include-proxies")
     resources = run(PROGRAMS / "ikadactl", *node.ctl_command(*export)[1:])
     return {
         "resources": resources.replace('ikada.io/defaults: "0.5.0"', "ikada.io/defaults: ikada"),
-        "history": json.loads(history)["items"],
+        "history": changes,
         "user": node.ctl("--token", token, "auth", "whoami"),
         "certificate": node.ca.read_text(),
     }
