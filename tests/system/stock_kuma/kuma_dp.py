@@ -1,6 +1,9 @@
 """Runs the harness's proxies with kuma-dp in place of ikada-dp."""
 
+import os
+
 from tests.system.harness import Machine, Sidecar, run
+from tests.system.harness.hub import PROXY_USER
 
 from .programs import KUMA_DP
 
@@ -27,3 +30,9 @@ def use_kuma_dp(proxy: Sidecar) -> None:
         "KUMA_DNS_ENABLED": str(isinstance(proxy, Machine)).lower(),
         "KUMA_DNS_PROXY_PORT": str(DNS_PORT),
     }
+    if isinstance(proxy, Machine):
+        # The harness waits for its readiness port, in place of which 2.13 has a socket by default.
+        proxy.env["KUMA_READINESS_UNIX_SOCKET_DISABLED"] = "true"
+        # 2.13 may open its other sockets before it has created their folder.
+        proxy.work_dir.mkdir(exist_ok=True)
+        os.chown(proxy.work_dir, PROXY_USER, PROXY_USER)

@@ -20,7 +20,7 @@ def mixed(request, hub, folder):
 
 def display_names(node, path):
     items = node.get(f"/meshes/default/{path}")["items"]
-    return {item["labels"].get("kuma.io/display-name") for item in items}
+    return {item.get("labels", {}).get("kuma.io/display-name") for item in items}
 
 
 class UnderEitherGlobal:
