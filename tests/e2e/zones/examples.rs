@@ -1,8 +1,8 @@
 //! What people are shown of zones works: the demo, and the example with its commands.
 
 use ikada_harness::{
-    INSTALLED_MESH, Node, WAIT_LIMIT, api_url, free_port, program, resources::permission, shows,
-    wait_until, workspace,
+    INSTALLED_MESH, Node, RAFT_TIMING, WAIT_LIMIT, api_url, free_port, program,
+    resources::permission, shows, wait_until, workspace,
 };
 use std::{collections::BTreeMap, fs, path::PathBuf};
 use tokio::process::Command;
@@ -92,6 +92,7 @@ impl Machines {
             // Only the example's files and commands decide about the mesh.
             INSTALLED_MESH,
         ];
+        let env = [&env[..], &RAFT_TIMING].concat();
         self.running.insert(
             name.to_owned(),
             Node::start(&home, &env, &["--config-file", file.to_str().unwrap()])
