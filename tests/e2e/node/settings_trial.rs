@@ -67,4 +67,3 @@ fn a_trial_fails_where_a_start_would_and_writes_nothing() {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }
-

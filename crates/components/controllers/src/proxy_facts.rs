@@ -36,4 +36,3 @@ pub fn proxy_facts(insight: &Resource) -> ProxyFacts<'_> {
         },
     )
 }
-

@@ -35,4 +35,3 @@ pub async fn write(
     }
     Ok(())
 }
-
