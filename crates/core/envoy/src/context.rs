@@ -267,6 +267,10 @@ impl ProxyMetadata {
     pub fn has_feature(&self, name: &str) -> bool {
         self.features.contains(name)
     }
+    /// Whether the firewall redirects only the mesh's own traffic to this proxy.
+    pub fn has_mesh_scope(&self) -> bool {
+        self.has_feature(ikada_model::forwarding::MESH_SCOPE_FEATURE)
+    }
 }
 
 /// Certificates and keys, PEM. Missing ones that the configuration refers to are an error of

@@ -3,6 +3,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+/// The feature of a sidecar whose firewall redirects only the mesh's own traffic (`scope: mesh`).
+/// It connects to its application from the client's address.
+pub const MESH_SCOPE_FEATURE: &str = "feature-ikada-mesh-scope";
+
 /// The source of forwarded IPv4 connections. The transparent proxy's rules do not redirect it.
 pub const SOURCE_V4: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 /// The source of forwarded IPv6 connections.
