@@ -88,6 +88,9 @@ pub const BY_WATCH: &str = "watch";
 pub const FAILING: &str = "failing";
 /// A Dataplane has this label while its application or proxy seems to hang or to fail its calls.
 pub const SUSPECTED: &str = "ikada.io/suspected";
+/// A node records the [`JoinStage`](crate::dataplane::JoinStage) of a sidecar in this label of its
+/// Dataplane.
+pub const JOIN_STAGE: &str = "ikada.io/join-stage";
 /// The global adds this label to a MeshService that it sends to other zones, such as `1-of-2`.
 pub const INSTANCES: &str = "ikada.io/instances";
 /// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.

@@ -43,6 +43,7 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::INSTANCES, Setter::Controller),
     (labels::NOT_READY, Setter::Controller),
     (labels::SUSPECTED, Setter::Controller),
+    (labels::JOIN_STAGE, Setter::Controller),
     (labels::SESSION_AFFINITY, Setter::Controller),
     (labels::TRAFFIC_DISTRIBUTION, Setter::Controller),
     (STAND_IN_LABEL, Setter::Controller),

@@ -1,7 +1,9 @@
 //! Dataplane: what is known of it, and the typed view of its canonical spec.
 
+mod join_stage;
 mod rules;
 
+pub use join_stage::JoinStage;
 pub use rules::prepare_dataplane;
 
 use super::KindSpec;
@@ -497,6 +499,7 @@ impl Inbound {
     /// Which calls it gets, if its Dataplane has these labels.
     pub fn availability(&self, labels: &Labels) -> InboundAvailability {
         match self.state {
+            _ if !JoinStage::of(labels).is_listed() => InboundAvailability::Ignored,
             _ if self.is_healthy() => InboundAvailability::Ready,
             State::Ignored => InboundAvailability::Ignored,
             State::NotReady
