@@ -93,6 +93,13 @@ pub const SUSPECTED: &str = "ikada.io/suspected";
 pub const JOIN_STAGE: &str = "ikada.io/join-stage";
 /// The global adds this label to a MeshService that it sends to other zones, such as `1-of-2`.
 pub const INSTANCES: &str = "ikada.io/instances";
+/// A Dataplane has this value of [`INSTANCES`] if the control plane has recorded its addresses.
+pub const BY_ADDRESS: &str = "by-address";
+/// With an IP address, this label of a Dataplane is an entry of its
+/// [`AddressRecord`](crate::dataplane::addresses::AddressRecord).
+pub const ADDRESS_PREFIX: &str = "address.ikada.io/";
+/// With the port of an inbound, this label says that a Pod's firewall does not redirect that port.
+pub const EXCLUDED_PORT_PREFIX: &str = "excluded-port.ikada.io/";
 /// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.
 pub const SESSION_AFFINITY: &str = "ikada.io/session-affinity";
 /// This label of a MeshService says which Pods its Service prefers: `Local` for the client's node

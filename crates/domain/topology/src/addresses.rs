@@ -2,7 +2,7 @@
 
 use crate::{HostPort, ResolvedHosts, ServiceInstance, Topology, ZoneRole};
 use ikada_model::{Kind, Resource};
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 
 /// What a port of a proxy is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,13 +20,20 @@ pub struct AddressOwner {
     pub role: PortRole,
     /// The port on which it listens, which may differ from the one that clients dial.
     pub port: u32,
+    /// The address is one of the inbound's [`ServiceInstance::listed_addresses`].
+    pub is_listed: bool,
 }
 
 /// The inbounds and zone proxies of a mesh, by the addresses that clients dial.
 ///
 /// It lasts until a Dataplane, a ZoneIngress, a ZoneEgress or a resolved name changes.
 #[derive(Default)]
-pub struct AddressIndex(HashMap<String, Vec<AddressOwner>>);
+pub struct AddressIndex {
+    /// By the endpoints of calls by name.
+    owners: HashMap<String, Vec<AddressOwner>>,
+    /// By the destinations of calls by address.
+    claimants: HashMap<SocketAddr, Vec<AddressOwner>>,
+}
 
 impl AddressIndex {
     /// Reads every proxy of the mesh. A name that `hosts` lacks is indexed as it is written.
@@ -35,13 +42,7 @@ impl AddressIndex {
 
         let dataplanes = topology.reader.list_in(Kind::Dataplane, topology.mesh_name);
         for instance in dataplanes.flat_map(ServiceInstance::all_of) {
-            let owner = AddressOwner {
-                proxy: Arc::clone(instance.proxy),
-                zone: topology.zone_of(instance.proxy).to_owned(),
-                role: PortRole::Inbound(instance.position),
-                port: instance.inbound.port,
-            };
-            index.add(instance.dialled(), hosts, owner);
+            index.add_instance(instance, topology.zone_of(instance.proxy), hosts);
         }
 
         for proxy in topology.zone_proxies() {
@@ -53,6 +54,7 @@ impl AddressIndex {
                 zone: proxy.zone.clone(),
                 role: PortRole::Zone(proxy.role),
                 port: listens.port,
+                is_listed: false,
             };
             index.add(proxy.dialled().unwrap_or(listens), hosts, owner);
         }
@@ -64,7 +66,34 @@ impl AddressIndex {
     ///
     /// An ingress that advertises nothing is found where it listens. A MeshZoneAddress is no owner.
     pub fn owners(&self, address: &str) -> &[AddressOwner] {
-        self.0.get(address).map_or(&[], Vec::as_slice)
+        self.owners.get(address).map_or(&[], Vec::as_slice)
+    }
+
+    /// The instances of all zones that claim an address, listed or not. Each has the reason among
+    /// its [`ServiceInstance::claimed_addresses`].
+    pub fn claimants(&self, address: SocketAddr) -> &[AddressOwner] {
+        self.claimants.get(&address).map_or(&[], Vec::as_slice)
+    }
+
+    fn add_instance(&mut self, instance: ServiceInstance<'_>, zone: &str, hosts: &ResolvedHosts) {
+        let owner = |is_listed| AddressOwner {
+            proxy: Arc::clone(instance.proxy),
+            zone: zone.to_owned(),
+            role: PortRole::Inbound(instance.position),
+            port: instance.inbound.port,
+            is_listed,
+        };
+
+        let mut is_dialled_listed = false;
+        for claim in instance.claimed_addresses() {
+            let is_listed = claim.not_listed.is_none();
+            is_dialled_listed |= is_listed && claim.is_dialled;
+            self.claimants
+                .entry(claim.address)
+                .or_insert_with(|| Vec::with_capacity(1))
+                .push(owner(is_listed));
+        }
+        self.add(instance.dialled(), hosts, owner(is_dialled_listed));
     }
 
     fn add(&mut self, address: HostPort<'_>, hosts: &ResolvedHosts, owner: AddressOwner) {
@@ -78,7 +107,7 @@ impl AddressIndex {
 
         for ip in ips {
             // Nearly every address has one owner.
-            self.0
+            self.owners
                 .entry(HostPort::new(ip, address.port).to_string())
                 .or_insert_with(|| Vec::with_capacity(1))
                 .push(owner.clone());

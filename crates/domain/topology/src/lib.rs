@@ -1,6 +1,6 @@
 //! Where the services and proxies of a mesh are, and how a call gets from one zone to them.
 //!
-//! A [`Topology`] is a view of one mesh in one `World`. It stores nothing, and answers four
+//! A [`Topology`] is a view of one mesh in one `World`. It stores nothing, and answers five
 //! questions:
 //!
 //! | Question | Start at |
@@ -8,6 +8,7 @@
 //! | Which instances does a service have? | [`Topology::instances`] |
 //! | Which proxies does a zone have? | [`Topology::zone_proxies`] |
 //! | Which hops lead from a zone to a destination? | [`Topology::paths`] |
+//! | At which addresses is an instance called with mTLS? | [`ServiceInstance::listed_addresses`] |
 //! | Who owns an address and port? | [`AddressIndex`] |
 //!
 //! Generation gives Envoy its endpoints by the same rules, so an answer about a call agrees with
@@ -26,6 +27,7 @@ mod dialling;
 mod hosts;
 mod instances;
 mod legacy_services;
+mod listing;
 mod paths;
 mod reader;
 #[cfg(test)]
@@ -36,6 +38,7 @@ pub use addresses::{AddressIndex, AddressOwner, PortRole};
 pub use dialling::{DialAddress, count_addresses};
 pub use hosts::{HostAddresses, HostPort, MAX_ADDRESSES, ResolvedHosts};
 pub use instances::{ServiceInstance, name_in_zone};
+pub use listing::{ClaimedAddress, NotListed};
 pub use paths::{CallTarget, ZoneHop, ZonePath};
 pub use reader::{TopologyInput, WorldReader, ZoneReader};
 pub use zone_proxies::{ZoneProxy, ZoneRole};

@@ -41,6 +41,8 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::CLUSTER_IP_PREFIX, Setter::Controller),
     (labels::SWITCHING_PREFIX, Setter::Controller),
     (labels::INSTANCES, Setter::Controller),
+    (labels::ADDRESS_PREFIX, Setter::Controller),
+    (labels::EXCLUDED_PORT_PREFIX, Setter::Controller),
     (labels::NOT_READY, Setter::Controller),
     (labels::SUSPECTED, Setter::Controller),
     (labels::JOIN_STAGE, Setter::Controller),

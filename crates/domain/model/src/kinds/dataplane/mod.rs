@@ -1,5 +1,6 @@
 //! Dataplane: what is known of it, and the typed view of its canonical spec.
 
+pub mod addresses;
 mod join_stage;
 mod rules;
 
@@ -28,6 +29,9 @@ use std::{
 pub const LAST_RESORT_PATH: &str = "/last-resort";
 /// The readiness port answers this path with 503 while the application listens but fails its calls.
 pub const ANSWERS_PATH: &str = "/last-resort/answers";
+
+/// The port of the inbound of a workload that has none. It gets no listener.
+pub const PLACEHOLDER_PORT: u32 = 49151;
 
 /// Tags of an inbound, outbound or gateway.
 pub type Tags = BTreeMap<String, String>;
