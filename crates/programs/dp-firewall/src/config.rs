@@ -35,10 +35,23 @@ pub struct Config {
     #[serde(rename = "kumaDPUser", deserialize_with = "values::text")]
     pub user: String,
     pub ip_family_mode: FamilyMode,
+    #[serde(default)]
+    pub scope: Scope,
     pub redirect: Redirect,
     pub drop_invalid_packets: bool,
     pub dry_run: bool,
     pub verbose: bool,
+}
+
+/// Which connections the rules redirect.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scope {
+    /// Those that the sidecar lists. This needs nftables and `ikada-dp firewall`.
+    Mesh,
+    /// All TCP connections that are not excluded.
+    #[default]
+    All,
 }
 
 /// Whether IPv6 is redirected too.
