@@ -150,6 +150,16 @@ impl<'a> Action<'a> {
             name: Some(&key.name),
         }
     }
+
+    /// Viewing a page of a proxy's Envoy.
+    pub fn envoy(page: EnvoyPage, kind: Kind, mesh: &'a str, name: &'a str) -> Self {
+        Action::Envoy {
+            page,
+            kind,
+            mesh,
+            name,
+        }
+    }
 }
 
 /// Why a user may not do something. The texts are Kuma's.

@@ -122,6 +122,15 @@ pub fn plain(status: StatusCode, text: &'static str) -> Response {
     with_type(status, "text/plain; charset=utf-8", text)
 }
 
+/// Server-sent events, which no proxy on the way may cache or buffer.
+pub fn event_stream(events: Body) -> Response {
+    let mut response = with_type(StatusCode::OK, "text/event-stream", events);
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
 /// Any answer.
 pub fn with_type(
     status: StatusCode,

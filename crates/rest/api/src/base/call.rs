@@ -38,11 +38,7 @@ impl Call {
 
     /// A world that has every acknowledged write. The error is a 503 without a quorum.
     pub async fn fresh_world(&self) -> Result<Arc<World>, ApiError> {
-        self.state
-            .replicator
-            .linearizable()
-            .await
-            .map_err(|e| ApiError::from_store(self.endpoint.error_title, &e))
+        self.state.fresh_world(self.endpoint.error_title).await
     }
 
     /// A boolean parameter of the query, in any of Go's spellings.

@@ -91,11 +91,7 @@ impl Credential {
     pub async fn verify(state: &ApiState, token: &str) -> Result<(User, Credential), ApiError> {
         if session::key_of(token).is_some_and(|key| state.replicator.world().get(&key).is_none()) {
             // The login may have happened on another node a moment ago.
-            state
-                .replicator
-                .linearizable()
-                .await
-                .map_err(|e| ApiError::from_store("Could not find the session", &e))?;
+            state.fresh_world("Could not find the session").await?;
         }
 
         if state.options.oidc.is_some() {

@@ -44,6 +44,12 @@ impl Query {
             .find(|(k, _)| k == key)
             .map(|(_, v)| v.as_str())
     }
+
+    /// The first value of a parameter for which an empty value means the same as none.
+    pub fn non_empty(&self, key: &str) -> Option<&str> {
+        self.get(key).filter(|value| !value.is_empty())
+    }
+
     /// All values of a key.
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0
@@ -103,7 +109,7 @@ impl Page {
                 "Invalid page size",
             )
         };
-        let size = match query.get("size").filter(|s| !s.is_empty()) {
+        let size = match query.non_empty("size") {
             None => DEFAULT,
             Some(s) => s
                 .parse::<i64>()
@@ -124,7 +130,7 @@ impl Page {
                 format!("invalid: invalid offset: {why}"),
             )
         };
-        let offset = match query.get("offset").filter(|s| !s.is_empty()) {
+        let offset = match query.non_empty("offset") {
             None => 0,
             Some(s) => s.parse::<i64>().map_err(|e| {
                 let why = if *e.kind() == std::num::IntErrorKind::PosOverflow {
@@ -251,22 +257,14 @@ impl Filter {
             ApiError::invalid(title::LIST, vec![Parameter::new(field, reason)])
         };
         let mut f = Filter {
-            name: query
-                .get("name")
-                .filter(|n| !n.is_empty())
-                .map(str::to_owned),
+            name: query.non_empty("name").map(str::to_owned),
             ..Filter::default()
         };
         for (key, value) in query.0.iter().filter(|(k, _)| k.starts_with("filter[")) {
             let field = || format!("{template}.{key}");
             let inner = &key["filter[".len()..];
-            let Some((what, rest)) = inner.split_once(']') else {
-                return Err(refuse(
-                    field(),
-                    "filters are only supported on labels".into(),
-                ));
-            };
-            let Some(label) = what.strip_prefix("labels.") else {
+            let on_label = inner.strip_prefix("labels.");
+            let Some((label, rest)) = on_label.and_then(|it| it.split_once(']')) else {
                 return Err(refuse(
                     field(),
                     "filters are only supported on labels".into(),
@@ -296,7 +294,7 @@ impl Filter {
                 .collect();
         }
         if kind == Kind::Dataplane
-            && let Some(g) = query.get("gateway").filter(|g| !g.is_empty())
+            && let Some(g) = query.non_empty("gateway")
         {
             f.gateway = Some(match g.to_lowercase().as_str() {
                 "true" => Gateway::Any,

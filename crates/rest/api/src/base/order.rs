@@ -33,7 +33,7 @@ pub struct Order<'q> {
 impl<'q> Order<'q> {
     /// Reads the query. Without `sort`, a list has the order of its keys.
     pub fn parse(query: &'q Query) -> Result<Option<Self>, ApiError> {
-        let Some(text) = query.get("sort").filter(|text| !text.is_empty()) else {
+        let Some(text) = query.non_empty("sort") else {
             return Ok(None);
         };
         let field = match text.strip_prefix('-').unwrap_or(text) {

@@ -58,12 +58,7 @@ impl Permission {
             Permission::List => on_resource(Verb::List),
             Permission::Put => on_resource(Verb::Put),
             Permission::Delete => on_resource(Verb::Delete),
-            Permission::Envoy(page) => Action::Envoy {
-                page,
-                kind,
-                mesh,
-                name,
-            },
+            Permission::Envoy(page) => Action::envoy(page, kind, mesh, name),
             Permission::Do(action) | Permission::PerItem(Some(action)) => action,
             Permission::All(actions) => actions(target).first().copied().unwrap_or(Action::Catalog),
             Permission::Unauthenticated | Permission::Public | Permission::PerItem(None) => {
@@ -102,12 +97,7 @@ impl Permission {
             Permission::Unauthenticated | Permission::Public => Ok(()),
             Permission::Get => read(Action::get(kind, mesh, name)),
             Permission::List => read(Action::list(kind, target.one_mesh())),
-            Permission::Envoy(page) => caller.require(Action::Envoy {
-                page,
-                kind,
-                mesh,
-                name,
-            }),
+            Permission::Envoy(page) => caller.require(Action::envoy(page, kind, mesh, name)),
             Permission::Do(action) => caller.require(action),
             Permission::All(actions) => actions(target)
                 .into_iter()

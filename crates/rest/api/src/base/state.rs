@@ -6,6 +6,7 @@ use crate::base::{
     },
     cluster_admin::ClusterAdmin,
     collector::TrafficCollector,
+    error::ApiError,
     feed::Feed,
     options::ApiOptions,
     turns::Turns,
@@ -16,7 +17,7 @@ use ikada_explain::AnswerCache;
 use ikada_health::{Survey, Visibility};
 use ikada_model::Mode;
 use ikada_request_budget::Load;
-use ikada_world::Replicator;
+use ikada_world::{Replicator, World};
 use parking_lot::Mutex;
 use std::{
     sync::{Arc, Weak},
@@ -120,6 +121,13 @@ impl ApiState {
             .get_or_insert_default::<Arc<T>>()
             .clone()
     }
+
+    /// A world that has every acknowledged write. The error is a 503 without a quorum.
+    pub(crate) async fn fresh_world(&self, title: &str) -> Result<Arc<World>, ApiError> {
+        let world = self.replicator.linearizable().await;
+        world.map_err(|e| ApiError::from_store(title, &e))
+    }
+
     /// For one request: a zone joins and leaves its global while it runs.
     pub(crate) fn in_current_mode(mut self: Arc<Self>) -> Arc<Self> {
         let mode = ikada_zone_state::zones::mode(self.options.mode, &self.replicator.world());

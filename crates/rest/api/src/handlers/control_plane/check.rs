@@ -37,7 +37,7 @@ async fn of_zone(call: &Call, zone: &str) -> Result<CheckReport, ApiError> {
 }
 
 pub(crate) async fn answer(call: Call) -> Result<Json<CheckReport>, ApiError> {
-    if let Some(zone) = call.query.get("zone").filter(|zone| !zone.is_empty()) {
+    if let Some(zone) = call.query.non_empty("zone") {
         return of_zone(&call, zone).await.map(Json);
     }
     let checker = call

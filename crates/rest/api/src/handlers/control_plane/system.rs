@@ -70,7 +70,7 @@ pub async fn propagation(call: Call) -> Result<Json<PropagationReport>, ApiError
     let last = call.query.get("last").map(str::parse).transpose();
     let last = last
         .map_err(|_| ApiError::bad_request("bad request: \"last\" must be a number of changes"))?;
-    if let Some(zone) = call.query.get("zone").filter(|zone| !zone.is_empty()) {
+    if let Some(zone) = call.query.non_empty("zone") {
         let is_known = call.state.options.mode == Mode::Global
             && call.world().find(Kind::Zone, "", zone).is_some();
         let zones = call.state.rollouts.clone().filter(|_| is_known);

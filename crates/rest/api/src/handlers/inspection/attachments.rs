@@ -10,7 +10,7 @@ use crate::{
     handlers::inspection::{gateway_policies::Gateway, inspect::find},
 };
 use ikada_model::{
-    Dataplane, Kind, Resource,
+    Dataplane, JsonExt, Kind, Resource,
     dataplane::{Networking, Tags},
     rest,
 };
@@ -328,12 +328,7 @@ pub fn rules(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
                 .map(|rule| entry(kind, "SingleItem", &RuleSubject::default(), rule)),
         );
     }
-    let text = |v: &Value, field: &str| {
-        v.get(field)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let text = |v: &Value, field: &str| v[field].text().to_owned();
     items.sort_by_cached_key(|v| (text(v, "name"), text(v, "type")));
     Ok(Json(listed(items)))
 }

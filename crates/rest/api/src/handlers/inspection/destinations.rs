@@ -14,7 +14,7 @@ use ikada_api_types::inspection::{
     Hostname, Hostnames, Layout, LayoutListener, LayoutPort, ZoneName,
 };
 use ikada_model::{
-    Dataplane, Key, Kind, Kri, Labels, Mesh, Mode, Resource,
+    Dataplane, JsonExt, Key, Kind, Kri, Labels, Mesh, Mode, Resource,
     dataplane::{Networking, OutboundBackendRef},
     hostname,
     kinds::{
@@ -61,11 +61,7 @@ fn protocol(destination: &Resource, port: u32) -> String {
     let found = match destination.kind() {
         Kind::MeshExternalService => spec.pointer("/match/protocol"),
         _ => {
-            let mut all = spec
-                .get("ports")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten();
+            let mut all = spec["ports"].items().iter();
             all.find(|p| p.get("port").and_then(Value::as_u64) == Some(port.into()))
                 .and_then(|p| p.get("appProtocol"))
         }
@@ -257,12 +253,7 @@ pub(crate) fn generated_hostnames(
 
     let mut names = BTreeSet::new();
     for generator in world.list(Kind::HostnameGenerator) {
-        let template = generator
-            .spec
-            .value()
-            .get("template")
-            .and_then(Value::as_str)
-            .unwrap_or("");
+        let template = generator.spec.value()["template"].text();
         for labels in seen
             .iter()
             .filter(|l| hostname::selects(generator, field, l))

@@ -9,17 +9,20 @@ use crate::{
         admission::shown_to, call::Call, error::ApiError, fair_queue::FairQueue, reply::Json,
         require::require_mesh, stale_zones::with_stale_zones,
     },
-    handlers::inspection::{gaps, inspect::find},
+    handlers::inspection::{
+        gaps,
+        inspect::{find, resource_meta},
+    },
 };
 use ikada_admission::{StoredWarnings, Warning, WarningKind, stored_warnings};
 use ikada_api_types::{
     batch::ResourceId,
-    inspection::{Effect, IneffectivePolicies, IneffectivePolicy, ResourceMeta},
+    inspection::{Effect, IneffectivePolicies, IneffectivePolicy},
     protection::{Gap, GapCause, Protection, Unexamined},
     zone::AboutZones,
 };
 use ikada_explain::protects;
-use ikada_model::{Kind, Labels};
+use ikada_model::Kind;
 use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
 use std::{
@@ -56,7 +59,7 @@ pub fn of_policy(call: &Call, world: &World) -> Result<Json<AboutZones<Effect>>,
 pub async fn of_mesh(call: Call) -> Result<Json<AboutZones<IneffectivePolicies>>, ApiError> {
     let world = call.world();
     require_mesh(&world, Kind::Dataplane, call.target.mesh())?;
-    let wanted = call.query.get("type").filter(|name| !name.is_empty());
+    let wanted = call.query.non_empty("type");
     let is_wanted = |kind: &Kind| {
         (kind.descriptor().policy.is_some() || *kind == Kind::MeshIdentity)
             && wanted.is_none_or(|name| name == kind.name())
@@ -120,18 +123,8 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
             );
         }
         if effect != Effect::default() {
-            let kind = policy.kind().name().to_owned();
-            let mesh = policy.mesh().to_owned();
-            let name = policy.name().to_owned();
-            list.items.push(IneffectivePolicy {
-                policy: ResourceMeta {
-                    labels: Labels::clone(&policy.labels),
-                    mesh,
-                    name,
-                    r#type: kind,
-                },
-                effect,
-            });
+            let policy = resource_meta(policy);
+            list.items.push(IneffectivePolicy { policy, effect });
         }
     }
     list

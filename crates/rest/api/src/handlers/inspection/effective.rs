@@ -31,7 +31,7 @@ fn error(e: EffectiveError) -> ApiError {
 }
 
 fn port_query(query: &Query) -> Result<PortQuery, ApiError> {
-    let given = |name: &str| query.get(name).filter(|value| !value.is_empty());
+    let given = |name: &str| query.non_empty(name);
     let direction = match given("direction") {
         None => None,
         Some("inbound") => Some(PortDirection::Inbound),
@@ -75,11 +75,7 @@ pub async fn ports(call: Call) -> Result<Json<AboutZones<ProxyPorts>>, ApiError>
 /// `GET …/dataplanes/{name}/_effective`
 pub async fn configuration(call: Call) -> Result<Json<AboutZones<EffectiveConfig>>, ApiError> {
     let world = call.world();
-    let port = call
-        .query
-        .get("port")
-        .filter(|port| !port.is_empty())
-        .map(str::to_owned);
+    let port = call.query.non_empty("port").map(str::to_owned);
     let proxy = find(&call, &world)?.clone();
     compute(call, move |_, explainer| {
         explainer

@@ -343,12 +343,7 @@ pub async fn reachable(
 
 fn question(call: &Call) -> Result<Question, ApiError> {
     let invalid = |what: String| ApiError::bad_request(format!("bad request: {what}"));
-    let text = |name| {
-        call.query
-            .get(name)
-            .filter(|value| !value.is_empty())
-            .map(str::to_owned)
-    };
+    let text = |name| call.query.non_empty(name).map(str::to_owned);
     let required =
         |name| text(name).ok_or_else(|| invalid(format!("the query parameter {name} is required")));
     let number = |name| {

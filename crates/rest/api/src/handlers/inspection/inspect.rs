@@ -12,13 +12,12 @@ use ikada_api_types::inspection::{
     InboundPolicies, InboundPolicy, InboundPolicyRule, MergedPolicies, MergedPolicy, MergedRoutes,
     OutboundRoutes, PolicyOrigin, ResourceMeta, RouteRule, SelectedDataplanes,
 };
-use ikada_model::{
-    Dataplane, JsonExt, Kind, Kri, Labels, Mesh, MeshService, Resource, mesh::MeshServicesMode,
-};
+use ikada_model::{Dataplane, JsonExt, Kind, Kri, Labels, MeshService, Resource};
 use ikada_policy::{
     InboundKey, MatchOptions, Matched, ResourceRule, http_route::matches_hash, legacy::Selectors,
     match_policies, selection,
 };
+use ikada_traffic::insights::is_exclusive;
 use ikada_world::World;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -28,6 +27,15 @@ pub(crate) fn meta(r: &Resource) -> Value {
     charged(
         json!({"type": r.kind().name(), "mesh": r.mesh(), "name": r.name(), "labels": r.labels}),
     )
+}
+
+pub(super) fn resource_meta(r: &Resource) -> ResourceMeta {
+    ResourceMeta {
+        labels: Labels::clone(&r.labels),
+        mesh: r.mesh().to_owned(),
+        name: r.name().to_owned(),
+        r#type: r.kind().name().to_owned(),
+    }
 }
 
 /// The resource that the path names.
@@ -64,27 +72,10 @@ pub fn dataplanes(call: &Call, world: &World) -> Result<Json<SelectedDataplanes>
                 },
             }
     };
-    let mut total = 0usize;
-    let mut items = Vec::new();
-    for dp in world
-        .list_in(Kind::Dataplane, r.mesh())
-        .filter(selected)
-        .filter(|dp| call.caller.reads(&dp.key))
-    {
-        if page.holds(total) {
-            let mesh = dp.mesh().to_owned();
-            let name = dp.name().to_owned();
-            items.push(ResourceMeta {
-                labels: Labels::clone(&dp.labels),
-                mesh,
-                name,
-                r#type: dp.kind().name().to_owned(),
-            });
-        }
-        total += 1;
-    }
+    let all = world.list_in(Kind::Dataplane, r.mesh()).filter(selected);
+    let (total, shown) = page.of(all.filter(|dp| call.caller.reads(&dp.key)));
     Ok(Json(SelectedDataplanes {
-        items,
+        items: shown.into_iter().map(|dp| resource_meta(dp)).collect(),
         next: page.next(total).map(|offset| offset.to_string()),
         total,
     }))
@@ -140,11 +131,7 @@ fn section_key(dp: &Dataplane, section: &str) -> Option<InboundKey> {
 /// The Dataplane of the path, and its policies.
 fn matched<'w>(call: &Call, world: &'w World) -> Result<(&'w Arc<Resource>, Matched), ApiError> {
     let r = find(call, world)?;
-    let exclusive = world
-        .mesh(r.mesh())
-        .and_then(|m| m.view::<Mesh>())
-        .is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
-    if !exclusive {
+    if !world.mesh(r.mesh()).is_some_and(|mesh| is_exclusive(mesh)) {
         return Err(ApiError::bad_request(
             "bad request: can't use _policies endpoint without meshService enabled",
         ));
@@ -247,11 +234,6 @@ pub fn of_route(call: &Call, world: &World) -> Result<Json<MergedPolicies>, ApiE
     }))
 }
 
-/// `rules` of a conf.
-fn rules_of(conf: &Value) -> &[Value] {
-    conf["rules"].items()
-}
-
 /// Rules of the routes of a destination, each with the route it comes from.
 fn routes(rule: &ResourceRule, kind: Kind) -> MergedRoutes {
     // A conf of MeshTCPRoute is its one rule.
@@ -259,7 +241,7 @@ fn routes(rule: &ResourceRule, kind: Kind) -> MergedRoutes {
         if kind == Kind::MeshTCPRoute {
             std::slice::from_ref(&**c)
         } else {
-            rules_of(c)
+            c["rules"].items()
         }
     });
     let rules: Vec<_> = items

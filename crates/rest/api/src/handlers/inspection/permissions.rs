@@ -55,12 +55,7 @@ impl Default for Readers {
 pub fn observing(mesh: &str) -> [Action<'_>; 2] {
     [
         Action::Inspect { mesh: Some(mesh) },
-        Action::Envoy {
-            page: EnvoyPage::Stats,
-            kind: Kind::Dataplane,
-            mesh,
-            name: "",
-        },
+        Action::envoy(EnvoyPage::Stats, Kind::Dataplane, mesh, ""),
     ]
 }
 
@@ -116,10 +111,7 @@ fn seconds(call: &Call, name: &str, default: u64) -> Result<u64, ApiError> {
             ApiError::bad_request(format!("bad request: {name} must be a number of seconds"))
         })
     };
-    call.query
-        .get(name)
-        .filter(|text| !text.is_empty())
-        .map_or(Ok(default), parse)
+    call.query.non_empty(name).map_or(Ok(default), parse)
 }
 
 fn options(call: &Call) -> Result<Options, ApiError> {
@@ -283,11 +275,7 @@ pub async fn plan(call: Call) -> Result<Json<AboutZones<PermissionPlan>>, ApiErr
 /// `GET /meshes/{mesh}/_allow`
 pub async fn allow(call: Call) -> Result<Json<AboutZones<CallPermission>>, ApiError> {
     let required = |name: &str| {
-        let value = call
-            .query
-            .get(name)
-            .filter(|value| !value.is_empty())
-            .map(str::to_owned);
+        let value = call.query.non_empty(name).map(str::to_owned);
         value.ok_or_else(|| {
             ApiError::bad_request(format!(
                 "bad request: the query parameter {name} is required"

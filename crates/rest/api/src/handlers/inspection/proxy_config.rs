@@ -31,7 +31,7 @@ pub async fn answer(call: Call) -> Result<Prepared<Json<ProxyConfig>>, ApiError>
         ));
     }
     let shadow = call.flag("shadow", false)?;
-    let include = call.query.get("include").filter(|parts| !parts.is_empty());
+    let include = call.query.non_empty("include");
     if include.is_some_and(|parts| parts.split(',').any(|part| part != "diff")) {
         return Err(ApiError::bad_request(
             "bad request: unsupported value for query parameter 'include'",

@@ -17,13 +17,13 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::StatusCode;
 use ikada_model::{
-    Dataplane, Json, Key, Kind, Mesh, Resource, kinds::mesh_gateway::MeshGateway,
-    mesh::MeshServicesMode,
+    Dataplane, Json, JsonExt, Key, Kind, Resource, kinds::mesh_gateway::MeshGateway,
 };
 use ikada_policy::{
     InboundKey, InboundRule, MatchOptions, Matched, RuleOrigin, SubsetRule, TypedMatch, budget,
     http_route::matches_hash, match_proxy, select::Proxy,
 };
+use ikada_traffic::insights::is_exclusive;
 use ikada_world::World;
 use serde::Serialize;
 use serde_json::{Map, Value, json, value::RawValue};
@@ -257,12 +257,7 @@ fn http_matches(matched: &Matched) -> Vec<Value> {
         .map(|s| &s.conf)
         .chain(routes.to.resource.values().flat_map(|r| &r.conf));
     let hashes: Map<String, Value> = confs
-        .flat_map(|c| {
-            c.get("rules")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-        })
+        .flat_map(|c| c["rules"].items())
         .filter_map(|rule| rule.get("matches"))
         .map(|m| (matches_hash(m), m.clone()))
         .collect();
@@ -352,10 +347,7 @@ pub fn answer(
         None
     };
     let proxy = chosen.as_ref().unwrap_or(r);
-    let exclusive = world
-        .mesh(mesh)
-        .and_then(|m| m.view::<Mesh>())
-        .is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
+    let exclusive = world.mesh(mesh).is_some_and(|mesh| is_exclusive(mesh));
     let unset = Dataplane::default();
     // By its tags the proxy might be another gateway's.
     let read = if kind == Kind::MeshGateway {
@@ -373,11 +365,9 @@ pub fn answer(
         exclusive,
     )
     .map_err(|e| ApiError::internal(title::GET, e))?;
-    let mut response = body::with_type(StatusCode::OK, "application/json", Vec::new());
-    *response.body_mut() = Body::from_stream(tokio_stream::iter(
-        pieces.into_iter().map(Ok::<Bytes, Infallible>),
-    ));
-    Ok(response.into())
+    let pieces = tokio_stream::iter(pieces.into_iter().map(Ok::<Bytes, Infallible>));
+    let text = Body::from_stream(pieces);
+    Ok(body::with_type(StatusCode::OK, "application/json", text).into())
 }
 
 #[cfg(test)]

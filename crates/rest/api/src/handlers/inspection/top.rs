@@ -39,17 +39,8 @@ static QUEUE: FairQueue = FairQueue::new(2, 64);
 /// A request holds a list of its proxies while it reads them.
 static REQUESTS: Pool = Pool::with_share(64, 8);
 
-fn view<'a>(page: EnvoyPage, kind: Kind, mesh: &'a str, name: &'a str) -> Action<'a> {
-    Action::Envoy {
-        page,
-        kind,
-        mesh,
-        name,
-    }
-}
-
 fn limit(call: &Call) -> Result<usize, ApiError> {
-    let Some(text) = call.query.get("limit").filter(|text| !text.is_empty()) else {
+    let Some(text) = call.query.non_empty("limit") else {
         return Ok(DEFAULT_LIMIT);
     };
     let limit = text.parse().ok().filter(|n| (1..=MAX_LIMIT).contains(n));
@@ -70,7 +61,7 @@ pub async fn answer(call: Call) -> Result<Json<Top>, ApiError> {
     let wants_history = call.flag("history", false)?;
 
     let collector = call.state.collector.clone();
-    let view_stats = view(EnvoyPage::Stats, Kind::Dataplane, mesh, "");
+    let view_stats = Action::envoy(EnvoyPage::Stats, Kind::Dataplane, mesh, "");
     // This is polled, so the audit log gets one record when a user begins.
     if !call.caller.may(view_stats)
         || collector
@@ -159,7 +150,7 @@ fn scope_of_query(
     visibility: &Visibility,
 ) -> Result<MeshScope, ApiError> {
     let directory = permissions::directory(&call.state, &world, call.target.mesh());
-    let text = |name| call.query.get(name).filter(|text| !text.is_empty());
+    let text = |name| call.query.non_empty(name);
     let focus = Focus::new(&directory, text("service"), text("client"), text("zone"))
         .map_err(|error| ApiError::new(StatusCode::NOT_FOUND, TITLE, error.to_string()))?;
 
@@ -183,14 +174,13 @@ pub(super) fn scope_of_caller(
     let mesh = call.target.mesh();
     let may_view = |proxy: &Resource| {
         let pages = [EnvoyPage::Stats, EnvoyPage::Clusters];
-        let action = |page| view(page, proxy.kind(), proxy.mesh(), proxy.name());
+        let action = |page| Action::envoy(page, proxy.kind(), proxy.mesh(), proxy.name());
         call.caller.reads(&proxy.key) && pages.into_iter().all(|it| call.caller.may(action(it)))
     };
 
     let mut scope = MeshScope::new(world, visibility, mesh, directory, focus, &may_view);
-    scope.views_endpoints = call
-        .caller
-        .may(view(EnvoyPage::Clusters, Kind::Dataplane, mesh, ""));
+    let view_clusters = Action::envoy(EnvoyPage::Clusters, Kind::Dataplane, mesh, "");
+    scope.views_endpoints = call.caller.may(view_clusters);
     scope
 }
 

@@ -41,7 +41,7 @@ fn parse_since(text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
 
 impl<'a> Filter<'a> {
     fn parse(call: &'a Call, now: Timestamp) -> Result<Self, ApiError> {
-        let text = |name| call.query.get(name).filter(|text| !text.is_empty());
+        let text = |name| call.query.non_empty(name);
         let since = text("since").map(|text| parse_since(text, now));
         let mut kinds: Vec<&str> = call.query.all("kind").filter(|k| !k.is_empty()).collect();
         kinds.sort_unstable();

@@ -11,10 +11,11 @@ use ikada_api_types::{
     },
     system::License,
 };
-use ikada_model::{Dataplane, DataplaneInsight, Kind, Resource, dataplane::GatewayType, now};
+use ikada_model::{
+    Dataplane, DataplaneInsight, JsonExt, Kind, Resource, dataplane::GatewayType, now,
+};
 use ikada_traffic::insights::{State, services, state_of};
 use ikada_world::World;
-use serde_json::Value;
 use std::sync::Arc;
 
 fn total(count: usize) -> Total {
@@ -59,11 +60,8 @@ pub fn license(_: &Call, world: &World) -> Result<Json<License>, ApiError> {
 fn seen(world: &World, insights: Kind) -> OnlineCounts {
     let connected = |r: &&Arc<Resource>| {
         let said = r.spec.parsed();
-        let streams = said.get("subscriptions").and_then(Value::as_array);
-        streams
-            .into_iter()
-            .flatten()
-            .any(|s| s.get("connectTime").is_some() && s.get("disconnectTime").is_none())
+        let mut streams = said["subscriptions"].items().iter();
+        streams.any(|s| s.get("connectTime").is_some() && s.get("disconnectTime").is_none())
     };
     OnlineCounts {
         online: world.list(insights).filter(connected).count() as u64,
@@ -130,9 +128,9 @@ pub fn overview(_: &Call, world: &World) -> Result<Json<GlobalInsight>, ApiError
     Ok(Json(GlobalInsight {
         created_at: now().to_string(),
         dataplanes: DataplaneTotals {
-            gateway_builtin: builtin.all(),
-            gateway_delegated: delegated.all(),
-            standard: standard.all(),
+            gateway_builtin: builtin.counts,
+            gateway_delegated: delegated.counts,
+            standard: standard.counts,
         },
         meshes: total(world.list(Kind::Mesh).count()),
         policies: total(policies),
@@ -142,9 +140,9 @@ pub fn overview(_: &Call, world: &World) -> Result<Json<GlobalInsight>, ApiError
             .collect(),
         services: ServiceTotals {
             external: Total { total: external },
-            gateway_builtin: of_builtin.all(),
-            gateway_delegated: of_delegated.all(),
-            internal: internal.all(),
+            gateway_builtin: of_builtin.counts,
+            gateway_delegated: of_delegated.counts,
+            internal: internal.counts,
         },
         zones: ZoneTotals {
             control_planes: seen(world, Kind::ZoneInsight),

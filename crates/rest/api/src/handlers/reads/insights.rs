@@ -62,39 +62,27 @@ fn meta(mesh: &Resource, kind: Kind, name: &str) -> Map<String, Value> {
 /// Proxies or services, counted by their state.
 #[derive(Default)]
 pub struct Proxies {
-    total: u64,
-    online: u64,
-    offline: u64,
-    degraded: u64,
+    pub counts: StatusCounts,
 }
 
 impl Proxies {
     /// One more; of some the state is not known.
     pub fn add(&mut self, state: Option<State>) {
-        self.total += 1;
+        self.counts.total += 1;
         match state {
-            Some(State::Online) => self.online += 1,
-            Some(State::PartiallyDegraded) => self.degraded += 1,
-            Some(State::Offline) => self.offline += 1,
+            Some(State::Online) => self.counts.online += 1,
+            Some(State::PartiallyDegraded) => self.counts.partially_degraded += 1,
+            Some(State::Offline) => self.counts.offline += 1,
             None => {}
         }
     }
     fn shown(&self) -> Value {
         numbers([
-            ("total", self.total),
-            ("online", self.online),
-            ("offline", self.offline),
-            ("partiallyDegraded", self.degraded),
+            ("total", self.counts.total),
+            ("online", self.counts.online),
+            ("offline", self.counts.offline),
+            ("partiallyDegraded", self.counts.partially_degraded),
         ])
-    }
-    /// With zeros.
-    pub fn all(&self) -> StatusCounts {
-        StatusCounts {
-            total: self.total,
-            online: self.online,
-            offline: self.offline,
-            partially_degraded: self.degraded,
-        }
     }
 }
 
@@ -312,10 +300,7 @@ pub fn list(call: &Call, world: &World) -> Result<Prepared<ResourcePage>, ApiErr
             .for_each(|m| take(&|| mesh_insight(world, m)));
     } else {
         let wanted = |name: &str| query.get("name").is_none_or(|n| name.contains(n));
-        let given = query
-            .get("type")
-            .filter(|t| !t.is_empty())
-            .map(|t| t.to_lowercase());
+        let given = query.non_empty("type").map(|t| t.to_lowercase());
         let types: Option<Vec<&str>> = given
             .as_deref()
             .map(|t| t.split(',').map(str::trim).collect());

@@ -39,7 +39,7 @@ impl<'a> ProxyFilter<'a> {
         if call.target.kind != Kind::Dataplane {
             return Ok(ProxyFilter::default());
         }
-        let given = |name: &str| call.query.get(name).filter(|value| !value.is_empty());
+        let given = |name: &str| call.query.non_empty(name);
         let invalid = |field: &str, reason: &str| {
             ApiError::invalid(title::LIST, vec![Parameter::new(field, reason)])
         };

@@ -71,11 +71,7 @@ pub fn formatted(call: &Call, kind: Kind, mut resource: Ordered) -> Result<Respo
         return Ok(body::json(StatusCode::OK, &resource));
     }
     let system = ikada_k8s_resources::Zone::of_config(&call.state.options.config).system_namespace;
-    let namespace = call
-        .query
-        .get("namespace")
-        .filter(|namespace| !namespace.is_empty())
-        .unwrap_or(&system);
+    let namespace = call.query.non_empty("namespace").unwrap_or(&system);
     Ok(body::json(
         StatusCode::OK,
         &kubernetes::object(kind, resource.0, namespace),

@@ -56,12 +56,7 @@ pub fn require_versioned(world: &World, key: &Key) -> Result<(), ApiError> {
 
 /// A parameter of the query that holds a revision.
 pub fn revision_param(call: &Call, name: &str) -> Result<Option<u64>, ApiError> {
-    let revision = call
-        .query
-        .get(name)
-        .filter(|text| !text.is_empty())
-        .map(str::parse)
-        .transpose();
+    let revision = call.query.non_empty(name).map(str::parse).transpose();
     revision.map_err(|_| {
         ApiError::bad_request(format!(
             "bad request: {name:?} must be a revision, which is a whole number"
@@ -88,7 +83,7 @@ pub fn requested_version(call: &Call, world: &World) -> Result<Option<Arc<Resour
         )
     };
     version
-        .filter(|version| is_visible(call, version))
+        .filter(|version| call.caller.sees(version))
         .ok_or_else(absent)
         .map(Some)
 }
@@ -116,10 +111,6 @@ pub fn requested_list(call: &Call, world: &World) -> Result<Option<Vec<Arc<Resou
             .or_insert_with(|| Some(current.clone()));
     }
     Ok(Some(versions.into_values().flatten().collect()))
-}
-
-fn is_visible(call: &Call, version: &Resource) -> bool {
-    call.caller.sees(version)
 }
 
 fn content(version: &Resource) -> Value {
@@ -183,7 +174,7 @@ struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     fn parse(call: &'a Call) -> Result<Self, ApiError> {
-        let text = |name| call.query.get(name).filter(|text| !text.is_empty());
+        let text = |name| call.query.non_empty(name);
         let by_name = |name: &str| {
             Kind::by_name(name).ok_or_else(|| {
                 ApiError::bad_request(format!("bad request: there is no resource type {name:?}"))
@@ -311,7 +302,7 @@ impl<'a> Walk<'a> {
         // Without any version, nothing shows that the caller may see the change.
         let has_version = edit.before.is_some() || after.is_some();
         let mut versions = edit.before.iter().chain(&after);
-        let is_shown = has_version && versions.all(|version| is_visible(self.call, version));
+        let is_shown = has_version && versions.all(|version| self.call.caller.sees(version));
         is_shown.then(|| Visible {
             edit,
             after,
@@ -380,7 +371,7 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
         };
         page.items.extend(
             oldest
-                .filter(|v| v.version < before && is_visible(call, v))
+                .filter(|v| v.version < before && call.caller.sees(v))
                 .map(|version| earlier(&version, with_content)),
         );
     }

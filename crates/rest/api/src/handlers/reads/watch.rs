@@ -4,21 +4,20 @@
 use crate::{
     base::{
         auth::Action,
+        body,
         call::Call,
         caller::Caller,
         consistency::{Level, revision},
         error::ApiError,
         feed::Feed,
-        headers::REVISION,
         interest::Interest,
         list::Query,
         reply::{Content, Describe, Prepared, Schemas},
     },
     handlers::reads::{read::render, watch_summary::Summary},
 };
-use axum::{body::Body, response::Response};
+use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderValue, header};
 use ikada_model::{Key, Kind, Resource};
 use ikada_world::{Happened, Replicator, World};
 use serde::Serialize;
@@ -49,7 +48,7 @@ struct Event<'a> {
     name: &'a str,
     revision: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    resource: Option<crate::base::body::Ordered>,
+    resource: Option<body::Ordered>,
 }
 
 /// Why a watch ends: the client left or is too slow, or the node cannot vouch for being up to date.
@@ -58,7 +57,7 @@ struct Ended;
 /// What is asked for: `kinds` (types or paths, separated by commas; all that the user may read) and
 /// `mesh`.
 fn wanted(caller: &Caller, query: &Query, is_summary: bool) -> Result<Interest, ApiError> {
-    let mesh = query.get("mesh").filter(|m| !m.is_empty());
+    let mesh = query.non_empty("mesh");
     let named: Vec<&str> = query
         .all("kinds")
         .flat_map(|k| k.split(','))
@@ -192,22 +191,9 @@ pub async fn answer(call: Call) -> Result<Prepared<Events>, ApiError> {
         }
         drop(slot);
     });
-    let mut response = Response::new(Body::from_stream(
-        ReceiverStream::new(pieces).map(Ok::<Bytes, Infallible>),
-    ));
-    for (name, value) in [
-        (header::CONTENT_TYPE, "text/event-stream"),
-        (header::CACHE_CONTROL, "no-cache"),
-        (http::HeaderName::from_static("x-accel-buffering"), "no"),
-    ] {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
-    }
+    let events = ReceiverStream::new(pieces).map(Ok::<Bytes, Infallible>);
+    let mut response = body::event_stream(Body::from_stream(events));
     reading.label(state, index, &mut response);
-    response
-        .headers_mut()
-        .insert(REVISION, HeaderValue::from(index));
     Ok(response.into())
 }
 

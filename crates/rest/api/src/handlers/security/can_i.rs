@@ -143,15 +143,8 @@ impl Asker<'_> {
                 .is_some_and(|rights| rights.check(access, mesh).is_ok())
         };
         let view = |access, page| {
-            verdict(
-                may(Action::Envoy {
-                    page,
-                    kind: Kind::Dataplane,
-                    mesh: mesh.unwrap_or_default(),
-                    name: "",
-                }),
-                in_some_mesh(access),
-            )
+            let action = Action::envoy(page, Kind::Dataplane, mesh.unwrap_or_default(), "");
+            verdict(may(action), in_some_mesh(access))
         };
         let zone_token = |access, scope: &str| {
             verdict(
@@ -299,7 +292,7 @@ pub async fn permissions(call: Call) -> Result<Json<Permissions>, ApiError> {
         groups: call.query.all("asGroup").map(str::to_owned).collect(),
     });
     let asker = Asker::new(&call, other).await?;
-    let mesh = call.query.get("mesh").filter(|mesh| !mesh.is_empty());
+    let mesh = call.query.non_empty("mesh");
     let of_kind = |kind: Kind| {
         let on = |access| {
             asker.on_resources(

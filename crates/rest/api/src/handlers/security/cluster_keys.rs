@@ -7,14 +7,8 @@ use ikada_api_types::ca::{ClusterKeyStatus, RotationRequest};
 use ikada_ca::rotation::ClusterKeys;
 use ikada_model::now;
 use ikada_world::World;
-use std::sync::Arc;
 
 const TITLE: &str = "Could not rotate the keys of the cluster";
-
-async fn latest_world(state: &ApiState) -> Result<Arc<World>, ApiError> {
-    let world = state.replicator.linearizable().await;
-    world.map_err(|e| ApiError::from_store(TITLE, &e))
-}
 
 async fn keys_of<'w>(state: &ApiState, world: &'w World) -> Result<ClusterKeys<'w>, ApiError> {
     let Some(holders) = &state.key_holders else {
@@ -39,7 +33,7 @@ fn status_of(state: &ApiState, keys: &ClusterKeys<'_>) -> ClusterKeyStatus {
 /// `GET /cluster/keys`
 pub async fn status(call: Call) -> Result<Json<ClusterKeyStatus>, ApiError> {
     let state = &call.state;
-    let world = latest_world(state).await?;
+    let world = state.fresh_world(TITLE).await?;
 
     let keys = keys_of(state, &world).await?;
     Ok(Json(status_of(state, &keys)))
@@ -56,7 +50,7 @@ pub async fn step(
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, TITLE, why));
     }
 
-    let world = latest_world(state).await?;
+    let world = state.fresh_world(TITLE).await?;
     let keys = keys_of(state, &world).await?;
     let planned = keys.step(&request).await;
     let planned = planned.map_err(|obstacle| error(TITLE, obstacle))?;
@@ -78,7 +72,7 @@ pub async fn step(
     }
 
     // After an abort, the status alone would look like that of a finished rotation.
-    let world = latest_world(state).await?;
+    let world = state.fresh_world(TITLE).await?;
     let keys = keys_of(state, &world).await?;
     keys.is_taken(&request)
         .map_err(|obstacle| error(TITLE, obstacle))?;

@@ -218,11 +218,7 @@ pub async fn create(
         Credential::Node => Action::Cluster,
     };
     // This node may not have applied the deletion of a binding yet.
-    call.state
-        .replicator
-        .linearizable()
-        .await
-        .map_err(|e| ApiError::from_store(TITLE, &e))?;
+    call.state.fresh_world(TITLE).await?;
     call.caller.require(action)?;
     let mut found = violations(&request, call.state.options.mode);
     let limits = call.state.options.token_lifetimes;

@@ -1,9 +1,10 @@
 //! `/meshes/{mesh}/_ca`, not in Kuma: the CAs of a mesh, and the steps of a rotation.
 
 use crate::base::{
+    admission::parameters,
     auth::{Action, Verb},
     call::Call,
-    error::{ApiError, Parameter, title},
+    error::{ApiError, title},
     path::Target,
     reply::{Json, Unparsed},
     require::check_writable,
@@ -28,12 +29,7 @@ pub(super) fn error(title: &str, obstacle: Obstacle) -> ApiError {
     match obstacle {
         Obstacle::Early(why) => ApiError::new(StatusCode::CONFLICT, title, why),
         Obstacle::Superseded(why) => ApiError::new(StatusCode::PRECONDITION_FAILED, title, why),
-        Obstacle::Refused(CaError::Invalid(all)) => ApiError::invalid(
-            title,
-            all.into_iter()
-                .map(|v| Parameter::new(v.field, v.message))
-                .collect(),
-        ),
+        Obstacle::Refused(CaError::Invalid(all)) => ApiError::invalid(title, parameters(all)),
         Obstacle::Refused(e @ CaError::Busy) => {
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string())
         }
@@ -114,12 +110,7 @@ pub fn rotating(target: &Target) -> Vec<Action<'_>> {
 
 /// `GET /meshes/{mesh}/_ca`
 pub async fn status(call: Call) -> Result<Json<CaStatus>, ApiError> {
-    let world = call
-        .state
-        .replicator
-        .linearizable()
-        .await
-        .map_err(|e| ApiError::from_store(title::GET, &e))?;
+    let world = call.state.fresh_world(title::GET).await?;
 
     let mesh = call.target.mesh();
     let mut status = secured(&call.state, &world, mesh, title::GET)?.status();
@@ -139,11 +130,7 @@ pub async fn step(
     let request: RotationRequest = body
         .parse()
         .map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
-    let world = state
-        .replicator
-        .linearizable()
-        .await
-        .map_err(|e| ApiError::from_store(ROTATE, &e))?;
+    let world = state.fresh_world(ROTATE).await?;
     if let Some((external, stored)) = request
         .external
         .as_ref()

@@ -222,12 +222,7 @@ async fn sign<C: Claims>(
         const OFF: &str = "issuing tokens using the control plane is disabled.";
         return Err(ApiError::new(StatusCode::BAD_REQUEST, NOT_ISSUED, OFF));
     }
-    let world = call
-        .state
-        .replicator
-        .linearizable()
-        .await
-        .map_err(|e| ApiError::from_store(title::GET, &e))?;
+    let world = call.state.fresh_world(title::GET).await?;
     // This node may not have applied the deletion of a binding before.
     call.caller.require(action)?;
     let keys = signing_keys(&world, scope);

@@ -103,12 +103,7 @@ pub(crate) async fn answer(
     let import = ikada_shares::spawn_blocking(read)
         .await
         .map_err(|e| ApiError::internal(TITLE, e))??;
-    let world = call
-        .state
-        .replicator
-        .linearizable()
-        .await
-        .map_err(|e| ApiError::from_store(TITLE, &e))?;
+    let world = call.state.fresh_world(TITLE).await?;
     let ops = import
         .ops(mode, &world, now())
         .map_err(|e| invalid("resources", e))?;

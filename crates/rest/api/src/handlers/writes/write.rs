@@ -204,14 +204,6 @@ fn is_unmet(e: &ProposeError) -> bool {
     )
 }
 
-async fn fresh(state: &ApiState, title: &str) -> Result<std::sync::Arc<World>, ApiError> {
-    state
-        .replicator
-        .linearizable()
-        .await
-        .map_err(|e| ApiError::from_store(title, &e))
-}
-
 fn decode_body(kind: Kind, bytes: &[u8]) -> Result<Decoded, ApiError> {
     decode::from_bytes(kind, bytes).map_err(decode_error)
 }
@@ -345,7 +337,7 @@ async fn store(
     let caller = &call.caller;
     let turn = state.turns.of(key).await;
     let admission = Admission::of(state);
-    let mut world = fresh(state, title::WRITE).await?;
+    let mut world = state.fresh_world(title::WRITE).await?;
     // Also when what it needed, or what it made, is gone by now.
     if let Some(applied) = ids.check(&world)? {
         // The first request was allowed with this body, and nothing is written now.
@@ -411,7 +403,9 @@ async fn store(
                 return Ok(stored(call, &applied, texts));
             }
             Err(e) if strict.is_some() && is_unmet(&e) => return Err(precondition_failed(title)),
-            Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => world = fresh(state, title).await?,
+            Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => {
+                world = state.fresh_world(title).await?
+            }
             Err(e) => return Err(ApiError::from_store(title, &e)),
         }
     }
@@ -428,7 +422,7 @@ async fn remove(
     let caller = &call.caller;
     let turn = state.turns.of(key).await;
     for attempt in 0.. {
-        let world = fresh(state, title::DELETE).await?;
+        let world = state.fresh_world(title::DELETE).await?;
         if let Some(applied) = ids.check(&world)? {
             caller.require(Action::delete(key))?;
             return Ok(written(

@@ -38,17 +38,8 @@ struct Selection {
 pub async fn answer(call: Call) -> Result<Prepared<Json<ServiceMap>>, ApiError> {
     let mesh = call.target.mesh();
     require_mesh(&call.world(), Kind::Dataplane, mesh)?;
-    let view_stats = Action::Envoy {
-        page: EnvoyPage::Stats,
-        kind: Kind::Dataplane,
-        mesh,
-        name: "",
-    };
-    let service = call
-        .query
-        .get("service")
-        .filter(|name| !name.is_empty())
-        .map(str::to_owned);
+    let view_stats = Action::envoy(EnvoyPage::Stats, Kind::Dataplane, mesh, "");
+    let service = call.query.non_empty("service").map(str::to_owned);
     let selection = Selection {
         service,
         declared: call.flag("declared", false)?,

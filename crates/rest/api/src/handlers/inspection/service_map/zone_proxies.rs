@@ -54,12 +54,8 @@ pub(super) fn groups(
 pub(super) fn visible(call: &Call, groups: &[MapZoneProxies]) -> Vec<MapZoneProxies> {
     let shown = |proxy: &MapProxy| {
         let key = proxy.resource.key().filter(|key| call.caller.reads(key))?;
-        let has_statistics = call.caller.may(Action::Envoy {
-            page: EnvoyPage::Stats,
-            kind: key.kind,
-            mesh: &key.mesh,
-            name: &key.name,
-        });
+        let view_stats = Action::envoy(EnvoyPage::Stats, key.kind, &key.mesh, &key.name);
+        let has_statistics = call.caller.may(view_stats);
         Some(MapProxy {
             traffic: proxy.traffic.clone().filter(|_| has_statistics),
             fault: proxy.fault.filter(|_| has_statistics),

@@ -21,7 +21,7 @@ use crate::{
 };
 use bytes::Bytes;
 use calls::Calls;
-use http::{HeaderValue, StatusCode, header};
+use http::StatusCode;
 use ikada_api_types::{
     batch::{BatchResult, PendingProxy, ProxyState, ResourceId, Rollout, ZoneRolloutState},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
@@ -618,16 +618,6 @@ fn events(receiver: watch::Receiver<WatchedWrite>) -> axum::response::Response {
             receiver,
         ))
     };
-    let mut response = body::with_type(
-        StatusCode::OK,
-        "text/event-stream",
-        axum::body::Body::from_stream(futures::stream::unfold(receiver, next)),
-    );
-    response
-        .headers_mut()
-        .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    response
-        .headers_mut()
-        .insert("x-accel-buffering", HeaderValue::from_static("no"));
-    response
+    let states = futures::stream::unfold(receiver, next);
+    body::event_stream(axum::body::Body::from_stream(states))
 }
