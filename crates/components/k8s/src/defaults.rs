@@ -34,12 +34,6 @@ enum CreateMeshError {
     Store(#[from] ProposeError),
 }
 
-fn unless_it_exists(created: Result<Value, ApiError>) -> Result<(), ApiError> {
-    created
-        .map(drop)
-        .or_else(|error| if error.is(409) { Ok(()) } else { Err(error) })
-}
-
 /// The Mesh comes last, so that the next leader finishes what this one has begun.
 async fn create_mesh_objects(leader: &Leader) -> Result<(), ApiError> {
     let api = &leader.runtime.api;
@@ -182,14 +176,14 @@ async fn create_policies(leader: &Leader, system: &Metadata, name: &str) -> Resu
             continue;
         }
         set_owner(&mut body, &owner);
-        match unless_it_exists(
-            api.create(collection, &policy.metadata.namespace, &body)
-                .await,
-        ) {
+        let namespace = &policy.metadata.namespace;
+        match api.create(collection, namespace, &body).await {
+            Ok(_) => {}
+            Err(error) if error.is(409) => {}
             Err(error) if error.is(422) => {
                 tracing::warn!(mesh = name, %error, "a default policy was not created")
             }
-            other => other?,
+            Err(error) => return Err(error),
         }
     }
     let mut annotations = json!({DEFAULTS_GENERATED: "true"});

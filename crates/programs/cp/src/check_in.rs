@@ -3,7 +3,7 @@
 
 use crate::{
     cluster::Agreement,
-    listen::{Peer, Reply, reply},
+    listen::{Peer, Reply, reply, text_reply},
     tls::Identity,
 };
 use http::{Method, Request, StatusCode, header};
@@ -16,7 +16,6 @@ use ikada_request_budget::read_body;
 use ikada_world::Replicator;
 use std::time::Duration;
 
-const TEXT: &str = "text/plain; charset=utf-8";
 const MAX_BODY: usize = 4096;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -29,7 +28,7 @@ pub fn probe(
 ) -> Reply {
     let is_poll = request.method() == Method::HEAD;
     let mut response = if is_poll {
-        reply(StatusCode::OK, TEXT, "")
+        text_reply(StatusCode::OK, "")
     } else {
         ca(identity)
     };
@@ -96,9 +95,8 @@ fn ca(identity: &Identity) -> Reply {
             "application/x-pem-file",
             certificate.pinned_pem.clone(),
         ),
-        None => reply(
+        None => text_reply(
             StatusCode::SERVICE_UNAVAILABLE,
-            TEXT,
             "the server has no certificate\n",
         ),
     }
@@ -121,7 +119,7 @@ fn rejection(status: &tonic::Status) -> Reply {
         tonic::Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::FORBIDDEN,
     };
-    reply(code, TEXT, format!("{}\n", status.message()))
+    text_reply(code, format!("{}\n", status.message()))
 }
 
 async fn announce_stop(
@@ -160,7 +158,7 @@ pub async fn answer(
 ) -> Reply {
     let (parts, body) = request.into_parts();
     if parts.method != Method::POST {
-        return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use POST\n");
+        return text_reply(StatusCode::METHOD_NOT_ALLOWED, "use POST\n");
     }
     let token = parts
         .headers
@@ -174,7 +172,7 @@ pub async fn answer(
         } else {
             StatusCode::UNAUTHORIZED
         };
-        return reply(code, TEXT, format!("{}\n", status.message()));
+        return text_reply(code, format!("{}\n", status.message()));
     }
     let request = match read_body(
         &proxies.load(),
@@ -186,7 +184,7 @@ pub async fn answer(
     .await
     {
         Ok(received) => serde_json::from_slice::<check_in::Request>(&received.bytes),
-        Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
+        Err(e) => return text_reply(e.status(), format!("{e}\n")),
     };
 
     if let Ok(request) = &request
@@ -224,9 +222,8 @@ pub async fn answer(
                 .transpose()
         }
         Err(e) => {
-            return reply(
+            return text_reply(
                 StatusCode::BAD_REQUEST,
-                TEXT,
                 format!("the body cannot be read: {e}\n"),
             );
         }
@@ -240,9 +237,9 @@ pub async fn answer(
                 peer,
                 &tonic::Status::unauthenticated(e.to_string()),
             );
-            return reply(StatusCode::FORBIDDEN, TEXT, format!("{e}\n"));
+            return text_reply(StatusCode::FORBIDDEN, format!("{e}\n"));
         }
-        Err(e) => return reply(StatusCode::CONFLICT, TEXT, format!("{e}\n")),
+        Err(e) => return text_reply(StatusCode::CONFLICT, format!("{e}\n")),
     };
     if let Some(claims) = token.as_deref().and_then(unverified_claims) {
         // A stolen token shows here as a second address for one name.

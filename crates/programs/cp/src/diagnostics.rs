@@ -2,11 +2,10 @@
 
 use crate::{
     cluster::{Agreement, Monitor, Readiness, Reporter},
-    listen::{LocalClient, Opener, Peer, Reply, reply},
+    listen::{LocalClient, Opener, Peer, Reply, reply, text_reply, whole_body},
     readers::Readers,
 };
 use http::{HeaderMap, Request, StatusCode, header, request::Parts};
-use http_body_util::{BodyExt, Full};
 use ikada_config::{Config, DebugEndpoints};
 use ikada_kds::KdsMetrics;
 use ikada_metrics::{BuildInfo, Component, Metrics};
@@ -55,17 +54,17 @@ pub struct Diagnostics {
     /// The node begins to stop, so it is not ready whatever the store says.
     stopping: AtomicBool,
     /// Once it is open.
-    store: OnceLock<Arc<RaftStore>>,
+    pub store: OnceLock<Arc<RaftStore>>,
     /// The configuration and the instance id, once the store is open.
-    instance: OnceLock<(Arc<Config>, String)>,
+    pub instance: OnceLock<(Arc<Config>, String)>,
     /// Once the node follows the settings of its cluster.
-    agreement: OnceLock<Arc<Agreement>>,
+    pub agreement: OnceLock<Arc<Agreement>>,
     /// Once the ports are open.
-    monitor: OnceLock<Arc<Monitor>>,
+    pub monitor: OnceLock<Arc<Monitor>>,
     /// Once the node answers checks.
-    reporter: OnceLock<Arc<Reporter>>,
+    pub reporter: OnceLock<Arc<Reporter>>,
     /// Once proxies may connect.
-    proxies: OnceLock<Arc<Proxies>>,
+    pub proxies: OnceLock<Arc<Proxies>>,
 }
 
 fn json(value: &impl serde::Serialize) -> Reply {
@@ -76,11 +75,7 @@ fn json(value: &impl serde::Serialize) -> Reply {
             "application/json",
             ikada_api::redact_json(body.into()),
         ),
-        Err(e) => reply(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "text/plain; charset=utf-8",
-            e.to_string(),
-        ),
+        Err(e) => text_reply(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()),
     }
 }
 
@@ -128,30 +123,7 @@ impl Diagnostics {
             proxies: OnceLock::new(),
         })
     }
-    /// The store is open.
-    pub fn opened(&self, store: Arc<RaftStore>) {
-        self.store.set(store).ok();
-    }
-    /// The process has its instance id.
-    pub fn identified(&self, config: Arc<Config>, instance_id: String) {
-        self.instance.set((config, instance_id)).ok();
-    }
-    /// The node follows the settings of its cluster.
-    pub fn agreed(&self, agreement: Arc<Agreement>) {
-        self.agreement.set(agreement).ok();
-    }
-    /// The node computes its health.
-    pub fn monitored(&self, monitor: Arc<Monitor>) {
-        self.monitor.set(monitor).ok();
-    }
-    /// The node answers checks.
-    pub fn reporting(&self, reporter: Arc<Reporter>) {
-        self.reporter.set(reporter).ok();
-    }
-    /// Proxies may connect.
-    pub fn serving(&self, proxies: Arc<Proxies>) {
-        self.proxies.set(proxies).ok();
-    }
+
     /// The node begins to stop.
     pub fn stopping(&self) {
         self.stopping.store(true, Ordering::Relaxed);
@@ -160,9 +132,8 @@ impl Diagnostics {
     /// 200 while the node serves, with what needs attention; else 503 with the reason. Everybody
     /// gets the status, but the text has names.
     async fn ready(&self, request: &mut Parts) -> Reply {
-        const TEXT: &str = "text/plain; charset=utf-8";
         if self.stopping.load(Ordering::Relaxed) {
-            return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stopping\n");
+            return text_reply(StatusCode::SERVICE_UNAVAILABLE, "stopping\n");
         }
         let Readiness { waits_for, alarms } = self.readiness.borrow().clone();
         let status = if waits_for.is_none() {
@@ -183,9 +154,9 @@ impl Diagnostics {
         let text: String = lines.map(|line| line + "\n").collect();
 
         if text.is_empty() || self.readers.reject_scrape(request).await.is_none() {
-            return reply(status, TEXT, text);
+            return text_reply(status, text);
         }
-        reply(status, TEXT, "")
+        text_reply(status, "")
     }
 
     /// Sets the gauges that are only computed when they are read, and encodes all metrics.
@@ -275,11 +246,10 @@ impl Diagnostics {
 
     /// Answers a request.
     pub async fn handle<B>(self: Arc<Self>, request: Request<B>) -> Reply {
-        const TEXT: &str = "text/plain; charset=utf-8";
         let (mut request, _) = request.into_parts();
         let uri = request.uri.clone();
         match uri.path() {
-            "/healthy" => reply(StatusCode::OK, TEXT, ""),
+            "/healthy" => text_reply(StatusCode::OK, ""),
             "/ready" => self.ready(&mut request).await,
             "/metrics" => {
                 if let Some(rejection) = self.readers.reject_scrape(&mut request).await {
@@ -292,7 +262,7 @@ impl Diagnostics {
                 let headers = request.headers.clone();
                 let scraped = tokio::task::spawn_blocking(move || self.scrape(&headers)).await;
                 scraped.unwrap_or_else(|e| {
-                    reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{e}\n"))
+                    text_reply(StatusCode::INTERNAL_SERVER_ERROR, format!("{e}\n"))
                 })
             }
             "/propagation" => match self.readers.reject(&mut request).await {
@@ -309,13 +279,9 @@ impl Diagnostics {
                     self.debug
                         .answer(rest, request.uri.query().unwrap_or(""), peer, known)
                         .await
-                        .map(|body| {
-                            Full::new(body)
-                                .map_err(|never| match never {})
-                                .boxed_unsync()
-                        })
+                        .map(whole_body)
                 }
-                None => reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
+                None => text_reply(StatusCode::NOT_FOUND, "404 page not found\n"),
             },
         }
     }
@@ -326,13 +292,9 @@ impl Diagnostics {
     async fn propagation(&self, query: &str) -> Reply {
         let parameters: HashMap<&str, &str> =
             query.split('&').filter_map(|p| p.split_once('=')).collect();
-        let bad = |t: String| reply(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", t);
+        let bad = |t: String| text_reply(StatusCode::BAD_REQUEST, t);
         let Some(proxies) = self.proxies.get() else {
-            return reply(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "text/plain; charset=utf-8",
-                "starting\n",
-            );
+            return text_reply(StatusCode::SERVICE_UNAVAILABLE, "starting\n");
         };
         let Some(revision) = parameters.get("revision") else {
             return match parameters.get("last").map(|n| n.parse()).transpose() {

@@ -3,7 +3,7 @@
 use crate::{
     check_in,
     cluster::Agreement,
-    listen::{Peer, Reply, reply},
+    listen::{Peer, Reply, reply, text_reply},
     login::Logins,
     tls::Identity,
 };
@@ -47,7 +47,6 @@ const LOOKUPS: usize = 8;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the name of the xDS host may take to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The server.
 pub struct DpServer {
@@ -131,20 +130,19 @@ impl DpServer {
                     .await;
             }
             ikada_enroll::login::PATH => return self.logins.answer(request).await,
-            _ => return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
+            _ => return text_reply(StatusCode::NOT_FOUND, "404 page not found\n"),
         }
         let (parts, body) = request.into_parts();
         let received =
             match read_body(&self.load, &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
                 Ok(received) => received,
                 Err(e @ BodyError::TooLarge(_)) => {
-                    return reply(
+                    return text_reply(
                         e.status(),
-                        TEXT,
                         format!("the request is larger than {MAX_BODY} bytes\n"),
                     );
                 }
-                Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
+                Err(e) => return text_reply(e.status(), format!("{e}\n")),
             };
         let body = received.bytes.clone();
         let authority = parts.uri.authority().map(|a| a.as_str().to_owned());
@@ -162,7 +160,7 @@ impl DpServer {
             .load
             .work(cost::of_json(&body, 0).bytes, Box::pin(answer));
         match caller.scope(work).await {
-            Err(error) => reply(error.status(), TEXT, format!("{error}\n")),
+            Err(error) => text_reply(error.status(), format!("{error}\n")),
             Ok(Ok(r)) => r,
             Ok(Err(error)) => {
                 tracing::info!(status = error.status(), %error, "bootstrap request refused");
@@ -175,7 +173,7 @@ impl DpServer {
                 }
                 let status = StatusCode::from_u16(error.status())
                     .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-                reply(status, TEXT, error.body())
+                text_reply(status, error.body())
             }
         }
     }
@@ -291,7 +289,7 @@ impl DpServer {
             // The mesh or the Dataplane may be newer than this node's resources.
             Err(error) if self.store.fitness().stale.is_some() => {
                 let text = format!("this node may be missing changes: {error}\n");
-                return Ok(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text));
+                return Ok(text_reply(StatusCode::SERVICE_UNAVAILABLE, text));
             }
             resource => resource?,
         };
@@ -341,7 +339,7 @@ impl DpServer {
 
         // An unfit node may have a wrong clock or miss changes, and another may not.
         if !self.store.fitness().is_fit() {
-            return Some(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text));
+            return Some(text_reply(StatusCode::SERVICE_UNAVAILABLE, text));
         }
 
         let key = Key::new(kind.resource(), &request.mesh, &request.name);
@@ -352,7 +350,7 @@ impl DpServer {
             tonic::Code::Unauthenticated => StatusCode::UNAUTHORIZED,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Some(reply(code, TEXT, text))
+        Some(text_reply(code, text))
     }
 
     /// The resource that the request carries, validated; else the stored one.
@@ -414,10 +412,8 @@ where
     B: hyper::body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    match response {
-        Ok(r) => r.map(|b| b.map_err(Into::into).boxed_unsync()),
-        Err(never) => match never {},
-    }
+    let Ok(response) = response;
+    response.map(|body| body.map_err(Into::into).boxed_unsync())
 }
 
 /// Whether a host is a name (other than `localhost`) whose addresses are all IPv4. A name that does

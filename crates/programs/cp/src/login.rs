@@ -3,7 +3,7 @@
 
 use crate::{
     cluster::Agreement,
-    listen::{Peer, Reply, reply},
+    listen::{Peer, Reply, reply, text_reply},
     tls::Identity,
 };
 use http::{Method, Request, StatusCode};
@@ -15,7 +15,6 @@ use ikada_request_budget::read_body;
 use serde_json::{Value, json};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-const TEXT: &str = "text/plain; charset=utf-8";
 const MAX_BODY: usize = 32 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -51,7 +50,7 @@ impl Logins {
                 .challenge(&self.agreement.current().cloud, self.agreement.cluster_id())
             {
                 Ok(challenge) => Ok(json!(challenge)),
-                Err(e) => return reply(StatusCode::FORBIDDEN, TEXT, format!("{e}\n")),
+                Err(e) => return text_reply(StatusCode::FORBIDDEN, format!("{e}\n")),
             },
             Method::POST => {
                 let proof = match read_body(
@@ -64,19 +63,18 @@ impl Logins {
                 .await
                 {
                     Ok(received) => serde_json::from_slice(&received.bytes),
-                    Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
+                    Err(e) => return text_reply(e.status(), format!("{e}\n")),
                 };
                 // The parser's message could quote the credential.
                 let Ok(proof) = proof else {
-                    return reply(
+                    return text_reply(
                         StatusCode::BAD_REQUEST,
-                        TEXT,
                         "the body is not a proof that this version knows\n",
                     );
                 };
                 self.log_in(proof, peer).await
             }
-            _ => return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use GET or POST\n"),
+            _ => return text_reply(StatusCode::METHOD_NOT_ALLOWED, "use GET or POST\n"),
         };
         let from = peer.map(|peer| peer.ip().to_canonical().to_string());
         match outcome {
@@ -89,14 +87,14 @@ impl Logins {
                     peer,
                     &tonic::Status::unauthenticated(&reason),
                 );
-                reply(StatusCode::FORBIDDEN, TEXT, format!("{reason}\n"))
+                text_reply(StatusCode::FORBIDDEN, format!("{reason}\n"))
             }
             Err(Failure::Unavailable(reason)) => {
                 tracing::warn!(from, reason, "cannot decide on the login of a proxy");
-                reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{reason}\n"))
+                text_reply(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
             }
             Err(busy @ Failure::Busy) => {
-                reply(StatusCode::TOO_MANY_REQUESTS, TEXT, format!("{busy}\n"))
+                text_reply(StatusCode::TOO_MANY_REQUESTS, format!("{busy}\n"))
             }
         }
     }

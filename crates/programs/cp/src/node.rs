@@ -257,7 +257,7 @@ async fn with_store(
         config.raft.profile = "custom".to_owned();
     }
     let store = cluster.store();
-    diagnostics.opened(store.clone());
+    diagnostics.store.set(store.clone()).ok();
     let is_global = config.mode == Mode::Global;
     let own_store = Arc::downgrade(&store);
     ikada_issuers::install_peers(move || {
@@ -285,7 +285,8 @@ async fn with_store(
         &outside.tracker,
         &outside.stop,
     );
-    diagnostics.identified(config.clone(), instance_id.clone());
+    let instance = (config.clone(), instance_id.clone());
+    diagnostics.instance.set(instance).ok();
     let node = Node {
         agreement: Agreement::new(store.clone(), config.clone(), instance_id),
         hostname,
@@ -345,7 +346,6 @@ struct Services<'a> {
     api_only: bool,
     proxies: Arc<Proxies>,
     envoys: Arc<EnvoyAdmin>,
-    monitor: Arc<Monitor>,
     reporter: Arc<Reporter>,
     /// Proxies and Prometheus get 503 until this is set, so that they go to a node with a newer
     /// state. See [`Node::open`].
@@ -470,7 +470,7 @@ impl Node {
             self.agreement.clone(),
             diagnostics.metrics.clone(),
         );
-        diagnostics.monitored(monitor.clone());
+        diagnostics.monitor.set(monitor.clone()).ok();
         let services = Services {
             outside,
             diagnostics,
@@ -480,10 +480,9 @@ impl Node {
                 outside,
                 diagnostics,
                 &proxies,
-                monitor.clone(),
+                monitor,
                 prepared.clone(),
             ),
-            monitor,
             proxies,
             is_open: Arc::default(),
             prepared,
@@ -536,7 +535,7 @@ impl Node {
             proxies.require(config);
             proxies.derive_reachable_services(config.auto_reachable_services);
         });
-        diagnostics.agreed(self.agreement.clone());
+        diagnostics.agreement.set(self.agreement.clone()).ok();
     }
 
     async fn load_bundle(&self, path: &Path, diagnostics: &Diagnostics) -> Result<()> {
@@ -566,14 +565,12 @@ impl Node {
     /// Begins to serve proxies and Prometheus, unless the node does already.
     fn open(&self, services: &Services<'_>) {
         if !services.is_open.swap(true, Ordering::Relaxed) {
-            services.diagnostics.serving(services.proxies.clone());
-            self.run_proxy_tasks(services.tasks(), &services.proxies);
+            let proxies = &services.proxies;
+            services.diagnostics.proxies.set(proxies.clone()).ok();
+            self.run_proxy_tasks(services.tasks(), proxies);
 
-            let sharing =
-                cluster::share_waiting_proxies(self.store.clone(), services.proxies.clone());
-            let sharing = self.stop.clone().run_until_cancelled_owned(sharing);
-            self.tracker
-                .spawn(services.tasks().named("waiting proxies", sharing));
+            let sharing = cluster::share_waiting_proxies(self.store.clone(), proxies.clone());
+            self.spawn_until_stop(services.tasks(), "waiting proxies", sharing);
         }
     }
 

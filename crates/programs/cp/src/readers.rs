@@ -1,13 +1,11 @@
 //! Decides who may read the ports for monitoring, which reveal names and addresses.
 
-use crate::listen::{LocalClient, Opener, Peer, Reply, reply};
+use crate::listen::{LocalClient, Opener, Peer, Reply, text_reply};
 use arc_swap::ArcSwap;
 use axum::extract::ConnectInfo;
 use http::{StatusCode, header, request::Parts};
 use ikada_api::{ApiState, Unprivileged};
 use std::sync::{Arc, OnceLock, Weak};
-
-const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Admits root and the node's own user on this machine, and whoever may read all meshes through the
 /// API.
@@ -53,12 +51,12 @@ impl Readers {
 
         let Some(api) = self.api.get().and_then(Weak::upgrade) else {
             let text = "this node cannot check tokens before it has opened its store\n";
-            return Some(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text));
+            return Some(text_reply(StatusCode::SERVICE_UNAVAILABLE, text));
         };
         let checked = ikada_api::check_reader(api.load_full(), request).await;
         let error = checked.err()?;
         let text = format!("{}{advice}\n", error.detail);
-        Some(reply(error.status, TEXT, text))
+        Some(text_reply(error.status, text))
     }
 }
 

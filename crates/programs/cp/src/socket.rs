@@ -1,10 +1,10 @@
 //! The API on a Unix socket: for programs on this machine, and for proxies in front of it.
 
-use crate::listen::{Reply, is_owning_user, is_proxy_process};
+use crate::listen::{Reply, http1, is_owning_user, is_proxy_process};
 use anyhow::{Context, Result, anyhow, bail};
 use http::Request;
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use ikada_api::OverSocket;
 use std::{
     convert::Infallible,
@@ -159,18 +159,7 @@ where
         let reply = Box::pin(handler(request));
         async move { Ok::<_, Infallible>(reply.await) }
     });
-    let mut connection = std::pin::pin!(
-        hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE)
-            .max_buf_size(64 * 1024)
-            .serve_connection(TokioIo::new(stream), service)
-    );
-    tokio::select! {
-        _ = connection.as_mut() => return,
-        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
-    }
-    connection.await.ok();
+    http1(TokioIo::new(stream), service, IDLE, stop).await;
 }
 
 #[cfg(test)]

@@ -145,8 +145,7 @@ impl Formation {
 
     /// Takes one step for the empty node in `pod`. Returns it with the names of all Pods.
     async fn step(&self, pod: &str) -> Result<(Step, Vec<String>)> {
-        let set: StatefulSet = self.get(STATEFUL_SETS, &self.name).await?;
-        let replicas = set.spec.replicas.unwrap_or(1);
+        let replicas = self.replicas().await?;
         let pods: Vec<String> = (0..replicas.min(64))
             .map(|ordinal| format!("{}-{ordinal}", self.name))
             .collect();

@@ -26,7 +26,7 @@ fn is_surplus(set: &str, replicas: u32, member: &str) -> bool {
 }
 
 impl Formation {
-    async fn replicas(&self) -> Result<u32> {
+    pub(super) async fn replicas(&self) -> Result<u32> {
         let set: StatefulSet = self.get(STATEFUL_SETS, &self.name).await?;
         Ok(set.spec.replicas.unwrap_or(1))
     }

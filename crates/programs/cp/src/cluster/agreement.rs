@@ -300,10 +300,7 @@ impl Agreement {
             .iter()
             .filter(|member| member.id != node)
             .filter_map(|member| member.record.as_ref())
-            .collect();
-        // A node that does not belong to this zone or global does not serve, and has no say.
-        let others: Vec<&Record> = others
-            .into_iter()
+            // A node that does not belong to this zone or global does not serve, and has no say.
             .filter(|record| record.identity == *identity)
             .collect();
         let mut config = self.own.strictest(

@@ -186,7 +186,6 @@ pub struct Rebalancer {
     /// The connections of the DP server.
     pub connections: Arc<ConnectionLimiter>,
     pub readiness: watch::Receiver<Readiness>,
-    pub instance: String,
 }
 
 impl Rebalancer {
@@ -325,7 +324,7 @@ impl Relay for Rebalancer {
             return None;
         }
         serde_json::to_vec(&Share {
-            instance: self.instance.clone(),
+            instance: self.agreement.instance().to_owned(),
             proxies: self.proxies.count(),
         })
         .ok()

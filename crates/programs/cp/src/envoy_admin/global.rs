@@ -15,7 +15,7 @@ use ikada_model::{JsonExt, Kind, Resource};
 use ikada_send_sync::SendSync;
 use ikada_traffic::report::ReportRequest;
 use ikada_traffic::send::{Observation, Order};
-use ikada_world::Replicator;
+use ikada_world::{Replicator, World};
 use parking_lot::Mutex;
 use prost::Message;
 use serde_json::Value;
@@ -94,6 +94,12 @@ fn name_in_zone(proxy: &Resource, subscription: &Value) -> String {
         return format!("{}.{}", proxy.display_name(), proxy.namespace());
     }
     proxy.display_name().to_owned()
+}
+
+/// The spec of a ZoneInsight, or null if the zone has none.
+pub(super) fn zone_insight(world: &World, zone: &str) -> Value {
+    let insight = world.find(Kind::ZoneInsight, "", zone);
+    insight.map(|it| it.spec.parsed()).unwrap_or_default()
 }
 
 fn unreachable(operation: &str, subscription: &Value) -> String {
@@ -228,16 +234,10 @@ impl RemoteEnvoys {
         page: EnvoyPage,
         request: AdminRequest,
     ) -> Result<Vec<u8>, EnvoyError> {
-        let insight = self
-            .cluster
-            .store()
-            .world()
-            .find(Kind::ZoneInsight, "", proxy.zone())
-            .map(|i| i.spec.parsed())
-            .unwrap_or_default();
+        let insight = zone_insight(&self.cluster.store().world(), proxy.zone());
         let subscription = insight["subscriptions"]
-            .as_array()
-            .and_then(|all| all.last())
+            .items()
+            .last()
             .unwrap_or(&Value::Null);
         let kind = proxy.kind().to_string();
         let name = name_in_zone(proxy, subscription);

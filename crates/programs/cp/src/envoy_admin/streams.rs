@@ -7,10 +7,8 @@ use super::{
     wire::operation,
 };
 use async_trait::async_trait;
-use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys, RolloutSource};
+use ikada_api::{EnvoyPage, Envoys, RolloutSource};
 use ikada_kds::{AdminRpc, AdminStreams, Pipe};
-use ikada_model::Resource;
-use ikada_traffic::send::{Observation, Order};
 use std::sync::Arc;
 
 /// How this control plane reaches Envoys.
@@ -22,6 +20,14 @@ pub enum EnvoyAdmin {
 }
 
 impl EnvoyAdmin {
+    /// Who asks the Envoys for the API.
+    pub fn envoys(&self) -> Arc<dyn Envoys> {
+        match self {
+            EnvoyAdmin::Zone(envoys, ..) => envoys.clone(),
+            EnvoyAdmin::Global(envoys, _) => envoys.clone(),
+        }
+    }
+
     /// Who answers `GET /_rollout`.
     pub fn rollouts(&self) -> Arc<dyn RolloutSource> {
         match self {
@@ -55,34 +61,6 @@ impl AdminStreams for EnvoyAdmin {
                 Some(page) => envoys.answer_global(page, pipe, *max_message).await,
                 None => rollouts.answer_global(pipe).await,
             }
-        }
-    }
-}
-
-#[async_trait]
-impl Envoys for EnvoyAdmin {
-    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
-        match self {
-            EnvoyAdmin::Zone(envoys, ..) => envoys.ask(proxy, question).await,
-            EnvoyAdmin::Global(envoys, _) => envoys.ask(proxy, question).await,
-        }
-    }
-
-    async fn read_traffic(
-        &self,
-        proxy: &Resource,
-        ingresses: &[std::net::SocketAddr],
-    ) -> Result<Vec<u8>, EnvoyError> {
-        match self {
-            EnvoyAdmin::Zone(envoys, ..) => envoys.read_traffic(proxy, ingresses).await,
-            EnvoyAdmin::Global(envoys, _) => envoys.read_traffic(proxy, ingresses).await,
-        }
-    }
-
-    async fn send(&self, proxy: &Resource, order: &Order) -> Result<Observation, EnvoyError> {
-        match self {
-            EnvoyAdmin::Zone(envoys, ..) => envoys.send(proxy, order).await,
-            EnvoyAdmin::Global(envoys, _) => envoys.send(proxy, order).await,
         }
     }
 }

@@ -54,13 +54,21 @@ type ReplyBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 type Handler = Arc<dyn Fn(Request<Incoming>) -> PendingReply + Send + Sync>;
 type PendingReply = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
+/// A body that is complete before it is sent.
+pub fn whole_body(bytes: Bytes) -> ReplyBody {
+    Full::new(bytes)
+        .map_err(|never| match never {})
+        .boxed_unsync()
+}
+
+/// An answer in plain text.
+pub fn text_reply(status: StatusCode, text: impl Into<Bytes>) -> Reply {
+    reply(status, "text/plain; charset=utf-8", text)
+}
+
 /// A plain answer.
 pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Reply {
-    let mut response = Response::new(
-        Full::new(body.into())
-            .map_err(|never| match never {})
-            .boxed_unsync(),
-    );
+    let mut response = Response::new(whole_body(body.into()));
     *response.status_mut() = status;
     response.headers_mut().insert(
         header::CONTENT_TYPE,
@@ -443,14 +451,11 @@ async fn handshake(
     }
 }
 
-async fn http1<I, S>(io: I, service: S, idle: Duration, stop: CancellationToken)
+pub(crate) async fn http1<I, S>(io: I, service: S, idle: Duration, stop: CancellationToken)
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
-    S: hyper::service::Service<
-            Request<Incoming>,
-            Response = Response<Answer<ReplyBody>>,
-            Error = Infallible,
-        >,
+    S: hyper::service::HttpService<Incoming, Error = Infallible, ResBody: 'static>,
+    <S::ResBody as hyper::body::Body>::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let mut connection = std::pin::pin!(
         hyper::server::conn::http1::Builder::new()

@@ -80,15 +80,12 @@ impl Node {
     pub(super) async fn access_defaults(&self, tasks: &Tasks) {
         self.create_access_defaults().await;
         let node = self.clone();
-        self.tracker.spawn(tasks.named("default roles", async move {
-            let creating = async {
-                loop {
-                    crate::ticks::next(DEFAULTS_INTERVAL).await;
-                    node.create_access_defaults().await;
-                }
-            };
-            node.stop.run_until_cancelled(creating).await;
-        }));
+        self.spawn_until_stop(tasks, "default roles", async move {
+            loop {
+                crate::ticks::next(DEFAULTS_INTERVAL).await;
+                node.create_access_defaults().await;
+            }
+        });
     }
 
     async fn create_access_defaults(&self) {

@@ -137,7 +137,7 @@ impl Node {
             zone.checker.get_or_init(|| Arc::downgrade(&checker));
         }
         let mut state = state
-            .with_envoys(envoys.clone())
+            .with_envoys(envoys.envoys())
             .with_cluster(Arc::new(Admin(
                 self.cluster.clone(),
                 self.agreement.clone(),
@@ -266,9 +266,8 @@ async fn api_request(
             // An administrator's write must not run as an anonymous one. A retry with its
             // idempotency key would count as another write.
             Opener::Gone => {
-                let reply = listen::reply(
+                let reply = listen::text_reply(
                     StatusCode::BAD_REQUEST,
-                    "text/plain; charset=utf-8",
                     "the client has closed the connection",
                 );
                 observed.finish(&reply);

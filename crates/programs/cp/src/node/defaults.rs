@@ -70,10 +70,7 @@ impl Node {
                 }
             }
         };
-        let stop = self.stop.clone();
-        self.tracker.spawn(tasks.named("internal keys", async move {
-            stop.run_until_cancelled(reconciling).await;
-        }));
+        self.spawn_until_stop(tasks, "internal keys", reconciling);
     }
 
     /// The defaults, which users may delete, are made once per process, by the node that leads: at

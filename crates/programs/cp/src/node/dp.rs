@@ -6,7 +6,7 @@ use super::{NOT_YET, Node, Services, outside::shown};
 use crate::{
     cluster::Reporter,
     dp_server::DpServer,
-    listen::{self, ConnectionLimiter, reply},
+    listen::{self, ConnectionLimiter, text_reply},
     login::Logins,
     telemetry::DpRequest,
 };
@@ -80,11 +80,7 @@ impl Node {
                             None => server.handle(request).await,
                         }
                     }
-                    None => reply(
-                        StatusCode::SERVICE_UNAVAILABLE,
-                        "text/plain; charset=utf-8",
-                        NOT_YET,
-                    ),
+                    None => text_reply(StatusCode::SERVICE_UNAVAILABLE, NOT_YET),
                 };
                 if let Some(value) =
                     incarnation.and_then(|incarnation| incarnation.header().parse().ok())
@@ -102,7 +98,7 @@ impl Node {
         let options = listen::Options {
             name: "dp-server",
             tls: Some(identity.server(&dp.tls_rules)?),
-            rejections: Some(services.monitor.rejections.clone()),
+            rejections: Some(services.reporter.monitor.rejections.clone()),
             is_grpc: false,
             head: dp.read_header_timeout,
             timeouts: None,

@@ -1,8 +1,7 @@
 //! Serves the GUI on the API's ports.
 
-use crate::listen::Reply;
+use crate::listen::{Reply, whole_body};
 use http::Request;
-use http_body_util::{BodyExt, Full};
 use ikada_api::ApiOptions;
 
 /// The reply, if the request is for the GUI and not for the API.
@@ -22,9 +21,5 @@ pub fn reply<B>(options: &ApiOptions, request: &Request<B>) -> Option<Reply> {
         read_only: options.read_only,
         service_links: &options.gui.service_links,
     };
-    Some(ikada_gui::answer(&settings, request)?.map(|body| {
-        Full::new(body)
-            .map_err(|never| match never {})
-            .boxed_unsync()
-    }))
+    Some(ikada_gui::answer(&settings, request)?.map(whole_body))
 }

@@ -3,7 +3,7 @@
 use super::{API_GRACE, Node, Services, outside::shown};
 use crate::{
     cluster::protections::Protections,
-    listen::{self, ConnectionLimiter, Peer, Reply, Timeouts, reply},
+    listen::{self, ConnectionLimiter, Peer, Reply, Timeouts, reply, text_reply},
     tls::Identity,
 };
 use anyhow::Result;
@@ -30,7 +30,6 @@ use std::{
 };
 use tokio::{net::TcpListener, time::timeout};
 
-const TEXT: &str = "text/plain; charset=utf-8";
 /// A review has the old and the new object, and the API server takes 3 MiB for each.
 const MAX_BODY: usize = 7 << 20;
 /// The API server waits this long for a webhook.
@@ -122,19 +121,17 @@ impl WebhookServer {
         let is_kumas = self.is_for_kuma(&parts);
         let webhook = Webhook::at(parts.uri.path()).or(is_kumas.then_some(Webhook::Pass));
         let Some(mut webhook) = webhook else {
-            return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
+            return text_reply(StatusCode::NOT_FOUND, "404 page not found\n");
         };
         if parts.method != Method::POST {
-            return reply(
+            return text_reply(
                 StatusCode::METHOD_NOT_ALLOWED,
-                TEXT,
                 "a webhook takes only POST\n",
             );
         }
         let busy = || {
-            reply(
+            text_reply(
                 StatusCode::SERVICE_UNAVAILABLE,
-                TEXT,
                 "too many reviews are waiting\n",
             )
         };
@@ -149,7 +146,7 @@ impl WebhookServer {
         let read = read_body(&self.load, &parts.headers, body, MAX_BODY, REVIEW_TIMEOUT);
         let received = match sender.clone().scope(read).await {
             Ok(received) => received,
-            Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
+            Err(error) => return text_reply(error.status(), format!("{error}\n")),
         };
         let review: Review<'_> = serde_json::from_slice(&received.bytes).unwrap_or_default();
         let tenant = tenant_of(address, &review);
@@ -205,9 +202,8 @@ impl WebhookServer {
         let work = self.load.work(cost, Box::pin(reviewed));
         match tenant.scope(work).await {
             Ok(Some(answer)) => reply(StatusCode::OK, "application/json", answer),
-            Ok(None) => reply(
+            Ok(None) => text_reply(
                 StatusCode::BAD_REQUEST,
-                TEXT,
                 "the body must be an AdmissionReview with a request\n",
             ),
             // An object that is too large must still be deleted.
@@ -217,7 +213,7 @@ impl WebhookServer {
                 review_answer(&json!({"uid": review.request.uid, "allowed": true}))
             }
             Err(error @ WorkError::OverBudget { .. }) => too_large(&review, error),
-            Err(error) => reply(error.status(), TEXT, format!("{error}\n")),
+            Err(error) => text_reply(error.status(), format!("{error}\n")),
         }
     }
 }
@@ -307,12 +303,8 @@ impl Node {
         });
 
         let accounts = ServiceAccounts::new(api.clone(), &self.config.data_dir);
-        let stop = self.stop.clone();
         services.proxies.authenticate_pods(accounts.clone());
-        self.tracker
-            .spawn(tasks.named("keys of service accounts", async move {
-                stop.run_until_cancelled(accounts.follow_keys()).await;
-            }));
+        self.spawn_until_stop(tasks, "keys of service accounts", accounts.follow_keys());
 
         // The reporter is shared with the diagnostics port, which outlives the store.
         let reported = Arc::downgrade(&runtime);
@@ -331,11 +323,11 @@ impl Node {
         }));
 
         let handing_over = runtime.clone().hand_over_when_cut_off(self.cluster.clone());
-        let stop = self.stop.clone();
-        self.tracker
-            .spawn(tasks.named("hand-over without Kubernetes", async move {
-                stop.run_until_cancelled(Box::pin(handing_over)).await;
-            }));
+        self.spawn_until_stop(
+            tasks,
+            "hand-over without Kubernetes",
+            Box::pin(handing_over),
+        );
 
         let connections = (outside.connections / 16).clamp(8, 1024);
         let options = listen::Options {

@@ -1,10 +1,9 @@
 //! The listener on which Prometheus discovers proxies.
 
 use super::{API_GRACE, NOT_YET, Node, Services, outside::shown};
-use crate::listen::{self, ConnectionLimiter, Timeouts, reply};
+use crate::listen::{self, ConnectionLimiter, Timeouts, text_reply, whole_body};
 use anyhow::Result;
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use ikada_config::Config;
 use ikada_mads::{HTTP_SD_PATH, MADS_PATH, Options, Server};
@@ -14,7 +13,6 @@ use std::{
 };
 use tokio::net::TcpListener;
 
-const TEXT: &str = "text/plain; charset=utf-8";
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUTS: Timeouts = Timeouts {
     idle: Duration::from_secs(120),
@@ -56,16 +54,9 @@ impl Node {
         };
         let outside = services.outside;
         let is_open = services.is_open.clone();
-        let identity = mads
-            .tls_rules
-            .as_ref()
-            .map(|_| outside.certificates.of(mads.tls.as_ref()))
-            .transpose()?;
-        let tls = identity
-            .as_ref()
-            .zip(mads.tls_rules.as_ref())
-            .map(|(identity, rules)| identity.server(rules))
-            .transpose()?;
+        let (identity, tls) = outside
+            .certificates
+            .optional_tls(mads.tls_rules.as_ref(), mads.tls.as_ref())?;
         // Its clients get a share of their own, and take no connections from proxies or the API.
         let connections = (outside.connections / 16).clamp(8, 256);
         let limiter = ConnectionLimiter::new(connections, None);
@@ -105,7 +96,7 @@ impl Node {
             let readers = readers.clone();
             async move {
                 let Some(server) = server else {
-                    return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, NOT_YET);
+                    return text_reply(StatusCode::SERVICE_UNAVAILABLE, NOT_YET);
                 };
                 let (mut head, body) = request.into_parts();
                 if let Some(rejection) = readers.reject_scrape(&mut head).await {
@@ -120,11 +111,7 @@ impl Node {
                         Some(response.body().len() as u64),
                     );
                 }
-                response.map(|body| {
-                    Full::new(body)
-                        .map_err(|never| match never {})
-                        .boxed_unsync()
-                })
+                response.map(whole_body)
             }
         };
         let served = listen::serve(listener, options, handler, self.stop.clone());

@@ -12,7 +12,7 @@ use crate::{
 use anyhow::{Context, Result};
 use http::Request;
 use hyper::body::Incoming;
-use ikada_config::{Config, DiagnosticsTls, TlsFiles};
+use ikada_config::{Config, DiagnosticsTls, TlsFiles, TlsRules};
 use ikada_raft::RaftStore;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
@@ -20,6 +20,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
 };
+use tokio_rustls::rustls::ServerConfig;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 const USUAL_KDS_PORT: u16 = 5685;
@@ -164,6 +165,20 @@ impl Certificates {
         )
     }
 
+    /// The identity and the configuration of a server that speaks TLS only if it has `rules`.
+    pub fn optional_tls(
+        &self,
+        rules: Option<&TlsRules>,
+        own: Option<&TlsFiles>,
+    ) -> Result<(Option<Identity>, Option<Arc<ServerConfig>>)> {
+        let Some(rules) = rules else {
+            return Ok((None, None));
+        };
+        let identity = self.of(own)?;
+        let server = identity.server(rules)?;
+        Ok((Some(identity), Some(server)))
+    }
+
     /// Of the server for proxies, or on a global of the one for zones.
     pub fn for_clients(&self, c: &Config) -> Result<Option<Identity>> {
         let for_zones = c
@@ -235,13 +250,9 @@ impl Outside {
         diagnostics: Arc<Diagnostics>,
         tls: Option<&DiagnosticsTls>,
     ) -> Result<()> {
-        let identity = tls
-            .map(|t| self.certificates.of(t.files.as_ref()))
-            .transpose()?;
-        let server = tls
-            .zip(identity.as_ref())
-            .map(|(t, identity)| identity.server(&t.rules))
-            .transpose()?;
+        let rules = tls.map(|tls| &tls.rules);
+        let files = tls.and_then(|tls| tls.files.as_ref());
+        let (identity, server) = self.certificates.optional_tls(rules, files)?;
         // Few, and of their own: a probe must get through when clients of the API have taken all of
         // theirs.
         let limiter = ConnectionLimiter::new((self.connections / 16).clamp(8, 256), None);

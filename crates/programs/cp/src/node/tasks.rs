@@ -24,6 +24,17 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 impl Node {
+    /// Runs a task that does not watch the stop token itself, and drops it when the node stops.
+    pub(super) fn spawn_until_stop(
+        &self,
+        tasks: &Tasks,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let task = self.stop.clone().run_until_cancelled_owned(task);
+        self.tracker.spawn(tasks.named(name, task));
+    }
+
     /// Every node issues and renews the certificate of its servers, unless the operator gave each
     /// of them one.
     pub(super) fn run_certificate_issuer(&self, outside: &Outside, tasks: &Tasks) -> Result<()> {
@@ -70,10 +81,8 @@ impl Node {
         let arrivals = proxies
             .clone()
             .run_arrivals(limits, tokio::runtime::Handle::current());
-        let stop = self.stop.clone();
-        let task = tasks.named("arrivals", async move {
-            stop.run_until_cancelled(arrivals).await;
-        });
+        let arrivals = self.stop.clone().run_until_cancelled_owned(arrivals);
+        let task = tasks.named("arrivals", arrivals);
         self.tracker.spawn_on(task, &self.proxy_runtime);
 
         if has_proxies {
@@ -100,11 +109,7 @@ impl Node {
             proxies.clone().run_revocations(self.stop.clone()),
         ));
         let forgetting = absent::keep_forgetting(self.store.clone());
-        let stop = self.stop.clone();
-        self.tracker
-            .spawn(tasks.named("absent holders", async move {
-                stop.run_until_cancelled(forgetting).await;
-            }));
+        self.spawn_until_stop(tasks, "absent holders", forgetting);
         if self.config.bootstrap.hds_enabled {
             self.tracker.spawn(tasks.named(
                 "health discovery",
@@ -122,23 +127,16 @@ impl Node {
         connections: Arc<ConnectionLimiter>,
         interval: Duration,
     ) {
-        let cluster = self.cluster.clone();
-        let proxies = proxies.clone();
-        let instance = self.agreement.instance().to_owned();
         let rebalancer = Arc::new(Rebalancer {
-            cluster,
+            cluster: self.cluster.clone(),
             store: self.store.clone(),
             agreement: self.agreement.clone(),
-            proxies,
+            proxies: proxies.clone(),
             connections,
             readiness: diagnostics.readiness.subscribe(),
-            instance,
         });
-        let stop = self.stop.clone();
-        self.tracker
-            .spawn(diagnostics.debug.tasks.named("rebalancing", async move {
-                stop.run_until_cancelled(rebalancer.run(interval)).await;
-            }));
+        let rebalancing = rebalancer.run(interval);
+        self.spawn_until_stop(&diagnostics.debug.tasks, "rebalancing", rebalancing);
     }
 
     /// Every node writes its own backups and answers checks, also while it waits for its cluster.
@@ -175,7 +173,7 @@ impl Node {
             self.cloud_failures.clone(),
             outside.reload_error.clone(),
         );
-        diagnostics.reporting(reporter.clone());
+        diagnostics.reporter.set(reporter.clone()).ok();
         reporter
     }
 
@@ -265,10 +263,7 @@ impl Node {
                 self.agreement.current(),
                 self.cloud_failures.clone(),
             );
-            let stop = self.stop.clone();
-            self.tracker.spawn(tasks.named("Route 53", async move {
-                stop.run_until_cancelled(records).await;
-            }));
+            self.spawn_until_stop(tasks, "Route 53", records);
         }
         let instances = Instances(self.store.clone());
         self.tracker.spawn(tasks.named(

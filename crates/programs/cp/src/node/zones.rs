@@ -165,28 +165,21 @@ impl Node {
         admin: Arc<EnvoyAdmin>,
     ) -> Result<()> {
         let c = &self.config;
+        let tasks = &diagnostics.debug.tasks;
         let metrics = diagnostics.kds_metrics.clone();
         let is_global = c.mode == Mode::Global;
         let options = self.sync_options(
             Arc::new(move |zone, event| metrics.observe(is_global, zone, event)),
             Some(admin.clone()),
         );
-        let history = self
-            .stop
-            .clone()
-            .run_until_cancelled_owned(ikada_kds::keep_history(
-                options.store.clone(),
-                options.cluster.clone(),
-            ));
-        self.tracker
-            .spawn(diagnostics.debug.tasks.named("history of the log", history));
+        let history = ikada_kds::keep_history(options.store.clone(), options.cluster.clone());
+        self.spawn_until_stop(tasks, "history of the log", history);
         if !is_global {
             let dialing = self.watched(c.multizone.dialing.clone(), |c| {
                 Some(c.multizone.dialing.clone())
             });
             let link = ikada_kds::run_zone(options, c.zone.clone(), dialing, self.stop.clone());
-            self.tracker
-                .spawn(diagnostics.debug.tasks.named("link to the global", link));
+            self.tracker.spawn(tasks.named("link to the global", link));
         } else if let Some((listener, server)) = listener.zip(c.multizone.server.as_ref()) {
             let global = self.take_zones(listener, server, options, outside, diagnostics)?;
             if let EnvoyAdmin::Global(_, rollouts) = &*admin {
@@ -194,16 +187,7 @@ impl Node {
             }
         }
         if let EnvoyAdmin::Zone(.., rollouts) = &*admin {
-            let followed = self
-                .stop
-                .clone()
-                .run_until_cancelled_owned(rollouts.clone().follow());
-            self.tracker.spawn(
-                diagnostics
-                    .debug
-                    .tasks
-                    .named("revisions of the global", followed),
-            );
+            self.spawn_until_stop(tasks, "revisions of the global", rollouts.clone().follow());
         }
         Ok(())
     }
@@ -310,11 +294,9 @@ impl Node {
         let tokens = self.watched(zone_tokens(&self.config, server), |c| {
             Some(zone_tokens(c, c.multizone.server.as_ref()?))
         });
-        let identity = server
-            .tls_rules
-            .as_ref()
-            .map(|_| outside.certificates.of(server.tls.as_ref()))
-            .transpose()?;
+        let (identity, tls) = outside
+            .certificates
+            .optional_tls(server.tls_rules.as_ref(), server.tls.as_ref())?;
         let store = self.store.clone();
         let global = Global::new(
             options,
@@ -334,11 +316,6 @@ impl Node {
             ),
         );
 
-        let tls = identity
-            .as_ref()
-            .zip(server.tls_rules.as_ref())
-            .map(|(identity, rules)| identity.server(rules))
-            .transpose()?;
         let limiter = ConnectionLimiter::new(outside.connections / 2, None);
         let limit_setting = "no setting: a zone needs one";
         let service = global.clone();

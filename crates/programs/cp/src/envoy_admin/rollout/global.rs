@@ -4,6 +4,7 @@ use super::{Answer, OPERATION, Question};
 use crate::envoy_admin::{
     RemoteEnvoys,
     error::AdminError,
+    global::zone_insight,
     wire::{AdminRequest, Forwarded},
 };
 use async_trait::async_trait;
@@ -248,10 +249,7 @@ impl GlobalRollouts {
         let mut calls = JoinSet::new();
         for zone in world.list(Kind::Zone) {
             let name = zone.name().to_owned();
-            let insight = world
-                .find(Kind::ZoneInsight, "", &name)
-                .map(|insight| insight.spec.parsed())
-                .unwrap_or_default();
+            let insight = zone_insight(&world, &name);
             if insight["sync"]["protocol"] == "kuma" {
                 rollout.zones.push(without_proxies(
                     &name,
@@ -324,12 +322,7 @@ impl RolloutSource for GlobalRollouts {
         zone: &str,
         last: Option<usize>,
     ) -> Result<PropagationReport, PropagationError> {
-        let insight = self
-            .store
-            .world()
-            .find(Kind::ZoneInsight, "", zone)
-            .map(|insight| insight.spec.parsed())
-            .unwrap_or_default();
+        let insight = zone_insight(&self.store.world(), zone);
         if insight["sync"]["protocol"] == "kuma" {
             return Err(PropagationError::KumaZone);
         }

@@ -1,7 +1,7 @@
 //! Turns away the sidecars of other clusters. They would obey a rejection, or take the
 //! configuration of an empty mesh. This answer is an outage for them instead.
 
-use crate::listen::{Reply, reply};
+use crate::listen::{Reply, text_reply};
 use http::{HeaderMap, StatusCode, header::AUTHORIZATION};
 use ikada_api_types::incarnation::{self, Incarnation};
 use ikada_cluster::ClusterNode;
@@ -37,6 +37,5 @@ pub(super) async fn answer(
         cluster = named.cluster,
         "turned away a proxy of another cluster"
     );
-    let text = "text/plain; charset=utf-8";
-    Some(reply(StatusCode::MISDIRECTED_REQUEST, text, reason))
+    Some(text_reply(StatusCode::MISDIRECTED_REQUEST, reason))
 }
