@@ -213,10 +213,6 @@ fn write_report(args: &Convert, report: &impl serde::Serialize) -> Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn report(text: &str) {
-    output::note(format_args!("{}\n", output::shown(text)));
-}
-
 /// A conversion, and how to print it.
 struct Conversion {
     plan: Plan,
@@ -356,13 +352,15 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         kubernetes,
     } = conversion;
     write_report(args, &plan)?;
-    report(&if args.full {
+    output::note_line(&if args.full {
         format!("{plan:#}")
     } else {
         plan.to_string()
     });
     let Some(impact) = impact else {
-        report("Nothing was compared, so it is unknown whether the traffic stays the same.");
+        output::note_line(
+            "Nothing was compared, so it is unknown whether the traffic stays the same.",
+        );
         return Ok(());
     };
     if plan.deleted.is_empty() {
@@ -372,14 +370,14 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         }
         return Ok(());
     }
-    report(&impact_text(&impact, args.full)?);
+    output::note_line(&impact_text(&impact, args.full)?);
     if !args.applies() {
         let how = if kubernetes.is_some() {
             "Apply the new policies with kubectl, then delete the old ones"
         } else {
             "Add --apply to make this change"
         };
-        report(&format!("Nothing was written. {how}."));
+        output::note_line(&format!("Nothing was written. {how}."));
         return Ok(());
     }
     ensure_harmless(&impact, args)?;

@@ -17,7 +17,6 @@ use clap::Args;
 use ikada_api_types::batch::{BatchRequest, ResourceId};
 use ikada_cli::Pairs;
 use ikada_model::{Key, Kind};
-use reqwest::Method;
 
 const EXAMPLES: &str = "The resources of files are deleted together, or none of them is.
 On a terminal, deleting a mesh first shows what it holds, and asks.
@@ -126,12 +125,7 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
         let all = gather(Some(root), &args.file, &args.vars, &args.mesh).await?;
         let all = all
             .iter()
-            .map(|r| {
-                (
-                    Key::new(r.kind, &r.mesh, &r.name),
-                    item(r.kind, &r.mesh, &r.name),
-                )
-            })
+            .map(|r| (r.key(), item(r.kind, &r.mesh, &r.name)))
             .collect();
         return args.together(&Client::new(root)?, all).await;
     };
@@ -148,7 +142,7 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     if needs_batch || (shows_contents && batch::is_supported(&client).await?) {
         return args.together(&client, vec![(key, path)]).await;
     }
-    let answer = client.call(Method::DELETE, &path, None).await?;
+    let answer = client.delete(&path).await?;
     if answer.is_absent() {
         return args.missing(&client, &key, &[]).await;
     }

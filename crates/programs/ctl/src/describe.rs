@@ -90,13 +90,11 @@ async fn changes(client: &Client, kind: Kind, resource: &Envelope) -> Result<Str
             .unwrap_or_default()
     });
     let page: HistoryPage = client
-        .get(&format!(
+        .read(&format!(
             "/_history?size={LISTED}&content=false&type={kind}{}",
             filters.concat()
         ))
-        .await?
-        .ok()?
-        .decode()?;
+        .await?;
     Ok(if page.items.is_empty() {
         String::new()
     } else {
@@ -105,11 +103,8 @@ async fn changes(client: &Client, kind: Kind, resource: &Envelope) -> Result<Str
 }
 
 async fn connection(client: &Client, path: &str) -> Result<String> {
-    let overview: ikada_api_types::overview::Overview = client
-        .get(&format!("{path}/_overview"))
-        .await?
-        .ok()?
-        .decode()?;
+    let overview: ikada_api_types::overview::Overview =
+        client.read(&format!("{path}/_overview")).await?;
     let state = if overview.insight.is_online() {
         "A stream is open."
     } else {
@@ -170,19 +165,15 @@ pub async fn run(root: &Root, args: &Describe) -> Result<()> {
     if can_be_idle(kind) {
         section(&mut out, "Warnings", warnings(&client, &path).await)?;
     }
-    if kind.is_target_ref_policy() {
-        section(
-            &mut out,
-            "Proxies",
-            proxies(&client, &format!("{path}/_resources/dataplanes")).await,
-        )?;
-    }
-    if kind == Kind::MeshService {
-        section(
-            &mut out,
-            "Proxies",
-            proxies(&client, &format!("{path}/_dataplanes")).await,
-        )?;
+    let selected = match kind {
+        Kind::MeshService => Some("_dataplanes"),
+        _ => kind
+            .is_target_ref_policy()
+            .then_some("_resources/dataplanes"),
+    };
+    if let Some(list) = selected {
+        let names = proxies(&client, &format!("{path}/{list}")).await;
+        section(&mut out, "Proxies", names)?;
     }
     if matches!(
         kind,

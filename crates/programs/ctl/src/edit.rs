@@ -15,7 +15,7 @@ use crate::base::{
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use ikada_api_types::batch::{BatchRequest, Precondition};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::Value;
 use std::{
     fs,
@@ -190,7 +190,7 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
                 .post("/_batch", &dry_run_batch(edited, etag.clone())?)
                 .await
         } else {
-            conditional.call(Method::PUT, &path, Some(&edited)).await
+            conditional.put(&path, &edited).await
         };
         let answer = match sent {
             Ok(answer) if answer.status == StatusCode::PRECONDITION_FAILED => {

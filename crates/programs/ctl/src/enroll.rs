@@ -243,6 +243,6 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         "Run `{command} TOKEN` as root on the machine. The token is a secret, is valid for \
          {valid_for}, and has the id {id}."
     );
-    output::note(format_args!("{}\n", output::shown(&advice)));
+    output::note_line(&advice);
     output::line(&token)
 }

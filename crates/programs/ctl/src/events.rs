@@ -5,12 +5,12 @@ use crate::base::{
     batch,
     client::{Client, encode},
     names, output, table,
+    typed::print_report,
 };
 use anyhow::bail;
 use clap::{Args, builder::PossibleValuesParser};
 use ikada_api_types::events::{Event, EventKind, MissingEvents, Timeline};
 use ikada_model::{Kind, Timestamp};
-use reqwest::Method;
 use std::{collections::HashSet, time::Duration};
 
 /// The time between two requests of `--follow`.
@@ -76,7 +76,7 @@ async fn fetch(client: &Client, args: &Events, size: u32) -> anyhow::Result<Time
         .flat_map(|(name, value)| [format!("&{name}="), encode(value)])
         .collect();
     let path = format!("/_events?size={size}{query}");
-    batch::call(client, Method::GET, &path, None).await
+    batch::get(client, &path).await
 }
 
 fn whole_seconds(time: Timestamp) -> String {
@@ -123,7 +123,7 @@ async fn require_filters_exist(client: &Client, args: &Events) -> anyhow::Result
         return Ok(());
     };
     let path = format!("/_events?size=1&zone={}", encode(zone));
-    let any: Timeline = batch::call(client, Method::GET, &path, None).await?;
+    let any: Timeline = batch::get(client, &path).await?;
     let stored = crate::base::client::item(Kind::Zone, "", zone);
     if any.items.is_empty() && client.get(&stored).await?.status == reqwest::StatusCode::NOT_FOUND {
         bail!(
@@ -243,18 +243,12 @@ pub async fn run(root: &Root, args: &Events) -> anyhow::Result<()> {
     if args.follow {
         return follow(&client, args, timeline).await;
     }
-    match args.output {
-        Format::Json => output::line(&output::pretty_json(&serde_json::to_string(&timeline)?))?,
-        Format::Yaml => output::write(output::yaml(&serde_json::to_value(&timeline)?)?.as_bytes())?,
-        Format::Table => {
-            let rows: Vec<_> = timeline.items.iter().rev().map(row).collect();
-            output::write(table::render(&HEADER, &rows).as_bytes())?;
-            if timeline.truncated {
-                output::note(format_args!(
-                    "There are older events: raise --limit, or add a filter.\n"
-                ));
-            }
-        }
+    print_report(args.output, &timeline, |timeline| {
+        let rows: Vec<_> = timeline.items.iter().rev().map(row).collect();
+        table::render(&HEADER, &rows)
+    })?;
+    if args.output == Format::Table && timeline.truncated {
+        output::note_line("There are older events: raise --limit, or add a filter.");
     }
     for missing in &timeline.missing {
         output::warn(&missing.message);

@@ -9,7 +9,7 @@ use crate::base::{
     selector::Selector,
     server_config::ServerConfig,
 };
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
 use ikada_admission::import::is_copied;
 use ikada_model::{Kind, Labels, labels, mesh::make_behaviour_explicit};
@@ -80,15 +80,7 @@ fn portable(kind: Kind, resource: Value) -> Value {
 /// A list cannot be read. Nothing is printed then.
 pub async fn run(root: &Root, args: &Export) -> Result<()> {
     let client = Client::new(root)?;
-    let mut meshes = inventory::meshes(&client).await?;
-    if let Some(mesh) = &args.mesh {
-        ensure!(
-            meshes.contains(mesh),
-            "there is no mesh {mesh:?}{}",
-            ikada_model::spelling::suggestion(mesh, &meshes)
-        );
-        meshes.retain(|name| name == mesh);
-    }
+    let meshes = inventory::chosen_meshes(&client, args.mesh.as_ref()).await?;
     let config: ServerConfig = client.get("/config").await?.ok()?.decode_leniently()?;
     let synced = if config.is_global() { "zone" } else { "global" };
     let is_wanted = |kind: &Kind| {

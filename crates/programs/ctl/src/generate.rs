@@ -78,19 +78,13 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
                 scope: scope.clone(),
                 renew_for: renewable.then_some(life.valid_for.as_secs()),
             };
-            token(
-                root,
-                life,
-                "/tokens/zone",
-                ZoneTokenRequest {
-                    zone: zone.clone(),
-                    scope: Some(scope),
-                    renewable: *renewable,
-                    valid_for: valid_for(life),
-                },
-                &claims,
-            )
-            .await
+            let body = ZoneTokenRequest {
+                zone: zone.clone(),
+                scope: Some(scope),
+                renewable: *renewable,
+                valid_for: valid_for(life),
+            };
+            token(root, life, "/tokens/zone", body, &claims).await
         }
         What::UserToken { name, group, life } => {
             group
@@ -102,18 +96,12 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
                 name: name.clone(),
                 groups: group.clone(),
             };
-            token(
-                root,
-                life,
-                "/tokens/user",
-                UserTokenRequest {
-                    name: name.clone(),
-                    groups: group,
-                    valid_for: valid_for(life),
-                },
-                &claims,
-            )
-            .await
+            let body = UserTokenRequest {
+                name: name.clone(),
+                groups: group,
+                valid_for: valid_for(life),
+            };
+            token(root, life, "/tokens/user", body, &claims).await
         }
         What::SigningKey { format } => {
             let pem = generate_signing_key()?;

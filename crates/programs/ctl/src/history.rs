@@ -13,7 +13,6 @@ use ikada_api_types::{
     history::{HistoryEntry, HistoryPage, HistorySource},
 };
 use ikada_model::{Key, Kind};
-use reqwest::Method;
 use serde_json::Value;
 
 /// `history`.
@@ -141,13 +140,8 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
     let kind = args.kind.as_deref().map(client::kind).transpose()?;
     if let (Some(kind), Some(name), Some(revision)) = (kind, &args.name, args.revision) {
         // Kuma would ignore the parameter and return the current version.
-        batch::call::<HistoryPage>(
-            &client,
-            Method::GET,
-            &format!("/_history?size=1&type={kind}&name={}", encode(name)),
-            None,
-        )
-        .await?;
+        let probe = format!("/_history?size=1&type={kind}&name={}", encode(name));
+        batch::get::<HistoryPage>(&client, &probe).await?;
         let path = format!(
             "{}?revision={revision}",
             client::item(kind, &args.mesh, name)
@@ -173,7 +167,7 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
         !is_table,
         filters.concat()
     );
-    let page: HistoryPage = batch::call(&client, Method::GET, &path, None).await?;
+    let page: HistoryPage = batch::get(&client, &path).await?;
     // A deleted mesh or resource still has its history.
     if page.items.is_empty() && args.before.is_none() {
         if let Some(mesh) = &mesh {

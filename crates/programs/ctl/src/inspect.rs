@@ -41,6 +41,13 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
     let client = &Client::new(root)?;
     let now = OffsetDateTime::now_utc();
     let overview = |kind: Kind| format!("{}/_overview", collection(kind, ""));
+    let zone_proxies = async |kind: Kind, format: Format| {
+        let table =
+            |items: &[Overview], offline: &OfflineZones| zones::proxies(items, offline, now);
+        let path = overview(kind);
+        show_proxies(client, &path, "/_zone-proxy-health", format, table).await
+    };
+
     let shown = match &args.what {
         Inspected::Dataplanes {
             mesh,
@@ -77,11 +84,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
             let proxy = locate_existing(client, Kind::Dataplane, mesh, name).await?;
             match part {
                 Aspect::Policies => {
-                    let reply = client
-                        .get(&format!("{proxy}/policies"))
-                        .await?
-                        .ok()?
-                        .decode()?;
+                    let reply = client.read(&format!("{proxy}/policies")).await?;
                     dataplane::kinds(&reply).for_each(crate::base::effect::warn_if_inert);
                     if dataplane::limits_outbound(&reply) {
                         crate::base::effect::warn_of_outbound_limits();
@@ -98,22 +101,9 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
                 Aspect::Stats => raw(client, &format!("{proxy}/stats")).await,
                 Aspect::Clusters => raw(client, &format!("{proxy}/clusters")).await,
                 Aspect::Loaded => {
-                    let loaded = client
-                        .get(&format!("{proxy}/_loaded"))
-                        .await?
-                        .ok()?
-                        .decode()?;
-                    output::write(
-                        loaded::outbounds(
-                            &client
-                                .get(&format!("{proxy}/_ports"))
-                                .await?
-                                .ok()?
-                                .decode()?,
-                            &loaded,
-                        )
-                        .as_bytes(),
-                    )
+                    let loaded = client.read(&format!("{proxy}/_loaded")).await?;
+                    let ports = client.read(&format!("{proxy}/_ports")).await?;
+                    output::write(loaded::outbounds(&ports, &loaded).as_bytes())
                 }
                 Aspect::Config => {
                     let include: String = include
@@ -160,26 +150,8 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
                 ExitCode::SUCCESS
             });
         }
-        Inspected::Zoneingresses(o) => {
-            show_proxies(
-                client,
-                &overview(Kind::ZoneIngress),
-                "/_zone-proxy-health",
-                o.output,
-                |items, offline| zones::proxies(items, offline, now),
-            )
-            .await
-        }
-        Inspected::Zoneegresses(o) => {
-            show_proxies(
-                client,
-                &overview(Kind::ZoneEgress),
-                "/_zone-proxy-health",
-                o.output,
-                |items, offline| zones::proxies(items, offline, now),
-            )
-            .await
-        }
+        Inspected::Zoneingresses(o) => zone_proxies(Kind::ZoneIngress, o.output).await,
+        Inspected::Zoneegresses(o) => zone_proxies(Kind::ZoneEgress, o.output).await,
         Inspected::Zoneingress(proxy) => zone_proxy(client, Kind::ZoneIngress, proxy).await,
         Inspected::Zoneegress(proxy) => zone_proxy(client, Kind::ZoneEgress, proxy).await,
         Inspected::Propagation {
@@ -234,12 +206,6 @@ async fn zone_proxy(client: &Client, kind: Kind, proxy: &ZoneProxy) -> anyhow::R
         ZonePart::Stats => "stats".to_owned(),
         ZonePart::Clusters => "clusters".to_owned(),
     };
-    raw(
-        client,
-        &format!(
-            "{}/{what}",
-            locate_existing(client, kind, "", &proxy.name).await?
-        ),
-    )
-    .await
+    let path = locate_existing(client, kind, "", &proxy.name).await?;
+    raw(client, &format!("{path}/{what}")).await
 }

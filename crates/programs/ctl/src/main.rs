@@ -59,10 +59,7 @@ fn main() -> ExitCode {
     match runtime.block_on(run(cli)) {
         Ok(code) => code,
         Err(e) => {
-            output::note(format_args!(
-                "Error: {}\n",
-                output::shown(&format!("{e:#}"))
-            ));
+            output::note_line(&format!("Error: {e:#}"));
             if e.is::<NotConfirmed>() {
                 ExitCode::from(exit::UNKNOWN)
             } else {

@@ -24,7 +24,7 @@ use ikada_api_types::{
 };
 use ikada_model::{JsonExt, Key, Kind};
 use ikada_pki::token::{KeyScope, RevocationEntry, Revocations, unverified_claims};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{io::Read, path::PathBuf};
@@ -144,7 +144,7 @@ async fn list(client: &Client) -> Result<Vec<Row>> {
         state,
     };
     let mut rows = Vec::new();
-    match batch::call::<Value>(client, Method::GET, "/cluster/join-tokens", None).await {
+    match batch::get::<Value>(client, "/cluster/join-tokens").await {
         Ok(all) => rows.extend(
             typed::decode::<JoinTokens>(&all)?
                 .items
@@ -294,13 +294,7 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
         What::List(output) => {
             let cells = |row: &Row| {
                 [&row.kind, &row.mesh, &row.id, &row.state]
-                    .map(|cell| {
-                        if cell.is_empty() {
-                            "-".into()
-                        } else {
-                            cell.clone()
-                        }
-                    })
+                    .map(|cell| table::or_dash(cell))
                     .to_vec()
             };
             let show = |rows: &Vec<Row>| {
@@ -352,14 +346,8 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
         if consent.dry_run {
             return report_dry_run(&describe_revocation(&client, &id).await?);
         }
-        client
-            .call(
-                Method::DELETE,
-                &format!("/cluster/join-tokens/{}", encode(&id)),
-                None,
-            )
-            .await?
-            .ok()?;
+        let path = format!("/cluster/join-tokens/{}", encode(&id));
+        client.delete(&path).await?.ok()?;
         return output::line(&format!("revoked join token {id}"));
     };
     if file.is_some() {

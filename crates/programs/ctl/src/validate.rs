@@ -56,7 +56,7 @@ fn world_of<'a>(resources: impl Iterator<Item = &'a PreparedResource>) -> Result
     let mut world = World::empty();
     for resource in resources {
         let decoded = decode::decode(resource.kind, &resource.body)?;
-        let key = Key::new(resource.kind, &resource.mesh, &resource.name);
+        let key = resource.key();
         world = world.with_resource(Resource::new(key, decoded.spec).with_labels(decoded.labels));
     }
     Ok(world)
@@ -116,7 +116,7 @@ pub async fn run(args: &Validate) -> Result<()> {
     let mut failed = 0;
     let mut warned = BTreeSet::new();
     for resource in &resources {
-        let key = Key::new(resource.kind, &resource.mesh, &resource.name);
+        let key = resource.key();
         let mut problems = admit(&key, resource, &secrets)?;
         if !seen.insert(key.clone()) {
             problems
@@ -130,10 +130,7 @@ pub async fn run(args: &Validate) -> Result<()> {
         }
 
         for error in &problems.errors {
-            output::note(format_args!(
-                "{}\n",
-                output::shown(&format!("{key}: {error}"))
-            ));
+            output::note_line(&format!("{key}: {error}"));
         }
         for warning in &problems.warnings {
             output::warn(&format!("{key}: {warning}"));

@@ -25,16 +25,7 @@ pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
         )
         .as_bytes(),
     )?;
-    let index = match Client::new(root) {
-        Ok(client) => match client.get("/").await {
-            Ok(answer) => answer
-                .ok()
-                .and_then(|a| Ok((a.decode_leniently::<ServerInfo>()?, a.body))),
-            Err(e) => Err(e),
-        },
-        Err(e) => Err(e),
-    };
-    match index {
+    match server_info(root).await {
         Ok((_, body)) if args.detailed => {
             output::line(&format!("Server: {}", output::pretty_json(body.trim())))
         }
@@ -44,11 +35,14 @@ pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
             output::line(&format!("Server: {product} {version}"))
         }
         Err(e) => {
-            output::note(format_args!(
-                "Unable to connect to control plane: {}\n",
-                output::shown(&format!("{e:#}"))
-            ));
+            output::note_line(&format!("Unable to connect to control plane: {e:#}"));
             Ok(())
         }
     }
+}
+
+/// What the control plane says about itself, decoded and as it was sent.
+async fn server_info(root: &Root) -> anyhow::Result<(ServerInfo, String)> {
+    let answer = Client::new(root)?.get("/").await?.ok()?;
+    Ok((answer.decode_leniently()?, answer.body))
 }

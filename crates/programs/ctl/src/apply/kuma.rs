@@ -9,7 +9,7 @@ use crate::base::{
 };
 use anyhow::{Result, anyhow};
 use ikada_api_types::batch::{BatchResult, ItemOutcome, ResourceId};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use std::collections::BTreeMap;
 
 fn subject(resource: &PreparedResource) -> String {
@@ -68,9 +68,7 @@ pub async fn write_one_by_one(client: &Client, resources: &[PreparedResource]) -
 
 async fn write(client: &Client, resource: &PreparedResource) -> Result<()> {
     let path = item(resource.kind, &resource.mesh, &resource.name);
-    let answer = client
-        .call(Method::PUT, &path, Some(&resource.body))
-        .await?;
+    let answer = client.put(&path, &resource.body).await?;
     let answer = answer
         .ok()
         .map_err(|e| anyhow!("{}: failed server side: {e:#}", subject(resource)))?;

@@ -332,10 +332,7 @@ pub async fn gather(
         }
     }
     if !skipped.is_empty() {
-        output::note(format_args!(
-            "{}\n",
-            output::shown(&objects::skipped_note(&skipped))
-        ));
+        output::note_line(&objects::skipped_note(&skipped));
     }
     if failed {
         bail!("failed to validate some resources");

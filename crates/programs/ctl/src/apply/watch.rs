@@ -60,7 +60,7 @@ fn progress(last: &WatchedWrite, now: &WatchedWrite) -> Result<()> {
         }
     }
     if now.summary != last.summary && !now.state.is_final() {
-        output::note(format_args!("{}\n", output::shown(&now.summary)));
+        output::note_line(&now.summary);
     }
     Ok(())
 }

@@ -76,13 +76,18 @@ pub async fn is_supported(client: &Client) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// The call fails, or the control plane does not have the endpoint.
-pub async fn call<T: DeserializeOwned>(
+pub async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result<T> {
+    decode(client, path, client.get(path).await?)
+}
+
+/// As [`get`], for a POST.
+pub async fn post<T: DeserializeOwned>(
     client: &Client,
-    method: Method,
     path: &str,
-    body: Option<&Value>,
+    body: &Value,
 ) -> anyhow::Result<T> {
-    decode(client, path, client.call(method, path, body).await?)
+    let answer = client.call(Method::POST, path, Some(body)).await?;
+    decode(client, path, answer)
 }
 
 fn decode<T: DeserializeOwned>(client: &Client, path: &str, answer: Answer) -> anyhow::Result<T> {
@@ -106,7 +111,7 @@ async fn binding_preview(
 
     let mut body = serde_json::to_value(request)?;
     body["dryRun"] = true.into();
-    let preview: BatchResult = call(client, Method::POST, path, Some(&body)).await?;
+    let preview: BatchResult = post(client, path, &body).await?;
     match (&flags.preview_id, &preview.preview_id) {
         (Some(wanted), Some(id)) if wanted != id && preview.has_changes() => {
             confirmed::refuse_outdated(&preview)
@@ -170,7 +175,7 @@ pub async fn send(
     let mut body = serde_json::to_value(request)?;
     body["dryRun"] = consent.dry_run.into();
     let Some(preview) = binding_preview(client, path, request, consent, flags).await? else {
-        return call(client, Method::POST, path, Some(&body)).await;
+        return post(client, path, &body).await;
     };
 
     let consent = with_flags(consent, flags);
@@ -230,7 +235,7 @@ pub async fn write(
 /// Checks that the control plane can follow a rollout, and returns its revision before the write.
 async fn prepare_wait(client: &Client) -> anyhow::Result<Option<u64>> {
     const PATH: &str = "/_rollout?revision=0";
-    let answer = client.call(Method::GET, PATH, None).await?;
+    let answer = client.get(PATH).await?;
     let revision = answer.revision;
     let rollout: Rollout = decode(client, PATH, answer)?;
 

@@ -293,10 +293,7 @@ impl Client {
         path: &str,
         body: Option<&Value>,
     ) -> anyhow::Result<Answer> {
-        let mut request = self.request(method, path);
-        if let Some(body) = body {
-            request = request.json(body);
-        }
+        let request = self.request(method, path, body);
         self.answer(request.send().await.map_err(|e| self.unreachable(e))?)
             .await
     }
@@ -306,7 +303,7 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call), and every status that is no success.
     pub async fn stream(&self, path: &str) -> anyhow::Result<reqwest::Response> {
-        self.open(self.request(Method::GET, path), Duration::ZERO)
+        self.open(self.request(Method::GET, path, None), Duration::ZERO)
             .await
     }
 
@@ -321,16 +318,7 @@ impl Client {
         body: Option<&Value>,
         longer: Duration,
     ) -> anyhow::Result<reqwest::Response> {
-        let request = self.request(method, path);
-        self.open(
-            if let Some(body) = body {
-                request.json(body)
-            } else {
-                request
-            },
-            longer,
-        )
-        .await
+        self.open(self.request(method, path, body), longer).await
     }
 
     async fn open(
@@ -361,7 +349,7 @@ impl Client {
         )
     }
 
-    fn request(&self, method: Method, path: &str) -> reqwest::RequestBuilder {
+    fn request(&self, method: Method, path: &str, body: Option<&Value>) -> reqwest::RequestBuilder {
         let base = if self.api.url.starts_with("unix:") {
             "http://localhost"
         } else {
@@ -377,6 +365,9 @@ impl Client {
         if self.api.auth_type == "tokens" {
             let token = self.api.auth_conf.get("token").map_or("", String::as_str);
             request = request.header("authorization", format!("Bearer {token}"));
+        }
+        if let Some(body) = body {
+            request = request.json(body);
         }
         request
     }
@@ -459,6 +450,14 @@ impl Client {
     /// As [`call`](Self::call).
     pub async fn get(&self, path: &str) -> anyhow::Result<Answer> {
         self.call(Method::GET, path, None).await
+    }
+
+    pub async fn put(&self, path: &str, body: &Value) -> anyhow::Result<Answer> {
+        self.call(Method::PUT, path, Some(body)).await
+    }
+
+    pub async fn delete(&self, path: &str) -> anyhow::Result<Answer> {
+        self.call(Method::DELETE, path, None).await
     }
 }
 

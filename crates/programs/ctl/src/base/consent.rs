@@ -8,7 +8,6 @@ use super::{args::Format, output, typed};
 use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
-use serde_json::Value;
 use std::io::{IsTerminal, stdin};
 
 /// The last line of a dry run.
@@ -76,7 +75,7 @@ pub fn report_dry_run_as(format: Format, effect: &str) -> Result<()> {
         dry_run: true,
         effect,
     };
-    typed::print(format, &serde_json::to_value(report)?, |_: &Value| {
+    typed::print_as_value(format, &report, |_| {
         format!("{effect}\n{NOTHING_CHANGED}\n")
     })
 }

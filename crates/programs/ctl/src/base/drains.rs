@@ -8,7 +8,7 @@ use ikada_api_types::{
     batch::BatchRequest,
     explain::{AffectedProxy, Drain, Impact, Preview, PreviewRequest},
 };
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use std::{collections::BTreeMap, time::Duration};
 
 /// A write waits at most this long for its warning.
@@ -59,11 +59,7 @@ impl Forecast {
             ..PreviewRequest::default()
         };
         let ask = async {
-            let body = serde_json::to_value(request).ok()?;
-            let answer = client
-                .call(Method::POST, "/_preview", Some(&body))
-                .await
-                .ok()?;
+            let answer = client.post("/_preview", &request).await.ok()?;
             // Kuma does not know the question.
             if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) {
                 return Some(Impact::default());

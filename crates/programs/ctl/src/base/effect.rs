@@ -19,7 +19,7 @@ pub fn can_be_idle(kind: Kind) -> bool {
 
 /// Asks the control plane for the effect of the resource at a path.
 pub async fn effect(client: &Client, path: &str) -> anyhow::Result<Effect> {
-    client.get(&format!("{path}/_effect")).await?.ok()?.decode()
+    client.read(&format!("{path}/_effect")).await
 }
 
 /// Splits the header `Ikada-Warning` into the warnings that hold for good and those that a later

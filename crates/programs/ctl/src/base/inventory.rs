@@ -6,7 +6,7 @@ use crate::base::{
     pages::all_items,
 };
 use anyhow::{Context, Result, bail, ensure};
-use ikada_model::Kind;
+use ikada_model::{Kind, spelling::suggestion};
 use reqwest::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
@@ -84,6 +84,16 @@ pub async fn meshes(client: &Client) -> Result<Vec<String>> {
         )
     })?;
     Ok(all.iter().map(|mesh| meta(mesh).name).collect())
+}
+
+/// The mesh that `--mesh` names, which has to exist, or else all meshes.
+pub async fn chosen_meshes(client: &Client, only: Option<&String>) -> Result<Vec<String>> {
+    let all = meshes(client).await?;
+    match only {
+        Some(mesh) if all.contains(mesh) => Ok(vec![mesh.clone()]),
+        Some(mesh) => bail!("there is no mesh {mesh:?}{}", suggestion(mesh, &all)),
+        None => Ok(all),
+    }
 }
 
 /// The resources of a kind in these meshes, or all of a kind outside of meshes. `None` if the

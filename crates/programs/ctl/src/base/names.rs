@@ -64,25 +64,18 @@ fn choices(found: &[ResourceMeta]) -> String {
 
 impl<'a> QualifiedName<'a> {
     fn parse(text: &'a str) -> Option<Self> {
-        match *text.split('/').collect::<Vec<_>>() {
-            ref parts if parts.contains(&"") => None,
-            [name] => Some(QualifiedName {
-                zone: None,
-                namespace: None,
-                name,
-            }),
-            [zone, name] => Some(QualifiedName {
-                zone: Some(zone),
-                namespace: None,
-                name,
-            }),
-            [zone, namespace, name] => Some(QualifiedName {
-                zone: Some(zone),
-                namespace: Some(namespace),
-                name,
-            }),
-            _ => None,
-        }
+        let (zone, namespace, name) = match *text.split('/').collect::<Vec<_>>() {
+            ref parts if parts.contains(&"") => return None,
+            [name] => (None, None, name),
+            [zone, name] => (Some(zone), None, name),
+            [zone, namespace, name] => (Some(zone), Some(namespace), name),
+            _ => return None,
+        };
+        Some(QualifiedName {
+            zone,
+            namespace,
+            name,
+        })
     }
 
     /// Reads the name as `NAME.NAMESPACE`.

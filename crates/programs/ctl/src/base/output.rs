@@ -210,6 +210,11 @@ pub fn resource_yaml(resource: &Value) -> anyhow::Result<String> {
     Ok(text)
 }
 
+/// Writes a line to standard error, with its control characters escaped.
+pub fn note_line(text: &str) {
+    note(format_args!("{}\n", shown(text)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,6 @@ use ikada_api_types::explain::{
     Verdict,
 };
 use ikada_api_types::{findings::PreviewFindings, unreachable::UnreachableCall};
-use reqwest::Method;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -23,7 +22,7 @@ const VALUE_WIDTH: usize = 100;
 /// The call fails, or the control plane would reject the change.
 pub async fn preview(client: &Client, request: &PreviewRequest) -> anyhow::Result<Preview> {
     let body = serde_json::to_value(request)?;
-    batch::call(client, Method::POST, "/_preview", Some(&body)).await
+    batch::post(client, "/_preview", &body).await
 }
 
 /// Removes the keys from an impact, because the output often goes into the log of a CI job.

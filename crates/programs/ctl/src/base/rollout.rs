@@ -1,7 +1,7 @@
 //! `--wait`: follows the rollout of a write until the proxies have it.
 
 use crate::base::{
-    batch::{call, counted},
+    batch::{counted, get},
     client::{Client, encode},
     names::locate,
     output::{self, warn},
@@ -17,10 +17,8 @@ use ikada_api_types::{
 use ikada_model::Kind;
 use ikada_net::backoff::Backoff;
 use ikada_world::versions::is_versioned_kind;
-use reqwest::Method;
 use std::{
     collections::BTreeSet,
-    fmt,
     time::{Duration, Instant},
 };
 
@@ -39,14 +37,9 @@ const MAX_MESHES: usize = 16;
 const MAX_RESOURCES: usize = 16;
 
 /// The context of an error for a change that lacks a confirmation. The program then exits with 3.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the change is not confirmed")]
 pub struct NotConfirmed;
-
-impl fmt::Display for NotConfirmed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the change is not confirmed")
-    }
-}
 
 /// The meshes of a write. It is `None` if the write may affect any.
 fn meshes_of(result: &BatchResult) -> Option<String> {
@@ -216,7 +209,7 @@ impl RolloutWait<'_> {
         let mut next_note = PROGRESS;
         let mut first_complete = None;
         loop {
-            let answer = call::<Rollout>(self.client, Method::GET, &path, None).await;
+            let answer = get::<Rollout>(self.client, &path).await;
             let is_late = start.elapsed() >= self.timeout;
             match &answer {
                 Ok(rollout) if rollout.is_complete() => {
@@ -302,7 +295,7 @@ impl RolloutWait<'_> {
 
         let policy = locate(self.client, kind, &id.mesh, &id.name).await.ok()?;
         let path = format!("{policy}/_resources/dataplanes?size=1");
-        let selected = call::<SelectedDataplanes>(self.client, Method::GET, &path, None).await;
+        let selected = get::<SelectedDataplanes>(self.client, &path).await;
         Some(selected.ok()?.total)
     }
 

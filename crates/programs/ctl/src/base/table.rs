@@ -1,6 +1,7 @@
 //! Tables and ages, as kumactl prints them.
 
-use ikada_model::escape::escape;
+use ikada_model::{Tags, escape::escape};
+use std::collections::{BTreeMap, BTreeSet};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Lines of columns that are three spaces apart. A cell is on one line, whatever it has.
@@ -70,6 +71,24 @@ pub fn until(time: Option<&str>, now: OffsetDateTime) -> String {
         s if s < 2 * 86_400 => format!("{}h", s / 3600),
         s => format!("{}d", s / 86_400),
     }
+}
+
+/// The text of a cell, or `-` if it is empty.
+pub fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.to_owned()
+}
+
+/// The tags of several inbounds in one cell, each with all its values: `a=1,2 b=3`.
+pub fn merged_tags<'a>(sets: impl Iterator<Item = &'a Tags>) -> String {
+    let mut all: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (tag, value) in sets.flatten() {
+        all.entry(tag).or_default().insert(value);
+    }
+
+    let tags = all
+        .into_iter()
+        .map(|(tag, values)| format!("{tag}={}", Vec::from_iter(values).join(",")));
+    Vec::from_iter(tags).join(" ")
 }
 
 #[cfg(test)]

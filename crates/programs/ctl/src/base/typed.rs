@@ -37,6 +37,11 @@ impl Answer {
 }
 
 impl Client {
+    /// The answer to a GET, which has to succeed.
+    pub async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.get(path).await?.ok()?.decode()
+    }
+
     /// Sends a POST. Every status is an answer.
     pub async fn post(&self, path: &str, body: &impl Serialize) -> Result<Answer> {
         self.call(Method::POST, path, Some(&serde_json::to_value(body)?))
@@ -81,6 +86,17 @@ pub fn print_report<R: Serialize>(
         Format::Yaml => output::write(output::yaml(&serde_json::to_value(report)?)?.as_bytes()),
         Format::Json => output::line(&output::pretty_json(&serde_json::to_string(report)?)),
     }
+}
+
+/// As [`print_report`], but JSON has its fields in the order of a [`Value`].
+pub fn print_as_value<R: Serialize>(
+    format: Format,
+    report: &R,
+    text: impl FnOnce(&R) -> String,
+) -> Result<()> {
+    print(format, &serde_json::to_value(report)?, |_: &Value| {
+        text(report)
+    })
 }
 
 /// Prints a complete list. `table` makes the form for people.

@@ -54,7 +54,7 @@ pub async fn describe(ca: &MeshCa, command: &Command) -> Result<Option<String>> 
 }
 
 async fn read_status(ca: &MeshCa) -> Result<CaStatus> {
-    ca.client.get(&ca.path).await?.ok()?.decode()
+    ca.client.read(&ca.path).await
 }
 
 async fn read_rotation(ca: &MeshCa) -> Result<RotationProgress> {

@@ -35,7 +35,7 @@ pub async fn check_cluster(root: &Root, node_config: Option<&Path>) -> UpgradeRe
 
 async fn read_cluster(root: &Root, node_config: Option<&Path>) -> Result<UpgradeReport> {
     let client = Client::new(root)?;
-    let members: Items<MemberVersion> = client.get("/cluster/members").await?.ok()?.decode()?;
+    let members: Items<MemberVersion> = client.read("/cluster/members").await?;
     let versions = Vec::from_iter(members.items.into_iter().map(|member| {
         (
             format!("member {} ({})", member.id, member.name),

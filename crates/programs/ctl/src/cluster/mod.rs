@@ -29,7 +29,7 @@ use crate::base::{
     args::{Format, Root},
     client::{Answer, Client, encode},
     consent::{NOTHING_CHANGED, report_dry_run_as},
-    typed::{self, decode},
+    typed::{self, decode, print_as_value},
 };
 use anyhow::{anyhow, bail};
 use args::{JoinToken, MemberChange, Snapshot, What};
@@ -38,7 +38,6 @@ use ikada_api_types::{
     cluster_status::{ClusterStatus, MemberInfo, NewToken, TokenInfo},
     common::{Empty, ErrorBody, Items},
 };
-use reqwest::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -75,7 +74,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         What::JoinToken { what } => join_token(&Client::new(root)?, what).await?,
         What::Remove(changed) => {
             let id = change(&Client::new(root)?, changed, "remove").await?;
-            print(
+            print_as_value(
                 changed.output.output,
                 &json!({"id": id, "removed": true}),
                 |_| format!("removed node {id}\n"),
@@ -83,7 +82,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         }
         What::Promote(changed) => {
             let id = change(&Client::new(root)?, changed, "promote").await?;
-            print(
+            print_as_value(
                 changed.output.output,
                 &json!({"id": id, "voter": true}),
                 |_| format!("node {id} has a vote\n"),
@@ -95,12 +94,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                 Some(node) => Some(node_id(&client, node).await?),
                 None => None,
             };
-            let answer = ok_or_force_hint(
-                client
-                    .post("/cluster/transfer-leader", &TransferRequest { to })
-                    .await?,
-            )?
-            .json()?;
+            let answer = post(&client, "/cluster/transfer-leader", &TransferRequest { to }).await?;
             typed::print(output.output, &answer, |now: &Leader| {
                 format!("node {} leads\n", now.leader)
             })?;
@@ -115,7 +109,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         } => {
             let saved =
                 archive::save(&Client::new(root)?, root.api_timeout, file, *overwrite).await?;
-            print(output.output, &saved, show::saved)?;
+            print_as_value(output.output, &saved, show::saved)?;
         }
         What::Snapshot {
             what:
@@ -125,7 +119,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                     output,
                 },
         } => {
-            print(
+            print_as_value(
                 output.output,
                 &archive::verify(file, encryption_key_file.as_deref())?,
                 show::verified,
@@ -142,7 +136,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                 },
         } => {
             let restored = owner::keep(data_dir, archive::restore(file, data_dir, node)).await?;
-            print(output.output, &restored, show::restored)?;
+            print_as_value(output.output, &restored, show::restored)?;
         }
         What::Recover {
             data_dir,
@@ -152,13 +146,13 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         } => {
             if consent.yes && !consent.dry_run {
                 let recovered = owner::keep(data_dir, archive::recover(data_dir, node)).await?;
-                print(output.output, &recovered, show::recovered)?;
+                print_as_value(output.output, &recovered, show::recovered)?;
             } else {
                 let preview = owner::keep(data_dir, async {
                     archive::preview_recovery(data_dir, node)
                 })
                 .await?;
-                print(output.output, &preview, show::recovery_preview)?;
+                print_as_value(output.output, &preview, show::recovery_preview)?;
                 if consent.dry_run {
                     note_dry_run("Would make a new cluster of this node alone.");
                 }
@@ -169,14 +163,10 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
             output,
             ..
         } => {
-            ok_or_force_hint(
-                Client::new(root)?
-                    .call(Method::DELETE, "/cluster/tune", None)
-                    .await?,
-            )?;
+            ok_or_force_hint(Client::new(root)?.delete("/cluster/tune").await?)?;
             let done =
                 "reset: after its next restart every node uses the settings of its configuration\n";
-            print(output.output, &json!({"reset": true}), |_| done.to_owned())?;
+            print_as_value(output.output, &json!({"reset": true}), |_| done.to_owned())?;
         }
         What::Tune {
             apply,
@@ -186,21 +176,14 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         } => {
             let apply = (*apply || consent.yes) && !consent.dry_run;
             let client = Client::new(root)?;
-            let report =
-                ok_or_force_hint(client.post("/cluster/tune", &TuneRequest { apply }).await?)?
-                    .json()?;
+            let report = post(&client, "/cluster/tune", &TuneRequest { apply }).await?;
             typed::print(output.output, &report, show::tune)?;
             if consent.dry_run {
                 note_dry_run("With --apply, each node would use the proposal after its restart.");
             }
         }
         What::AdoptCa { output, .. } => {
-            let answer = ok_or_force_hint(
-                Client::new(root)?
-                    .post("/cluster/adopt-ca", &Empty {})
-                    .await?,
-            )?
-            .json()?;
+            let answer = post(&Client::new(root)?, "/cluster/adopt-ca", &Empty {}).await?;
             typed::print(output.output, &answer, |adopted: &ServerCa| {
                 adopted.ca.clone()
             })?;
@@ -212,17 +195,6 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
 /// Ends a dry run whose standard output is the command's own report.
 fn note_dry_run(effect: &str) {
     crate::base::output::note(format_args!("{effect}\n{NOTHING_CHANGED}\n"));
-}
-
-/// Prints a result that this program has made itself.
-fn print<T: Serialize>(
-    format: Format,
-    result: &T,
-    table: impl FnOnce(&T) -> String,
-) -> anyhow::Result<()> {
-    typed::print(format, &serde_json::to_value(result)?, |_: &Value| {
-        table(result)
-    })
 }
 
 /// Like [`Answer::ok`], but the error mentions `--force` if that would override the rejection.
@@ -241,6 +213,10 @@ fn ok_or_force_hint(answer: Answer) -> anyhow::Result<Answer> {
 async fn get(client: &Client, path: &str) -> anyhow::Result<Value> {
     let answer = client.get(path).await?;
     answer.ok_from_ikada(client, "/cluster")?.json()
+}
+
+async fn post(client: &Client, path: &str, body: &impl Serialize) -> anyhow::Result<Value> {
+    ok_or_force_hint(client.post(path, body).await?)?.json()
 }
 
 /// The id of a member given by id or name.
@@ -293,8 +269,7 @@ async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
                 uses: *uses,
                 voter: !learner,
             };
-            let made =
-                ok_or_force_hint(client.post("/cluster/join-tokens", &body).await?)?.json()?;
+            let made = post(client, "/cluster/join-tokens", &body).await?;
             if output.output == Format::Table {
                 // The token alone goes to standard output, so that it can be kept: `> token`.
                 crate::base::output::note(format_args!("{}", show::how_to_join(&decode(&made)?)));
@@ -309,16 +284,9 @@ async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
             |all: &Items<TokenInfo>| show::tokens(&all.items),
         ),
         JoinToken::Revoke { id, output, .. } => {
-            ok_or_force_hint(
-                client
-                    .call(
-                        Method::DELETE,
-                        &format!("/cluster/join-tokens/{}", encode(id)),
-                        None,
-                    )
-                    .await?,
-            )?;
-            print(output.output, &json!({"id": id, "revoked": true}), |_| {
+            let path = format!("/cluster/join-tokens/{}", encode(id));
+            ok_or_force_hint(client.delete(&path).await?)?;
+            print_as_value(output.output, &json!({"id": id, "revoked": true}), |_| {
                 format!("revoked join token {id}\n")
             })
         }

@@ -1,23 +1,15 @@
 //! The results of `cluster` as tables. What is not known is shown as `-`.
 
 use super::reports::{Backup, Recovered, RecoveryPreview, Restored, Saved};
-use crate::base::table::{self, until};
+use crate::base::table::{self, or_dash, until};
 use ikada_api_types::cluster_status::{
     ClusterStatus, Measured, MemberInfo, NewToken, TokenInfo, TuneReport, TunedSetting,
 };
 use std::fmt::Write;
 use time::OffsetDateTime;
 
-fn cell(text: &str) -> String {
-    if text.is_empty() {
-        "-".to_owned()
-    } else {
-        text.to_owned()
-    }
-}
-
 fn optional(value: Option<impl ToString>) -> String {
-    cell(&value.map(|value| value.to_string()).unwrap_or_default())
+    or_dash(&value.map(|value| value.to_string()).unwrap_or_default())
 }
 
 /// Milliseconds with a unit that fits.
@@ -33,13 +25,13 @@ fn millis(value: Option<f64>) -> String {
 /// `cluster status`.
 pub fn status(s: &ClusterStatus) -> String {
     let leader = match (s.members.iter().find(|m| Some(m.id) == s.leader), s.leader) {
-        (Some(m), _) => format!("node {} ({})", m.id, cell(&m.name)),
+        (Some(m), _) => format!("node {} ({})", m.id, or_dash(&m.name)),
         (None, Some(id)) => format!("node {id}"),
         (None, None) => "none".to_owned(),
     };
     let mut out = String::new();
     for (name, text) in [
-        ("Cluster", cell(&s.cluster)),
+        ("Cluster", or_dash(&s.cluster)),
         ("Leader", format!("{leader}, term {}", s.term)),
         (
             "Writes",
@@ -49,7 +41,7 @@ pub fn status(s: &ClusterStatus) -> String {
                 "not accepted".to_owned()
             },
         ),
-        ("Health", cell(&s.health.summary)),
+        ("Health", or_dash(&s.health.summary)),
     ] {
         writeln!(out, "{:<10}{text}", format!("{name}:")).ok();
     }
@@ -100,9 +92,9 @@ pub fn members(items: &[MemberInfo]) -> String {
         };
         vec![
             m.id.to_string(),
-            cell(&m.name),
-            cell(&m.address),
-            cell(if m.reachable {
+            or_dash(&m.name),
+            or_dash(&m.address),
+            or_dash(if m.reachable {
                 m.role.as_str()
             } else {
                 "unreachable"
@@ -130,12 +122,12 @@ pub fn tokens(items: &[TokenInfo]) -> String {
             until(Some(t.expires.as_str()), now)
         };
         vec![
-            cell(&t.id),
+            or_dash(&t.id),
             expires,
-            cell(if t.voter { "yes" } else { "no" }),
+            or_dash(if t.voter { "yes" } else { "no" }),
             t.uses.to_string(),
-            cell(&joined.join(",")),
-            cell(&t.created),
+            or_dash(&joined.join(",")),
+            or_dash(&t.created),
         ]
     };
     table::render(
@@ -148,7 +140,7 @@ pub fn tokens(items: &[TokenInfo]) -> String {
 pub fn how_to_join(made: &NewToken) -> String {
     format!(
         "On the new node (until {}):\n  ikada-cp run --join {} --join-token-file FILE\n",
-        cell(&made.info.expires),
+        or_dash(&made.info.expires),
         made.addresses.join(",")
     )
 }
@@ -163,7 +155,7 @@ pub fn tune(report: &TuneReport) -> String {
             m.fsync_p99_ms,
         ]
         .map(millis);
-        [m.id.to_string(), cell(&m.name)]
+        [m.id.to_string(), or_dash(&m.name)]
             .into_iter()
             .chain(times)
             .chain([m.error.clone().unwrap_or_default()])
@@ -186,8 +178,8 @@ pub fn tune(report: &TuneReport) -> String {
     let setting = |s: &TunedSetting| {
         vec![
             format!("raft.{}", s.name),
-            cell(&s.current),
-            cell(&s.proposed),
+            or_dash(&s.current),
+            or_dash(&s.proposed),
         ]
     };
     out += &table::render(

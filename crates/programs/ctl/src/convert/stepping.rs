@@ -21,7 +21,6 @@ use ikada_api_types::overview::Overview;
 use ikada_convert::steps::{Change, Condition, Place, Step, Writer};
 use ikada_model::{Kind, decode::decode};
 use ikada_net::backoff::Backoff;
-use reqwest::Method;
 use serde_json::Value;
 use std::{
     path::Path,
@@ -282,7 +281,7 @@ impl Runner<'_> {
             encode(self.mesh)
         );
         let pending = async || -> Result<String> {
-            let rollout: Rollout = batch::call(self.client, Method::GET, &path, None).await?;
+            let rollout: Rollout = batch::get(self.client, &path).await?;
             Ok(pending_list(&rollout))
         };
         self.wait("the proxies have every change", pending).await
@@ -327,7 +326,7 @@ impl Runner<'_> {
 
         self.warn_of_changed_calls(&request).await;
         let body = serde_json::to_value(&request)?;
-        let result = batch::call(self.client, Method::POST, "/_batch", Some(&body)).await?;
+        let result = batch::post(self.client, "/_batch", &body).await?;
         batch::print(&result, true)
     }
 
@@ -404,8 +403,7 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>, next: Mov
         folder.record(Progress::Begun(number))?;
         if !request.preconditions.is_empty() {
             let body = serde_json::to_value(&request)?;
-            let result: BatchResult =
-                batch::call(client, Method::POST, "/_batch", Some(&body)).await?;
+            let result: BatchResult = batch::post(client, "/_batch", &body).await?;
             batch::print(&result, false)?;
         }
     }

@@ -10,17 +10,8 @@ use time::OffsetDateTime;
 
 /// `k=v1,v2 k2=v` of all inbounds, or of the gateway.
 fn tags_of(networking: &Networking) -> String {
-    use std::collections::{BTreeMap, BTreeSet};
-    let mut all: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for tagged in networking.inbound.iter().chain([&networking.gateway]) {
-        for (tag, value) in &tagged.tags {
-            all.entry(tag).or_default().insert(value);
-        }
-    }
-    let one = |(tag, values): (&str, BTreeSet<&str>)| {
-        format!("{tag}={}", values.into_iter().collect::<Vec<_>>().join(","))
-    };
-    all.into_iter().map(one).collect::<Vec<_>>().join(" ")
+    let tagged = networking.inbound.iter().chain([&networking.gateway]);
+    table::merged_tags(tagged.map(|it| &it.tags))
 }
 
 fn on_off(is_on: bool) -> String {
@@ -96,11 +87,7 @@ pub fn resources_table(
         .chain(more.iter().map(|(title, _)| *title))
         .collect();
     let row = |r: &Summary| {
-        let more = more.iter().map(|(_, cell)| {
-            Some(cell(r))
-                .filter(|text| !text.is_empty())
-                .unwrap_or_else(|| "-".to_owned())
-        });
+        let more = more.iter().map(|(_, cell)| table::or_dash(&cell(r)));
         plain
             .iter()
             .map(|(_, cell)| cell(r))

@@ -1,13 +1,12 @@
 //! The table of `inspect dataplanes`.
 
 use super::{OfflineZones, connections};
-use crate::base::table::{self, age};
+use crate::base::table::{self, age, or_dash};
 use ikada_api_types::overview::Overview;
 use ikada_model::{
     dataplane::{Networking, State},
     labels::TAG_SERVICE,
 };
-use std::collections::{BTreeMap, BTreeSet};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
 const HEADER: [&str; 17] = [
@@ -29,14 +28,6 @@ const HEADER: [&str; 17] = [
     "DEPENDENCIES VERSIONS",
     "NOTES",
 ];
-
-fn or_dash(text: &str) -> String {
-    if text.is_empty() {
-        "-".to_owned()
-    } else {
-        text.to_owned()
-    }
-}
 
 /// Status and notes: a gateway is online with its stream; others count their ready inbounds and
 /// listeners.
@@ -85,20 +76,8 @@ pub fn table(items: &[Overview], offline: &OfflineZones, now: OffsetDateTime) ->
 
 /// The tags of all inbounds and of the gateway, each with all its values.
 fn tags(networking: &Networking) -> String {
-    let mut all: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (tag, value) in networking
-        .inbound
-        .iter()
-        .map(|i| &i.tags)
-        .chain(networking.gateway.iter().map(|g| &g.tags))
-        .flat_map(|tags| tags.iter())
-    {
-        all.entry(tag).or_default().insert(value);
-    }
-    all.into_iter()
-        .map(|(tag, values)| format!("{tag}={}", Vec::from_iter(values).join(",")))
-        .collect::<Vec<_>>()
-        .join(" ")
+    let of_inbounds = networking.inbound.iter().map(|i| &i.tags);
+    table::merged_tags(of_inbounds.chain(networking.gateway.iter().map(|g| &g.tags)))
 }
 
 fn row(overview: &Overview, offline: &OfflineZones, now: OffsetDateTime) -> Vec<String> {

@@ -140,15 +140,7 @@ pub async fn run(root: &Root, args: &Tune) -> Result<ExitCode> {
 }
 
 async fn report(client: Client, args: &Tune) -> Result<()> {
-    let all_meshes = inventory::meshes(&client).await?;
-    let meshes = match &args.mesh {
-        Some(mesh) if !all_meshes.contains(mesh) => bail!(
-            "there is no mesh {mesh:?}{}",
-            ikada_model::spelling::suggestion(mesh, &all_meshes)
-        ),
-        Some(mesh) => vec![mesh.clone()],
-        None => all_meshes,
-    };
+    let meshes = inventory::chosen_meshes(&client, args.mesh.as_ref()).await?;
     let settings = settings::Settings::read(&client).await;
     let mut workloads = survey::workloads(&client, &meshes).await?;
     let Some(What::Reachable(wanted)) = &args.what else {
@@ -176,7 +168,7 @@ async fn report(client: Client, args: &Tune) -> Result<()> {
             refresh_interval: Section::of(settings.map(|settings| settings.refresh_interval())),
             concurrency: concurrency::Report::new(&workloads),
         };
-        return print(args.output, &report, || report.text());
+        return typed::print_as_value(args.output, &report, Report::text);
     };
     if let Some(name) = wanted
         .workloads
@@ -211,17 +203,9 @@ async fn report(client: Client, args: &Tune) -> Result<()> {
         return report.print_dataplanes(&client).await;
     }
     let changes = report.changes()?;
-    print(args.output, &report, || {
+    typed::print_as_value(args.output, &report, |report| {
         report.summary(usize::MAX) + &changes
     })
-}
-
-fn print(format: Format, report: &impl Serialize, text: impl FnOnce() -> String) -> Result<()> {
-    typed::print(
-        format,
-        &serde_json::to_value(report)?,
-        |_: &serde::de::IgnoredAny| text(),
-    )
 }
 
 impl Report {

@@ -308,7 +308,7 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
     plan.notes
         .iter()
         .filter(|_| !args.shadow)
-        .for_each(|text| output::note(format_args!("{}\n", output::shown(text))));
+        .for_each(|text| output::note_line(text));
     plan.risks
         .iter()
         .filter(|_| args.enforce)

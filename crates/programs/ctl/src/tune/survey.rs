@@ -184,7 +184,7 @@ async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String
             "{}/_overview?size={PAGE}&offset={offset}",
             collection(Kind::Dataplane, mesh)
         );
-        let page: Page = client.get(&path).await?.ok()?.decode()?;
+        let page: Page = client.read(&path).await?;
         let found = page.items.iter().map(proxy).collect::<Result<Vec<_>>>()?;
         let overlaps = found
             .first()

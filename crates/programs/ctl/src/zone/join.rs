@@ -31,7 +31,7 @@ use ikada_api_types::{
     zone::{GlobalAccess, JoinRequest, ZoneExport, ZoneLink},
 };
 use ikada_model::{Kind, escape::escape, labels::ORIGIN, mesh::ca_rotation_secret};
-use reqwest::{Method, Url};
+use reqwest::Url;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
@@ -474,19 +474,14 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
 
     for unused in &plan.deletions {
         let path = item(unused.kind, &unused.mesh, &unused.stored_name);
-        let answer = global.call(Method::DELETE, &path, None).await?;
+        let answer = global.delete(&path).await?;
         answer
             .ok()
             .with_context(|| format!("the global keeps {unused}; the zone is unchanged"))?;
     }
     for write in &plan.writes {
-        let answer = global
-            .call(
-                Method::PUT,
-                &item(write.kind, &write.mesh, &write.name),
-                Some(&write.for_global()),
-            )
-            .await?;
+        let path = item(write.kind, &write.mesh, &write.name);
+        let answer = global.put(&path, &write.for_global()).await?;
         answer
             .ok()
             .with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
@@ -510,7 +505,7 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     zone.post(path, &request).await?.ok()?;
     if let Some(unused) = &plan.unused_permission {
         let path = item(unused.kind, &unused.mesh, &unused.stored_name);
-        let answer = zone.call(Method::DELETE, &path, None).await?;
+        let answer = zone.delete(&path).await?;
         answer
             .ok()
             .with_context(|| format!("the zone has joined, but keeps {unused}: delete it"))?;

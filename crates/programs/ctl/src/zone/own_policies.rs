@@ -9,7 +9,6 @@ use crate::base::{
 };
 use anyhow::{Context, Result, ensure};
 use ikada_model::{Kind, labels};
-use reqwest::Method;
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
@@ -117,13 +116,8 @@ impl OwnPolicies {
         let mut earlier_copies = Vec::new();
         for policy in &self.movable {
             earlier_copies.push(copy_of(zone, policy).await?);
-            let answer = global
-                .call(
-                    Method::PUT,
-                    &item(policy.kind, &policy.mesh, &policy.name),
-                    Some(&policy.for_global()),
-                )
-                .await?;
+            let path = item(policy.kind, &policy.mesh, &policy.name);
+            let answer = global.put(&path, &policy.for_global()).await?;
             answer
                 .ok()
                 .with_context(|| format!("the global does not take {policy}; {AGAIN}"))?;
@@ -149,7 +143,7 @@ impl OwnPolicies {
                 current.is_some_and(|current| current.spec() == policy.spec()),
                 "somebody has changed {policy} meanwhile; {AGAIN}"
             );
-            zone.call(Method::DELETE, &path, None)
+            zone.delete(&path)
                 .await?
                 .ok()
                 .with_context(|| format!("cannot delete the zone's {policy}"))?;

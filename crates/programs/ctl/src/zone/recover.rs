@@ -12,7 +12,6 @@ use crate::{
         confirmed,
         consent::{ConsentFlags, NOTHING_CHANGED, report_dry_run},
         output,
-        typed::decode,
     },
     inspect::links,
 };
@@ -224,7 +223,7 @@ pub async fn confirm(client: &Client, zone: Option<&str>, consent: ConsentFlags)
         shown.status != StatusCode::BAD_REQUEST,
         "on a global control plane the zone has to be named: ikadactl zone confirm ZONE"
     );
-    let overview: Overview = decode(&shown.ok()?.json()?)?;
+    let overview: Overview = shown.ok()?.decode()?;
     output::write(
         links(std::slice::from_ref(&overview))
             .trim_start()

@@ -181,7 +181,7 @@ async fn preflight(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
         usize::MAX,
     );
     report += &section("Prevents the takeover", &findings.obstacles, usize::MAX);
-    output::note(format_args!("{}\n", output::shown(&report)));
+    output::note_line(&report);
     ensure!(
         findings.obstacles.is_empty(),
         "do not stop Kuma yet: correct what prevents the takeover, on Kuma or in the values"
