@@ -103,15 +103,18 @@ function LastChange({ incident, write }: { incident: Incident; write: Write }) {
 const joined = (items: ReactNode[], separator: string) =>
   items.flatMap((item, index) => (index ? [separator, item] : [item]));
 
-function IncidentHeading({ incident, namesMesh }: { incident: Incident; namesMesh?: boolean }) {
-  const { mesh, services, since } = incident;
-  const names = services.map((service) => (
+const serviceNames = (mesh: string, services: Incident["services"]) =>
+  services.map((service) => (
     <ServiceName
       key={service.id}
       service={service}
       to={topLink(mesh, { service: service.id, by: "client" })}
     />
   ));
+
+function IncidentHeading({ incident, namesMesh }: { incident: Incident; namesMesh?: boolean }) {
+  const { mesh, services, since } = incident;
+  const names = serviceNames(mesh, services);
   const only = services.length === 1 ? services.find((one) => !isUnresolved(one)) : undefined;
   return (
     <div className="row">
@@ -139,13 +142,7 @@ function IncidentHeading({ incident, namesMesh }: { incident: Incident; namesMes
 
 function IncidentFacts({ incident }: { incident: Incident }) {
   const write = lastPolicyWrite(useMeshWrites(incident.mesh).data ?? [], incident);
-  const affected = (incident.affected ?? []).map((service) => (
-    <ServiceName
-      key={service.id}
-      service={service}
-      to={topLink(incident.mesh, { service: service.id, by: "client" })}
-    />
-  ));
+  const affected = serviceNames(incident.mesh, incident.affected ?? []);
   const zone = incident.places[0]?.zone ?? incident.clients[0]?.zone;
   const policies = incident.policies.map((policy, index) => (
     <PolicyLink key={`${policy.name} ${index}`} policy={policy} zone={zone} />

@@ -159,18 +159,13 @@ function AllowButton({
   call: CallEnds;
 }) {
   const [isOpen, setOpen] = useState(false);
-  if (
-    useAccess(props.mesh).whyNot("create", {
-      type: "MeshTrafficPermission",
-      mesh: props.mesh,
-      name: "",
-    })
-  )
+  const { mesh, call } = props;
+  if (useAccess(mesh).whyNot("create", { type: "MeshTrafficPermission", mesh, name: "" }))
     return null;
   return (
     <>
       {isDenied && (
-        <AllowOffer mesh={props.mesh} call={props.call}>
+        <AllowOffer mesh={mesh} call={call}>
           <Button variant="primary" onClick={() => setOpen(true)}>
             <ShieldCheck />
             Allow this call

@@ -41,6 +41,7 @@ function Calls({ mesh, service, zone }: Props) {
       ? `No call is known. Calls from offline zones are not measured: ${offline.join(", ")}.`
       : "No call was seen."
     : "No outbound is declared, and there are no statistics.";
+  const list = { link, empty, max: 10 };
   const action = (
     <LinkButton to={onMap}>
       <Waypoints />
@@ -60,26 +61,12 @@ function Calls({ mesh, service, zone }: Props) {
             <div className="columns">
               <div className="map-section">
                 <h3>Called by</h3>
-                <CallList
-                  index={index}
-                  calls={calls.callers}
-                  end="from"
-                  link={link}
-                  empty={empty}
-                  max={10}
-                />
+                <CallList {...list} index={index} calls={calls.callers} end="from" />
               </div>
               {named.some((node) => node.proxies.total > 0) && (
                 <div className="map-section">
                   <h3>Calls</h3>
-                  <CallList
-                    index={index}
-                    calls={calls.callees}
-                    end="to"
-                    link={link}
-                    empty={empty}
-                    max={10}
-                  />
+                  <CallList {...list} index={index} calls={calls.callees} end="to" />
                 </div>
               )}
             </div>

@@ -79,17 +79,13 @@ function PolicyList({
   );
 }
 
-function Permission({
-  mesh,
-  why,
-  call,
-  isFailing,
-}: {
+interface CallProps {
   mesh: string;
   why: Schemas["Why"];
   call: Schemas["CallPath"];
-  isFailing?: boolean;
-}) {
+}
+
+function Permission({ mesh, why, call, isFailing }: CallProps & { isFailing?: boolean }) {
   const can = useCan(mesh);
   const { tone, text } =
     isFailing && call.verdict === "allowed" ? PERMITTED : VERDICTS[call.verdict];
@@ -152,15 +148,7 @@ function Permission({
   );
 }
 
-function Path({
-  mesh,
-  why,
-  call,
-}: {
-  mesh: string;
-  why: Schemas["Why"];
-  call: Schemas["CallPath"];
-}) {
+function Path({ mesh, why, call }: CallProps) {
   const { route, backends } = call;
   const endpoints = backends.flatMap((backend) => backend.endpoints);
   const total = backends.reduce((sum, backend) => sum + backend.totalEndpoints, 0);

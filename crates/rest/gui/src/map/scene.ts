@@ -159,15 +159,12 @@ function lineOf(
   calls: Call[],
   isBetweenServices: boolean,
 ): Omit<Line, "hasLabel" | "paths"> {
-  const [id, only] = [callId({ from, to }), calls[0]];
-  if (!only)
-    return { id, from, to, calls, health: { tone: "neutral", text: "member" }, isDenied: false };
+  const line = { id: callId({ from, to }), from, to, calls };
+  const [only] = calls;
+  if (!only) return { ...line, health: { tone: "neutral", text: "member" }, isDenied: false };
   if (isBetweenServices)
     return {
-      id,
-      from,
-      to,
-      calls,
+      ...line,
       traffic: only.traffic,
       health: callHealth(only),
       isDenied: only.verdict === "denied",
@@ -182,15 +179,7 @@ function lineOf(
         tone: calls.some((call) => callHealth(call).tone === "ok") ? "ok" : "neutral",
         text: plural(calls.length, "call"),
       };
-  return {
-    id,
-    from,
-    to,
-    calls,
-    traffic: sum(calls.map((call) => call.traffic)),
-    health,
-    isDenied: false,
-  };
+  return { ...line, traffic: sum(calls.map((call) => call.traffic)), health, isDenied: false };
 }
 
 /**

@@ -21,6 +21,7 @@ import {
   PagedTable,
   ResourceLink,
   Table,
+  TableCard,
   Time,
 } from "../ui";
 import { useListParams, usePathParam } from "../url";
@@ -216,23 +217,18 @@ function NotApplied({ mesh }: { mesh: string }) {
   const { lacking } = usePolicyHealth(mesh, {});
   if (!lacking?.length) return null;
   return (
-    <Card
-      flush
+    <TableCard
       title="Policies that proxies may lack"
       description="A proxy that rejects its configuration keeps the one that it had before."
-    >
-      <Table
-        label="Policies that proxies may lack"
-        rows={lacking.slice(0, 100)}
-        rowKey={({ type, name }) => `${type} ${name}`}
-        columns={[
-          { header: "Name", cell: ({ type, name }) => <ResourceLink to={{ type, mesh, name }} /> },
-          { header: "Type", cell: ({ type }) => type },
-          { header: "Effect", cell: ({ health }) => <HealthText health={health} /> },
-          { header: "Why", cell: ({ health }) => sentence(health.reason) },
-        ]}
-      />
-    </Card>
+      rows={lacking.slice(0, 100)}
+      rowKey={({ type, name }) => `${type} ${name}`}
+      columns={[
+        { header: "Name", cell: ({ type, name }) => <ResourceLink to={{ type, mesh, name }} /> },
+        { header: "Type", cell: ({ type }) => type },
+        { header: "Effect", cell: ({ health }) => <HealthText health={health} /> },
+        { header: "Why", cell: ({ health }) => sentence(health.reason) },
+      ]}
+    />
   );
 }
 

@@ -12,7 +12,7 @@ import {
   Sentence,
   Stat,
   Status,
-  Table,
+  TableCard,
   Time,
 } from "../ui";
 import { KdsConnections } from "./KdsConnections";
@@ -44,14 +44,12 @@ export function ClusterPage() {
           {(cluster) => (
             <>
               <Summary cluster={cluster} />
-              <Card title="Members" flush>
-                <Table
-                  label="Members"
-                  columns={memberColumns(cluster)}
-                  rows={cluster.members}
-                  rowKey={({ id }) => String(id)}
-                />
-              </Card>
+              <TableCard
+                title="Members"
+                columns={memberColumns(cluster)}
+                rows={cluster.members}
+                rowKey={({ id }) => String(id)}
+              />
               <Storage members={cluster.members} />
               <KdsConnections />
               <Propagation />

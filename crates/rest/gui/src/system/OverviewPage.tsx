@@ -20,6 +20,7 @@ import {
   Stat,
   Status,
   Table,
+  TableCard,
   Time,
 } from "../ui";
 import { useDismissed } from "./dismissed";
@@ -129,14 +130,13 @@ export function OverviewPage() {
             )}
             <ZonePaths paths={report?.zonePaths} />
             {zones.enabled && links.length > 0 && (
-              <Card title="Zones" actions={<Link to="/zones">All zones</Link>} flush>
-                <Table
-                  label="Zones"
-                  columns={ZONE_COLUMNS}
-                  rows={links.slice(0, SHOWN)}
-                  rowKey={({ name }) => name}
-                />
-              </Card>
+              <TableCard
+                title="Zones"
+                actions={<Link to="/zones">All zones</Link>}
+                columns={ZONE_COLUMNS}
+                rows={links.slice(0, SHOWN)}
+                rowKey={({ name }) => name}
+              />
             )}
             {seesMeshes && <Meshes meshes={meshes} />}
           </div>
@@ -192,23 +192,15 @@ interface OnlineProps {
 }
 
 function OnlineStat({ label, total = 0, online = 0, to, isUncertain }: OnlineProps) {
-  if (isUncertain && total && total === online)
-    return (
-      <Stat
-        label={label}
-        value={count(total)}
-        note="Online at last report"
-        tone="neutral"
-        to={to}
-      />
-    );
-  const note = total === online ? "All online" : `${count(total - online)} not online`;
+  const allOnline = isUncertain ? "Online" : "All online";
+  const okTone = isUncertain ? "neutral" : "ok";
+  const note = total === online ? allOnline : `${count(total - online)} not online`;
   return (
     <Stat
       label={label}
       value={count(total)}
       note={total ? withAge(note, !!isUncertain) : "None yet"}
-      tone={total ? (total === online ? "ok" : "warn") : undefined}
+      tone={total ? (total === online ? okTone : "warn") : undefined}
       to={to}
     />
   );

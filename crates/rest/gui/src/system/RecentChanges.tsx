@@ -7,14 +7,14 @@ import { Card, Loaded, ResourceLink, Time } from "../ui";
 
 const SHOWN = 8;
 const LOOKS = {
-  created: [Plus, "ok"],
-  updated: [Pencil, "info"],
-  deleted: [Minus, "bad"],
-  earlier: [Pencil, "neutral"],
+  created: [Plus, "ok", "Created"],
+  updated: [Pencil, "info", "Updated"],
+  deleted: [Minus, "bad", "Deleted"],
+  earlier: [Pencil, "neutral", "Written"],
 } as const;
 
 function Change({ entry, others }: Write) {
-  const [Icon, tone] = LOOKS[entry.change];
+  const [Icon, tone, verb] = LOOKS[entry.change];
   return (
     <li className={`tone-${tone}`}>
       <Icon />
@@ -23,11 +23,7 @@ function Change({ entry, others }: Write) {
         {entry.change === "deleted" ? entry.name : <ResourceLink to={entry} />}
         {entry.mesh && <span className="muted"> in {entry.mesh}</span>}
         <div className="muted">
-          {
-            { created: "Created", updated: "Updated", deleted: "Deleted", earlier: "Written" }[
-              entry.change
-            ]
-          }
+          {verb}
           {entry.author && ` by ${entry.author}`}
           {others > 0 && `, with ${plural(others, "other change")}`}
           {entry.message && `: ${entry.message}`}

@@ -2,7 +2,7 @@ import { useState } from "react";
 import type { Schemas } from "../api/client";
 import { count } from "../format";
 import { sentence } from "../policies/summary";
-import { Button, Card, type Column, Status, Table, type Tone } from "../ui";
+import { Button, type Column, Status, TableCard, type Tone } from "../ui";
 
 type Path = Schemas["ZonePath"];
 
@@ -33,18 +33,13 @@ export function ZonePaths({ paths = [] }: { paths?: readonly Path[] }) {
     <Button onClick={() => setShowsAll(true)}>Show all {count(paths.length)}</Button>
   );
   return (
-    <Card
-      flush
+    <TableCard
       title="Which zone reaches which"
       description="From the connections of the proxies. A path without traffic is not confirmed."
       actions={more}
-    >
-      <Table
-        label="Which zone reaches which"
-        columns={COLUMNS}
-        rows={showsAll ? paths : paths.slice(0, SHOWN)}
-        rowKey={({ from, to }) => `${from} ${to}`}
-      />
-    </Card>
+      columns={COLUMNS}
+      rows={showsAll ? paths : paths.slice(0, SHOWN)}
+      rowKey={({ from, to }) => `${from} ${to}`}
+    />
   );
 }

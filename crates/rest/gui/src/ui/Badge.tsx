@@ -2,15 +2,13 @@ import type { ReactNode } from "react";
 
 export type Tone = "neutral" | "ok" | "warn" | "bad" | "info";
 
-export function Badge({
-  tone = "neutral",
-  title,
-  children,
-}: {
+interface Props {
   tone?: Tone;
   title?: string;
   children: ReactNode;
-}) {
+}
+
+export function Badge({ tone = "neutral", title, children }: Props) {
   return (
     <span className={`badge tone-${tone}`} title={title}>
       {children}
@@ -19,15 +17,7 @@ export function Badge({
 }
 
 /** A coloured dot with a word, such as "Online". */
-export function Status({
-  tone,
-  title,
-  children,
-}: {
-  tone: Tone;
-  title?: string;
-  children: ReactNode;
-}) {
+export function Status({ tone, title, children }: Props & { tone: Tone }) {
   return (
     <span className={`status tone-${tone}`} title={title}>
       {children}

@@ -29,7 +29,8 @@ interface TableProps<T> {
   /** What the table holds, for screen readers. */
   label: string;
   columns: readonly Column<T>[];
-  rowKey: (row: T, index: number) => string;
+  /** The default is the position of the row. */
+  rowKey?: (row: T, index: number) => string;
   /** Called for a click on a row, or for Enter. It usually opens a drawer. */
   onSelect?: (row: T) => void;
   /** The key of the row to highlight. */
@@ -47,6 +48,14 @@ interface TableProps<T> {
  * tables would split every word.
  */
 const UNBROKEN = /[^\s-]{32}/;
+
+const byPosition = (_: unknown, index: number) => String(index);
+
+export const NO_MATCH = (
+  <Empty title="Nothing matches" icon={<SearchX />}>
+    Change the filter, or go back to the first page.
+  </Empty>
+);
 
 function SortableHeader({ header, sort }: { header: string; sort: string }) {
   const [current] = useParam("sort");
@@ -72,7 +81,8 @@ function SortableHeader({ header, sort }: { header: string; sort: string }) {
 }
 
 export function Table<T>(props: TableProps<T> & { rows: readonly T[] }) {
-  const { label, columns, rows, rowKey, onSelect, selected, empty, isSortable } = props;
+  const { label, columns, rows, onSelect, selected, empty, isSortable } = props;
+  const rowKey = props.rowKey ?? byPosition;
   if (!rows.length && empty) return empty;
   const shown = columns.filter((column) => !column.hidden);
   const isPlainClick = ({ target }: MouseEvent) =>
@@ -121,6 +131,23 @@ export function Table<T>(props: TableProps<T> & { rows: readonly T[] }) {
         </tbody>
       </table>
     </div>
+  );
+}
+
+interface TableCardProps<T> extends Omit<TableProps<T>, "label"> {
+  /** It is the label of the table too. */
+  title: string;
+  description?: ReactNode;
+  actions?: ReactNode;
+  rows: readonly T[];
+}
+
+/** A card that holds only a table. */
+export function TableCard<T>({ title, description, actions, ...table }: TableCardProps<T>) {
+  return (
+    <Card flush title={title} description={description} actions={actions}>
+      <Table label={title} {...table} />
+    </Card>
   );
 }
 
@@ -179,11 +206,6 @@ export function PagedTable<T>({
   empty,
   ...table
 }: PagedProps<T>) {
-  const noMatch = (
-    <Empty title="Nothing matches" icon={<SearchX />}>
-      Change the filter, or go back to the first page.
-    </Empty>
-  );
   const toolbar = (
     <>
       <SearchBox label={searchLabel} />
@@ -201,7 +223,7 @@ export function PagedTable<T>({
               rows={items}
               empty={
                 list.search || total
-                  ? noMatch
+                  ? NO_MATCH
                   : (empty ?? <Empty title="There is nothing here yet" />)
               }
             />

@@ -12,8 +12,6 @@ interface Props {
   label: string;
   /** Offers a download under this name. */
   filename?: string;
-  /** The query parameter of the search text. */
-  param?: string;
   /** Further controls, such as a button that reloads. */
   actions?: ReactNode;
 }
@@ -34,9 +32,9 @@ function Marked({ line, needle }: { line: string; needle: string }) {
  * A text of any length, such as Envoy's stats or its dump. A search shows the matching lines, alone
  * or with the lines around them.
  */
-export function TextView({ text, label, filename, param = "find", actions }: Props) {
-  const needle = useParam(param)[0].toLowerCase();
-  const around = Number(useParam(`${param}-context`)[0]) || 0;
+export function TextView({ text, label, filename, actions }: Props) {
+  const needle = useParam("find")[0].toLowerCase();
+  const around = Number(useParam("find-context")[0]) || 0;
   const lines = useMemo(() => text.replace(/\n$/, "").split("\n"), [text]);
   const { shown, matches } = useMemo(() => {
     const found = lines.flatMap((line, index) =>
@@ -67,10 +65,8 @@ export function TextView({ text, label, filename, param = "find", actions }: Pro
   return (
     <div className="code-frame">
       <div className="code-toolbar">
-        <SearchBox label={`Search in ${label}`} param={param} />
-        {needle && (
-          <Segmented label="Lines to show" param={`${param}-context`} options={contexts} />
-        )}
+        <SearchBox label={`Search in ${label}`} param="find" />
+        {needle && <Segmented label="Lines to show" param="find-context" options={contexts} />}
         <span className="muted grow" role="status">
           {needle && `${count(matches)} of `}
           {plural(lines.length, "line")}

@@ -1,6 +1,5 @@
-import { SearchX } from "lucide-react";
 import { type ComponentProps, type ReactNode, useMemo } from "react";
-import { Card, Empty, Pager, SearchBox, Table } from "../../ui";
+import { Card, NO_MATCH, Pager, SearchBox, Table } from "../../ui";
 import { useListParams } from "../../url";
 
 type Props<T> = ComponentProps<typeof Table<T>> & {
@@ -45,17 +44,13 @@ export function LocalTable<T>({
       {controls}
     </>
   );
-  const noMatch = (
-    <Empty title="Nothing matches" icon={<SearchX />}>
-      Change the filter, or go back to the first page.
-    </Empty>
-  );
+
   return (
     <Card flush title={title} description={description} actions={toolbar}>
       <Table
         {...table}
         rows={found.slice(list.query.offset, list.query.offset + list.size)}
-        empty={rows.length ? noMatch : empty}
+        empty={rows.length ? NO_MATCH : empty}
       />
       {hasSearch && <Pager list={list} total={found.length} />}
     </Card>

@@ -39,7 +39,6 @@ interface Props<T> {
   /** Whether one of `filters` is set. */
   isFiltered?: boolean;
   empty: ReactNode;
-  link?: (row: T) => string;
   /** What the drawer shows in place of the YAML. */
   summary?: (row: T) => ReactNode;
   /** Warnings at the top of the drawer. */
@@ -88,7 +87,7 @@ export function ResourceList<T extends Named>({
   );
   const key = (row: T) => (row.mesh && !mesh ? `${row.mesh}/${row.name}` : row.name);
   const reference = (row: T) => ({ type, mesh: row.mesh, name: row.name });
-  const link = props.link ?? ((row: T) => resourceLink(reference(row)));
+  const link = (row: T) => resourceLink(reference(row));
   const details: Column<T>[] = [
     {
       header: "Zone",

@@ -199,6 +199,8 @@ function DumpView({ proxy }: Props) {
   );
 }
 
+type Counter = "open" | "requests" | "errors" | "failedConnections";
+
 export function EndpointTable({
   endpoints,
   showCluster,
@@ -206,10 +208,7 @@ export function EndpointTable({
   endpoints: readonly Endpoint[];
   showCluster?: boolean;
 }) {
-  const number = (
-    header: string,
-    field: "priority" | "weight" | "open" | "requests" | "errors" | "failedConnections",
-  ): Column<Endpoint> => ({
+  const number = (header: string, field: Counter | "priority" | "weight"): Column<Endpoint> => ({
     header,
     numeric: true,
     cell: (endpoint) => count(endpoint[field]),
@@ -238,21 +237,12 @@ export function EndpointTable({
   );
   return (
     <Card flush>
-      <Table
-        label="Endpoints"
-        columns={columns}
-        rows={endpoints}
-        rowKey={(_, index) => String(index)}
-        empty={empty}
-      />
+      <Table label="Endpoints" columns={columns} rows={endpoints} empty={empty} />
     </Card>
   );
 }
 
-const total = (
-  header: string,
-  field: "open" | "requests" | "errors" | "failedConnections",
-): Column<Cluster> => ({
+const total = (header: string, field: Counter): Column<Cluster> => ({
   header,
   numeric: true,
   cell: ({ endpoints }) => count(endpoints.reduce((sum, endpoint) => sum + endpoint[field], 0)),

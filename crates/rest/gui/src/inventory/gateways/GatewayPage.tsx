@@ -69,7 +69,6 @@ function Routes({ listener }: { listener: Listener }) {
       label="Routes"
       rows={routes}
       columns={columns}
-      rowKey={(_, index) => String(index)}
       searchText={routeText}
       searchLabel="Filter by host, path or backend"
       empty={

@@ -7,7 +7,7 @@ import { count } from "../../format";
 import { listLink, resourceLink } from "../../links";
 import { useGet, useJson } from "../../live/hooks";
 import { useCan } from "../../session/permissions";
-import { Card, type Column, Labels, Status, Table, Time } from "../../ui";
+import { type Column, Labels, Status, TableCard, Time } from "../../ui";
 import { displayName, type Named, None, zoneOf } from "../common/names";
 import type { MeshInsight } from "./features";
 
@@ -68,18 +68,13 @@ function FirstOfKind<T extends Named>({
     { header: "Zone", cell: (row) => zoneOf(row) || <None /> },
   ];
   return (
-    <Card
-      flush
+    <TableCard
       title={title}
       actions={data.total > SHOWN && <Link to={listLink(type, mesh)}>All {count(data.total)}</Link>}
-    >
-      <Table
-        label={title}
-        rows={data.items}
-        rowKey={({ name }) => name}
-        columns={[...first, ...columns]}
-      />
-    </Card>
+      rows={data.items}
+      rowKey={({ name }) => name}
+      columns={[...first, ...columns]}
+    />
   );
 }
 
@@ -92,24 +87,22 @@ function Authorities({ mesh, insight }: { mesh: string; insight?: MeshInsight })
   );
   if (!data?.authorities.length) return null;
   return (
-    <Card flush title="Certificate authorities">
-      <Table
-        label="Certificate authorities"
-        rows={data.authorities}
-        rowKey={({ name }) => name}
-        columns={[
-          { header: "Name", cell: ({ name }) => name },
-          { header: "Type", cell: ({ type }) => type },
-          { header: "Issues certificates", cell: ({ issues }) => (issues ? "Yes" : "No") },
-          { header: "Expires", cell: ({ expires }) => <Time value={expires} /> },
-          {
-            header: "Proxies",
-            numeric: true,
-            cell: ({ name }) => count(insight?.mTLS?.issuedBackends?.[name]?.total ?? 0),
-          },
-        ]}
-      />
-    </Card>
+    <TableCard
+      title="Certificate authorities"
+      rows={data.authorities}
+      rowKey={({ name }) => name}
+      columns={[
+        { header: "Name", cell: ({ name }) => name },
+        { header: "Type", cell: ({ type }) => type },
+        { header: "Issues certificates", cell: ({ issues }) => (issues ? "Yes" : "No") },
+        { header: "Expires", cell: ({ expires }) => <Time value={expires} /> },
+        {
+          header: "Proxies",
+          numeric: true,
+          cell: ({ name }) => count(insight?.mTLS?.issuedBackends?.[name]?.total ?? 0),
+        },
+      ]}
+    />
   );
 }
 

@@ -1,5 +1,5 @@
 import { count, duration } from "../../format";
-import { Card, type Column, Drawer, Empty, Facts, Status, Table, Time } from "../../ui";
+import { Card, type Column, Drawer, Empty, Facts, Status, Table, TableCard, Time } from "../../ui";
 import { useParam } from "../../url";
 import { None } from "../common/names";
 
@@ -78,25 +78,20 @@ export function Connections({
   const selected = streams.find(({ id }) => id && id === shown);
   return (
     <>
-      <Card
-        flush
+      <TableCard
         title={`${protocol} connections`}
         description="Select one to see its responses by type."
-      >
-        <Table
-          label={`${protocol} connections`}
-          columns={COLUMNS}
-          rows={streams.toReversed()}
-          rowKey={({ id }, index) => id ?? String(index)}
-          selected={shown}
-          onSelect={({ id }) => show(id)}
-          empty={
-            <Empty title="It has never connected">
-              Start it, and check its log if it does not appear here.
-            </Empty>
-          }
-        />
-      </Card>
+        columns={COLUMNS}
+        rows={streams.toReversed()}
+        rowKey={({ id }, index) => id ?? String(index)}
+        selected={shown}
+        onSelect={({ id }) => show(id)}
+        empty={
+          <Empty title="It has never connected">
+            Start it, and check its log if it does not appear here.
+          </Empty>
+        }
+      />
       {selected && (
         <Drawer title={`${protocol} connection`} subtitle={selected.id} onClose={() => show()}>
           <Facts

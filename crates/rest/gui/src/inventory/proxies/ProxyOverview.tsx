@@ -1,4 +1,4 @@
-import { Lock, SearchX } from "lucide-react";
+import { Lock } from "lucide-react";
 import { useMemo } from "react";
 import { Link, useSearchParams } from "react-router";
 import type { ResourceRef } from "../../api/kinds";
@@ -14,6 +14,7 @@ import {
   Forbidden,
   Labels,
   Loaded,
+  NO_MATCH,
   Notice,
   Pager,
   SearchBox,
@@ -251,9 +252,7 @@ function Ports({ proxy, inbounds, outbounds, list, stats, hasStats, loaded }: Po
               columns={[...portColumns(proxy, "Destination", traffic, hasStats, linkTo), inEnvoy]}
               empty={
                 list.search || total ? (
-                  <Empty title="Nothing matches" icon={<SearchX />}>
-                    Change the filter, or go back to the first page.
-                  </Empty>
+                  NO_MATCH
                 ) : (
                   <Empty title={isGateway ? "It has no backends" : "It has no outbounds"}>
                     {noOutbounds}

@@ -3,7 +3,6 @@
 import { useState } from "react";
 import type { Schemas } from "../../api/client";
 import { kindByPath, type ResourceRef, resourcePath } from "../../api/kinds";
-import { resourceLink } from "../../links";
 import { useJson } from "../../live/hooks";
 import { CreateButton } from "../../policies/ResourceActions";
 import { NotFound } from "../../shell/Problems";
@@ -99,7 +98,6 @@ export function ResourcesPage() {
         mesh={mesh}
         byZone
         columns={columns}
-        link={(row) => resourceLink({ type, mesh: row.mesh, name: row.name })}
         summary={(row) => (
           <Content key={row.name} resource={{ type, mesh: row.mesh, name: row.name }} />
         )}

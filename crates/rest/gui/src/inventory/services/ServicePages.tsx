@@ -10,7 +10,18 @@ import { meshLink, resourceLink } from "../../links";
 import { useJson } from "../../live/hooks";
 import { ServiceCalls } from "../../map/ServiceCalls";
 import { useCan } from "../../session/permissions";
-import { Badge, Card, type Column, Empty, Facts, Labels, Loaded, Notice, Table } from "../../ui";
+import {
+  Badge,
+  Card,
+  type Column,
+  Empty,
+  Facts,
+  Labels,
+  Loaded,
+  Notice,
+  Table,
+  TableCard,
+} from "../../ui";
 import {
   DetailPage,
   EffectNotices,
@@ -106,6 +117,22 @@ const policiesTab = (service: Resource, proxies?: Query) => ({
   content: <ServicePolicies service={service} proxies={proxies} />,
 });
 
+/** What the pages of the three kinds of Mesh*Service have in common. */
+const sharedDetails = (
+  resource: ResourceRef,
+  service: Resource,
+  overview: ReactNode,
+  proxies?: Query,
+) => ({
+  actions: <Links service={service} />,
+  notices: <EffectNotices resource={resource} />,
+  tabs: [
+    { path: "", label: "Overview", content: overview },
+    policiesTab(service, proxies),
+    yamlTab(resource),
+  ],
+});
+
 interface ServicePort {
   port: number;
   name?: string;
@@ -124,11 +151,7 @@ function PortsCard({ ports = [] }: { ports?: readonly ServicePort[] }) {
       hidden: !ports.some(({ targetPort }) => targetPort),
     },
   ];
-  return (
-    <Card flush title="Ports">
-      <Table label="Ports" columns={columns} rows={ports} rowKey={(_, index) => String(index)} />
-    </Card>
-  );
+  return <TableCard title="Ports" columns={columns} rows={ports} />;
 }
 
 function HostnamesCard({ resource }: { resource: ResourceRef }) {
@@ -222,13 +245,7 @@ export function MeshServicePage() {
         );
         return {
           badges: <ServiceBadge service={service} />,
-          actions: <Links service={service} />,
-          notices: <EffectNotices resource={resource} />,
-          tabs: [
-            { path: "", label: "Overview", content: overview },
-            policiesTab(service, { meshService: service.name }),
-            yamlTab(resource),
-          ],
+          ...sharedDetails(resource, service, overview, { meshService: service.name }),
         };
       }}
     </DetailPage>
@@ -294,16 +311,7 @@ export function MultiZoneServicePage() {
             <Members service={service} />
           </>
         );
-        return {
-          badges: <Badge>Multi-zone</Badge>,
-          actions: <Links service={service} />,
-          notices: <EffectNotices resource={resource} />,
-          tabs: [
-            { path: "", label: "Overview", content: overview },
-            policiesTab(service),
-            yamlTab(resource),
-          ],
-        };
+        return { badges: <Badge>Multi-zone</Badge>, ...sharedDetails(resource, service, overview) };
       }}
     </DetailPage>
   );
@@ -330,16 +338,7 @@ export function MeshExternalServicePage() {
             <Calls service={service} />
           </>
         );
-        return {
-          badges: <Badge>External</Badge>,
-          actions: <Links service={service} />,
-          notices: <EffectNotices resource={resource} />,
-          tabs: [
-            { path: "", label: "Overview", content: overview },
-            policiesTab(service),
-            yamlTab(resource),
-          ],
-        };
+        return { badges: <Badge>External</Badge>, ...sharedDetails(resource, service, overview) };
       }}
     </DetailPage>
   );

@@ -176,7 +176,6 @@ function OnItsProxies(props: Props) {
               <Table
                 label="Policies of its proxies"
                 rows={[...rows.values()]}
-                rowKey={(_, index) => String(index)}
                 columns={[
                   { header: "Name", cell: ({ policy }) => <NamedLink to={policy} /> },
                   { header: "Type", cell: ({ policy }) => policy.type },

@@ -10,7 +10,7 @@ import { ProblemNotices, StateBadge } from "../proxies/Problems";
 import { ProxyList } from "../proxies/ProxyList";
 import { isConnected } from "../proxies/status";
 import { lastStream, setting, settingsOf, type Zone, zoneProblems, zoneState } from "./status";
-import { ZoneProxyList } from "./ZoneProxiesPage";
+import { zoneProxyTabs } from "./ZoneProxiesPage";
 import { ZONE_COLUMNS } from "./ZonesPage";
 
 const AUTHENTICATION: Record<string, string> = {
@@ -130,18 +130,7 @@ export function ZonePage() {
         ),
         tabs: [
           { path: "", label: "Overview", content: <Overview zone={zone} /> },
-          {
-            path: "ingresses",
-            label: "Ingresses",
-            hidden: !can.type("read", "ZoneIngress"),
-            content: <ZoneProxyList type="ZoneIngress" zone={zone.name} />,
-          },
-          {
-            path: "egresses",
-            label: "Egresses",
-            hidden: !can.type("read", "ZoneEgress"),
-            content: <ZoneProxyList type="ZoneEgress" zone={zone.name} />,
-          },
+          ...zoneProxyTabs((type) => !can.type("read", type), zone.name),
           {
             path: "subscriptions",
             label: "Connections",

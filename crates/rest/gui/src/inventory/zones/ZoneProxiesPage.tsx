@@ -17,18 +17,15 @@ import {
 
 const address = (text?: string) => (text ? <code>{text}</code> : <None />);
 
-export function ZoneProxyList({ type, zone }: { type: ZoneProxyType; zone?: string }) {
+function ZoneProxyList({ type, zone }: { type: ZoneProxyType; zone?: string }) {
   const zoneProxyState = useZoneProxyState(type);
   const isIngress = type === "ZoneIngress";
   const advertised: Column<ZoneProxy> = {
     header: "Advertised address",
-    cell: (proxy) =>
-      address(
-        socket(
-          specOf(proxy).networking?.advertisedAddress,
-          specOf(proxy).networking?.advertisedPort,
-        ),
-      ),
+    cell: (proxy) => {
+      const { networking } = specOf(proxy);
+      return address(socket(networking?.advertisedAddress, networking?.advertisedPort));
+    },
   };
   const columns: Column<ZoneProxy>[] = [
     {
@@ -72,6 +69,21 @@ export function ZoneProxyList({ type, zone }: { type: ZoneProxyType; zone?: stri
   );
 }
 
+export const zoneProxyTabs = (hidden: (type: string) => boolean, zone?: string) => [
+  {
+    path: "ingresses",
+    label: "Ingresses",
+    hidden: hidden("ZoneIngress"),
+    content: <ZoneProxyList type="ZoneIngress" zone={zone} />,
+  },
+  {
+    path: "egresses",
+    label: "Egresses",
+    hidden: hidden("ZoneEgress"),
+    content: <ZoneProxyList type="ZoneEgress" zone={zone} />,
+  },
+];
+
 export function ZoneProxiesPage() {
   const can = useCan();
   const hidden = (type: string) => can.ready && !can.type("read", type);
@@ -81,18 +93,7 @@ export function ZoneProxiesPage() {
     </Empty>
   );
   const tabs = [
-    {
-      path: "ingresses",
-      label: "Ingresses",
-      hidden: hidden("ZoneIngress"),
-      content: <ZoneProxyList type="ZoneIngress" />,
-    },
-    {
-      path: "egresses",
-      label: "Egresses",
-      hidden: hidden("ZoneEgress"),
-      content: <ZoneProxyList type="ZoneEgress" />,
-    },
+    ...zoneProxyTabs(hidden),
     {
       path: "dataplanes",
       label: "Of one mesh",

@@ -13,7 +13,7 @@ import {
   Labels,
   Loaded,
   Notice,
-  Table,
+  TableCard,
 } from "../../ui";
 import { useParam } from "../../url";
 import { DetailPage, metaFacts, useRouteResource, yamlTab } from "../common/DetailPage";
@@ -78,17 +78,15 @@ function ZoneTraffic({ proxy, listener }: { proxy: ResourceRef; listener: string
     <Loaded query={clusters}>
       {() => (
         <>
-          <Card flush title="Listener">
-            <Table
-              label="Listener"
-              rows={[listener]}
-              rowKey={String}
-              columns={[
-                { header: "Address", cell: (text) => <code>{text}</code> },
-                ...listenerColumns,
-              ]}
-            />
-          </Card>
+          <TableCard
+            title="Listener"
+            rows={[listener]}
+            rowKey={String}
+            columns={[
+              { header: "Address", cell: (text) => <code>{text}</code> },
+              ...listenerColumns,
+            ]}
+          />
           <LocalTable
             title="Destinations"
             label="Destinations"
@@ -192,7 +190,6 @@ function ZoneProxyPage({ type }: { type: ZoneProxyType }) {
             label="Offered services"
             rows={offers}
             columns={OFFER_COLUMNS}
-            rowKey={(_, index) => String(index)}
             searchText={offerText}
             searchLabel="Filter by service, mesh or tag"
             empty={

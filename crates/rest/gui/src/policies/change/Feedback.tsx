@@ -32,6 +32,17 @@ export function Failure({
   );
 }
 
+/** Why there is no change to make, if there is a reason. */
+export function Refusal({ text }: { text?: string | null }) {
+  return (
+    text && (
+      <Notice tone="warn">
+        <MarkedText text={text} />
+      </Notice>
+    )
+  );
+}
+
 /** What has become of a write that is not saved yet. */
 export function WriteProgress({ write }: { write: ConfirmedWrite }) {
   const { measuring, error, isOutdated, isUnknown } = write;

@@ -54,7 +54,6 @@ function Permissions({ changes }: { changes: Readonly<Impact["permissions"]> }) 
           <Table
             label="Calls whose permission changes"
             rows={rows}
-            rowKey={(_, index) => String(index)}
             columns={[
               { header: "Client", cell: (change) => change.client },
               { header: "Service", cell: (change) => change.service },
@@ -96,7 +95,6 @@ function Unreachable({ calls }: { calls: readonly Schemas["UnreachableCall"][] }
           <Table
             label="Calls that become unreachable"
             rows={rows}
-            rowKey={(_, index) => String(index)}
             columns={[
               { header: "Client", cell: client },
               { header: "Destination", cell: destination },

@@ -87,7 +87,6 @@ function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
         <Table
           label="Pending proxies"
           rows={proxies}
-          rowKey={(_, index) => String(index)}
           columns={[
             {
               header:

@@ -71,7 +71,6 @@ export function WatchReport({ revision, mesh }: { revision: number; mesh?: strin
         <Table
           label="Watched calls"
           rows={calls}
-          rowKey={(_, index) => String(index)}
           columns={[
             { header: "Client", cell: (call) => call.client },
             { header: "Service", cell: (call) => call.service },

@@ -14,13 +14,14 @@ import { useNavigate, useSearchParams } from "react-router";
 import { ApiError } from "../../api/client";
 import { meshLink } from "../../links";
 import { NotFound } from "../../shell/Problems";
-import { Button, Card, LinkButton, Loaded, Loading, MarkedText, Notice, Page } from "../../ui";
+import { Button, Card, LinkButton, Loaded, Loading, Notice, Page } from "../../ui";
 import { CodeView } from "../../ui/CodeView";
 import { usePathParam } from "../../url";
 import {
   Comparing,
   Failure,
   MessageField,
+  Refusal,
   SaveButton,
   WatchField,
   WriteProgress,
@@ -178,12 +179,7 @@ function Form({
       );
     }
     if (failure) return <Failure error={failure} />;
-    if (refusal)
-      return (
-        <Notice tone="warn">
-          <MarkedText text={refusal} />
-        </Notice>
-      );
+    if (refusal) return <Refusal text={refusal} />;
     if (!isReviewing)
       return (
         <p className="muted">

@@ -1,7 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
-import { Loading, MarkedText, Notice } from "../../ui";
+import { Loading } from "../../ui";
 import { ChangeDialog } from "../change/ChangeDialog";
-import { Failure } from "../change/Feedback";
+import { Failure, Refusal } from "../change/Feedback";
 import { ONCE } from "../change/write";
 import { readAllow } from "./AllowOffer";
 
@@ -44,11 +44,7 @@ export function AllowDialog({ call, ...dialog }: Props) {
     >
       {isFetching && <Loading />}
       {error && !isFetching && <Failure error={error} />}
-      {data?.refusal && (
-        <Notice tone="warn">
-          <MarkedText text={data.refusal} />
-        </Notice>
-      )}
+      <Refusal text={data?.refusal} />
     </ChangeDialog>
   );
 }

@@ -65,7 +65,6 @@ function Calls({ mesh, plan, onAllow }: Props) {
     <LocalTable
       label="Observed calls"
       rows={plan.calls}
-      rowKey={(_, index) => String(index)}
       searchText={callText}
       searchLabel="Filter by client, service or outcome"
       columns={[
@@ -116,7 +115,6 @@ function Proxies({ mesh, plan }: Props) {
     <LocalTable
       label="Observed proxies"
       rows={plan.proxies}
-      rowKey={(_, index) => String(index)}
       searchText={proxyText}
       searchLabel="Filter by name, service or zone"
       columns={[

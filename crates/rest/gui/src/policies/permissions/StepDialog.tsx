@@ -1,9 +1,9 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, ok, type Schemas } from "../../api/client";
-import { Loading, MarkedText, Notice } from "../../ui";
+import { Loading, Notice } from "../../ui";
 import { ChangeDialog } from "../change/ChangeDialog";
-import { Failure } from "../change/Feedback";
+import { Failure, Refusal } from "../change/Feedback";
 import { ONCE } from "../change/write";
 
 export type Step = "shadow" | "enforce" | "rollback";
@@ -87,11 +87,7 @@ export function StepDialog({ step, keep, ...dialog }: Props) {
     >
       {isFetching && <Loading />}
       {error && !isFetching && <Failure error={error} />}
-      {plan?.refusal && (
-        <Notice tone="warn">
-          <MarkedText text={plan.refusal} />
-        </Notice>
-      )}
+      <Refusal text={plan?.refusal} />
       {step === "enforce" &&
         plan?.batch &&
         plan.calls.length > 0 &&
