@@ -52,7 +52,13 @@ pub struct ServerCas {
 impl ServerCas {
     /// Whether a rotation has ever begun.
     pub fn have_changed(&self) -> bool {
-        !self.withdrawn.is_empty() || self.trusted.matches("-----BEGIN").count() > 1
+        !self.withdrawn.is_empty() || bundle_der(&self.trusted).is_ok_and(|all| all.len() > 1)
+    }
+
+    /// Whether this trusts a CA that `earlier` has never heard of, so that it is not behind.
+    pub fn is_ahead_of(&self, earlier: &ServerCas) -> bool {
+        let trusted = read(&self.trusted).unwrap_or_default();
+        trusted.iter().any(|ca| !earlier.concerns(&ca.pem))
     }
 
     /// A short name of the trusted CAs, by which a client says that it has them.

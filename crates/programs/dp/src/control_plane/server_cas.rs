@@ -41,12 +41,6 @@ pub fn without_trusted_cas(text: &str, configured: &str) -> Option<String> {
     serde_json::to_string(&saved).ok()
 }
 
-/// Whether a node names a CA that the proxy has never heard of, so that the node is not behind.
-fn is_ahead(told: &ServerCas, earlier: &ServerCas) -> bool {
-    let mut blocks = told.trusted.split_inclusive("-----END CERTIFICATE-----");
-    blocks.any(|block| block.contains("-----BEGIN") && !earlier.concerns(block))
-}
-
 #[derive(Default)]
 struct Known {
     cas: Option<ServerCas>,
@@ -111,7 +105,7 @@ impl FollowedCas {
     pub fn update(&self, told: &ServerCas) -> anyhow::Result<bool> {
         let mut known = self.known.lock();
         let mut earlier = known.cas.clone().unwrap_or_default();
-        if is_ahead(told, &earlier) && !earlier.has_withdrawn(&told.trusted) {
+        if told.is_ahead_of(&earlier) && !earlier.has_withdrawn(&told.trusted) {
             // No node would ever withdraw a CA of a thief, or one that a restore has undone.
             earlier.trusted.clear();
         }
