@@ -62,6 +62,10 @@ fn share(mut sizes: Vec<u64>, mut capacity: u64) -> u64 {
 /// too old.
 pub(super) fn update(rotator: &Rotator) -> io::Result<()> {
     let retained = rotator.path.with_added_extension("retained");
+    // What a crash has left must not outlive its records. The second name is that of 0.6.0's data.
+    ikada_fs::atomic::remove_unfinished(&retained);
+    let _ = fs::remove_file(rotator.path.with_added_extension("retaining"));
+
     let files: Vec<PathBuf> = Some(retained.clone())
         .filter(|path| path.exists())
         .into_iter()
@@ -88,7 +92,6 @@ pub(super) fn update(rotator: &Rotator) -> io::Result<()> {
         rotator.rotation.max_bytes,
     );
 
-    ikada_fs::atomic::remove_unfinished(&retained);
     ikada_fs::atomic::write_with(&retained, |file| {
         let mut out = BufWriter::new(file);
         read(&files, oldest, |user, text| {
@@ -114,6 +117,9 @@ mod tests {
     #[test]
     fn a_flood_rotates_away_only_the_records_of_its_writers() {
         let directory = tempfile::tempdir().unwrap();
+        for left_by_a_crash in [".audit.log.retained.x1Y2z3", "audit.log.retaining"] {
+            fs::write(directory.path().join(left_by_a_crash), "expired").unwrap();
+        }
         let rotation = Some(Rotation {
             max_bytes: 8000,
             max_files: Some(2),
