@@ -26,7 +26,7 @@ pub(super) struct Members {
     pub connected: u32,
     pub healthy: u32,
     pub with_certificate: u32,
-    /// Whom certificates of the mesh's CA name.
+    /// The names in the certificates from the mesh's CA.
     pub identities: BTreeSet<String>,
     /// What MeshIdentities call them, and called them when they got the certificates that they
     /// have.
