@@ -14,10 +14,12 @@ PLAIN = (
     "systemd systemd-sysv dbus iproute2 nftables netbase ca-certificates curl python3 "
     "openssh-server"
 )
-# The packages of each image. CI needs only the first.
+# The packages of each image.
 IMAGES = {
     "plain": PLAIN,
     "cloud": f"{PLAIN} iptables docker.io podman netavark busybox-static cloud-init",
+    "estate": f"{PLAIN} nginx-light apache2 postgresql redis-server mariadb-server nfs-ganesha "
+    "nfs-ganesha-mem libnfs-utils tcpdump",
 }
 LEFT_OUT = ("/usr/share/locale/*", "/usr/share/info/*", "/usr/share/man/*", "/usr/share/doc/*")
 # These units need hardware or the internet, or would keep the machines busy.
@@ -31,7 +33,10 @@ MASKED = (
     "fstrim.timer",
 )
 # A scenario starts these where it needs them.
-DISABLED = ("docker*", "containerd*", "podman*", "networking*")
+DISABLED = (
+    *("docker*", "containerd*", "podman*", "networking*"),
+    *("nginx*", "apache*", "postgresql*", "redis*", "mariadb*", "nfs*", "rpcbind*"),
+)
 # cloud-init is off until a scenario removes the first file. It then reads only a seed on the
 # machine's disk, and asks no metadata service.
 CLOUD_INIT = {

@@ -38,6 +38,7 @@ SCENARIOS = {
     "test_changes.py": Scenario(),
     "test_chaos.py": Scenario(),
     "test_containers.py": Scenario(image="cloud", all_formats=True),
+    "test_estate.py": Scenario(image="estate"),
     "test_examples.py": Scenario(("cluster-configs/*", "deploy/systemd/*.service.d/*")),
     "test_faults.py": Scenario(
         tuple(f"{INSTALL}#{heading}" for heading in ("Install *", "Start *", "Verify", "Undo"))
