@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
+/// The default port of Envoy for inbound connections.
+pub const INBOUND_PORT: u16 = 15006;
 /// The default port of the DNS server.
 pub const DNS_PORT: u16 = 15053;
 /// The file with the machine's name servers.
@@ -174,7 +176,7 @@ impl Config {
             "dryRun": false,
             "verbose": false,
             "redirect": {
-                "inbound": {"enabled": true, "port": 15006},
+                "inbound": {"enabled": true, "port": INBOUND_PORT},
                 "outbound": {"enabled": true, "port": 15001},
                 "dns": {"port": DNS_PORT, "resolvConfigPath": RESOLV_CONF},
                 "vnet": {},

@@ -1,6 +1,6 @@
 //! The programs that change a machine's firewall.
 
-use crate::{iptables, nftables, rules::Chain};
+use crate::{iptables, nftables, rules::Ruleset};
 use anyhow::{Context, bail};
 use clap::ValueEnum;
 use ikada_dp_common::host::Family;
@@ -137,21 +137,21 @@ impl Firewall {
         Step::new(self.commands(family).0).run()
     }
 
-    /// Whether nobody has removed these chains. `present` is what it has now.
-    pub fn has(self, present: &str, chains: &[Chain]) -> bool {
+    /// Whether nobody has removed these rules. `present` is what it has now.
+    pub fn has(self, present: &str, rules: &Ruleset) -> bool {
         if self == Firewall::Nftables {
             present.lines().any(|line| line.trim() == "table ip ikada")
         } else {
-            iptables::has(present, chains)
+            iptables::has(present, &rules.chains)
         }
     }
 
-    /// Returns the step that replaces our chains with these, or `None` if there is nothing to do.
-    pub fn replacement(self, family: Family, present: &str, chains: &[Chain]) -> Option<Step> {
+    /// Returns the step that replaces our rules with these, or `None` if there is nothing to do.
+    pub fn replacement(self, family: Family, present: &str, rules: &Ruleset) -> Option<Step> {
         let input = if self == Firewall::Nftables {
-            nftables::script(family, present, chains)
+            nftables::script(family, present, rules)
         } else {
-            iptables::script(present, chains)
+            iptables::script(present, &rules.chains)
         };
         (!input.is_empty()).then(|| Step {
             command: self.commands(family).1,

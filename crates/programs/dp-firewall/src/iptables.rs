@@ -1,6 +1,6 @@
 //! The rules as `iptables-restore --noflush` reads them: chains of our own, and a jump to each.
 
-use crate::rules::{Action, Chain, DNS_ZONE, Rule, Stage, TAG_BITS, Test};
+use crate::rules::{Action, Chain, Rule, Stage, TAG_BITS, Test};
 use std::collections::BTreeSet;
 
 pub const PREFIX: &str = "IKADA_MESH_";
@@ -113,17 +113,19 @@ fn rule(Rule(tests, action): &Rule) -> String {
         Test::Syn => "--syn".to_owned(),
         Test::NotRedirected => "-m conntrack ! --ctstate DNAT".to_owned(),
         Test::Redirected => "-m conntrack --ctstate DNAT".to_owned(),
+        other => unreachable!("only the scope mesh tests {other:?}, and it needs nftables"),
     });
     let target = match action {
         Action::Leave => "RETURN".to_owned(),
         Action::Redirect(port) => format!("REDIRECT --to-ports {port}"),
         Action::ToLoopback => "REDIRECT".to_owned(),
         Action::Jump(chain) => name(chain),
-        Action::OwnZone => format!("CT --zone-orig {DNS_ZONE}"),
+        Action::Zone(zone) => format!("CT --zone-orig {zone}"),
         Action::Mark(value) => format!("MARK --set-xmark {value:#x}/{TAG_BITS:#x}"),
         Action::Masquerade => "MASQUERADE".to_owned(),
         Action::Drop => "DROP".to_owned(),
         Action::Reset => "REJECT --reject-with tcp-reset".to_owned(),
+        other => unreachable!("only the scope mesh does {other:?}, and it needs nftables"),
     };
     tests
         .chain([format!("-j {target}")])

@@ -5,13 +5,16 @@
 
 pub mod args;
 pub mod config;
+mod connections;
 mod containers;
 mod firewall;
 mod guard;
 pub mod host_firewall;
+pub mod interception;
 mod iptables;
 mod nftables;
 mod precedence;
+mod routing;
 mod rules;
 pub mod validator;
 mod values;
@@ -22,15 +25,17 @@ pub use watch::watch;
 
 use anyhow::{Context, ensure};
 use args::{Install, Uninstall};
-use config::{Config, FamilyMode};
+use config::{Config, FamilyMode, Scope};
 use firewall::{Firewall, Step};
 use ikada_dp_common::host::{self, Family};
+use interception::{InterceptionStore, STATE_DIRECTORY};
 use nix::unistd::{Uid, User};
-use rules::Machine;
+use rules::{Machine, Ruleset};
 use std::io::Write;
 
 const SSH: u16 = 22;
 const NO_FIREWALL: &str = "this machine has neither nft nor iptables: install the package nftables";
+const MESH_NEEDS_NFTABLES: &str = "the scope mesh needs nftables: install the package nftables";
 
 fn working_firewall() -> Option<Firewall> {
     let installed = Firewall::installed();
@@ -41,16 +46,42 @@ fn working_firewall() -> Option<Firewall> {
         .copied()
 }
 
-/// Fails if this machine lacks what the rules are installed with.
-pub fn check_tools() -> anyhow::Result<()> {
-    working_firewall()
-        .context(NO_FIREWALL)?
-        .present(Family::V4)?;
+/// Fails if this machine lacks what the rules of a scope need. It changes nothing.
+pub fn check_tools(scope: Scope) -> anyhow::Result<()> {
+    match scope {
+        Scope::Mesh => check_mesh_rules()?,
+        Scope::All => {
+            let firewall = working_firewall().context(NO_FIREWALL)?;
+            firewall.present(Family::V4)?;
+        }
+    }
+
+    let needs_ip = scope == Scope::Mesh || host::has_ipv6();
     ensure!(
-        !host::has_ipv6() || firewall::find("ip").is_some(),
+        !needs_ip || firewall::find("ip").is_some(),
         "this machine has no `ip` command: install the package iproute2"
     );
     Ok(())
+}
+
+/// Has the kernel validate the rules of the scope `mesh`, without installing them.
+fn check_mesh_rules() -> anyhow::Result<()> {
+    firewall::find("nft").context(MESH_NEEDS_NFTABLES)?;
+    let present = Firewall::Nftables.present(Family::V4)?;
+
+    let config = Config {
+        scope: Scope::Mesh,
+        ..Config::of(Vec::new())?
+    };
+    let mut check = Step::new("nft --check -f -");
+    for family in families(&config) {
+        let rules = rules::ruleset(&config, &Machine::default(), family);
+        check.input += &nftables::script(family, &present, &rules);
+    }
+    check.run().map(drop).context(
+        "the kernel rejects the rules of transparent proxying, as it does if it lacks a module of \
+         nftables, and may do in an unprivileged container",
+    )
 }
 
 /// The address families that are redirected.
@@ -68,25 +99,31 @@ fn installation(
     machine: &Machine,
     firewall: Firewall,
 ) -> anyhow::Result<Vec<Step>> {
+    ensure!(
+        config.scope == Scope::All || firewall == Firewall::Nftables,
+        MESH_NEEDS_NFTABLES
+    );
+
     let families = families(config);
     let mut steps = Vec::from_iter(
         families
             .contains(&Family::V6)
             .then(|| passing_address("replace")),
     );
+    steps.extend(routing::installation(machine));
     // IPv6 goes first. A kernel may lack it, and that failure must leave IPv4 as it was.
     for family in [Family::V6, Family::V4] {
-        let chains = if families.contains(&family) {
-            rules::chains(config, machine, family)
+        let rules = if families.contains(&family) {
+            rules::ruleset(config, machine, family)
         } else {
-            Vec::new()
+            Ruleset::default()
         };
-        let present = if config.dry_run || chains.is_empty() {
+        let present = if config.dry_run || rules.chains.is_empty() {
             firewall.present(family).unwrap_or_default()
         } else {
             firewall.present(family)?
         };
-        steps.extend(firewall.replacement(family, &present, &chains));
+        steps.extend(firewall.replacement(family, &present, &rules));
     }
     steps.extend(removals(
         Firewall::installed()
@@ -113,6 +150,11 @@ fn check_not_guarded() -> anyhow::Result<()> {
 /// `install transparent-proxy`.
 pub fn install(args: &Install) -> anyhow::Result<()> {
     let config = args.config()?;
+    ensure!(
+        config.scope == Scope::All || config.dry_run,
+        "with the scope mesh the sidecar tells the firewall what to redirect: run `ikada-dp \
+         firewall` with this configuration instead"
+    );
     let machine = machine(&config)?;
     let firewall = args
         .firewall
@@ -161,6 +203,10 @@ pub fn install(args: &Install) -> anyhow::Result<()> {
 /// Installs the rules in the network namespace of a new Pod, which this process has entered. It
 /// uses the node's programs, and none of its users.
 pub fn install_in_pod(config: &Config, proxy_user: u32) -> anyhow::Result<()> {
+    ensure!(
+        config.scope == Scope::All,
+        "a Pod cannot have the scope mesh"
+    );
     let steps = installation(
         config,
         &Machine {
@@ -179,8 +225,8 @@ pub fn is_installed_in_pod(config: &Config, proxy_user: u32) -> anyhow::Result<b
         ..Machine::default()
     };
     let firewall = working_firewall().context(NO_FIREWALL)?;
-    let chains = rules::chains(config, &machine, Family::V4);
-    Ok(firewall.has(&firewall.present(Family::V4)?, &chains))
+    let rules = rules::ruleset(config, &machine, Family::V4);
+    Ok(firewall.has(&firewall.present(Family::V4)?, &rules))
 }
 
 /// A failure leaves the rest of the machine working, and nothing exposed.
@@ -207,8 +253,13 @@ pub fn uninstall(args: &Uninstall) -> anyhow::Result<()> {
     if !args.dry_run {
         check_not_guarded()?;
         containers::open_only(&[])?;
+        InterceptionStore::at(STATE_DIRECTORY)
+            .forget()
+            .context("cannot remove the stored list of what is redirected")?;
     }
     let mut steps = removals(installed);
+    steps.extend(host_firewall::mirror::removal());
+    steps.extend(routing::removal());
     let done = if steps.is_empty() {
         "There were no rules to remove."
     } else {
@@ -243,7 +294,7 @@ fn removals(mut firewalls: Vec<Firewall>) -> Vec<Step> {
         .into_iter()
         .flat_map(|firewall| [(firewall, Family::V4), (firewall, Family::V6)]);
     all.filter_map(|(firewall, family)| {
-        firewall.replacement(family, &firewall.present(family).ok()?, &[])
+        firewall.replacement(family, &firewall.present(family).ok()?, &Ruleset::default())
     })
     .collect()
 }
@@ -319,5 +370,6 @@ fn machine(config: &Config) -> anyhow::Result<Machine> {
         resolver_user: user_named("systemd-resolve"),
         name_servers,
         bridges: containers::bridges(),
+        ..Machine::default()
     })
 }

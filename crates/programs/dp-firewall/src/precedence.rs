@@ -97,7 +97,7 @@ fn in_nftables(ruleset: &str, ours: Firewall) -> Vec<String> {
             ["table", _, name, ..] => table = name,
             ["chain", name, ..] => chain = name,
             // These are our own, or those of iptables.
-            _ if ["ikada", nftables::HELD].contains(&table)
+            _ if table.starts_with(nftables::TABLE)
                 || ["nat", "raw"].contains(&table) && ["PREROUTING", "OUTPUT"].contains(&chain) => {
             }
             [

@@ -1,51 +1,75 @@
-//! Reads the table `filter` in the output of `iptables-save`.
+//! Reads the output of `iptables-save`.
 
-use super::{DroppingChain, InboundCall, Match, Table, Verdict};
-use crate::firewall::Firewall;
+use super::{
+    Allowance, Filter, Hook, Probe,
+    table::{Match, Rule, Table, Verdict},
+};
+use crate::{firewall::Firewall, iptables::PREFIX};
 use ikada_dp_common::host::Family;
 
 /// These modules test nothing unless they have an option.
-const NEUTRAL_MODULES: [&str; 5] = ["tcp", "multiport", "conntrack", "state", "comment"];
+const NEUTRAL_MODULES: [&str; 7] = [
+    "tcp",
+    "multiport",
+    "conntrack",
+    "state",
+    "comment",
+    "addrtype",
+    "owner",
+];
+const COUNTING_MODULES: [&str; 4] = ["connlimit", "hashlimit", "limit", "recent"];
 
-pub(super) fn dropping_chain(
-    saved: &str,
-    firewall: Firewall,
-    call: InboundCall,
-) -> Option<DroppingChain> {
-    let lines = saved
-        .lines()
-        .skip_while(|line| *line != "*filter")
-        .take_while(|line| *line != "COMMIT");
-
-    let mut table = Table::default();
-    let mut policy_drops = false;
-    for line in lines {
-        match words(line)[..] {
-            [":INPUT", policy, ..] => policy_drops = policy == "DROP",
-            ["-A", chain, ref options @ ..] => {
-                if let Some((matches, verdict)) = rule(options, call) {
-                    table.add(chain, matches, verdict);
-                }
-            }
-            _ => {}
-        }
-    }
-    if !table.drops("INPUT", policy_drops) {
-        return None;
-    }
-
-    let program = match call.family {
+pub(super) fn filter(saved: &str, firewall: Firewall, hook: Hook, probe: Probe) -> Filter {
+    let chain = match hook {
+        Hook::Input => "INPUT",
+        Hook::Output => "OUTPUT",
+        Hook::DockerUser => "DOCKER-USER",
+    };
+    let program = match probe.family {
         Family::V4 => firewall.name().to_owned(),
         Family::V6 => firewall.name().replace("ip", "ip6"),
     };
-    let option = match call.redirected_to {
-        Some(_) => "-m conntrack --ctorigdstport",
-        None => "--dport",
-    };
-    Some(DroppingChain {
-        description: format!("the chain INPUT of {program}"),
-        repair: format!("{program} -I INPUT -p tcp {option} {} -j ACCEPT", call.port),
-    })
+    let dropping_policy = format!(":{chain} DROP ");
+
+    Filter {
+        firewall,
+        hook,
+        description: format!("the chain {chain} of {program}"),
+        insertion: format!("{program} -I {chain}"),
+        chain: chain.to_owned(),
+        policy_drops: lines(saved, "*filter").any(|line| line.starts_with(&dropping_policy)),
+        table: table(saved, "*filter", probe),
+    }
+}
+
+pub(super) fn accepting_rule(hook: Hook, allowance: Allowance) -> String {
+    match allowance {
+        Allowance::Port(port) => format!("-p tcp --dport {port} -j ACCEPT"),
+        Allowance::Loopback if hook == Hook::Output => "-o lo -j ACCEPT".to_owned(),
+        Allowance::Loopback => "-i lo -j ACCEPT".to_owned(),
+        Allowance::User(user) => format!("-m owner --uid-owner {user} -j ACCEPT"),
+    }
+}
+
+fn lines<'a>(saved: &'a str, table: &'a str) -> impl Iterator<Item = &'a str> {
+    saved
+        .lines()
+        .skip_while(move |line| *line != table)
+        .take_while(|line| *line != "COMMIT")
+}
+
+/// `name` is such as `*filter`.
+pub(super) fn table(saved: &str, name: &str, probe: Probe) -> Table {
+    let mut table = Table::default();
+    for line in lines(saved, name) {
+        if let ["-A", chain, ref options @ ..] = words(line)[..]
+            && !chain.starts_with(PREFIX)
+            && let Some(rule) = rule(options, probe)
+        {
+            table.add(chain, rule);
+        }
+    }
+    table
 }
 
 /// Splits at the spaces that are not in quotes.
@@ -61,8 +85,9 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 /// Returns `None` for a rule without a target.
-fn rule(options: &[&str], call: InboundCall) -> Option<(Match, Verdict)> {
+fn rule(options: &[&str], probe: Probe) -> Option<Rule> {
     let mut matches = Match::Yes;
+    let mut counts = false;
     let mut is_negated = false;
     let mut words = options.iter().copied().peekable();
 
@@ -79,29 +104,42 @@ fn rule(options: &[&str], call: InboundCall) -> Option<(Match, Verdict)> {
             ("-j", "ACCEPT" | "NFQUEUE" | "QUEUE" | "SYNPROXY") => Verdict::Accept,
             ("-j", "DROP" | "REJECT") => Verdict::Drop,
             ("-j", "RETURN") => Verdict::Return,
+            ("-j", "DNAT") => Verdict::Forward,
+            ("-j", "NOTRACK") => Verdict::Untrack,
+            ("-j", "CT") if options.contains(&"--notrack") => Verdict::Untrack,
             ("-j", chain) => Verdict::Jump(chain.to_owned()),
             ("-g", chain) => Verdict::Goto(chain.to_owned()),
             _ => {
-                let holds = condition(option, value, call);
+                let holds = condition(option, value, probe);
                 matches = matches.min(if is_negated { !holds } else { holds });
+                counts |= option == "-m" && COUNTING_MODULES.contains(&value);
                 is_negated = false;
                 continue;
             }
         };
-        return Some((matches, verdict));
+        return Some(Rule {
+            matches,
+            counts,
+            verdict,
+        });
     }
 }
 
-fn condition(option: &str, value: &str, call: InboundCall) -> Match {
+fn condition(option: &str, value: &str, probe: Probe) -> Match {
     match option {
         "-m" if NEUTRAL_MODULES.contains(&value) => Match::Yes,
         "--comment" => Match::Yes,
         "-p" => ["tcp", "6", "all"].contains(&value).into(),
-        "-i" => Match::of_interface(value),
-        "--dport" | "--dports" => has_port(value, call.local_port()),
-        "--ctorigdstport" => has_port(value, call.port),
+        "-i" | "-o" => Match::of_interface(probe, value),
+        "-s" | "-d" => value
+            .parse()
+            .map_or(Match::Maybe, |it| Match::of_network(probe, it)),
+        "--dst-type" if probe.port.is_some() => value.split(',').any(|it| it == "LOCAL").into(),
+        "--dport" | "--dports" => is_listed(value, ':', probe.port.map(u32::from)),
+        "--ctorigdstport" => is_listed(value, ':', probe.original_port.map(u32::from)),
+        "--uid-owner" => is_listed(value, '-', probe.user),
         "--state" | "--ctstate" => {
-            let holds = |state| state == "NEW" || (state == "DNAT" && call.redirected_to.is_some());
+            let holds = |state| state == "NEW" || (state == "DNAT" && probe.is_redirected);
             value.split(',').any(holds).into()
         }
         _ => Match::Maybe,
@@ -109,11 +147,11 @@ fn condition(option: &str, value: &str, call: InboundCall) -> Match {
 }
 
 /// Reads a list such as `22,8000:9000`.
-fn has_port(list: &str, port: u16) -> Match {
+fn is_listed(list: &str, range_sign: char, number: Option<u32>) -> Match {
     Match::any(list.split(',').map(|span| {
-        let (first, last) = span.split_once(':').unwrap_or((span, span));
-        match (first.parse::<u16>(), last.parse::<u16>()) {
-            (Ok(first), Ok(last)) => (first..=last).contains(&port).into(),
+        let (first, last) = span.split_once(range_sign).unwrap_or((span, span));
+        match (first.parse(), last.parse()) {
+            (Ok(first), Ok(last)) => Match::of_number(number, first, last),
             _ => Match::Maybe,
         }
     }))

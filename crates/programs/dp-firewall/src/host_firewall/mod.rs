@@ -1,31 +1,30 @@
-//! Finds out whether the machine's own firewall drops the calls of the mesh.
+//! Finds out what the machine's own firewall does with the calls of the mesh.
 //!
 //! The callers' addresses and interfaces are unknown, and so is the meaning of most conditions. A
-//! rule with such a condition may match. A chain is reported only if no path through it accepts the
-//! call, so a firewall that is not reported can still drop it.
+//! rule with such a condition may match, so a firewall that is not reported can still drop a call.
 
+mod conflicts;
 mod iptables;
+pub(crate) mod mirror;
 mod nftables;
+mod table;
 
-use crate::firewall::{Firewall, Step};
+pub use conflicts::{Conflict, conflicts};
+
+use crate::{
+    config::INBOUND_PORT,
+    firewall::{Firewall, Step},
+};
 use ikada_dp_common::host::Family;
-use std::{collections::HashMap, ops::Not};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use table::{Match, Outcomes, Table, Verdict};
 
 /// The first packet of a TCP connection from another machine.
 #[derive(Clone, Copy, Debug)]
 pub struct InboundCall {
     pub family: Family,
-    /// The port that the caller dials.
+    /// The port that the caller dials. With the scope `mesh`, filters see it after redirection too.
     pub port: u16,
-    /// The port of the transparent proxy, if the call is redirected.
-    pub redirected_to: Option<u16>,
-}
-
-impl InboundCall {
-    /// The destination port that an input chain sees.
-    fn local_port(self) -> u16 {
-        self.redirected_to.unwrap_or(self.port)
-    }
 }
 
 /// A chain that drops a call.
@@ -36,139 +35,167 @@ pub struct DroppingChain {
     pub repair: String,
 }
 
-/// Returns the first chain that is certain to drop the call. A firewall that cannot be read is one
-/// that the kernel lacks.
+/// Returns the first chain that is certain to drop the call.
 pub fn dropping_chain(call: InboundCall) -> Option<DroppingChain> {
-    Firewall::installed().into_iter().find_map(|firewall| {
-        if firewall == Firewall::Nftables {
-            let ruleset = Step::new("nft --json list ruleset").run().ok()?;
-            nftables::dropping_chain(&ruleset, call)
+    HostRules::read(call.family).dropping_chain(call)
+}
+
+/// What is known of the first packet of a TCP connection.
+#[derive(Clone, Copy)]
+struct Probe {
+    family: Family,
+    /// Both of its addresses are localhost. Otherwise one is that of another machine.
+    is_loopback: bool,
+    port: Option<u16>,
+    /// Its destination port before NAT.
+    original_port: Option<u16>,
+    is_redirected: bool,
+    /// The user who has opened it.
+    user: Option<u32>,
+}
+
+impl Probe {
+    fn unknown(family: Family) -> Probe {
+        Probe {
+            family,
+            is_loopback: false,
+            port: None,
+            original_port: None,
+            is_redirected: false,
+            user: None,
+        }
+    }
+
+    fn inbound(family: Family, port: u16) -> Probe {
+        Probe {
+            port: Some(port),
+            original_port: Some(port),
+            ..Probe::unknown(family)
+        }
+    }
+
+    /// A connection between the proxy and a local program, as filters see it.
+    fn loopback(family: Family) -> Probe {
+        Probe {
+            is_loopback: true,
+            port: Some(INBOUND_PORT),
+            ..Probe::unknown(family)
+        }
+    }
+
+    fn localhost(self) -> IpAddr {
+        match self.family {
+            Family::V4 => Ipv4Addr::LOCALHOST.into(),
+            Family::V6 => Ipv6Addr::LOCALHOST.into(),
+        }
+    }
+}
+
+/// Where a chain filters.
+#[derive(Clone, Copy, PartialEq)]
+enum Hook {
+    Input,
+    Output,
+    /// The operator's chain for the connections that Docker forwards to its containers.
+    DockerUser,
+}
+
+/// What a new rule accepts.
+#[derive(Clone, Copy)]
+enum Allowance {
+    Port(u16),
+    Loopback,
+    User(u32),
+}
+
+/// A base chain, with the rules of its table that may match a probe.
+struct Filter {
+    firewall: Firewall,
+    hook: Hook,
+    description: String,
+    /// The command that puts a rule at its top, without that rule.
+    insertion: String,
+    chain: String,
+    policy_drops: bool,
+    table: Table,
+}
+
+impl Filter {
+    fn outcomes(&self) -> Outcomes {
+        self.table
+            .outcomes(&self.chain, self.policy_drops, Match::Maybe)
+    }
+
+    /// Whether it drops the packet if none of the uncertain rules matches.
+    fn drops_by_default(&self) -> bool {
+        let outcomes = self
+            .table
+            .outcomes(&self.chain, self.policy_drops, Match::Yes);
+        outcomes.may_drop
+    }
+
+    fn repair(&self, allowance: Allowance) -> String {
+        let rule = if self.firewall == Firewall::Nftables {
+            nftables::accepting_rule(self.hook, allowance)
         } else {
-            let saved = firewall.present(call.family).ok()?;
-            iptables::dropping_chain(&saved, firewall, call)
-        }
-    })
-}
-
-/// Whether a condition holds for the call. The minimum of two is their conjunction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Match {
-    No,
-    Maybe,
-    Yes,
-}
-
-impl From<bool> for Match {
-    fn from(holds: bool) -> Match {
-        if holds { Match::Yes } else { Match::No }
+            iptables::accepting_rule(self.hook, allowance)
+        };
+        format!("{} {rule}", self.insertion)
     }
 }
 
-impl Not for Match {
-    type Output = Match;
-
-    fn not(self) -> Match {
-        match self {
-            Match::No => Match::Yes,
-            Match::Maybe => Match::Maybe,
-            Match::Yes => Match::No,
-        }
-    }
-}
-
-impl Match {
-    fn any(matches: impl Iterator<Item = Match>) -> Match {
-        matches.max().unwrap_or(Match::No)
-    }
-
-    /// The call comes by some interface, but not by the loopback interface.
-    fn of_interface(name: &str) -> Match {
-        if name == "lo" {
-            Match::No
-        } else {
-            Match::Maybe
-        }
-    }
-}
-
-#[derive(Debug)]
-enum Verdict {
-    Accept,
-    Drop,
-    Return,
-    Jump(String),
-    Goto(String),
-}
-
-#[derive(Debug)]
-struct Rule {
-    matches: Match,
-    verdict: Verdict,
-}
-
-/// What a chain can do with the call, besides dropping it.
-#[derive(Clone, Copy, Default)]
-struct Outcomes {
-    may_accept: bool,
-    may_return: bool,
-}
-
-/// The chains of one table.
+/// The rules of all firewalls of the machine, for one address family.
 #[derive(Default)]
-struct Table {
-    chains: HashMap<String, Vec<Rule>>,
+struct HostRules {
+    nftables: nftables::Ruleset,
+    /// The output of each `iptables-save`.
+    iptables: Vec<(Firewall, String)>,
 }
 
-impl Table {
-    fn add(&mut self, chain: &str, matches: Match, verdict: Verdict) {
-        if matches != Match::No {
-            let rules = self.chains.entry(chain.to_owned()).or_default();
-            rules.push(Rule { matches, verdict });
-        }
-    }
+impl HostRules {
+    /// A firewall that cannot be read is one that the kernel lacks.
+    fn read(family: Family) -> HostRules {
+        let mut firewalls = Firewall::installed();
+        firewalls.dedup_by(|a, b| a.is_same_as(*b));
 
-    fn drops(&self, base_chain: &str, policy_drops: bool) -> bool {
-        let outcomes = self.evaluate(base_chain, &mut HashMap::new());
-
-        !outcomes.may_accept && (policy_drops || !outcomes.may_return)
-    }
-
-    /// Each chain is evaluated once. One that does not exist returns, as a target like `LOG` does.
-    fn evaluate<'a>(&'a self, chain: &'a str, known: &mut HashMap<&'a str, Outcomes>) -> Outcomes {
-        if let Some(outcomes) = known.get(chain) {
-            return *outcomes;
-        }
-        // The kernel rejects loops. This entry would end one.
-        known.insert(chain, Outcomes::default());
-
-        let mut outcomes = Outcomes::default();
-        let mut reaches_end = true;
-        for rule in self.chains.get(chain).into_iter().flatten() {
-            let mut continues = false;
-            match &rule.verdict {
-                Verdict::Accept => outcomes.may_accept = true,
-                Verdict::Drop => {}
-                Verdict::Return => outcomes.may_return = true,
-                Verdict::Jump(target) => {
-                    let inner = self.evaluate(target, known);
-                    outcomes.may_accept |= inner.may_accept;
-                    continues = inner.may_return;
-                }
-                Verdict::Goto(target) => {
-                    let inner = self.evaluate(target, known);
-                    outcomes.may_accept |= inner.may_accept;
-                    outcomes.may_return |= inner.may_return;
-                }
-            }
-            if rule.matches == Match::Yes && !continues {
-                reaches_end = false;
-                break;
+        let mut rules = HostRules::default();
+        for firewall in firewalls {
+            if firewall == Firewall::Nftables {
+                let json = Step::new("nft --json list ruleset").run();
+                rules.nftables =
+                    serde_json::from_str(&json.unwrap_or_default()).unwrap_or_default();
+            } else if let Ok(saved) = firewall.present(family) {
+                rules.iptables.push((firewall, saved));
             }
         }
-        outcomes.may_return |= reaches_end;
+        rules
+    }
 
-        known.insert(chain, outcomes);
-        outcomes
+    fn filters(&self, hook: Hook, probe: Probe) -> Vec<Filter> {
+        let mut filters = self.nftables.filters(hook, probe);
+        for (firewall, saved) in &self.iptables {
+            filters.push(iptables::filter(saved, *firewall, hook, probe));
+        }
+        filters
+    }
+
+    /// Whether a rule of any table has this verdict for the packet.
+    fn applies(&self, verdict: &Verdict, probe: Probe) -> Match {
+        let mut tables = self.nftables.tables(probe);
+        for (_, saved) in &self.iptables {
+            tables.extend(["*raw", "*nat"].map(|name| iptables::table(saved, name, probe)));
+        }
+        Match::any(tables.iter().map(|table| table.applies(verdict)))
+    }
+
+    fn dropping_chain(&self, call: InboundCall) -> Option<DroppingChain> {
+        let filters = self.filters(Hook::Input, Probe::inbound(call.family, call.port));
+        let filter = filters.into_iter().find(|it| !it.outcomes().may_accept)?;
+
+        Some(DroppingChain {
+            repair: filter.repair(Allowance::Port(call.port)),
+            description: filter.description,
+        })
     }
 }
 

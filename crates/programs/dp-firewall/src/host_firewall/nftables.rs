@@ -1,14 +1,21 @@
 //! Reads the output of `nft --json list ruleset`, which libnftables-json(5) describes. Statements
 //! stay JSON, because any version of nftables may add some.
 
-use super::{DroppingChain, InboundCall, Match, Table, Verdict};
+use super::{
+    Allowance, Filter, Hook, Probe,
+    table::{Match, Rule, Table, Verdict},
+};
+use crate::{firewall::Firewall, nftables::TABLE};
 use ikada_dp_common::host::Family;
 use ikada_model::JsonExt;
+use ipnet::IpNet;
+use nix::unistd::User;
 use serde::Deserialize;
 use serde_json::Value;
+use std::net::IpAddr;
 
-#[derive(Deserialize)]
-struct Ruleset {
+#[derive(Default, Deserialize)]
+pub(super) struct Ruleset {
     nftables: Vec<Item>,
 }
 
@@ -36,110 +43,147 @@ struct Object {
 }
 
 impl Object {
-    fn is_beside(&self, other: &Object) -> bool {
-        self.family == other.family && self.table == other.table
+    fn is_in(&self, table: &Object) -> bool {
+        self.family == table.family && self.table == table.name
     }
 }
 
-/// What the call has in the place that a condition tests.
+/// What the packet has in the place that a condition tests.
 #[derive(Clone, Copy)]
 enum Property {
-    Port(u16),
+    Number(Option<u32>),
+    User,
+    Address,
     Word(&'static str),
     Protocol,
     Interface,
-    /// The call has no header of this kind, so not even a negated condition holds.
+    /// The packet has no header of this kind, so not even a negated condition holds.
     Absent,
     Unknown,
 }
 
-pub(super) fn dropping_chain(json: &str, call: InboundCall) -> Option<DroppingChain> {
-    let ruleset: Ruleset = serde_json::from_str(json).ok()?;
-    let items = &ruleset.nftables;
-
-    let mut chains = items.iter().filter_map(|item| item.chain.as_ref());
-    let base = chains.find(|base| {
-        let reader = TableReader { items, base, call };
-        reader.sees_call() && reader.read().drops(&base.name, base.policy == "drop")
-    })?;
-
-    let Object {
-        family,
-        table,
-        name,
-        ..
-    } = base;
-    let condition = match call.redirected_to {
-        Some(_) => "meta l4proto tcp ct original proto-dst",
-        None => "tcp dport",
-    };
-    Some(DroppingChain {
-        description: format!("the chain {name} of the nftables table {family} {table}"),
-        repair: format!(
-            "nft insert rule {family} {table} {name} {condition} {} accept",
-            call.port
-        ),
-    })
+/// Only iptables can show all of its own rules.
+pub(super) fn is_of_iptables(family: &str, table: &str, chain: &str) -> bool {
+    family != "inet" && table == "filter" && ["INPUT", "OUTPUT"].contains(&chain)
 }
 
-/// Reads the table of a base chain.
+pub(super) fn accepting_rule(hook: Hook, allowance: Allowance) -> String {
+    match allowance {
+        Allowance::Port(port) => format!("tcp dport {port} accept"),
+        Allowance::Loopback if hook == Hook::Output => "oif lo accept".to_owned(),
+        Allowance::Loopback => "iif lo accept".to_owned(),
+        Allowance::User(user) => format!("meta skuid {user} accept"),
+    }
+}
+
+/// The name of an address family, which is also that of its header.
+fn family_name(family: Family) -> &'static str {
+    match family {
+        Family::V4 => "ip",
+        Family::V6 => "ip6",
+    }
+}
+
+impl Ruleset {
+    /// Returns a reader for each table of another program that sees the packet.
+    fn readers(&self, probe: Probe) -> impl Iterator<Item = TableReader<'_>> {
+        let items = &self.nftables;
+        let tables = items.iter().filter_map(|item| item.table.as_ref());
+        tables
+            .filter(move |table| {
+                ["inet", family_name(probe.family)].contains(&table.family.as_str())
+                    && !table.flags.to_string().contains("dormant")
+                    && !table.name.starts_with(TABLE)
+            })
+            .map(move |table| TableReader {
+                items,
+                table,
+                probe,
+            })
+    }
+
+    pub fn tables(&self, probe: Probe) -> Vec<Table> {
+        self.readers(probe).map(|reader| reader.read()).collect()
+    }
+
+    pub fn filters(&self, hook: Hook, probe: Probe) -> Vec<Filter> {
+        let hook_name = match hook {
+            Hook::Input => "input",
+            Hook::Output => "output",
+            Hook::DockerUser => return Vec::new(),
+        };
+        let mut filters = Vec::new();
+
+        for reader in self.readers(probe) {
+            let chains = self.nftables.iter().filter_map(|item| item.chain.as_ref());
+            for base in chains.filter(|it| it.is_in(reader.table) && it.hook == hook_name) {
+                let Object {
+                    family,
+                    table,
+                    name,
+                    ..
+                } = base;
+                if is_of_iptables(family, table, name) {
+                    continue;
+                }
+                filters.push(Filter {
+                    firewall: Firewall::Nftables,
+                    hook,
+                    description: format!("the chain {name} of the nftables table {family} {table}"),
+                    insertion: format!("nft insert rule {family} {table} {name}"),
+                    chain: name.clone(),
+                    policy_drops: base.policy == "drop",
+                    table: reader.read(),
+                });
+            }
+        }
+        filters
+    }
+}
+
+/// Reads the rules of one table that may match a probe.
 struct TableReader<'a> {
     items: &'a [Item],
-    base: &'a Object,
-    call: InboundCall,
+    table: &'a Object,
+    probe: Probe,
 }
 
 impl TableReader<'_> {
-    /// The name of the call's address family, which is also that of its header.
-    fn own_family(&self) -> &'static str {
-        match self.call.family {
-            Family::V4 => "ip",
-            Family::V6 => "ip6",
-        }
-    }
-
-    fn sees_call(&self) -> bool {
-        let base = self.base;
-        let mut tables = self.items.iter().filter_map(|item| item.table.as_ref());
-        let is_dormant = tables.any(|table| {
-            table.family == base.family
-                && table.name == base.table
-                && table.flags.to_string().contains("dormant")
-        });
-        // Only iptables can show all of its own rules.
-        let is_of_iptables =
-            base.family != "inet" && base.table == "filter" && base.name == "INPUT";
-
-        base.hook == "input"
-            && ["inet", self.own_family()].contains(&base.family.as_str())
-            && !is_dormant
-            && !is_of_iptables
-    }
-
     fn read(&self) -> Table {
         let mut table = Table::default();
         let rules = self.items.iter().filter_map(|item| item.rule.as_ref());
-        for rule in rules.filter(|rule| rule.is_beside(self.base)) {
+        for rule in rules.filter(|rule| rule.is_in(self.table)) {
             self.add_rule(rule, &mut table);
         }
         table
     }
 
     fn add_rule(&self, rule: &Object, table: &mut Table) {
+        let counts = rule.expr.iter().any(counts_connections);
+        let mut add = |matches, verdict| {
+            table.add(
+                &rule.chain,
+                Rule {
+                    matches,
+                    counts,
+                    verdict,
+                },
+            )
+        };
         let mut matches = Match::Yes;
 
         for statement in &rule.expr {
             if let Some(verdict) = verdict(statement) {
-                return table.add(&rule.chain, matches, verdict);
+                return add(matches, verdict);
             }
             if let Some(map) = statement.get("vmap") {
                 let Some(entries) = map["data"]["set"].as_array() else {
-                    return table.add(&rule.chain, matches.min(Match::Maybe), Verdict::Accept);
+                    return add(matches.min(Match::Maybe), Verdict::Accept);
                 };
                 for entry in entries {
                     let holds = self.is_in(self.property(&map["key"]), &entry[0]);
                     if let Some(verdict) = verdict(&entry[1]) {
-                        table.add(&rule.chain, matches.min(holds), verdict);
+                        add(matches.min(holds), verdict);
                     }
                 }
                 return;
@@ -163,12 +207,15 @@ impl TableReader<'_> {
     }
 
     fn property(&self, left: &Value) -> Property {
-        let call = self.call;
+        let probe = self.probe;
 
         if let Some(payload) = left.get("payload") {
             return match (payload["protocol"].text(), payload["field"].text()) {
-                ("tcp" | "th", "dport") => Property::Port(call.local_port()),
-                (header @ ("ip" | "ip6"), _) if header != self.own_family() => Property::Absent,
+                ("tcp" | "th", "dport") => Property::Number(probe.port.map(u32::from)),
+                (header @ ("ip" | "ip6"), _) if header != family_name(probe.family) => {
+                    Property::Absent
+                }
+                ("ip" | "ip6", "saddr" | "daddr") => Property::Address,
                 ("ip", "protocol") | ("ip6", "nexthdr") => Property::Protocol,
                 ("udp" | "icmp" | "icmpv6" | "igmp" | "sctp", _) => Property::Absent,
                 _ => Property::Unknown,
@@ -176,51 +223,80 @@ impl TableReader<'_> {
         }
         match (left["meta"]["key"].text(), left["ct"]["key"].text()) {
             ("l4proto", _) => Property::Protocol,
-            ("iif" | "iifname", _) => Property::Interface,
-            ("nfproto", _) if call.family == Family::V4 => Property::Word("ipv4"),
+            ("iif" | "iifname" | "oif" | "oifname", _) => Property::Interface,
+            ("skuid", _) => Property::User,
+            ("nfproto", _) if probe.family == Family::V4 => Property::Word("ipv4"),
             ("nfproto", _) => Property::Word("ipv6"),
             (_, "state") => Property::Word("new"),
-            (_, "status") if call.redirected_to.is_some() => Property::Word("dnat"),
+            (_, "status") if probe.is_redirected => Property::Word("dnat"),
             (_, "status") => Property::Word(""),
-            (_, "proto-dst") if left["ct"]["dir"] == "original" => Property::Port(call.port),
+            (_, "proto-dst") if left["ct"]["dir"] == "original" => {
+                Property::Number(probe.original_port.map(u32::from))
+            }
             _ => Property::Unknown,
         }
     }
 
     /// `right` is a value, a list, or a set with or without a name.
     fn is_in(&self, property: Property, right: &Value) -> Match {
-        let any = |elements: &[Value]| Match::any(elements.iter().map(|it| equals(property, it)));
+        let equals = |element: &Value| equals(self.probe, property, element);
+        let any = |elements: &[Value]| Match::any(elements.iter().map(equals));
 
         if let Some(name) = right.text().strip_prefix('@') {
             let mut sets = self.items.iter().filter_map(|item| item.set.as_ref());
-            let set = sets.find(|set| set.is_beside(self.base) && set.name == name);
+            let set = sets.find(|set| set.is_in(self.table) && set.name == name);
             // Another program may fill an empty set later.
             let set = set.filter(|set| !set.elem.is_empty());
             return set.map_or(Match::Maybe, |set| any(&set.elem));
         }
         match right.get("set").unwrap_or(right) {
             Value::Array(elements) => any(elements),
-            element => equals(property, element),
+            element => equals(element),
         }
     }
 }
 
-fn equals(property: Property, element: &Value) -> Match {
+fn equals(probe: Probe, property: Property, element: &Value) -> Match {
     const TCP: u64 = 6;
 
     match (property, element) {
         (Property::Absent, _) => Match::No,
         (Property::Word(word), Value::String(name)) => (name == word).into(),
-        (Property::Interface, Value::String(name)) => Match::of_interface(name),
+        (Property::Interface, Value::String(name)) => Match::of_interface(probe, name),
         (Property::Protocol, Value::String(name)) => (name == "tcp").into(),
         (Property::Protocol, Value::Number(number)) => (number.as_u64() == Some(TCP)).into(),
-        (Property::Port(port), Value::Number(_)) => (*element == port).into(),
-        (Property::Port(port), _) => match <[u16; 2]>::deserialize(&element["range"]) {
-            Ok([first, last]) => (first..=last).contains(&port).into(),
-            Err(_) => Match::Maybe,
+        (Property::Address, _) => {
+            network(element).map_or(Match::Maybe, |it| Match::of_network(probe, it))
+        }
+        (Property::User, Value::String(name)) => match User::from_name(name) {
+            Ok(Some(user)) => Match::of_number(probe.user, user.uid.as_raw(), user.uid.as_raw()),
+            _ => Match::Maybe,
         },
+        (Property::User, _) => equals(probe, Property::Number(probe.user), element),
+        (Property::Number(number), _) => {
+            let single = u32::deserialize(element).map(|it| [it, it]);
+            match single.or_else(|_| <[u32; 2]>::deserialize(&element["range"])) {
+                Ok([first, last]) => Match::of_number(number, first, last),
+                Err(_) => Match::Maybe,
+            }
+        }
         _ => Match::Maybe,
     }
+}
+
+/// Reads an address or a prefix.
+fn network(element: &Value) -> Option<IpNet> {
+    let Some(prefix) = element.get("prefix") else {
+        return element.text().parse::<IpAddr>().ok().map(IpNet::from);
+    };
+    let length = u8::deserialize(&prefix["len"]).ok()?;
+    IpNet::new(prefix["addr"].text().parse().ok()?, length).ok()
+}
+
+/// A meter or a set holds its own limit.
+fn counts_connections(statement: &Value) -> bool {
+    let names = ["limit", "ct count", "meter"];
+    names.iter().any(|name| statement.get(name).is_some()) || !statement["set"]["stmt"].is_null()
 }
 
 fn verdict(statement: &Value) -> Option<Verdict> {
@@ -231,6 +307,8 @@ fn verdict(statement: &Value) -> Option<Verdict> {
         "accept" | "queue" | "synproxy" => Some(Verdict::Accept),
         "drop" | "reject" => Some(Verdict::Drop),
         "return" => Some(Verdict::Return),
+        "dnat" => Some(Verdict::Forward),
+        "notrack" => Some(Verdict::Untrack),
         "jump" => Some(Verdict::Jump(target)),
         "goto" => Some(Verdict::Goto(target)),
         _ => None,

@@ -1,0 +1,111 @@
+//! Lets the proxy connect from its client's address, which belongs to another machine.
+//!
+//! Such a connection can have the same addresses and ports as the client's own, so its original
+//! direction is tracked in a zone of its own. A reply is addressed to the client. It gets a local
+//! address while it is routed, and `host_view` restores the client's at the end of the input hook.
+//! That takes no mark and no routing rule, so those of other programs cannot interfere.
+
+use super::{Action, Chain, Field, FieldValue, Machine, Rule, Set, Stage, Test, user};
+use crate::{
+    config::Config,
+    values::{Protocol, Span},
+};
+
+/// The conntrack zone of the proxy's connections from a foreign address.
+const CLIENT_ZONE: u16 = 15006;
+pub(super) const IN_CLIENT_ZONE: Test = Test::InZone(CLIENT_ZONE);
+/// Neither Linux nor Windows gives these ports to clients by default.
+const SPARE_PORTS: Span<u16> = Span(1024, 32767);
+const FOREIGN_SOURCE: &str = "foreign_source";
+const TCP: Test = Test::Carries(Protocol::Tcp);
+
+/// `zone_rules` are the other rules that set a zone. One chain costs each packet less than two.
+pub(super) fn chains(config: &Config, machine: &Machine, mut zone_rules: Vec<Rule>) -> Vec<Chain> {
+    let guests = &config.redirect.vnet.networks.0;
+    let from_guests: Vec<Test> = guests.iter().map(|it| Test::From(it.network)).collect();
+
+    // The proxy calls its application for any client, and other machines for a guest.
+    for test in [Test::StaysHere].iter().chain(&from_guests) {
+        zone_rules.push(Rule(vec![test.clone(), TCP], Action::Jump(FOREIGN_SOURCE)));
+    }
+
+    let mut chains = vec![
+        Chain::called(FOREIGN_SOURCE, Stage::Raw, zoning_rules(machine)),
+        Chain::base("zones", Stage::Raw, "output", zone_rules),
+        Chain::base(
+            "source",
+            Stage::Nat,
+            "postrouting",
+            source_rules(from_guests),
+        ),
+    ];
+    if !machine.bridges.is_empty() || !guests.is_empty() {
+        let rules = arriving_reply_rules();
+        chains.push(Chain::base(
+            "replies",
+            Stage::BeforeFilters,
+            "prerouting",
+            rules,
+        ));
+    }
+    chains
+}
+
+/// A closed socket has no user, and still sends packets. So packets are recognised by their
+/// destination, which leaves the transparent connections of other programs alone.
+fn zoning_rules(machine: &Machine) -> Vec<Rule> {
+    let first_call = vec![
+        user(machine.proxy_user),
+        Test::NotListed(Set::Called),
+        Test::FromElsewhere,
+    ];
+    let any_packet = vec![Test::Listed(Set::Called), Test::FromElsewhere];
+
+    vec![
+        Rule(first_call, Action::AddTo(Set::Called)),
+        Rule(any_packet, Action::Zone(CLIENT_ZONE)),
+    ]
+}
+
+fn source_rules(from_guests: Vec<Test>) -> Vec<Rule> {
+    let rule = |test, action| Rule(vec![IN_CLIENT_ZONE, TCP, test], action);
+
+    // The reply to a guest's address may not pass this machine, and neither does the reply of one
+    // container to another on the same bridge.
+    let mut rules: Vec<Rule> = from_guests
+        .into_iter()
+        .chain([Test::Listed(Set::Containers)])
+        .map(|test| rule(test, Action::Masquerade))
+        .collect();
+    rules.push(rule(
+        Test::Listed(Set::OpenConnections),
+        Action::ChangeSourcePort(SPARE_PORTS),
+    ));
+    // A rule of the host that masquerades the client's network would make the client look local.
+    rules.push(rule(Test::Original, Action::KeepSource));
+    rules
+}
+
+/// Keeps the replies of containers and other machines from being forwarded to the client.
+fn arriving_reply_rules() -> Vec<Rule> {
+    let rule = |test, local_address| {
+        Rule(
+            vec![IN_CLIENT_ZONE, Test::Reply, TCP, test],
+            Action::Rewrite(vec![(Field::DestinationAddress, local_address)]),
+        )
+    };
+    vec![
+        // The proxy has called a published port of this machine.
+        rule(Test::Redirected, FieldValue::OriginalDestination),
+        // The call for a guest was masqueraded.
+        rule(Test::NotRedirected, FieldValue::FinalSource),
+    ]
+}
+
+/// Routes the reply of an application on this machine to the loopback interface.
+pub(super) fn local_reply_rule() -> Rule {
+    Rule(
+        vec![Test::Reply, TCP],
+        Action::Rewrite(vec![(Field::DestinationAddress, FieldValue::Localhost)]),
+    )
+}
