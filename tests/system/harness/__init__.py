@@ -19,6 +19,7 @@ docs/contribute/testing.md explains how to write and run a test.
     sidecar       `Sidecar`: an ikada-dp with its Envoy
     hub           A bridge for machines, and `HubSidecar`: a proxy on it with its own user
     machine       `Machine`: a network namespace on the hub, with a transparent proxy
+                  `GuardedMachine`: the same with the scope `mesh` and its guard
     systemd       `SystemdMachine`: a container that boots systemd, and can lose its power
     debian        The Debian systems that those machines start from
     packages      `build_packages`, and `UnpackedImage`: the container image in a chroot
@@ -40,7 +41,7 @@ from .http import Response, fetch, fetch_json, request
 from .hub import HUB, HubSidecar
 from .kubelet import Kubelet
 from .kubernetes import Kubernetes
-from .machine import Machine
+from .machine import GuardedMachine, Machine
 from .node import KUMA_DEFAULT_MESH, Node
 from .ports import free_port
 from .process import Process, cpu_seconds, memory_bytes, paused
@@ -76,6 +77,7 @@ __all__ = [
     "TIMEOUT",
     "Cluster",
     "Failure",
+    "GuardedMachine",
     "HubSidecar",
     "Json",
     "KeyPair",
