@@ -5,6 +5,7 @@
 //! itself. Operations carry preconditions, so that a command built from an older `World` is
 //! rejected as a whole and can be built again. A user's whole write must also pass [`safeguards`].
 
+mod addresses;
 mod certificates;
 mod dataplane;
 mod defaults;

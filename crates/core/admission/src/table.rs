@@ -6,7 +6,7 @@
 //! them.
 
 use crate::{
-    AdmissionError, delete, mesh_labels,
+    AdmissionError, addresses, delete, mesh_labels,
     origin::{Origin, Origins},
     pipeline::Draft,
     rules, semantics, shares,
@@ -55,6 +55,8 @@ const MAY_STAND_IN: Origins = !(IMPORT | RESTORE | KUBERNETES);
 const LABELLED_BY_KUBERNETES: Origins = KUBERNETES;
 /// A Dataplane is complete as its Pod describes it, and the kubelet runs the probes.
 const FROM_A_POD: Origins = KUBERNETES;
+/// A proxy has to prove its addresses, and those of a Pod are recorded when it is converted.
+const NOT_AN_OPERATOR: Origins = PROXY | KUBERNETES;
 /// Kubernetes does not own what a peer sends: KDS removes the label that says so.
 const NEVER_OF_KUBERNETES: Origins = SYNC;
 /// Decoding the body has checked this. A batch can be a rollback, which is read from the history,
@@ -139,6 +141,7 @@ pub(crate) static CONTENT: &[Rule] = &[
     Require(COPY | LEFT_TO_SERVER, rules::revocation_list),
     Require(COPY | OFFLINE, rules::rate_limits_of_external_services),
     Complete(COPY | OFFLINE | FROM_A_POD, rules::complete_dataplane),
+    Complete(COPY | OFFLINE | NOT_AN_OPERATOR, addresses::record),
     Complete(COPY | OFFLINE, rules::keep_service_identities),
     Require(COPY | OFFLINE, rules::mesh_membership),
     Collect(

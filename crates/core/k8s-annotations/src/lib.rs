@@ -110,6 +110,9 @@ pub const TRANSPARENT_PROXY_CONFIG_MAP: Annotation = define(
 pub const CNI_NETWORKS: Annotation<Vec<String>> =
     define("k8s.v1.cni.cncf.io/networks", parse::comma_list);
 pub const CNI_NETWORK: &str = "kuma-cni";
+/// The variable of a sidecar that Ikada has injected. It has the digest of the injection's plan,
+/// followed by the defaulted annotations that the Pod had set itself.
+pub const INJECTION_RECORD: &str = "IKADA_INJECTION";
 
 /// Reads [`IP_FAMILY_MODE`] for a Dataplane. Unlike injection, this accepts only lower case.
 pub fn ip_family_mode(annotations: &impl StringMap) -> Result<IpFamilyMode, AnnotationError> {

@@ -4,15 +4,12 @@
 //! them. So the sidecar has a record of its plan.
 
 use crate::{Context, Injector, Plan, find_sidecar};
-use ikada_k8s_annotations::{self as annotations, INJECTION, MESH, StringMap};
+use ikada_k8s_annotations::{self as annotations, INJECTION, INJECTION_RECORD, MESH, StringMap};
 use ikada_model::Labels;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde_json::json;
 
-/// The sidecar's variable with the digest of its plan, followed by the [`DEFAULTED`] keys that the
-/// Pod had set itself.
-pub const RECORD: &str = "IKADA_INJECTION";
-/// Stands for the label `kuma.io/mesh` among those keys.
+/// Stands for the label `kuma.io/mesh` among the [`DEFAULTED`] keys in [`INJECTION_RECORD`].
 const MESH_LABEL: &str = "label";
 
 /// The annotations that injection both reads and fills in.
@@ -123,7 +120,7 @@ impl RunningPod {
         let record = sidecar.and_then(|sidecar| {
             let mut variables = sidecar.env.iter().flatten();
             variables
-                .find(|variable| variable.name == RECORD)?
+                .find(|variable| variable.name == INJECTION_RECORD)?
                 .value
                 .as_deref()
         });

@@ -28,7 +28,9 @@ pub use repairs::{OWN_TOKEN_VOLUME, demands_cpu_limits, has_cpu_limits, supplies
 pub use settings::Settings;
 
 use containers::tmp_volume;
-use ikada_k8s_annotations::{ADMIN_PORT, INJECTED, INJECTION, StringMap, ZONE_PROXY_TYPE};
+use ikada_k8s_annotations::{
+    ADMIN_PORT, INJECTED, INJECTION, INJECTION_RECORD, StringMap, ZONE_PROXY_TYPE,
+};
 use ikada_model::Labels;
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Container, Pod, PodSpec, Service, Volume},
@@ -248,7 +250,7 @@ impl Injector {
         self.move_probe_proxy(spec, &mut annotations);
         let mut plan = self.plan(&labels, &annotations, context)?;
         let record = audit::record(&plan, &labels, &annotations);
-        plan.own_variables.push((audit::RECORD, record));
+        plan.own_variables.push((INJECTION_RECORD, record));
         self.apply(plan, spec, &annotations, context, original.clone())
             .map(Some)
     }

@@ -29,6 +29,8 @@ pub(crate) struct Subject<'a> {
     pub mesh: &'a str,
     /// It is `None` if the mesh does not exist.
     pub mode: Option<MeshServicesMode>,
+    /// The mesh has Ikada's mode.
+    pub is_ikada: bool,
     /// For a zone proxy, the ready Pods of its kind.
     pub ready_peers: Vec<&'a Pod>,
     /// A sidecar gets no [`AnnotatedParts`].
@@ -107,7 +109,7 @@ impl Subject<'_> {
                 if pod.is_terminating && !pod.is_unready && !pod.sidecar_is_unready {
                     set(labels::NOT_READY, labels::TERMINATING);
                 }
-                self.sidecar(events)?
+                self.sidecar(&mut all, events)?
             }
             ProxyKind::Ingress => self.zone_ingress()?,
             ProxyKind::Egress => {
@@ -217,7 +219,11 @@ impl Subject<'_> {
         Ok(Vec::new())
     }
 
-    fn sidecar(&self, events: &mut Vec<Event>) -> Result<Value, ConversionError> {
+    fn sidecar(
+        &self,
+        labels: &mut Labels,
+        events: &mut Vec<Event>,
+    ) -> Result<Value, ConversionError> {
         let pod = self.pod;
         let mut annotated = if self.skips_annotations {
             AnnotatedParts::default()
@@ -248,6 +254,9 @@ impl Subject<'_> {
         }
         if self.is_exclusive() && self.settings.inbound_tags_disabled {
             inbounds = inbounds::one_for_each_port(inbounds);
+        }
+        if self.is_ikada && !inbounds.is_empty() {
+            pod.label_addresses(inbounds.iter().map(|inbound| inbound.port), labels);
         }
         let proxying = Some(annotated.proxying).filter(|it| *it != TransparentProxying::default());
         Ok(json!({

@@ -5,21 +5,10 @@ use crate::{
     inbounds,
     objects::{Pod, Service, ServicePort},
 };
-use ikada_k8s_annotations::{EXCLUDE_INBOUND_PORTS, values::split_list};
 use ikada_model::mesh_service::TargetPort;
 use std::{borrow::Cow, collections::BTreeSet};
 
 impl Pod {
-    /// Whether the connections to a port go past its sidecar, so that they cannot have mTLS.
-    fn excludes(&self, port: u32) -> bool {
-        let list = EXCLUDE_INBOUND_PORTS.text(&self.meta.annotations);
-        split_list(list.unwrap_or_default()).any(|item| {
-            let (first, last) = item.split_once('-').unwrap_or((item, item));
-            let range = first.trim().parse().ok().zip(last.trim().parse().ok());
-            range.is_some_and(|(first, last): (u32, u32)| (first..=last).contains(&port))
-        })
-    }
-
     /// The TCP ports that its application declares.
     fn declared_ports(&self) -> BTreeSet<u32> {
         let own = self.containers.iter().filter(|it| it.is_application);
@@ -37,7 +26,7 @@ impl Service {
         }
         let declared = pod.declared_ports().into_iter();
         declared
-            .filter(|number| !pod.excludes(*number))
+            .filter(|number| !pod.redirection.excludes(*number))
             .map(|number| ServicePort {
                 name: String::new(),
                 port: number,
@@ -59,7 +48,7 @@ impl Service {
         let mut rest = Vec::new();
         for port in listed.iter() {
             match inbounds::target_number(pod, port) {
-                Some(number) if !pod.excludes(number) && taken.insert(number) => {
+                Some(number) if !pod.redirection.excludes(number) && taken.insert(number) => {
                     all.push(ServicePort {
                         port: number,
                         ..port.clone()
@@ -69,7 +58,7 @@ impl Service {
                         ..port.clone()
                     });
                 }
-                Some(number) if !pod.excludes(number) => rest.push(port.clone()),
+                Some(number) if !pod.redirection.excludes(number) => rest.push(port.clone()),
                 _ => {}
             }
         }

@@ -15,6 +15,7 @@ mod inbounds;
 mod membership;
 mod meshes;
 mod objects;
+mod redirection;
 mod service_spec;
 mod services;
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub(crate) struct MeshSummary {
     /// Some sidecar may block the calls that no outbound takes.
     pub blocks_passthrough: bool,
     pub forbids_plain_text: bool,
+    pub is_ikada: bool,
 }
 
 /// The summary for each namespace. A team's policy counts only for its own Services.
@@ -73,13 +74,15 @@ impl MeshSummaries {
         let is_strict = strict().any(is_of_system)
             || !is_relaxed && (has_identities || backend == Some(TlsMode::Strict));
 
+        let behaviour = MeshBehaviour::of(&resource.labels);
         let general = MeshSummary {
             mode: mesh.mesh_services.mode,
             has_mtls,
             is_strict: has_mtls && is_strict,
             blocks_passthrough: !mesh.passthrough()
                 || policies(Kind::MeshPassthrough).any(is_of_system),
-            forbids_plain_text: MeshBehaviour::of(&resource.labels).forbids_plain_text,
+            forbids_plain_text: behaviour.forbids_plain_text,
+            is_ikada: behaviour.is_ikada(),
         };
         Some(MeshSummaries {
             general,

@@ -1,8 +1,8 @@
 //! Summarizes each object to what the conversions read of it. The cache keeps only these summaries,
 //! and an update that leaves one equal causes no conversion.
 
-use crate::{ObjectRef, service_spec::Balancing};
-use ikada_k8s_annotations::{StringMap, ZONE_PROXY_TYPE};
+use crate::{ObjectRef, redirection::InboundRedirection, service_spec::Balancing};
+use ikada_k8s_annotations::{INJECTION_RECORD, StringMap, ZONE_PROXY_TYPE};
 use ikada_k8s_resources::CONTROL_PLANE_URL;
 use ikada_model::{Labels, labels, mesh_service::TargetPort, url::RequestUri};
 use k8s_openapi::{
@@ -169,6 +169,8 @@ pub(crate) struct Pod {
     pub address: String,
     /// Its address of the other IP family.
     pub second_address: String,
+    pub redirection: InboundRedirection,
+    pub is_injected_by_ikada: bool,
     pub containers: Vec<Container>,
     pub sidecar_is_unready: bool,
     /// Its condition `Ready` is false.
@@ -188,6 +190,15 @@ fn dialed_service(spec: &v1::PodSpec) -> Option<String> {
     url.host.split('.').next().map(str::to_owned)
 }
 
+fn is_injected_by_ikada(spec: &v1::PodSpec) -> bool {
+    let containers = spec.init_containers.iter().flatten();
+    containers
+        .chain(&spec.containers)
+        .filter(|container| container.name == SIDECAR)
+        .flat_map(|container| container.env.iter().flatten())
+        .any(|variable| variable.name == INJECTION_RECORD)
+}
+
 impl Pod {
     pub fn read(pod: &v1::Pod) -> Pod {
         let no_spec = v1::PodSpec::default();
@@ -205,8 +216,11 @@ impl Pod {
             .iter()
             .map(|container| Container::read(container, true, status));
         let second_address = status.pod_ips.iter().flatten().nth(1);
+        let meta = Meta::read(&pod.metadata);
         Pod {
-            meta: Meta::read(&pod.metadata),
+            redirection: InboundRedirection::read(&meta.annotations),
+            is_injected_by_ikada: is_injected_by_ikada(spec),
+            meta,
             owner: Owner::of(&pod.metadata),
             service_account: or_empty(&spec.service_account_name),
             node: or_empty(&spec.node_name),

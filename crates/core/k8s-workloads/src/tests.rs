@@ -228,6 +228,72 @@ fn a_pod_cannot_choose_the_labels_that_the_control_plane_believes() {
     );
 }
 
+/// The labels about addresses that a dual-stack Pod gets in a mesh with this mode.
+fn address_labels(mode: &str, annotations: Value, sidecar_variable: &str) -> Vec<String> {
+    let mut web = pod(
+        "web",
+        json!({"app": "web", "address.ikada.io/10.9.9.9": "proven"}),
+    );
+    web["status"]["podIPs"] = json!([{"ip": "10.1.0.1"}, {"ip": "fd00::1"}]);
+    let sidecar = json!({"name": "kuma-sidecar", "env": [{"name": sidecar_variable}]});
+    web["spec"]["initContainers"] = json!([sidecar]);
+    for (name, value) in annotations.as_object().unwrap() {
+        web["metadata"]["annotations"][name] = value.clone();
+    }
+    let mesh = Put::new(
+        Key::new(Kind::Mesh, "", "default"),
+        Labels::from([(labels::DEFAULTS.to_owned(), mode.to_owned())]),
+        Json::from_value(&json!({"meshServices": {"mode": "Exclusive"}})),
+    );
+    let entry = EntryMeta {
+        index: 1,
+        time: Timestamp::ZERO,
+    };
+    let command = Command {
+        id: [1; 16],
+        ops: vec![Op::Put(mesh)],
+    };
+    let world = World::empty().apply(entry, &command).0;
+
+    let (cache, _) = loaded([&web, &service("web", json!({"app": "web"}), 8080)], &world);
+    let key = Key::new(Kind::Dataplane, "default", "web.kuma-system");
+    let Target::Present(present) = cache.get(&key, &world) else {
+        panic!("the Pod has no Dataplane");
+    };
+    let all = present.wanted.unwrap().labels.into_iter();
+    all.filter(|(name, value)| ikada_model::dataplane::addresses::is_address_label(name, value))
+        .map(|(name, _)| name)
+        .collect()
+}
+
+#[test]
+fn the_second_address_of_a_pod_is_recorded_if_it_leads_to_ikadas_sidecar() {
+    let only_ipv4 = json!({"kuma.io/transparent-proxying-ip-family-mode": "ipv4"});
+
+    assert_eq!(
+        address_labels("ikada", json!({}), "IKADA_INJECTION"),
+        ["address.ikada.io/fd00--1", "ikada.io/instances"]
+    );
+    assert!(address_labels("ikada", only_ipv4, "IKADA_INJECTION").is_empty());
+    assert!(address_labels("ikada", json!({}), "POD_NAME").is_empty());
+    assert!(address_labels("kuma", json!({}), "IKADA_INJECTION").is_empty());
+}
+
+#[test]
+fn a_port_that_goes_past_the_sidecar_is_marked() {
+    let file = "traffic.kuma.io/transparent-proxy-config";
+    for annotations in [
+        json!({"traffic.kuma.io/exclude-inbound-ports": "22,8000-8999"}),
+        json!({file: "redirect: {inbound: {excludePorts: [22, 8080]}}"}),
+        json!({file: "redirect: {inbound: {enabled: false}}"}),
+    ] {
+        assert_eq!(
+            address_labels("ikada", annotations, "POD_NAME"),
+            ["excluded-port.ikada.io/8080"]
+        );
+    }
+}
+
 #[test]
 fn a_pod_cannot_hide_from_the_global() {
     let hiding = pod("web", json!({labels::KDS_SYNC: "disabled"}));

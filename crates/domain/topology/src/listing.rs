@@ -8,7 +8,7 @@ use crate::ServiceInstance;
 use ikada_model::{
     dataplane::{
         JoinStage, PLACEHOLDER_PORT, State,
-        addresses::{AddressRecord, is_machine_address, is_of_pod},
+        addresses::{AddressRecord, is_machine_address, is_of_pod, second_addresses},
     },
     labels::EXCLUDED_PORT_PREFIX,
 };
@@ -63,7 +63,7 @@ impl ServiceInstance<'_> {
             .collect();
         // An inbound that names an address takes connections only there.
         if self.inbound.address.is_empty() {
-            addresses.extend(record.second_addresses(networking));
+            addresses.extend(second_addresses(self.proxy));
         }
 
         let obstacle = if labels.contains_key(&format!("{EXCLUDED_PORT_PREFIX}{port}")) {

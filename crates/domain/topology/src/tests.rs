@@ -486,3 +486,118 @@ fn an_ingress_owns_all_addresses_of_its_name_and_others_own_the_first() {
     assert!(owners("198.51.100.2:10002").is_empty());
     assert_eq!(index.owners("192.0.2.1:81")[0].role, PortRole::Inbound(1));
 }
+
+mod listing {
+    use super::*;
+    use crate::{NotListed, ServiceInstance};
+
+    const RECORDED: (&str, &str) = (labels::INSTANCES, labels::BY_ADDRESS);
+    const MAIN: (&str, &str) = ("address.ikada.io/192.0.2.1", "proven");
+    const FLOATING: (&str, &str) = ("address.ikada.io/192.0.2.100", "proven");
+    const BRIDGE: (&str, &str) = ("address.ikada.io/172.17.0.1", "unproven");
+
+    fn one_inbound() -> Value {
+        json!({"address": "192.0.2.1", "inbound": [{"port": 80}]})
+    }
+
+    /// Each claimed address of a Dataplane, with the reason if it is not listed.
+    fn claims(labels: &[(&str, &str)], networking: Value) -> Vec<String> {
+        let spec = json!({"networking": networking});
+        let world = world([put(Kind::Dataplane, "web", labels, spec)]);
+        let proxy = world.find(Kind::Dataplane, MESH, "web").unwrap();
+
+        ServiceInstance::all_of(proxy)
+            .flat_map(|instance| instance.claimed_addresses())
+            .map(|claim| match claim.not_listed {
+                None => claim.address.to_string(),
+                Some(reason) => format!("{} {reason:?}", claim.address),
+            })
+            .collect()
+    }
+
+    #[test]
+    fn only_proven_addresses_are_listed() {
+        assert_eq!(claims(&[], one_inbound()), ["192.0.2.1:80 Unproven"]);
+        assert_eq!(
+            claims(&[RECORDED, MAIN, FLOATING, BRIDGE], one_inbound()),
+            ["192.0.2.1:80", "172.17.0.1:80 Unproven", "192.0.2.100:80"]
+        );
+    }
+
+    #[test]
+    fn a_pod_is_listed_at_both_addresses_unless_its_port_is_excluded() {
+        let pod = (labels::ENV, "kubernetes");
+        let second = ("address.ikada.io/2001-db8--1", "proven");
+        let excluded = ("excluded-port.ikada.io/80", "true");
+
+        assert_eq!(
+            claims(&[pod, RECORDED, second], one_inbound()),
+            ["192.0.2.1:80", "[2001:db8::1]:80"]
+        );
+        assert_eq!(
+            claims(&[pod, excluded], one_inbound()),
+            ["192.0.2.1:80 ExcludedPort"]
+        );
+    }
+
+    #[test]
+    fn a_machine_is_listed_from_the_second_stage_of_its_join() {
+        let at = |stage| {
+            claims(
+                &[RECORDED, MAIN, (labels::JOIN_STAGE, stage)],
+                one_inbound(),
+            )
+        };
+
+        assert_eq!(at("unlisted"), ["192.0.2.1:80 Stage"]);
+        assert_eq!(at("listed"), ["192.0.2.1:80"]);
+    }
+
+    #[test]
+    fn an_inbound_that_names_an_address_is_listed_only_there() {
+        let other = ("address.ikada.io/192.0.2.2", "proven");
+        let inbounds = json!([{"port": 80}, {"port": 81, "address": "192.0.2.2"}]);
+        let networking = json!({"address": "192.0.2.1", "inbound": inbounds});
+
+        assert_eq!(
+            claims(&[RECORDED, MAIN, other, FLOATING], networking),
+            ["192.0.2.1:80", "192.0.2.100:80", "192.0.2.2:81"]
+        );
+    }
+
+    #[test]
+    fn an_unready_inbound_stays_listed_and_one_without_a_listener_never_is() {
+        let inbounds = json!([
+            {"port": 80, "state": "NotReady"},
+            {"port": 81, "state": "Ignored"},
+            {"port": 49151},
+            {"port": 82, "address": "127.0.0.1"},
+        ]);
+        let sidecar = json!({"address": "192.0.2.1", "inbound": inbounds});
+        let mut gateway = one_inbound();
+        gateway["gateway"] = json!({});
+
+        assert_eq!(claims(&[RECORDED, MAIN], sidecar), ["192.0.2.1:80"]);
+        assert!(claims(&[RECORDED, MAIN], gateway).is_empty());
+    }
+
+    #[test]
+    fn the_index_knows_every_claimant_of_an_address() {
+        let world = world([
+            sidecar("new", &[RECORDED, FLOATING], &["web"]),
+            sidecar("old", &[RECORDED, (FLOATING.0, "unproven")], &["web"]),
+        ]);
+        let topology = Topology::new(&world, MESH, Some("east"));
+        let index = AddressIndex::new(&topology, &ResolvedHosts::new());
+
+        let claimants = index.claimants("192.0.2.100:80".parse().unwrap());
+
+        let found = claimants.iter().map(|it| (it.proxy.name(), it.is_listed));
+        assert_eq!(Vec::from_iter(found), [("new", true), ("old", false)]);
+        let old = ServiceInstance::all_of(&claimants[1].proxy).next().unwrap();
+        assert_eq!(
+            old.claimed_addresses()[1].not_listed,
+            Some(NotListed::Unproven)
+        );
+    }
+}

@@ -12,7 +12,9 @@ use crate::base::{
 use anyhow::Result;
 use clap::Args;
 use ikada_admission::import::is_copied;
-use ikada_model::{Kind, Labels, labels, mesh::make_behaviour_explicit};
+use ikada_model::{
+    Kind, Labels, dataplane::addresses::is_address_label, labels, mesh::make_behaviour_explicit,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -58,6 +60,7 @@ fn portable(kind: Kind, resource: Value) -> Value {
             ]
             .contains(&name.as_str())
         });
+        all.retain(|name, value| !is_address_label(name, value.as_str().unwrap_or_default()));
     }
     if let Some(fields) = resource.as_object_mut() {
         fields.retain(|name, value| name != "labels" || *value != json!({}));

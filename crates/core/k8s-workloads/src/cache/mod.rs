@@ -552,6 +552,7 @@ impl Cache {
             node_address: self.node_address(),
             mesh,
             mode: self.meshes.get(mesh).map(|mesh| mesh.general.mode),
+            is_ikada: self.meshes.get(mesh).is_some_and(|it| it.general.is_ikada),
         }
     }
 

@@ -4,8 +4,11 @@
 //! the calls to another machine, so only the control plane writes the record. It is a set of labels
 //! of the Dataplane, such as `address.ikada.io/192.0.2.7: proven`.
 
-use super::Networking;
-use crate::labels::{ADDRESS_PREFIX, BY_ADDRESS, ENV, INSTANCES, Labels};
+use super::{Dataplane, Networking};
+use crate::{
+    Resource,
+    labels::{ADDRESS_PREFIX, BY_ADDRESS, ENV, EXCLUDED_PORT_PREFIX, INSTANCES, Labels},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -30,6 +33,13 @@ pub fn is_machine_address(address: IpAddr) -> bool {
         IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.octets()[0] == 0,
     };
     !is_special && !address.is_loopback() && !address.is_multicast()
+}
+
+impl Dataplane {
+    /// Whether other proxies call it at inbounds. Only then are its addresses recorded.
+    pub fn takes_calls(&self) -> bool {
+        !self.is_gateway() && !self.networking.inbound.is_empty()
+    }
 }
 
 impl Networking {
@@ -102,18 +112,35 @@ impl AddressRecord {
         self.0.iter().map(|(address, proven)| (*address, *proven))
     }
 
-    /// Whether the record proves this address.
-    pub fn proves(&self, address: IpAddr) -> bool {
-        self.0.get(&address) == Some(&true)
+    /// Whether an address is proven. It is `None` if the address is not recorded.
+    pub fn get(&self, address: IpAddr) -> Option<bool> {
+        self.0.get(&address).copied()
     }
 
-    /// The addresses that the Dataplane does not name itself, such as a floating one.
-    pub fn second_addresses(&self, networking: &Networking) -> Vec<(IpAddr, bool)> {
-        let declared = networking.declared_addresses();
-        self.entries()
-            .filter(|(address, _)| !declared.contains(address))
-            .collect()
+    /// Whether the record proves this address.
+    pub fn proves(&self, address: IpAddr) -> bool {
+        self.get(address) == Some(true)
     }
+}
+
+/// The recorded addresses that a Dataplane does not declare, such as a floating one. Each comes
+/// with whether it is proven.
+pub fn second_addresses(dataplane: &Resource) -> Vec<(IpAddr, bool)> {
+    let mut record = AddressRecord::read(&dataplane.labels).0;
+    if !record.is_empty()
+        && let Some(spec) = dataplane.view::<Dataplane>()
+    {
+        let declared = spec.networking.declared_addresses();
+        record.retain(|address, _| !declared.contains(address));
+    }
+    record.into_iter().collect()
+}
+
+/// Whether a label of a Dataplane only says at which addresses it is called.
+pub fn is_address_label(name: &str, value: &str) -> bool {
+    name.starts_with(ADDRESS_PREFIX)
+        || name.starts_with(EXCLUDED_PORT_PREFIX)
+        || (name == INSTANCES && value == BY_ADDRESS)
 }
 
 /// Whether these are the labels of a Pod's Dataplane, whose address comes from Kubernetes. Unlike
