@@ -87,7 +87,8 @@ pub fn of(principal: &Principal, zone: &str, free_labels: &[String]) -> Result<V
         tags,
         proxy_type: "dataplane".to_owned(),
         workload,
-        labels: Some(labels)
+        labels: Some(labels),
+        addresses: Vec::new(),
     }))
 }
 

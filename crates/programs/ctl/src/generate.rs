@@ -51,6 +51,7 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
                 proxy_type: proxy_type.clone(),
                 workload: workload.clone(),
                 labels,
+                addresses: Vec::new(),
             };
             token(root, life, "/tokens/dataplane", body, &claims).await
         }

@@ -4,13 +4,19 @@ use anyhow::Context;
 use ikada_model::forwarding::{SOURCE_V4, SOURCE_V6};
 use ikada_pki::tls::SYSTEM_CA_PATHS;
 use ipnet::IpNet;
-use nix::net::if_::{InterfaceFlags, if_nametoindex};
+use nix::{
+    libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR, RTMGRP_LINK},
+    net::if_::{InterfaceFlags, if_nametoindex},
+    sys::socket::{self, AddressFamily, NetlinkAddr, SockFlag, SockProtocol, SockType},
+};
 use std::{
     fs,
-    io::Read,
+    io::{self, Read},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
+    os::fd::AsRawFd,
     path::{Path, PathBuf},
 };
+use tokio::net::UdpSocket;
 
 /// Returns whether any interface has an IPv6 address.
 pub fn has_ipv6() -> bool {
@@ -89,6 +95,35 @@ pub fn addresses() -> Vec<IpAddr> {
         .collect()
 }
 
+/// The kernel's notices of what can change [`addresses`].
+pub struct AddressChanges(UdpSocket);
+
+impl AddressChanges {
+    pub fn open() -> io::Result<AddressChanges> {
+        let netlink = socket::socket(
+            AddressFamily::Netlink,
+            SockType::Raw,
+            SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK,
+            SockProtocol::NetlinkRoute,
+        )?;
+        let groups = RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR;
+        socket::bind(
+            netlink.as_raw_fd(),
+            &NetlinkAddr::new(0, groups.cast_unsigned()),
+        )?;
+
+        // Its `recv` works on any socket of datagrams.
+        UdpSocket::from_std(netlink.into()).map(AddressChanges)
+    }
+
+    /// Waits for a notice, and discards all that have arrived.
+    pub async fn next(&self) {
+        // An error says that the socket has overflowed, which is a notice too.
+        let _ = self.0.recv(&mut [0]).await;
+        while self.0.try_recv(&mut [0]).is_ok() {}
+    }
+}
+
 /// Whether this is an address of the machine.
 pub fn has_address(ip: IpAddr) -> bool {
     ip.is_loopback() || addresses().contains(&ip)
@@ -103,18 +138,58 @@ pub fn name() -> anyhow::Result<String> {
         .to_lowercase())
 }
 
+/// One line of `/proc/net/tcp`.
+struct TcpSocket {
+    local_port: u16,
+    state: u8,
+    /// A process has it open. That is false before `accept`, and after `close`.
+    is_held: bool,
+}
+
+impl TcpSocket {
+    const ESTABLISHED: u8 = 0x01;
+    const SYN_RECEIVED: u8 = 0x03;
+    const LISTEN: u8 = 0x0A;
+
+    fn parse(line: &str) -> Option<TcpSocket> {
+        let mut fields = line.split_whitespace();
+        let (_, port) = fields.nth(1)?.rsplit_once(':')?;
+        Some(TcpSocket {
+            local_port: u16::from_str_radix(port, 16).ok()?,
+            state: u8::from_str_radix(fields.nth(1)?, 16).ok()?,
+            is_held: fields.nth(5)? != "0",
+        })
+    }
+
+    fn count(is_wanted: impl Fn(&TcpSocket) -> bool) -> usize {
+        ["/proc/net/tcp", "/proc/net/tcp6"]
+            .iter()
+            .filter_map(|table| fs::read_to_string(table).ok())
+            .map(|text| {
+                text.lines()
+                    .filter_map(TcpSocket::parse)
+                    .filter(&is_wanted)
+                    .count()
+            })
+            .sum()
+    }
+}
+
 /// Whether something takes TCP connections on a port.
 pub fn listens_on(port: u16) -> bool {
-    let end = format!(":{port:04X}");
-    let listens = |line: &str| {
-        matches!(
-            line.split_whitespace().collect::<Vec<_>>()[..],
-            [_, local, _, "0A", ..] if local.ends_with(&end)
-        )
-    };
-    ["/proc/net/tcp", "/proc/net/tcp6"]
-        .iter()
-        .any(|table| fs::read_to_string(table).is_ok_and(|text| text.lines().any(listens)))
+    TcpSocket::count(|socket| socket.local_port == port && socket.state == TcpSocket::LISTEN) > 0
+}
+
+/// The number of TCP connections to these local ports that their server has not closed.
+pub fn accepted_connections(ports: &[u16]) -> usize {
+    TcpSocket::count(|socket| {
+        ports.contains(&socket.local_port)
+            && match socket.state {
+                TcpSocket::LISTEN => false,
+                TcpSocket::ESTABLISHED | TcpSocket::SYN_RECEIVED => true,
+                _ => socket.is_held,
+            }
+    })
 }
 
 /// The servers that a `resolv.conf` names.
@@ -148,6 +223,24 @@ fn name_server(line: &str) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_connection_counts_until_its_server_has_closed_it() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        assert!(listens_on(address.port()));
+        assert_eq!(accepted_connections(&[address.port()]), 0);
+
+        let client = std::net::TcpStream::connect(address).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        client.shutdown(std::net::Shutdown::Write).unwrap();
+        assert_eq!(server.read(&mut [0]).unwrap(), 0);
+        assert_eq!(accepted_connections(&[address.port()]), 1);
+
+        server.shutdown(std::net::Shutdown::Both).ok();
+        drop(server);
+        assert_eq!(accepted_connections(&[address.port()]), 0);
+    }
 
     #[test]
     fn a_listener_is_seen() {

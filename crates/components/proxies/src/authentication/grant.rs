@@ -8,7 +8,8 @@ use ikada_model::{
 };
 use ikada_pki::token::{DataplaneClaims, Revocations, TokenError};
 use ikada_world::World;
-use std::sync::Arc;
+use ipnet::IpNet;
+use std::{net::IpAddr, sync::Arc};
 
 /// The roles that a Dataplane takes by its `networking.listeners`. Each includes the ones before
 /// it.
@@ -39,6 +40,11 @@ impl Role {
     }
 }
 
+fn network(text: &str) -> Option<IpNet> {
+    let single = text.parse::<IpAddr>().map(IpNet::from);
+    single.ok().or_else(|| text.parse().ok())
+}
+
 /// The result of authenticating a stream.
 #[derive(Clone, Debug)]
 pub struct Grant {
@@ -61,6 +67,8 @@ pub struct Grant {
     trusts_stored_labels: bool,
     /// The uid of the Pod whose token it is.
     pub pod: Option<Box<str>>,
+    /// The addresses that the token names.
+    networks: Box<[IpNet]>,
 }
 
 impl Grant {
@@ -76,6 +84,7 @@ impl Grant {
             proof: Proof::Everything,
             trusts_stored_labels: false,
             pod: None,
+            networks: Box::default(),
         }
     }
 
@@ -112,6 +121,11 @@ impl Grant {
             proof: Proof::of_token(claims),
             trusts_stored_labels: claims.labels.is_none(),
             pod: None,
+            networks: claims
+                .addresses
+                .iter()
+                .filter_map(|it| network(it))
+                .collect(),
         }
     }
 
@@ -128,7 +142,13 @@ impl Grant {
             proof: Proof::Everything,
             trusts_stored_labels: false,
             pod: None,
+            networks: Box::default(),
         }
+    }
+
+    /// Whether the token names this address, or its network.
+    pub fn names_address(&self, address: IpAddr) -> bool {
+        self.networks.iter().any(|it| it.contains(&address))
     }
 
     /// The id by which the token is revoked.

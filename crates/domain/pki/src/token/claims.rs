@@ -44,6 +44,10 @@ pub struct DataplaneClaims {
     /// not know it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, Vec<String>>>,
+    /// IP addresses and networks. Those of the proxy's addresses that are among them count as
+    /// proven. Kuma does not know it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
 }
 
 /// A zone.

@@ -105,7 +105,7 @@ fn three_kinds_round_trip_with_gos_field_names() {
         tags,
         proxy_type: "dataplane".into(),
         workload: "w".into(),
-        labels: None,
+        ..DataplaneClaims::default()
     };
     let body = round_trip(mesh(), claims);
     assert_eq!(body["Tags"], json!({"kuma.io/service": ["web"]}));

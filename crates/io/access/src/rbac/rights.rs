@@ -109,6 +109,11 @@ pub enum Denial {
          without `when`"
     )]
     ZoneListener,
+    /// The token's holder could break the calls to the machines of others.
+    #[error(
+        "a token that names addresses needs a rule for GENERATE_DATAPLANE_TOKEN without `when`"
+    )]
+    NamedAddresses,
     /// The user would give or take a permission that the user does not have.
     #[error("the AccessRole {0:?} allows more than the user may do")]
     Escalation(String),
@@ -643,6 +648,9 @@ impl<'w> Rights<'w> {
         };
         if grants().any(|grant| grant.when.is_empty()) {
             return Ok(());
+        }
+        if !claims.addresses.is_empty() {
+            return Err(Denial::NamedAddresses);
         }
         let is_accepted = grants()
             .flat_map(|grant| &grant.when)

@@ -719,6 +719,21 @@ fn issues(rights: &Rights<'_>, claims: Value) -> bool {
 }
 
 #[test]
+fn only_a_rule_without_conditions_allows_a_token_that_names_addresses() {
+    let when = json!([{"dpToken": {"tags": [{"name": "service", "value": "web"}]}}]);
+    let claims = json!({"Tags": {"service": ["web"]}, "Addresses": ["192.0.2.0/24"]});
+
+    with_rules(
+        json!([{"access": ["GENERATE_DATAPLANE_TOKEN"], "when": when}]),
+        |rights| assert!(!issues(rights, claims.clone())),
+    );
+    with_rules(
+        json!([{"access": ["GENERATE_DATAPLANE_TOKEN"]}]),
+        |rights| assert!(issues(rights, claims.clone())),
+    );
+}
+
+#[test]
 fn a_condition_with_labels_allows_only_tokens_that_bind_them() {
     let labels = json!([{"name": "app", "value": "web"}, {"name": "version", "value": "*"}]);
     let when =

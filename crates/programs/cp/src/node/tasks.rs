@@ -108,6 +108,10 @@ impl Node {
             "token revocations",
             proxies.clone().run_revocations(self.stop.clone()),
         ));
+        self.tracker.spawn(tasks.named(
+            "proven addresses",
+            proxies.clone().run_addresses(self.stop.clone()),
+        ));
         let forgetting = absent::keep_forgetting(self.store.clone());
         self.spawn_until_stop(tasks, "absent holders", forgetting);
         if self.config.bootstrap.hds_enabled {

@@ -15,13 +15,13 @@ use ikada_net::reconnect::PING;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use std::{
-    net::Shutdown,
+    net::{IpAddr, Shutdown, SocketAddr},
     os::fd::AsFd,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 use tokio::{
-    net::TcpStream,
+    net::TcpSocket,
     sync::{Notify, watch},
 };
 use tokio_rustls::TlsConnector;
@@ -64,18 +64,22 @@ fn state_in(headers: &HeaderMap) -> Option<NodeState> {
 }
 
 impl NodeConnection {
-    /// Connects, and fails unless the node is ready and belongs to the proxy's cluster.
-    pub async fn open(
+    /// Connects from `source`, or from the address that the kernel chooses.
+    pub async fn dial(
         address: NodeAddress,
+        source: Option<IpAddr>,
         tls: &TlsConnector,
-        incarnations: &Incarnations,
-        token: Option<&Token>,
-    ) -> anyhow::Result<Arc<NodeConnection>> {
+    ) -> anyhow::Result<NodeConnection> {
+        let tcp = if address.socket.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
+        if let Some(source) = source {
+            tcp.bind(SocketAddr::new(source, 0))?;
+        }
         // The kernel of a slow node answers at once.
-        let tcp = within(PING, async {
-            Ok(TcpStream::connect(address.socket).await?)
-        })
-        .await?;
+        let tcp = within(PING, async { Ok(tcp.connect(address.socket).await?) }).await?;
         tcp.set_nodelay(true)?;
         let socket = tcp.as_fd().try_clone_to_owned()?.into();
         let name = ServerName::try_from(address.server_name().to_owned())?;
@@ -92,7 +96,7 @@ impl NodeConnection {
             let _running = running;
             driver.await
         });
-        let mut connection = NodeConnection {
+        Ok(NodeConnection {
             address,
             cluster: String::new(),
             first_state: None,
@@ -104,7 +108,17 @@ impl NodeConnection {
             sender,
             socket,
             task,
-        };
+        })
+    }
+
+    /// Connects, and fails unless the node is ready and belongs to the proxy's cluster.
+    pub async fn open(
+        address: NodeAddress,
+        tls: &TlsConnector,
+        incarnations: &Incarnations,
+        token: Option<&Token>,
+    ) -> anyhow::Result<Arc<NodeConnection>> {
+        let mut connection = NodeConnection::dial(address, None, tls).await?;
 
         // A node that has not caught up answers every request with 503. Kuma answers this with 404.
         let mut probe = Request::get(CA_PATH)

@@ -95,6 +95,11 @@ impl ControlPlaneLink {
         })
     }
 
+    /// Trusts the CAs that the nodes have now.
+    pub fn tls(&self) -> anyhow::Result<TlsConnector> {
+        connector(&self.nodes.cas.apply_to(&self.ca_pem))
+    }
+
     pub fn current(&self) -> Option<Arc<NodeConnection>> {
         self.state.borrow().connection.clone()
     }
@@ -326,7 +331,7 @@ impl Dialer for Search<'_> {
         let upstream = self.upstream;
         self.dials.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%address, "dialling the control plane");
-        let tls = connector(&upstream.nodes.cas.apply_to(&upstream.ca_pem))?;
+        let tls = upstream.tls()?;
         let incarnations = &upstream.nodes.incarnations;
         let token = upstream.token.as_ref();
         let connection = NodeConnection::open(address, &tls, incarnations, token).await?;

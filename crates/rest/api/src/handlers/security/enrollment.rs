@@ -13,7 +13,7 @@ use ikada_api_types::{
     common::Empty,
     enrollment::{Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest, ServicePort},
 };
-use ikada_model::{Mode, go, ident, labels};
+use ikada_model::{Mode, checks, go, ident, labels};
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
 use std::{
     collections::BTreeSet,
@@ -64,7 +64,7 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
     let mut require = |holds: bool, field: &str, reason: &str| {
         found.extend((!holds).then(|| Parameter::new(field, reason)))
     };
-    let applicable: [(&str, bool, &[Enrollee]); 10] = [
+    let applicable: [(&str, bool, &[Enrollee]); 11] = [
         ("name", !r.name.is_empty(), &[Sidecar, Gateway, Zone]),
         ("mesh", r.mesh.is_some(), &[Sidecar, Gateway]),
         ("tags", !r.tags.is_empty(), &[Sidecar, Gateway]),
@@ -72,6 +72,11 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
         ("port", r.port.is_some(), &[Sidecar, Ingress, Egress]),
         ("protocol", r.protocol.is_some(), &[Sidecar]),
         ("morePorts", !r.more_ports.is_empty(), &[Sidecar]),
+        (
+            "machineAddresses",
+            !r.machine_addresses.is_empty(),
+            &[Sidecar],
+        ),
         ("uses", r.uses.is_some(), &[Node]),
         (
             "renewFor",
@@ -149,6 +154,12 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
         "labels",
         reason,
     );
+    let is_network = |text: &String| checks::ip(text).is_some() || checks::is_cidr(text);
+    require(
+        r.machine_addresses.len() <= MAX_ITEMS && r.machine_addresses.iter().all(is_network),
+        "machineAddresses",
+        "must be at most 32 IP addresses or networks, such as 192.0.2.0/24",
+    );
     let scheme = if r.enrollee == Zone { "grpcs" } else { "https" };
     let is_url = |text: &String| {
         let is_plain = is_short(text) && !text.contains(',');
@@ -199,6 +210,7 @@ fn credential(request: &EnrollmentRequest, own_zone: &str) -> Credential {
                 .to_owned(),
                 labels: Some(labels.map(|(key, value)| (key, vec![value])).collect()),
                 workload: request.name.clone(),
+                addresses: request.machine_addresses.clone(),
             })
         }
     }

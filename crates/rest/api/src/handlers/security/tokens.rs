@@ -106,6 +106,7 @@ pub async fn dataplane(
         proxy_type: rq.proxy_type,
         workload: rq.workload,
         labels: rq.labels,
+        addresses: Vec::new(),
     };
     sign(
         &call,
