@@ -21,7 +21,7 @@ use envoy_types::pb::envoy::config::{
 use ikada_instance_health::ignores_suspicions;
 use ikada_model::{
     Kind, MeshService, Resource,
-    dataplane::{InboundAvailability, Tags},
+    dataplane::{InboundAvailability, Tags, addresses::is_address_label},
     kinds::zone_ingress::AvailableService,
     labels::{self, TAG_SERVICE},
     mesh_service::{InstanceCounts, Port},
@@ -518,10 +518,17 @@ pub(crate) fn lb_endpoint(
             .filter_metadata
             .insert("envoy.transport_socket_match".to_owned(), fields);
     }
-    if !labels.is_empty() {
+    // A floating address or a stage must not change the endpoints of every client.
+    let mut sent = string_struct(labels);
+    for (name, value) in labels {
+        if is_address_label(name, value) || name == labels::JOIN_STAGE {
+            sent.fields.remove(name);
+        }
+    }
+    if !sent.fields.is_empty() {
         metadata
             .filter_metadata
-            .insert("io.kuma.labels".to_owned(), string_struct(labels));
+            .insert("io.kuma.labels".to_owned(), sent);
     }
 
     LbEndpoint {
