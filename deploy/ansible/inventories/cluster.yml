@@ -16,9 +16,9 @@ ikada_zones:
 ikada_proxies:
   hosts:
     web-1:
-      ikada_proxy_enroll: [web, --port, "8080"]
+      ikada_proxy_enroll: [web, --port, 8080/http]
     app-1:
-      ikada_proxy_enroll: [app, --port, "8080"]
+      ikada_proxy_enroll: [app, --port, 8080/http]
   vars:
     ikada_proxy_zone: main
     ikada_proxy_join: [--transparent-proxy]

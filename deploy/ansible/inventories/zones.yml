@@ -28,9 +28,9 @@ ikada_proxies:
       ikada_proxy_enroll: [--ingress]
     stock-1:
       ikada_proxy_zone: east
-      ikada_proxy_enroll: [stock, --port, "8080"]
+      ikada_proxy_enroll: [stock, --port, 8080/http]
       ikada_proxy_join: [--transparent-proxy]
     shop-1:
       ikada_proxy_zone: west
-      ikada_proxy_enroll: [shop, --port, "8080"]
+      ikada_proxy_enroll: [shop, --port, 8080/http]
       ikada_proxy_join: [--transparent-proxy]

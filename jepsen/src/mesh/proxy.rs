@@ -106,7 +106,7 @@ impl ProxyInstaller<'_> {
         let balancer = format!("https://{}:{PROXY_PORT}", net::SWITCH_ADDRESS);
         let mut enrollment = vec![service.name, "--port", &port];
         match service.protocol {
-            ServiceProtocol::Http => {}
+            ServiceProtocol::Http => enrollment.extend(["--protocol", "http"]),
             ServiceProtocol::Grpc => enrollment.extend(["--protocol", "grpc"]),
             ServiceProtocol::Tcp => enrollment.extend(["--protocol", "tcp"]),
         }

@@ -101,6 +101,7 @@ def join(cp: ControlPlane, root: Path, *flags: object, env: dict[str, str] | Non
         f"--binary-path={ENVOY}",
         f"--name={root.name}",
         f"--port={free_port()}",
+        "--protocol=http",
         f"--service-port={app.port}",
         "--address=127.0.0.1",
         *flags,

@@ -148,7 +148,7 @@ class Site:
         node = (self.east if zone == "east" else self.west)[0]
         service = host.name.rpartition("-")[0]
         token = self.enroll(
-            node, f"{service} --port {APPLICATION_PORT} --renew-for {shortened(720)}s"
+            node, f"{service} --port {APPLICATION_PORT}/http --renew-for {shortened(720)}s"
         )
         command = f"ikada-dp join {token} --name {host.name}"
         for other in calls:

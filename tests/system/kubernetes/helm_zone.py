@@ -147,7 +147,7 @@ class Release:
         self.allow("client_shop_svc", f"to-{service}", {"team": service})
         self.allow(service, f"from-{service}", {"app": "web", "k8s.kuma.io/namespace": "shop"})
         flags = [
-            "--port=8080",
+            "--port=8080/http",
             f"--label=team={service}",
             f"--cp-address=https://{LOAD_BALANCER}:5678",
         ]

@@ -198,7 +198,7 @@ class ReleasedMesh:
         )
         self.west.start()
         wait_until(lambda: self.west.get("/meshes/default"), "west has the mesh")
-        self.cart.join(self._enroll("cart", "--port=8080"))
+        self.cart.join(self._enroll("cart", "--port=8080/http"))
         self.edge.start_proxy(self._enroll("--ingress", "--port=10001"))
 
     def _enroll(self, *arguments: str) -> str:

@@ -82,7 +82,7 @@ def test_a_sidecar_a_gateway_and_an_ingress_reboot_and_leave(hub: None, folder: 
     gateway = mesh_gateway("edge", {"port": 8080, "protocol": "HTTP"})
     cp.apply_batch(gateway, resource("MeshHTTPRoute", "edge", route))
     proxies = [
-        JoinedProxy(cp, "web", ["web", "--port=8000"], f"--service-port={apps.serve('web')}"),
+        JoinedProxy(cp, "web", ["web", "--port=8000/http"], f"--service-port={apps.serve('web')}"),
         JoinedProxy(cp, "edge", ["edge", "--gateway"]),
         JoinedProxy(cp, "ingress", ["--ingress"]),
     ]

@@ -146,7 +146,7 @@ class Mesh:
         self.limiters = [
             Proxy(self, "ratelimit", token, "--rate-limit-service") for _ in range(limiters)
         ]
-        token = self.enroll("web", "--port=80")
+        token = self.enroll("web", "--port=80/http")
         self.web = [Proxy(self, "web", token, "--service-port", APP_PORT) for _ in range(instances)]
         for proxy in self.proxies:
             proxy.join()

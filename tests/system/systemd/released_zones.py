@@ -75,7 +75,7 @@ class ReleasedZones:
             (self.east_node, "ikada-cp init TOKEN"),
             (self.east_node, "ikadactl enroll --ingress"),
             (self.east_ingress, "ikada-dp join TOKEN"),
-            (self.east_node, "ikadactl enroll web --port 8080"),
+            (self.east_node, "ikadactl enroll web --port 8080/http"),
             (self.east_web, "ikada-dp join TOKEN --transparent-proxy"),
         ):
             self.site.command(machine, command)

@@ -101,9 +101,13 @@ pub enum ProxyRole {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct SidecarPort {
     pub port: u16,
     pub protocol: String,
+    /// Nobody has asked for that protocol, so a proxy that has joined keeps its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_implied: bool,
 }
 
 /// The two forms in which a token has the ports. 0.6.0 writes and reads both.
@@ -280,6 +284,7 @@ mod tests {
         let port = |port| SidecarPort {
             port,
             protocol: "http".to_owned(),
+            is_implied: true,
         };
         for more in [Vec::new(), vec![port(81)]] {
             let role = ProxyRole::Sidecar {

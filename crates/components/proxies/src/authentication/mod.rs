@@ -13,6 +13,7 @@ mod grant;
 mod login;
 mod new_keys;
 mod pods;
+mod port_protocol;
 mod proof;
 mod rejections;
 mod required;

@@ -66,7 +66,7 @@ fn id_of(token: &str) -> String {
         .to_owned()
 }
 
-fn role(request: &EnrollmentRequest) -> ProxyRole {
+fn role(request: &EnrollmentRequest, proxies: &Proxies) -> ProxyRole {
     let mesh = request.mesh.clone().unwrap_or_else(|| "default".to_owned());
     let labels = request
         .labels
@@ -89,16 +89,23 @@ fn role(request: &EnrollmentRequest) -> ProxyRole {
             port: request.port.unwrap_or(10002),
         },
         _ => ProxyRole::Sidecar {
+            ports: sidecar_ports(request, &workload, proxies),
             workload,
-            ports: sidecar_ports(request),
         },
     }
 }
 
-fn sidecar_ports(request: &EnrollmentRequest) -> SidecarPorts {
+fn sidecar_ports(
+    request: &EnrollmentRequest,
+    workload: &Workload,
+    proxies: &Proxies,
+) -> SidecarPorts {
     let port = |port: u16, protocol: &Option<String>| SidecarPort {
         port,
-        protocol: protocol.clone().unwrap_or("http".into()),
+        protocol: protocol
+            .clone()
+            .unwrap_or_else(|| proxies.port_protocol(&workload.mesh, &workload.service, port)),
+        is_implied: protocol.is_none(),
     };
     let first = port(request.port.unwrap_or_default(), &request.protocol);
     let more = request.more_ports.iter();
@@ -271,7 +278,7 @@ impl Enrollments {
             })?;
         let id = id_of(&token);
         let follows_nodes = approved.request.addresses.is_empty();
-        let role = role(&approved.request);
+        let role = role(&approved.request, &self.proxies);
         Ok((
             Invitation::Proxy(ProxyInvitation {
                 addresses,

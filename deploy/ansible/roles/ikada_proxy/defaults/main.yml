@@ -1,6 +1,6 @@
 ---
 # Set ikada_proxy_zone to the inventory group of the zone's nodes,
-# and ikada_proxy_enroll to the arguments of `ikadactl enroll`, such as [web, --port, "8080"] or [--ingress].
+# and ikada_proxy_enroll to the arguments of `ikadactl enroll`, such as [web, --port, 8080/http] or [--ingress].
 ikada_proxy_node: "{{ groups[ikada_proxy_zone] | first }}"
 # More arguments of `ikada-dp join`, such as [--transparent-proxy, --application-unit, web].
 ikada_proxy_join: []
