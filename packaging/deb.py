@@ -14,7 +14,7 @@ LICENCE = (
     "Licensed under the Apache License, Version 2.0. Its text is in\n"
     "/usr/share/common-licenses/Apache-2.0.\n\n"
 )
-RECOMMENDED = {"ikada-dp": f"ca-certificates, nftables | iptables, {ENVOY}"}
+RECOMMENDED = {"ikada-dp": f"ca-certificates, nftables, {ENVOY}"}
 OVERRIDES = """\
 # CPU profiles and backtraces read the symbol table. The program has no debug information.
 {name}: unstripped-binary-or-object [usr/bin/{name}]

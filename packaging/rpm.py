@@ -47,7 +47,7 @@ def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
     lines += ["Requires: systemd"] if package.has_service else []
     lines += {
         "ikada-cp": [f"Requires: ikadactl = {version}"],
-        "ikada-dp": ["Recommends: (nftables or iptables)", f"Recommends: {ENVOY}"],
+        "ikada-dp": ["Recommends: nftables", f"Recommends: {ENVOY}"],
     }.get(package.name, [])
     lines += ["%description", package.description, "%install", f"cp -a '{staged}/.' %{{buildroot}}"]
     if package.has_service:

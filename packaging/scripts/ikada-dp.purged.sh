@@ -18,9 +18,9 @@ for file in "$redirect" /etc/systemd/system/*.d/ikada-dp-*.conf; do
     rmdir "${file%/*}" 2> /dev/null || true
   fi
 done
-rm -f /etc/ikada/ansible-proxy.json /etc/ikada/ikada-dp.enabled
+rm -f /etc/ikada/ansible-proxy.json /etc/ikada/ikada-dp.enabled /var/lib/ikada-dp-join.json
 # A directory that is a mount point is emptied, and stays.
-rm -rf /var/lib/ikada-dp /var/lib/private/ikada-dp || true
+rm -rf /var/lib/ikada-dp /var/lib/private/ikada-dp /var/lib/ikada-firewall || true
 rmdir /etc/ikada/dp 2> /dev/null || true
 rmdir /etc/ikada /var/log/private/ikada-dp 2> /dev/null || true
 # systemd may have linked the logs to the private directory.

@@ -5,8 +5,9 @@ mod keys;
 mod machine_life;
 mod production;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use ikada_enroll::{Invitation, ProxyInvitation, ProxyRole};
 use ikada_harness::{
     Api,
     apps::{App, get},
@@ -588,6 +589,86 @@ async fn joining_again_keeps_an_edited_definition_and_replaces_no_other_proxy() 
     host.run("ikada-dp leave").await?;
     assert!(file.with_extension("yaml.saved").exists());
     assert!(!file.exists());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_join_changes_nothing_and_a_second_one_keeps_what_it_is_not_told() -> Result<()> {
+    init();
+    let dir = tempfile::tempdir()?;
+    let node = Host::new(dir.path(), "cp-1")?;
+    let host = Host::new(dir.path(), "web-1")?;
+    node.run("ikada-cp init").await?;
+    let app = App::start("web").await?;
+    let inbound = free_port()?;
+    let outbound = free_port()?;
+    let enroll = format!("ikadactl enroll web --port {inbound}");
+    let token = node.run(&format!("{enroll}/http")).await?.stdout;
+    let join = format!(
+        "ikada-dp join {token} --name web-1 --address 127.0.0.1 --service-port {} --outbound \
+         {outbound}:web:{inbound}",
+        app.port
+    );
+
+    host.fails(&format!("{join} --timeout 1ms"), "the machine is as it was")
+        .await;
+    assert!(!host.root.join("etc").exists());
+    assert!(!host.root.join("var/lib/ikada-dp").exists());
+
+    host.run(&join).await?;
+    let definition = host.read("etc/ikada/dp/web.yaml");
+    let process = host.read("run/ikada-dp@web.service.pid");
+    let token = node.run(&enroll).await?.stdout;
+
+    host.run(&format!("ikada-dp join {token}")).await?;
+
+    assert_eq!(host.read("etc/ikada/dp/web.yaml"), definition);
+    assert_eq!(host.read("run/ikada-dp@web.service.pid"), process);
+    let answers = || async { get(outbound, "/").await.is_ok() };
+    wait_until("the application answers", TIMEOUT, answers).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_port_without_a_protocol_is_tcp_unless_its_service_has_one() -> Result<()> {
+    init();
+    let dir = tempfile::tempdir()?;
+    let node = Host::new(dir.path(), "cp-1")?;
+    node.run("ikada-cp init").await?;
+    let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": "http"});
+    node.apply(json!({
+        "type": "Dataplane",
+        "mesh": "default",
+        "name": "web-1",
+        "networking": {"address": "192.0.2.1", "inbound": [{"port": 80, "tags": tags}]},
+    }))
+    .await?;
+    node.apply(json!({
+        "type": "MeshService",
+        "mesh": "default",
+        "name": "stock",
+        "spec": {"selector": {}, "ports": [{"port": 80, "targetPort": 80, "appProtocol": "grpc"}]},
+    }))
+    .await?;
+
+    for (arguments, expected) in [
+        ("db --port 80", "tcp"),
+        ("web --port 80", "http"),
+        ("web --port 81", "tcp"),
+        ("web --port 80/tcp", "tcp"),
+        ("stock --port 80", "grpc"),
+    ] {
+        let token = node.run(&format!("ikadactl enroll {arguments}")).await?;
+
+        let Invitation::Proxy(ProxyInvitation {
+            role: ProxyRole::Sidecar { ports, .. },
+            ..
+        }) = Invitation::decode(&token.stdout)?
+        else {
+            bail!("the token is not for a sidecar");
+        };
+        assert_eq!(ports.all()[0].protocol, expected, "{arguments}");
+    }
     Ok(())
 }
 

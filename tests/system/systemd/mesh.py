@@ -57,9 +57,16 @@ def join(
     site: Site, node: SystemdMachine, service: str, *machines: SystemdMachine, flags: str = ""
 ) -> None:
     """Enrolls a service on a node, and starts its sidecar on the machines."""
-    site.command(node, f"ikadactl enroll {service} --port 8080")
+    site.command(node, f"ikadactl enroll {service} --port 8080/http")
     command = f"ikada-dp join TOKEN --transparent-proxy {flags}"
     in_parallel(lambda one: site.command(one, command), machines)
+
+
+def shorten_drain(machine: SystemdMachine, seconds: int) -> None:
+    """Call this before the machine joins."""
+    setting = f"[Service]\nEnvironment=KUMA_DATAPLANE_DRAIN_TIME={seconds}s"
+    machine.write("/etc/systemd/system/ikada-dp@.service.d/drain.conf", setting)
+    machine.run("systemctl daemon-reload")
 
 
 def add_web_instance(site: Site, node: SystemdMachine, packages: str = "packages") -> None:

@@ -47,6 +47,7 @@ SCENARIOS = {
     "test_install.py": Scenario(
         ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")
     ),
+    "test_joining.py": Scenario(),
     "test_main_path.py": Scenario(
         tuple(f"{TWO_ZONES}#{heading}" for heading in ("Create *", "Add *", "Turn *", "Test *"))
     ),
@@ -59,6 +60,7 @@ SCENARIOS = {
     "test_removal.py": Scenario(),
     "test_tarball_and_rpm.py": Scenario(("docs/operate/packages.md#*",), all_formats=True),
     "test_upgrade.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
+    "test_upgrade_scope.py": Scenario(last_release=True),
     "test_upgrade_zones.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
     "test_zones.py": Scenario((f"{REHEARSE}#*", f"{TWO_ZONES}#Use *")),
 }

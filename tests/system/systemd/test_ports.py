@@ -12,14 +12,14 @@ from .site import Site
 
 pytestmark = pytest.mark.sandbox
 
-# This is how a firewall opens the two ports on a machine without a mesh.
+# It lacks the two ports of the service.
 FIREWALL = """
 table inet filter {
   chain input {
     type filter hook input priority filter; policy drop
     ct state established,related accept
     iif lo accept
-    tcp dport { 22, 8080, 9090 } accept
+    tcp dport 22 accept
   }
 }
 """
@@ -35,7 +35,7 @@ def web(site: Site) -> SystemdMachine:
     machine.wait_for("curl -sf localhost:9090")
     machine.write("firewall.nft", FIREWALL)
     machine.run("nft -f firewall.nft")
-    site.command(node, "ikadactl enroll web --port 8080 --port 9090/tcp")
+    site.command(node, "ikadactl enroll web --port 8080/http --port 9090")
     return machine
 
 
@@ -53,7 +53,7 @@ class TestPorts:
         calls = f"while true; do curl -s --max-time 8 {WEB}; sleep 0.5; done"
         site.network["app-1"].run(f"systemd-run --unit calls sh -c '{calls}'")
 
-        rule = "ct original proto-dst 8080 accept"
+        rule = "port 8080"
         site.network["cp-1"].wait_for(
             f"(ikadactl check || true) | tr -s ' \\n' ' ' | grep '{rule}'"
         )

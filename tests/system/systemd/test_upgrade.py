@@ -62,13 +62,26 @@ class TestUpgrade:
             mesh.web.reboot()
             mesh.app.wait_for(f"curl -sf {WEB} | grep web-1")
 
+    def test_a_sidecar_that_joined_with_the_last_release_goes_back(
+        self, site: Site, mesh: Mesh
+    ) -> None:
+        client = mesh.app
+        with site.traffic(client, WEB):
+            site.command(client, "apt install -y --allow-downgrades /mnt/released/ikada-dp_*.deb")
+            site.command(client, "systemctl reload 'ikada-dp@*'")
+            assert runs_program_of(client, "ikada-dp@app", "released")
+
     def test_a_sidecar_that_joined_with_this_release_goes_back(
         self, site: Site, mesh: Mesh
     ) -> None:
         [client] = site.network.add("app-2")
         site.install([], [client])
         join(site, mesh.nodes[0], "app", client)
+
+        # The last release does not know the scope of its rules.
+        site.command(client, "ikada-dp leave")
+        site.command(client, "apt install -y --allow-downgrades /mnt/released/ikada-dp_*.deb")
+        join(site, mesh.nodes[0], "app", client)
+
         with site.traffic(client, WEB):
-            site.command(client, "apt install -y --allow-downgrades /mnt/released/ikada-dp_*.deb")
-            site.command(client, "systemctl reload 'ikada-dp@*'")
             assert runs_program_of(client, "ikada-dp@app", "released")

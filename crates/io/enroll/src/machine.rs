@@ -55,6 +55,12 @@ pub enum SetupError {
     Hidden(PathBuf),
     #[error("{unit} {problem}")]
     NotReady { unit: String, problem: String },
+    #[error("{unit} is not ready after {timeout:?} (--timeout), and keeps trying: {reason}")]
+    Timeout {
+        unit: String,
+        timeout: Duration,
+        reason: String,
+    },
 }
 
 pub(crate) fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> SetupError {
@@ -81,7 +87,20 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Fails if another command has the machine.
     pub fn open(args: &MachineArgs) -> Result<Machine, SetupError> {
+        Machine::open_with(args, fs::File::try_lock)
+    }
+
+    /// Waits until no other command has the machine.
+    pub fn open_when_free(args: &MachineArgs) -> Result<Machine, SetupError> {
+        Machine::open_with(args, |file| file.lock().map_err(fs::TryLockError::Error))
+    }
+
+    fn open_with(
+        args: &MachineArgs,
+        take_lock: fn(&fs::File) -> Result<(), fs::TryLockError>,
+    ) -> Result<Machine, SetupError> {
         let root = args.root.as_deref().unwrap_or(Path::new("/"));
         let root = std::path::absolute(root).map_err(failed("use", root))?;
         let has_systemd = !args.no_systemd && args.root.is_none();
@@ -99,7 +118,7 @@ impl Machine {
             .mode(0o600)
             .open(&path)
             .map_err(failed("open", &path))?;
-        match lock.try_lock() {
+        match take_lock(&lock) {
             Ok(()) => Ok(Machine {
                 root,
                 timeout: args.timeout,

@@ -153,6 +153,45 @@ impl Machine {
         systemctl(&["start", "--no-block", unit]).map(drop)
     }
 
+    /// Stops a systemd unit if there is one, and does not report that.
+    pub fn deactivate(&self, unit: &str) {
+        let _ = systemctl(&["stop", unit]);
+    }
+
+    /// Makes a systemd unit read its files again, and waits until it has.
+    pub fn reload(&self, unit: &str) -> Result<(), SetupError> {
+        let reloaded = systemctl(&["reload", unit]).map(drop);
+        reloaded.map_err(|_| self.not_ready(unit, "has not reloaded; its log is above"))
+    }
+
+    /// Whether systemd starts a unit at boot.
+    pub fn is_enabled(&self, unit: &str) -> Result<bool, SetupError> {
+        Ok(self.has_systemd && property(unit, "UnitFileState")? == "enabled")
+    }
+
+    /// Durably sets whether systemd starts a unit at boot. Returns whether that has changed.
+    pub fn set_enabled(&self, unit: &str, is_enabled: bool) -> Result<bool, SetupError> {
+        if !self.has_systemd || self.is_enabled(unit)? == is_enabled {
+            return Ok(false);
+        }
+        systemctl(&[if is_enabled { "enable" } else { "disable" }, unit])?;
+
+        for links in ["multi-user.target.wants", "sysinit.target.wants", ""] {
+            // Not every machine has both targets' directories.
+            let _ = fs::File::open(Path::new("/etc/systemd/system").join(links))
+                .and_then(|directory| directory.sync_all());
+        }
+        Ok(true)
+    }
+
+    /// Makes systemd start a unit at boot.
+    pub fn enable(&self, unit: &str) -> Result<(), SetupError> {
+        if self.set_enabled(unit, true)? {
+            self.changed(&format!("Enabled {unit}"));
+        }
+        Ok(())
+    }
+
     /// Removes a unit file that [`Machine::install_unit`] wrote.
     pub fn uninstall_unit(&self, file: &str) -> Result<(), SetupError> {
         let path = format!("/etc/systemd/system/{file}");
@@ -201,10 +240,12 @@ impl Machine {
 
     /// Enables and starts a service, without waiting for it. Without systemd, it runs `background`.
     pub fn start(&self, unit: &str, background: Option<&mut Command>) -> Result<(), SetupError> {
-        if self.has_systemd && property(unit, "UnitFileState")? != "enabled" {
-            systemctl(&["enable", unit])?;
-            self.changed(&format!("Enabled {unit}"));
-        }
+        self.enable(unit)?;
+        self.launch(unit, background)
+    }
+
+    /// Like [`Machine::start`], but the service does not start at the next boot.
+    pub fn launch(&self, unit: &str, background: Option<&mut Command>) -> Result<(), SetupError> {
         let marker = self.path(&restart_marker(unit));
         if self.is_running(unit)? && !marker.exists() {
             return Ok(());
@@ -273,17 +314,33 @@ impl Machine {
         Ok(())
     }
 
+    /// Stops a proxy without its drain, which a second signal ends.
+    pub fn stop_at_once(&self, unit: &str) -> Result<(), SetupError> {
+        if self.has_systemd {
+            // It fails if the proxy has exited. --kill-who is also short for the newer --kill-whom.
+            let _ = systemctl(&["kill", "--kill-who=main", "--signal=INT", unit]);
+        } else if let Some(pid) = self.process(unit) {
+            let _ = kill(pid, Signal::SIGINT);
+        }
+        self.stop(unit)?;
+
+        if self.has_systemd {
+            // It fails if systemd has forgotten the unit already.
+            let _ = systemctl(&["reset-failed", unit]);
+        }
+        self.remove(&format!("/run/{unit}.pid"))
+    }
+
     /// Stops a service, and keeps it from starting at boot.
     pub fn disable(&self, unit: &str) -> Result<(), SetupError> {
-        if self.has_systemd && property(unit, "UnitFileState")? == "enabled" {
-            systemctl(&["disable", unit])?;
+        if self.set_enabled(unit, false)? {
             self.changed(&format!("Disabled {unit}"));
         }
         self.stop(unit)?;
         self.remove(&format!("/run/{unit}.pid"))
     }
 
-    fn not_ready(&self, unit: &str, problem: &str) -> SetupError {
+    fn show_log(&self, unit: &str) {
         let log = match self.has_systemd {
             true => run(
                 "journalctl",
@@ -306,6 +363,10 @@ impl Machine {
         lines[lines.len().saturating_sub(LOG_LINES)..]
             .iter()
             .for_each(|line| self.say(&format!("  {line}")));
+    }
+
+    fn not_ready(&self, unit: &str, problem: &str) -> SetupError {
+        self.show_log(unit);
         SetupError::NotReady {
             unit: unit.to_owned(),
             problem: problem.to_owned(),
@@ -361,13 +422,12 @@ impl Wait<'_> {
             return Err(machine.not_ready(unit, "has exited; its log is above"));
         }
         if self.progressed.elapsed() > machine.timeout {
-            return Err(machine.not_ready(
-                unit,
-                &format!(
-                    "is not ready after {:?} (--timeout), and keeps trying: {reason}",
-                    machine.timeout
-                ),
-            ));
+            machine.show_log(unit);
+            return Err(SetupError::Timeout {
+                unit: unit.to_owned(),
+                timeout: machine.timeout,
+                reason: reason.to_owned(),
+            });
         }
         if self.start.elapsed() > QUIET && self.reported != reason {
             machine.say(&format!("Waiting for {unit}: {reason}"));

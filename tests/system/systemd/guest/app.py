@@ -1,5 +1,6 @@
 """The application on the machines. It answers with its host name, on port 8080 or on the one that
-its argument names. GET /slow/N sends one byte a second for N seconds.
+its argument names. GET /slow/N sends one byte a second for N seconds, and GET /client
+the client's address.
 """
 
 import socket
@@ -15,6 +16,8 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         seconds = int(self.path.removeprefix("/slow/")) if self.path.startswith("/slow/") else 0
         body = f"hello from {socket.gethostname()}\n".encode()
+        if self.path == "/client":
+            body = self.client_address[0].encode()
         self.send_response(200)
         self.send_header("Content-Length", str(seconds + len(body)))
         self.end_headers()

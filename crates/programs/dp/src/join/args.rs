@@ -10,7 +10,7 @@ use std::{net::IpAddr, path::PathBuf};
 #[derive(Debug, Args)]
 #[command(
     after_help = "It writes /etc/ikada/dp/SERVICE.{yaml,token,env,ca.pem}, starts the unit ikada-dp@SERVICE, and waits until the proxy is ready.
-Running it again with other flags replaces the Dataplane and restarts the proxy.
+If it fails or is killed, the machine stays as it was. Running it again changes only what the token and the flags say.
 
 Examples:
   ikada-dp join ikada1-... --transparent-proxy --application-unit web
@@ -36,21 +36,21 @@ pub struct Join {
     #[arg(long, requires = "auth_type", conflicts_with = "token", value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
     /// With --auth-type, give the service this protocol, unless its role has the tag
-    /// kuma.io/protocol [default: http]
+    /// kuma.io/protocol [default: the one that the port has, or tcp]
     #[arg(long, requires = "auth_type", conflicts_with = "token", value_parser = ["http", "http2", "grpc", "tcp", "kafka"])]
     pub protocol: Option<String>,
-    /// Redirect this machine's traffic through the sidecar, so that applications call services by
-    /// name
+    /// Redirect the enrolled ports and this machine's calls to the mesh through the sidecar, which
+    /// needs nftables
     #[arg(long)]
     pub transparent_proxy: bool,
     /// Start this systemd unit after the sidecar is ready, and at a shutdown stop it after the
     /// drain (repeatable) [default: the units of an earlier join]
     #[arg(long, value_name = "UNIT")]
     pub application_unit: Vec<String>,
-    /// Do not redirect inbound connections to these ports; SSH ports and those of a control plane
-    /// on this machine are always excluded
+    /// Do not redirect inbound connections to these ports, even if they are enrolled
     #[arg(
         long,
+        hide = true,
         value_name = "PORTS",
         value_delimiter = ',',
         requires = "transparent_proxy"
@@ -72,6 +72,9 @@ pub struct Join {
     /// mTLS and permissions
     #[arg(long, env = "IKADA_DP_ALLOW_BYPASS", switch = false)]
     pub allow_bypass: bool,
+    /// Join although rules of this machine's firewall would fail calls or lose their effect
+    #[arg(long)]
+    pub force: bool,
     /// Get requests only while the application passes this probe: tcp, or an HTTP path such as
     /// /healthz, which applies only to its first port
     #[arg(long, value_name = "tcp|PATH", value_parser = probe)]
@@ -80,8 +83,8 @@ pub struct Join {
     /// have the protocol grpc
     #[arg(long, conflicts_with_all = ["transparent_proxy", "service_port", "service_address", "service_probe"])]
     pub rate_limit_service: bool,
-    /// Keep its counters in the Redis or Valkey whose URL is in this file; a join without this flag
-    /// returns to counters in memory
+    /// Keep its counters in the Redis or Valkey whose URL is in this file; --rate-limit-service
+    /// without this flag returns to counters in memory
     #[arg(long, value_name = "FILE", requires = "rate_limit_service")]
     pub redis_url_file: Option<PathBuf>,
     /// Give the proxy this name, which must be unique in its zone [default: SERVICE-HOSTNAME]
@@ -177,7 +180,8 @@ fn outbound(text: &str) -> Result<Outbound, FlagError> {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "It drains and stops the proxy, and removes its firewall rules and the files that `join` wrote. The control plane then deletes the Dataplane.
+    after_help = "It moves the traffic back, drains and stops the proxy, and removes its firewall rules and the files that `join` wrote. The control plane then deletes the Dataplane.
+If it is interrupted, run it again.
 
 Examples:
   ikada-dp leave

@@ -1,35 +1,80 @@
 //! Joins with the identity that a cloud gives the machine. The control plane says what the proxy
 //! is, and no token is stored.
 
-use super::{args::Join, aws};
+use super::{args::Join, aws, instance::Instance};
 use crate::control_plane::{
-    addresses,
+    addresses, call,
     login::{Auth, AuthType, Login},
 };
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use ikada_cli::ServerTrust;
 use ikada_enroll::{
     Environment, Machine, ProxyInvitation, ProxyRole, SetupError, SidecarPort, SidecarPorts,
-    Workload, fingerprint,
+    Workload, check_in, fingerprint,
 };
 use ikada_model::labels::{TAG_PROTOCOL, TAG_SERVICE, WORKLOAD};
 use ikada_pki::token::{DataplaneClaims, unverified_claims};
+use serde::Deserialize;
 use std::{collections::BTreeMap, time::Duration};
 
 /// A machine's role and network may appear some time after it boots.
 const MAX_WAIT: Duration = Duration::from_secs(20);
 
-fn role(token: &str, args: &Join) -> anyhow::Result<ProxyRole> {
+/// The port of `--port`, or else that of an earlier join of this proxy.
+fn port(machine: &Machine, name: &str, args: &Join) -> Option<u16> {
+    if args.port.is_some() {
+        return args.port;
+    }
+
+    let definition = Instance { machine, name }.definition()?;
+    let networking = &definition["networking"];
+    u16::deserialize(
+        networking
+            .pointer("/inbound/0/port")
+            .or(networking.get("port"))?,
+    )
+    .ok()
+}
+
+/// Asks a node which protocol this port of the token's service has.
+async fn existing_protocol(
+    urls: &[String],
+    trust: &ServerTrust,
+    token: &str,
+    port: u16,
+) -> anyhow::Result<String> {
+    let request = check_in::Request {
+        protocol_of: Some(port),
+        ..Default::default()
+    };
+    let mut error = anyhow!("--cp-address is empty");
+    for url in urls {
+        match call::check_in(url, trust, token, http::HeaderMap::new(), &request).await {
+            // A node of 0.6.0 does not say, and the default of that release is http.
+            Ok(response) => return Ok(response.protocol.unwrap_or_else(|| "http".to_owned())),
+            Err(e) => error = e,
+        }
+    }
+    Err(error.context("cannot learn the protocol of the service: give --protocol"))
+}
+
+async fn role(
+    machine: &Machine,
+    urls: &[String],
+    trust: &ServerTrust,
+    token: &str,
+    args: &Join,
+) -> anyhow::Result<ProxyRole> {
     let claims = unverified_claims(token).context("the control plane returned no token")?;
     match claims["Scope"][0].as_str() {
         Some("ingress") => {
             return Ok(ProxyRole::Ingress {
-                port: args.port.unwrap_or(10001),
+                port: port(machine, "ingress", args).unwrap_or(10001),
             });
         }
         Some("egress") => {
             return Ok(ProxyRole::Egress {
-                port: args.port.unwrap_or(10002),
+                port: port(machine, "egress", args).unwrap_or(10002),
             });
         }
         _ => {}
@@ -47,13 +92,15 @@ fn role(token: &str, args: &Join) -> anyhow::Result<ProxyRole> {
     let service = tags.remove(TAG_SERVICE).with_context(|| {
         format!("this machine's identity has no {TAG_SERVICE}, which `join` needs")
     })?;
-    let protocol = tags
-        .remove(TAG_PROTOCOL)
-        .or(args.protocol.clone())
-        .unwrap_or_else(|| "http".to_owned());
-    let port = args
-        .port
+    let port = port(machine, &service, args)
         .with_context(|| format!("this machine is the service {service}: give its --port"))?;
+    let given_protocol = tags.remove(TAG_PROTOCOL).or(args.protocol.clone());
+    let is_implied = given_protocol.is_none();
+    let protocol = match given_protocol {
+        Some(protocol) => protocol,
+        None => existing_protocol(urls, trust, token, port).await?,
+    };
+
     let labels = (!workload.is_empty())
         .then(|| (WORKLOAD.to_owned(), workload))
         .into_iter()
@@ -65,12 +112,20 @@ fn role(token: &str, args: &Join) -> anyhow::Result<ProxyRole> {
             tags,
             labels,
         },
-        ports: SidecarPorts::One(SidecarPort { port, protocol }),
+        ports: SidecarPorts::One(SidecarPort {
+            port,
+            protocol,
+            is_implied,
+        }),
     })
 }
 
 /// Logs in, and returns what `ikadactl enroll` would have given this machine.
-pub async fn invitation(args: &Join, ca_pem: Option<&str>) -> anyhow::Result<ProxyInvitation> {
+pub async fn invitation(
+    machine: &Machine,
+    args: &Join,
+    ca_pem: Option<&str>,
+) -> anyhow::Result<ProxyInvitation> {
     ensure!(
         args.auth.auth_type != Some(AuthType::Github),
         "a service cannot use the credentials of a job: use `ikada-dp run --auth-type github`"
@@ -84,14 +139,17 @@ pub async fn invitation(args: &Join, ca_pem: Option<&str>) -> anyhow::Result<Pro
         ca_pem: Some(ca_pem.to_owned()),
         skip_verify: false,
     };
-    let token = Login::new(&args.auth, urls, trust)?
+    let token = Login::new(&args.auth, urls, trust.clone())?
         .token_within(MAX_WAIT)
         .await?;
+    let addresses = addresses(urls);
+    let role = role(machine, &addresses, &trust, &token, args).await?;
+
     Ok(ProxyInvitation {
-        addresses: addresses(urls),
+        addresses,
         follows_nodes: false,
         ca_hash: fingerprint(ca_pem),
-        role: role(&token, args)?,
+        role,
         token,
     })
 }

@@ -4,8 +4,13 @@ use super::args::{Join, Outbound};
 use anyhow::{anyhow, ensure};
 use ikada_enroll::{ProxyRole, SidecarPort, Workload};
 use ikada_model::{DecodeError, ProxyKind, decode, labels};
+use ikada_pki::token::DataplaneClaims;
+use serde::Deserialize;
 use serde_json::{Value, json};
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 pub fn kind(role: &ProxyRole) -> ProxyKind {
     match role {
@@ -37,6 +42,10 @@ pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
         "this token is not for a sidecar, so --transparent-proxy, --outbound, --application-unit \
          and --service-… do not apply"
     );
+    ensure!(
+        args.outbound.is_empty() || !args.transparent_proxy,
+        "this sidecar is transparent, so --outbound does not apply: run `ikada-dp leave` first"
+    );
     let ports = match role {
         ProxyRole::Sidecar { ports, .. } => ports.all(),
         _ => &[],
@@ -60,55 +69,22 @@ pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn tags(workload: &Workload) -> Value {
-    let mut tags = json!(workload.tags);
-    tags["kuma.io/service"] = json!(workload.service);
-    tags
+fn inbounds(definition: &Value) -> &[Value] {
+    let list = definition["networking"]["inbound"].as_array();
+    list.map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Builds the inbound for the port at this position in the token.
-fn inbound(
-    workload: &Workload,
-    SidecarPort { port, protocol }: &SidecarPort,
-    position: usize,
-    args: &Join,
-    address: IpAddr,
-) -> anyhow::Result<Value> {
-    let service_port = match args.service_port.get(position) {
-        Some(given) => *given,
-        // Envoy reaches the rate limit service on a Unix socket, so this port is never used. It
-        // only has to differ from the inbound's.
-        None if args.rate_limit_service => {
-            if *port == 1 {
-                2
-            } else {
-                1
-            }
-        }
-        None => *port,
-    };
-    let mut inbound = json!({"port": port, "servicePort": service_port, "tags": tags(workload)});
-    inbound["tags"]["kuma.io/protocol"] = json!(protocol);
+/// The ports on which other proxies call a sidecar.
+pub fn inbound_ports(definition: &Value) -> BTreeSet<u16> {
+    let ports = inbounds(definition).iter().map(|inbound| &inbound["port"]);
+    ports
+        .filter_map(|port| u16::deserialize(port).ok())
+        .collect()
+}
 
-    // The other ports may not have the path, or speak no HTTP.
-    if let Some(probe) = &args.service_probe
-        && (position == 0 || probe.get("http").is_none())
-    {
-        inbound["serviceProbe"] = probe.clone();
-    }
-
-    // Without redirection Envoy listens on the machine's address itself, and would forward to its
-    // own port.
-    let loopback = (!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into());
-    if let Some(to) = args.service_address.or(loopback) {
-        let is_loop = !args.transparent_proxy && to == address && service_port == *port;
-        ensure!(
-            !is_loop,
-            "the proxy and the application cannot both listen on {to}:{port}: set --service-port"
-        );
-        inbound["serviceAddress"] = json!(to);
-    }
-    Ok(inbound)
+/// A copy of an object to which fields can be added. Any other value gives an empty one.
+fn object(value: &Value) -> Value {
+    value.as_object().cloned().unwrap_or_default().into()
 }
 
 fn outbound(outbound: &Outbound) -> Value {
@@ -123,69 +99,302 @@ fn outbound(outbound: &Outbound) -> Value {
     json!({"port": outbound.local_port, "backendRef": backend})
 }
 
-/// `address` is the machine's address of now. It is written only if the operator has given it, so a
-/// proxy follows an address that DHCP changes.
-pub fn build(
-    role: &ProxyRole,
-    args: &Join,
-    name: &str,
-    address: IpAddr,
-    admin_port: Option<u16>,
-) -> anyhow::Result<Value> {
-    let mut networking = match role {
-        ProxyRole::Sidecar { workload, ports } => {
-            let inbounds = ports.all().iter().enumerate();
-            let inbounds: Vec<Value> = inbounds
-                .map(|(position, port)| inbound(workload, port, position, args, address))
-                .collect::<anyhow::Result<_>>()?;
-            json!({"inbound": inbounds})
+/// Writes what the token and the flags say over the definition of an earlier join. All other fields
+/// stay, including those that the operator has added.
+pub struct DefinitionBuilder<'a> {
+    pub role: &'a ProxyRole,
+    /// They say which labels and tags may stay.
+    pub claims: DataplaneClaims,
+    pub args: &'a Join,
+    /// It is null at a first join.
+    pub earlier: &'a Value,
+    /// The machine's address of now. It is written only if the operator has given it, so a proxy
+    /// follows an address that DHCP changes.
+    pub address: IpAddr,
+}
+
+impl DefinitionBuilder<'_> {
+    /// Returns those earlier labels or tags for which the control plane would not reject the proxy.
+    fn allowed(&self, earlier: &Value) -> Value {
+        let is_allowed = |name: &str, value: &Value| {
+            let Some(bound) = &self.claims.labels else {
+                return true;
+            };
+            let mut listed = bound.get(name).into_iter().flatten();
+            name == labels::TAG_PROTOCOL || listed.any(|listed| listed == "*" || value == listed)
+        };
+
+        let mut kept = earlier.as_object().cloned().unwrap_or_default();
+        kept.retain(|name, value| is_allowed(name, value));
+        kept.into()
+    }
+
+    fn tags(&self, workload: &Workload, earlier: &Value) -> Value {
+        let mut tags = self.allowed(earlier);
+        for (name, value) in &workload.tags {
+            tags[name] = json!(value);
         }
-        ProxyRole::Gateway { workload } => {
-            json!({"gateway": {"type": "BUILTIN", "tags": tags(workload)}})
+        tags[labels::TAG_SERVICE] = json!(workload.service);
+        tags
+    }
+
+    /// The earlier inbound with the port at this position in the token, or else the one that this
+    /// port replaces.
+    fn earlier_inbound(&self, ports: &[SidecarPort], position: usize) -> Option<&Value> {
+        let all = inbounds(self.earlier);
+        let same = all.iter().find(|it| it["port"] == ports[position].port);
+        let replaced = all
+            .get(position)
+            .filter(|it| ports.iter().all(|new| it["port"] != new.port));
+        same.or(replaced)
+    }
+
+    /// Builds the inbound for the port at this position in the token.
+    fn inbound(
+        &self,
+        workload: &Workload,
+        ports: &[SidecarPort],
+        position: usize,
+    ) -> anyhow::Result<Value> {
+        let args = self.args;
+        let SidecarPort {
+            port,
+            protocol,
+            is_implied,
+        } = &ports[position];
+        let earlier = self.earlier_inbound(ports, position);
+        let mut inbound = object(earlier.unwrap_or(&Value::Null));
+
+        let kept_port = u16::deserialize(&inbound["servicePort"])
+            .ok()
+            .filter(|kept| inbound["port"] != *kept);
+        let service_port = match args.service_port.get(position) {
+            Some(given) => *given,
+            // Envoy reaches the rate limit service on a Unix socket, so this port is never used. It
+            // only has to differ from the inbound's.
+            None if args.rate_limit_service => {
+                if *port == 1 {
+                    2
+                } else {
+                    1
+                }
+            }
+            None => kept_port.unwrap_or(*port),
+        };
+        inbound["port"] = json!(port);
+        inbound["servicePort"] = json!(service_port);
+
+        inbound["tags"] = self.tags(workload, &inbound["tags"]);
+        if earlier.is_none() || !is_implied {
+            inbound["tags"][labels::TAG_PROTOCOL] = json!(protocol);
+            if let Some(field) = inbound.get_mut("protocol") {
+                *field = json!(protocol);
+            }
         }
-        ProxyRole::Ingress { port } => {
-            let advertised = args
-                .advertised_address
-                .clone()
-                .unwrap_or_else(|| address.to_string());
-            json!({
-                "port": port,
-                "advertisedAddress": advertised,
-                "advertisedPort": args.advertised_port.unwrap_or(*port),
-            })
+
+        // The other ports may not have the path, or speak no HTTP.
+        if let Some(probe) = &args.service_probe
+            && (position == 0 || probe.get("http").is_none())
+        {
+            inbound["serviceProbe"] = probe.clone();
         }
-        ProxyRole::Egress { port } => json!({"port": port}),
-    };
-    if !args.outbound.is_empty() {
-        networking["outbound"] = args.outbound.iter().map(outbound).collect();
+
+        // Without redirection Envoy listens on the machine's address itself, and would forward to
+        // its own port.
+        let kept_address = IpAddr::deserialize(&inbound["serviceAddress"]).ok();
+        let loopback = (!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into());
+        if let Some(to) = args.service_address.or(kept_address).or(loopback) {
+            let is_loop = !args.transparent_proxy && to == self.address && service_port == *port;
+            ensure!(
+                !is_loop,
+                "the proxy and the application cannot both listen on {to}:{port}: set \
+                 --service-port"
+            );
+            inbound["serviceAddress"] = json!(to);
+        }
+        Ok(inbound)
     }
-    networking["address"] = json!(address);
-    if let Some(port) = admin_port {
-        networking["admin"] = json!({"port": port});
+
+    fn set_ingress(&self, networking: &mut Value, port: u16) {
+        let args = self.args;
+        let kept_port = u16::deserialize(&networking["advertisedPort"])
+            .ok()
+            .filter(|kept| networking["port"] != *kept);
+        networking["port"] = json!(port);
+        networking["advertisedPort"] = json!(args.advertised_port.or(kept_port).unwrap_or(port));
+
+        let kept = &networking["advertisedAddress"];
+        let is_default = kept.is_null() || *kept == networking["address"];
+        if let Some(given) = &args.advertised_address {
+            networking["advertisedAddress"] = json!(given);
+        } else if is_default {
+            networking["advertisedAddress"] = json!(self.address);
+        }
     }
-    let mut resource =
-        json!({"type": kind(role).resource().name(), "name": name, "networking": networking});
-    if let ProxyRole::Sidecar { workload, .. } | ProxyRole::Gateway { workload } = role {
-        resource["mesh"] = json!(workload.mesh);
-        resource["labels"] = json!({"app": workload.service});
-        resource["labels"][labels::WORKLOAD] = json!(workload.service);
-        workload
-            .labels
-            .iter()
-            .for_each(|(name, value)| resource["labels"][name] = json!(value));
+
+    fn networking(&self, admin_port: Option<u16>) -> anyhow::Result<Value> {
+        let mut networking = object(&self.earlier["networking"]);
+        match self.role {
+            ProxyRole::Sidecar { workload, ports } => {
+                let positions = 0..ports.all().len();
+                networking["inbound"] = positions
+                    .map(|position| self.inbound(workload, ports.all(), position))
+                    .collect::<anyhow::Result<_>>()?;
+                remove(&mut networking, "gateway");
+            }
+            ProxyRole::Gateway { workload } => {
+                let tags = self.tags(workload, &networking["gateway"]["tags"]);
+                networking["gateway"] = json!({"type": "BUILTIN", "tags": tags});
+                remove(&mut networking, "inbound");
+            }
+            ProxyRole::Ingress { port } => self.set_ingress(&mut networking, *port),
+            ProxyRole::Egress { port } => networking["port"] = json!(port),
+        }
+
+        if !self.args.outbound.is_empty() {
+            networking["outbound"] = self.args.outbound.iter().map(outbound).collect();
+        }
+        if let Some(port) = admin_port {
+            networking["admin"] = json!({"port": port});
+        }
+        if let Some(address) = self.args.address {
+            networking["address"] = json!(address);
+        }
+        Ok(networking)
     }
-    decode::decode(kind(role).resource(), &resource).map_err(|e| match e {
-        DecodeError::Malformed(reason) => anyhow!("the proxy's definition is not valid: {reason}"),
-        DecodeError::Invalid(all) => anyhow!(
-            "the proxy's definition is not valid{}",
-            all.iter().map(|v| format!("\n* {v}")).collect::<String>()
-        ),
-    })?;
-    if let Some(networking) = resource["networking"]
-        .as_object_mut()
-        .filter(|_| args.address.is_none())
-    {
-        networking.remove("address");
+
+    pub fn build(&self, name: &str, admin_port: Option<u16>) -> anyhow::Result<Value> {
+        let mut resource = object(self.earlier);
+        resource["type"] = json!(kind(self.role).resource().name());
+        resource["name"] = json!(name);
+        resource["networking"] = self.networking(admin_port)?;
+
+        if let ProxyRole::Sidecar { workload, .. } | ProxyRole::Gateway { workload } = self.role {
+            resource["mesh"] = json!(workload.mesh);
+            resource["labels"] = self.allowed(&self.earlier["labels"]);
+            resource["labels"]["app"] = json!(workload.service);
+            resource["labels"][labels::WORKLOAD] = json!(workload.service);
+            for (name, value) in &workload.labels {
+                resource["labels"][name] = json!(value);
+            }
+        }
+
+        self.validate(resource.clone())?;
+        Ok(resource)
     }
-    Ok(resource)
+
+    fn validate(&self, mut resource: Value) -> anyhow::Result<()> {
+        resource["networking"]["address"] = json!(self.address);
+
+        let decoded = decode::decode(kind(self.role).resource(), &resource);
+        decoded.map(drop).map_err(|e| match e {
+            DecodeError::Malformed(reason) => {
+                anyhow!("the proxy's definition is not valid: {reason}")
+            }
+            DecodeError::Invalid(all) => anyhow!(
+                "the proxy's definition is not valid{}",
+                all.iter().map(|v| format!("\n* {v}")).collect::<String>()
+            ),
+        })
+    }
+}
+
+fn remove(object: &mut Value, field: &str) {
+    if let Some(fields) = object.as_object_mut() {
+        fields.remove(field);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+    use ikada_enroll::SidecarPorts;
+    use std::collections::BTreeMap;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        join: Join,
+    }
+
+    fn port(port: u16, protocol: &str, is_implied: bool) -> SidecarPort {
+        SidecarPort {
+            port,
+            protocol: protocol.to_owned(),
+            is_implied,
+        }
+    }
+
+    /// The token lets the machine choose the label `rack`.
+    fn join(port: SidecarPort, flags: &str, earlier: Option<&Value>) -> Value {
+        let words = ["join", "TOKEN"].into_iter();
+        let args = Command::parse_from(words.chain(flags.split_whitespace())).join;
+        let role = ProxyRole::Sidecar {
+            workload: Workload {
+                mesh: "default".to_owned(),
+                service: "web".to_owned(),
+                tags: BTreeMap::new(),
+                labels: BTreeMap::new(),
+            },
+            ports: SidecarPorts::One(port),
+        };
+        let claims = DataplaneClaims {
+            labels: Some([("rack".to_owned(), vec!["*".to_owned()])].into()),
+            ..DataplaneClaims::default()
+        };
+        let builder = DefinitionBuilder {
+            role: &role,
+            claims,
+            args: &args,
+            earlier: earlier.unwrap_or(&Value::Null),
+            address: IpAddr::from([192, 0, 2, 1]),
+        };
+        builder.build("web-1", None).unwrap()
+    }
+
+    #[test]
+    fn a_second_join_keeps_the_flags_of_the_first_and_the_operators_fields() {
+        let flags = "--service-port 81 --service-probe /up --outbound 5432:db:5432";
+        let mut first = join(port(80, "http", false), flags, None);
+        first["labels"]["rack"] = json!("a");
+        first["networking"]["inbound"][0]["name"] = json!("main");
+        first["networking"]["transparentProxying"] = json!({"directAccessServices": ["db"]});
+
+        let second = join(port(80, "tcp", true), "", Some(&first));
+
+        assert_eq!(second, first);
+    }
+
+    #[test]
+    fn a_second_join_changes_what_it_is_told() {
+        let first = join(port(80, "http", false), "--service-port 81", None);
+
+        let second = join(port(80, "tcp", false), "--service-port 82", Some(&first));
+
+        let inbound = &second["networking"]["inbound"][0];
+        assert_eq!(inbound["servicePort"], 82);
+        assert_eq!(inbound["tags"]["kuma.io/protocol"], "tcp");
+    }
+
+    #[test]
+    fn another_port_keeps_only_a_service_port_that_was_given() {
+        for (flags, expected) in [("--service-port 81", 81), ("", 90)] {
+            let first = join(port(80, "tcp", true), flags, None);
+
+            let second = join(port(90, "tcp", true), "", Some(&first));
+
+            assert_eq!(second["networking"]["inbound"][0]["servicePort"], expected);
+        }
+    }
+
+    #[test]
+    fn labels_and_tags_that_the_token_does_not_allow_go() {
+        let expected = join(port(80, "tcp", true), "", None);
+        let mut first = expected.clone();
+        first["labels"]["team"] = json!("shop");
+        first["networking"]["inbound"][0]["tags"]["version"] = json!("v1");
+
+        assert_eq!(join(port(80, "tcp", true), "", Some(&first)), expected);
+    }
 }

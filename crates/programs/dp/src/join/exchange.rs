@@ -35,9 +35,8 @@ pub struct Stored {
 )]
 struct OtherCa;
 
-/// The CA arrives over a connection that is not verified. Only its hash makes it trusted, and the
-/// token is sent only after that.
-async fn fetch_ca(url: &str, hash: &str) -> anyhow::Result<String> {
+/// A request that needs no token, on a connection that is not verified.
+fn request_ca(url: &str) -> anyhow::Result<reqwest::RequestBuilder> {
     let client = http_client(
         url,
         &ServerTrust {
@@ -46,7 +45,32 @@ async fn fetch_ca(url: &str, hash: &str) -> anyhow::Result<String> {
         },
         call::TIMEOUT,
     )?;
-    let pem = call::send(client.get(format!("{url}{}", check_in::CA_PATH))).await?;
+    Ok(client.get(format!("{url}{}", check_in::CA_PATH)))
+}
+
+/// Fails unless the control plane can lead a sidecar through its stages, without which a join would
+/// lose calls.
+pub async fn check_stages(invitation: &ProxyInvitation) -> anyhow::Result<()> {
+    let mut reasons = String::new();
+    for url in &invitation.addresses {
+        let sent = request_ca(url)?.send().await;
+        match sent.and_then(reqwest::Response::error_for_status) {
+            Ok(response) if response.headers().contains_key(check_in::STAGES_HEADER) => {
+                return Ok(());
+            }
+            Ok(_) => bail!(
+                "a node of the control plane is older than this program: upgrade all nodes before \
+                 a machine joins with --transparent-proxy"
+            ),
+            Err(e) => reasons += &format!("\n* {url}: {:#}", anyhow::Error::new(e.without_url())),
+        }
+    }
+    bail!("no node of the control plane could be used{reasons}")
+}
+
+/// Only its hash makes the CA trusted, and the token is sent only after that.
+async fn fetch_ca(url: &str, hash: &str) -> anyhow::Result<String> {
+    let pem = call::send(request_ca(url)?).await?;
     ensure!(fingerprint(&pem) == hash, OtherCa);
     Ok(pem)
 }

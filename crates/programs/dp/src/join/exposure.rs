@@ -1,12 +1,12 @@
 //! Says where the calls of other machines would bypass a proxy, or be dropped before it.
 
-use super::args::Join;
+use super::{args::Join, definition::inbound_ports};
 use crate::services::application::accept_queue;
 use anyhow::bail;
 use ikada_dp_common::host::{self, Family};
 use ikada_dp_firewall::{
     config::{Config, FamilyMode},
-    host_firewall::{self, InboundCall},
+    host_firewall::{self, Conflict, InboundCall},
 };
 use ikada_model::dataplane::Inbound;
 use serde::Deserialize;
@@ -30,15 +30,25 @@ fn application_inbounds(definition: &Value, args: &Join) -> Vec<Inbound> {
 }
 
 impl Exposure<'_> {
-    /// Fails if the sidecar would protect nothing, unless the flags ask for such a setup.
-    pub fn refuse_bypass(&self, definition: &Value, args: &Join) -> anyhow::Result<()> {
+    /// Fails if the rules would break calls, or if the sidecar would protect nothing, unless the
+    /// flags ask for such a setup.
+    pub fn refuse_harm(&self, definition: &Value, args: &Join) -> anyhow::Result<()> {
+        let mut conflicts = self.conflicts(definition).into_iter();
+        if !args.force
+            && let Some(conflict) = conflicts.find(|conflict| conflict.is_certain)
+        {
+            bail!("{} To join all the same, give --force", conflict.message);
+        }
+
         let forwards_to_loopback = args.service_address.is_none_or(|ip| ip.is_loopback());
-        if args.allow_bypass || args.transparent_proxy || !forwards_to_loopback {
+        if args.allow_bypass || !forwards_to_loopback {
             return Ok(());
         }
 
         for inbound in application_inbounds(definition, args) {
-            if let Some(open) = self.open_listener(&inbound) {
+            let is_redirected =
+                self.redirection.is_some() && inbound.workload_port() == inbound.port;
+            if !is_redirected && let Some(open) = self.open_listener(&inbound) {
                 let bypass = self.describe_bypass(open);
                 bail!("{bypass}. To accept that, give --allow-bypass");
             }
@@ -60,39 +70,45 @@ impl Exposure<'_> {
         let inbound_ports = inbounds.iter().filter_map(|it| it.port.try_into().ok());
         let ports = inbound_ports.chain(zone_proxy_port);
         warnings.extend(ports.filter_map(|port| self.firewall_warning(port)));
+
+        let conflicts = self.conflicts(definition).into_iter();
+        warnings.extend(conflicts.map(|conflict| format!("Warning: {}", conflict.message)));
         warnings
     }
 
-    /// The port to which the transparent proxy rules send a connection of another machine.
-    fn redirected_to(&self, destination: SocketAddr) -> Option<u16> {
-        let config = self.redirection?;
-        let inbound = &config.redirect.inbound;
-        let has_rules = destination.is_ipv4() || config.ip_family_mode == FamilyMode::Dualstack;
+    /// What the machine's own firewall does that the transparent proxy rules would disturb.
+    fn conflicts(&self, definition: &Value) -> Vec<Conflict> {
+        let Some(config) = self.redirection else {
+            return Vec::new();
+        };
+        let user = ikada_dp_firewall::proxy_user(&config.user).ok();
+        let ports = Vec::from_iter(inbound_ports(definition));
 
-        (has_rules && inbound.takes(destination.port())).then_some(inbound.port)
+        host_firewall::conflicts(Family::of(self.address), user, &ports)
+    }
+
+    /// Whether the rules give another machine's connection to this inbound.
+    fn is_redirected(&self, inbound: &Inbound, destination: SocketAddr) -> bool {
+        self.redirection.is_some_and(|config| {
+            let has_rules = destination.is_ipv4() || config.ip_family_mode == FamilyMode::Dualstack;
+            has_rules
+                && inbound.port == u32::from(destination.port())
+                && config.redirect.inbound.takes(destination.port())
+        })
     }
 
     /// Says so if the machine's firewall is certain to drop the calls to a port of the proxy.
     fn firewall_warning(&self, port: u16) -> Option<String> {
-        let call = InboundCall {
-            family: Family::of(self.address),
-            port,
-            redirected_to: self.redirected_to(SocketAddr::new(self.address, port)),
-        };
         if self.address.is_loopback() {
             return None;
         }
 
-        let chain = host_firewall::dropping_chain(call)?;
-        let cause = call.redirected_to.map(|redirected| {
-            format!(" It sees them on port {redirected}, which you must not open.")
-        });
+        let family = Family::of(self.address);
+        let chain = host_firewall::dropping_chain(InboundCall { family, port })?;
         Some(format!(
-            "Warning: {} drops the mesh's calls to port {port}.{} Run `{}`, and add that rule to \
+            "Warning: {} drops the mesh's calls to port {port}. Run `{}`, and add that rule to \
              your firewall's configuration.",
-            chain.description,
-            cause.unwrap_or_default(),
-            chain.repair
+            chain.description, chain.repair
         ))
     }
 
@@ -121,14 +137,14 @@ impl Exposure<'_> {
             let ip = address.ip();
             !ip.is_loopback()
                 && ip != Family::V6.passing_source()
-                && self.redirected_to(*address).is_none()
+                && !self.is_redirected(inbound, *address)
         })
     }
 
     /// Says what an [`Exposure::open_listener`] means, and how to close it.
     fn describe_bypass(&self, open: SocketAddr) -> String {
         let remedy = if self.redirection.is_some() {
-            "redirect that address and port too"
+            "enroll that port, and exclude neither it nor IPv6"
         } else {
             "join with --transparent-proxy"
         };
@@ -145,14 +161,15 @@ impl Exposure<'_> {
         let called = SocketAddr::new(self.address, inbound.port.try_into().ok()?);
         let is_transparent = self.redirection.is_some();
 
-        if is_transparent && self.redirected_to(called).is_none() {
+        if is_transparent && !self.is_redirected(inbound, called) {
             return Some(format!(
                 "Warning: connections to {called} are not redirected, so they bypass the sidecar. \
                  Correct the excluded ports in {}.",
                 super::transparent::CONFIG
             ));
         }
-        if !is_transparent && self.listeners(inbound).is_empty() {
+        let has_own_port = !is_transparent || inbound.workload_port() != inbound.port;
+        if has_own_port && self.listeners(inbound).is_empty() {
             return Some(format!(
                 "Note: nothing listens on port {} of this machine yet. If the application \
                  listens on more than 127.0.0.1, callers can bypass the sidecar.",
@@ -207,9 +224,9 @@ mod tests {
             Config::of(vec![layer]).unwrap()
         };
 
-        assert_eq!(warning(Some(&excluding(22)), 1), None);
+        assert_eq!(warning(Some(&excluding(22)), 80), None);
         assert!(
-            warning(Some(&excluding(80)), 1)
+            warning(Some(&excluding(80)), 80)
                 .unwrap()
                 .contains("not redirected")
         );

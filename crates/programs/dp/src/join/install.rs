@@ -1,84 +1,371 @@
-//! Carries out a plan: writes a proxy's files, and starts its units.
+//! Carries out a plan: writes a proxy's files, and starts or reloads it.
+//!
+//! Nothing is enabled or ordered before the proxy is ready, and a sidecar that is new on its
+//! machine redirects nothing before the commit. The [journal](super::journal) undoes a join that
+//! does not get that far.
 
 use super::{
-    PROGRAM, UNIT, exchange::Credentials, instance::Instance, ordering, plan::JoinPlan,
-    transparent, variables::UnitSettings,
+    PROGRAM, UNIT, UNIT_DIRECTORY,
+    exchange::Credentials,
+    files::{self, FileChange},
+    instance::Instance,
+    journal::{FirewallChange, JoinJournal},
+    ordering,
+    plan::{ExistingProxies, JoinPlan},
+    progress,
+    transparent::{self, EarlierRules},
+    variables::{self, UnitSettings},
 };
-use crate::control_plane::token;
+use crate::{
+    control_plane::{SERVER_CAS_FILE, token, without_trusted_cas},
+    stages,
+};
+use anyhow::anyhow;
+use ikada_enroll::SetupError;
+use serde::{Deserialize, Serialize};
 
 const USERS: &str = include_str!("../../../../../deploy/sysusers.d/ikada-dp.conf");
 
-/// Writes the proxy's unit, variables and definition.
-pub fn write_configuration(
-    instance: &Instance<'_>,
-    plan: &JoinPlan,
-    settings: &UnitSettings,
-) -> anyhow::Result<()> {
-    let machine = instance.machine;
-    let unit = instance.unit();
-    machine.create_users(USERS, "")?;
-    machine.install_unit(UNIT.0, UNIT.1, PROGRAM)?;
-    machine.configure(
-        &unit,
-        &instance.file("env"),
-        &settings.environment.text(),
-        0o644,
-    )?;
-
-    if let Some(previous) = &plan.previous_definition
-        && *previous != plan.definition_text
-    {
-        machine.say(
-            "Warning: the proxy's definition is replaced, so changes that you made in it are only \
-             in the .orig file",
-        );
-        machine.write(&instance.file("yaml.orig"), previous, 0o600)?;
-    }
-    machine.configure(&unit, &instance.file("yaml"), &plan.definition_text, 0o644)?;
-
-    match &settings.redis_url {
-        Some(url) => machine.configure(&unit, &instance.file("redis"), url, 0o600)?,
-        None => machine.remove(&instance.file("redis"))?,
-    }
-    Ok(())
+/// How a proxy gets the files of a join.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Activation {
+    /// It has them already.
+    #[default]
+    None,
+    /// It does not run.
+    Start,
+    /// A hot restart, which closes no connection.
+    Reload,
+    /// It drains, stops and starts, because a reload would not apply the change.
+    Restart,
 }
 
-/// Writes the CA and the token. A proxy that logs in with `--auth-type` has no token, and must not
-/// keep that of an earlier enrollment.
-pub fn write_credentials(
-    instance: &Instance<'_>,
-    credentials: &Credentials,
-    has_token: bool,
-) -> anyhow::Result<()> {
-    instance.store(credentials)?;
-    if !has_token {
-        instance.machine.remove(&instance.file("token"))?;
-        instance
-            .machine
-            .remove(&instance.state_file(token::RENEWED_FILE))?;
-    }
-    Ok(())
+/// The files that the proxy itself reads, as far as they differ.
+#[derive(Default)]
+struct ProxyFiles {
+    /// The proxy writes these too, so they change while it is stopped.
+    state: Vec<FileChange>,
+    others: Vec<FileChange>,
+    /// A reload would not apply them.
+    needs_restart: bool,
 }
 
-/// Redirects the traffic, starts the proxy, and waits until it is ready.
-pub async fn start(
-    instance: &Instance<'_>,
-    plan: &JoinPlan,
-    settings: &UnitSettings,
-    warnings: &[String],
-) -> anyhow::Result<()> {
-    let machine = instance.machine;
-    if let Some(redirection) = &plan.redirection {
-        transparent::set_up(machine, redirection)?;
+impl ProxyFiles {
+    fn add_configuration(
+        &mut self,
+        instance: &Instance<'_>,
+        plan: &JoinPlan,
+        settings: &UnitSettings,
+    ) {
+        let redis = match &settings.redis_url {
+            Some(url) => FileChange::secret(instance.file("redis"), url),
+            None => FileChange::removal(instance.file("redis")),
+        };
+        self.needs_restart |= redis.is_needed(instance.machine);
+
+        if let Some(previous) = &plan.previous_definition
+            && *previous != plan.definition_text
+        {
+            let original = FileChange::secret(instance.file("yaml.orig"), previous);
+            self.others.push(original);
+        }
+        self.others.extend([
+            FileChange::public(instance.file("env"), &settings.environment.text()),
+            FileChange::public(instance.file("yaml"), &plan.definition_text),
+            redis,
+        ]);
     }
 
-    let mut command = instance.command(&settings.environment)?;
-    machine.start(&instance.unit(), Some(&mut command))?;
-    ordering::set_up(instance, &plan.application_units)?;
+    /// A proxy that logs in with `--auth-type` has no token, and must not keep that of an earlier
+    /// enrollment.
+    fn add_credentials(&mut self, instance: &Instance<'_>, new: &Credentials, has_token: bool) {
+        let stored = instance.stored();
+        let renewed = FileChange::removal(instance.state_file(token::RENEWED_FILE));
 
-    // An application that has Envoy's port keeps the proxy from becoming ready.
-    for warning in warnings {
-        machine.say(warning);
+        // A join that is repeated after a rotation changes nothing either.
+        if new.token.is_some() || stored.ca_pem.as_ref() != Some(&new.ca_pem) {
+            let ca = FileChange::public(instance.file("ca.pem"), &new.ca_pem);
+            self.others.push(ca);
+        }
+        let Some(token) = &new.token else {
+            if !has_token {
+                self.others
+                    .push(FileChange::removal(instance.file("token")));
+                self.state.push(renewed);
+            }
+            return;
+        };
+        self.others
+            .push(FileChange::secret(instance.file("token"), token));
+
+        // The proxy ignores the renewal of another enrollment. It might prefer one of this
+        // enrollment, which was not accepted.
+        let renewed_id = stored.renewed.as_deref().and_then(token::id);
+        if renewed_id.is_none() || renewed_id == token::id(token) {
+            self.state.push(renewed);
+        }
+
+        // The holder of a stolen CA may have added one. Withdrawals stay.
+        if let Some(text) = without_trusted_cas(&stored.saved_cas, &new.ca_pem) {
+            let cas = FileChange::public(instance.state_file(SERVER_CAS_FILE), &text);
+            if trusts_only(stored.ca_pem.as_deref(), &new.ca_pem) {
+                self.others.push(cas);
+            } else {
+                self.state.push(cas);
+            }
+        }
     }
-    instance.wait_until_ready(plan.readiness_port).await
+}
+
+/// Whether each certificate that the proxy trusts is also in `allowed`.
+fn trusts_only(trusted: Option<&str>, allowed: &str) -> bool {
+    let allowed = ikada_pki::certificates_der(allowed).unwrap_or_default();
+    let trusted = trusted.and_then(|pem| ikada_pki::certificates_der(pem).ok());
+    trusted.is_some_and(|all| all.iter().all(|one| allowed.contains(one)))
+}
+
+/// Everything that a join changes.
+pub struct Installation<'a> {
+    instance: &'a Instance<'a>,
+    plan: &'a JoinPlan,
+    activation: Activation,
+    proxy_files: ProxyFiles,
+    /// The configuration of the rules, and the sidecar's capability.
+    redirect_files: Vec<FileChange>,
+    ordering_files: Vec<FileChange>,
+    /// The sidecar moves the traffic only after the commit.
+    is_staged: bool,
+}
+
+impl<'a> Installation<'a> {
+    pub async fn new(
+        instance: &'a Instance<'a>,
+        plan: &'a JoinPlan,
+        existing: &ExistingProxies,
+        settings: &UnitSettings,
+        credentials: &Credentials,
+        has_token: bool,
+    ) -> anyhow::Result<Installation<'a>> {
+        let machine = instance.machine;
+        let is_needed = |change: &FileChange| change.is_needed(machine);
+
+        let mut files = ProxyFiles::default();
+        files.add_configuration(instance, plan, settings);
+        files.add_credentials(instance, credentials, has_token);
+        files.state.retain(is_needed);
+        files.others.retain(is_needed);
+        files.needs_restart |= !files.state.is_empty()
+            || plan.changes_identity
+            || variables::need_restart(&existing.own, &settings.environment);
+
+        let mut redirect_files = Vec::new();
+        if let Some(redirection) = &plan.redirection {
+            redirect_files.extend(redirection.files(instance));
+        }
+        redirect_files.retain(is_needed);
+        let mut ordering_files = ordering::files(instance, &plan.application_units);
+        ordering_files.retain(is_needed);
+
+        let is_running = machine.is_running(&instance.unit())?;
+        let has_changes =
+            !(files.state.is_empty() && files.others.is_empty() && redirect_files.is_empty());
+        let activation = if !has_changes {
+            Activation::None
+        } else if !is_running {
+            Activation::Start
+        } else if files.needs_restart || instance.readiness(plan.readiness_port).await.is_err() {
+            Activation::Restart
+        } else {
+            Activation::Reload
+        };
+
+        // Ports that a sidecar or the rules have protected never accept plain text again.
+        let is_open = plan
+            .redirection
+            .as_ref()
+            .is_some_and(|it| it.earlier != EarlierRules::All);
+        let is_staged = is_open && !is_running && existing.definition.is_none();
+
+        Ok(Installation {
+            instance,
+            plan,
+            activation,
+            proxy_files: files,
+            redirect_files,
+            ordering_files,
+            is_staged,
+        })
+    }
+
+    pub fn activation(&self) -> Activation {
+        self.activation
+    }
+
+    /// The units that run from now on, also after a reboot.
+    fn units(&self) -> Vec<String> {
+        let mut units = vec![self.instance.unit()];
+        if self.plan.redirection.is_some() {
+            units.extend(transparent::UNITS.map(|(unit, _)| unit.to_owned()));
+        }
+        units
+    }
+
+    fn firewall_change(&self) -> FirewallChange {
+        match &self.plan.redirection {
+            Some(redirection) if redirection.earlier == EarlierRules::None => FirewallChange::Added,
+            Some(_) if !self.redirect_files.is_empty() => FirewallChange::Reconfigured,
+            _ => FirewallChange::None,
+        }
+    }
+
+    /// Returns the journal, and the files that it must be able to restore.
+    fn journal(&self) -> anyhow::Result<(JoinJournal, Vec<String>)> {
+        let instance = self.instance;
+        let machine = instance.machine;
+
+        let mut journal = JoinJournal::new(instance);
+        journal.activation = self.activation;
+        journal.firewall = self.firewall_change();
+        journal.has_ordering = !self.plan.application_units.is_empty();
+        for unit in self.units() {
+            if machine.has_systemd() && !machine.is_enabled(&unit)? {
+                journal.enabled_units.push(unit);
+            }
+        }
+
+        let changes = [
+            &self.proxy_files.state,
+            &self.proxy_files.others,
+            &self.redirect_files,
+            &self.ordering_files,
+        ];
+        let mut paths: Vec<String> = (changes.into_iter().flatten())
+            .map(|change| change.path.clone())
+            .collect();
+        if self.is_staged {
+            paths.push(instance.state_file(stages::FILE));
+        }
+        if machine.has_systemd() {
+            let units = [UNIT, ordering::DRAIN_UNIT].into_iter();
+            let units = units.chain(transparent::UNITS);
+            paths.extend(units.map(|(unit, _)| format!("{UNIT_DIRECTORY}/{unit}")));
+        }
+        Ok((journal, paths))
+    }
+
+    /// Makes all changes, or none.
+    pub async fn run(&self) -> anyhow::Result<()> {
+        let instance = self.instance;
+        progress::cancel_leave(instance);
+
+        // A proxy that has these files keeps trying, so its machine can boot before the nodes.
+        if self.activation == Activation::None && self.ordering_files.is_empty() {
+            self.start(&mut false).await?;
+            self.make_lasting()?;
+            if !self.plan.application_units.is_empty() {
+                ordering::activate(instance)?;
+            }
+            return Ok(());
+        }
+
+        let (mut journal, paths) = self.journal()?;
+        let mut has_new_files = false;
+        let outcome = async {
+            journal.begin(instance, paths.iter().map(String::as_str))?;
+            self.start(&mut has_new_files).await?;
+            self.make_lasting()?;
+            if self.is_staged {
+                journal.commit(instance)?;
+            }
+            anyhow::Ok(())
+        };
+        let Err(error) = outcome.await else {
+            return journal.keep(instance);
+        };
+
+        if !has_new_files && self.activation != Activation::Start {
+            journal.activation = Activation::None;
+        }
+        match journal.settle(instance).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(without_retries(error).context(
+                "the join has failed, and the machine is as it was. You can run the same command \
+                 again",
+            )),
+            Err(e) => Err(error.context(format!(
+                "the join has failed, and is not yet undone ({e:#})"
+            ))),
+        }
+    }
+
+    /// Returns when the proxy is ready. `has_new_files` becomes true when a proxy that ran before
+    /// no longer runs as it did.
+    async fn start(&self, has_new_files: &mut bool) -> anyhow::Result<()> {
+        let instance = self.instance;
+        let machine = instance.machine;
+        let unit = instance.unit();
+
+        machine.create_users(USERS, "")?;
+        if let Some(redirection) = &self.plan.redirection {
+            redirection.set_up(machine, &self.redirect_files)?;
+        }
+
+        if self.activation == Activation::Restart {
+            *has_new_files = true;
+            machine.stop(&unit)?;
+        }
+        files::apply_all(machine, &self.proxy_files.others)?;
+        files::apply_all(machine, &self.proxy_files.state)?;
+        if self.is_staged {
+            machine.write(&instance.state_file(stages::FILE), stages::WAITING, 0o644)?;
+        }
+        machine.install_unit(UNIT.0, UNIT.1, PROGRAM)?;
+
+        if self.activation == Activation::Reload {
+            instance.reload().await?;
+            *has_new_files = true;
+        } else {
+            instance.launch()?;
+        }
+        instance.wait_until_ready(self.plan.readiness_port).await
+    }
+
+    /// Makes the next boot start the units, and the application after them.
+    fn make_lasting(&self) -> anyhow::Result<()> {
+        let machine = self.instance.machine;
+
+        for unit in self.units() {
+            machine.enable(&unit)?;
+        }
+        files::apply_all(machine, &self.ordering_files)?;
+        if !self.plan.application_units.is_empty() {
+            let (unit, text) = ordering::DRAIN_UNIT;
+            machine.install_unit(unit, text, PROGRAM)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the sidecar has moved the traffic. It does that without this process too.
+    pub fn follow_stages(&self) {
+        if self.plan.redirection.is_some()
+            && let Err(e) = progress::join(self.instance)
+        {
+            self.instance.machine.say(&format!(
+                "Warning: the machine has joined, and its sidecar finishes by itself: {e:#}"
+            ));
+        }
+    }
+}
+
+/// A proxy whose join was undone does not keep trying, as the error of a timeout says.
+fn without_retries(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(SetupError::Timeout {
+            unit,
+            timeout,
+            reason,
+        }) => anyhow!("{unit} was not ready after {timeout:?} (--timeout): {reason}"),
+        _ => error,
+    }
 }

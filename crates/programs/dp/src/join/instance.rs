@@ -2,14 +2,19 @@
 
 use super::{
     definition,
-    exchange::{Credentials, Stored},
+    exchange::Stored,
+    install::Activation,
     variables::{CA_FILE, FOLLOW_NODES},
 };
-use crate::control_plane::{SERVER_CAS_FILE, read_saved_cas, token, without_trusted_cas};
-use anyhow::ensure;
+use crate::{
+    control_plane::{SERVER_CAS_FILE, check_in::LEAVING_FILE, read_saved_cas, token},
+    run::handover,
+};
+use anyhow::{bail, ensure};
 use ikada_dp_common::admin::{self, AdminAddress};
 use ikada_enroll::{Environment, Machine, ProxyRole};
 use ikada_model::ident::name_error;
+use serde_json::Value;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -18,6 +23,8 @@ use std::{
 };
 
 const DIRECTORY: &str = "/etc/ikada/dp";
+/// systemd keeps the state of a unit with `DynamicUser` in the first, and links to it in the other.
+const STATE_DIRECTORIES: [&str; 2] = ["/var/lib/private/ikada-dp", "/var/lib/ikada-dp"];
 
 /// One proxy of the machine, which is an instance of the unit `ikada-dp@`.
 pub struct Instance<'a> {
@@ -44,13 +51,28 @@ impl<'a> Instance<'a> {
         format!("{DIRECTORY}/{}.{extension}", self.name)
     }
 
-    /// systemd keeps the state of a unit with `DynamicUser` below `/var/lib/private`, and links to
-    /// it.
+    pub fn work_dir(&self) -> String {
+        format!("/run/ikada-dp-{}", self.name)
+    }
+
+    /// The proxy's Dataplane, ZoneIngress or ZoneEgress, if its file can be read.
+    pub fn definition(&self) -> Option<Value> {
+        let text = self.machine.read(&self.file("yaml")).ok()??;
+        ikada_cli::parse_yaml(&text).ok().filter(Value::is_object)
+    }
+
+    pub fn has_state(&self) -> bool {
+        let mut parents = STATE_DIRECTORIES.iter();
+        parents.any(|parent| self.machine.path(parent).join(self.name).exists())
+    }
+
     pub fn remove_state(&self) -> anyhow::Result<()> {
-        for parent in ["/var/lib/private/ikada-dp", "/var/lib/ikada-dp"] {
+        for parent in STATE_DIRECTORIES {
             self.machine.remove(&format!("{parent}/{}", self.name))?;
+            // It stays if another proxy has its state there.
+            let _ = std::fs::remove_dir(self.machine.path(parent));
         }
-        Ok(())
+        Ok(self.machine.remove(&self.work_dir())?)
     }
 
     /// Whether `join` has written the proxy's files, and not the operator. Every release of it
@@ -92,96 +114,121 @@ impl<'a> Instance<'a> {
             .unwrap_or(ca_pem)
     }
 
-    /// Writes what has changed of the credentials, also over a file that is damaged.
-    pub fn store(&self, credentials: &Credentials) -> anyhow::Result<()> {
-        let write = |extension: &str, content: &str, mode: u32| {
-            if self.machine.read(&self.file(extension)).is_err() {
-                self.machine.remove(&self.file(extension))?;
-            }
-            self.machine
-                .configure(&self.unit(), &self.file(extension), content, mode)
-        };
-        // A join that is repeated after a rotation changes nothing either.
-        let is_followed = credentials.token.is_none()
-            && self.stored().ca_pem.as_ref() == Some(&credentials.ca_pem);
-        if !is_followed {
-            write("ca.pem", &credentials.ca_pem, 0o644)?;
-        }
-        if let Some(token) = &credentials.token {
-            // The proxy might prefer the renewed token that was not accepted. It must not write
-            // that again either.
-            let renewed = self.state_file(token::RENEWED_FILE);
-            if self.machine.path(&renewed).exists() {
-                self.machine.stop(&self.unit())?;
-                self.machine.remove(&renewed)?;
-            }
+    /// This program with the variables and the files that the unit gives it.
+    fn command(&self, subcommand: &str) -> anyhow::Result<Command> {
+        let machine = self.machine;
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .arg(subcommand)
+            .envs(machine.environment(&self.file("env"))?.variables())
+            .arg("--dataplane-file")
+            .arg(machine.path(&self.file("yaml")))
+            .arg("--dataplane-token-file")
+            .arg(machine.path(&self.file("token")));
+        Ok(command)
+    }
 
-            // The holder of a stolen CA may have added one. Withdrawals stay.
-            let cas_file = self.state_file(SERVER_CAS_FILE);
-            let saved = self.machine.read(&cas_file).ok().flatten();
-            let kept = saved.and_then(|text| without_trusted_cas(&text, &credentials.ca_pem));
-            if let Some(text) = kept {
-                self.machine.stop(&self.unit())?;
-                self.machine.write(&cas_file, &text, 0o644)?;
+    /// Starts the proxy unless it runs.
+    pub fn launch(&self) -> anyhow::Result<()> {
+        let machine = self.machine;
+
+        let mut background = self.command("run")?;
+        background
+            .args(["--hot-restart", "--work-dir"])
+            .arg(machine.path(&self.work_dir()))
+            .arg("--state-dir")
+            .arg(machine.path(&format!("/var/lib/ikada-dp/{}", self.name)));
+        let machine_id = machine.path("/etc/machine-id");
+        if machine_id.exists() {
+            background.arg("--machine-id-file").arg(machine_id);
+        }
+
+        Ok(machine.launch(&self.unit(), Some(&mut background))?)
+    }
+
+    /// Makes the proxy read its files again. If that fails, it runs as before.
+    pub async fn reload(&self) -> anyhow::Result<()> {
+        let machine = self.machine;
+        machine.changed(&format!("Reloading {}", self.unit()));
+
+        if machine.has_systemd() {
+            return Ok(machine.reload(&self.unit())?);
+        }
+        handover::request(&machine.path(&self.work_dir()), handover::DEFAULT_TIMEOUT).await
+    }
+
+    /// Makes the proxy tell the control plane at its stop that it does not return. Returns false if
+    /// it does not run.
+    pub fn mark_as_leaving(&self) -> anyhow::Result<bool> {
+        let machine = self.machine;
+        let work_dir = self.work_dir();
+
+        let is_running = machine.is_running(&self.unit())? && machine.path(&work_dir).is_dir();
+        if is_running {
+            machine.write(&format!("{work_dir}/{LEAVING_FILE}"), "", 0o644)?;
+        }
+        Ok(is_running)
+    }
+
+    /// Stops a proxy whose join has failed. Nothing uses it yet, so it does not drain.
+    pub fn abandon(&self, is_for_good: bool) -> anyhow::Result<()> {
+        if is_for_good {
+            // It may exit meanwhile, and take its work directory along.
+            let _ = self.mark_as_leaving();
+        }
+        Ok(self.machine.stop_at_once(&self.unit())?)
+    }
+
+    /// Call this when the files of before a join are back.
+    pub async fn return_to_earlier_files(&self, activation: Activation) -> anyhow::Result<()> {
+        let machine = self.machine;
+        let work_dir = machine.path(&self.work_dir());
+
+        match activation {
+            Activation::Restart => self.launch()?,
+            // It may be starting, after a reboot.
+            Activation::Reload if self.reload().await.is_err() => {
+                machine.stop(&self.unit())?;
+                self.launch()?;
             }
-            write("token", token, 0o600)?;
+            // A reload that has failed has left copies of the new files there.
+            Activation::None if machine.has_systemd() && work_dir.is_dir() => {
+                let mut copy = self.command("copy-inputs")?;
+                let status = copy.env("RUNTIME_DIRECTORY", work_dir).status()?;
+                ensure!(status.success(), "cannot copy them");
+            }
+            _ => {}
         }
         Ok(())
     }
 
-    /// What the unit runs, for a machine without systemd.
-    pub fn command(&self, environment: &Environment) -> anyhow::Result<Command> {
-        let mut command = Command::new(std::env::current_exe()?);
-        let path = |path: String| self.machine.path(&path);
-        command
-            .args(["run", "--hot-restart"])
-            .envs(environment.variables());
-        command
-            .arg("--dataplane-file")
-            .arg(path(self.file("yaml")))
-            .arg("--dataplane-token-file")
-            .arg(path(self.file("token")));
-        command
-            .arg("--work-dir")
-            .arg(path(format!("/run/ikada-dp-{}", self.name)));
-        command
-            .arg("--state-dir")
-            .arg(path(format!("/var/lib/ikada-dp/{}", self.name)));
-        let machine_id = self.machine.path("/etc/machine-id");
-        if machine_id.exists() {
-            command.arg("--machine-id-file").arg(machine_id);
+    /// Fails with the reason why the proxy is not ready.
+    pub async fn readiness(&self, port: u16) -> anyhow::Result<()> {
+        for ip in [
+            IpAddr::from(Ipv4Addr::LOCALHOST),
+            Ipv6Addr::LOCALHOST.into(),
+        ] {
+            let address = AdminAddress::Tcp(ip, port);
+            let request = http::Request::get("/ready");
+            if let Ok(answer) = admin::fetch(&address, request, Duration::from_secs(5)).await {
+                ensure!(
+                    answer.status().is_success(),
+                    "Envoy has no configuration yet ({})",
+                    String::from_utf8_lossy(answer.body())
+                );
+                return Ok(());
+            }
         }
-        Ok(command)
+        bail!("it is starting")
     }
 
     pub async fn wait_until_ready(&self, port: u16) -> anyhow::Result<()> {
         let unit = self.unit();
         let mut wait = self.machine.wait(&unit);
-        loop {
-            let mut reason = "it is starting".to_owned();
-            for ip in [
-                IpAddr::from(Ipv4Addr::LOCALHOST),
-                Ipv6Addr::LOCALHOST.into(),
-            ] {
-                match admin::fetch(
-                    &AdminAddress::Tcp(ip, port),
-                    http::Request::get("/ready"),
-                    Duration::from_secs(5),
-                )
-                .await
-                {
-                    Ok(answer) if answer.status().is_success() => return Ok(wait.until_active()?),
-                    Ok(answer) => {
-                        reason = format!(
-                            "Envoy has no configuration yet ({})",
-                            String::from_utf8_lossy(answer.body())
-                        )
-                    }
-                    Err(_) => {}
-                }
-            }
-            wait.pause(&reason)?;
+        while let Err(reason) = self.readiness(port).await {
+            wait.pause(&reason.to_string())?;
         }
+        Ok(wait.until_active()?)
     }
 }
 

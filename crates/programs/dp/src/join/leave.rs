@@ -1,36 +1,80 @@
-//! `ikada-dp leave`: stops a proxy, and removes what `join` has set up for it.
+//! `ikada-dp leave`: moves a machine's traffic back, stops its proxy, and removes what `join` has
+//! set up. Each step can be repeated.
 
 use super::{
     UNIT,
     args::Leave,
     instance::{Instance, instances},
-    ordering, transparent,
+    journal, ordering, progress, transparent,
     variables::REDIRECT,
 };
-use crate::control_plane::check_in::LEAVING_FILE;
+use crate::{
+    run::drain::Drain,
+    stages::{self, Order},
+};
 use anyhow::{Context, ensure};
+use ikada_dp_firewall::config::Scope;
 use ikada_enroll::Machine;
 
-/// Renames a file that may be the operator's, so that it has no effect on the next `join`.
-pub fn set_aside(machine: &Machine, file: &str) -> anyhow::Result<()> {
-    if !machine.path(file).exists() {
-        return Ok(());
-    }
-
+/// Gives a file that may be the operator's a second name.
+pub fn keep_copy(machine: &Machine, file: &str) -> anyhow::Result<()> {
     let mut saved = format!("{file}.saved");
     while machine.path(&saved).exists() {
         saved.push('~');
     }
-    std::fs::rename(machine.path(file), machine.path(&saved))
-        .with_context(|| format!("cannot rename {file}"))?;
+    std::fs::hard_link(machine.path(file), machine.path(&saved))
+        .with_context(|| format!("cannot keep a copy of {file}"))?;
     machine.changed(&format!(
         "Kept {file} as {saved}, because it may be your own"
     ));
     Ok(())
 }
 
-pub fn leave(args: &Leave) -> anyhow::Result<()> {
+/// Renames a file that may be the operator's, so that it has no effect on the next `join`.
+pub fn set_aside(machine: &Machine, file: &str) -> anyhow::Result<()> {
+    if machine.path(file).exists() {
+        keep_copy(machine, file)?;
+        machine.remove(file)?;
+    }
+    Ok(())
+}
+
+/// A sidecar with the scope `all` has no stages. In the first half of its drain, its callers move
+/// to other instances. In the second half nothing new is redirected, and open connections end.
+async fn drain_and_release(instance: &Instance<'_>) -> anyhow::Result<()> {
+    let machine = instance.machine;
+    let drain = Drain::begin(&machine.path(&instance.work_dir())).await;
+    let Ok(Some(drain)) = drain else {
+        return transparent::release_all(machine);
+    };
+
+    machine.changed("Waiting for the callers to move to other instances");
+    tokio::time::sleep(drain.time / 2).await;
+    transparent::release_all(machine)?;
+
+    machine.say("Waiting for open connections to end");
+    drain.finish().await
+}
+
+/// Returns when the rules send no new connection to the sidecar, and it has drained.
+async fn move_traffic_back(instance: &Instance<'_>) -> anyhow::Result<()> {
+    let machine = instance.machine;
+
+    if let Ok(Some(_)) = stages::ask(&machine.path(&instance.work_dir()), Order::Status) {
+        machine.changed("Moving the traffic back");
+        progress::leave(instance)
+    } else if transparent::configured_scope(machine) != Some(Scope::Mesh) {
+        drain_and_release(instance).await
+    } else {
+        // The sidecar serves nothing, or an interrupted `leave` has released the traffic.
+        Ok(())
+    }
+}
+
+pub async fn leave(args: &Leave) -> anyhow::Result<()> {
     let machine = &Machine::open(&args.machine)?;
+    journal::settle_interrupted(machine).await?;
+
     let mut all = instances(machine)?;
     let names = all.keys().cloned().collect::<Vec<_>>();
     ensure!(
@@ -59,10 +103,13 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
         name: &name,
     };
 
-    let work_dir = format!("/run/ikada-dp-{name}");
-    if machine.is_running(&instance.unit())? && machine.path(&work_dir).is_dir() {
-        machine.write(&format!("{work_dir}/{LEAVING_FILE}"), "", 0o644)?;
-    } else {
+    let is_transparent = environment.get(REDIRECT).is_some();
+    if is_transparent && let Err(e) = move_traffic_back(&instance).await {
+        machine.say(&format!("Warning: the rules are removed at once: {e:#}"));
+        transparent::remove_rules(machine)?;
+    }
+
+    if !instance.mark_as_leaving()? {
         machine.say(
             "The proxy does not run, so the control plane does not learn that it has left. If a \
              rotation of its keys waits for it, give that --skip NAME.",
@@ -70,12 +117,11 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
     }
 
     machine.disable(&instance.unit())?;
-    ordering::remove(&instance, all.is_empty())?;
-    if environment.get(REDIRECT).is_some() {
-        transparent::remove(machine)?;
+    if is_transparent {
+        transparent::remove(&instance)?;
     }
+    ordering::remove(&instance, all.is_empty())?;
     instance.remove_state()?;
-    machine.remove(&work_dir)?;
     if all.is_empty() {
         machine.uninstall_unit(UNIT.0)?;
     }

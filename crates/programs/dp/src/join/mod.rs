@@ -1,5 +1,5 @@
 //! `ikada-dp join` and `leave`. Everything that can be checked is checked before the first file is
-//! written.
+//! written, and a join that fails after that is undone.
 //!
 //! It has flags of its own. It may ask a node, write a proxy's files and units, and run systemd's
 //! and the firewall's commands. A running proxy uses none of it but two defaults.
@@ -10,75 +10,147 @@ mod cloud;
 mod definition;
 mod exchange;
 mod exposure;
+mod files;
 mod install;
 mod instance;
+mod journal;
 mod leave;
 mod ordering;
 mod outbounds;
 mod plan;
+mod progress;
 mod transparent;
 mod variables;
 
+pub use journal::undo_join;
 pub use leave::leave;
 pub use variables::{default_concurrency, default_envoy_log_level};
 
-use crate::{control_plane::token, plan::clone};
-use anyhow::{Context, bail};
+use crate::{
+    control_plane::{own_addresses, token},
+    plan::clone,
+};
+use anyhow::bail;
 use args::Join;
 use exchange::Credentials;
 use ikada_dp_common::input::read_file;
 use ikada_enroll::{Invitation, Machine, ProxyInvitation, check_in::original_name};
+use install::{Activation, Installation};
 use instance::{Instance, instances};
 use plan::{ExistingProxies, JoinPlan};
+use std::time::{Duration, Instant};
+use transparent::{EarlierRules, Redirection};
 
+const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 const PROGRAM: &str = "/usr/bin/ikada-dp";
+const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 const UNIT: (&str, &str) = (
     "ikada-dp@.service",
     include_str!("../../../../../deploy/systemd/ikada-dp@.service"),
 );
 
-pub async fn join(args: &Join) -> anyhow::Result<()> {
+pub async fn join(mut args: Join) -> anyhow::Result<()> {
     // Learn which proxy joins which control plane.
-    let given_invitation = parse_token(args)?;
+    let given_invitation = parse_token(&args)?;
     let machine = &Machine::open(&args.machine)?;
-    let given_ca = read_given_ca(args, machine)?;
+    journal::settle_interrupted(machine).await?;
+    let given_ca = read_given_ca(&args, machine)?;
     let invitation = match given_invitation {
         Some(invitation) => invitation,
-        None => cloud::invitation(args, given_ca.as_deref()).await?,
+        None => cloud::invitation(machine, &args, given_ca.as_deref()).await?,
     };
     let instance = Instance::for_role(machine, &invitation.role)?;
 
     // Decide how it runs on this machine.
-    definition::check_flags(&invitation.role, args)?;
     let existing = ExistingProxies::read(&instance)?;
-    existing.check_redirection(machine, &invitation.role, args)?;
+    existing.complete_flags(&instance, &mut args);
+    let args = &args;
+    definition::check_flags(&invitation.role, args)?;
+    existing.check_redirection(machine, &invitation.role)?;
     let plan = JoinPlan::new(&instance, &invitation, &existing, args).await?;
-    let exposure = plan.exposure(&instance)?;
+    let settings = variables::update(existing.own.clone(), &instance, &invitation, &plan, args)?;
+
     // A machine that has joined must be able to get a new token or port.
-    if plan.is_first_join() {
-        exposure.refuse_bypass(&plan.definition, args)?;
+    let exposure = plan.exposure(&instance)?;
+    let is_newly_redirected = plan.redirection.as_ref().is_some_and(Redirection::is_new);
+    if plan.is_first_join() || is_newly_redirected {
+        exposure.refuse_harm(&plan.definition, args)?;
     }
-    let settings = variables::update(existing.own, &instance, &invitation, &plan, args)?;
+    if is_newly_redirected {
+        exchange::check_stages(&invitation).await?;
+    }
 
-    // The exchange may use up the enrollment token, so it follows all checks.
+    // The enrollment token can be exchanged until it expires, so a join can be repeated.
     let credentials = get_credentials(&instance, &invitation, &plan, given_ca, args).await?;
-    let warnings = exposure.warnings(&plan.definition, args);
+    for warning in exposure.warnings(&plan.definition, args) {
+        machine.say(&warning);
+    }
+    warn_of_losses(machine, &existing, &plan);
 
-    // Only these steps change the machine.
-    install::write_configuration(&instance, &plan, &settings)?;
-    install::write_credentials(&instance, &credentials, args.token.is_some())?;
-    install::start(&instance, &plan, &settings, &warnings)
-        .await
-        .with_context(|| {
-            format!(
-                "the proxy is set up but not ready (join again, or undo it with `ikada-dp leave \
-                 {}`)",
-                instance.name
-            )
-        })?;
+    // Only this step changes the machine.
+    let has_token = args.token.is_some();
+    let installation = Installation::new(
+        &instance,
+        &plan,
+        &existing,
+        &settings,
+        &credentials,
+        has_token,
+    )
+    .await?;
+    installation.run().await?;
 
+    installation.follow_stages();
+    warn_of_unproven_address(&instance, is_newly_redirected).await;
+    if is_newly_redirected && installation.activation() == Activation::Reload {
+        machine.say(&format!(
+            "Note: the application sees its clients' addresses from the sidecar's next start on, \
+             because a process that runs cannot gain CAP_NET_RAW. To choose that moment, run \
+             `systemctl restart {}`.",
+            instance.unit()
+        ));
+    }
     report_ready(&instance, &invitation, &plan, args);
     Ok(())
+}
+
+/// A node answers the sidecar's proof of its address a moment after the start. Only a machine that
+/// is newly redirected waits for that, because its nodes are known to answer.
+async fn warn_of_unproven_address(instance: &Instance<'_>, may_wait: bool) {
+    let work_dir = instance.machine.path(&instance.work_dir());
+    let end = Instant::now() + PROOF_TIMEOUT;
+    while may_wait && own_addresses::unproven(&work_dir).is_none() && Instant::now() < end {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+
+    for address in own_addresses::unproven(&work_dir).into_iter().flatten() {
+        let advice = own_addresses::advice(address);
+        instance.machine.say(&format!("Warning: {advice}"));
+    }
+}
+
+/// Says what the machine has that this join takes away.
+fn warn_of_losses(machine: &Machine, existing: &ExistingProxies, plan: &JoinPlan) {
+    let ports = definition::inbound_ports(&plan.definition);
+    match &existing.definition {
+        Some(earlier) => {
+            for port in definition::inbound_ports(earlier).difference(&ports) {
+                machine.say(&format!(
+                    "Warning: the token lacks port {port}, so the sidecar no longer protects it."
+                ));
+            }
+        }
+        None if !plan.is_first_join() => machine
+            .say("Warning: the proxy's definition is replaced, so yours is only in the .orig file"),
+        None => {}
+    }
+
+    if (plan.redirection.as_ref()).is_some_and(|it| it.earlier == EarlierRules::All) {
+        machine.say(
+            "Note: from now on only the enrolled ports pass the sidecar. The others are reachable \
+             as on a machine without a mesh.",
+        );
+    }
 }
 
 /// Returns `None` for a join with `--auth-type`, which has no token.

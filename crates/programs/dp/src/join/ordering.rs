@@ -1,14 +1,17 @@
 //! Orders an application's unit with its sidecar: it starts after the sidecar is ready, and stops
 //! between the sidecar's [drain](crate::run::drain) and its exit.
 
-use super::{PROGRAM, UNIT, instance::Instance};
+use super::{
+    UNIT, UNIT_DIRECTORY,
+    files::{self, FileChange},
+    instance::Instance,
+};
 use anyhow::ensure;
 
-const DRAIN_UNIT: (&str, &str) = (
+pub(super) const DRAIN_UNIT: (&str, &str) = (
     "ikada-dp-drain@.service",
     include_str!("../../../../../deploy/systemd/ikada-dp-drain@.service"),
 );
-const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 
 /// Returns the full names of the application's units, if systemd can order them after the sidecar.
 pub(super) fn resolve(instance: &Instance<'_>, names: &[String]) -> anyhow::Result<Vec<String>> {
@@ -72,11 +75,12 @@ fn drop_in_text(instance: &Instance<'_>) -> String {
     )
 }
 
-/// Removes our drop-ins from all units but these.
-fn remove_drop_ins(instance: &Instance<'_>, kept: &[String]) -> anyhow::Result<()> {
+/// The removals of our drop-ins from all units but these.
+fn removals(instance: &Instance<'_>, kept: &[String]) -> Vec<FileChange> {
     let machine = instance.machine;
     let entries = std::fs::read_dir(machine.path(UNIT_DIRECTORY));
 
+    let mut removals = Vec::new();
     for entry in entries.into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if let Some(unit) = name.strip_suffix(".d")
@@ -84,30 +88,30 @@ fn remove_drop_ins(instance: &Instance<'_>, kept: &[String]) -> anyhow::Result<(
             && let Ok(Some(text)) = machine.read(&drop_in(instance, unit))
             && text == drop_in_text(instance)
         {
-            machine.remove(&drop_in(instance, unit))?;
-            // It stays if it has other drop-ins.
-            let _ = std::fs::remove_dir(entry.path());
+            removals.push(FileChange::removal(drop_in(instance, unit)));
         }
     }
-    Ok(())
+    removals
 }
 
-/// Orders exactly these units with the sidecar, and restarts none. Without any, those of an earlier
-/// join stay.
-pub(super) fn set_up(instance: &Instance<'_>, units: &[String]) -> anyhow::Result<()> {
-    let machine = instance.machine;
+/// The changes that order exactly these units with the sidecar, and restart none. Without any,
+/// those of an earlier join stay.
+pub(super) fn files(instance: &Instance<'_>, units: &[String]) -> Vec<FileChange> {
     if units.is_empty() {
-        return Ok(());
+        return Vec::new();
     }
 
-    remove_drop_ins(instance, units)?;
+    let mut changes = removals(instance, units);
     for unit in units {
-        machine.write(&drop_in(instance, unit), &drop_in_text(instance), 0o644)?;
+        let text = drop_in_text(instance);
+        changes.push(FileChange::public(drop_in(instance, unit), &text));
     }
-    machine.install_unit(DRAIN_UNIT.0, DRAIN_UNIT.1, PROGRAM)?;
+    changes
+}
 
-    // An application that runs already has not started it.
-    Ok(machine.activate(&drain_unit(instance))?)
+/// Starts the unit that drains the sidecar, which an application that runs already has not done.
+pub(super) fn activate(instance: &Instance<'_>) -> anyhow::Result<()> {
+    Ok(instance.machine.activate(&drain_unit(instance))?)
 }
 
 /// Call this when the sidecar has stopped.
@@ -115,7 +119,7 @@ pub(super) fn remove(instance: &Instance<'_>, is_last_proxy: bool) -> anyhow::Re
     let machine = instance.machine;
 
     machine.stop(&drain_unit(instance))?;
-    remove_drop_ins(instance, &[])?;
+    files::apply_all(machine, &removals(instance, &[]))?;
     if is_last_proxy {
         machine.uninstall_unit(DRAIN_UNIT.0)?;
     }

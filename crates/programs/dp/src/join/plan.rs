@@ -2,18 +2,21 @@
 
 use super::{
     args::Join,
-    definition,
+    definition::{self, DefinitionBuilder},
     exposure::Exposure,
     instance::{Instance, instances},
     ordering,
     transparent::{self, Redirection},
-    variables::{BINARY, READINESS_PORT, REDIRECT},
+    variables::{BINARY, RATE_LIMIT_SERVICE, READINESS_PORT, REDIRECT, REDIS_URL_FILE},
 };
 use crate::{envoy, plan::own_address::address_towards};
 use anyhow::{Context, bail, ensure};
 use ikada_dp_common::host;
+use ikada_dp_firewall::config::Scope;
 use ikada_enroll::{Environment, Machine, ProxyInvitation, ProxyRole, to_yaml};
 use ikada_model::ident::name_error;
+use ikada_pki::token::unverified_claims;
+use serde::Deserialize;
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
@@ -24,10 +27,12 @@ use std::{
 
 const FIRST_READINESS_PORT: u16 = 9902;
 
-/// The variables of the proxies that the machine already has.
+/// The proxies that the machine already has.
 pub struct ExistingProxies {
-    /// Those of the proxy that joins. They are empty at its first join.
+    /// The variables of the proxy that joins. They are empty at its first join.
     pub own: Environment,
+    /// The definition that an earlier join has written, with the operator's edits.
+    pub definition: Option<Value>,
     others: BTreeMap<String, Environment>,
 }
 
@@ -35,17 +40,56 @@ impl ExistingProxies {
     pub fn read(instance: &Instance<'_>) -> anyhow::Result<Self> {
         let mut others = instances(instance.machine)?;
         let own = others.remove(instance.name).unwrap_or_default();
-        Ok(ExistingProxies { own, others })
+        let definition = instance.definition().filter(|_| instance.has_joined(&own));
+        Ok(ExistingProxies {
+            own,
+            definition,
+            others,
+        })
+    }
+
+    fn is_transparent(&self) -> bool {
+        self.own.get(REDIRECT).is_some()
+    }
+
+    /// Gives the flags that were left out their values of the earlier join. The definition and the
+    /// variables keep the remaining ones by themselves.
+    pub fn complete_flags(&self, instance: &Instance<'_>, args: &mut Join) {
+        args.transparent_proxy |= self.is_transparent();
+        let Some(earlier) = &self.definition else {
+            return;
+        };
+
+        let networking = &earlier["networking"];
+        let name = earlier["name"]
+            .as_str()
+            .filter(|it| name_error(it).is_none());
+        args.name = args.name.take().or(name.map(str::to_owned));
+        args.address = args
+            .address
+            .or(IpAddr::deserialize(&networking["address"]).ok());
+        if args.readiness_port.is_none() || args.readiness_port == readiness_port_of(&self.own) {
+            let admin_port = u16::deserialize(&networking["admin"]["port"]).ok();
+            args.admin_port = args.admin_port.or(admin_port);
+        }
+        args.allow_old_envoy |= args.binary_path.is_none();
+
+        let names_application = args.transparent_proxy
+            || !args.service_port.is_empty()
+            || args.service_address.is_some()
+            || args.service_probe.is_some();
+        let was_limiter = self.own.get(RATE_LIMIT_SERVICE).is_some();
+        if was_limiter && !args.rate_limit_service && !names_application {
+            args.rate_limit_service = true;
+            if self.own.get(REDIS_URL_FILE).is_some() {
+                args.redis_url_file = Some(instance.machine.path(&instance.file("redis")));
+            }
+        }
     }
 
     /// A machine has one set of redirection rules. This fails if the join conflicts with them, and
     /// warns if they take the connections of another proxy.
-    pub fn check_redirection(
-        &self,
-        machine: &Machine,
-        role: &ProxyRole,
-        args: &Join,
-    ) -> anyhow::Result<()> {
+    pub fn check_redirection(&self, machine: &Machine, role: &ProxyRole) -> anyhow::Result<()> {
         if let Some((other, _)) = self
             .others
             .iter()
@@ -59,28 +103,13 @@ impl ExistingProxies {
                  identity, run `ikada-dp leave {other}` and join both without --transparent-proxy, \
                  or use another machine"
             );
-            machine.say(&format!(
-                "Warning: inbound connections go to the sidecar of {other}; exclude this proxy's \
-                 ports in {}",
-                transparent::CONFIG
-            ));
+            if transparent::configured_scope(machine) != Some(Scope::Mesh) {
+                machine.say(&format!(
+                    "Warning: all inbound connections go to the sidecar of {other}, also those to \
+                     this proxy, until that sidecar joins again"
+                ));
+            }
         }
-
-        if args.transparent_proxy
-            && let Some(other) = self.others.keys().next()
-        {
-            machine.say(&format!(
-                "Warning: inbound connections to the proxy of {other} are redirected too, unless \
-                 --exclude-inbound-ports has its ports"
-            ));
-        }
-
-        let was_transparent = self.own.get(REDIRECT).is_some();
-        ensure!(
-            args.transparent_proxy || !was_transparent,
-            "this sidecar is transparent: give --transparent-proxy again, or run `ikada-dp leave` \
-             first"
-        );
         Ok(())
     }
 }
@@ -98,6 +127,8 @@ pub struct JoinPlan {
     pub definition_text: String,
     /// The text that an earlier join has written, which the operator may have edited.
     pub previous_definition: Option<String>,
+    /// The proxy gets another name or admin port.
+    pub changes_identity: bool,
     /// The rules of a transparent proxy.
     pub redirection: Option<Redirection>,
     /// The systemd units that start after the sidecar.
@@ -130,17 +161,39 @@ impl JoinPlan {
             .admin_port
             .or((readiness_port != FIRST_READINESS_PORT).then(|| readiness_port - 1));
 
-        let definition = definition::build(&invitation.role, args, &name, address, admin_port)?;
-        let previous_definition = machine.read(&instance.file("yaml"))?;
-        let definition_text = to_yaml(&definition)?;
-        if let Some(previous) = &previous_definition {
-            check_same_type_and_mesh(instance, previous, &definition)?;
+        let earlier = existing.definition.as_ref().unwrap_or(&Value::Null);
+        let claims = unverified_claims(&invitation.token).unwrap_or_default();
+        let builder = DefinitionBuilder {
+            role: &invitation.role,
+            claims: serde_json::from_value(claims).unwrap_or_default(),
+            args,
+            earlier,
+            address,
+        };
+        if let Some(previous) = instance.definition() {
+            check_same_type_and_mesh(instance, &previous, &invitation.role)?;
         }
+        let definition = builder.build(&name, admin_port)?;
+        let changes_identity = definition["name"] != earlier["name"]
+            || definition["networking"]["admin"] != earlier["networking"]["admin"];
 
-        let redirection = args
-            .transparent_proxy
-            .then(|| transparent::configuration(machine, args, &invitation.addresses))
-            .transpose()?;
+        let previous_definition = machine.read(&instance.file("yaml"))?;
+        let definition_text = match &previous_definition {
+            // It may have comments.
+            Some(text) if definition == *earlier => text.clone(),
+            _ => to_yaml(&definition)?,
+        };
+
+        let mut redirection = None;
+        if args.transparent_proxy {
+            redirection = Some(Redirection::new(
+                machine,
+                args,
+                &invitation.addresses,
+                definition::inbound_ports(&definition),
+                existing.is_transparent(),
+            )?);
+        }
 
         Ok(JoinPlan {
             name,
@@ -150,6 +203,7 @@ impl JoinPlan {
             definition,
             definition_text,
             previous_definition,
+            changes_identity,
             redirection,
             application_units,
         })
@@ -171,13 +225,18 @@ impl JoinPlan {
 
 fn check_same_type_and_mesh(
     instance: &Instance<'_>,
-    previous: &str,
-    definition: &Value,
+    previous: &Value,
+    role: &ProxyRole,
 ) -> anyhow::Result<()> {
-    let previous: Value = ikada_cli::parse_yaml(previous).unwrap_or_default();
-    for field in ["type", "mesh"] {
+    let mesh = match role {
+        ProxyRole::Sidecar { workload, .. } | ProxyRole::Gateway { workload } => &*workload.mesh,
+        ProxyRole::Ingress { .. } | ProxyRole::Egress { .. } => "",
+    };
+    let resource = definition::kind(role).resource();
+
+    for (field, value) in [("type", resource.name()), ("mesh", mesh)] {
         ensure!(
-            !previous[field].is_string() || previous[field] == definition[field],
+            !previous[field].is_string() || previous[field] == value,
             "this machine's proxy {0} has the {field} {1}: run `ikada-dp leave {0}` to replace it",
             instance.name,
             previous[field]

@@ -1,15 +1,28 @@
 //! The units and the file that a transparent proxy needs besides its own. A machine has them once.
 
-use super::{PROGRAM, args::Join, leave::set_aside};
-use anyhow::ensure;
-use ikada_dp_firewall::{args::Uninstall, config};
+use super::{
+    PROGRAM, UNIT_DIRECTORY,
+    args::Join,
+    files::{self, FileChange},
+    instance::Instance,
+    leave::{keep_copy, set_aside},
+};
+use anyhow::{Context, ensure};
+use ikada_dp_firewall::{
+    args::Uninstall,
+    config::{self, Config, Scope},
+    interception::{Interception, InterceptionStore, STATE_DIRECTORY},
+};
 use ikada_enroll::{Machine, to_yaml};
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, net::IpAddr};
+use std::collections::BTreeSet;
 
 pub const CONFIG: &str = "/etc/ikada/redirect.yaml";
-/// The first line of a configuration file that did not exist before `join`.
-const OWN_CONFIG: &str = "# `ikada-dp join` wrote this file, and `ikada-dp leave` removes it.\n";
+/// The first line of a file that did not exist before `join`.
+const OWN_FILE: &str = "# `ikada-dp join` wrote this file, and `ikada-dp leave` removes it.\n";
+/// With this capability, Envoy connects to the application from its client's address.
+const CAPABILITY: &str =
+    "[Service]\nCapabilityBoundingSet=CAP_NET_RAW\nAmbientCapabilities=CAP_NET_RAW\n";
 const FIREWALL: (&str, &str) = (
     "ikada-dp-firewall.service",
     include_str!("../../../../../deploy/systemd/ikada-dp-firewall.service"),
@@ -18,59 +31,9 @@ const DNS: (&str, &str) = (
     "ikada-dp-dns.service",
     include_str!("../../../../../deploy/systemd/ikada-dp-dns.service"),
 );
+/// The DNS fallback starts before the rules that send queries to it.
+pub const UNITS: [(&str, &str); 2] = [DNS, FIREWALL];
 const CONTROL_PLANE_PORTS: [&str; 7] = ["5676", "5678", "5680", "5681", "5682", "5685", "5690"];
-
-/// The port in a line of sshd's configuration, or of its socket unit.
-fn listening_port(line: &str) -> Option<u16> {
-    let mut words = line.split([' ', '\t', '=']).filter(|word| !word.is_empty());
-    let keyword = words.next()?.to_ascii_lowercase();
-    let value = words.next()?.trim_matches('"');
-    let has_port = ["port", "listenaddress", "listenstream"].contains(&keyword.as_str())
-        && value.parse::<IpAddr>().is_err();
-    value
-        .rsplit(':')
-        .next()?
-        .parse()
-        .ok()
-        .filter(|port| has_port && *port != 0)
-}
-
-/// The ports that sshd is configured for, that of the operator's own connection, and 22. A missing
-/// one would lock the operator out.
-fn ssh_ports(machine: &Machine) -> Vec<String> {
-    let folders = [
-        "/etc/ssh/sshd_config.d",
-        "/etc/systemd/system/ssh.socket.d",
-        "/etc/systemd/system/sshd.socket.d",
-    ];
-    let drop_ins = folders
-        .into_iter()
-        .filter_map(|folder| std::fs::read_dir(machine.path(folder)).ok())
-        .flatten()
-        .flatten();
-    let files = [
-        "/etc/ssh/sshd_config",
-        "/etc/systemd/system/ssh.socket",
-        "/etc/systemd/system/sshd.socket",
-    ]
-    .map(|file| machine.path(file));
-    let texts: Vec<String> = drop_ins
-        .map(|entry| entry.path())
-        .chain(files)
-        .filter_map(|path| std::fs::read_to_string(path).ok())
-        .collect();
-    let own = std::env::var("SSH_CONNECTION")
-        .ok()
-        .and_then(|fields| fields.split(' ').nth(3)?.parse::<u16>().ok());
-    texts
-        .iter()
-        .flat_map(|text| text.lines())
-        .filter_map(listening_port)
-        .chain(own)
-        .chain([22])
-        .map(|port| port.to_string())
-        .collect()
-}
 
 /// Adds to a list of the file, and keeps what the operator has put there.
 fn extend(list: &mut Value, more: impl IntoIterator<Item = String>) {
@@ -90,119 +53,212 @@ fn extend(list: &mut Value, more: impl IntoIterator<Item = String>) {
     *list = items.into();
 }
 
-/// A configuration file, and what it means.
-pub struct Redirection {
-    text: String,
-    pub config: config::Config,
-}
-
-/// Returns the present configuration, with the exclusions that this machine needs.
-pub fn configuration(
-    machine: &Machine,
-    args: &Join,
-    control_plane: &[String],
-) -> anyhow::Result<Redirection> {
-    ensure!(
-        machine.has_systemd(),
-        "--transparent-proxy needs systemd: without it, use `ikada-dp install transparent-proxy` \
-         and `ikada-dp run`"
-    );
-    ikada_dp_firewall::check_tools()?;
-    let text = machine.read(CONFIG)?;
-    let present = text.as_deref().map(config::layer).transpose()?;
-    let mut file = present.clone().unwrap_or_else(
-        || json!({"kumaDPUser": "ikada-dp", "redirect": {"dns": {"enabled": true}}}),
-    );
-    config::Config::of(vec![file.clone()])?;
-    let is_node = machine.path("/etc/ikada/cp.yaml").exists();
-    let node_ports = || {
-        CONTROL_PLANE_PORTS
-            .iter()
-            .filter(move |_| is_node)
-            .map(|port| (*port).to_owned())
-    };
-    let inbound = ssh_ports(machine)
-        .into_iter()
-        .chain(args.exclude_inbound_ports.iter().cloned())
-        .chain(node_ports());
-    extend(&mut file["redirect"]["inbound"]["excludePorts"], inbound);
-    if is_node {
-        extend(
-            &mut file["redirect"]["outbound"]["excludePorts"],
-            node_ports(),
-        );
-    }
-    // Root must reach the control plane while the sidecar is down, to join again with a new token.
-    let ports = control_plane
+/// While a policy restricts calls to the outside, they pass the sidecar. Those to the control plane
+/// must not depend on it: root joins again with a new token, and a local node reaches its peers.
+fn exclude_control_plane(outbound: &mut Value, machine: &Machine, urls: &[String]) {
+    let ports = urls
         .iter()
         .filter_map(|url| reqwest::Url::parse(url).ok()?.port_or_known_default());
     extend(
-        &mut file["redirect"]["outbound"]["excludePortsForUIDs"],
+        &mut outbound["excludePortsForUIDs"],
         ports.map(|port| format!("tcp:{port}:0")),
     );
 
-    let config = config::Config::of(vec![file.clone()])?;
-    let text = match text {
-        Some(text) if present.as_ref() == Some(&file) => text,
-        Some(text) if !text.starts_with(OWN_CONFIG) => to_yaml(&file)?,
-        _ => format!("{OWN_CONFIG}{}", to_yaml(&file)?),
-    };
-    Ok(Redirection { text, config })
-}
-
-/// Starts the DNS fallback before the rules that send queries to it.
-pub fn set_up(machine: &Machine, redirection: &Redirection) -> anyhow::Result<()> {
-    machine.configure(FIREWALL.0, CONFIG, &redirection.text, 0o644)?;
-    for (unit, text) in [DNS, FIREWALL] {
-        machine.install_unit(unit, text, PROGRAM)?;
-        machine.start(unit, None)?;
-        machine.wait(unit).until_active()?;
+    if machine.path("/etc/ikada/cp.yaml").exists() {
+        extend(
+            &mut outbound["excludePorts"],
+            CONTROL_PLANE_PORTS.map(str::to_owned),
+        );
     }
-    Ok(())
 }
 
-pub fn remove(machine: &Machine) -> anyhow::Result<()> {
-    machine.disable(FIREWALL.0)?;
+/// The scope of the rules that the machine's file describes, if it can be read.
+pub fn configured_scope(machine: &Machine) -> Option<Scope> {
+    let layer = config::layer(&machine.read(CONFIG).ok()??).ok()?;
+    Some(Config::of(vec![layer]).ok()?.scope)
+}
+
+pub fn capability_file(instance: &Instance<'_>) -> String {
+    format!(
+        "{UNIT_DIRECTORY}/{}.d/ikada-dp-transparent.conf",
+        instance.unit()
+    )
+}
+
+/// The rules that a machine has before a join.
+#[derive(Clone, Copy, PartialEq)]
+pub enum EarlierRules {
+    None,
+    /// Those of a join with 0.6.0, or those that close an image until its machine has joined.
+    All,
+    Mesh,
+}
+
+/// The rules that a machine has after a join.
+pub struct Redirection {
+    text: String,
+    pub config: Config,
+    pub earlier: EarlierRules,
+    pub inbound_ports: BTreeSet<u16>,
+}
+
+impl Redirection {
+    /// Gives the machine's present configuration the scope `mesh`.
+    pub fn new(
+        machine: &Machine,
+        args: &Join,
+        control_plane: &[String],
+        inbound_ports: BTreeSet<u16>,
+        was_transparent: bool,
+    ) -> anyhow::Result<Redirection> {
+        ensure!(
+            machine.has_systemd(),
+            "--transparent-proxy needs systemd: without it, use `ikada-dp install \
+             transparent-proxy` and `ikada-dp run`"
+        );
+        ikada_dp_firewall::check_tools(Scope::Mesh)?;
+
+        let text = machine.read(CONFIG)?;
+        let present = text.as_deref().map(config::layer).transpose()?;
+        let mut file = present.clone().unwrap_or_else(
+            || json!({"kumaDPUser": "ikada-dp", "redirect": {"dns": {"enabled": true}}}),
+        );
+        let scope = Config::of(vec![file.clone()])?.scope;
+        ensure!(
+            scope == Scope::Mesh || file["scope"].is_null(),
+            "{CONFIG} has `scope: all`, but `join` redirects only the mesh's traffic: remove that \
+             line, or use `ikada-dp run`"
+        );
+
+        let has_rules = was_transparent || machine.is_running(FIREWALL.0)?;
+        let earlier = match scope {
+            _ if !has_rules => EarlierRules::None,
+            Scope::All => EarlierRules::All,
+            Scope::Mesh => EarlierRules::Mesh,
+        };
+
+        file["scope"] = json!("mesh");
+        exclude_control_plane(&mut file["redirect"]["outbound"], machine, control_plane);
+        if !args.exclude_inbound_ports.is_empty() {
+            extend(
+                &mut file["redirect"]["inbound"]["excludePorts"],
+                args.exclude_inbound_ports.iter().cloned(),
+            );
+        }
+
+        let config = Config::of(vec![file.clone()])?;
+        let text = match text {
+            Some(text) if present.as_ref() == Some(&file) => text,
+            Some(text) if !text.starts_with(OWN_FILE) => to_yaml(&file)?,
+            _ => format!("{OWN_FILE}{}", to_yaml(&file)?),
+        };
+        Ok(Redirection {
+            text,
+            config,
+            earlier,
+            inbound_ports,
+        })
+    }
+
+    /// Whether the machine gets the scope `mesh` with this join.
+    pub fn is_new(&self) -> bool {
+        self.earlier != EarlierRules::Mesh
+    }
+
+    pub fn files(&self, instance: &Instance<'_>) -> [FileChange; 2] {
+        [
+            FileChange::public(CONFIG.to_owned(), &self.text),
+            FileChange::public(
+                capability_file(instance),
+                &format!("{OWN_FILE}{CAPABILITY}"),
+            ),
+        ]
+    }
+
+    /// Makes the `changes` of [`Redirection::files`], and returns when the guard runs with them. On
+    /// a machine without rules it redirects nothing until the sidecar tells it.
+    pub fn set_up(&self, machine: &Machine, changes: &[FileChange]) -> anyhow::Result<()> {
+        if !changes.is_empty() {
+            // Its rules stay.
+            machine.stop(FIREWALL.0)?;
+        }
+        if self.earlier == EarlierRules::All {
+            // The enrolled ports stay closed, and calls stay restricted, until the sidecar's list.
+            let list = Interception {
+                inbound_ports: self.inbound_ports.clone(),
+                takes_outside: true,
+                ..Interception::default()
+            };
+            InterceptionStore::at(STATE_DIRECTORY)
+                .save(&list)
+                .with_context(|| format!("cannot write to {STATE_DIRECTORY}"))?;
+        }
+        files::apply_all(machine, changes)?;
+
+        for (unit, text) in UNITS {
+            machine.install_unit(unit, text, PROGRAM)?;
+            machine.launch(unit, None)?;
+            machine.wait(unit).until_active()?;
+        }
+        Ok(())
+    }
+}
+
+/// Makes the guard replace its rules with those of its file, in one step.
+pub fn restart_guard(machine: &Machine) -> anyhow::Result<()> {
+    machine.stop(FIREWALL.0)?;
+    machine.launch(FIREWALL.0, None)?;
+    Ok(machine.wait(FIREWALL.0).until_active()?)
+}
+
+/// Makes rules with the scope `all` redirect no new connection.
+///
+/// Removing the last NAT chain of nftables would also break the open ones. So the rules get the
+/// scope `mesh`, which redirects nothing without a list. The table of iptables stays anyway.
+pub fn release_all(machine: &Machine) -> anyhow::Result<()> {
+    let can_switch = configured_scope(machine) == Some(Scope::All)
+        && machine.is_running(FIREWALL.0)?
+        && ikada_dp_firewall::check_tools(Scope::Mesh).is_ok();
+    let Some(text) = machine.read(CONFIG)?.filter(|_| can_switch) else {
+        return remove_rules(machine);
+    };
+
+    if !text.starts_with(OWN_FILE) {
+        keep_copy(machine, CONFIG)?;
+    }
+    let mut file = config::layer(&text)?;
+    file["scope"] = json!("mesh");
+    machine.write(CONFIG, &format!("{OWN_FILE}{}", to_yaml(&file)?), 0o644)?;
+    restart_guard(machine)
+}
+
+/// Stops both units, and takes the rules out of the kernel.
+pub fn remove_rules(machine: &Machine) -> anyhow::Result<()> {
+    machine.stop(FIREWALL.0)?;
     if machine.has_systemd() {
         ikada_dp_firewall::uninstall(&Uninstall {
             dry_run: false,
             verbose: false,
         })?;
+        machine.remove(STATE_DIRECTORY)?;
     }
-    machine.disable(DNS.0)?;
-    machine.uninstall_unit(FIREWALL.0)?;
-    machine.uninstall_unit(DNS.0)?;
-
-    match machine.read(CONFIG) {
-        Ok(Some(text)) if text.starts_with(OWN_CONFIG) => Ok(machine.remove(CONFIG)?),
-        _ => set_aside(machine, CONFIG),
-    }
+    Ok(machine.stop(DNS.0)?)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Call this when the sidecar has stopped.
+pub fn remove(instance: &Instance<'_>) -> anyhow::Result<()> {
+    let machine = instance.machine;
 
-    #[test]
-    fn every_way_to_name_an_ssh_port_is_read() {
-        for line in [
-            "Port 2222",
-            "  port=2222",
-            "ListenAddress 10.0.0.1:2222",
-            "ListenAddress [::]:2222 rdomain a",
-            "ListenStream=2222",
-        ] {
-            assert_eq!(listening_port(line), Some(2222), "{line}");
-        }
-        for line in [
-            "#Port 2222",
-            "ListenAddress fd00::1",
-            "ListenAddress 10.0.0.1",
-            "ListenStream=",
-            "MaxSessions 10",
-            "",
-        ] {
-            assert_eq!(listening_port(line), None, "{line}");
-        }
+    machine.disable(FIREWALL.0)?;
+    remove_rules(machine)?;
+    machine.disable(DNS.0)?;
+    for (unit, _) in UNITS {
+        machine.uninstall_unit(unit)?;
+    }
+    FileChange::removal(capability_file(instance)).apply(machine)?;
+
+    match machine.read(CONFIG) {
+        Ok(Some(text)) if text.starts_with(OWN_FILE) => Ok(machine.remove(CONFIG)?),
+        _ => set_aside(machine, CONFIG),
     }
 }

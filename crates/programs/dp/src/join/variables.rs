@@ -1,9 +1,10 @@
 //! The variables that `join` writes into a proxy's environment file, and that `run` reads.
 
 use super::{args::Join, cloud, definition, instance::Instance, plan::JoinPlan, transparent};
-use crate::services::rate_limit::read_redis_url;
+use crate::{control_plane::addresses, services::rate_limit::read_redis_url};
 use ikada_enroll::{Environment, ProxyInvitation, ProxyRole};
 use ikada_log::LogLevel;
+use std::collections::BTreeMap;
 
 /// Each worker has its own connection pools, so one for each CPU would waste memory and connections
 /// on a large machine.
@@ -16,13 +17,14 @@ const CONCURRENCY: &str = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY";
 const DEFAULT_CONCURRENCY: &str = "IKADA_DP_DEFAULT_CONCURRENCY";
 /// Holds Envoy's log level for a proxy whose own is `info`. It is a default for the same reason.
 const DEFAULT_ENVOY_LOG_LEVEL: &str = "IKADA_DP_DEFAULT_ENVOY_LOG_LEVEL";
+const NODES: &str = "KUMA_CONTROL_PLANE_URL";
 pub const CA_FILE: &str = "KUMA_CONTROL_PLANE_CA_CERT_FILE";
 pub const FOLLOW_NODES: &str = "IKADA_CONTROL_PLANE_FOLLOW_NODES";
 pub const READINESS_PORT: &str = "KUMA_READINESS_PORT";
 const LOAD_SERVICES: &str = "IKADA_DP_LOAD_SERVICES";
 const ENVOY_LIBRARY: &str = "IKADA_DP_ENVOY_LIBRARY";
-const RATE_LIMIT_SERVICE: &str = "IKADA_DP_RATE_LIMIT_SERVICE";
-const REDIS_URL_FILE: &str = "IKADA_DP_REDIS_URL_FILE";
+pub const RATE_LIMIT_SERVICE: &str = "IKADA_DP_RATE_LIMIT_SERVICE";
+pub const REDIS_URL_FILE: &str = "IKADA_DP_REDIS_URL_FILE";
 pub const REDIRECT: &str = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG";
 
 /// The settings of a proxy's unit.
@@ -44,7 +46,7 @@ pub fn update(
     let role = &invitation.role;
     let real = |path: &str| machine.path(path).to_string_lossy().into_owned();
 
-    environment.set("KUMA_CONTROL_PLANE_URL", &invitation.addresses.join(","))?;
+    environment.set(NODES, &invitation.addresses.join(","))?;
     environment.set(CA_FILE, &real(&instance.file("ca.pem")))?;
     environment.set(FOLLOW_NODES, &invitation.follows_nodes.to_string())?;
     environment.set("KUMA_DATAPLANE_PROXY_TYPE", definition::kind(role).as_str())?;
@@ -81,6 +83,24 @@ pub fn update(
         environment,
         redis_url,
     })
+}
+
+/// Whether a proxy that runs with the `old` variables must restart, because a reload keeps them.
+/// One that follows the nodes needs no new list of them while it knows one.
+pub fn need_restart(old: &Environment, new: &Environment) -> bool {
+    let old_nodes = addresses(old.get(NODES).unwrap_or_default());
+    let new_nodes = addresses(new.get(NODES).unwrap_or_default());
+    let finds_nodes = new.get(FOLLOW_NODES) == Some("true")
+        && old_nodes.iter().any(|node| new_nodes.contains(node));
+
+    let [old, new] = [old, new].map(|environment| {
+        let mut variables: BTreeMap<_, _> = environment.variables().collect();
+        if finds_nodes {
+            variables.remove(NODES);
+        }
+        variables
+    });
+    old != new
 }
 
 /// Sets Envoy's workers, log level and way of loading services. A proxy that has joined before

@@ -27,10 +27,11 @@ pub async fn serve(
     dir: &WorkDir,
     readiness: &Readiness,
     admin: Option<&AdminAddress>,
-    drain_time: Duration,
+    drain_time: impl Fn() -> Duration,
 ) -> anyhow::Result<()> {
     let listener = listen_privately(&dir.socket(SOCKET))?;
     let (mut requester, _) = listener.accept().await?;
+    let drain_time = drain_time();
     // The drain does not depend on a requester that waits for it.
     let _ = requester.write_u64(drain_time.as_secs()).await;
 
@@ -44,22 +45,45 @@ pub async fn serve(
     Ok(())
 }
 
-/// `ikada-dp drain --work-dir`. It returns when the proxy has drained, or if none runs.
-pub async fn request(work_dir: &Path) -> anyhow::Result<()> {
-    let socket = WorkDir::socket_in(work_dir, SOCKET);
-    let mut proxy = match UnixStream::connect(&socket).await {
-        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
-            tracing::info!("no proxy waits for a drain");
-            return Ok(());
-        }
-        connected => connected.with_context(|| format!("cannot use {}", socket.display()))?,
-    };
+/// The drain of another process.
+pub struct Drain {
+    proxy: UnixStream,
+    pub time: Duration,
+}
 
-    let seconds = within(MARGIN, async { Ok(proxy.read_u64().await?) })
-        .await
-        .context("the proxy has not begun to drain")?;
-    let limit = Duration::from_secs(seconds).saturating_add(MARGIN);
-    within(limit, async { Ok(proxy.read(&mut [0]).await.map(drop)?) })
+impl Drain {
+    /// Returns `None` if no proxy runs, or if it has drained before.
+    pub async fn begin(work_dir: &Path) -> anyhow::Result<Option<Drain>> {
+        let socket = WorkDir::socket_in(work_dir, SOCKET);
+        let mut proxy = match UnixStream::connect(&socket).await {
+            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+                return Ok(None);
+            }
+            connected => connected.with_context(|| format!("cannot use {}", socket.display()))?,
+        };
+
+        let seconds = within(MARGIN, async { Ok(proxy.read_u64().await?) })
+            .await
+            .context("the proxy has not begun to drain")?;
+        let time = Duration::from_secs(seconds);
+        Ok(Some(Drain { proxy, time }))
+    }
+
+    pub async fn finish(mut self) -> anyhow::Result<()> {
+        let limit = self.time.saturating_add(MARGIN);
+        within(limit, async {
+            Ok(self.proxy.read(&mut [0]).await.map(drop)?)
+        })
         .await
         .context("the proxy has not finished its drain")
+    }
+}
+
+/// `ikada-dp drain --work-dir`. It returns when the proxy has drained, or if none runs.
+pub async fn request(work_dir: &Path) -> anyhow::Result<()> {
+    let Some(drain) = Drain::begin(work_dir).await? else {
+        tracing::info!("no proxy waits for a drain");
+        return Ok(());
+    };
+    drain.finish().await
 }

@@ -43,6 +43,9 @@ pub enum Command {
     Join(Box<Join>),
     /// Stop a proxy that has joined, and remove its files and firewall rules
     Leave(Leave),
+    /// Wait until `join` has ended, and undo it if it was interrupted
+    #[command(hide = true)]
+    UndoJoin(ikada_enroll::MachineArgs),
     /// Upgrade a running proxy to the installed ikada-dp and Envoy, without closing its connections
     Reload(Reload),
     /// Wait until a proxy is ready

@@ -54,8 +54,9 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
                 args.warn_of_unused_flags();
                 run::run(args.settings(cli.log.log_level)).await
             }
-            Command::Join(args) => join::join(&args).await,
-            Command::Leave(args) => join::leave(&args),
+            Command::Join(args) => join::join(*args).await,
+            Command::Leave(args) => join::leave(&args).await,
+            Command::UndoJoin(args) => join::undo_join(&args).await,
             Command::Reload(args) => handover::request(&args.work_dir, args.timeout).await,
             Command::Firewall(args) => ikada_dp_firewall::guard(&args).await,
             Command::DnsFallback(args) => {

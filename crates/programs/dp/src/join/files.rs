@@ -1,0 +1,61 @@
+//! A change of one file, which is worked out before any is made.
+
+use ikada_enroll::Machine;
+
+pub struct FileChange {
+    pub path: String,
+    /// `None` removes the file.
+    content: Option<String>,
+    mode: u32,
+}
+
+impl FileChange {
+    pub fn public(path: String, content: &str) -> FileChange {
+        FileChange {
+            path,
+            content: Some(content.to_owned()),
+            mode: 0o644,
+        }
+    }
+
+    /// A file that only root can read.
+    pub fn secret(path: String, content: &str) -> FileChange {
+        FileChange {
+            mode: 0o600,
+            ..FileChange::public(path, content)
+        }
+    }
+
+    pub fn removal(path: String) -> FileChange {
+        FileChange {
+            path,
+            content: None,
+            mode: 0,
+        }
+    }
+
+    /// Whether the file differs. One that cannot be read does.
+    pub fn is_needed(&self, machine: &Machine) -> bool {
+        !machine.read(&self.path).is_ok_and(|it| it == self.content)
+    }
+
+    pub fn apply(&self, machine: &Machine) -> anyhow::Result<()> {
+        if self.content.is_none() || machine.read(&self.path).is_err() {
+            machine.remove(&self.path)?;
+        }
+
+        if let Some(content) = &self.content {
+            machine.write(&self.path, content, self.mode)?;
+        } else if let Some((drop_ins, _)) = self.path.rsplit_once('/')
+            && drop_ins.ends_with(".d")
+        {
+            // It stays if the unit has other drop-ins.
+            let _ = std::fs::remove_dir(machine.path(drop_ins));
+        }
+        Ok(())
+    }
+}
+
+pub fn apply_all(machine: &Machine, changes: &[FileChange]) -> anyhow::Result<()> {
+    changes.iter().try_for_each(|change| change.apply(machine))
+}

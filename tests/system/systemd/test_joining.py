@@ -1,0 +1,188 @@
+"""A machine joins and leaves under traffic. A join that fails or is killed leaves no trace."""
+
+import json
+from collections.abc import Iterator
+
+import pytest
+
+from tests.system.harness.systemd import SystemdMachine, in_parallel
+
+from .load import Client, start_application
+from .mesh import WEB, shorten_drain, start_node_and_client
+from .site import Site
+
+pytestmark = pytest.mark.sandbox
+
+JOIN = "ikada-dp join TOKEN --transparent-proxy --application-unit web"
+DEFINITION = "/etc/ikada/dp/web.yaml"
+# Root reaches the control plane, and the sidecar's user does not.
+FIREWALL = """
+table inet filter {
+  chain output {
+    type filter hook output priority filter
+    tcp dport 5678 meta skuid ikada-dp reject with tcp reset
+  }
+}
+"""
+STATE = (
+    "find /etc /var/lib -path '*ikada*' -not -path '/var/lib/dpkg/*' | sort",
+    "find /etc -path '*ikada*' -type f -exec sha256sum {} + | sort",
+    "systemctl list-units --all --type service --state loaded --no-legend 'ikada*'",
+    "systemctl show --property Wants --property DropInPaths web | tr ' =' '\\n' | sort",
+    "nft list tables | grep ikada || true",
+    "ip rule",
+    "ip -brief address show lo",
+)
+
+
+def state(machine: SystemdMachine) -> str:
+    """Everything that `join` may change."""
+    return machine.run(*STATE)
+
+
+def wait_until_undone(machine: SystemdMachine) -> None:
+    machine.wait_for(
+        "test ! -e /etc/systemd/system/ikada-dp-undo.service",
+        "test $(systemctl show --property MainPID --value ikada-dp-undo) = 0",
+    )
+
+
+def begin_a_join_that_hangs(site: Site, machine: SystemdMachine) -> None:
+    machine.run("nft -f firewall.nft")
+    site.command(machine, f"systemd-run --collect --unit joining {JOIN}")
+    machine.wait_for("test $(systemctl show --property MainPID --value ikada-dp@web) != 0")
+
+
+@pytest.fixture(scope="module")
+def web(site: Site) -> SystemdMachine:
+    """A machine beside a permissive mesh. The application on the node is outside the mesh."""
+    node, app, machine = start_node_and_client(site, "web-1")
+    site.install([], [machine])
+    in_parallel(start_application, [node, app, machine])
+    shorten_drain(machine, seconds=2)
+    machine.write("firewall.nft", FIREWALL)
+    machine.run("sync")
+
+    mesh = json.loads(node.run("ikadactl get mesh default -o json"))
+    mesh["mtls"]["backends"][0]["mode"] = "PERMISSIVE"
+    node.write("mesh.json", json.dumps(mesh))
+    node.run("ikadactl apply -f mesh.json --wait")
+    site.command(node, "ikadactl enroll web --port 8080/http")
+    return machine
+
+
+@pytest.fixture(scope="module")
+def untouched(web: SystemdMachine) -> str:
+    return state(web)
+
+
+@pytest.fixture(scope="module")
+def clients(site: Site, web: SystemdMachine) -> list[Client]:
+    """They call the machine, and call from it, both inside and outside the mesh."""
+    others = [site.network["cp-1"], site.network["app-1"]]
+    incoming = [Client(other, f"{web.address}:8080") for other in others]
+    return incoming + [Client(web, f"{other.name}.example.org:8080") for other in others]
+
+
+@pytest.fixture
+def no_call_fails(site: Site, web: SystemdMachine, clients: list[Client]) -> Iterator[None]:
+    application = web.run("systemctl show --property MainPID web")
+    yield
+    in_parallel(Client.wait_for_progress, clients)
+    site.check_requests(clients)
+    assert web.run("systemctl show --property MainPID web") == application
+
+
+def test_a_join_that_loses_power_is_undone_at_the_boot(
+    site: Site, web: SystemdMachine, untouched: str
+) -> None:
+    begin_a_join_that_hangs(site, web)
+
+    web.cut_power()
+    web.power_on()
+
+    wait_until_undone(web)
+    assert state(web) == untouched
+    site.network["app-1"].wait_for(f"curl -sf {web.address}:8080")
+
+
+@pytest.mark.usefixtures("no_call_fails")
+@pytest.mark.scenario
+class TestJoining:
+    """These steps run in order."""
+
+    def test_a_join_that_times_out_changes_nothing(
+        self, site: Site, web: SystemdMachine, untouched: str
+    ) -> None:
+        web.run("nft -f firewall.nft")
+
+        failed = web.attempt(f"{JOIN} --timeout 5s".replace("TOKEN", site.token))
+
+        assert failed.returncode == 1
+        assert "the machine is as it was" in failed.stderr
+        assert state(web) == untouched
+
+    def test_a_killed_join_is_undone(self, site: Site, web: SystemdMachine, untouched: str) -> None:
+        begin_a_join_that_hangs(site, web)
+
+        web.run("systemctl kill --signal KILL joining")
+
+        wait_until_undone(web)
+        assert state(web) == untouched
+
+    def test_the_same_command_then_joins(self, site: Site, web: SystemdMachine) -> None:
+        web.run("nft delete table inet filter")
+
+        printed = site.command(web, f"{JOIN} --service-probe / 2>&1")
+
+        assert "Warning" not in printed
+        assert "scope: mesh" in web.run("cat /etc/ikada/redirect.yaml")
+        site.network["app-1"].wait_for(f"curl -sf {WEB}")
+
+    def test_only_this_sidecar_has_the_capability(self, web: SystemdMachine) -> None:
+        show = "systemctl show --property AmbientCapabilities"
+
+        assert "cap_net_raw" in web.run(f"{show} ikada-dp@web")
+        assert "cap_net_raw" not in web.run(f"{show} ikada-dp@ingress")
+
+    def test_a_second_join_keeps_what_it_is_not_told(self, site: Site, web: SystemdMachine) -> None:
+        field = "  transparentProxying: {directAccessServices: [app]}"
+        web.run(f"sed -i '/^networking:/a\\{field}' {DEFINITION}")
+        edited = web.run(f"cat {DEFINITION}")
+        sidecar = web.run("systemctl show --property MainPID ikada-dp@web")
+        site.command(site.network["cp-1"], "ikadactl enroll web --port 8080")
+
+        with site.traffic(site.network["app-1"], WEB):
+            site.command(web, "ikada-dp join TOKEN")
+
+        assert web.run(f"cat {DEFINITION}") == edited
+        assert web.run("systemctl show --property MainPID ikada-dp@web") == sidecar
+        assert "directAccessServices" in site.network["cp-1"].run(
+            "ikadactl get dataplane web-1 -o json"
+        )
+        web.run("systemctl is-active ikada-dp-drain@web")
+
+    def test_a_second_join_that_fails_leaves_the_sidecar_alone(
+        self, site: Site, web: SystemdMachine
+    ) -> None:
+        before = state(web), web.run("pidof envoy")
+        # The reload needs a new connection to a node, and the open one stays.
+        web.run("sed 's/tcp dport/ct state new &/' firewall.nft | nft -f -")
+
+        failed = web.attempt(f"ikada-dp join {site.token} --service-probe tcp")
+
+        web.run("nft delete table inet filter")
+        assert "the machine is as it was" in failed.stderr
+        assert (state(web), web.run("pidof envoy")) == before
+
+    def test_an_interrupted_leave_can_be_run_again(
+        self, web: SystemdMachine, untouched: str
+    ) -> None:
+        web.run("systemd-run --collect --unit leaving ikada-dp leave")
+        web.wait_for("journalctl --unit leaving | grep 'Moving the traffic back'")
+        web.attempt("systemctl kill --signal KILL leaving")
+        web.wait_for("! systemctl is-active leaving")
+
+        web.run("ikada-dp leave")
+
+        assert state(web) == untouched
