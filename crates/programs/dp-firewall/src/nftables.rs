@@ -207,10 +207,7 @@ fn rule(family: Family, Rule(tests, action): &Rule) -> String {
         Test::InZone(zone) => format!("ct original zone {zone}"),
         Test::Original => "ct direction original".to_owned(),
         Test::Reply => "ct direction reply".to_owned(),
-        Test::FinalPort(ports) => {
-            let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
-            format!("ct reply proto-src {{ {} }}", ports.join(", "))
-        }
+        Test::FinalPort(port) => format!("ct reply proto-src {port}"),
     });
     let action = match action {
         Action::Leave => "return".to_owned(),

@@ -2,7 +2,7 @@
 //!
 //! Such a connection can have the same addresses and ports as the client's own, so its original
 //! direction is tracked in a zone of its own. A reply is addressed to the client. It gets a local
-//! address while it is routed, and `host_view` restores the client's at the end of the input hook.
+//! address while it is routed, and has the client's again by the end of the input hook.
 //! That takes no mark and no routing rule, so those of other programs cannot interfere.
 
 use super::{Action, Chain, Field, FieldValue, Machine, Rule, Set, Stage, Test, user};
@@ -39,6 +39,22 @@ pub(super) fn chains(config: &Config, machine: &Machine, mut zone_rules: Vec<Rul
             source_rules(from_guests),
         ),
     ];
+    // If NAT has changed the proxy's port, it sets the client's address again when a reply returns
+    // by the loopback interface. It would discard the route if that were a change.
+    let restore = Rule(
+        vec![IN_CLIENT_ZONE, Test::Reply, TCP],
+        Action::Rewrite(vec![(
+            Field::DestinationAddress,
+            FieldValue::OriginalSource,
+        )]),
+    );
+    chains.push(Chain::base(
+        "routed",
+        Stage::AfterFilters,
+        "postrouting",
+        vec![restore],
+    ));
+
     if !machine.bridges.is_empty() || !guests.is_empty() {
         let rules = arriving_reply_rules();
         chains.push(Chain::base(

@@ -71,24 +71,19 @@ fn rewrite<const N: usize>(tests: &[Test], changes: [(Field, FieldValue); N]) ->
     Rule(tests.to_vec(), Action::Rewrite(changes.into()))
 }
 
-/// Tests for one direction of a connection that was redirected to the inbound port.
-fn inbound(config: &Config, direction: Test) -> [Test; 3] {
-    let port = Test::FinalPort(vec![config.redirect.inbound.port]);
-    [direction, Test::Carries(Tcp), port]
+/// Tests for one direction of a connection that was redirected to a port.
+fn redirected_to(direction: Test, protocol: Protocol, port: u16) -> [Test; 3] {
+    [direction, Test::Carries(protocol), Test::FinalPort(port)]
 }
 
-/// Tests for the original direction of a connection that was redirected to the outbound port or to
-/// the DNS server.
-fn outbound(config: &Config, protocol: Protocol) -> [Test; 3] {
-    let ports = match protocol {
-        Tcp => vec![config.redirect.outbound.port, config.redirect.dns.port],
-        Udp => vec![config.redirect.dns.port],
-    };
-    [
-        Test::Original,
-        Test::Carries(protocol),
-        Test::FinalPort(ports),
-    ]
+fn inbound(config: &Config, direction: Test) -> [Test; 3] {
+    redirected_to(direction, Tcp, config.redirect.inbound.port)
+}
+
+/// The ports to which the connections of local programs are redirected.
+fn outbound_ports(config: &Config) -> [(Protocol, u16); 3] {
+    let dns = config.redirect.dns.port;
+    [(Tcp, config.redirect.outbound.port), (Udp, dns), (Tcp, dns)]
 }
 
 /// `port` is the field that has the application's port.
@@ -105,20 +100,20 @@ fn as_loopback(config: &Config, direction: Test, interface: Test, port: Field) -
 
 /// Sets the destination of the redirected connections that this machine opens.
 fn set_destination(config: &Config, address: FieldValue, port: FieldValue) -> Vec<Rule> {
-    let rule = |tests: [Test; 3], protocol| {
+    let inbound = (Tcp, config.redirect.inbound.port);
+    let proxy_ports = outbound_ports(config).into_iter().chain([inbound]);
+
+    let rule = |(protocol, proxy_port)| {
+        let changes = [
+            (DestinationAddress, address),
+            (DestinationPort(protocol), port),
+        ];
         rewrite(
-            &tests,
-            [
-                (DestinationAddress, address),
-                (DestinationPort(protocol), port),
-            ],
+            &redirected_to(Test::Original, protocol, proxy_port),
+            changes,
         )
     };
-    vec![
-        rule(outbound(config, Tcp), Tcp),
-        rule(outbound(config, Udp), Udp),
-        rule(inbound(config, Test::Original), Tcp),
-    ]
+    proxy_ports.map(rule).collect()
 }
 
 fn show_output(config: &Config) -> Pass {
@@ -182,8 +177,9 @@ fn set_arriving(config: &Config, port: FieldValue, source: FieldValue) -> Vec<Ru
         &inbound(config, Test::Original),
         [(DestinationPort(Tcp), port)],
     )];
-    for protocol in Protocol::BOTH {
-        let tests = [&[by_loopback()][..], &outbound(config, protocol)].concat();
+    for (protocol, proxy_port) in outbound_ports(config) {
+        let redirected = redirected_to(Test::Original, protocol, proxy_port);
+        let tests = [&[by_loopback()][..], &redirected].concat();
         rules.push(rewrite(&tests, [(SourceAddress, source)]));
     }
     rules

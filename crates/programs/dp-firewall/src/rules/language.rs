@@ -44,8 +44,8 @@ pub enum Test {
     /// It comes from the side that opened the connection.
     Original,
     Reply,
-    /// Its connection ends at one of these ports after NAT. This must follow a test of the protocol.
-    FinalPort(Vec<u16>),
+    /// Its connection ends at this port after NAT. This must follow a test of the protocol.
+    FinalPort(u16),
 }
 
 /// What becomes of it.
