@@ -59,7 +59,7 @@ pub struct AddressConfig {
 }
 
 /// The main address of the sidecar with this work directory, if it is unproven. It is `None` until
-/// a node has answered.
+/// the sidecar has tried once to prove each of its addresses.
 pub fn unproven(work_dir: &Path) -> Option<Vec<IpAddr>> {
     serde_json::from_slice(&std::fs::read(work_dir.join(UNPROVEN_FILE)).ok()?).ok()
 }
@@ -83,6 +83,9 @@ pub fn start(
         .then(AddressChanges::open)
         .transpose()
         .context("cannot watch the addresses of this machine")?;
+
+    // The answer to an earlier Envoy may have been for another token.
+    let _ = std::fs::remove_file(config.work_dir.join(UNPROVEN_FILE));
 
     let reporter = AddressReporter {
         config,
@@ -138,7 +141,7 @@ impl AddressReporter {
         }
     }
 
-    /// The kernel also announces each renewal of an address's lease.
+    /// The kernel also announces each renewal of a lease, and each interface of a container.
     async fn until_addresses_change(&self, changes: Option<&AddressChanges>) {
         let Some(changes) = changes else {
             return std::future::pending().await;
@@ -148,6 +151,7 @@ impl AddressReporter {
             if self.read_addresses() != self.addresses {
                 return;
             }
+            tokio::time::sleep(SHORTEST_PAUSE).await;
         }
     }
 
@@ -172,9 +176,6 @@ impl AddressReporter {
             .filter(|_| self.forwarder.has_xds_stream())
             .context("the proxy has no xDS stream")?;
         let mut unproven = within(REPORT_TIMEOUT, self.report(&connection)).await?;
-        if !self.has_main_address(&unproven) {
-            self.publish(&unproven);
-        }
 
         self.unprovable.retain(|address| unproven.contains(address));
         let candidates = Vec::from_iter(&unproven - &self.unprovable);
@@ -254,11 +255,6 @@ impl AddressReporter {
 
         let connection = NodeConnection::dial(node, Some(address), &upstream.tls()?).await?;
         Ok(!self.report(&connection).await?.contains(&address))
-    }
-
-    fn has_main_address(&self, addresses: &BTreeSet<IpAddr>) -> bool {
-        let main = self.config.main_address;
-        main.is_some_and(|address| addresses.contains(&address))
     }
 
     /// Logs and saves whether the main address is unproven, if that has changed.
