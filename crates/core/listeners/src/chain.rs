@@ -23,6 +23,7 @@ use envoy_types::pb::{
     },
     google::protobuf::UInt64Value,
 };
+use ikada_envoy::JOINING_CHAIN;
 use permissions::Abilities;
 use prost::Message;
 use std::collections::HashSet;
@@ -104,6 +105,12 @@ impl Chain {
     /// Envoy closes each connection of a chain without filters.
     pub fn takes_connections(&self) -> bool {
         !self.filters.is_empty()
+    }
+
+    /// Whether its connections stay open when the listener loses it. An HTTP client is told to
+    /// close its connection after a response, so it loses no call in a drain.
+    pub fn outlives_removal(&self) -> bool {
+        self.name() == JOINING_CHAIN && self.manager.is_none()
     }
 
     fn all_filters(&self) -> impl Iterator<Item = &Filter> {

@@ -81,6 +81,9 @@ pub struct Layout {
     trials: Vec<Bytes>,
     #[prost(message, required, tag = "5")]
     support: Support,
+    /// The retired chains that have no successor. See [`Chain::outlives_removal`].
+    #[prost(message, repeated, tag = "6")]
+    removed: Vec<Version>,
 }
 
 /// The versions of one chain. A retired one serves no call that the current one denies, unless
@@ -370,15 +373,30 @@ impl Layout {
             .iter()
             .map(|chain| update.history(previous.remove(&chain.key()), chain))
             .collect();
-        if previous.values().any(|(_, gone)| gone.takes_connections()) {
-            update.drains.insert(DrainReason::DestinationRemoved);
+
+        let mut removed = self.removed.clone();
+        for (history, gone) in previous.values() {
+            if gone.outlives_removal() {
+                removed.extend(history.versions().map(|version| Version {
+                    retirement: update.ids.take(),
+                    ..version.clone()
+                }));
+            } else if gone.takes_connections() {
+                update.drains.insert(DrainReason::DestinationRemoved);
+            }
         }
+        if removed.len() > MAX_RETIRED {
+            removed.drain(..removed.len() - MAX_RETIRED);
+            update.drains.insert(DrainReason::TooManyRetired);
+        }
+
         let mut matcher = None;
-        if histories.iter().any(|history| !history.retired.is_empty()) {
+        if !removed.is_empty() || histories.iter().any(|history| !history.retired.is_empty()) {
             let names = histories.iter().map(|history| &*history.current.name);
             matcher = selection::matcher(chains.iter().zip(names));
             if matcher.is_none() {
                 histories.iter_mut().for_each(|one| one.retired.clear());
+                removed.clear();
                 update.drains.insert(DrainReason::Filters);
             }
         }
@@ -388,12 +406,14 @@ impl Layout {
             matcher,
             trials: update.trials,
             support: support.clone(),
+            removed,
         };
         Some((layout, update.drains.pop_first()))
     }
 
     fn versions(&self) -> impl Iterator<Item = &Version> {
-        self.histories.iter().flat_map(History::versions)
+        let versions = self.histories.iter().flat_map(History::versions);
+        versions.chain(&self.removed)
     }
 
     pub fn source(&self) -> &Bytes {
@@ -437,7 +457,7 @@ impl Layout {
 
     pub fn retired(&self) -> impl Iterator<Item = RetiredChain> {
         let retired = self.histories.iter().flat_map(|history| &history.retired);
-        retired.map(|version| RetiredChain {
+        retired.chain(&self.removed).map(|version| RetiredChain {
             retirement: version.retirement,
             gauge: format!("connection_limit.{}.active_connections", version.gauge),
         })
@@ -462,6 +482,7 @@ impl Layout {
         for history in &mut self.histories {
             history.retired.retain(|one| !is_unused(one.retirement));
         }
+        self.removed.retain(|one| !is_unused(one.retirement));
         if self.retired().next().is_none() {
             self.matcher = None;
         }

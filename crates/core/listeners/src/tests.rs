@@ -290,3 +290,57 @@ proptest! {
         prop_assert!(has(&proxy.layout.routes()[0].body, "client-2"));
     }
 }
+
+/// An inbound with a chain for mTLS, and one for plain text that has this name and filter.
+fn with_plain_chain(plain: Option<(&str, Value)>) -> Bytes {
+    let secured = json!({
+        "filterChainMatch": {"transportProtocol": "tls"},
+        "filters": [allow("network", [1]), tcp_proxy("db")],
+    });
+    let plain = plain.map(|(name, filter)| {
+        let conditions = json!({"transportProtocol": "raw_buffer"});
+        json!({"name": name, "filterChainMatch": conditions, "filters": [filter]})
+    });
+    let chains = Vec::from_iter([secured].into_iter().chain(plain));
+    encode(&json!({"name": "in", "trafficDirection": "INBOUND", "filterChains": chains}))
+}
+
+#[test]
+fn plain_tcp_connections_of_a_join_stay_open_and_no_new_one_reaches_their_chain() {
+    let joining = with_plain_chain(Some((ikada_envoy::JOINING_CHAIN, tcp_proxy("db"))));
+    let mut proxy = Proxy::with(&joining);
+    let before = proxy.chains();
+
+    assert_eq!(proxy.update(&with_plain_chain(None)), None);
+
+    let listener = json::to_value(type_urls::LISTENER, &proxy.layout.listener()).unwrap();
+    let matcher = listener["filterChainMatcher"].to_string();
+    assert_eq!(proxy.chains(), before);
+    assert!(matcher.contains("tls") && !matcher.contains("raw_buffer"));
+
+    // A leave opens the inbound again.
+    assert_eq!(proxy.update(&joining), None);
+    assert!(proxy.chains().contains(&before[1]));
+
+    proxy.update(&with_plain_chain(None));
+    assert_eq!(proxy.layout.retired().count(), 2);
+    proxy.layout.sweep(|_| true);
+    assert_eq!(proxy.chains(), before[..1]);
+    assert!(!proxy.layout.has_leftovers());
+}
+
+#[test]
+fn other_plain_chains_drain_without_the_chain_for_mtls() {
+    for plain in [
+        ("", tcp_proxy("db")),
+        (ikada_envoy::JOINING_CHAIN, manager(&[], json!({}))),
+    ] {
+        let mut proxy = Proxy::with(&with_plain_chain(Some(plain)));
+        let before = proxy.chains();
+
+        let reason = proxy.update(&with_plain_chain(None));
+
+        assert_eq!(reason, Some(DrainReason::DestinationRemoved));
+        assert_eq!(proxy.chains(), before[..1]);
+    }
+}

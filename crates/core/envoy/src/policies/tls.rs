@@ -4,6 +4,7 @@ use super::conf;
 use crate::{
     parts::{
         inbound::{accept_plain, refuse_plain},
+        plain_text,
         transparent::{add_idle_passthrough, inbound_chains},
     },
     view::ProxyView,
@@ -43,8 +44,8 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
         };
         match mode(rules, key) {
             Some(Mode::Permissive) => accept_plain(item),
-            Some(Mode::Strict) => refuse_plain(item),
-            None => {}
+            Some(Mode::Strict) if !plain_text::has_permissive_form(proxy) => refuse_plain(item),
+            Some(Mode::Strict) | None => {}
         }
         item.chains
             .iter_mut()
@@ -60,6 +61,24 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
             item.chains = inbound_chains(proxy, &name, &strict_ports(proxy, rules));
         }
     }
+}
+
+/// Makes the inbounds strict that have kept the permissive form. It follows all other edits.
+pub(crate) fn finish_inbounds(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
+    if !plain_text::has_permissive_form(proxy) {
+        return;
+    }
+    for item in set.listeners.values_mut() {
+        if matches!(&item.part, ProxyPart::Inbound(key, _) if is_strict(proxy, rules, key)) {
+            plain_text::make_strict(proxy, item);
+        }
+    }
+}
+
+fn is_strict(proxy: &ProxyView<'_>, rules: &TypedMatch, inbound: &InboundKey) -> bool {
+    proxy.inbound_tls().is_some_and(|of_mesh| {
+        mode(rules, inbound).map_or(of_mesh == TlsMode::Strict, |mode| mode == Mode::Strict)
+    })
 }
 
 fn conf(rules: &[InboundRule]) -> Conf {
@@ -78,16 +97,13 @@ fn mode(rules: &TypedMatch, inbound: &InboundKey) -> Option<Mode> {
 /// port that nobody declared.
 fn strict_ports(proxy: &ProxyView<'_>, rules: &TypedMatch) -> BTreeSet<u32> {
     let networking = &proxy.dataplane.networking;
-    let mesh = proxy.inbound_tls();
     let keys = networking.inbound.iter().map(|i| InboundKey {
         address: networking.inbound_address(i).to_owned(),
         port: i.port,
     });
-    let is_strict = |key: &InboundKey| {
-        mesh.is_some()
-            && mode(rules, key).map_or(mesh == Some(TlsMode::Strict), |mode| mode == Mode::Strict)
-    };
-    keys.filter(is_strict).map(|key| key.port).collect()
+    keys.filter(|key| is_strict(proxy, rules, key))
+        .map(|key| key.port)
+        .collect()
 }
 
 /// What clients and servers of the mesh have to agree on. Only policies for the whole mesh say it,

@@ -4,7 +4,7 @@
 use crate::{
     context::{GenerateError, Generated},
     memo::{ByPtr, Remembered, weight},
-    parts::{admin, inbound, limits, probes},
+    parts::{admin, inbound, isolation, limits, probes},
     policies::{self, POLICIES},
     view::{ProxyView, Refusal},
     wire::{resources::ResourceSet, tls::Membership},
@@ -70,6 +70,7 @@ fn content(proxy: &ProxyView<'_>) -> u64 {
         meta.ipv6_enabled,
         meta.app_probe_proxy,
         meta.sheds_load,
+        meta.transparent_proxy.as_ref().map(|it| &it.ip_family_mode),
     )
         .hash(&mut h);
     (&secrets.admin_server, &secrets.admin_ca).hash(&mut h);
@@ -161,6 +162,12 @@ fn make(
     generate(proxy, &mut set, transparent)?;
     policies::edit_own(proxy, &mut set, matched);
     limits::raise_own(proxy, &mut set);
+    isolation::edit_own(proxy, &mut set);
+    policies::tls::finish_inbounds(proxy, &mut set, matched.of(Kind::MeshTLS));
+    if transparent {
+        inbound::copy_to_second_addresses(proxy, &mut set)?;
+    }
+
     let uses_mesh_secrets = set.uses_mesh_secrets;
     let (clusters, listeners) = set
         .finish()?

@@ -4,6 +4,7 @@
 mod additions;
 mod bootstrap;
 mod cases;
+mod clients;
 mod common;
 mod connections;
 mod extensions;
@@ -13,6 +14,8 @@ mod gateways;
 mod golden;
 mod ingress_names;
 mod instances;
+mod interception;
+mod join_stages;
 mod limits;
 mod live;
 mod live_zones;
