@@ -1,5 +1,6 @@
 //! Streams that come, go and come back.
 
+mod addresses;
 mod authenticator;
 mod batches;
 mod budget;
@@ -12,6 +13,7 @@ mod grants;
 mod health_reports;
 mod identities;
 mod insight_writes;
+mod join_stages;
 mod last_error;
 mod liveness;
 mod moving;
@@ -198,6 +200,7 @@ impl Bench {
             report: None,
             peer: None,
             revision: None,
+            stage: None,
             handle: StreamHandle::default(),
             permit: None,
         }

@@ -1,8 +1,10 @@
 //! The requests that `ikada-dp` sends to the data plane server besides bootstrap and xDS. Kuma
 //! answers them with 404.
 
+use ikada_model::dataplane::JoinStage;
 use ikada_pki::tls::ServerCas;
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
 
 /// `GET` returns the CA of the server's certificate as PEM, without authentication. A joining proxy
 /// compares it with the hash in its token.
@@ -25,6 +27,15 @@ pub const PATH: &str = "/ikada/check-in";
 /// The request header of an xDS stream with the revision that the sidecar's configuration may have.
 /// A sidecar that sends it leaves an unfit node by itself.
 pub const REVISION_HEADER: &str = "ikada-revision";
+/// The request header of an xDS stream with the [`JoinStage`] of a sidecar that has one.
+pub const STAGE_HEADER: &str = "ikada-join-stage";
+/// A `GET` of [`CA_PATH`] is answered with this header if all nodes know the [`JoinStage`]s. A node
+/// of 0.6.0 would have a machine called with mTLS before it redirects anything.
+pub const STAGES_HEADER: &str = "ikada-join-stages";
+/// The longest time for which a node delays its answer to a [`StageReport`].
+pub const STAGE_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
+/// The most addresses in an [`AddressReport`]. They fit into the body that a node accepts.
+pub const MAX_REPORTED_ADDRESSES: usize = 64;
 /// The claim that makes a token renewable. Its value is the lifetime of each renewed token, in
 /// seconds.
 pub const RENEW_FOR: &str = "RenewFor";
@@ -39,6 +50,9 @@ pub struct Request {
     /// Asks who is connected under the name of this proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder_of: Option<ProxyName>,
+    /// Asks for the protocol of this port of the token's service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol_of: Option<u16>,
     /// Says that this proxy stops.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopping: Option<ProxyName>,
@@ -48,6 +62,50 @@ pub struct Request {
     /// Answers a new value of [`KEYS_HEADER`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<HeldKeys>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stage: Option<StageReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<AddressReport>,
+}
+
+/// Says at which addresses connections reach a sidecar, besides those that its Dataplane declares.
+/// It proves the one from which it is sent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AddressReport {
+    pub proxy: ProxyName,
+    pub addresses: Vec<IpAddr>,
+}
+
+/// Says how far a sidecar's machine has joined.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct StageReport {
+    pub proxy: ProxyName,
+    pub stage: JoinStage,
+    /// The node answers when these have acknowledged the stage, or after [`STAGE_WAIT`].
+    pub awaits: Option<AwaitedProxies>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum AwaitedProxies {
+    /// The sidecar that reports.
+    Own,
+    /// The connected proxies of its mesh and zone, on all nodes.
+    Peers,
+}
+
+/// The answer to a [`StageReport`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum StageOutcome {
+    /// It is stored, and the awaited proxies have it.
+    Acknowledged,
+    /// It is stored, but an awaited proxy has not acknowledged it in time.
+    Unacknowledged,
+    /// It is not stored, for this reason.
+    Failed(String),
 }
 
 /// What a proxy has of the cluster's keys, besides the token of its request.
@@ -113,6 +171,9 @@ pub struct Response {
     /// The address of the proxy that is connected under the name that was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder: Option<String>,
+    /// The protocol of the port that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<String>,
     /// It answers [`HeldKeys`], if the cluster's CA has changed and the node serves it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_cas: Option<ServerCas>,
@@ -122,6 +183,11 @@ pub struct Response {
     /// The token is signed by an old key, and this response has no renewal of it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_old_key: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stage: Option<StageOutcome>,
+    /// It answers an [`AddressReport`], and includes the addresses that the Dataplane declares.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unproven_addresses: Vec<IpAddr>,
 }
 
 /// Stands between the name of a proxy and the eight hexadecimal digits that tell its clones apart.

@@ -16,6 +16,7 @@ mod extensions;
 #[cfg(test)]
 mod fuzz_tests;
 mod grpc;
+mod listed;
 mod machine;
 mod options;
 mod resource;
@@ -31,9 +32,10 @@ pub use body::BodyStorage;
 pub use counts::CallCounts;
 pub use extensions::Extensions;
 pub use grpc::ResponseBody;
+pub use listed::ListedFeed;
 pub use options::Options;
 pub use resource::{Encoded, Interner, Resource, content_hash};
-pub use service::{Ads, PATH, PeerAddr, PeerRevision, service};
+pub use service::{Ads, PATH, PeerAddr, PeerRevision, PeerStage, service};
 pub use snapshot::{MissingEndpoints, Snapshot, SnapshotBuilder, Typed};
 pub use source::{
     CloseReason, Nack, Sent, Session, Source, StreamHandle, StreamOpen, StreamPermit,

@@ -32,6 +32,10 @@ pub struct PeerAddr(pub SocketAddr);
 #[derive(Debug, Clone, Copy)]
 pub struct PeerRevision(pub u64);
 
+/// Request extension with the stage that the client says it is in. Only the source interprets it.
+#[derive(Debug, Clone)]
+pub struct PeerStage(pub String);
+
 /// The service over a source: a tower service of `http::Request`s, for tonic's router or for
 /// routing by hand (path [`PATH`]`/…`). Cheap to clone. Needs a tokio runtime: one task per stream.
 #[derive(Debug)]
@@ -85,6 +89,7 @@ impl<S: Source> Ads<S> {
             credential: credential(&parts.headers),
             peer,
             revision: parts.extensions.get::<PeerRevision>().map(|r| r.0),
+            stage: parts.extensions.remove::<PeerStage>().map(|stage| stage.0),
             permit: parts.extensions.remove::<crate::StreamPermit>(),
         };
         self.0.options.counts(variant).started();
@@ -151,7 +156,11 @@ where
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/grpc"),
         );
-        for name in [ikada_first_use::HEADER, ikada_first_use::catalogue::HEADER] {
+        for name in [
+            ikada_first_use::HEADER,
+            ikada_first_use::catalogue::HEADER,
+            ikada_first_use::listed::HEADER,
+        ] {
             response
                 .headers_mut()
                 .insert(name, HeaderValue::from_static("1"));

@@ -1,6 +1,6 @@
 //! Where resources come from: what the owner of the service implements.
 
-use crate::{Extensions, snapshot::Snapshot};
+use crate::{Extensions, ListedFeed, snapshot::Snapshot};
 use async_trait::async_trait;
 use envoy_types::pb::envoy::config::core::v3::Node;
 use ikada_first_use::Report;
@@ -36,6 +36,8 @@ pub struct StreamOpen {
     pub peer: Option<SocketAddr>,
     /// See [`crate::PeerRevision`].
     pub revision: Option<u64>,
+    /// See [`crate::PeerStage`].
+    pub stage: Option<String>,
     /// Ends the stream from outside, e.g. when a newer stream of the same proxy took over. Keep a
     /// clone.
     pub handle: StreamHandle,
@@ -136,6 +138,19 @@ pub trait Session: Send + Sync + 'static {
     fn on_report(&self, report: Report) -> Option<oneshot::Receiver<()>> {
         let _ = report;
         None
+    }
+    /// The client subscribes to the listed addresses of its mesh. With `None` it is to have none.
+    /// Called once.
+    fn listed_addresses(&self) -> Option<ListedFeed> {
+        None
+    }
+    /// Whether the client must be sent no listed addresses now. A snapshot has to end that wait.
+    fn keeps_configuration(&self) -> bool {
+        false
+    }
+    /// The client has the listed addresses of this revision.
+    fn on_listed_ack(&self, revision: u64) {
+        let _ = revision;
     }
     /// A response was handed to the transport.
     fn on_sent(&self, sent: &Sent<'_>) {

@@ -5,6 +5,7 @@
 use crate::{
     extensions::Extensions,
     grpc::{Responses, Transport},
+    listed::{self, ListedSubscription},
     machine::{Machine, Outgoing, Request, Update, Variant, Verdict},
     options::Options,
     response::Response,
@@ -15,7 +16,7 @@ use crate::{
 use bytes::Bytes;
 use envoy_types::pb::envoy::config::core::v3 as envoy_core;
 use http_body::Body;
-use ikada_first_use::{REPORT_TYPE, Report};
+use ikada_first_use::{REPORT_TYPE, Report, listed::PAGES_TYPE};
 use ikada_request_budget::grpc::{Messages, is_transport_error};
 use std::{net::SocketAddr, pin::Pin, sync::Arc, task::Poll};
 use tokio::{
@@ -82,6 +83,7 @@ pub(crate) struct Incoming<B> {
     pub credential: Result<Option<String>, Status>,
     pub peer: Option<SocketAddr>,
     pub revision: Option<u64>,
+    pub stage: Option<String>,
     pub permit: Option<crate::StreamPermit>,
 }
 
@@ -153,6 +155,7 @@ where
             credential,
             peer,
             revision,
+            stage,
             permit,
         } = incoming;
         let checked = match &credential {
@@ -222,6 +225,7 @@ where
             delta: variant == Variant::Delta,
             peer,
             revision,
+            stage,
             handle: handle.clone(),
             permit,
         };
@@ -267,6 +271,7 @@ where
             machine,
             unread_since: None,
             question: None,
+            listed: None,
         };
         let (reason, status) = stream.serve(&mut self.requests, first, &self.handle).await;
         tracing::debug!(stream = self.id, %reason, "Stream ended.");
@@ -287,6 +292,7 @@ struct Stream<'a, S: Session> {
     /// was looked at last.
     unread_since: Option<Instant>,
     question: Option<Box<Question>>,
+    listed: Option<Box<ListedSubscription>>,
 }
 
 /// A report that is answered when the client has its current endpoints.
@@ -365,6 +371,7 @@ impl<S: Session> Stream<'_, S> {
                         self.machine.on_snapshot(s);
                     }
                 }
+                () = listed::notified(&mut self.listed) => {}
                 status = handle.ended() => return (CloseReason::Ended(status.message().to_owned()), Some(status)),
                 () = self.responses.changed(transport) => {}
                 () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {
@@ -393,7 +400,7 @@ impl<S: Session> Stream<'_, S> {
                 self.session.on_missing(&type_url, &names);
             }
             let Some(mut out) = out else {
-                if let Some(answer) = self.answer() {
+                if let Some(answer) = self.answer().or_else(|| self.next_listed()) {
                     self.responses.send(answer);
                     self.unread_since = Some(now);
                     continue;
@@ -444,6 +451,24 @@ impl<S: Session> Stream<'_, S> {
             removed: Vec::new(),
         };
         Response::new(Variant::Delta, out, &self.options.identifier)
+    }
+
+    fn next_listed(&mut self) -> Option<Response> {
+        let out = self.listed.as_mut()?.next(self.session)?;
+        self.options.counts(Variant::Delta).sent();
+        Response::new(Variant::Delta, out, &self.options.identifier)
+    }
+
+    fn on_listed_request(&mut self, request: &Request) -> Result<(), End> {
+        request
+            .check(self.options.max_names)
+            .map_err(|refusal| refused(refusal.to_string()))?;
+
+        match &mut self.listed {
+            Some(listed) => listed.on_request(request, self.session),
+            None => self.listed = Some(Box::new(ListedSubscription::new(request, self.session))),
+        }
+        Ok(())
     }
 
     fn on_message(&mut self, message: &Bytes) -> Result<(), End> {
@@ -498,6 +523,10 @@ impl<S: Session> Stream<'_, S> {
 
     fn on_request(&mut self, mut request: Request) -> Result<(), End> {
         self.options.counts(self.machine.variant()).received();
+        if self.machine.variant == Variant::Delta && &*request.type_url == PAGES_TYPE {
+            return self.on_listed_request(&request);
+        }
+
         let type_url = request.type_url.clone();
         if let Update::Difference { initial, .. } = &request.update
             && !self.machine.knows(&type_url)
@@ -685,6 +714,7 @@ mod tests {
             credential: Ok(None),
             peer: None,
             revision: None,
+            stage: None,
             permit: None,
         };
         let (responses, mut body) = pipe();
@@ -733,6 +763,7 @@ mod tests {
             credential: Ok(None),
             peer: None,
             revision: None,
+            stage: None,
             permit: None,
         };
         let task = run(Arc::new(Nowhere), Arc::default(), incoming, pipe().0);

@@ -1,8 +1,9 @@
 //! The paths of the data plane server for enrolled proxies: the CA, the node's state, the list of
-//! nodes, token renewal, new CAs of the servers, and the notice of a stop.
+//! nodes, token renewal, new CAs of the servers, the stage of a join, and the notice of a stop.
 
 use crate::{
     cluster::Agreement,
+    join_stages::StageReports,
     listen::{Peer, Reply, reply, text_reply},
     tls::Identity,
 };
@@ -24,6 +25,7 @@ pub fn probe(
     identity: &Identity,
     proxies: &Proxies,
     store: &dyn Replicator,
+    agreement: &Agreement,
     request: &Request<Incoming>,
 ) -> Reply {
     let is_poll = request.method() == Method::HEAD;
@@ -51,6 +53,13 @@ pub fn probe(
         response
             .headers_mut()
             .insert(check_in::RETURN_HEADER, pause.as_secs().into());
+    }
+
+    if !is_poll && agreement.all_know_join_stages() {
+        let value = http::HeaderValue::from_static("true");
+        response
+            .headers_mut()
+            .insert(check_in::STAGES_HEADER, value);
     }
 
     let cas = changed_cas(identity).map(|cas| cas.id());
@@ -102,7 +111,7 @@ fn ca(identity: &Identity) -> Reply {
     }
 }
 
-fn proxy_id(proxy: &check_in::ProxyName) -> Result<ProxyId, tonic::Status> {
+pub fn proxy_id(proxy: &check_in::ProxyName) -> Result<ProxyId, tonic::Status> {
     let kind = proxy
         .proxy_type
         .parse()
@@ -135,6 +144,25 @@ async fn announce_stop(
     Ok(reply(StatusCode::OK, "application/json", "{}"))
 }
 
+async fn report_addresses(
+    proxies: &Proxies,
+    report: &check_in::AddressReport,
+    token: Option<&str>,
+    peer: Option<std::net::SocketAddr>,
+) -> Result<Reply, tonic::Status> {
+    let id = proxy_id(&report.proxy)?;
+    let unproven = proxies
+        .report_addresses(&id, token, peer, &report.addresses)
+        .await?;
+
+    let response = check_in::Response {
+        unproven_addresses: unproven.into_iter().collect(),
+        ..Default::default()
+    };
+    let body = serde_json::json!(response).to_string();
+    Ok(reply(StatusCode::OK, "application/json", body))
+}
+
 async fn holder(
     proxies: &Proxies,
     agreement: &Agreement,
@@ -154,6 +182,7 @@ pub async fn answer(
     proxies: &Proxies,
     agreement: &Agreement,
     identity: &Identity,
+    stages: &StageReports,
     request: Request<Incoming>,
 ) -> Reply {
     let (parts, body) = request.into_parts();
@@ -194,6 +223,13 @@ pub async fn answer(
         return announced.unwrap_or_else(|status| rejection(&status));
     }
 
+    if let Ok(request) = &request
+        && let Some(report) = &request.addresses
+    {
+        let recorded = report_addresses(proxies, report, token, peer).await;
+        return recorded.unwrap_or_else(|status| rejection(&status));
+    }
+
     let holder = match request
         .as_ref()
         .ok()
@@ -207,9 +243,17 @@ pub async fn answer(
         Err(status) => return rejection(&status),
     };
 
+    let stage = match request.as_ref().ok().and_then(|it| it.stage.as_ref()) {
+        Some(report) => Some(stages.answer(report, token, peer).await),
+        None => None,
+    };
+
     let held = request.as_ref().ok().and_then(|it| it.keys.clone());
     let is_recorded = note_keys(proxies, held.as_ref(), token, peer).await;
     let has_old_key = held.is_some() && token.is_some_and(|token| proxies.has_old_key(token));
+
+    let port = request.as_ref().ok().and_then(|it| it.protocol_of);
+    let protocol = port.and_then(|port| proxies.protocol_for_token(token?, port));
 
     let renewed = match request {
         Ok(request) => {
@@ -258,6 +302,9 @@ pub async fn answer(
         has_old_key: has_old_key && token.is_none(),
         token,
         holder,
+        unproven_addresses: Vec::new(),
+        stage,
+        protocol,
     };
     reply(
         StatusCode::OK,

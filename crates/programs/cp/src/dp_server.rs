@@ -3,6 +3,7 @@
 use crate::{
     check_in,
     cluster::Agreement,
+    join_stages::StageReports,
     listen::{Peer, Reply, reply, text_reply},
     login::Logins,
     tls::Identity,
@@ -34,7 +35,7 @@ use ikada_request_budget::{
 };
 use ikada_shares::Holder;
 use ikada_world::Replicator;
-use ikada_xds::{PeerAddr, PeerRevision};
+use ikada_xds::{PeerAddr, PeerRevision, PeerStage};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 use tower::ServiceExt;
@@ -57,6 +58,7 @@ pub struct DpServer {
     zone: String,
     identity: Identity,
     logins: Logins,
+    stages: StageReports,
     load: Load,
     lookups: Arc<Semaphore>,
     ads: ikada_xds::Ads<ProxySource>,
@@ -76,10 +78,12 @@ impl DpServer {
         identity: Identity,
         agreement: Arc<Agreement>,
         logins: Logins,
+        stages: StageReports,
     ) -> Self {
         let hds = params.hds_enabled.then(|| health::service(proxies.clone()));
         DpServer {
             logins,
+            stages,
             store,
             proxies: proxies.clone(),
             agreement,
@@ -113,6 +117,10 @@ impl DpServer {
             if let Some(revision) = revision.and_then(|value| value.to_str().ok()?.parse().ok()) {
                 request.extensions_mut().insert(PeerRevision(revision));
             }
+            let stage = request.headers().get(ikada_enroll::check_in::STAGE_HEADER);
+            if let Some(stage) = stage.and_then(|value| Some(value.to_str().ok()?.to_owned())) {
+                request.extensions_mut().insert(PeerStage(stage));
+            }
             return match &self.hds {
                 Some(hds) if request.uri().path().starts_with(health::PATH) => {
                     self.health_discovery(hds.clone(), request).await
@@ -123,11 +131,23 @@ impl DpServer {
         match request.uri().path() {
             "/bootstrap" => {}
             ikada_enroll::check_in::CA_PATH => {
-                return check_in::probe(&self.identity, &self.proxies, &*self.store, &request);
+                return check_in::probe(
+                    &self.identity,
+                    &self.proxies,
+                    &*self.store,
+                    &self.agreement,
+                    &request,
+                );
             }
             ikada_enroll::check_in::PATH => {
-                return check_in::answer(&self.proxies, &self.agreement, &self.identity, request)
-                    .await;
+                return check_in::answer(
+                    &self.proxies,
+                    &self.agreement,
+                    &self.identity,
+                    &self.stages,
+                    request,
+                )
+                .await;
             }
             ikada_enroll::login::PATH => return self.logins.answer(request).await,
             _ => return text_reply(StatusCode::NOT_FOUND, "404 page not found\n"),

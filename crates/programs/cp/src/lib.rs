@@ -20,6 +20,7 @@ mod envoy_admin;
 mod events;
 mod first_steps;
 mod inspector;
+mod join_stages;
 pub mod listen;
 mod logging;
 mod login;

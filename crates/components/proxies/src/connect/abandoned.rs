@@ -4,11 +4,14 @@
 //! Such a proxy may be healthy, so it stays until connected replicas can take its calls, or until
 //! the cleanup age. An age is the sum of the intervals at which a fit leader saw it offline. No
 //! wall clock is read, and an outage of the cluster does not count.
+//!
+//! A sidecar with the scope `mesh` that has not left is first only taken out of its service. Its
+//! addresses stay listed for [`LISTED_ABSENCE`], so that nobody sends plain text when it returns.
 
 use super::replicas::{OnlineShare, ReplicaShares, is_online};
-use crate::{Proxies, ProxyId, subscriptions};
+use crate::{Proxies, ProxyId, health, subscriptions};
 use ikada_ca::rotation::absent;
-use ikada_model::{Json, Mode, ProxyKind, Resource};
+use ikada_model::{Json, Mode, ProxyKind, Resource, dataplane::JoinStage};
 use ikada_world::{Expect, Op, ProposeError, Put, World};
 use serde::Deserialize;
 use std::{
@@ -23,6 +26,9 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
 /// How often the age is written into the insight, from where the next leader continues.
 const SAVE_INTERVAL: Duration = Duration::from_secs(3600);
+/// A machine reboots in this time. If it is gone for good, calls to its address fail for as long,
+/// even if a machine outside the mesh has got that address.
+const LISTED_ABSENCE: Duration = Duration::from_secs(600);
 
 pub(crate) const SELF_REGISTERED: &str = "selfRegistered";
 pub(crate) const STOPPED: &str = "stopped";
@@ -132,16 +138,33 @@ fn deletable<'w>(world: &'w World, id: &ProxyId) -> Option<&'w Arc<Resource>> {
     proxy.filter(|r| r.kubernetes_uid().is_none())
 }
 
+fn require_same_insight(world: &World, id: &ProxyId) -> Op {
+    let insight = world.get(&id.insight());
+    Op::Require {
+        key: id.insight(),
+        expect: insight.map_or(Expect::Absent, |i| Expect::Version(i.version)),
+    }
+}
+
+/// Whether the addresses of a proxy stay listed for [`LISTED_ABSENCE`].
+pub(super) fn stays_listed(world: &World, id: &ProxyId) -> bool {
+    let stage = deletable(world, id).and_then(|proxy| JoinStage::reported(&proxy.labels));
+    stage.is_some_and(JoinStage::is_listed)
+}
+
+/// The operations that take a proxy out of its service, unless it has connected since this world.
+/// It is `None` if it is out already.
+pub(super) fn taking_out(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
+    let put = health::take_out(deletable(world, id)?)?;
+    Some(vec![require_same_insight(world, id), Op::Put(put)])
+}
+
 /// The operations that delete a proxy, unless it has connected since this world. They record that
 /// it may return, for a rotation of the cluster's keys.
 pub(super) fn deletion(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
     let proxy = deletable(world, id)?;
-    let insight = world.get(&id.insight());
     let mut ops = vec![
-        Op::Require {
-            key: id.insight(),
-            expect: insight.map_or(Expect::Absent, |i| Expect::Version(i.version)),
-        },
+        require_same_insight(world, id),
         Op::Delete {
             key: id.key(),
             expect: Expect::Version(proxy.version),
@@ -216,8 +239,14 @@ impl Proxies {
                 absence.replaced_for = Duration::ZERO;
             }
 
-            let reason = self.reason_to_delete(id, absence, timeout);
+            let mut reason = self.reason_to_delete(id, absence, timeout);
+            let is_spared = absence.age <= LISTED_ABSENCE.min(self.options.insights.cleanup_age)
+                && stays_listed(world, id);
             let ops = match reason {
+                Some(_) if is_spared => {
+                    reason = None;
+                    taking_out(world, id)
+                }
                 Some(_) => deletion(world, id),
                 None => absence.save_age().map(|op| vec![op]),
             };

@@ -4,7 +4,7 @@
 //! proxy is left to [the leader](super::abandoned).
 
 use super::{
-    abandoned::deletion,
+    abandoned::{deletion, stays_listed, taking_out},
     replicas::{OnlineShare, ReplicaShares},
 };
 use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, authentication::AuthError};
@@ -35,6 +35,8 @@ pub(crate) struct PendingDeregistration {
     may_have_stopped: bool,
     /// It has said that it stops, or its token was revoked.
     is_certain: AtomicBool,
+    /// It has left the mesh, or its token was revoked.
+    is_final: bool,
 }
 
 impl PendingDeregistration {
@@ -46,6 +48,7 @@ impl PendingDeregistration {
             source: None,
             may_have_stopped: false,
             is_certain: AtomicBool::new(true),
+            is_final: true,
         }
     }
 }
@@ -135,7 +138,9 @@ impl Proxies {
     pub(super) fn on_departure(self: Arc<Self>, proxy: &Proxy) {
         let id = proxy.id.clone();
         let is_stopping = proxy.state.lock().subscription.is_stopping;
-        let is_certain = is_stopping || self.is_revoked(proxy);
+        let leaves = proxy.state.lock().subscription.leaves;
+        let is_revoked = self.is_revoked(proxy);
+        let is_certain = is_stopping || is_revoked;
         self.connect.deregistrations.lock().remove(&id);
         if !is_certain {
             if self.was_released(proxy) {
@@ -161,6 +166,7 @@ impl Proxies {
             source: proxy.peer,
             may_have_stopped: has_closed && !announces_stops,
             is_certain: AtomicBool::new(is_certain),
+            is_final: leaves || is_revoked,
         };
         let delay = self.options.insights.deregistration_delay;
         self.deregister(pending, delay);
@@ -243,11 +249,20 @@ impl Proxies {
             return Ok(None);
         };
 
+        let has_insights = self.options.insights.subscription_limit > 0;
         match self.decide(&world, pending).await {
+            // The leader deletes it later.
+            Decision::Delete if has_insights && !pending.is_final && stays_listed(&world, id) => {
+                if let Some(ops) = taking_out(&world, id).filter(|_| self.is_pending(pending)) {
+                    self.store.propose_ops(ops).await?;
+                }
+                tracing::info!(proxy = %id, "an offline proxy is out of service, and stays listed");
+                return Ok(None);
+            }
             Decision::Delete => {}
             Decision::Wait => return Ok(Some(RETRY)),
             // Without insights, the leader cannot find the proxy.
-            Decision::Keep(_) if self.options.insights.subscription_limit == 0 => {
+            Decision::Keep(_) if !has_insights => {
                 let timeout = self.options.insights.idle_timeout.max(RETRY);
                 if self.count() == 0 {
                     return Ok(Some(timeout));

@@ -1,6 +1,7 @@
 //! Opens and closes the streams of proxies.
 
 pub(crate) mod abandoned;
+mod addresses;
 pub(crate) mod arrivals;
 mod departures;
 pub(crate) mod deregistration;
@@ -16,6 +17,7 @@ mod replicas;
 pub(crate) mod restore;
 mod revocation;
 pub(crate) mod session;
+mod stages;
 
 use super::{Proxy, ProxyId};
 use parking_lot::Mutex;

@@ -8,8 +8,8 @@ use crate::{
     certificates::Holder,
     configure::catalogues::Usage,
     connect::{
-        deregistration::PendingDeregistration, disconnect::deregistered, name_conflict,
-        session::ProxySession,
+        addresses::AddressEvidence, deregistration::PendingDeregistration,
+        disconnect::deregistered, name_conflict, session::ProxySession, stages::write_stage,
     },
     health,
     progress::{insight::Subscription, sync},
@@ -20,6 +20,7 @@ use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_envoy::{MISSING_EXTENSIONS_KEY, MissingExtensions, ProxyMetadata};
 use ikada_model::{
     Json, ProxyKind, Resource,
+    dataplane::JoinStage,
     decode::{self, DecodeError},
     now,
 };
@@ -154,8 +155,10 @@ impl Source for ProxySource {
             subscription.begin_after_open(insight);
         }
         if let Some((resource, text)) = sent.as_ref().zip(metadata.dataplane_resource.as_deref()) {
+            let source = peer.map(|peer| peer.ip());
+            let evidence = AddressEvidence::of_stream(source, &principal.grant, &metadata);
             self.0
-                .register(&id, resource, text, open.returns, &mut subscription)
+                .register(&id, resource, text, &open, evidence, &mut subscription)
                 .await
                 .inspect_err(refused)?;
             self.0.audit_registration(&id, credential, peer);
@@ -262,7 +265,8 @@ impl Proxies {
         world: &World,
         id: &ProxyId,
         sent: &Resource,
-        returns: bool,
+        open: &StreamOpen,
+        evidence: AddressEvidence<'_>,
     ) -> Result<Option<Put>, Status> {
         let invalid = |t: String| {
             Status::failed_precondition(format!(
@@ -305,7 +309,15 @@ impl Proxies {
         .await
         .map_err(|e| invalid(e.to_string()))?
         .put;
-        if returns && let Some(stored) = stored {
+        if id.kind == ProxyKind::Dataplane
+            && let Some(stage) = open.stage.as_deref().and_then(JoinStage::parse)
+        {
+            write_stage(stage, &mut put.labels);
+        }
+        evidence.record_registration(world, sent, &mut put.labels);
+        if open.returns
+            && let Some(stored) = stored
+        {
             health::keep_last_resort(stored, &mut put);
         }
         Ok(Some(put)
@@ -318,12 +330,13 @@ impl Proxies {
         id: &ProxyId,
         sent: &Resource,
         text: &str,
-        returns: bool,
+        open: &StreamOpen,
+        evidence: AddressEvidence<'_>,
         subscription: &mut Subscription,
     ) -> Result<(), Status> {
         for attempt in 0..CONFLICT_RETRIES {
             let world = self.store.world();
-            let Some(put) = self.registration(&world, id, sent, returns).await? else {
+            let Some(put) = self.registration(&world, id, sent, open, evidence).await? else {
                 return Ok(());
             };
             let is_first = world.get(&id.key()).is_none();
@@ -465,6 +478,7 @@ impl Proxies {
         }
         // A revocation since the authentication did not find the proxy in the table.
         self.enforce_grant(&proxy);
+        self.record_stream_address(&proxy);
         if let Some(old) = old {
             old.handle
                 .end(Status::aborted("another stream of this proxy took over"));

@@ -14,7 +14,7 @@ mod silence;
 mod specifier;
 mod stream;
 
-pub(super) use report::{is_last_resort, keep_last_resort, keep_states};
+pub(super) use report::{is_last_resort, keep_last_resort, keep_states, take_out};
 
 use crate::{CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, ProxyId, authentication::Grant};
 use async_trait::async_trait;

@@ -197,6 +197,11 @@ pub(super) fn has_lasting_stop(dataplane: &Resource) -> bool {
     dataplane.label(NOT_READY) == Some(FAILING) && dataplane.label(SUSPECTED).is_none()
 }
 
+/// The write after which a Dataplane is no endpoint, if it needs one.
+pub(crate) fn take_out(stored: &Resource) -> Option<Put> {
+    Report::of(InstanceHealth::Drained).put(stored)
+}
+
 /// Keeps a running proxy that reconnects a last resort until it reports.
 pub(crate) fn keep_last_resort(stored: &Resource, registration: &mut Put) {
     if is_last_resort(stored)

@@ -112,6 +112,8 @@ pub struct State {
     pub(crate) is_batched: bool,
     /// It has the catalogue, and gets the changes of services that it does not use in batches.
     pub(crate) has_pages: bool,
+    /// The revision of the listed addresses that it has acknowledged, if it subscribes to those.
+    pub(crate) listed_revision: Option<u64>,
     /// The first and the last revision that affect it and that it was not generated from yet.
     due: Option<(u64, u64)>,
     periods: VecDeque<Period>,
@@ -295,6 +297,11 @@ impl State {
             _ => Waiting::Ack,
         };
         Some((waiting, self.rejected.clone()))
+    }
+
+    /// What it waits for to have the listed addresses of a revision, if it subscribes to those.
+    pub(crate) fn lacks_addresses(&self, revision: u64) -> Option<(Waiting, Option<String>)> {
+        (self.listed_revision? < revision && !self.left).then_some((Waiting::Ack, None))
     }
 
     /// Whether the proxy has been in sync at some time.
@@ -533,6 +540,22 @@ impl Proxies {
             synced: proxies.iter().all(|p| p.synced),
             proxies,
         }
+    }
+    /// Waits until one proxy has acknowledged everything up to a revision, at most `wait`. Returns
+    /// whether it has.
+    pub async fn wait_confirmed(&self, id: &ProxyId, revision: u64, wait: Duration) -> bool {
+        let commits = &self.progress.commits;
+        let confirmed = async {
+            let mut backoff = Backoff::new(Duration::from_millis(1), LONGEST_PAUSE);
+            while commits.settled() < revision
+                || !self
+                    .connected(id)
+                    .is_some_and(|proxy| proxy.sync.lock().confirms(revision, commits))
+            {
+                backoff.wait().await;
+            }
+        };
+        tokio::time::timeout(wait, confirmed).await.is_ok()
     }
     /// Waits until all connected proxies have a revision, at most `wait`.
     pub async fn wait_synced(&self, revision: u64, wait: Duration) -> SyncReport {

@@ -73,6 +73,7 @@ pub(super) async fn connect(
         returns: false,
         report: None,
         revision: None,
+        stage: None,
         peer: None,
         handle: StreamHandle::default(),
         permit: None,

@@ -131,6 +131,7 @@ async fn the_insight_warns_while_a_policy_needs_a_newer_envoy() {
         returns: false,
         report: None,
         revision: None,
+        stage: None,
         peer: None,
         handle,
         permit: None,

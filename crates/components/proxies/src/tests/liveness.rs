@@ -2,7 +2,11 @@
 //! instances from a service.
 
 use super::*;
-use ikada_model::labels::{FAILING, NOT_READY};
+use ikada_model::{
+    Dataplane,
+    dataplane::JoinStage,
+    labels::{FAILING, NOT_READY},
+};
 use ikada_world::Fitness;
 use std::net::SocketAddr;
 use tokio::time::{advance, sleep};
@@ -26,6 +30,8 @@ struct Cluster {
     nodes: Vec<Arc<Proxies>>,
     services: Vec<&'static str>,
     version: &'static str,
+    /// What the next streams say.
+    stage: Option<JoinStage>,
     sessions: HashMap<usize, session::ProxySession>,
     stop: CancellationToken,
 }
@@ -37,6 +43,7 @@ impl Cluster {
             nodes: Vec::new(),
             services: services.split(' ').collect(),
             version,
+            stage: None,
             sessions: HashMap::new(),
             stop: CancellationToken::new(),
         };
@@ -93,6 +100,7 @@ impl Cluster {
 
         let open = StreamOpen {
             peer: Some(source),
+            stage: self.stage.map(|stage| stage.as_str().to_owned()),
             ..self.bench.opening(&name, &metadata, false)
         };
         let session = ProxySource(self.node(machine).clone()).open(open).await;
@@ -501,4 +509,63 @@ async fn a_proxy_of_the_backup_does_not_keep_its_name_from_a_later_one() {
     let session = cluster.bench.try_connect(node, "p0", &metadata, true).await;
 
     assert!(session.is_ok());
+}
+
+impl Cluster {
+    /// Two instances of a service, of which `p0` is a sidecar in this stage.
+    async fn with_stage(stage: JoinStage) -> Cluster {
+        let mut cluster = Cluster::new(1, IKADA, "a a").await;
+        cluster.stage = Some(stage);
+        cluster.connect(0, address(0)).await;
+        cluster
+    }
+
+    fn is_first_an_endpoint(&self) -> bool {
+        let proxy = self.bench.dataplane("p0").unwrap();
+        proxy.view::<Dataplane>().unwrap().networking.inbound[0].is_endpoint(&proxy.labels)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_joined_sidecar_that_stops_or_dies_is_no_endpoint_and_stays_listed_for_a_reboot() {
+    for has_stopped in [true, false] {
+        let cluster = Cluster::with_stage(JoinStage::Joined).await;
+        if has_stopped {
+            cluster.announce(0).await;
+        }
+        cluster.close(0..1).await;
+
+        assert_eq!(cluster.registered_after(DELAY + MOMENT).await, 2);
+        assert!(!cluster.is_first_an_endpoint());
+        assert_eq!(cluster.registered_after(9 * MINUTE).await, 2);
+        assert_eq!(cluster.registered_after(3 * MINUTE).await, 1);
+        cluster.stop.cancel();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sidecar_that_was_taken_out_is_an_endpoint_when_it_returns() {
+    let mut cluster = Cluster::with_stage(JoinStage::Joined).await;
+    cluster.announce(0).await;
+    cluster.close(0..1).await;
+    sleep(2 * MINUTE).await;
+
+    cluster.connect(0, address(0)).await;
+
+    assert_eq!(cluster.registered_after(OUTAGE).await, 2);
+    assert!(cluster.is_first_an_endpoint());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sidecar_that_has_left_is_deleted_after_the_delay() {
+    for (stage, leaves) in [(JoinStage::Unlisted, false), (JoinStage::Joined, true)] {
+        let cluster = Cluster::with_stage(stage).await;
+        let id = cluster.bench.id("p0");
+        let announced = cluster.node(0).announce_stop(&id, None, None, leaves);
+        announced.await.unwrap();
+        cluster.close(0..1).await;
+
+        assert_eq!(cluster.registered_after(DELAY + MOMENT).await, 1);
+        cluster.stop.cancel();
+    }
 }

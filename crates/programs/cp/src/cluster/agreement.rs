@@ -170,6 +170,7 @@ impl Agreement {
             client_url,
             store_quota: None,
             setup: instances::Setup::of(&own),
+            knows_join_stages: true,
         };
         Arc::new(Agreement {
             store,
@@ -236,6 +237,15 @@ impl Agreement {
     /// The URLs at which proxies or zones reach the members.
     pub fn client_urls(&self) -> Vec<String> {
         self.client_urls.load().iter().cloned().collect()
+    }
+
+    /// Whether no member runs 0.6.0.
+    pub fn all_know_join_stages(&self) -> bool {
+        let state = self.state.lock();
+        state.inputs.as_ref().is_some_and(|(members, ..)| {
+            let mut records = members.iter().filter_map(|member| member.record.as_ref());
+            records.all(|record| record.knows_join_stages)
+        })
     }
 
     /// Whether this is the id of the latest process of a member.
@@ -421,6 +431,7 @@ mod tests {
             client_url: None,
             store_quota: None,
             setup: instances::Setup::default(),
+            knows_join_stages: true,
         }
     }
 

@@ -258,6 +258,7 @@ mod tests {
             client_url: None,
             store_quota: None,
             setup: Default::default(),
+            knows_join_stages: true,
         };
         (1..)
             .zip(identities)

@@ -42,6 +42,9 @@ pub struct Record {
     /// A record stored by 0.5.0 has none.
     #[serde(default)]
     pub setup: Setup,
+    /// It is false in a record stored by 0.6.0.
+    #[serde(default)]
+    pub knows_join_stages: bool,
 }
 
 /// What `init --restore` needs of a node besides its shared settings.

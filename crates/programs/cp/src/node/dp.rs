@@ -6,6 +6,7 @@ use super::{NOT_YET, Node, Services, outside::shown};
 use crate::{
     cluster::Reporter,
     dp_server::DpServer,
+    join_stages::StageReports,
     listen::{self, ConnectionLimiter, text_reply},
     login::Logins,
     telemetry::DpRequest,
@@ -58,6 +59,7 @@ impl Node {
                 identity.clone(),
                 self.cloud_failures.clone(),
             ),
+            StageReports::new(services.proxies.clone(), services.envoys.rollouts()),
         ));
         let is_open = services.is_open.clone();
         let cluster = self.cluster.clone();
