@@ -6,7 +6,7 @@
 //! the node are sent, and `ikada-instance-health` whether the application is ready.
 //!
 //! Each folder's `mod.rs` says what it may touch. A folder imports only those after it: `start`,
-//! `join`, `run`, `plan`, `services`, `xds`, `control_plane`, `envoy`, `host`.
+//! `join`, `run`, `stages`, `plan`, `services`, `xds`, `control_plane`, `envoy`, `host`.
 //!
 //! The files of a first use log under `ikada_dp::first_use`, which the manual names.
 
@@ -20,6 +20,7 @@ mod join;
 mod plan;
 mod run;
 mod services;
+mod stages;
 mod start;
 mod xds;
 

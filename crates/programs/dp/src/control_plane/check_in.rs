@@ -1,18 +1,20 @@
 //! Asks the control plane for its nodes, for a renewed token when one is due, and for what a
-//! rotation of its keys has changed. Tells it when the proxy stops.
+//! rotation of its keys has changed. Tells it the stage of a join, and when the proxy stops.
 
 use super::{
     StreamForwarder, forwarder,
     token::{Lifetime, Token},
 };
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use http::{Request, StatusCode};
 use ikada_dp_common::{
     grpc::Body,
     logging::ThrottledWarning,
     net::{collect, within},
 };
-use ikada_enroll::check_in::{self, HeldKeys, ProxyName, Response};
+use ikada_enroll::check_in::{
+    self, AwaitedProxies, HeldKeys, ProxyName, Response, StageOutcome, StageReport,
+};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
@@ -48,8 +50,15 @@ pub async fn run(forwarder: Arc<StreamForwarder>, proxy: ProxyName) {
         } else {
             "update the list of nodes"
         };
-        if (renew_as.is_some() || forwarder.upstream.nodes.follows())
-            && let Err(e) = within(TIMEOUT, call(&forwarder, renew_as, None)).await
+        // The stage is repeated, because an operator's write of the Dataplane can change it.
+        let content = check_in::Request {
+            renew_as,
+            stage: stage_report(&forwarder, &proxy, None),
+            ..Default::default()
+        };
+        let has_content = content.renew_as.is_some() || content.stage.is_some();
+        if (has_content || forwarder.upstream.nodes.follows())
+            && let Err(e) = within(TIMEOUT, call(&forwarder, &content)).await
         {
             warning.log(format_args!("cannot {task}, trying again: {e:#}"));
         }
@@ -105,6 +114,36 @@ pub async fn announce_stop(forwarder: &StreamForwarder, proxy: ProxyName, leaves
     }
 }
 
+fn stage_report(
+    forwarder: &StreamForwarder,
+    proxy: &ProxyName,
+    awaits: Option<AwaitedProxies>,
+) -> Option<StageReport> {
+    forwarder.stage().map(|stage| StageReport {
+        proxy: proxy.clone(),
+        stage,
+        awaits,
+    })
+}
+
+/// Has the node store the current stage. Returns whether the awaited proxies have acknowledged it.
+pub async fn report_stage(
+    forwarder: &StreamForwarder,
+    proxy: &ProxyName,
+    awaited: AwaitedProxies,
+) -> anyhow::Result<bool> {
+    let content = check_in::Request {
+        stage: stage_report(forwarder, proxy, Some(awaited)),
+        ..Default::default()
+    };
+    match within(TIMEOUT, call(forwarder, &content)).await?.stage {
+        Some(StageOutcome::Acknowledged) => Ok(true),
+        Some(StageOutcome::Unacknowledged) => Ok(false),
+        Some(StageOutcome::Failed(reason)) => bail!(reason),
+        None => bail!("the node is too old to know the stages of a join"),
+    }
+}
+
 /// Answers the node's notice of new keys, if there is one. The node repeats it at each poll.
 async fn follow_keys(
     forwarder: &StreamForwarder,
@@ -123,7 +162,11 @@ async fn follow_keys(
         proxy: proxy.clone(),
         server_cas: upstream.nodes.cas.saved_id(),
     };
-    let response = call(forwarder, None, Some(held)).await?;
+    let content = check_in::Request {
+        keys: Some(held),
+        ..Default::default()
+    };
+    let response = call(forwarder, &content).await?;
     save(forwarder, warning);
     let has_new_token =
         response.token.is_some() && !forwarder.token().is_some_and(Token::is_unsaved);
@@ -150,16 +193,10 @@ async fn follow_keys(
 /// Checks in, and takes the list of nodes and the token of the response.
 async fn call(
     forwarder: &StreamForwarder,
-    renew_as: Option<String>,
-    keys: Option<HeldKeys>,
+    content: &check_in::Request,
 ) -> anyhow::Result<Response> {
-    let wants_token = renew_as.is_some();
-    let request = request(&check_in::Request {
-        renew_as,
-        keys,
-        ..Default::default()
-    })?;
-    let (head, body) = forwarder.open(request).await?.into_parts();
+    let wants_token = content.renew_as.is_some();
+    let (head, body) = forwarder.open(request(content)?).await?.into_parts();
     let body = collect(body, MAX_RESPONSE).await?.to_bytes();
     if head.status == StatusCode::NOT_FOUND && !wants_token {
         // Kuma reports no nodes.

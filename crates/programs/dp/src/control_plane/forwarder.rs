@@ -4,13 +4,14 @@
 use super::{Nodes, ReceivedRevision, token::Token, upstream::ControlPlaneLink};
 use anyhow::ensure;
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full};
 use ikada_dp_common::{
     grpc::{self, Body, Code, StreamError},
     logging::ThrottledWarning,
 };
-use ikada_enroll::check_in::REVISION_HEADER;
+use ikada_enroll::check_in::{REVISION_HEADER, STAGE_HEADER};
+use ikada_model::dataplane::JoinStage;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -25,10 +26,16 @@ pub fn body(bytes: Vec<u8>) -> Body {
     Full::from(bytes).map_err(|never| match never {}).boxed()
 }
 
+/// The stage that each new stream and each check-in tells the node.
+pub type CurrentStage = Arc<parking_lot::Mutex<JoinStage>>;
+
 pub struct StreamForwarder {
     pub(super) upstream: ControlPlaneLink,
+    stage: Option<CurrentStage>,
     /// Each open xDS stream holds a receiver.
     xds_streams: watch::Sender<()>,
+    /// Signals the first configuration on each connection.
+    served: watch::Sender<()>,
     /// Why the control plane has refused an xDS stream, if it has.
     refusal: watch::Sender<Option<String>>,
     /// The forwarder of the next Envoy, and the end of its head start.
@@ -73,11 +80,22 @@ impl StreamForwarder {
     ) -> anyhow::Result<StreamForwarder> {
         Ok(StreamForwarder {
             upstream: ControlPlaneLink::new(nodes, token, revision, ca_pem)?,
+            stage: None,
             xds_streams: watch::channel(()).0,
+            served: watch::channel(()).0,
             refusal: watch::Sender::default(),
             successor: None,
             warning: ThrottledWarning::default(),
         })
+    }
+
+    pub fn with_stage(self, stage: Option<CurrentStage>) -> StreamForwarder {
+        StreamForwarder { stage, ..self }
+    }
+
+    /// It is `None` unless the proxy is a sidecar with the scope `mesh`.
+    pub(super) fn stage(&self) -> Option<JoinStage> {
+        self.stage.as_ref().map(|stage| *stage.lock())
     }
 
     /// Makes this the forwarder of the previous Envoy of a hot restart. The control plane would
@@ -120,6 +138,10 @@ impl StreamForwarder {
             request
                 .headers_mut()
                 .insert(REVISION_HEADER, revision.into());
+            if let Some(stage) = self.stage() {
+                let value = HeaderValue::from_static(stage.as_str());
+                request.headers_mut().insert(STAGE_HEADER, value);
+            }
         }
         let response = connection.send(request, self.token()).await?;
 
@@ -130,6 +152,7 @@ impl StreamForwarder {
             note_refusal(response.headers(), refusal);
         }
 
+        let served = self.served.clone();
         let while_open = move |frame: hyper::body::Frame<Bytes>| {
             if let Some((trailers, refusal)) = frame.trailers_ref().zip(refusal.as_ref()) {
                 note_refusal(trailers, refusal);
@@ -139,6 +162,7 @@ impl StreamForwarder {
                 && !connection.has_served.swap(true, Ordering::Relaxed)
             {
                 connection.policies_received.notify_one();
+                served.send_replace(());
             }
             frame
         };
@@ -156,6 +180,15 @@ impl StreamForwarder {
                 grpc::trailers_only(Code::Unavailable, "see the log of ikada-dp")
             }
         }
+    }
+
+    pub(super) fn has_xds_stream(&self) -> bool {
+        self.xds_streams.receiver_count() > 0
+    }
+
+    /// It changes when a new xDS stream brings its first configuration.
+    pub(super) fn served_streams(&self) -> watch::Receiver<()> {
+        self.served.subscribe()
     }
 
     pub fn token(&self) -> Option<&Token> {

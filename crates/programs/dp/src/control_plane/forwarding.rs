@@ -1,7 +1,8 @@
 //! Puts this program between Envoy and the nodes.
 
 use super::{
-    ControlPlaneSettings, Nodes, ReceivedRevision, StreamForwarder, check_in, token::Token,
+    ControlPlaneSettings, CurrentStage, Nodes, ReceivedRevision, StreamForwarder, check_in,
+    token::Token,
 };
 use crate::envoy::bootstrap::EnvoyBootstrap;
 use ikada_dp_common::tasks::TaskSet;
@@ -13,6 +14,7 @@ pub struct ForwardingConfig<'a> {
     pub proxy: ProxyName,
     pub token: Option<Token>,
     pub revision: Arc<ReceivedRevision>,
+    pub stage: Option<CurrentStage>,
     /// The URL of the node that has sent the bootstrap configuration.
     pub dialled_node: &'a str,
     /// Envoy is to open its streams on this socket.
@@ -48,6 +50,7 @@ pub fn start(
             config.revision.clone(),
             &server.ca_pem,
         )
+        .map(|forwarder| forwarder.with_stage(config.stage.clone()))
     };
 
     let own = Arc::new(new_forwarder()?);

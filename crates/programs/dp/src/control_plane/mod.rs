@@ -4,10 +4,12 @@
 //! Envoy instead connects to a Unix socket, and the `forwarder` takes each stream to a node that
 //! works, with the current token. `upstream` chooses that node. `check_in` learns of new nodes and
 //! CAs, renews the token, and says when the proxy stops. `token` and `login` provide the token.
-//! `credentials` and `forwarding` start all this.
+//! `own_addresses` reports and proves the machine's addresses. `credentials` and `forwarding` start
+//! the others.
 //!
-//! It may connect to nodes and to the cloud's identity services, read the token and the CA, and
-//! keep what it learns in the state directory. It reads no xDS message.
+//! It may connect to nodes and to the cloud's identity services, read the token, the CA and the
+//! machine's addresses, and keep what it learns in the state and work directories. It reads no xDS
+//! message.
 
 pub mod call;
 pub mod check_in;
@@ -19,13 +21,14 @@ mod identity;
 mod incarnations;
 pub mod login;
 mod nodes;
+pub mod own_addresses;
 mod revision;
 mod server_cas;
 mod settings;
 pub mod token;
 mod upstream;
 
-pub use forwarder::{StreamForwarder, park};
+pub use forwarder::{CurrentStage, StreamForwarder, park};
 pub use identity::Identity;
 pub use incarnations::Incarnations;
 pub use nodes::{Nodes, addresses};

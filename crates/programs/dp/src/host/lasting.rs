@@ -54,6 +54,15 @@ pub fn save(path: &Path, content: &[u8], original: Option<&Path>) -> anyhow::Res
     Ok(())
 }
 
+/// Removes a file, so that a power loss does not bring it back.
+pub fn remove(path: &Path) -> anyhow::Result<()> {
+    let removed = match fs::remove_file(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
+        removed => removed.and_then(|()| path.parent().map_or(Ok(()), sync)),
+    };
+    removed.with_context(|| format!("cannot remove {}", path.display()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

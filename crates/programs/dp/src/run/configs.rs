@@ -7,6 +7,7 @@ use crate::{
         credentials::CredentialsConfig,
         forwarding::ForwardingConfig,
         login::Login,
+        own_addresses::AddressConfig,
         token::{Lifetime, Token},
     },
     envoy::EnvoyBinary,
@@ -23,9 +24,10 @@ use crate::{
         send::SendConfig,
         telemetry::TelemetryConfig,
     },
+    stages::StageState,
     xds::{
-        RelayDriver, denials::DenialConfig, first_use::FirstUseConfig, relay::RelayConfig,
-        relay_socket,
+        Interceptor, RelayDriver, denials::DenialConfig, first_use::FirstUseConfig,
+        relay::RelayConfig, relay_socket,
     },
 };
 use anyhow::Context;
@@ -56,6 +58,7 @@ pub fn dns<'a>(settings: &RunSettings, proxy: &'a Proxy, dir: &WorkDir) -> DnsCo
         documents: documents(settings, dir),
         redirect: proxy.redirect.as_ref().map(|config| &config.redirect),
         is_transparent: proxy.is_transparent(),
+        has_mesh_scope: proxy.has_mesh_scope(),
         upstream: settings.services.dns_upstream.clone(),
         logs_queries: settings.services.logs_dns_queries,
         is_resumed: settings.reload_step.is_some(),
@@ -73,6 +76,8 @@ pub struct PartConfigs<'a> {
     pub driver: Arc<RelayDriver>,
     pub epoch: u32,
     pub saved: Option<&'a SavedConfiguration>,
+    /// Only a sidecar with the scope `mesh` has it.
+    pub stages: Option<&'a StageState>,
 }
 
 impl<'a> PartConfigs<'a> {
@@ -95,6 +100,7 @@ impl<'a> PartConfigs<'a> {
         has_several_nodes
             || has_changing_token
             || self.settings.hot_restart
+            || self.stages.is_some()
             || self.plan.xds_mode().has_relay()
     }
 
@@ -141,10 +147,21 @@ impl<'a> PartConfigs<'a> {
             proxy: self.proxy_name(),
             token: self.token.cloned(),
             revision: Arc::new(revision),
+            stage: self.stages.map(StageState::stage),
             dialled_node: self.plan.bootstrap.node(),
             socket: relay_socket(self.dir, self.epoch),
             has_predecessor: self.epoch > 0,
         }
+    }
+
+    /// It is `None` unless this is a sidecar outside Kubernetes.
+    pub fn addresses(&self) -> Option<AddressConfig> {
+        (self.is_sidecar() && self.settings.pod.is_none()).then(|| AddressConfig {
+            proxy: self.proxy_name(),
+            main_address: self.address(),
+            redirected: self.proxy.redirected_addresses(),
+            work_dir: self.dir.path().to_owned(),
+        })
     }
 
     pub fn relay(&self) -> RelayConfig<'a> {
@@ -186,6 +203,7 @@ impl<'a> PartConfigs<'a> {
         &self,
         dns: &DnsState,
         authorizer: Option<Arc<Authorizer>>,
+        interceptor: Option<Arc<Interceptor>>,
     ) -> ReadinessConfig {
         let port = self.settings.plan.bootstrap.readiness_port;
         let listen = match (self.admin(), self.address()) {
@@ -200,6 +218,7 @@ impl<'a> PartConfigs<'a> {
             admin: self.admin(),
             records: dns.needed_records.clone(),
             authorizer,
+            interceptor,
         }
     }
 

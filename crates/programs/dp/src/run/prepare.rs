@@ -9,7 +9,9 @@ use super::{
     configs::{self, PartConfigs},
 };
 use crate::{
-    control_plane::{StreamForwarder, check_in, credentials, forwarding, token::Token},
+    control_plane::{
+        StreamForwarder, check_in, credentials, forwarding, own_addresses, token::Token,
+    },
     envoy::{EnvoyBinary, bootstrap::EnvoyBootstrap, library::Library},
     host::workdir::WorkDir,
     plan::{
@@ -21,15 +23,21 @@ use crate::{
         readiness::{self, Readiness},
         send, telemetry,
     },
+    stages::{StageDriver, StageState, Step},
     xds::{
-        PartContext, RelayDriver, denials, first_use,
+        PartContext, RelayDriver, denials, first_use, interceptor,
         relay::{self, TakeoverNotice},
     },
 };
 use ikada_dp_common::{admin::AdminAddress, tasks::TaskSet};
+use ikada_dp_firewall::config::Scope;
 use ikada_enroll::check_in::ProxyName;
 use ikada_relay::{FallbackSource, SavedConfiguration};
-use std::{path::Path, sync::Arc, time::Instant};
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tracing::{Instrument, debug_span};
 
 /// What one Envoy starts with, and the parts that run beside it.
@@ -47,6 +55,8 @@ pub struct Prepared {
     /// This and the notice are `None` if Envoy connects to the control plane itself.
     pub forwarder: Option<Arc<StreamForwarder>>,
     pub takeover_notice: Option<TakeoverNotice>,
+    /// Only a sidecar with the scope `mesh` has it. The `runner` starts it.
+    pub stages: Option<Arc<StageDriver>>,
     name: ProxyName,
 }
 
@@ -55,10 +65,25 @@ impl Prepared {
         self.bootstrap.admin()
     }
 
+    fn step(&self) -> Step {
+        let stages = self.stages.as_ref();
+        stages.map_or(Step::Joined, |stages| stages.state.step())
+    }
+
+    /// How long a stop has to drain. A machine that redirects nothing needs no drain.
+    pub fn drain_time(&self, settings: &RunSettings) -> Duration {
+        if self.step().is_idle() {
+            Duration::ZERO
+        } else {
+            settings.envoy.drain_time
+        }
+    }
+
     /// Tells the control plane that no other Envoy follows this one under its name.
     pub async fn announce_stop(&self, dir: &WorkDir) {
         if let Some(forwarder) = &self.forwarder {
-            let leaves = dir.path().join(check_in::LEAVING_FILE).exists();
+            let leaves =
+                self.step() == Step::Left || dir.path().join(check_in::LEAVING_FILE).exists();
             check_in::announce_stop(forwarder, self.name.clone(), leaves).await;
         }
     }
@@ -83,6 +108,7 @@ pub async fn prepare(
 
     // 1. Read who the proxy is.
     let (proxy, last_good) = read_proxy(&settings.plan, plan.as_ref()).await?;
+    check_capability(&proxy, settings.reload_step.is_some())?;
 
     // 2. Start what needs no control plane. A machine whose DNS is redirected must resolve other
     //    names during an outage.
@@ -100,6 +126,9 @@ pub async fn prepare(
     };
     let mut bootstrap = plan.bootstrap.envoy.clone();
     let token = Token::load(&settings.plan.token, dir)?;
+    let mesh_rules = proxy.redirect.as_ref().filter(|it| it.scope == Scope::Mesh);
+    let stages = mesh_rules.map(|_| StageState::load(settings.plan.state_dir()).map(Arc::new));
+    let stages = stages.transpose()?;
     let configs = PartConfigs {
         settings,
         proxy: &proxy,
@@ -110,6 +139,7 @@ pub async fn prepare(
         driver: context.driver.clone(),
         epoch,
         saved,
+        stages: stages.as_deref(),
     };
 
     // 4. Lead Envoy's xDS through the relay to the nodes, and prepare for their outage.
@@ -120,9 +150,13 @@ pub async fn prepare(
         let forwarders =
             forwarding::start(configs.forwarding(), &mut bootstrap, &mut context.tasks)?;
         forwarder = Some(forwarders.own.clone());
+        if let Some(config) = configs.addresses() {
+            own_addresses::start(config, forwarders.own.clone(), &mut context.tasks)?;
+        }
         takeover_notice = Some(relay::start(configs.relay(), forwarders, &mut context)?);
     }
     outage::start(configs.outage(), fallback, &mut context);
+    let interceptor = interceptor::start(proxy.redirect.as_ref(), &mut context)?;
 
     // 5. Hold connections until their service is loaded, and close those of denied clients. Both
     //    need the relay, and use the library in Envoy.
@@ -144,7 +178,7 @@ pub async fn prepare(
     if configs.is_sidecar() && ikada_rego::has_evaluator() {
         authorizer = opa::start(configs::documents(settings, dir), &mut context);
     }
-    let config = configs.readiness(&dns, authorizer);
+    let config = configs.readiness(&dns, authorizer, interceptor.clone());
     let readiness = readiness::start(config, &context.driver, &mut context.tasks)?;
     if let Some(config) = configs.probes()? {
         probes::start(config, &mut context.tasks).await?;
@@ -163,7 +197,25 @@ pub async fn prepare(
         }
     }
 
+    // 8. Prepare to move the machine's traffic into the mesh, and out of it.
+    let stages = match (&stages, mesh_rules, &forwarder, &interceptor) {
+        (Some(state), Some(rules), Some(forwarder), Some(interceptor)) => {
+            Some(Arc::new(StageDriver {
+                state: state.clone(),
+                proxy: configs.proxy_name(),
+                forwarder: forwarder.clone(),
+                interceptor: interceptor.clone(),
+                readiness: readiness.clone(),
+                admin: bootstrap.admin().cloned(),
+                redirect_ports: [rules.redirect.inbound.port, rules.redirect.outbound.port],
+                drain_time: settings.envoy.drain_time,
+            }))
+        }
+        _ => None,
+    };
+
     Ok(Prepared {
+        stages,
         name: configs.proxy_name(),
         plan,
         bootstrap,
@@ -194,6 +246,27 @@ async fn read_proxy(
     Ok((proxy, last_good))
 }
 
+/// With the scope `mesh`, Envoy needs `CAP_NET_RAW`. A process cannot gain it in a reload, which
+/// must not fail for that.
+fn check_capability(proxy: &Proxy, is_reload: bool) -> anyhow::Result<()> {
+    if !proxy.has_mesh_scope() || crate::host::privileges::can_bind_any_address() {
+        return Ok(());
+    }
+
+    anyhow::ensure!(
+        is_reload,
+        "with `scope: mesh`, ikada-dp needs the capability CAP_NET_RAW, so that the application \
+         sees its clients' addresses. Add it to AmbientCapabilities= and CapabilityBoundingSet= of \
+         the systemd unit, or start ikada-dp with `setpriv --reuid ikada-dp --regid ikada-dp \
+         --init-groups --inh-caps +net_raw --ambient-caps +net_raw`"
+    );
+    tracing::warn!(
+        "the application sees 127.0.0.6 instead of its clients' addresses until the sidecar \
+         restarts with the capability CAP_NET_RAW"
+    );
+    Ok(())
+}
+
 /// Warns if the firewall's rules are probably for another user.
 fn check_user(proxy: &Proxy) -> anyhow::Result<()> {
     if let Some(hint) = proxy.check_user()? {
@@ -206,7 +279,8 @@ fn check_user(proxy: &Proxy) -> anyhow::Result<()> {
 /// Pod, and those of a CNI plugin would not be recognized.
 fn watch_firewall(proxy: &Proxy, tasks: &mut TaskSet) {
     if proxy.is_transparent() && !proxy.is_injected {
-        tasks.spawn(ikada_dp_firewall::watch().instrument(debug_span!("firewall")));
+        let scope = proxy.redirect.as_ref().map_or(Scope::All, |it| it.scope);
+        tasks.spawn(ikada_dp_firewall::watch(scope).instrument(debug_span!("firewall")));
     }
 }
 

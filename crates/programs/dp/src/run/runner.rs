@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     envoy::{self, Envoy, HotRestart, Launch},
-    host::workdir::WorkDir,
+    host::{privileges, workdir::WorkDir},
     plan::{Plan, outage},
     services::readiness::{Readiness, ReadyState},
     xds,
@@ -75,6 +75,13 @@ pub async fn run(settings: RunSettings) -> anyhow::Result<()> {
     let signals = Signals::listen(settings.hot_restart)?;
     if settings.require_rules {
         ikada_dp_firewall::validator::require_rules().await?;
+    }
+    // A reload keeps the filter, and root could get around it.
+    if settings.reload_step.is_none()
+        && !nix::unistd::geteuid().is_root()
+        && privileges::can_bind_any_address()
+    {
+        privileges::give_up_raw_sockets().context("cannot give up raw sockets with seccomp")?;
     }
     let binary = envoy::find(&settings.envoy.binary)?;
     let handover = match (settings.hot_restart, &settings.work_dir) {
@@ -185,6 +192,9 @@ impl Runner<'_> {
             if driver.has_relay() {
                 while_serving.spawn(xds::sweep(driver.clone(), prepared.admin().cloned()));
             }
+            if let Some(stages) = prepared.stages.clone() {
+                stages.start(&self.dir, &mut while_serving);
+            }
             let end = match start_outcome {
                 StartOutcome::KeptWhileStopping => Ok(End::Stop { is_drained: false }),
                 _ => {
@@ -223,7 +233,7 @@ impl Runner<'_> {
                     let drain_time = if is_drained {
                         Duration::ZERO
                     } else {
-                        self.settings.envoy.drain_time
+                        prepared.drain_time(self.settings)
                     };
                     let stop = supervise::stop(
                         &mut envoy,
@@ -504,6 +514,8 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
                 );
             }
             ReadyState::Terminating => return,
+            // The interceptor logs the reason.
+            ReadyState::Firewall(_) => {}
             ReadyState::ListenersRejected if !told => {
                 told = true;
                 tracing::warn!(

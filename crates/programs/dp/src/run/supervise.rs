@@ -72,7 +72,7 @@ impl Supervision<'_> {
     /// Replaces this process by a hot restart if it can. Otherwise a `change` that cuts the proxy
     /// off gets the plan for a restart.
     async fn replace(&self, envoy: Pid, change: Option<Change>) -> anyhow::Result<Plan> {
-        let is_ready = self.prepared.readiness.state().await == ReadyState::Ready;
+        let is_ready = self.prepared.readiness.envoy_state().await == ReadyState::Ready;
         let is_outage = change.as_ref().is_some_and(Change::is_outage);
         if let Some(handover) = self
             .handover
@@ -125,14 +125,8 @@ impl Supervision<'_> {
         if self.handover.is_some() {
             let prepared = self.prepared;
             let admin = prepared.admin();
-            match drain::serve(
-                self.dir,
-                &prepared.readiness,
-                admin,
-                self.settings.envoy.drain_time,
-            )
-            .await
-            {
+            let drain_time = || prepared.drain_time(self.settings);
+            match drain::serve(self.dir, &prepared.readiness, admin, drain_time).await {
                 Ok(()) => return,
                 Err(e) => tracing::warn!("the proxy cannot drain before its application: {e:#}"),
             }
