@@ -20,9 +20,10 @@ use std::collections::BTreeSet;
 pub const CONFIG: &str = "/etc/ikada/redirect.yaml";
 /// The first line of a file that did not exist before `join`.
 const OWN_FILE: &str = "# `ikada-dp join` wrote this file, and `ikada-dp leave` removes it.\n";
-/// With this capability, Envoy connects to the application from its client's address.
-const CAPABILITY: &str =
-    "[Service]\nCapabilityBoundingSet=CAP_NET_RAW\nAmbientCapabilities=CAP_NET_RAW\n";
+/// With this capability, Envoy connects to the application from its client's address. The sidecar
+/// gives up the raw sockets that come with it by `seccomp`, which systemd allows only from 254 on.
+const CAPABILITY: &str = "[Service]\nCapabilityBoundingSet=CAP_NET_RAW\n\
+                          AmbientCapabilities=CAP_NET_RAW\nSystemCallFilter=seccomp\n";
 const FIREWALL: (&str, &str) = (
     "ikada-dp-firewall.service",
     include_str!("../../../../../deploy/systemd/ikada-dp-firewall.service"),
