@@ -8,12 +8,11 @@ use ikada_proxies::Proxies;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     sync::Mutex,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-/// The pause before each question to the nodes. A question reads the state of all proxies, so this
-/// limits the load however many machines join at once.
-const QUESTION_PAUSE: Duration = Duration::from_millis(50);
+/// The pause of one report between two questions to the nodes.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct StageReports {
     proxies: Arc<Proxies>,
@@ -65,13 +64,18 @@ impl StageReports {
     }
 
     async fn until_rolled_out(&self, revision: u64, mesh: &str) {
-        loop {
-            let _turn = self.turn.lock().await;
-            sleep(QUESTION_PAUSE).await;
-            let rollout = self.rollouts.rollout(revision, vec![mesh.to_owned()]).await;
-            if rollout.pending == 0 {
-                return;
-            }
+        while !self.is_rolled_out(revision, mesh).await {
+            sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// A question reads the state of all proxies. Questions take at most half of the time, however
+    /// many machines join at once.
+    async fn is_rolled_out(&self, revision: u64, mesh: &str) -> bool {
+        let _turn = self.turn.lock().await;
+        let began = Instant::now();
+        let rollout = self.rollouts.rollout(revision, vec![mesh.to_owned()]).await;
+        sleep(began.elapsed().min(POLL_INTERVAL)).await;
+        rollout.pending == 0
     }
 }

@@ -11,7 +11,10 @@
 use super::replicas::{OnlineShare, ReplicaShares, is_online};
 use crate::{Proxies, ProxyId, health, subscriptions};
 use ikada_ca::rotation::absent;
-use ikada_model::{Json, Mode, ProxyKind, Resource, dataplane::JoinStage};
+use ikada_model::{
+    Dataplane, Json, Mode, ProxyKind, Resource,
+    dataplane::{JoinStage, addresses::AddressRecord},
+};
 use ikada_world::{Expect, Op, ProposeError, Put, World};
 use serde::Deserialize;
 use std::{
@@ -154,9 +157,21 @@ pub(super) fn stays_listed(world: &World, id: &ProxyId) -> bool {
 
 /// The operations that take a proxy out of its service, unless it has connected since this world.
 /// It is `None` if it is out already.
+///
+/// Only the addresses that it declares stay listed. A floating one may move to a machine outside
+/// the mesh.
 pub(super) fn taking_out(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
-    let put = health::take_out(deletable(world, id)?)?;
-    Some(vec![require_same_insight(world, id), Op::Put(put)])
+    let stored = deletable(world, id)?;
+    let unready = health::take_out(stored);
+    let mut put = unready.unwrap_or_else(|| Put::replacing(stored, stored.spec.clone()));
+
+    let declared = stored.view::<Dataplane>()?.networking.declared_addresses();
+    let record = AddressRecord::read(&put.labels);
+    let kept = record.entries().filter(|(ip, _)| declared.contains(ip));
+    AddressRecord::of(kept).write(&mut put.labels);
+
+    let is_changed = stored.spec != put.spec || stored.labels != put.labels;
+    is_changed.then(|| vec![require_same_insight(world, id), Op::Put(put)])
 }
 
 /// The operations that delete a proxy, unless it has connected since this world. They record that

@@ -4,7 +4,7 @@
 use super::*;
 use ikada_model::{
     Dataplane,
-    dataplane::JoinStage,
+    dataplane::{JoinStage, addresses::AddressRecord},
     labels::{FAILING, NOT_READY},
 };
 use ikada_world::Fitness;
@@ -568,4 +568,25 @@ async fn a_sidecar_that_has_left_is_deleted_after_the_delay() {
         assert_eq!(cluster.registered_after(DELAY + MOMENT).await, 1);
         cluster.stop.cancel();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sidecar_that_is_taken_out_keeps_its_own_address_and_loses_a_floating_one() {
+    let cluster = Cluster::with_stage(JoinStage::Joined).await;
+    let id = cluster.bench.id("p0");
+    let own = (address(0).ip(), true);
+    let record = AddressRecord::of([own, (address(200).ip(), true)]);
+    let proved = cluster
+        .node(0)
+        .relabel(&id, |_, labels| record.write(labels));
+    proved.await.unwrap();
+
+    cluster.close(0..1).await;
+    sleep(DELAY + MOMENT).await;
+
+    let stored = cluster.bench.dataplane("p0").unwrap();
+    assert_eq!(
+        AddressRecord::read(&stored.labels),
+        AddressRecord::of([own])
+    );
 }

@@ -209,6 +209,7 @@ pub async fn prepare(
                 admin: bootstrap.admin().cloned(),
                 redirect_ports: [rules.redirect.inbound.port, rules.redirect.outbound.port],
                 drain_time: settings.envoy.drain_time,
+                work_dir: dir.path().to_owned(),
             }))
         }
         _ => None,

@@ -5,11 +5,12 @@
 
 use super::{StageState, Step, orders};
 use crate::{
-    control_plane::{StreamForwarder, check_in},
+    control_plane::{StreamForwarder, check_in, own_addresses},
     host::workdir::WorkDir,
     services::readiness::{Readiness, ReadyState},
     xds::Interceptor,
 };
+use futures::FutureExt;
 use ikada_dp_common::{
     admin::{self, AdminAddress},
     host,
@@ -18,11 +19,11 @@ use ikada_dp_common::{
 };
 use ikada_enroll::check_in::{AwaitedProxies, ProxyName, STAGE_WAIT};
 use ikada_net::backoff::Backoff;
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The wait after the clients have acknowledged a stage, for the connections that they had begun
-/// before. A lost SYN is sent again after a second, and Envoy then waits for a client's first bytes.
+/// before. A lost SYN is sent again after a second, and Envoy then waits for the first bytes.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// The time limit of each step of a leave, except the drain.
 const LEAVE_STEP_TIMEOUT: Duration = STAGE_WAIT.saturating_add(Duration::from_secs(5));
@@ -43,6 +44,7 @@ pub struct StageDriver {
     /// The ports to which the firewall redirects connections.
     pub redirect_ports: [u16; 2],
     pub drain_time: Duration,
+    pub work_dir: PathBuf,
 }
 
 fn backoff() -> Backoff {
@@ -92,10 +94,12 @@ impl StageDriver {
                 pending().await
             }
             Step::Intercepting => {
-                self.until_own_envoy_has_stage().await;
                 while self.readiness.state().await != ReadyState::Ready {
                     sleep(POLL_INTERVAL).await;
                 }
+                // Clients get only the proven addresses with the next stage.
+                let _ = timeout(STAGE_WAIT, self.until_addresses_are_tried()).await;
+                self.until_own_envoy_has_stage().await;
                 self.interceptor.start();
                 self.interceptor.in_force().await;
             }
@@ -118,7 +122,11 @@ impl StageDriver {
                                refused from the proxy's stop until its rules are removed";
                 self.attempt(self.interceptor.release(), warning).await;
             }
-            Step::Draining => self.drain().await,
+            Step::Draining => {
+                // It is only begun here, because the guard may be away.
+                self.interceptor.release().now_or_never();
+                self.drain().await;
+            }
         }
     }
 
@@ -144,6 +152,12 @@ impl StageDriver {
                 Err(e) => warning.log(format_args!("cannot report the stage, trying again: {e:#}")),
             }
             backoff.wait().await;
+        }
+    }
+
+    async fn until_addresses_are_tried(&self) {
+        while own_addresses::unproven(&self.work_dir).is_none() {
+            sleep(POLL_INTERVAL).await;
         }
     }
 

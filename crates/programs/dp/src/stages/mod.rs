@@ -14,5 +14,5 @@ mod step;
 
 pub use driver::StageDriver;
 pub use orders::ask;
-pub use state::{FILE, Progress, StageState, WAITING};
+pub use state::{FILE, LEFT, Progress, StageState, WAITING};
 pub use step::{Order, Step};

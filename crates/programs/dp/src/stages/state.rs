@@ -15,6 +15,8 @@ use tokio::sync::watch;
 pub const FILE: &str = "join-stage";
 /// A first `join` writes this into [`FILE`] before it starts the sidecar.
 pub const WAITING: &str = "waiting";
+/// The content of [`FILE`] when the machine has left.
+pub const LEFT: &str = "left";
 
 /// The answer to an [`Order`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
