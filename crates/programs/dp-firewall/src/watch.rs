@@ -1,14 +1,12 @@
 //! Notices that the rules are gone. Only root may read them, so one of them is tried: it leads a
 //! datagram from one socket of ours to another.
 
-use crate::{containers, precedence};
+use crate::{config::Scope, containers, precedence};
 use ikada_dp_common::{host::Family, net::within};
 use std::{net::Ipv4Addr, time::Duration};
 use tokio::net::UdpSocket;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-const ADVICE: &str =
-    "traffic bypasses the mesh and its mTLS until root runs `ikada-dp install transparent-proxy`";
 /// The directory of the unit `ikada-dp-firewall`.
 const GUARD_DIRECTORY: &str = "/run/ikada-firewall";
 
@@ -26,16 +24,28 @@ pub async fn are_in_force() -> anyhow::Result<bool> {
     })
 }
 
+/// The command with which root installs the rules again.
+fn repair(scope: Scope) -> &'static str {
+    match scope {
+        Scope::Mesh => "`systemctl restart ikada-dp-firewall`",
+        Scope::All => "`ikada-dp install transparent-proxy`",
+    }
+}
+
 /// What keeps traffic from the proxy or from its application although the rules are in force.
-fn obstacles() -> Vec<String> {
+fn obstacles(scope: Scope) -> Vec<String> {
     let preceding = std::fs::read_to_string(format!("{GUARD_DIRECTORY}/{}", precedence::REPORT))
         .ok()
         .filter(|report| !report.is_empty());
     let closed = containers::interfaces()
         .into_iter()
         .filter(|name| containers::is_of_an_engine(name) && containers::is_closed(name));
-    let advice =
-        "root must run `ikada-dp install transparent-proxy` again, or restart ikada-dp-firewall";
+    let advice = match scope {
+        Scope::Mesh => "root must restart ikada-dp-firewall",
+        Scope::All => {
+            "root must run `ikada-dp install transparent-proxy` again, or restart ikada-dp-firewall"
+        }
+    };
     closed
         .map(|bridge| {
             format!(
@@ -48,7 +58,11 @@ fn obstacles() -> Vec<String> {
 }
 
 /// Logs every change, until dropped.
-pub async fn watch() {
+pub async fn watch(scope: Scope) {
+    let advice = format!(
+        "traffic bypasses the mesh and its mTLS until root runs {}",
+        repair(scope)
+    );
     let mut before = None;
     let mut reported = Vec::<String>::new();
     loop {
@@ -58,10 +72,10 @@ pub async fn watch() {
         {
             Ok((None, false)) => tracing::warn!(
                 "the transparent proxy rules of ikada-dp are not installed: unless those of \
-                 kumactl are, {ADVICE}"
+                 kumactl are, {advice}"
             ),
             Ok((Some(true), false)) => {
-                tracing::error!("the transparent proxy rules are gone: {ADVICE}")
+                tracing::error!("the transparent proxy rules are gone: {advice}")
             }
             Ok((None | Some(false), true)) => {
                 tracing::info!("the transparent proxy rules are in force")
@@ -72,7 +86,7 @@ pub async fn watch() {
             }
         }
         let now = if before == Some(true) {
-            obstacles()
+            obstacles(scope)
         } else {
             Vec::new()
         };

@@ -1,0 +1,273 @@
+use super::{
+    protocol::{GuardAnswer, GuardRequest, MAX_MESSAGE_BYTES, MessageStream},
+    server::{self, MAX_CONNECTIONS, PendingRequest},
+    *,
+};
+use proptest::prelude::*;
+use std::{fs, path::PathBuf};
+use tempfile::TempDir;
+use tokio::{io::AsyncWriteExt, net::UnixStream, sync::mpsc, task::JoinHandle};
+
+fn address(number: u32) -> SocketAddr {
+    (std::net::Ipv4Addr::from(0x0a00_0000 + number), 5432).into()
+}
+
+fn list_of(numbers: impl IntoIterator<Item = u32>) -> Interception {
+    Interception {
+        inbound_ports: [80, 5432].into(),
+        loopback_ports: [8080].into(),
+        destinations: numbers.into_iter().map(address).collect(),
+        takes_outside: false,
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn the_guard_and_its_disk_follow_any_sequence_of_lists(
+        steps in prop::collection::vec(
+            (prop::collection::vec(0..12_u32, 0..12), 1..4_u16, any::<bool>(), any::<bool>()),
+            1..6,
+        )
+    ) {
+        let directory = TempDir::new().unwrap();
+        let mut store = InterceptionStore::at(directory.path().join("state"));
+        let mut guarded = Interception::default();
+
+        for (numbers, port, takes_outside, is_whole) in steps {
+            let next = Interception {
+                inbound_ports: [port].into(),
+                takes_outside,
+                ..list_of(numbers)
+            };
+            let before = guarded.clone();
+
+            let change = guarded.apply(next.update_from(Some(&before).filter(|_| !is_whole)));
+            store.save_change(&guarded, &change).unwrap();
+
+            prop_assert_eq!(&guarded, &next);
+            prop_assert!(change.added.iter().eq(&(&next.destinations - &before.destinations)));
+            prop_assert!(change.removed.iter().eq(&(&before.destinations - &next.destinations)));
+            prop_assert_eq!(store.load().unwrap(), Some(next));
+        }
+    }
+}
+
+#[test]
+fn a_change_appends_only_its_own_lines_and_the_file_stays_bounded() {
+    let directory = TempDir::new().unwrap();
+    let mut store = InterceptionStore::at(directory.path());
+    let file = directory.path().join("destinations");
+    let lines = || fs::read_to_string(&file).unwrap().lines().count();
+    let mut list = list_of(0..100);
+    store.save(&list).unwrap();
+    let mut move_to = |first: u32| {
+        let update = list_of(first..first + 100).update_from(Some(&list));
+        let change = list.apply(update);
+        store.save_change(&list, &change).unwrap();
+    };
+
+    move_to(1);
+    assert_eq!(lines(), 102);
+
+    (1..=50).for_each(|step| move_to(100 * step));
+    assert!(lines() <= 200 + 1024);
+    assert_eq!(store.load().unwrap(), Some(list_of(5000..5100)));
+}
+
+#[test]
+fn damage_to_every_file_keeps_the_ports_and_the_readable_destinations() {
+    let directory = TempDir::new().unwrap();
+    let mut store = InterceptionStore::at(directory.path());
+    store.save(&list_of(1..4)).unwrap();
+
+    for entry in fs::read_dir(directory.path()).unwrap() {
+        let damaged = b"\0\0\xff\n+10.0.0.2:5432\n\n+10.0.0.3:54";
+        fs::write(entry.unwrap().path(), damaged).unwrap();
+    }
+
+    assert_eq!(store.load().unwrap(), Some(list_of([2])));
+}
+
+#[test]
+fn only_ports_that_cannot_be_stored_are_an_error() {
+    let directory = TempDir::new().unwrap();
+    fs::create_dir(directory.path().join("destinations")).unwrap();
+    fs::write(directory.path().join("file"), "").unwrap();
+    let mut without_destinations = InterceptionStore::at(directory.path());
+    let mut without_directory = InterceptionStore::at(directory.path().join("file"));
+
+    without_destinations.save(&list_of([1])).unwrap();
+
+    assert_eq!(without_destinations.load().unwrap(), Some(list_of([])));
+    assert!(without_directory.save(&list_of([1])).is_err());
+    assert!(without_directory.load().is_err());
+}
+
+#[test]
+fn an_empty_list_differs_from_a_forgotten_one() {
+    let directory = TempDir::new().unwrap();
+    let state = directory.path().join("state");
+    let mut store = InterceptionStore::at(&state);
+    store.forget().unwrap();
+    assert!(!state.exists());
+
+    store.save(&Interception::default()).unwrap();
+    assert_eq!(store.load().unwrap(), Some(Interception::default()));
+
+    store.forget().unwrap();
+    assert_eq!(store.load().unwrap(), None);
+    assert_eq!(fs::read_dir(state).unwrap().count(), 0);
+}
+
+/// The guard's socket without a firewall behind it.
+struct TestGuard {
+    socket: PathBuf,
+    requests: mpsc::Receiver<PendingRequest>,
+    server: JoinHandle<()>,
+    _directory: TempDir,
+}
+
+impl TestGuard {
+    fn for_user(user: u32) -> TestGuard {
+        let directory = TempDir::new().unwrap();
+        let socket = directory.path().join("run/guard.sock");
+        let (sender, requests) = mpsc::channel(1);
+        let listener = server::listen(&socket).unwrap();
+        TestGuard {
+            socket,
+            requests,
+            server: tokio::spawn(server::serve(listener, vec![user], sender)),
+            _directory: directory,
+        }
+    }
+
+    fn start() -> TestGuard {
+        TestGuard::for_user(nix::unistd::geteuid().as_raw())
+    }
+
+    async fn connect(&self) -> Result<GuardClient, GuardError> {
+        GuardClient::connect(&self.socket).await
+    }
+
+    /// Has the client send a list, gives this answer, and returns the update that has arrived.
+    async fn take(
+        &mut self,
+        client: &mut GuardClient,
+        list: Interception,
+        answer: GuardAnswer,
+    ) -> InterceptionUpdate {
+        let succeeds = matches!(answer, GuardAnswer::Done);
+        let guard = async {
+            let pending = self.requests.recv().await.unwrap();
+            pending.answer.send(answer).unwrap();
+            pending.request
+        };
+
+        let (result, request) = tokio::join!(client.intercept(list), guard);
+        assert_eq!(result.is_ok(), succeeds);
+        match request {
+            GuardRequest::Intercept(update) => update,
+            GuardRequest::Release => panic!("the client has sent a release"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_sends_differences_and_after_a_failure_the_whole_list() {
+    let mut guard = TestGuard::start();
+    let client = &mut guard.connect().await.unwrap();
+
+    let first = guard.take(client, list_of(0..3), GuardAnswer::Done).await;
+    client.intercept(list_of(0..3)).await.unwrap();
+    let failure = GuardAnswer::Failed("no kernel".to_owned());
+    let second = guard.take(client, list_of(1..4), failure).await;
+    let third = guard.take(client, list_of(1..4), GuardAnswer::Done).await;
+
+    assert!(first.is_whole);
+    assert!(!second.is_whole);
+    assert_eq!(second.added, [address(3)].into());
+    assert_eq!(second.removed, [address(0)]);
+    assert!(third.is_whole);
+    assert_eq!(third.added.len(), 3);
+}
+
+#[tokio::test]
+async fn too_many_destinations_redirect_all_outgoing_connections() {
+    let mut guard = TestGuard::start();
+    let client = &mut guard.connect().await.unwrap();
+    let list = list_of((0..).take(MAX_DESTINATIONS + 1));
+
+    let update = guard.take(client, list, GuardAnswer::Done).await;
+
+    assert!(update.takes_outside);
+    assert!(update.added.is_empty());
+}
+
+#[tokio::test]
+async fn another_user_is_told_why_it_is_not_served() {
+    let guard = TestGuard::for_user(nix::unistd::geteuid().as_raw() + 1);
+
+    let error = guard.connect().await.err().unwrap();
+
+    assert!(error.to_string().contains("is not the kumaDPUser"));
+}
+
+#[tokio::test]
+async fn only_the_newest_sidecar_counts_until_it_has_gone() {
+    let mut guard = TestGuard::start();
+    let mut old = guard.connect().await.unwrap();
+    let mut new = guard.connect().await.unwrap();
+    guard.take(&mut old, list_of([1]), GuardAnswer::Done).await;
+    guard.take(&mut new, list_of([2]), GuardAnswer::Done).await;
+
+    let error = old.release().await.unwrap_err();
+    assert!(error.to_string().contains("a newer sidecar"));
+
+    drop(new);
+    assert!(matches!(old.closed().await, GuardError::Unreachable(_)));
+    assert!(guard.requests.try_recv().is_err());
+}
+
+#[tokio::test]
+async fn a_client_learns_that_the_guard_has_stopped() {
+    let guard = TestGuard::start();
+    let mut client = guard.connect().await.unwrap();
+
+    guard.server.abort();
+
+    assert!(matches!(client.closed().await, GuardError::Unreachable(_)));
+}
+
+#[tokio::test]
+async fn the_number_of_connections_is_limited() {
+    let guard = TestGuard::start();
+    let mut clients = Vec::new();
+    for _ in 0..MAX_CONNECTIONS {
+        clients.push(guard.connect().await.unwrap());
+    }
+
+    let error = guard.connect().await.err().unwrap();
+
+    assert!(error.to_string().contains("already serves 4 sidecars"));
+}
+
+#[tokio::test]
+async fn a_malformed_or_endless_request_is_rejected() {
+    let guard = TestGuard::start();
+    let endless = vec![b' '; usize::try_from(MAX_MESSAGE_BYTES).unwrap()];
+
+    for (request, expected) in [
+        (&b"{\"intercept\": 1}\n"[..], "invalid type"),
+        (&endless, "more than"),
+    ] {
+        let mut stream = UnixStream::connect(&guard.socket).await.unwrap();
+        stream.write_all(request).await.unwrap();
+        let mut stream = MessageStream::new(stream);
+
+        assert!(matches!(stream.receive().await, Ok(GuardAnswer::Done)));
+        let answer: GuardAnswer = stream.receive().await.unwrap();
+        assert!(format!("{answer:?}").contains(expected), "{answer:?}");
+    }
+}
