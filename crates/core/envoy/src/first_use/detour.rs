@@ -8,6 +8,7 @@
 use super::marks::Content;
 use crate::{
     context::{Generated, type_urls},
+    interception::{ListenerHead, socket_of},
     memo::{Remembered, weight},
     view::ProxyView,
     wire::{
@@ -22,10 +23,9 @@ use envoy_types::pb::{
     envoy::{
         config::{
             core::v3::{
-                Address, ApiVersion, BackoffStrategy, CidrRange, GrpcService, RetryPolicy, address,
-                grpc_service, socket_address::PortSpecifier,
+                ApiVersion, BackoffStrategy, CidrRange, GrpcService, RetryPolicy, grpc_service,
             },
-            listener::v3::{AdditionalAddress, Filter, FilterChain, FilterChainMatch, Listener},
+            listener::v3::{Filter, FilterChain, FilterChainMatch, Listener},
             ratelimit::v3::RateLimitServiceConfig,
         },
         extensions::{
@@ -33,7 +33,7 @@ use envoy_types::pb::{
             filters::network::{ratelimit::v3::RateLimit, tcp_proxy::v3::TcpProxy},
         },
     },
-    google::protobuf::{BoolValue, Duration},
+    google::protobuf::Duration,
 };
 use ikada_first_use::{DESTINATION, HOLD_CLUSTER, HOLD_TIMEOUT, NAME, RETURN_CLUSTER};
 use ikada_policy::budget;
@@ -86,30 +86,6 @@ impl Range {
     fn covers(self, other: Range) -> bool {
         self.length <= other.length && self.contains(other.first)
     }
-}
-
-/// The fields of a Listener that say which connections it gets.
-#[derive(Clone, PartialEq, Message)]
-struct Addresses {
-    #[prost(message, optional, tag = "2")]
-    address: Option<Address>,
-    #[prost(message, optional, tag = "26")]
-    bind_to_port: Option<BoolValue>,
-    #[prost(message, repeated, tag = "33")]
-    additional_addresses: Vec<AdditionalAddress>,
-}
-
-fn socket_of(address: &Address) -> Option<SocketAddr> {
-    let Some(address::Address::SocketAddress(socket)) = &address.address else {
-        return None;
-    };
-    let Some(PortSpecifier::PortValue(port)) = socket.port_specifier else {
-        return None;
-    };
-    Some(SocketAddr::new(
-        socket.address.parse().ok()?,
-        port.try_into().ok()?,
-    ))
 }
 
 /// The connections that are held when they have no listener.
@@ -243,21 +219,9 @@ impl Detour {
             .iter_mut()
             .filter(|resource| resource.type_url == type_urls::LISTENER)
         {
-            let Addresses {
-                address,
-                additional_addresses,
-                ..
-            } = Addresses::decode(&*resource.bytes).unwrap_or_default();
-            let all = address.into_iter().chain(
-                additional_addresses
-                    .into_iter()
-                    .filter_map(|more| more.address),
-            );
-            detour.wildcard_ports.extend(
-                all.filter_map(|a| socket_of(&a))
-                    .filter(|a| a.ip().is_unspecified())
-                    .map(|a| a.port()),
-            );
+            let head = ListenerHead::decode(&*resource.bytes).unwrap_or_default();
+            let wildcards = head.sockets().filter(|a| a.ip().is_unspecified());
+            detour.wildcard_ports.extend(wildcards.map(|a| a.port()));
             if passthrough.iter().any(|name| **name == *resource.name)
                 && let Some(filter_chains) =
                     detour.chains(resource, &proxy.world.settings().virtual_ip_pools)
@@ -350,7 +314,7 @@ impl Detour {
 
     /// The address of a listener, if every connection to it is held while Envoy lacks the listener.
     pub(super) fn held_address(&self, listener: &Generated) -> Option<SocketAddr> {
-        let found = Addresses::decode(&*listener.bytes).ok()?;
+        let found = ListenerHead::decode(&*listener.bytes).ok()?;
         let address = socket_of(found.address.as_ref()?)?;
         let is_virtual = !found.bind_to_port?.value && found.additional_addresses.is_empty();
         (is_virtual && self.holds(address)).then_some(address)

@@ -18,6 +18,7 @@ pub use method_routes::is_copy_for_methods;
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
+    interception::UnpatchedPassthrough,
     memo::{ByPtr, Remembered, weight},
     parts::outbound::Outbound,
     policies::conf,
@@ -101,6 +102,8 @@ pub(crate) fn patch(
     let of_outbounds = set.shared();
     let mut resources = set.finish()?;
     let origins = Origins::of(proxy, outbounds, &of_outbounds, &resources)?;
+    let passthrough = UnpatchedPassthrough::of(proxy, &resources);
+
     if let Some(rule) = rules
         .single
         .as_ref()
@@ -123,12 +126,16 @@ pub(crate) fn patch(
             )
         })?;
     }
-    match template {
-        Some(template) => budget::for_kind(Kind::ProxyTemplate, || {
+    if let Some(template) = template {
+        resources = budget::for_kind(Kind::ProxyTemplate, || {
             template.apply(proxy, &origins, resources)
-        }),
-        None => Ok(resources),
+        })?;
     }
+
+    if let Some(passthrough) = passthrough {
+        passthrough.compare(&mut resources);
+    }
+    Ok(resources)
 }
 
 /// Applies the modifications of these policies, and caches what becomes of each resource.
