@@ -5,6 +5,9 @@
 //! revision is confirmed. A newer change confirms the earlier ones too. If the disk or the old
 //! Envoy is too slow, the ACK becomes a NACK that says so. So it does during a [`StreamFault`].
 //!
+//! With the scope `mesh`, a new inbound or a restriction of the outside has no effect until the
+//! firewall redirects those connections. So the ACK also waits for the kernel.
+//!
 //! Only the own Envoy's stream confirms. What a node sends the predecessor reaches neither the disk
 //! nor the own Envoy.
 
@@ -22,10 +25,13 @@ pub const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(20);
 /// waits only this long for the own Envoy's to replace it.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// It counts from when Envoy has the listeners, and outlasts a restart of `ikada-dp firewall`.
+const FIREWALL_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A fault that has not recurred for this long is over.
 const STREAM_FAULT_LIFETIME: Duration = REPORT_INTERVAL.saturating_mul(2);
 
-/// How far the permissions are on their way to the disk, or to the old Envoy.
+/// How far the permissions are on their way to the disk, the old Envoy or the firewall.
 #[derive(Clone, Copy, PartialEq)]
 enum DeliveryState {
     Awaited { deadline: Duration },
@@ -60,17 +66,24 @@ struct UnconfirmedRevision {
     save: Option<SaveNumber>,
     to_disk: DeliveryState,
     to_old_envoy: DeliveryState,
+    to_firewall: DeliveryState,
 }
 
 impl UnconfirmedRevision {
     fn next_deadline(&self) -> Option<Duration> {
-        let deliveries = [self.to_disk, self.to_old_envoy];
+        let deliveries = [self.to_disk, self.to_old_envoy, self.to_firewall];
         deliveries.into_iter().filter_map(|it| it.deadline()).min()
     }
 
     /// Says what lacks the permissions, if anything does.
     fn error(&self) -> Option<String> {
-        if self.to_old_envoy == DeliveryState::TimedOut {
+        if self.to_firewall == DeliveryState::TimedOut {
+            Some(format!(
+                "Envoy has the listeners, but the firewall has not taken them within \
+                 {FIREWALL_TIMEOUT:?}, so connections may bypass them; see the logs of the proxy \
+                 and of ikada-dp-firewall"
+            ))
+        } else if self.to_old_envoy == DeliveryState::TimedOut {
             Some(format!(
                 "the previous Envoy has not taken the permissions within {PREDECESSOR_TIMEOUT:?}; \
                  restart the proxy to end its connections"
@@ -94,6 +107,8 @@ pub struct Confirmer {
     predecessor_deadline: Option<Duration>,
     /// The last one, and when it occurred.
     stream_fault: Option<(StreamFault, Duration)>,
+    /// The node has got a NACK, because the firewall lacked something.
+    has_blamed_firewall: bool,
 }
 
 pub fn give_permissions(own: &EnvoySession, old: &mut EnvoySession, effects: &mut Effects) {
@@ -141,10 +156,13 @@ impl Confirmer {
             to_old_envoy: DeliveryState::Awaited {
                 deadline: now + PREDECESSOR_TIMEOUT,
             },
+            to_firewall: DeliveryState::Awaited {
+                deadline: now + FIREWALL_TIMEOUT,
+            },
         });
     }
 
-    /// Lets the ACKs pass if both deliveries have ended, and returns true then.
+    /// Lets the ACKs pass if all deliveries have ended, and returns true then.
     pub fn confirm(
         &mut self,
         own: &mut EnvoySession,
@@ -152,6 +170,12 @@ impl Confirmer {
         saves: &SaveSchedule,
         effects: &mut Effects,
     ) -> bool {
+        let has_rules = own.state.has_firewall_rules();
+        // A node sends rejected listeners again only on a new stream.
+        if has_rules && std::mem::take(&mut self.has_blamed_firewall) {
+            own.reopen_node_stream(effects);
+        }
+
         let Some(unconfirmed) = &mut self.unconfirmed else {
             return false;
         };
@@ -160,6 +184,12 @@ impl Confirmer {
         unconfirmed.to_disk.update(now, || is_saved);
         let has_followed = || old.is_none_or(|old| old.stage.has_followed());
         unconfirmed.to_old_envoy.update(now, has_followed);
+        if let DeliveryState::Awaited { deadline } = &mut unconfirmed.to_firewall
+            && !own.stage.has_applied_all()
+        {
+            *deadline = now + FIREWALL_TIMEOUT;
+        }
+        unconfirmed.to_firewall.update(now, || has_rules);
 
         if unconfirmed.next_deadline().is_some() {
             return false;
@@ -172,6 +202,7 @@ impl Confirmer {
         }
 
         if let Some(ended) = self.unconfirmed.take() {
+            self.has_blamed_firewall |= ended.to_firewall == DeliveryState::TimedOut;
             own.confirm_permissions(ended.revision, error.as_deref(), effects);
         }
         true

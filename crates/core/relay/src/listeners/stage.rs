@@ -27,7 +27,7 @@ use crate::wire::{
     WARMING_VERSION,
 };
 use bytes::Bytes;
-use ikada_envoy::OPA_CLUSTER;
+use ikada_envoy::{OPA_CLUSTER, interception::ListenerInterception};
 use ikada_listeners::{DrainReason, FILTER_CONFIG, Ids, Layout, RetiredChain, Support};
 use prost::Message;
 use std::{
@@ -215,6 +215,13 @@ impl ListenerStage {
     pub fn is_idle(&self) -> bool {
         let stream = &self.stream;
         stream.queue.is_empty() && stream.unanswered.is_none() && stream.pending.is_empty()
+    }
+
+    /// The same, although the answers may still wait for their confirmation.
+    pub(crate) fn has_applied_all(&self) -> bool {
+        let stream = &self.stream;
+        let has_routes = stream.pending.iter().all(|it| it.names.is_empty());
+        stream.is_answered() && stream.queue.is_empty() && has_routes
     }
 
     pub(crate) fn on_envoy_closed(&mut self) {
@@ -484,7 +491,12 @@ impl ListenerStage {
         {
             let source = resource.unwrap_or_default().value;
             let (mut layout, reason) = self.layout(&name, &version, source);
-            if layout.is_inbound() && self.needs_confirmation(&name, &layout) {
+            let needs_confirmation = if layout.is_inbound() {
+                self.needs_confirmation(&name, &layout)
+            } else {
+                self.begins_to_take_outside(&name, &layout)
+            };
+            if needs_confirmation {
                 unconfirmed.push(name.clone());
             }
             layout.end_keep_alive(|_| may_end.next().is_some());
@@ -520,9 +532,19 @@ impl ListenerStage {
         })
     }
 
-    /// Makes the answer to the last update wait for the confirmation of these `inbounds`.
-    fn await_confirmation(&mut self, inbounds: Vec<String>) {
-        if inbounds.is_empty() {
+    /// Whether a passthrough listener that Envoy is about to be sent no longer leaves the outside
+    /// alone, and that is not confirmed. It counts as a change of permissions.
+    fn begins_to_take_outside(&self, name: &str, layout: &Layout) -> bool {
+        let leaves_alone = |it: &Layout| ListenerInterception::of(it.source()).leaves_outside_alone;
+        self.entries.get(name).is_some_and(|entry| {
+            let left_alone = entry.newest().is_some_and(leaves_alone);
+            entry.unconfirmed.is_some() || (left_alone && !leaves_alone(layout))
+        })
+    }
+
+    /// Makes the answer to the last update wait for the confirmation of these listeners.
+    fn await_confirmation(&mut self, names: Vec<String>) {
+        if names.is_empty() {
             return;
         }
         self.note_other_permissions();
@@ -531,7 +553,7 @@ impl ListenerStage {
         if let Some(unanswered) = &mut self.stream.unanswered {
             unanswered.revision = revision;
         }
-        for name in inbounds {
+        for name in names {
             self.entries.entry(name).or_default().unconfirmed = revision;
         }
     }

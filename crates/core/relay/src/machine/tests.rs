@@ -323,3 +323,169 @@ fn a_denial_waits_for_the_lingering_envoy_until_that_exits_or_is_too_late() {
     proxy.pass(PREDECESSOR_TIMEOUT);
     assert!(proxy.take_nack().contains("the previous Envoy"));
 }
+
+/// An outbound passthrough listener. Its version says whether it leaves the outside alone.
+fn passthrough(version: &str) -> Resource {
+    let metadata = json!({"filterMetadata": {"io.ikada.outside": {"value": version}}});
+    listener_resource("passthrough", version, json!({"metadata": metadata}))
+}
+
+/// A listener that does not bind.
+fn redirected(direction: &str, ip: &str, port: u16) -> Resource {
+    let listener = json!({
+        "address": {"socketAddress": {"address": ip, "portValue": port}},
+        "trafficDirection": direction,
+        "bindToPort": false,
+    });
+    listener_resource(&format!("{ip}:{port}"), "1", listener)
+}
+
+fn listener_resource(name: &str, version: &str, mut listener: serde_json::Value) -> Resource {
+    listener["name"] = name.into();
+    listener["filterChains"] = json!([{"filters": [{"name": "tcp"}]}]);
+    let value = ikada_envoy::json::from_value(LISTENER, &listener).unwrap();
+    Resource {
+        name: name.to_owned(),
+        version: version.to_owned(),
+        resource: Some(Any {
+            type_url: LISTENER.to_owned(),
+            value: value.into(),
+        }),
+    }
+}
+
+impl TestProxy {
+    /// Its firewall has the first list, which leaves the outside alone.
+    fn with_firewall() -> TestProxy {
+        let mut proxy = TestProxy::start(0, None);
+        proxy.send_listeners(vec![passthrough("leftAlone")]);
+        proxy.on_own(SessionEvent::Firewall(FirewallEvent::Started));
+        let list = proxy.firewall_list();
+        assert!(!list.rules.takes_outside);
+        proxy.deliver(list);
+        proxy.take_answers();
+        proxy
+    }
+
+    fn send_listeners(&mut self, resources: Vec<Resource>) {
+        self.on_own(SessionEvent::NodeResponse(Response {
+            type_url: LISTENER.to_owned(),
+            nonce: "listeners".to_owned(),
+            resources,
+            ..Response::default()
+        }));
+    }
+
+    #[track_caller]
+    fn firewall_list(&self) -> FirewallList {
+        self.relay.own().firewall_list().unwrap()
+    }
+
+    fn deliver(&mut self, list: FirewallList) {
+        self.on_own(SessionEvent::Firewall(FirewallEvent::Delivered {
+            revision: list.revision,
+            rules: list.rules,
+        }));
+    }
+
+    #[track_caller]
+    fn take_ack(&mut self) {
+        let [(_, error)] = self.take_answers().try_into().unwrap();
+        assert_eq!(error, None);
+    }
+}
+
+#[test]
+fn the_outside_is_taken_unless_the_node_says_otherwise() {
+    let mut proxy = TestProxy::start(0, None);
+    assert_eq!(proxy.relay.own().firewall_list(), None);
+
+    proxy.on_own(SessionEvent::Firewall(FirewallEvent::Started));
+
+    assert!(proxy.firewall_list().rules.takes_outside);
+}
+
+#[test]
+fn a_restriction_of_the_outside_is_acked_when_the_kernel_has_it() {
+    let mut proxy = TestProxy::with_firewall();
+
+    proxy.send_listeners(vec![passthrough("restricted")]);
+    let list = proxy.firewall_list();
+    assert!(list.rules.takes_outside);
+    assert_eq!(proxy.take_answers(), []);
+
+    proxy.deliver(list);
+    proxy.take_ack();
+}
+
+#[test]
+fn a_new_inbound_is_acked_when_the_kernel_has_its_port() {
+    let mut proxy = TestProxy::with_firewall();
+
+    proxy.send_listeners(vec![
+        redirected("INBOUND", "10.0.0.1", 5432),
+        redirected("OUTBOUND", "192.0.2.1", 443),
+    ]);
+    let list = proxy.firewall_list();
+    assert_eq!(list.rules.inbound_ports, [5432].into());
+    assert_eq!(list.destinations, ["192.0.2.1:443".parse().unwrap()]);
+    assert!(!proxy.relay.own().state().is_in_firewall());
+    assert_eq!(proxy.take_answers(), []);
+
+    proxy.deliver(list);
+    assert!(proxy.relay.own().state().is_in_firewall());
+    proxy.take_ack();
+}
+
+#[test]
+fn a_restriction_that_returns_waits_although_the_kernel_once_had_it() {
+    let mut proxy = TestProxy::with_firewall();
+    proxy.send_listeners(vec![passthrough("restricted")]);
+    proxy.deliver(proxy.firewall_list());
+    proxy.take_ack();
+    proxy.send_listeners(vec![passthrough("leftAlone")]);
+    proxy.take_ack();
+    let on_its_way = proxy.firewall_list();
+
+    proxy.send_listeners(vec![passthrough("restricted")]);
+    proxy.deliver(on_its_way);
+    assert_eq!(proxy.take_answers(), []);
+
+    proxy.deliver(proxy.firewall_list());
+    proxy.take_ack();
+}
+
+#[test]
+fn a_denial_does_not_wait_for_a_firewall_that_has_the_port() {
+    let mut proxy = TestProxy::with_firewall();
+
+    proxy.allow_only("second");
+
+    proxy.take_ack();
+}
+
+#[test]
+fn a_silent_firewall_causes_a_nack_that_ends_when_it_has_the_list() {
+    let mut proxy = TestProxy::with_firewall();
+    proxy.send_listeners(vec![passthrough("restricted")]);
+
+    proxy.pass(Duration::from_secs(10));
+    assert!(proxy.take_nack().contains("the firewall has not taken"));
+    assert!(proxy.relay.own().is_connected());
+
+    proxy.deliver(proxy.firewall_list());
+    assert!(!proxy.relay.own().is_connected());
+    proxy.on_own(SessionEvent::NodeStreamOpened);
+    proxy.send_listeners(vec![passthrough("restricted")]);
+    proxy.take_ack();
+}
+
+#[test]
+fn no_ack_waits_for_a_released_firewall() {
+    let mut proxy = TestProxy::with_firewall();
+    proxy.send_listeners(vec![passthrough("restricted")]);
+
+    proxy.on_own(SessionEvent::Firewall(FirewallEvent::Released));
+
+    proxy.take_ack();
+}
