@@ -140,6 +140,7 @@ mod tests {
                 admin: None,
                 records: None,
                 authorizer: None,
+                interceptor: None,
             };
             let mut tasks = ikada_dp_common::tasks::TaskSet::default();
             let readiness = readiness::start(config, &Default::default(), &mut tasks).unwrap();

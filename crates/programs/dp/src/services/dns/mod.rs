@@ -1,5 +1,6 @@
 //! The DNS server. It answers queries for the addresses of mesh host names and forwards all others.
 
+mod company_names;
 mod lookups;
 mod records;
 mod sockets;
@@ -14,6 +15,7 @@ pub use sockets::fallback;
 pub use start::{DnsConfig, DnsState, start};
 
 use crate::xds::RelayDriver;
+use company_names::CompanyNames;
 use hickory_proto::op::{Message, ResponseCode};
 use ikada_dp_common::{
     dynamic::Latest, logging::ThrottledWarning, net::accept_all, tasks::TaskSet,
@@ -21,7 +23,7 @@ use ikada_dp_common::{
 use ikada_traffic::report::LookupError;
 use parking_lot::Mutex;
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -65,6 +67,8 @@ pub struct Server {
     driver: Arc<RelayDriver>,
     logs_questions: bool,
     handed_on: Semaphore,
+    /// Only the scope `mesh` has it. Other proxies keep the virtual IP and its policies.
+    company_names: Option<CompanyNames>,
 }
 
 impl Server {
@@ -75,6 +79,7 @@ impl Server {
         counters: Arc<Counters>,
         driver: Arc<RelayDriver>,
         logs_questions: bool,
+        has_mesh_scope: bool,
     ) -> Arc<Server> {
         Arc::new(Server {
             addresses: Mutex::new(addresses),
@@ -84,6 +89,7 @@ impl Server {
             driver,
             logs_questions,
             handed_on: Semaphore::new(MAX_HANDED_ON),
+            company_names: has_mesh_scope.then(CompanyNames::default),
         })
     }
 
@@ -192,12 +198,17 @@ impl Server {
             Some(_) if is_owned => own_answer(),
             Some(_) => None,
         });
+        let mut of_company = None;
         if let Some(addresses) = addresses.as_ref().filter(|_| is_owned) {
             self.driver.load_for_query(addresses).await;
+            of_company = self
+                .company_answer(&question, bytes, addresses, transport)
+                .await;
         }
-        let (source, counter, answer) = match local {
-            Some(answer) => ("local", &self.counters.local, answer),
-            None => match self.hand_on(bytes, transport).await {
+        let (source, counter, answer) = match (of_company, local) {
+            (Some(answer), _) => ("upstream", &self.counters.upstream, answer),
+            (None, Some(answer)) => ("local", &self.counters.local, answer),
+            (None, None) => match self.hand_on(bytes, transport).await {
                 // A cache would apply NXDOMAIN to the mesh's addresses of the name too (RFC 2308).
                 Some(answer) if addresses.is_some() && records::denies_name(&answer) => {
                     ("local", &self.counters.local, own_answer()?)
@@ -226,7 +237,33 @@ impl Server {
         Some(answer)
     }
 
-    fn record_lookup(&self, question: &Message, answer: &[u8], virtual_ips: &[std::net::IpAddr]) {
+    async fn company_answer(
+        &self,
+        question: &Message,
+        bytes: &[u8],
+        virtual_ips: &[IpAddr],
+        transport: Transport,
+    ) -> Option<Vec<u8>> {
+        let names = self.company_names.as_ref()?;
+        let driver = &self.driver;
+        if records::is_in_mesh_domain(question.query()?)
+            || !driver.is(|relay| relay.accepting().any(|it| it.state().has_listed()))
+        {
+            return None;
+        }
+
+        let forward = |bytes: Vec<u8>| async move { self.hand_on(&bytes, transport).await };
+        let is_instance = |ip| {
+            driver.is(|relay| {
+                relay
+                    .accepting()
+                    .any(|it| it.state().leads_to(virtual_ips, ip))
+            })
+        };
+        names.answer(question, bytes, forward, is_instance).await
+    }
+
+    fn record_lookup(&self, question: &Message, answer: &[u8], virtual_ips: &[IpAddr]) {
         let Some(name) = records::name_of_lookup(question) else {
             return;
         };
@@ -239,7 +276,7 @@ impl Server {
                 LookupError::ServerFailure
             };
             lookups.add_failure(&name, error, std::time::Instant::now());
-        } else if let Some(std::net::IpAddr::V4(address)) = virtual_ips.first() {
+        } else if let Some(IpAddr::V4(address)) = virtual_ips.first() {
             lookups.add_success(&name, Some(*address));
         } else {
             lookups.add_success(&name, None);

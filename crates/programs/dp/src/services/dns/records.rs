@@ -114,7 +114,7 @@ pub fn not_yet(question: &Message) -> Option<Vec<u8>> {
 }
 
 /// No other server knows the names in these domains.
-fn is_in_mesh_domain(query: &Query) -> bool {
+pub fn is_in_mesh_domain(query: &Query) -> bool {
     let name = key(&query.name().to_ascii());
     name.ends_with(".mesh") || name.ends_with(".mesh.local")
 }

@@ -115,6 +115,7 @@ pub async fn fallback(port: u16, name_servers: Vec<SocketAddr>) -> anyhow::Resul
         Arc::default(),
         Arc::default(),
         false,
+        false,
     );
     let mut served = Vec::new();
     for address in [at(Ipv4Addr::UNSPECIFIED.into())]

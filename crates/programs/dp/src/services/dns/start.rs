@@ -22,6 +22,7 @@ pub struct DnsConfig<'a> {
     /// The firewall's settings, if the flags have them.
     pub redirect: Option<&'a Redirect>,
     pub is_transparent: bool,
+    pub has_mesh_scope: bool,
     /// If it is empty, the machine's name servers are used.
     pub upstream: Vec<SocketAddr>,
     pub logs_queries: bool,
@@ -61,6 +62,7 @@ pub fn start(config: DnsConfig<'_>, context: &mut PartContext<'_>) -> DnsState {
         state.counters.clone(),
         driver.clone(),
         config.logs_queries,
+        config.has_mesh_scope,
     );
     let addresses = listen_addresses(redirect, port);
     tasks.spawn(async move {

@@ -16,6 +16,7 @@ fn server(records: Value, upstream: &[SocketAddr]) -> Arc<Server> {
         Arc::default(),
         Arc::default(),
         false,
+        false,
     )
 }
 
@@ -208,6 +209,7 @@ async fn names_of_the_mesh_are_not_handed_on_before_there_are_records() {
         Upstream::new(vec![outside], "/dev/null".into()),
         Arc::default(),
         Arc::default(),
+        false,
         false,
     );
     for (name, code) in [
