@@ -112,7 +112,8 @@ impl Firewall {
     /// Returns the command that lists the rules, and the command that changes them.
     fn commands(self, family: Family) -> (String, String) {
         if self == Firewall::Nftables {
-            return ("nft list tables".to_owned(), "nft -f -".to_owned());
+            // `nft list tables` would read every element of every set.
+            return ("nft list chains".to_owned(), "nft -f -".to_owned());
         }
         let program = if family == Family::V6 {
             self.name().replace("ip", "ip6")
@@ -132,7 +133,7 @@ impl Firewall {
         self == other || program(self) == program(other)
     }
 
-    /// Lists the current rules, or the tables of nftables.
+    /// Lists the current rules, or the tables and chains of nftables.
     pub fn present(self, family: Family) -> anyhow::Result<String> {
         Step::new(self.commands(family).0).run()
     }
@@ -140,7 +141,7 @@ impl Firewall {
     /// Whether nobody has removed these rules. `present` is what it has now.
     pub fn has(self, present: &str, rules: &Ruleset) -> bool {
         if self == Firewall::Nftables {
-            present.lines().any(|line| line.trim() == "table ip ikada")
+            nftables::has_table(present, Family::V4)
         } else {
             iptables::has(present, &rules.chains)
         }

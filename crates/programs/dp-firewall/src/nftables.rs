@@ -22,11 +22,16 @@ fn word(family: Family) -> &'static str {
     }
 }
 
-/// Replaces our table with these rules, or removes it where there are none. `present` is what
-/// `nft list tables` says.
+/// Whether the ordinary table exists. `present` is what `nft list chains` says.
+pub fn has_table(present: &str, family: Family) -> bool {
+    let start = format!("table {} {TABLE} {{", word(family));
+    present.lines().any(|line| line.starts_with(&start))
+}
+
+/// Replaces our table with these rules, or removes it where there are none.
 pub fn script(family: Family, present: &str, rules: &Ruleset) -> String {
     let table = format!("table {} {TABLE}", word(family));
-    let mut text = if present.lines().any(|line| line.trim() == table) {
+    let mut text = if has_table(present, family) {
         format!("delete {table}\n")
     } else {
         String::new()

@@ -1,9 +1,9 @@
 //! Lets an application on an IPv4 loopback address answer a client of another machine.
 //!
-//! The kernel finds no route from 127.0.0.0/8 through a network card, so the reply would fail before
-//! any firewall rule sees it. A routing rule for the application's port leads it to the loopback
-//! interface. systemd-networkd deletes the rules and routes of others unless their protocol is
-//! `kernel`.
+//! The kernel finds no route from 127.0.0.0/8 through a network card, so the reply would fail
+//! before any firewall rule sees it. A routing rule for the application's port leads it to the
+//! loopback interface. systemd-networkd deletes the rules and routes of others unless their
+//! protocol is `kernel`.
 
 use crate::{firewall::Step, rules::Machine};
 

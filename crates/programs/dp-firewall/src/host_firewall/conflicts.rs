@@ -45,7 +45,7 @@ impl HostRules {
             let call = Probe::inbound(family, port);
             conflicts.extend(self.untracked(call, &format!("to port {port}")));
             conflicts.extend(self.redirection_conflicts(call, port));
-            if self.applies(&Verdict::Forward, call) != Match::No {
+            if self.is_published(call) {
                 conflicts.extend(self.published_port_conflicts(call, port));
             }
         }
@@ -113,7 +113,8 @@ impl HostRules {
     }
 
     fn untracked(&self, probe: Probe, place: &str) -> Option<Conflict> {
-        let (is_certain, effect) = match self.applies(&Verdict::Untrack, probe) {
+        let matches = self.matches(&Verdict::Untrack, probe);
+        let (is_certain, effect) = match Match::any(matches.into_iter()) {
             Match::No => return None,
             Match::Maybe => (false, "may turn off"),
             Match::Yes => (true, "turns off"),
@@ -154,6 +155,12 @@ impl HostRules {
                 ),
             })
             .collect()
+    }
+
+    /// Whether a NAT rule names the port. One that names none matches the port 0 too.
+    fn is_published(&self, call: Probe) -> bool {
+        let rule_count = |probe| self.matches(&Verdict::Forward, probe).len();
+        rule_count(call) > rule_count(Probe::inbound(call.family, 0))
     }
 
     /// A call to a container was forwarded. It now ends at the proxy, so other chains filter it.

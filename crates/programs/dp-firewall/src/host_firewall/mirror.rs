@@ -2,15 +2,16 @@
 //!
 //! Such a chain has `ct status dnat accept` before the rules for ports and sources, and no rewrite
 //! of a packet hides that status. So its table is copied without that rule, and the copy filters
-//! the first packet of each connection that is redirected to the proxy. The original is not changed.
+//! the first packet of each connection that is redirected to the proxy. The original stays.
 
 use super::nftables::is_of_iptables;
 use crate::{
     config::{Config, Scope},
-    firewall::Step,
+    firewall::{Firewall, Step},
     nftables::TABLE,
 };
 use anyhow::Context;
+use ikada_dp_common::host::Family;
 use nix::{
     errno::Errno,
     sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType},
@@ -60,7 +61,7 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
 
 /// Returns the step that removes all copies, if there are any.
 pub fn removal() -> Option<Step> {
-    let tables = Step::new("nft list tables").run().ok()?;
+    let tables = Firewall::Nftables.present(Family::V4).ok()?;
     let input = deletions(&tables);
     (!input.is_empty()).then(|| load(input))
 }
@@ -72,7 +73,7 @@ fn load(input: String) -> Step {
     }
 }
 
-/// `listing` is a list of tables, or a whole ruleset.
+/// `listing` is the output of `nft list`, or a script.
 fn deletions(listing: &str) -> String {
     let copies = table_names(listing).filter(|(_, name)| name.starts_with(PREFIX));
     copies

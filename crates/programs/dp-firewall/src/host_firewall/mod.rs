@@ -179,13 +179,18 @@ impl HostRules {
         filters
     }
 
-    /// Whether a rule of any table has this verdict for the packet.
-    fn applies(&self, verdict: &Verdict, probe: Probe) -> Match {
+    /// Returns how surely each rule with this verdict matches, in whichever chain it is.
+    fn matches(&self, verdict: &Verdict, probe: Probe) -> Vec<Match> {
         let mut tables = self.nftables.tables(probe);
         for (_, saved) in &self.iptables {
             tables.extend(["*raw", "*nat"].map(|name| iptables::table(saved, name, probe)));
         }
-        Match::any(tables.iter().map(|table| table.applies(verdict)))
+
+        let rules = tables.into_iter().flat_map(Table::into_rules);
+        rules
+            .filter(|it| it.verdict == *verdict)
+            .map(|it| it.matches)
+            .collect()
     }
 
     fn dropping_chain(&self, call: InboundCall) -> Option<DroppingChain> {

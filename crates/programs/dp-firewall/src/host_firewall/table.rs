@@ -115,14 +115,9 @@ impl Table {
         self.chains.get(chain).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether any rule with this verdict matches, in whichever chain it is.
-    pub fn applies(&self, verdict: &Verdict) -> Match {
-        let rules = self.chains.values().flatten();
-        Match::any(
-            rules
-                .filter(|it| it.verdict == *verdict)
-                .map(|it| it.matches),
-        )
+    /// Returns the rules of all chains.
+    pub fn into_rules(self) -> impl Iterator<Item = Rule> {
+        self.chains.into_values().flatten()
     }
 
     /// Evaluates a base chain with the rules that match at least as surely as `least`.

@@ -27,7 +27,7 @@ fn saved_rules(saved: String) -> HostRules {
     }
 }
 
-/// Returns the only conflict of a table `filter` that accepts by default, and of the `other` tables.
+/// Returns the only conflict of a table `filter` with these rules, and of the `other` tables.
 fn conflict(rules: &str, other: &str) -> Option<Conflict> {
     let rules = saved_rules(format!("*filter\n{rules}\nCOMMIT\n{other}"));
     let mut conflicts = rules.conflicts(CALL.family, Some(PROXY_USER), &[CALL.port]);
@@ -195,6 +195,10 @@ fn a_published_port_moves_from_dockers_chain_to_the_input_chain() {
 
     assert_eq!(conflict("-A DOCKER-USER -j RETURN", PUBLISHED), None);
     assert_eq!(conflict(&restricted(9090), PUBLISHED), None);
+    assert_eq!(
+        conflict(closed, "*nat\n-A OTHER -p tcp -j DNAT\nCOMMIT\n"),
+        None
+    );
     assert_conflict(conflict(&restricted(8080), PUBLISHED), true, "DOCKER-USER");
     assert_conflict(conflict(closed, PUBLISHED), true, "--dport 8080 -j ACCEPT");
 }
