@@ -2,7 +2,7 @@
 //!
 //! Nothing is enabled or ordered before the proxy is ready, and a sidecar that is new on its
 //! machine redirects nothing before the commit. The [journal](super::journal) undoes a join that
-//! does not get that far.
+//! fails, or that is interrupted before its commit.
 
 use super::{
     PROGRAM, UNIT, UNIT_DIRECTORY,
@@ -20,7 +20,7 @@ use crate::{
     control_plane::{SERVER_CAS_FILE, token, without_trusted_cas},
     stages,
 };
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use ikada_enroll::SetupError;
 use serde::{Deserialize, Serialize};
 
@@ -181,11 +181,13 @@ impl<'a> Installation<'a> {
         };
 
         // Ports that a sidecar or the rules have protected never accept plain text again.
-        let is_open = plan
-            .redirection
-            .as_ref()
-            .is_some_and(|it| it.earlier != EarlierRules::All);
-        let is_staged = is_open && !is_running && existing.definition.is_none();
+        let is_new = existing.definition.is_none();
+        let is_open = match plan.redirection.as_ref().map(|it| it.earlier) {
+            Some(EarlierRules::None) => is_new || existing.is_transparent(),
+            Some(EarlierRules::Mesh) => is_new,
+            Some(EarlierRules::All) | None => false,
+        };
+        let is_staged = is_open && !is_running;
 
         Ok(Installation {
             instance,
@@ -266,7 +268,7 @@ impl<'a> Installation<'a> {
             if !self.plan.application_units.is_empty() {
                 ordering::activate(instance)?;
             }
-            return Ok(());
+            return self.finish_stages();
         }
 
         let (mut journal, paths) = self.journal()?;
@@ -277,19 +279,20 @@ impl<'a> Installation<'a> {
             self.make_lasting()?;
             if self.is_staged {
                 journal.commit(instance)?;
+                progress::join(instance)?;
             }
             anyhow::Ok(())
         };
         let Err(error) = outcome.await else {
-            return journal.keep(instance);
+            journal.keep(instance)?;
+            return self.finish_stages();
         };
 
         if !has_new_files && self.activation != Activation::Start {
             journal.activation = Activation::None;
         }
-        match journal.settle(instance).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(without_retries(error).context(
+        match journal.revert(instance).await {
+            Ok(()) => Err(without_retries(error).context(
                 "the join has failed, and the machine is as it was. You can run the same command \
                  again",
             )),
@@ -346,15 +349,12 @@ impl<'a> Installation<'a> {
         Ok(())
     }
 
-    /// Waits until the sidecar has moved the traffic. It does that without this process too.
-    pub fn follow_stages(&self) {
-        if self.plan.redirection.is_some()
-            && let Err(e) = progress::join(self.instance)
-        {
-            self.instance.machine.say(&format!(
-                "Warning: the machine has joined, and its sidecar finishes by itself: {e:#}"
-            ));
+    /// Waits until a sidecar is in the mesh again, which it is not after an interrupted `leave`.
+    fn finish_stages(&self) -> anyhow::Result<()> {
+        if self.plan.redirection.is_none() {
+            return Ok(());
         }
+        progress::join(self.instance).context("the sidecar has not finished, and goes on by itself")
     }
 }
 

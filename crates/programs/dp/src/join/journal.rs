@@ -147,24 +147,20 @@ impl JoinJournal {
         write_own_file(machine, FILE, &serde_json::to_string(self)?)
     }
 
-    /// Tells a waiting sidecar to move the traffic. From then on the sidecar finishes the join.
+    /// Call this before a waiting sidecar is told to move the traffic. Once it has been, it
+    /// finishes the join even if this process is killed.
     pub fn commit(&mut self, instance: &Instance<'_>) -> anyhow::Result<()> {
         self.is_committing = true;
-        self.save(instance.machine)?;
-        progress::order_join(instance)
+        self.save(instance.machine)
     }
 
-    /// Keeps the changes if the sidecar has been told to join, and undoes them otherwise. Returns
-    /// whether they are kept.
-    pub async fn settle(&self, instance: &Instance<'_>) -> anyhow::Result<bool> {
-        let is_committed = self.is_committing && progress::has_committed(instance);
-        if is_committed {
-            self.keep(instance)?;
-        } else {
-            self.undo(instance).await?;
-            self.close(instance.machine)?;
+    /// Ends the join, and undoes its changes.
+    pub async fn revert(&mut self, instance: &Instance<'_>) -> anyhow::Result<()> {
+        if std::mem::take(&mut self.is_committing) {
+            self.save(instance.machine)?;
         }
-        Ok(is_committed)
+        self.undo(instance).await?;
+        self.close(instance.machine)
     }
 
     /// Ends the join, and keeps its changes.
@@ -191,6 +187,14 @@ impl JoinJournal {
         let machine = instance.machine;
         machine.say("Undoing the join");
 
+        if self.firewall == FirewallChange::Added
+            && progress::step(instance).is_some_and(|step| !step.is_idle())
+            && let Err(e) = progress::leave(instance)
+        {
+            machine.say(&format!(
+                "Warning: the sidecar has not moved the traffic back: {e:#}"
+            ));
+        }
         match self.activation {
             Activation::Start => instance.abandon(!self.had_state)?,
             Activation::Restart => machine.stop(&instance.unit())?,
@@ -245,12 +249,17 @@ pub async fn settle_interrupted(machine: &Machine) -> anyhow::Result<()> {
     let Some(text) = machine.read(FILE)? else {
         return remove_unit(machine);
     };
-    let journal: JoinJournal =
+    let mut journal: JoinJournal =
         serde_json::from_str(&text).with_context(|| format!("{FILE} is damaged: remove it"))?;
 
     machine.changed(&format!("A join of {} was interrupted", journal.proxy));
-    let name = &journal.proxy;
-    journal.settle(&Instance { machine, name }).await.map(drop)
+    let name = &journal.proxy.clone();
+    let instance = &Instance { machine, name };
+    if journal.is_committing && progress::has_committed(instance) {
+        journal.keep(instance)
+    } else {
+        journal.revert(instance).await
+    }
 }
 
 /// `ikada-dp undo-join`, which the unit runs.

@@ -8,13 +8,14 @@ use super::{
     journal, ordering, progress, transparent,
     variables::REDIRECT,
 };
-use crate::{
-    run::drain::Drain,
-    stages::{self, Order},
-};
+use crate::{run::drain::Drain, stages};
 use anyhow::{Context, ensure};
 use ikada_dp_firewall::config::Scope;
 use ikada_enroll::Machine;
+use std::time::{Duration, Instant};
+
+/// How long a sidecar may take to start and answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Gives a file that may be the operator's a second name.
 pub fn keep_copy(machine: &Machine, file: &str) -> anyhow::Result<()> {
@@ -56,18 +57,43 @@ async fn drain_and_release(instance: &Instance<'_>) -> anyhow::Result<()> {
     drain.finish().await
 }
 
+/// Only a sidecar that runs can tell its clients to stop using mTLS, so a stopped one is started.
+async fn leave_in_stages(instance: &Instance<'_>) -> anyhow::Result<()> {
+    let machine = instance.machine;
+    let stored = machine.read(&instance.state_file(stages::FILE))?;
+    if stored.as_deref() == Some(stages::LEFT) {
+        return Ok(());
+    }
+
+    instance.launch()?;
+    let end = Instant::now() + ANSWER_TIMEOUT;
+    while progress::step(instance).is_none() {
+        ensure!(
+            Instant::now() < end,
+            "the sidecar does not answer, so calls from the mesh to this machine fail until you \
+             delete its Dataplane with `ikadactl delete dataplane NAME`"
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+
+    machine.changed("Moving the traffic back");
+    progress::leave(instance)
+}
+
 /// Returns when the rules send no new connection to the sidecar, and it has drained.
 async fn move_traffic_back(instance: &Instance<'_>) -> anyhow::Result<()> {
     let machine = instance.machine;
+    let has_joined_in_stages = machine
+        .path(&transparent::capability_file(instance))
+        .exists();
 
-    if let Ok(Some(_)) = stages::ask(&machine.path(&instance.work_dir()), Order::Status) {
-        machine.changed("Moving the traffic back");
-        progress::leave(instance)
-    } else if transparent::configured_scope(machine) != Some(Scope::Mesh) {
-        drain_and_release(instance).await
-    } else {
-        // The sidecar serves nothing, or an interrupted `leave` has released the traffic.
+    if has_joined_in_stages || progress::step(instance).is_some() {
+        leave_in_stages(instance).await
+    } else if transparent::configured_scope(machine) == Some(Scope::Mesh) {
+        // An interrupted `leave` has released the rules of the scope `all`.
         Ok(())
+    } else {
+        drain_and_release(instance).await
     }
 }
 

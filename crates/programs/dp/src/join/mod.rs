@@ -100,7 +100,6 @@ pub async fn join(mut args: Join) -> anyhow::Result<()> {
     .await?;
     installation.run().await?;
 
-    installation.follow_stages();
     warn_of_unproven_address(&instance, is_newly_redirected).await;
     if is_newly_redirected && installation.activation() == Activation::Reload {
         machine.say(&format!(
@@ -134,7 +133,14 @@ fn warn_of_losses(machine: &Machine, existing: &ExistingProxies, plan: &JoinPlan
     let ports = definition::inbound_ports(&plan.definition);
     match &existing.definition {
         Some(earlier) => {
-            for port in definition::inbound_ports(earlier).difference(&ports) {
+            let earlier = definition::inbound_ports(earlier);
+            if plan.redirection.is_some() && earlier != ports {
+                machine.say(
+                    "Note: calls to a port that is added or removed can fail for a moment, until \
+                     their clients know of that.",
+                );
+            }
+            for port in earlier.difference(&ports) {
                 machine.say(&format!(
                     "Warning: the token lacks port {port}, so the sidecar no longer protects it."
                 ));

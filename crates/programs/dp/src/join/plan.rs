@@ -48,7 +48,7 @@ impl ExistingProxies {
         })
     }
 
-    fn is_transparent(&self) -> bool {
+    pub fn is_transparent(&self) -> bool {
         self.own.get(REDIRECT).is_some()
     }
 

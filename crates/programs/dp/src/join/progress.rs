@@ -40,10 +40,10 @@ fn follow(instance: &Instance<'_>, order: Order, last: Step) -> anyhow::Result<(
     }
 }
 
-/// Returns when the sidecar has stored the order.
-pub fn order_join(instance: &Instance<'_>) -> anyhow::Result<()> {
-    let unit = instance.unit();
-    ask(instance, Order::Join, &mut instance.machine.wait(&unit)).map(drop)
+/// What the sidecar is doing, if it answers.
+pub fn step(instance: &Instance<'_>) -> Option<Step> {
+    let answer = stages::ask(&instance.machine.path(&instance.work_dir()), Order::Status);
+    Some(answer.ok()??.step)
 }
 
 /// Whether a sidecar that may have been told to join does so. One that runs is told again, because

@@ -131,7 +131,8 @@ impl Redirection {
              line, or use `ikada-dp run`"
         );
 
-        let has_rules = was_transparent || machine.is_running(FIREWALL.0)?;
+        // An interrupted `leave` may have removed the rules and their file.
+        let has_rules = (was_transparent && text.is_some()) || machine.is_running(FIREWALL.0)?;
         let earlier = match scope {
             _ if !has_rules => EarlierRules::None,
             Scope::All => EarlierRules::All,
