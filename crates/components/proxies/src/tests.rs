@@ -15,6 +15,7 @@ mod identities;
 mod insight_writes;
 mod join_stages;
 mod last_error;
+mod listed;
 mod liveness;
 mod moving;
 mod name_conflicts;

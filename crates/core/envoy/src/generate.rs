@@ -16,6 +16,7 @@ use crate::{
     wire::{naming::Naming, tls::Membership},
     zone_proxy,
 };
+use ikada_first_use::listed::CallTemplate;
 use ikada_model::{Dataplane, Mesh, mesh::MeshServicesMode};
 use ikada_policy::{MatchOptions, Matched, writer::Omission};
 use std::{collections::BTreeSet, sync::Arc};
@@ -81,6 +82,8 @@ pub struct Generation {
     pub assignments: Option<Assignments>,
     /// What waits for a first use, if the proxy has asked for that.
     pub first_use: Option<FirstUse>,
+    /// How it calls listed addresses, if it does.
+    pub call_template: Option<CallTemplate>,
     /// Says what was left out because the proxy's Envoy lacks it.
     pub warnings: Vec<String>,
     /// Says what was left out because it exceeds its share of the budget.
@@ -118,6 +121,7 @@ fn generate_proxy(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
             reach: Reach::default(),
             assignments: None,
             first_use: None,
+            call_template: None,
             warnings,
             omissions,
         };
@@ -140,6 +144,7 @@ pub(crate) fn generate_sidecar(
         },
         assignments: None,
         first_use: None,
+        call_template: None,
         warnings: Vec::new(),
         omissions: Vec::new(),
     };
@@ -154,6 +159,7 @@ pub(crate) fn generate_sidecar(
     let mut protocols = None;
     let mut assigned = None;
     let mut first_use = None;
+    let mut call_template = None;
     let mut warnings = Vec::new();
     let suspend = || shares::policies::suspended(&proxy);
     let (resources, omissions) = shares::fit(context, suspend, |shares| {
@@ -173,6 +179,7 @@ pub(crate) fn generate_sidecar(
             &mut protocols,
             &mut assigned,
             &mut first_use,
+            &mut call_template,
         );
         if let Some(again) = &again {
             proxy.world.note_all(again.world.trace(proxy.tick));
@@ -193,6 +200,7 @@ pub(crate) fn generate_sidecar(
         assignments: others
             .and_then(|others| Some(Assignments::new(&proxy, protocols?, assigned?, others))),
         first_use,
+        call_template,
         warnings,
         omissions,
     }

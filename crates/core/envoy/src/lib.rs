@@ -20,7 +20,9 @@
 //!   people.
 //! - `first_use`: marks what a sidecar can load at its first use.
 //! - `catalogue`: lets a sidecar generate its outbounds itself, from rows that all proxies share.
+//! - `listed`: lets a sidecar call an instance at its own address with mTLS.
 //! - `partial`: generates a proxy's own resources or single services, for answers.
+//! - `interception`: what the firewall of a sidecar with the scope `mesh` has to redirect.
 //! - `last_known`: what a sidecar needs to call earlier instances during an outage.
 //! - `extensions`: fits finished resources to the extensions that an Envoy has.
 //! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
@@ -43,7 +45,9 @@ mod generate;
 pub mod host_names;
 mod ingress;
 mod inspect;
+pub mod interception;
 pub mod last_known;
+pub mod listed;
 mod memo;
 pub mod native;
 pub mod partial;
@@ -88,9 +92,12 @@ pub use memo::{
     reach::{Client, Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
+pub use parts::plain_text::JOINING_CHAIN;
 pub use parts::{
     admin::{REPORT_FEATURE, REPORT_PATH, SEND_CLUSTER, SEND_FEATURE, SEND_PATH},
+    client_address::CLIENT_ADDRESS_FEATURE,
     delivery::{IDEMPOTENT_METHODS, RETRY_ON_UNDELIVERED, retries_first_error},
+    isolation::{ISOLATION_FEATURE, only_separates_clients},
     resilience::{
         DRAIN_AFTER_FAILURE, RESILIENCE_FEATURE, RETRY_PRIORITY_FEATURE, SUSPICION_FEATURE,
     },

@@ -95,6 +95,7 @@ pub fn check(kind: Kind, spec: &Value) -> Result<(), Limit> {
             &mut None,
             &mut None,
             &mut None,
+            &mut None,
         )?;
         crate::budget::deliver(&resources);
         Ok(())

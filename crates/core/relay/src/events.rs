@@ -1,13 +1,13 @@
 //! What the relay is told, and what it asks for.
 
 use crate::{
-    CatalogueError, SavedConfiguration, StreamFault,
+    CatalogueError, FirewallRules, SavedConfiguration, StreamFault,
     wire::{Request, Response},
 };
 use bytes::Bytes;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     time::{Duration, SystemTime},
 };
 
@@ -43,6 +43,8 @@ pub enum RelayEvent {
     FirstUseAnswerOverdue,
     /// Envoy is to get the services on these addresses.
     FirstUsesDue(BTreeSet<IpAddr>),
+    /// A connection waits for this listed address. The node holds back no change of those.
+    ListedAddressUsed(SocketAddr),
     /// No node serves the own Envoy. It gets an earlier configuration, unless it has one or the
     /// proxy was rejected.
     FallbackDue(FallbackSource),
@@ -97,7 +99,10 @@ pub enum SessionEvent {
     WarmingTick,
     /// The open connections of the chains of [`crate::ListenerStage::retired`], by retirement.
     ConnectionsCounted(BTreeMap<u64, u64>),
+    /// These of [`crate::RelayState::withdrawn_addresses`] have no connection.
+    WithdrawnIdle(Vec<SocketAddr>),
     Hold(HoldEvent),
+    Firewall(FirewallEvent),
     /// From now on a listener with Rego modules is ACKed only when the evaluator has them.
     EvaluatorStarted,
     /// The answer to [`SessionAction::ApplyModules`].
@@ -115,11 +120,12 @@ pub enum ConnectionClosing {
     Library { reports: String },
 }
 
-/// What a node says of itself in the headers of its response. Kuma knows neither.
+/// What a node says of itself in the headers of its response. Kuma knows none of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeFeatures {
     pub knows_first_use: bool,
     pub knows_catalogue: bool,
+    pub knows_listed_addresses: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -138,12 +144,23 @@ pub enum HoldEvent {
     ListsUnwritable,
     /// Somebody has deleted a list.
     ListsDeleted,
-    /// The next plan has no first use, so Envoy is to get the detour too.
+    /// The next plan holds no connections, so Envoy is to get the detour too.
     DetourNeeded,
     /// The lists were removed, so the library lets every connection pass.
     LibrarySuspended,
     /// Undoes those two.
     LibraryResumed,
+}
+
+/// What happens to the firewall of a sidecar with the scope `mesh`.
+#[derive(Clone, Debug)]
+pub enum FirewallEvent {
+    /// From now on it is given each [`crate::EnvoySession::firewall_list`], one at a time.
+    Started,
+    /// The kernel has the list with these parts.
+    Delivered { revision: u64, rules: FirewallRules },
+    /// It is given no more lists, so nothing waits for it.
+    Released,
 }
 
 #[derive(Clone, Debug)]

@@ -43,6 +43,8 @@ pub struct SavedConfiguration {
     /// The key is the name of an assignment.
     #[prost(btree_map = "string, message", tag = "40")]
     pub(crate) last_known: BTreeMap<String, KnownInstances>,
+    #[prost(message, optional, tag = "50")]
+    pub(crate) listed: Option<SavedAddresses>,
 }
 
 impl SavedConfiguration {
@@ -112,4 +114,16 @@ pub(crate) struct SavedExpansion {
     /// It was generated from the saved catalogue, without an error.
     #[prost(bool, tag = "4")]
     pub is_current: bool,
+}
+
+/// The listed addresses of the mesh.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct SavedAddresses {
+    #[prost(message, optional, tag = "1")]
+    pub template: Option<Resource>,
+    #[prost(message, repeated, tag = "2")]
+    pub pages: Vec<Resource>,
+    /// The addresses with their ports that have a listener.
+    #[prost(string, repeated, tag = "3")]
+    pub in_use: Vec<String>,
 }

@@ -7,8 +7,8 @@
 //! ```
 
 use crate::{
-    ConnectionClosing, EnvoyRole, HoldEvent, ListenerStage, ModulesOutcome, NodeFeatures,
-    RelayAction, RelayState, SessionAction, SessionEvent, SessionWarning,
+    ConnectionClosing, EnvoyRole, FirewallList, HoldEvent, ListenerStage, ModulesOutcome,
+    NodeFeatures, RelayAction, RelayState, SessionAction, SessionEvent, SessionWarning,
     events::Effects,
     features::without_feature,
     holding::ConnectionHolding,
@@ -144,6 +144,17 @@ impl EnvoySession {
         self.sent_reports
     }
 
+    /// Whether a firewall follows, and Envoy or its library can take each connection of its list.
+    pub fn serves_firewall_list(&self) -> bool {
+        self.unsent.is_none() && self.stage.has_applied_all() && self.state.has_firewall_list()
+    }
+
+    /// What the firewall is to redirect. It is `None` until that can be served.
+    pub fn firewall_list(&self) -> Option<FirewallList> {
+        self.serves_firewall_list()
+            .then(|| self.state.firewall_list())?
+    }
+
     pub(crate) fn handle(&mut self, event: SessionEvent, effects: &mut Effects) {
         match event {
             SessionEvent::EnvoyConnected(closing) => self.on_envoy_connected(closing),
@@ -176,7 +187,13 @@ impl EnvoySession {
             SessionEvent::ConnectionsCounted(connections) => {
                 self.step_stage(effects, |stage| stage.on_counted(connections));
             }
+            SessionEvent::WithdrawnIdle(addresses) => {
+                self.step(effects, |state| state.on_withdrawn_idle(&addresses));
+            }
             SessionEvent::Hold(event) => self.on_hold_event(event, effects),
+            SessionEvent::Firewall(event) => {
+                self.step(effects, |state| state.on_firewall_event(event));
+            }
             SessionEvent::EvaluatorStarted => {
                 self.modules.get_or_insert_default();
             }
@@ -359,6 +376,11 @@ impl EnvoySession {
     fn on_node_accepted(&mut self, features: NodeFeatures, effects: &mut Effects) {
         let Some(node) = &mut self.node else { return };
         node.features = Some(features);
+        // It comes first, because the first listeners have to wait for the addresses.
+        if features.knows_listed_addresses {
+            let holds_connections = self.holding.is_some();
+            self.step(effects, |state| state.on_listed_known(holds_connections));
+        }
         if features.knows_first_use {
             self.step(effects, RelayState::on_feature_known);
         }

@@ -6,7 +6,8 @@
 //!
 //! A node may send a `catalogue` in place of marked resources. The `generator` then makes the
 //! `expansions` of the addresses in use, and `merge` joins them with what the node has sent.
-//! `catalogue_stream` has that part of the protocol.
+//! `catalogue_stream` has that part of the protocol. The `listed` addresses of instances are loaded
+//! in the same way, with or without a catalogue, and come over `listed_stream`.
 //!
 //! Invariants:
 //! - Envoy gets a marked listener only when its clusters are warm, or when `warming` has ended the
@@ -21,11 +22,14 @@ mod addresses;
 mod catalogue;
 mod catalogue_stream;
 mod expansions;
+mod firewall;
 mod flush;
 mod freshness;
 mod generator;
 mod held;
 mod last_known;
+mod listed;
+mod listed_stream;
 mod merge;
 mod resources;
 #[cfg(test)]
@@ -33,6 +37,7 @@ mod tests;
 mod warming;
 
 pub use catalogue::CatalogueError;
+pub use firewall::{FirewallList, FirewallRules};
 pub use freshness::Unsaved;
 pub use warming::{WARMING_LIMIT, WARMING_TICK};
 
@@ -46,13 +51,20 @@ use bytes::Bytes;
 use catalogue::Catalogue;
 use catalogue_stream::CatalogueStream;
 use expansions::Expansions;
+use firewall::FirewallState;
 use flush::FlushRequests;
 use freshness::ConfigFreshness;
 use generator::NewGenerator;
 use held::{Held, Name};
 use ikada_envoy::catalogue::GENERATOR;
-use ikada_first_use::{REPORT_TYPE, Report, catalogue::TYPE_URL as CATALOGUE};
+use ikada_first_use::{
+    REPORT_TYPE, Report,
+    catalogue::TYPE_URL as CATALOGUE,
+    listed::{PAGES_TYPE, TEMPLATE_TYPE, is_call},
+};
 use last_known::LastKnown;
+use listed::ListedAddresses;
+use listed_stream::ListedStream;
 use merge::Outdated;
 use resources::{Outcome, Resources};
 use std::{
@@ -95,6 +107,7 @@ struct Upstream {
     knows_feature: bool,
     asks_for_catalogue: bool,
     catalogue: CatalogueStream,
+    listed: Option<ListedStream>,
     flushes: FlushRequests,
 }
 
@@ -106,6 +119,7 @@ pub struct RelayState {
     others: Vec<Resources>,
     catalogue: Catalogue,
     expansions: Expansions,
+    listed: ListedAddresses,
     outdated: Outdated,
     /// The clusters that warm. It stays empty if no service waits for its first use.
     waits: BTreeMap<Name, Wait>,
@@ -121,9 +135,15 @@ pub struct RelayState {
     upstream: Option<Upstream>,
     freshness: ConfigFreshness,
     last_known: LastKnown,
+    firewall: Option<FirewallState>,
     /// Counts the changes that may affect the [`Report`].
     revision: u64,
     address_revision: u64,
+}
+
+/// The marked resources that Envoy has, without those of calls by address.
+fn of_services(resources: &Resources) -> impl Iterator<Item = &Name> {
+    resources.loaded().filter(|name| !is_call(name))
 }
 
 impl RelayState {
@@ -145,6 +165,7 @@ impl RelayState {
             others: Vec::new(),
             catalogue: Catalogue::default(),
             expansions: Expansions::new(generator),
+            listed: ListedAddresses::default(),
             outdated: Outdated::default(),
             waits: BTreeMap::new(),
             node_sockets: BTreeSet::new(),
@@ -155,6 +176,7 @@ impl RelayState {
             upstream: None,
             freshness: ConfigFreshness::default(),
             last_known: LastKnown::default(),
+            firewall: None,
             revision: 0,
             address_revision: 0,
         };
@@ -168,6 +190,11 @@ impl RelayState {
         self.freshness.is_stale = saved.is_stale;
         self.secrets.reports_missing = saved.is_stale;
         self.last_known.restore(saved.last_known);
+        if saved.listed.is_some() || !saved.responses.is_empty() {
+            self.listed.restore(saved.listed.unwrap_or_default());
+            self.address_revision += 1;
+            self.outdated.merged = true;
+        }
         for mut response in saved.responses {
             // A newer trust bundle must not be rolled back.
             if response.type_url == SECRET {
@@ -215,6 +242,7 @@ impl RelayState {
             earlier_manifests: Some(self.expansions.earlier.clone()),
             expansions: self.expansions.save(),
             last_known: self.save_last_known(),
+            listed: self.listed.save(),
             ..SavedConfiguration::default()
         }
     }
@@ -317,6 +345,7 @@ impl RelayState {
         match &*response.type_url {
             REPORT_TYPE => return self.on_batch_answer(&response.nonce),
             CATALOGUE => return self.on_catalogue_response(response),
+            PAGES_TYPE | TEMPLATE_TYPE => return self.on_listed_response(response),
             LISTENER => {
                 self.adopt(&response.removed);
                 self.note_listeners();
@@ -409,8 +438,10 @@ impl RelayState {
             Some(_) if self.has_open_flush() => LoadProgress::Unknown,
             Some(_) => LoadProgress::Absent,
         };
+        let of_listed = port.map(|port| self.listed_progress(SocketAddr::new(ip, port)));
         self.listeners_at(ip, port)
             .map(of)
+            .chain(of_listed)
             .fold(of_lacking, LoadProgress::max)
     }
 
@@ -425,7 +456,9 @@ impl RelayState {
         self.send_clusters(&mut to_envoy);
         self.send_endpoints(&mut to_envoy);
         self.secrets.send(self.secrets.due(|_| true), &mut to_envoy);
-        self.send_listeners(&mut to_envoy);
+        if !self.awaits_listed() {
+            self.send_listeners(&mut to_envoy);
+        }
         for resources in &mut self.others {
             resources.send(resources.due(|_| true), &mut to_envoy);
         }
@@ -444,6 +477,7 @@ impl RelayState {
         self.demand_all_listeners(&mut to_control_plane);
         to_control_plane.extend(self.all().filter_map(Resources::answer));
         to_control_plane.extend(self.catalogue_request());
+        to_control_plane.extend(self.listed_requests());
         if let Some(upstream) = self.upstream.as_mut().filter(|upstream| !upstream.has_node)
             && let Some(first) = to_control_plane.first_mut()
         {
@@ -482,8 +516,11 @@ impl RelayState {
             .chain(coming)
             .collect();
         let endpoints = endpoints.into_iter().map(|name| name.to_string()).collect();
-        let [listeners, clusters] = [&self.listeners, &self.clusters]
-            .map(|resources| resources.loaded().map(|name| name.to_string()).collect());
+        let [listeners, clusters] = [&self.listeners, &self.clusters].map(|resources| {
+            of_services(resources)
+                .map(|name| name.to_string())
+                .collect()
+        });
         let mut report = Report {
             listeners,
             clusters,
@@ -516,7 +553,7 @@ impl RelayState {
         listed.retain(|address| !self.node_sockets.contains(address));
         (
             marked.count() + listed.len(),
-            self.listeners.loaded().count(),
+            of_services(&self.listeners).count(),
         )
     }
 

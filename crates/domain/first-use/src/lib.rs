@@ -11,9 +11,12 @@
 //!
 //! Marked resources cost a node memory and time for each proxy and each service. So a proxy that
 //! reaches the whole mesh gets a [`catalogue`] instead, from which `ikada-dp` generates them.
+//!
+//! The [`listed`] addresses of instances are loaded at their first use too.
 #![forbid(unsafe_code)]
 
 pub mod catalogue;
+pub mod listed;
 
 use prost::{
     Message,

@@ -6,6 +6,7 @@ use ikada_model::{
     Dataplane, Kind, MeshService, Resource,
     dataplane::Inbound,
     kinds::mesh_multi_zone_service::MeshMultiZoneService,
+    labels::WORKLOAD,
     mesh_service::{Port, SelectorRule, TargetPort},
 };
 use ikada_world::ResourceIter;
@@ -40,6 +41,21 @@ impl<'w> ServiceInstance<'w> {
     pub fn dialled(&self) -> HostPort<'w> {
         let host = self.dataplane.networking.advertised(self.inbound);
         HostPort::new(host, self.inbound.port)
+    }
+
+    /// The name of the statistics of calls to its listed addresses. The instances of a service
+    /// share it, and it has no character that Envoy would take for a separator.
+    pub fn statistics_by_address(&self) -> String {
+        let workload = self.proxy.label(WORKLOAD).filter(|it| !it.is_empty());
+        let service = match (self.inbound.service(), workload, self.proxy.namespace()) {
+            (Some(service), ..) => service.to_owned(),
+            (None, Some(workload), "") => workload.to_owned(),
+            (None, Some(workload), namespace) => format!("{workload}_{namespace}"),
+            (None, None, _) => name_in_zone(self.proxy),
+        };
+
+        let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '-';
+        format!("by_address_{service}_{}", self.inbound.port).replace(is_separator, "_")
     }
 
     /// Whether a port of its MeshService leads to it. One without `targetPort` leads nowhere.

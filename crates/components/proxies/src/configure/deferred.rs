@@ -108,6 +108,7 @@ impl Deferred {
 pub(crate) struct Awaited {
     endpoints: HashMap<Arc<str>, u64>,
     pages: HashMap<Arc<str>, u64>,
+    addresses: HashMap<Arc<str>, u64>,
 }
 
 impl Awaited {
@@ -123,6 +124,7 @@ impl Awaited {
             &self.endpoints
         };
         sync.lacks_batch(needed.get(mesh).copied())
+            .or_else(|| sync.lacks_addresses(*self.addresses.get(mesh)?))
     }
 }
 
@@ -131,9 +133,20 @@ impl Proxies {
     pub(crate) fn await_batches(&self, revision: u64, or_earlier: bool) -> Awaited {
         let start =
             |deferred: &Deferred| deferred.start(revision, or_earlier, &self.configure.wake);
+
+        // No entry that changes nothing wakes the tasks that follow the listed addresses.
+        let world = self.store.world();
+        let last_change = if world.index() < revision {
+            revision
+        } else {
+            revision.min(super::plan::changed(&world))
+        };
+        let addresses = &self.configure.deferred_addresses;
+
         Awaited {
             endpoints: start(&self.configure.deferred),
             pages: start(&self.configure.deferred_pages),
+            addresses: addresses.start(last_change, or_earlier, &self.configure.wake),
         }
     }
 }

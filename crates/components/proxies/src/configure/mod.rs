@@ -8,6 +8,7 @@ mod completeness;
 pub(crate) mod deferred;
 pub(crate) mod hosts;
 pub(crate) mod inspect;
+mod listed;
 pub(crate) mod plan;
 pub(crate) mod queue;
 pub(crate) mod reconcile;
@@ -55,6 +56,9 @@ pub(crate) struct Configure {
     pub(super) deferred: deferred::Deferred,
     /// The revisions that have changed a catalogue.
     pub(super) deferred_pages: deferred::Deferred,
+    /// The revisions that have changed the listed addresses of a mesh.
+    deferred_addresses: deferred::Deferred,
+    listed: listed::ListedMeshes,
     completeness: completeness::CompletenessGuard,
     /// The size of all catalogues.
     pub(super) catalogue_bytes: AtomicUsize,
@@ -81,6 +85,8 @@ impl Configure {
             inbox: Mutex::default(),
             deferred: deferred::Deferred::default(),
             deferred_pages: deferred::Deferred::default(),
+            deferred_addresses: deferred::Deferred::default(),
+            listed: listed::ListedMeshes::default(),
             completeness: completeness::CompletenessGuard::default(),
             catalogue_bytes: AtomicUsize::new(0),
             #[cfg(test)]

@@ -106,7 +106,7 @@ pub(crate) struct Plan {
 }
 
 /// The index of the last entry that changed anything.
-fn changed(world: &ikada_world::World) -> u64 {
+pub(super) fn changed(world: &ikada_world::World) -> u64 {
     world.revision().max(world.status_revision())
 }
 

@@ -15,7 +15,9 @@ use crate::{
     },
     progress::changes::TRACE,
 };
-use ikada_envoy::{Generation, Memo, ProxyContext, Settings, version_warnings};
+use ikada_envoy::{
+    Generation, Memo, ProxyContext, Settings, listed::template_resource, version_warnings,
+};
 use ikada_policy::writer::Omission;
 use ikada_world::World;
 use ikada_xds::{BodyStorage, Snapshot};
@@ -555,6 +557,7 @@ impl Proxies {
             reach,
             assignments,
             first_use,
+            call_template,
             mut warnings,
             omissions,
         } = generated.generation;
@@ -566,7 +569,9 @@ impl Proxies {
             Some(_) => BodyStorage::Compressed,
             None => BodyStorage::Plain,
         };
-        let mut snapshot = self.assemble(world, proxy, dataplane, resources?, storage)?;
+        let mut resources = resources?;
+        resources.extend(call_template.as_ref().map(template_resource));
+        let mut snapshot = self.assemble(world, proxy, dataplane, resources, storage)?;
         self.set_omissions(proxy, omissions);
         if let Some(catalogue) = &generated.catalogue {
             snapshot = self.add_pages(proxy, &context, catalogue, snapshot);

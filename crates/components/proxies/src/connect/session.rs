@@ -5,7 +5,7 @@ use crate::{
     progress::{changes::TRACE, insight::Event},
 };
 use ikada_first_use::Report;
-use ikada_xds::{CloseReason, Nack, Sent, Session, Snapshot, Unacknowledged, type_url};
+use ikada_xds::{CloseReason, ListedFeed, Nack, Sent, Session, Snapshot, Unacknowledged, type_url};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
 
@@ -63,6 +63,21 @@ impl Session for ProxySession {
     }
     fn on_report(&self, report: Report) -> Option<oneshot::Receiver<()>> {
         self.proxies.reported(&self.proxy, report)
+    }
+
+    fn listed_addresses(&self) -> Option<ListedFeed> {
+        self.proxies.subscribe_to_listed(&self.proxy)
+    }
+
+    fn keeps_configuration(&self) -> bool {
+        let world = self.proxies.store.world();
+        self.proxies.keeps_configuration(&world, &self.proxy)
+    }
+
+    fn on_listed_ack(&self, revision: u64) {
+        if let Some(acknowledged) = &mut self.proxy.sync.lock().listed_revision {
+            *acknowledged = revision;
+        }
     }
 
     fn on_sent(&self, sent: &Sent<'_>) {

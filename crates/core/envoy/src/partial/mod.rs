@@ -14,7 +14,9 @@ mod services;
 
 pub use class::ClientClass;
 pub use rules::{RuleSummary, ServiceRules};
-pub use services::{ServiceNames, ServiceTraits, service_names, service_traits};
+pub use services::{
+    ServiceNames, ServiceTraits, service_names, service_traits, services_by_address,
+};
 
 use crate::{
     Generated, Memo, ProxyContext,
@@ -104,7 +106,8 @@ pub fn one_side(
 }
 
 fn generate(proxy: &ProxyView<'_>, services: ServiceChoice<'_>) -> Option<Vec<Generated>> {
-    let resources = sidecar::generate(proxy, services, &mut None, &mut None, &mut None).ok()?;
+    let resources =
+        sidecar::generate(proxy, services, &mut None, &mut None, &mut None, &mut None).ok()?;
 
     let matched = matching::of_some_kinds(proxy, |policy| policy.kind == Kind::MeshProxyPatch);
     if let Some(patch) = &matched.of(Kind::MeshProxyPatch).single {

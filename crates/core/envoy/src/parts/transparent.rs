@@ -6,6 +6,7 @@ use crate::{
     destination::{Destination, endpoints::PLACEHOLDER_PORT, service_kind, virtual_services},
     memo::{Remembered, reach::Read, weight},
     parts::{
+        client_address,
         outbound::Outbound,
         permitted::{Permissions, Permitted},
         resilience::{self, Resilience},
@@ -14,19 +15,18 @@ use crate::{
     wire::{
         hcm::tcp_proxy,
         inspectors,
-        proto::{boolv, socket, socket_address, u32v},
+        proto::{boolv, socket, u32v},
         resources::{Chain, ClusterItem, ListenerItem, NetworkFilter, ProxyPart, ResourceSet},
     },
 };
 use envoy_types::pb::envoy::config::{
     cluster::v3::cluster::{DiscoveryType, LbPolicy},
-    core::v3::{BindConfig, TrafficDirection},
+    core::v3::TrafficDirection,
     listener::v3::{FilterChainMatch, Listener},
 };
 use ikada_model::{
     Kind,
     dataplane::{Tags, TransparentProxying},
-    forwarding::{SOURCE_V4, SOURCE_V6},
     labels::TAG_SERVICE,
     mesh::{MeshServicesMode, TlsMode},
 };
@@ -103,12 +103,8 @@ impl Transparent {
             .filter(|_| is_strict)
             .map(|i| i.port)
             .collect();
-        let families = [
-            ("ipv4", "0.0.0.0", SOURCE_V4.to_string()),
-            ("ipv6", "::", SOURCE_V6.to_string()),
-        ];
-        for (family, any, source) in families {
-            if family == "ipv6" && !self.ipv6 {
+        for (family, any, is_ipv6) in [("ipv4", "0.0.0.0", false), ("ipv6", "::", true)] {
+            if is_ipv6 && !self.ipv6 {
                 continue;
             }
             let name = proxy.naming.passthrough("outbound", family);
@@ -133,19 +129,13 @@ impl Transparent {
             }
             let name = proxy.naming.passthrough("inbound", family);
             let mut cluster = original_dst(&name);
-            // From this address the redirection rules let traffic through.
-            cluster.cluster.upstream_bind_config = Some(BindConfig {
-                source_address: Some(socket_address(&source, 0)),
-                ..Default::default()
-            });
+            let source = client_address::own_source(client_address::is_kept(proxy), &[is_ipv6]);
+            cluster.cluster.upstream_bind_config = Some(source);
             set.add_cluster(cluster);
-            set.add_listener(inbound_passthrough(
-                proxy,
-                &name,
-                any,
-                self.inbound_port,
-                &strict,
-            ));
+
+            let mut inbound = inbound_passthrough(proxy, &name, any, self.inbound_port, &strict);
+            client_address::keep(proxy, &mut inbound.listener, is_ipv6);
+            set.add_listener(inbound);
         }
         let mut nowhere =
             ClusterItem::new(NO_DESTINATION, DiscoveryType::Static, ProxyPart::System);
@@ -164,7 +154,8 @@ pub(crate) fn limit_wait_of_handoffs(
     set: &mut ResourceSet,
     outbounds: &[Outbound],
 ) {
-    let holds_connections = proxy.context.metadata.has_feature(ikada_first_use::FEATURE);
+    let holds_connections = proxy.context.metadata.has_feature(ikada_first_use::FEATURE)
+        || set.listeners.contains_key(ikada_first_use::listed::NAME);
     let direct = set
         .listeners
         .keys()
@@ -296,6 +287,7 @@ pub(crate) fn inbound_chains(
         .map(|i| i.port)
         .collect();
     if strict.is_empty()
+        || super::plain_text::is_allowed_by_stage(proxy)
         || !proxy
             .context
             .metadata
@@ -616,6 +608,11 @@ fn read_virtual(
 /// Addresses and ports of the proxy's own inbounds, on its side and the workload's.
 pub(crate) fn own_ports(proxy: &ProxyView<'_>) -> BTreeSet<(IpAddr, u32)> {
     let networking = &proxy.dataplane.networking;
+    let inbounds = super::inbound::inbounds(proxy).unwrap_or_default();
+    let copies = inbounds.iter().flat_map(|i| {
+        let addresses = i.second_addresses(proxy).into_iter();
+        addresses.map(|address| (address, i.inbound.port))
+    });
     networking
         .inbound
         .iter()
@@ -626,6 +623,7 @@ pub(crate) fn own_ports(proxy: &ProxyView<'_>) -> BTreeSet<(IpAddr, u32)> {
             ]
         })
         .filter_map(|(address, port)| Some((proxy.world.resolve(address)?.parse().ok()?, port)))
+        .chain(copies)
         .collect()
 }
 

@@ -9,12 +9,12 @@ use crate::{
     context::{GenerateError, Generated},
     destination::assignments::MadeList,
     first_use::{self, FirstUse},
-    gateway,
+    gateway, interception, listed,
     partial::DnsTable,
     parts::{
         admin, api_server, direct_access,
         dynamic_config::DynamicConfig,
-        identity, limits,
+        identity, isolation, limits,
         outbound::Outbound,
         transparent::{Transparent, limit_wait_of_handoffs},
     },
@@ -27,6 +27,7 @@ use crate::{
     },
     zone_listeners,
 };
+use ikada_first_use::listed::CallTemplate;
 use ikada_model::Kind;
 use ikada_policy::MatchOptions;
 use outbounds::{Outbounds, Virtual};
@@ -65,6 +66,7 @@ pub(crate) fn generate(
     protocols: &mut Option<MadeList>,
     assigned: &mut Option<MadeList>,
     deferred: &mut Option<FirstUse>,
+    call_template: &mut Option<CallTemplate>,
 ) -> Result<Vec<Generated>, GenerateError> {
     let context = proxy.context;
     let Base {
@@ -80,6 +82,7 @@ pub(crate) fn generate(
     set.has_catalogue = only.is_some();
     set.uses_mesh_secrets |= set.has_catalogue && proxy.inbound_tls().is_some();
     identity::add_agent(proxy, &mut set);
+    listed::template::add(proxy, &mut set);
     *protocols = Some(outbounds.protocols.clone());
     let options = MatchOptions {
         include_shadow: context.include_shadow,
@@ -101,6 +104,7 @@ pub(crate) fn generate(
     legacy::trace::add_cluster(proxy, &mut set);
     policies::edit_own(proxy, &mut set, &matched);
     limits::raise_own(proxy, &mut set);
+    isolation::edit_own(proxy, &mut set);
     limit_wait_of_handoffs(proxy, &mut set, &reachable);
     local::add(
         proxy,
@@ -109,6 +113,7 @@ pub(crate) fn generate(
         &matched,
         services.caches_own(),
     )?;
+    *call_template = listed::template::take(proxy, &mut set, &matched)?;
     let said = OutboundPolicies::of(proxy, &matched).with_legacy(proxy, &matched);
     *assigned = Some(
         outbounds
@@ -143,6 +148,7 @@ pub(crate) fn generate(
         &mut set,
         assigned.iter().flat_map(|made| made.named_meshes.iter()),
     );
+    interception::describe(proxy, &mut set);
     let patches = matched.of(Kind::MeshProxyPatch);
     if !context.metadata.has_feature(ikada_first_use::FEATURE) {
         return proxy_patch::patch(proxy, patches, &outbounds.all, set);

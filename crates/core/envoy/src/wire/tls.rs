@@ -32,7 +32,7 @@ use envoy_types::pb::envoy::{
 use ikada_model::{Kri, labels::ZONE};
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{Hash, Hasher},
     net::IpAddr,
 };
@@ -152,6 +152,16 @@ impl Membership {
             authorities: if has_bundle { TRUST_BUNDLE } else { "" }.to_owned(),
             domains: Vec::new(),
             shares_domain: false,
+        }
+    }
+
+    /// The names of its secrets, unless a SPIRE agent has those.
+    pub(crate) fn secrets_over_xds(&self) -> Vec<String> {
+        match self.issuer {
+            Issuer::Agent => Vec::new(),
+            Issuer::Mesh | Issuer::Identity => {
+                vec![self.certificate.clone(), self.authorities.clone()]
+            }
         }
     }
 
@@ -277,6 +287,26 @@ pub(crate) fn upstream(membership: &Membership, servers: &Servers, sni: &str) ->
         ..Default::default()
     };
     transport_socket(TLS, &context)
+}
+
+/// Replaces the servers of an [`upstream`]. Returns `None` if it is none, or if there are no `ids`,
+/// with which Envoy would accept everybody.
+pub(crate) fn accept_only(socket: &mut TransportSocket, ids: &BTreeSet<&String>) -> Option<()> {
+    ids.first()?;
+    let ConfigType::TypedConfig(any) = socket.config_type.as_mut()?;
+    let mut client = unpack::<UpstreamTlsContext>(any)?;
+
+    let common = client.common_tls_context.as_mut()?;
+    let Some(ValidationContextType::CombinedValidationContext(combined)) =
+        &mut common.validation_context_type
+    else {
+        return None;
+    };
+    let validation = combined.default_validation_context.as_mut()?;
+    validation.match_typed_subject_alt_names = ids.iter().map(|id| uri(exact(id))).collect();
+
+    *any = pack(&client);
+    Some(())
 }
 
 /// Has a cluster speak so to its endpoints in one zone.

@@ -17,6 +17,7 @@ mod instances;
 mod interception;
 mod join_stages;
 mod limits;
+mod listed;
 mod live;
 mod live_zones;
 mod naming;

@@ -8,7 +8,7 @@ pub mod chains;
 
 use crate::{HoldEvent, RelayState, wire::Response};
 
-/// A reload to a plan without first use takes these steps in order.
+/// A reload to a plan without the library takes these steps in order.
 #[derive(Clone, Copy, PartialEq)]
 enum HoldingPlace {
     Library,

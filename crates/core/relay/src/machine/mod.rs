@@ -10,6 +10,8 @@
 //!    new Envoy fails instead, another relay starts with the old epoch, from
 //!    [`SidecarRelay::save_predecessor`].
 
+#[cfg(test)]
+mod listed_tests;
 mod queries;
 #[cfg(test)]
 mod tests;
@@ -93,7 +95,11 @@ impl SidecarRelay {
 
         let of_predecessor = start.epoch.checked_sub(1);
         let of_predecessor = of_predecessor.and_then(|epoch| start.saved_for(epoch));
-        let of_own = start.saved_for(start.epoch).unwrap_or_default();
+        let mut of_own = start.saved_for(start.epoch).unwrap_or_default();
+        // Either Envoy may get a held connection, and the next node may not know these addresses.
+        if let Some(of_predecessor) = &of_predecessor {
+            of_own.listed.clone_from(&of_predecessor.listed);
+        }
         let mut relay = SidecarRelay {
             epoch: start.epoch,
             seed: start.seed,
@@ -167,6 +173,11 @@ impl SidecarRelay {
             RelayEvent::FirstUsesDue(ips) => {
                 for session in self.accepting_mut() {
                     session.step(effects, |it| ips.iter().for_each(|ip| it.load(*ip)));
+                }
+            }
+            RelayEvent::ListedAddressUsed(address) => {
+                for session in self.accepting_mut() {
+                    session.step(effects, |it| it.use_listed(address));
                 }
             }
             RelayEvent::FallbackDue(source) => self.fall_back(source, effects),

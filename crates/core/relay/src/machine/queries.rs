@@ -5,7 +5,7 @@ use crate::{
     CertificateStatus, EnvoyRole, EnvoySession, LoadProgress, SavedConfiguration,
     wire::UNKNOWN_VERSION,
 };
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 impl SidecarRelay {
     pub fn own(&self) -> &EnvoySession {
@@ -28,6 +28,11 @@ impl SidecarRelay {
 
     pub fn is_in_use(&self, ip: IpAddr) -> bool {
         self.in_use.contains(&ip)
+    }
+
+    /// Whether a held connection to this address is a call by address.
+    pub fn is_listed(&self, address: SocketAddr) -> bool {
+        self.accepting().any(|it| it.state.is_listed(address))
     }
 
     /// How far each accepting Envoy is with an address. Without a `port`, it is about all ports.

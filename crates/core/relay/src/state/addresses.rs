@@ -5,6 +5,7 @@ use super::{
     held::{Held, Name},
 };
 use crate::holding::chains::has_detour;
+use ikada_first_use::listed::is_call;
 use std::net::SocketAddr;
 
 impl RelayState {
@@ -20,8 +21,12 @@ impl RelayState {
 
     /// The addresses that can wait for their first use. Some are repeated.
     pub fn known_addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        let generated = self.by_address.keys().copied();
-        generated.chain(self.catalogue.ports())
+        // A withdrawn address keeps its listener for a while.
+        let generated = self.by_address.iter().filter(|(_, name)| !is_call(name));
+        generated
+            .map(|(address, _)| *address)
+            .chain(self.catalogue.ports())
+            .chain(self.listed_addresses())
     }
 
     /// The known addresses whose listeners Envoy has.
@@ -37,8 +42,12 @@ impl RelayState {
         all.filter(|(_, held)| held.needs.is_none() && has_detour(&held.body))
     }
 
+    /// The addresses of the listeners that take redirected outgoing connections. The library looks
+    /// each up only once, so they must not depend on whether anything can wait yet.
     pub fn passthrough_addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        self.passthrough().filter_map(|(_, held)| held.socket)
+        let all = self.listeners.held.values();
+        all.filter(|held| held.hands_off_outbound)
+            .filter_map(|held| held.socket)
     }
 
     /// Sends Envoy the passthrough listeners again.

@@ -57,12 +57,12 @@ pub struct Catalogue {
     pub error: Option<CatalogueError>,
 }
 
-fn resource(name: &str, version: String, value: Bytes) -> Resource {
+pub(super) fn resource(type_url: &str, name: &str, version: String, value: Bytes) -> Resource {
     Resource {
         name: name.to_owned(),
         version,
         resource: Some(Any {
-            type_url: TYPE_URL.to_owned(),
+            type_url: type_url.to_owned(),
             value,
         }),
     }
@@ -149,7 +149,7 @@ impl Catalogue {
             self.names.maps_to_ipv6 = manifest.maps_to_ipv6;
             // A clone would keep the whole response in memory.
             let value = Bytes::copy_from_slice(value);
-            self.manifest = Some(resource(MANIFEST, sent.version.clone(), value));
+            self.manifest = Some(resource(TYPE_URL, MANIFEST, sent.version.clone(), value));
             changes.manifest = ManifestChange::Replaced(manifest);
         }
         Ok(())
@@ -181,6 +181,7 @@ impl Catalogue {
     pub fn save(&self) -> Vec<Resource> {
         let pages = self.replica.versions().filter_map(|(name, version)| {
             Some(resource(
+                TYPE_URL,
                 name,
                 version_text(version),
                 self.replica.save(name)?.into(),

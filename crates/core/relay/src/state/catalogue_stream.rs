@@ -140,7 +140,7 @@ impl RelayState {
 
     /// Whether Envoy has answered for all that was generated here. It answers for no cluster while
     /// another one warms, and the next pages must not wait for that.
-    fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         let is_cluster = |name: &Name| self.delays_catalogue(name);
         let is_listener = |name: &Name| {
             (self.listeners.is_local(name) || self.listeners.get(name).is_none())

@@ -9,6 +9,7 @@ use crate::{
 use ikada_first_use::{
     REPORT_TYPE,
     catalogue::{TYPE_URL as CATALOGUE, Table},
+    listed::PAGES_TYPE,
 };
 use ikada_pki::CertInfo;
 use prost::Message;
@@ -42,7 +43,7 @@ fn urgency_of(response: &Response) -> Unsaved {
     let has_endpoints = |page: &String| Table::of_page(page) == Some(Table::Destinations);
     match &*response.type_url {
         REPORT_TYPE => Unsaved::Nothing,
-        ENDPOINTS => Unsaved::Instances,
+        ENDPOINTS | PAGES_TYPE => Unsaved::Instances,
         CATALOGUE if names.all(has_endpoints) => Unsaved::Instances,
         _ => Unsaved::Policies,
     }

@@ -13,6 +13,23 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 /// The field `health_checks` of a `Cluster`.
 const HEALTH_CHECKS: u32 = 8;
 
+/// `TrafficDirection::INBOUND`.
+const INBOUND: i32 = 1;
+
+/// The fields of a `Listener` that say whether it hands outgoing connections to other listeners.
+#[derive(Clone, PartialEq, Message)]
+struct ListenerHandoff {
+    #[prost(message, optional, tag = "4")]
+    use_original_dst: Option<bool>,
+    #[prost(int32, tag = "16")]
+    traffic_direction: i32,
+}
+
+fn hands_off_outbound(listener: &[u8]) -> bool {
+    ListenerHandoff::decode(listener)
+        .is_ok_and(|it| it.use_original_dst == Some(true) && it.traffic_direction != INBOUND)
+}
+
 pub type Name = Arc<str>;
 
 /// Resources of one type that this program has generated.
@@ -34,6 +51,8 @@ pub struct Held {
     pub addresses: Box<[SocketAddr]>,
     /// The address in a listener's body.
     pub socket: Option<SocketAddr>,
+    /// It is an outbound passthrough listener.
+    pub hands_off_outbound: bool,
     /// The name of a cluster's assignment.
     pub endpoints: Option<Name>,
     pub is_health_checked: bool,
@@ -76,6 +95,7 @@ impl Held {
         let listener = (type_url == LISTENER).then(|| Listener::decode(body));
         Held {
             socket: listener.and_then(|listener| listener.ok()?.socket()),
+            hands_off_outbound: type_url == LISTENER && hands_off_outbound(body),
             version: version.into(),
             body: body.into(),
             // A clone has no spare capacity.

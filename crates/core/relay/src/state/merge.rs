@@ -120,6 +120,7 @@ impl RelayState {
                 .filter_map(|held| held.socket)
                 .collect();
             self.expansions.on_node_listeners_changed();
+            self.read_listeners_for_firewall();
             self.address_revision += 1;
             self.outdated.detour = true;
             self.outdated.merged = true;
@@ -132,6 +133,7 @@ impl RelayState {
             self.expansions.step(&self.catalogue, &self.node_sockets);
             self.outdated.merged = true;
         }
+        self.generate_calls();
         if !self.is_generating() && take(&mut self.outdated.merged) {
             self.revision += 1;
             self.need_endpoints();
@@ -175,6 +177,7 @@ impl RelayState {
                 local.add_clusters(&expanded.outbounds, listener);
             }
         }
+        self.add_calls(&mut local);
         local
             .clusters
             .retain(|name, _| !self.clusters.held.contains_key(name));
@@ -215,6 +218,7 @@ impl RelayState {
         if let Some(manifest) = self.expansions.manifest() {
             secrets.extend(&manifest.secrets);
         }
+        secrets.extend(self.listed.secrets());
         self.secrets.set_needed(
             secrets
                 .into_iter()

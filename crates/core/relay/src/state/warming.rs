@@ -9,6 +9,7 @@
 
 use super::{RelayState, held::Name, resources::Outcome};
 use crate::{FIRST_USE_LOG_TARGET as LOG_TARGET, wire::Response};
+use ikada_first_use::listed::is_call;
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 /// The time that one call of [`RelayState::tick`] stands for.
@@ -51,6 +52,7 @@ impl RelayState {
     fn needs_only_xds(&self, cluster: &str) -> bool {
         let held = self.clusters.get(cluster);
         held.is_none_or(|held| held.endpoints.is_some() && !held.is_health_checked)
+            || is_call(cluster)
     }
 
     fn is_warm(&self, cluster: &str) -> bool {

@@ -174,6 +174,7 @@ impl SeededRun {
         let features = NodeFeatures {
             knows_first_use: checks_revision || self.rng.bool(),
             knows_catalogue: checks_revision,
+            knows_listed_addresses: false,
         };
         let revision = self.rng.usize(oldest..=newest);
         self.proxy.open_stream(role, revision, features);

@@ -70,7 +70,11 @@ fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<Strin
         node.apply(Random(&mut rng).permitted_beginning());
     }
     for n in 0..PROXIES {
-        let metadata = Random(&mut rng).metadata();
+        let mut metadata = Random(&mut rng).metadata();
+        if n % 3 != 0 {
+            let calls_by_address = ikada_first_use::listed::FEATURE.to_owned();
+            metadata.features.insert(calls_by_address);
+        }
         node.connect(proxy(n), metadata);
     }
     // Every other world has other zones.

@@ -248,11 +248,17 @@ impl Node {
             resources,
             reach,
             assignments,
+            call_template,
             ..
         } = generate_traced(&context, shared);
         let snapshot = resources
             .map(|all| {
                 all.into_iter()
+                    .chain(
+                        call_template
+                            .as_ref()
+                            .map(ikada_envoy::listed::template_resource),
+                    )
                     .map(|g| ((g.type_url, g.name), g.version))
                     .collect()
             })

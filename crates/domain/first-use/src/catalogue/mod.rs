@@ -40,6 +40,8 @@ pub enum Table {
     /// Its rows are the policies of one audience. Those select the same proxies, and only those
     /// proxies get the table.
     Policies(u64),
+    /// Its rows are the owners of [listed](crate::listed) addresses. It has an xDS type of its own.
+    Listed,
 }
 
 impl Table {
@@ -52,6 +54,7 @@ impl Table {
         match self {
             Table::Addresses => format!("addresses/{}", hash % 8),
             Table::Destinations => format!("destinations/{}", hash % 48),
+            Table::Listed => format!("listed/{}", hash % 16),
             Table::Policies(audience) if service == EVERY_SERVICE => {
                 format!("policies/{audience:x}/all")
             }
@@ -65,6 +68,7 @@ impl Table {
         match parts.next()? {
             "addresses" => Some(Table::Addresses),
             "destinations" => Some(Table::Destinations),
+            "listed" => Some(Table::Listed),
             "policies" => u64::from_str_radix(parts.next()?, 16)
                 .ok()
                 .map(Table::Policies),

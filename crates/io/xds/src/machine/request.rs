@@ -80,7 +80,7 @@ pub(super) enum Answer {
 
 impl Request {
     /// Checks the limits of one request.
-    pub(super) fn check(&self, max_names: usize) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, max_names: usize) -> Result<(), Refusal> {
         if self.type_url.is_empty() {
             return Err(Refusal::NoType);
         }

@@ -2,7 +2,9 @@
 
 use super::{Proxy, first_use};
 use crate::{
-    control_plane::{ControlPlaneSettings, Nodes, token::Token},
+    control_plane::{
+        ControlPlaneSettings, Nodes, own_addresses::RedirectedAddresses, token::Token,
+    },
     envoy::{EnvoyVersion, bootstrap::EnvoyBootstrap},
     services::metrics::Application,
     xds::LoadServices,
@@ -225,6 +227,16 @@ impl Request {
             .retain(|feature| *feature != ikada_listeners::DENIAL_FEATURE);
     }
 
+    pub fn calls_by_address(&self) -> bool {
+        self.features.contains(&ikada_first_use::listed::FEATURE)
+    }
+
+    /// Tells the control plane that the proxy cannot hold the first connection to an address.
+    pub fn withdraw_calls_by_address(&mut self) {
+        self.features
+            .retain(|feature| *feature != ikada_first_use::listed::FEATURE);
+    }
+
     /// Drops what may change without making an earlier configuration outdated.
     pub fn lasting_part(mut self) -> Request {
         self.version.kuma_dp.git_tag = "";
@@ -261,6 +273,10 @@ fn features(settings: &BootstrapSettings, proxy: &Proxy) -> Vec<&'static str> {
             settings.strict_inbound_ports && (proxy.redirect.is_some() || proxy.is_injected),
             "feature-strict-inbound-addresses",
         ),
+        (
+            proxy.redirected_addresses() != RedirectedAddresses::None,
+            ikada_model::dataplane::addresses::REPORTS_ADDRESSES_FEATURE,
+        ),
         (settings.reuse_port, "feature-reuse-port"),
         (
             settings.follows_cas,
@@ -271,6 +287,15 @@ fn features(settings: &BootstrapSettings, proxy: &Proxy) -> Vec<&'static str> {
         (true, ikada_envoy::RETRY_PRIORITY_FEATURE),
         (true, ikada_envoy::SUSPICION_FEATURE),
         (true, ikada_envoy::REPORT_FEATURE),
+        (true, ikada_envoy::ISOLATION_FEATURE),
+        (
+            proxy.has_mesh_scope(),
+            ikada_model::forwarding::MESH_SCOPE_FEATURE,
+        ),
+        (
+            proxy.has_mesh_scope() && crate::host::privileges::can_bind_any_address(),
+            ikada_envoy::CLIENT_ADDRESS_FEATURE,
+        ),
         (
             proxy.kind == ProxyKind::Dataplane,
             ikada_envoy::SEND_FEATURE,
@@ -300,6 +325,10 @@ fn features(settings: &BootstrapSettings, proxy: &Proxy) -> Vec<&'static str> {
         (
             first_use::is_asked_for(settings, proxy),
             ikada_first_use::FEATURE,
+        ),
+        (
+            first_use::calls_by_address(settings, proxy),
+            ikada_first_use::listed::FEATURE,
         ),
     ];
     all.into_iter()

@@ -112,9 +112,9 @@ impl Plan {
         if let Some(reason) = &obstacle {
             tracing::warn!("all services are loaded at once: {reason}");
         }
-        let has_library = first_use::is_asked_for(&settings.bootstrap, &proxy)
+        let is_on_first_use = first_use::is_asked_for(&settings.bootstrap, &proxy)
             && binary.library_error(dir.path()).await.is_none();
-        let load_services = if has_library {
+        let load_services = if is_on_first_use {
             LoadServices::OnFirstUse
         } else {
             LoadServices::All
@@ -138,6 +138,12 @@ impl Plan {
             tracing::warn!("a denial closes the connections of all clients: {error}");
             request.withdraw_denials();
         }
+        if request.calls_by_address()
+            && let Some(error) = binary.library_error(dir.path()).await
+        {
+            tracing::warn!("calls to the addresses of instances stay plain text: {error}");
+            request.withdraw_calls_by_address();
+        }
         let bootstrap = bootstrap::fetch(&settings.control_plane, &trust, &request).await?;
         let token_id = token.as_ref().and_then(|token| token::id(&token.current()));
         Ok(Plan {
@@ -145,7 +151,7 @@ impl Plan {
             has_ipv6,
             inputs: inputs.with_token(token.as_ref()),
             reuse: Reuse::Never,
-            has_library,
+            has_library: is_on_first_use || request.calls_by_address(),
             closes_connections: request.promises_denials(),
             is_outdated: false,
             bootstrap,

@@ -29,6 +29,14 @@ pub fn is_asked_for(settings: &BootstrapSettings, proxy: &Proxy) -> bool {
     settings.is_delta
 }
 
+/// Whether this proxy asks for the listed addresses of its mesh, which it loads on first use in
+/// either mode.
+pub fn calls_by_address(settings: &BootstrapSettings, proxy: &Proxy) -> bool {
+    let is_transparent = proxy.is_transparent() && proxy.kind == ProxyKind::Dataplane;
+    let may_be_on_first_use = is_wanted(settings, proxy) && may_be_transparent(proxy);
+    (is_transparent || may_be_on_first_use) && settings.is_delta && settings.allows_library
+}
+
 /// Says why a proxy that should load services on first use loads all of them. One that is not
 /// transparent has only the outbounds that it lists, which needs no report.
 pub async fn obstacle(

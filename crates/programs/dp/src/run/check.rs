@@ -47,6 +47,9 @@ pub async fn check_reload(
     if plan.xds_mode() == XdsMode::FirstUse {
         dir.write_secret(handover::READS_CATALOGUE, &[])?;
     }
+    if plan.has_library {
+        dir.write_secret(handover::HOLDS_CONNECTIONS, &[])?;
+    }
     dir.write_secret(READS_REPORTS, &[])?;
     dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?)
         .map(drop)

@@ -46,6 +46,8 @@ const STATE_FILE: &str = "handover.json";
 /// The check creates this file if the new plan has services on first use. The new program then
 /// reads a saved catalogue, and takes over the held connections.
 pub const READS_CATALOGUE: &str = "checked-catalogue";
+/// It creates this one if the new program takes over the held connections, with first use or not.
+pub const HOLDS_CONNECTIONS: &str = "checked-holding";
 /// The name under which the next program finds the configuration.
 const CONFIGURATION: &str = "services";
 const OUTCOME_FILE: &str = "reload.outcome";
@@ -239,7 +241,9 @@ impl Handover {
         }
         self.write_state(envoy, serving)?;
         let reads_catalogue = self.dir.join(READS_CATALOGUE);
+        let holds_connections = self.dir.join(HOLDS_CONNECTIONS);
         let _ = std::fs::remove_file(&reads_catalogue);
+        let _ = std::fs::remove_file(&holds_connections);
 
         let mut check = tokio::process::Command::new(&self.program);
         check
@@ -275,9 +279,13 @@ impl Handover {
                 .context(
                     "the control plane has not sent all services, which the new program needs",
                 )?;
-            let on_detour = timeout(step_limit(), driver.switch_to_detour())
-                .await
-                .context("Envoy does not yet hold connections as the new program expects")?;
+            let on_detour = if holds_connections.exists() {
+                None
+            } else {
+                timeout(step_limit(), driver.switch_to_detour())
+                    .await
+                    .context("Envoy does not yet hold connections as the new program expects")?
+            };
             Some((on_detour, without_catalogue))
         };
         // The next program replaces the file only after its takeover.

@@ -1,6 +1,6 @@
 //! Holds a connection to a service that is not loaded, where the library cannot. That is so if the
 //! library's lists cannot be written, and for an Envoy that starts from a saved configuration
-//! although it cannot take the library. The old Envoy of a reload to a plan without first use
+//! although it cannot take the library. The old Envoy of a reload to a plan without the library
 //! holds its connections in this way too.
 //!
 //! Envoy holds a connection in a rate limit filter, which asks [`serve_detour`]. Then Envoy

@@ -49,8 +49,8 @@ pub struct FirstUseConfig<'a> {
     pub next_admin: AdminAddress,
 }
 
-/// Starts what loads each service at its first use, if Envoy has that mode. Returns the library
-/// that holds Envoy's connections meanwhile.
+/// Starts what loads each listed address at its first use, and each service if Envoy has that mode.
+/// Returns the library that holds Envoy's connections meanwhile.
 #[tracing::instrument(name = "first_use", level = "debug", skip_all)]
 pub fn start(
     config: FirstUseConfig<'_>,
@@ -64,11 +64,11 @@ pub fn start(
     }
 
     // The previous Envoy may have lists although this one has none.
-    let library = config.library.filter(|_| is_on_first_use);
+    let library = config.library.filter(|_| bootstrap.mode().has_relay());
     driver
         .keep_lists(dir.path(), config.epoch, library.is_some())
         .context("cannot write to the work directory")?;
-    if !is_on_first_use {
+    if !is_on_first_use && library.is_none() {
         return Ok(None);
     }
 
@@ -77,9 +77,11 @@ pub fn start(
     tasks.spawn(driver.clone().load_first_uses());
     tasks.spawn(driver.clone().watch_warming(admins, config.epoch));
 
-    let listener = listen_for_questions(dir, detour::HOLD_SOCKET)?;
-    tasks.spawn(detour::serve_detour(listener, driver.clone()));
-    detour::add_detour(bootstrap, dir)?;
+    if is_on_first_use {
+        let listener = listen_for_questions(dir, detour::HOLD_SOCKET)?;
+        tasks.spawn(detour::serve_detour(listener, driver.clone()));
+        detour::add_detour(bootstrap, dir)?;
+    }
 
     library
         .map(|settings| hold::start(settings, config.epoch, context))
@@ -274,7 +276,9 @@ impl RelayDriver {
         let trigger = LoadTrigger::Connection {
             port: destination.port(),
         };
-        if !self.note_use(ip, trigger) {
+        if self.is(|relay| relay.is_listed(destination)) {
+            self.handle(RelayEvent::ListedAddressUsed(destination));
+        } else if !self.note_use(ip, trigger) {
             return false;
         }
 

@@ -213,7 +213,7 @@ impl RelayDriver {
         }
     }
 
-    /// Has Envoy hold connections in the detour, for a next plan without first use.
+    /// Has Envoy hold connections in the detour, for a next plan without the library.
     pub async fn switch_to_detour(&self) -> Option<OnDetour<'_>> {
         const POLL_INTERVAL: Duration = Duration::from_millis(5);
         if !self.has_relay() {

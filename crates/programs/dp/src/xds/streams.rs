@@ -12,7 +12,7 @@ use ikada_dp_common::{
     grpc::{self, Body, Messages, StreamError, framed},
     logging::ThrottledWarning,
 };
-use ikada_first_use::{HEADER, catalogue};
+use ikada_first_use::{HEADER, catalogue, listed};
 use ikada_relay::{
     ConnectionClosing, EnvoyRole, EnvoySession, ModulesOutcome, NodeFeatures, SessionEvent,
     SidecarRelay, wire,
@@ -355,6 +355,7 @@ impl SessionStreams<'_> {
         self.handle(SessionEvent::NodeAccepted(NodeFeatures {
             knows_first_use: head.headers.contains_key(HEADER),
             knows_catalogue: head.headers.contains_key(catalogue::HEADER),
+            knows_listed_addresses: head.headers.contains_key(listed::HEADER),
         }));
 
         let is_on_first_use = self.driver.is_on_first_use();

@@ -98,7 +98,10 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
             {
                 item.inspect_tls();
             }
-        } else if around.contains(&name) || name.starts_with("direct_access_") {
+        } else if around.contains(&name)
+            || name.starts_with("direct_access_")
+            || name == ikada_first_use::listed::NAME
+        {
             let Some(rule) = rules.to.for_service(PASS_THROUGH) else {
                 continue;
             };

@@ -193,6 +193,12 @@ async fn adapt_to_envoy(
         // A reload to this Envoy would be rejected.
         plan.is_outdated = false;
     }
+    if plan.has_library
+        && let Some(error) = binary.library_error(dir.path()).await
+    {
+        tracing::warn!("calls to new addresses of instances stay plain text: {error}");
+        plan.has_library = false;
+    }
     Ok(())
 }
 

@@ -135,7 +135,7 @@ impl Sender {
     async fn carry_out(&self, order: &Order) -> Result<Observation> {
         order.validate()?;
         let _turn = self.turn.try_acquire().ok().context(SIDECAR_BUSY)?;
-        if self.driver.is_on_first_use() {
+        if self.driver.is_on_first_use() || self.driver.is(|it| it.is_listed(order.listener)) {
             // Envoy's listeners say below whether this has succeeded.
             let _ = timeout(
                 LOAD_TIMEOUT,
@@ -154,6 +154,8 @@ impl Sender {
         let stream = stream.context("cannot connect to Envoy's listener")?;
         let result = if outbound.is_http {
             call::request(stream, order, limit).await?
+        } else if order.is_server_http {
+            call::request(stream, order, limit).await?.passed_through()
         } else {
             let is_connecting = || async {
                 let now = self.counts(order, false).await;
@@ -168,7 +170,7 @@ impl Sender {
         Ok(Observation {
             listener: order.listener,
             endpoints: Vec::new(),
-            is_http: outbound.is_http,
+            is_http: outbound.is_http || order.is_server_http,
             is_transparent: !outbound.is_bound,
             answer: result.answer,
             body: result.body,
