@@ -442,10 +442,10 @@ pub(crate) fn tcp_health_check(s: &Subject<'_>) -> Vec<Warning> {
     let mut checks = items.filter_map(|item| item["default"].get("tcp"));
     let is_enabled = checks.any(|check| check["disabled"] != true);
     WarningKind::TcpHealthCheck.of(is_enabled.then(|| {
-        "each TCP check opens a connection to the application, from an address that all its \
-         clients share. MySQL and MariaDB then block every client after max_connect_errors \
-         checks, so give them skip_name_resolve, or leave the check out: clients avoid a stopped \
-         application without it"
+        "each TCP check opens a connection to the application, without a login. MySQL and \
+         MariaDB then block the address that they see after max_connect_errors checks, so give \
+         them skip_name_resolve, or leave the check out: clients avoid a stopped application \
+         without it"
             .to_owned()
     }))
 }

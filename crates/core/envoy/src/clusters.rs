@@ -13,7 +13,10 @@ use crate::{
         traits::{Peer, Traits},
     },
     memo::{ByPtr, Remembered, weight},
-    parts::resilience::{self, Resilience},
+    parts::{
+        isolation::{self, PeerDistance},
+        resilience::{self, Resilience},
+    },
     policies::{
         self, circuit_breaker,
         legacy::outbound::LegacyCluster,
@@ -158,6 +161,14 @@ fn cluster(
             renew_connections(&mut item);
         }
         crate::parts::limits::raise_cluster(mesh_view, &mut item);
+        if said.client.resilience.isolates_calls && destination.protocol.is_http() {
+            let distance = if is_direct || traits.is_external || traits.renews_connections {
+                PeerDistance::Remote
+            } else {
+                PeerDistance::SameZone
+            };
+            isolation::separate_upstream_streams(&mut item, distance);
+        }
         let cluster = encoded(type_urls::CLUSTER, &destination.cluster, &item.finish());
         Ok(EncodedCluster {
             destination: destination.clone(),

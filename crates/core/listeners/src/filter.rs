@@ -16,7 +16,7 @@ use envoy_types::pb::{
     },
     google::protobuf::Any,
 };
-use ikada_envoy::ROUTE_LOG_SCRIPT;
+use ikada_envoy::{ROUTE_LOG_SCRIPT, only_separates_clients};
 use prost::{Message, Name};
 
 // These are fields of both `Filter` and `HttpFilter`.
@@ -125,6 +125,9 @@ fn kind_of(Any { type_url, value }: &Any) -> Option<Kind> {
             let config: set_metadata::Config = decode_known(value)?;
             matches!(&config.metadata[..], [one] if one.metadata_namespace.starts_with("ikada."))
                 .then_some(Kind::GlobalLimit)
+        }
+        "filters.http.set_filter_state.v3.Config" => {
+            only_separates_clients(value).then_some(Kind::Passive)
         }
         "filters.network.set_filter_state.v3.Config" => {
             let mut config: set_filter_state::Config = decode_known(value)?;

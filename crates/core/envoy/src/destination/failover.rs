@@ -16,15 +16,10 @@ use crate::{
 use envoy_types::pb::envoy::{
     config::{
         cluster::v3::{Cluster, OutlierDetection, UpstreamConnectionOptions},
-        core::v3::{Http2ProtocolOptions, KeepaliveSettings, TcpKeepalive},
+        core::v3::{KeepaliveSettings, TcpKeepalive},
         route::v3::retry_policy::{RetryHostPredicate, retry_host_predicate::ConfigType},
     },
-    extensions::{
-        retry::host::previous_hosts::v3::PreviousHostsPredicate,
-        upstreams::http::v3::http_protocol_options::{
-            UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
-        },
-    },
+    extensions::retry::host::previous_hosts::v3::PreviousHostsPredicate,
     r#type::v3::Percent,
 };
 use ikada_topology::{count_addresses, is_from_global};
@@ -73,7 +68,7 @@ impl Destination {
     /// Applies [`Paths::protect`] to its cluster, and has TCP notice a dead peer during a request.
     pub(crate) fn protect(&self, mesh_view: &MeshView<'_>, paths: Paths, item: &mut ClusterItem) {
         if self.protocol.is_http()
-            && http2_options(item).is_some()
+            && item.http2_options().is_some()
             && (paths != Paths::Direct || mesh_view.behaviour().is_ikada())
         {
             keepalive::limit_retransmissions(&mut item.cluster);
@@ -207,21 +202,11 @@ fn probe(item: &mut ClusterItem) {
     // The kernel of a hung zone proxy acknowledges everything. Only a new request on a silent
     // connection causes a ping, because a periodic one would wait behind an upload on a slow link,
     // and gRPC servers behind a TCP port hang up on it.
-    if let Some(options) = http2_options(item) {
+    if let Some(options) = item.http2_options() {
         options.connection_keepalive = Some(KeepaliveSettings {
             connection_idle_interval: seconds(PROBE.into()),
             timeout: seconds(PROBE.into()),
             ..Default::default()
         });
     }
-}
-
-fn http2_options(item: &mut ClusterItem) -> Option<&mut Http2ProtocolOptions> {
-    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) =
-        &mut item.http.as_mut()?.upstream_protocol_options
-        && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
-    {
-        return Some(options);
-    }
-    None
 }

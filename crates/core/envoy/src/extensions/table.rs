@@ -97,6 +97,11 @@ pub(super) const EXTENSIONS: &[Extension] = &[
     ),
     extension(
         Traffic,
+        "envoy.filters.listener.original_src",
+        "envoy.extensions.filters.listener.original_src.v3.OriginalSrc",
+    ),
+    extension(
+        Traffic,
         "envoy.filters.listener.proxy_protocol",
         "envoy.extensions.filters.listener.proxy_protocol.v3.ProxyProtocol",
     ),
@@ -204,6 +209,11 @@ pub(super) const EXTENSIONS: &[Extension] = &[
         Traffic,
         "envoy.filters.http.rbac",
         "envoy.extensions.filters.http.rbac.v3.RBAC",
+    ),
+    extension(
+        Traffic,
+        "envoy.filters.http.set_filter_state",
+        "envoy.extensions.filters.http.set_filter_state.v3.Config",
     ),
     extension(
         Traffic,

@@ -43,6 +43,7 @@ pub(crate) const NAMING_TYPES: &[&str] = &[
     "envoy.extensions.filters.http.ratelimit.",
     "envoy.extensions.filters.http.rbac.",
     "envoy.extensions.filters.http.router.",
+    "envoy.extensions.filters.http.set_filter_state.",
     "envoy.extensions.filters.http.set_metadata.",
     "envoy.extensions.filters.listener.http_inspector.",
     "envoy.extensions.filters.listener.original_dst.",

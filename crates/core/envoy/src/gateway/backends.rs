@@ -17,7 +17,7 @@ use crate::{
         spread::Spread,
     },
     memo::{ByPtr, Remembered, inputs::Trace},
-    parts::{resilience, web_sockets},
+    parts::{isolation, resilience, web_sockets},
     policies::{self, gateway::BackendPolicies},
     view::{ProxyView, Refusal},
     wire::{
@@ -25,9 +25,6 @@ use crate::{
         proto::u32v,
         resources::{ClusterItem, Protocol, encoded},
     },
-};
-use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::{
-    UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
 };
 use ikada_model::{
     BackendRef, Kind, Resource, Tags,
@@ -433,6 +430,9 @@ impl Backend {
             }
         }
         crate::parts::limits::raise_cluster(proxy, &mut item);
+        if isolation::is_enabled(proxy) {
+            isolation::separate_upstream_streams(&mut item, isolation::PeerDistance::Remote);
+        }
         let uses_mesh_secrets = !is_direct && item.cluster.transport_socket.is_some();
         let listed = self
             .direct()
@@ -478,12 +478,7 @@ fn in_mesh(
 
 fn speak_from_edge(item: &mut ClusterItem, protocol: Protocol) {
     item.speak_as(protocol);
-    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item
-        .http
-        .as_mut()
-        .and_then(|http| http.upstream_protocol_options.as_mut())
-        && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
-    {
+    if let Some(options) = item.http2_options() {
         *options = edge_http2();
     }
 }

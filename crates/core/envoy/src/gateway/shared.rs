@@ -49,6 +49,7 @@ pub(super) struct ReplicasKey {
     naming: Naming,
     membership: Arc<Membership>,
     ipv6: bool,
+    isolates_calls: bool,
     include_shadow: bool,
     suspended: Option<Arc<Suspended>>,
 }
@@ -69,6 +70,7 @@ impl ReplicasKey {
             naming: proxy.naming,
             membership: proxy.membership.clone(),
             ipv6: proxy.ipv6,
+            isolates_calls: crate::parts::isolation::is_enabled(proxy),
             include_shadow: proxy.context.include_shadow,
             suspended: proxy.suspended(),
         }

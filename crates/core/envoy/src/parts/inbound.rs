@@ -1,5 +1,9 @@
 //! Listeners and clusters of a proxy's own ports.
 
+use super::{
+    client_address,
+    transparent::{self, Transparent},
+};
 use crate::{
     context::GenerateError,
     destination::endpoints::PLACEHOLDER_PORT,
@@ -7,21 +11,21 @@ use crate::{
     view::ProxyView,
     wire::{
         hcm::{http, manager, prefix_route, static_cluster, tcp_proxy, to_cluster},
-        naming::{SENDER, self_inbound, socket_path},
+        naming::{SENDER, listener_copy, self_inbound, socket_path},
         proto::{
-            boolv, pipe, sanitize, seconds, socket, socket_address, tags_metadata,
-            unified_name_metadata,
+            boolv, pipe, sanitize, seconds, socket, tags_metadata, u32v, unified_name_metadata,
         },
         resources::{
-            Chain, HttpVersion, ListenerItem, NETWORK_RBAC, NetworkFilter, Protocol, ProxyPart,
-            ResourceSet, TLS_INSPECTOR, http_filter, network_filter,
+            Chain, ClusterItem, HttpVersion, ListenerItem, NETWORK_RBAC, NetworkFilter, Protocol,
+            ProxyPart, ResourceSet, TLS_INSPECTOR, http_filter, network_filter,
         },
         tls,
     },
 };
 use envoy_types::pb::envoy::{
     config::{
-        core::v3::{BindConfig, HttpProtocolOptions, TrafficDirection, TransportSocket},
+        cluster::v3::cluster::{LbConfig, OriginalDstLbConfig},
+        core::v3::{HttpProtocolOptions, TrafficDirection, TransportSocket},
         listener::v3::{FilterChainMatch, Listener},
         rbac::v3::Rbac as Rules,
     },
@@ -35,8 +39,12 @@ use envoy_types::pb::envoy::{
         },
     },
 };
-use ikada_model::forwarding::{SOURCE_V4, SOURCE_V6};
-use ikada_model::{dataplane::Inbound, kinds::mesh_global_rate_limit, mesh::TlsMode};
+use envoy_types::pb::google::protobuf::Duration;
+use ikada_model::{
+    dataplane::{Inbound, addresses::second_addresses},
+    kinds::mesh_global_rate_limit,
+    mesh::TlsMode,
+};
 use ikada_policy::InboundKey;
 use std::{net::IpAddr, sync::Arc};
 
@@ -45,6 +53,12 @@ use std::{net::IpAddr, sync::Arc};
 const CONNECT: i64 = 10;
 const IDLE: i64 = 7200;
 const STREAM_IDLE: i64 = 3600;
+/// How long a permissive TCP inbound with the scope `mesh` waits for a proxy's ClientHello. A client
+/// in plain text waits that long for a server that speaks first. A proxy that is later tries again.
+const HELLO_TIMEOUT: Duration = Duration {
+    seconds: 0,
+    nanos: 250_000_000,
+};
 
 /// The TLS of inbounds before policies.
 #[derive(PartialEq, Eq, Hash)]
@@ -80,6 +94,23 @@ impl Inb<'_> {
                 .to_owned(),
             port: self.inbound.port,
         }
+    }
+
+    /// The other addresses of the machine at which it takes redirected connections.
+    pub(crate) fn second_addresses(&self, proxy: &ProxyView<'_>) -> Vec<IpAddr> {
+        let Ok(Some(transparent)) = Transparent::of(proxy) else {
+            return Vec::new();
+        };
+        if !self.inbound.address.is_empty() || !proxy.behaviour().is_ikada() {
+            return Vec::new();
+        }
+
+        let own: Option<IpAddr> = self.address.parse().ok();
+        let recorded = second_addresses(proxy.context.dataplane).into_iter();
+        recorded
+            .map(|(address, _)| address)
+            .filter(|address| Some(*address) != own && (address.is_ipv4() || transparent.ipv6))
+            .collect()
     }
 }
 
@@ -131,7 +162,7 @@ pub(crate) fn inbounds<'a>(proxy: &ProxyView<'a>) -> Result<Vec<Inb<'a>>, Genera
 }
 
 /// Adds a cluster and a listener per inbound. `transparent`: traffic is redirected, so listeners do
-/// not bind and the application sees 127.0.0.6 as its client.
+/// not bind.
 pub(crate) fn generate(
     proxy: &ProxyView<'_>,
     set: &mut ResourceSet,
@@ -142,6 +173,37 @@ pub(crate) fn generate(
         add_listener(proxy, set, &i, transparent);
     }
     Ok(())
+}
+
+/// Gives each finished inbound a listener on every second address. One listener for all addresses
+/// will not do, because Envoy would also hand it the application's own calls to that port.
+pub(crate) fn copy_to_second_addresses(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+) -> Result<(), GenerateError> {
+    for i in inbounds(proxy)? {
+        for address in i.second_addresses(proxy) {
+            let Some(original) = set.listeners.get(&i.listener) else {
+                continue;
+            };
+            let mut copy = ListenerItem::clone(original);
+            copy.listener.name = listener_copy(&i.listener, address);
+            copy.listener.address = socket(&address.to_string(), i.inbound.port);
+            set.add_listener(copy);
+        }
+    }
+    Ok(())
+}
+
+/// A cluster that calls the application at the address that the client has dialled.
+fn dialled_cluster(i: &Inb<'_>, part: ProxyPart) -> ClusterItem {
+    let mut item = transparent::original_dst(&i.cluster);
+    item.part = part;
+    item.cluster.lb_config = Some(LbConfig::OriginalDstLbConfig(OriginalDstLbConfig {
+        upstream_port_override: u32v(i.inbound.workload_port()),
+        ..Default::default()
+    }));
+    item
 }
 
 fn add_cluster(
@@ -170,15 +232,19 @@ fn add_cluster(
             mesh_global_rate_limit::SOCKET,
         ))
     });
-    let mut item = static_cluster(
-        &i.cluster,
-        limiter.unwrap_or_else(|| socket(address, i.inbound.workload_port())),
-        part,
-    );
+    let second_addresses = i.second_addresses(proxy);
+    let follows_client =
+        !second_addresses.is_empty() && i.inbound.service_address.is_empty() && !is_limiter;
+    let mut item = if follows_client {
+        dialled_cluster(i, part)
+    } else {
+        let endpoint = limiter.unwrap_or_else(|| socket(address, i.inbound.workload_port()));
+        static_cluster(&i.cluster, endpoint, part)
+    };
     if is_limiter {
         // Envoy's default would let a burst of requests pass uncounted.
         let limits = item.thresholds();
-        let most = crate::wire::proto::u32v(super::limits::MAX_CONCURRENT);
+        let most = u32v(super::limits::MAX_CONCURRENT);
         limits.max_requests = most;
         limits.max_pending_requests = most;
     }
@@ -206,18 +272,18 @@ fn add_cluster(
             .settings
             .control_plane_ports
             .contains(&i.inbound.workload_port());
-    let binds_source = is_loopback && reaches_control_plane
+    let keeps_clients = transparent && client_address::is_kept_for(proxy, i.inbound);
+    let binds_source = keeps_clients
+        || is_loopback && reaches_control_plane
         || transparent && !matches!(address, "127.0.0.1" | "::1");
     if binds_source && !is_limiter {
-        let source = &if address.contains(':') {
-            SOURCE_V6.to_string()
-        } else {
-            SOURCE_V4.to_string()
-        };
-        item.cluster.upstream_bind_config = Some(BindConfig {
-            source_address: Some(socket_address(source, 0)),
-            ..Default::default()
-        });
+        let is_ipv6 = address.contains(':');
+        let mut families = vec![is_ipv6];
+        if follows_client && second_addresses.iter().any(|it| it.is_ipv6() != is_ipv6) {
+            families.push(!is_ipv6);
+        }
+        item.cluster.upstream_bind_config =
+            Some(client_address::own_source(keeps_clients, &families));
     }
     set.add_cluster(item);
     Ok(())
@@ -332,8 +398,11 @@ fn add_listener(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, trans
         chains: vec![chain],
         part: ProxyPart::Inbound(i.key(proxy), i.protocol),
     };
-    if mode == Some(TlsMode::Permissive) {
+    if mode == Some(TlsMode::Permissive) || super::plain_text::has_permissive_form(proxy) {
         accept_plain(&mut item);
+    }
+    if mode.is_some() && !i.protocol.is_http() && proxy.context.metadata.has_mesh_scope() {
+        item.listener.listener_filters_timeout = Some(HELLO_TIMEOUT);
     }
     set.add_listener(item);
 }

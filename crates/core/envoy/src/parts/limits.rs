@@ -106,7 +106,7 @@ pub(crate) fn accept_batch(proxy: &ProxyView<'_>) -> Option<UInt32Value> {
     u32v(CONNECTIONS).filter(|_| proxy.context.metadata.sheds_load)
 }
 
-fn is_passthrough(item: &ClusterItem) -> bool {
+pub(crate) fn is_passthrough(item: &ClusterItem) -> bool {
     item.cluster.lb_policy == LbPolicy::ClusterProvided as i32
         || item.cluster.name.starts_with("meshpassthrough_")
 }

@@ -68,6 +68,9 @@ pub(crate) struct Resilience {
     /// Only sidecars of 0.6.0 read this, when they generate a service from the catalogue.
     #[serde(default)]
     asks_for_priorities: bool,
+    /// Whether the outbounds have the windows of [`super::isolation`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) isolates_calls: bool,
 }
 
 impl Resilience {
@@ -78,6 +81,7 @@ impl Resilience {
             skips_instances: proxy.behaviour().is_ikada()
                 || (is_asked_for && matches!(Transparent::of(proxy), Ok(Some(_)))),
             asks_for_priorities: is_asked_for,
+            isolates_calls: super::isolation::is_enabled(proxy),
         }
     }
 

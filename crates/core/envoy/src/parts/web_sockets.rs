@@ -7,11 +7,8 @@ use crate::{
     view::MeshView,
     wire::resources::{ClusterItem, Hcm},
 };
-use envoy_types::pb::envoy::extensions::{
-    filters::network::http_connection_manager::v3::http_connection_manager::UpgradeConfig,
-    upstreams::http::v3::http_protocol_options::{
-        ExplicitHttpConfig, UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
-    },
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::{
+    http_connection_manager::UpgradeConfig,
 };
 
 fn are_enabled(mesh_view: &MeshView<'_>) -> bool {
@@ -35,14 +32,7 @@ pub(crate) fn accept(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
 
 /// Lets an HTTP/2 cluster carry upgrades.
 pub(crate) fn carry(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
-    let options = item
-        .http
-        .as_mut()
-        .and_then(|http| http.upstream_protocol_options.as_mut());
-    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
-        protocol_config: Some(ProtocolConfig::Http2ProtocolOptions(http2)),
-    })) = options
-    {
-        http2.allow_connect = are_enabled(mesh_view);
+    if let Some(options) = item.http2_options() {
+        options.allow_connect = are_enabled(mesh_view);
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     destination::{Destination, assignments::Made, kubernetes},
     memo::{ByPtr, Overrun, Remembered, measure, weight},
     parts::{
-        delivery, http10, limits,
+        delivery, http10, isolation, limits,
         outbound::{Outbound, listener},
         resilience::{self, Resilience},
     },
@@ -271,6 +271,9 @@ fn make_way(
         for hcm in chain.hcms_mut() {
             http10::accept(mesh_view, hcm);
             limits::raise_outbound(mesh_view, hcm);
+        }
+        if said.client.resilience.isolates_calls {
+            isolation::separate_downstream_streams(&mut chain);
         }
         if said.client.resilience.skips_instances {
             resilience::retry_connections(&mut chain);

@@ -18,8 +18,8 @@ use envoy_types::pb::envoy::{
 };
 
 pub(crate) const HTTP_INSPECTOR: &str = "envoy.filters.listener.http_inspector";
-/// Seconds after which a silent client is treated as plain TCP. A first packet that is lost twice
-/// still arrives in time.
+/// Seconds after which a silent client is treated as plain TCP, unless the listener has a timeout.
+/// A first packet that is lost twice still arrives in time.
 const WAIT: i64 = 1;
 /// The destination port of a filter chain that matches every port.
 const UNLISTED_PORT: u32 = 0;
@@ -61,7 +61,7 @@ pub(crate) fn limit_wait_for_any_handoff(listener: &mut Listener) {
 }
 
 fn continue_after_wait(listener: &mut Listener) {
-    listener.listener_filters_timeout = seconds(WAIT);
+    listener.listener_filters_timeout = listener.listener_filters_timeout.or(seconds(WAIT));
     listener.continue_on_listener_filters_timeout = true;
 }
 

@@ -5,7 +5,7 @@ use ikada_model::{
     labels::TAG_SERVICE, url::join_host_port,
 };
 use ikada_policy::writer::GATEWAY_API_OWNER;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 /// Longest path of a unix socket before its suffix, bytes.
 const MAX_SOCKET_PATH_BYTES: usize = 98;
@@ -153,6 +153,19 @@ impl Naming {
 /// Contextual name of an inbound.
 pub(crate) fn self_inbound(section: &str) -> String {
     format!("self_inbound_dp_{section}")
+}
+
+/// The copy of an inbound's listener for a second address of its machine.
+pub(crate) fn listener_copy(listener: &str, address: IpAddr) -> String {
+    format!("{listener}@{address}")
+}
+
+/// Undoes [`listener_copy`], and returns any other name as it is.
+pub(crate) fn original_listener(name: &str) -> &str {
+    match name.rsplit_once('@') {
+        Some((original, address)) if address.parse::<IpAddr>().is_ok() => original,
+        _ => name,
+    }
 }
 
 /// TLS has no room for a longer server name.

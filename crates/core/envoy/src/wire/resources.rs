@@ -14,7 +14,7 @@ use crate::{
 use envoy_types::pb::envoy::{
     config::{
         cluster::v3::{CircuitBreakers, Cluster, circuit_breakers::Thresholds, cluster},
-        core::v3::{RoutingPriority, TransportSocket},
+        core::v3::{Http2ProtocolOptions, RoutingPriority, TransportSocket},
         listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, filter},
         route::v3::{Route, RouteConfiguration},
     },
@@ -216,6 +216,18 @@ impl ClusterItem {
             }),
         );
     }
+
+    /// The options of a cluster that speaks HTTP/2.
+    pub(crate) fn http2_options(&mut self) -> Option<&mut Http2ProtocolOptions> {
+        if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) =
+            &mut self.http.as_mut()?.upstream_protocol_options
+            && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
+        {
+            return Some(options);
+        }
+        None
+    }
+
     pub(crate) fn finish(mut self) -> Cluster {
         keepalive::probe_servers(&mut self.cluster);
         failover::apply_ejections_at_once(&mut self.cluster);

@@ -7,6 +7,7 @@ use crate::{
         external::{Names, of_mesh_external_service, terminate},
         standby::Standby,
     },
+    parts::isolation,
     policies::{self, outbound_rules::OutboundPolicies},
     view::ProxyView,
     wire::{
@@ -95,5 +96,8 @@ fn cluster(
             .take_if(|c| matches!(c, LocalityConfigSpecifier::LocalityWeightedLbConfig(_)));
     }
     crate::parts::limits::raise_cluster(proxy, &mut item);
+    if isolation::is_enabled(proxy) {
+        isolation::separate_upstream_streams(&mut item, isolation::PeerDistance::Remote);
+    }
     Some(item)
 }

@@ -12,6 +12,7 @@ use crate::{
         resource::{kri_form, ports},
     },
     memo::reach::Read,
+    parts::isolation,
     policies::{self, outbound_rules::OutboundPolicies},
     view::ProxyView,
     wire::{
@@ -120,6 +121,10 @@ fn listen(
     };
     item.inspect_tls();
     crate::parts::limits::raise_forwarding(proxy, &mut item.chains);
+    if isolation::is_enabled(proxy) {
+        let chains = item.chains.iter_mut();
+        chains.for_each(isolation::separate_downstream_streams);
+    }
     policies::zone_listener::edit(
         proxy,
         &mut item,

@@ -11,7 +11,7 @@ use crate::{
     destination::Destination,
     destination::external::Caller,
     memo::{ByPtr, Remembered, measure},
-    parts::{limits, resilience},
+    parts::{isolation, limits, resilience},
     shares::{Payer, Survey},
     view::ProxyView,
     wire::{
@@ -49,6 +49,12 @@ impl Passage {
     ) -> Passage {
         limits::raise_forwarding(proxy, &mut chains);
         limits::raise_cluster(proxy, &mut cluster);
+        if isolation::is_enabled(proxy) {
+            chains
+                .iter_mut()
+                .for_each(isolation::separate_downstream_streams);
+            isolation::separate_upstream_streams(&mut cluster, isolation::PeerDistance::Remote);
+        }
 
         let cluster = cluster.finish();
         Passage {
@@ -92,6 +98,7 @@ struct PassageKey {
     /// The proxy has IPv6, and its address is of that family.
     ipv6: (bool, bool),
     caller: Caller,
+    isolates_calls: bool,
 }
 
 impl Remembered for PassageKey {
@@ -159,6 +166,7 @@ fn passage(proxy: &ProxyView<'_>, planned: &Planned<'_>) -> Arc<Passage> {
         membership: proxy.membership.clone(),
         ipv6: (proxy.ipv6, proxy.dataplane.networking.address.contains(':')),
         caller: Caller::of(proxy),
+        isolates_calls: isolation::is_enabled(proxy),
     };
     if let Some((known, _)) = proxy.memo.get(proxy.tick, &key) {
         return known;

@@ -47,7 +47,7 @@ use envoy_types::pb::{
     google::protobuf::Any,
     xds::r#type::matcher::v3::matcher::{MatcherType, on_match::OnMatch},
 };
-use ikada_envoy::{OPA_CLUSTER, ROUTE_LOG_SCRIPT, encode::unpack};
+use ikada_envoy::{OPA_CLUSTER, ROUTE_LOG_SCRIPT, encode::unpack, only_separates_clients};
 use prost::Name;
 
 /// The most filters that may be packed into each other. Prost's own limit ends at each `Any`.
@@ -172,6 +172,9 @@ impl FilterConfig {
                         }
                         _ => Self::Harmless,
                     }
+                }
+                "http.set_filter_state.v3.Config" if only_separates_clients(&packed.value) => {
+                    Self::Harmless
                 }
                 "network.kafka_broker.v3.KafkaBroker"
                 | "http.grpc_stats.v3.FilterConfig"

@@ -93,7 +93,8 @@ fn is_of(item: &Item, origin: Option<&String>) -> bool {
     origin.is_none_or(|o| *o == item.origin)
 }
 
-/// Listeners for redirected traffic have two names, whichever are in force.
+/// Listeners for redirected traffic have two names, whichever are in force. A patch of an inbound
+/// also applies to its copies, so that no address leads around it.
 fn is_called(item: &Item, wanted: Option<&String>) -> bool {
     wanted.is_none_or(|wanted| plain_name(wanted) == plain_name(&item.name))
 }
@@ -107,7 +108,7 @@ fn plain_name(name: &str) -> String {
             }
         }
     }
-    name.to_owned()
+    crate::wire::naming::original_listener(name).to_owned()
 }
 
 fn has_tags(

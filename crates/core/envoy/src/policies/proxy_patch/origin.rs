@@ -78,6 +78,10 @@ impl Origins {
             all.insert((type_urls::LISTENER, name.into()), "outbound");
         }
         for i in inbounds(proxy)? {
+            for address in i.second_addresses(proxy) {
+                let name = crate::wire::naming::listener_copy(&i.listener, address);
+                all.insert((type_urls::LISTENER, name.into()), "inbound");
+            }
             all.insert((type_urls::CLUSTER, i.cluster.into()), "inbound");
             all.insert((type_urls::LISTENER, i.listener.into()), "inbound");
         }
