@@ -320,6 +320,7 @@ fn waits_starts_and_stops() {
             "feature-retry-priorities",
             "feature-expiring-suspicions",
             "feature-report-via-ikada-dp",
+            "feature-isolated-calls",
             "feature-send-via-ikada-dp",
             "feature-otel-via-ikada-dp",
             "feature-embedded-dns",

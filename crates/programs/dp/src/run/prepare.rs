@@ -13,7 +13,7 @@ use crate::{
         StreamForwarder, check_in, credentials, forwarding, own_addresses, token::Token,
     },
     envoy::{EnvoyBinary, bootstrap::EnvoyBootstrap, library::Library},
-    host::workdir::WorkDir,
+    host::{privileges, workdir::WorkDir},
     plan::{
         Plan, PlanSettings, Proxy,
         outage::{self, LastGood, Reuse},
@@ -108,7 +108,7 @@ pub async fn prepare(
 
     // 1. Read who the proxy is.
     let (proxy, last_good) = read_proxy(&settings.plan, plan.as_ref()).await?;
-    check_capability(&proxy, settings.reload_step.is_some())?;
+    use_capability(&proxy, settings.reload_step.is_some())?;
 
     // 2. Start what needs no control plane. A machine whose DNS is redirected must resolve other
     //    names during an outage.
@@ -247,10 +247,20 @@ async fn read_proxy(
     Ok((proxy, last_good))
 }
 
-/// With the scope `mesh`, Envoy needs `CAP_NET_RAW`. A process cannot gain it in a reload, which
+/// With the scope `mesh`, Envoy needs a part of `CAP_NET_RAW`. A process cannot gain it in a reload, which
 /// must not fail for that.
-fn check_capability(proxy: &Proxy, is_reload: bool) -> anyhow::Result<()> {
-    if !proxy.has_mesh_scope() || crate::host::privileges::can_bind_any_address() {
+fn use_capability(proxy: &Proxy, is_reload: bool) -> anyhow::Result<()> {
+    if !proxy.has_mesh_scope() {
+        return Ok(());
+    }
+    if privileges::can_bind_any_address() {
+        if let Err(error) = privileges::give_up_raw_sockets() {
+            tracing::warn!(
+                %error,
+                "cannot take raw sockets away from Envoy; a systemd unit needs \
+                 SystemCallFilter=seccomp"
+            );
+        }
         return Ok(());
     }
 

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     envoy::{self, Envoy, HotRestart, Launch},
-    host::{privileges, workdir::WorkDir},
+    host::workdir::WorkDir,
     plan::{Plan, outage},
     services::readiness::{Readiness, ReadyState},
     xds,
@@ -75,13 +75,6 @@ pub async fn run(settings: RunSettings) -> anyhow::Result<()> {
     let signals = Signals::listen(settings.hot_restart)?;
     if settings.require_rules {
         ikada_dp_firewall::validator::require_rules().await?;
-    }
-    // A reload keeps the filter, and root could get around it.
-    if settings.reload_step.is_none()
-        && !nix::unistd::geteuid().is_root()
-        && privileges::can_bind_any_address()
-    {
-        privileges::give_up_raw_sockets().context("cannot give up raw sockets with seccomp")?;
     }
     let binary = envoy::find(&settings.envoy.binary)?;
     let handover = match (settings.hot_restart, &settings.work_dir) {
