@@ -5,6 +5,8 @@
     peers          The TCP, gRPC and WebSocket applications of `test_open_connections.py`
     messages       The unusual HTTP messages of `test_limits.py`
 
+`test_clients.py` checks that a server sees and separates its clients as it does without a mesh.
+
 `test_three_ways.py` has these parts:
 
     servers        Servers that hand each call to the test, and a name server

@@ -30,7 +30,6 @@ ROWS = dict(re.findall(r"^\| \*\*(.+?)\*\* \|(.+)$", (ROOT / PAGE).read_text(), 
 
 
 class Difference(StrEnum):
-    SOURCE = "Source address"
     POLICIES = "Policies"
     EXTERNAL = "External services"
     HEADERS = "Added headers"
@@ -91,12 +90,6 @@ class Situation:
     is_on_old_envoy: bool
     # A rule copies a value from this only where the manual leaves it open.
     found: Seen
-
-
-def source(expected: Seen, situation: Situation) -> Seen:
-    if "source" in expected and not situation.endpoint:
-        return expected | {"source": quoted(Difference.SOURCE)[0]}
-    return expected
 
 
 def header_case(expected: Seen, _: Situation) -> Seen:
@@ -166,7 +159,6 @@ def policies(expected: Seen, situation: Situation) -> Seen:
 
 # The differences within a step. Those that end a connection between two steps are in `seeds`.
 RULES: dict[Difference, Callable[[Seen, Situation], Seen]] = {
-    Difference.SOURCE: source,
     Difference.HEADER_CASE: header_case,
     Difference.HEADERS: added_headers,
     Difference.EXTERNAL: external,

@@ -11,6 +11,7 @@ from typing import TypeVar
 from tests.system.harness import (
     HUB,
     Failure,
+    GuardedMachine,
     Json,
     Machine,
     Node,
@@ -92,7 +93,7 @@ class Mesh:
         self.machines = self.clients + self.servers
 
     def _machine(self, name: str, role: str, mode: str) -> Machine:
-        machine = Machine(self.node, name, "--concurrency=2", "--hot-restart")
+        machine = GuardedMachine(self.node, name, "--concurrency=2", "--hot-restart")
         machine.load_services(mode)
         with machine.network():
             Path("/proc/sys/net/ipv4/tcp_wmem").write_text(SEND_BUFFERS)

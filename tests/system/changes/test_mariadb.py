@@ -1,17 +1,27 @@
-"""MariaDB blocks a host after 100 aborted logins, and all clients come from its sidecar."""
+"""MariaDB blocks a host after 100 aborted logins, so it matters what its sidecar passes on."""
 
 import contextlib
 import socket
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.system.harness import HUB, HubSidecar, Process, dataplane, inbound, run, wait_until
+from tests.system.harness import (
+    HUB,
+    GuardedMachine,
+    HubSidecar,
+    Process,
+    dataplane,
+    inbound,
+    run,
+    wait_until,
+)
 from tests.system.harness.hub import start_mtls_node
 
 from .mesh import OUTBOUNDS, PORTS, Client, permission
 
-pytestmark = pytest.mark.sandbox
+pytestmark = pytest.mark.sandbox(each=True)
 
 MARIADB_PORT = 3306
 ATTEMPTS = 110
@@ -66,3 +76,35 @@ def test_mariadb_counts_no_connection_of_a_denied_client_or_a_port_check(
     assert log_in().strip() == "42"
     # The login and the query of the counters are the two new connections.
     assert counters() == [aborted, connections + 2]
+
+
+def test_the_port_checks_of_one_client_block_only_that_client(hub: None, folder: Path) -> None:
+    node = start_mtls_node(folder, "Exclusive")
+    server, checker, shop = (GuardedMachine(node, name) for name in ("db", "checker", "shop"))
+    server.dataplane["networking"]["inbound"] = [inbound("db", MARIADB_PORT, "tcp")]
+    hosts = folder / "hosts"
+    hosts.write_text(f"127.0.0.1 localhost\n{checker.address} checker\n{shop.address} shop\n")
+    run("mount", "--bind", hosts, "/etc/hosts")
+    with server.network():
+        own_socket = f"--socket={start_mariadb(folder).home}/socket"
+    query("CREATE USER app@checker, app@shop", own_socket)
+    for machine in (server, checker, shop):
+        machine.start()
+
+    def log_in(client: GuardedMachine) -> str:
+        with client.network():
+            address = client.resolve("db.svc.mesh.local")
+            return query("SELECT CURRENT_USER()", "--user=app", f"--host={address}").strip()
+
+    def is_blocked(client: GuardedMachine) -> bool:
+        with client.connect(client.resolve("db.svc.mesh.local"), MARIADB_PORT) as stream:
+            return b"is blocked" in stream.recv(500)
+
+    for client in (checker, shop):
+        assert wait_until(partial(log_in, client), "a login") == f"app@{client.name}"
+
+    for _ in range(ATTEMPTS):
+        is_blocked(checker)
+
+    wait_until(partial(is_blocked, checker), "MariaDB blocks the checker")
+    assert log_in(shop) == "app@shop"
