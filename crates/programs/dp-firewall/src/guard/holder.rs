@@ -14,7 +14,7 @@ use tokio::{
     net::unix::pipe,
 };
 
-/// The longest list of destinations takes a few seconds.
+/// A script takes milliseconds, unless the machine is starved.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A script that succeeds prints nothing, so each is followed by a command that prints one line.
 const LAST_COMMAND: &str = "describe meta mark";

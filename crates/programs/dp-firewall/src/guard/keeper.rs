@@ -22,7 +22,7 @@ use ikada_dp_common::{
 };
 use std::{
     fs,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     os::unix::fs::PermissionsExt,
     path::Path,
     time::{Duration, Instant},
@@ -31,6 +31,10 @@ use std::{
 /// The rules are listed at this interval. The probe tries only one of them, and cannot tell the
 /// ordinary table from the held one.
 const LISTING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// One script changes this many destinations, because the holder never returns the memory of its
+/// longest script.
+const DESTINATIONS_PER_SCRIPT: usize = 500;
 
 /// What the rules depend on, and what can change without the guard's knowledge.
 #[derive(PartialEq)]
@@ -45,7 +49,9 @@ pub struct RuleKeeper {
     machine: Machine,
     firewall: Firewall,
     holder: Option<TableHolder>,
+    /// It is false if this machine has no held tables.
     may_hold: bool,
+    has_held: bool,
     /// It is `None` while the kernel may have other rules than these.
     installed_for: Option<RuleInputs>,
     listed_at: Instant,
@@ -67,6 +73,7 @@ impl RuleKeeper {
             firewall,
             holder: None,
             may_hold: firewall == Firewall::Nftables,
+            has_held: false,
             installed_for: None,
             listed_at: Instant::now(),
             interfaces: Vec::new(),
@@ -92,11 +99,12 @@ impl RuleKeeper {
             self.machine.bridges = containers::bridges();
         }
 
-        self.holder.take_if(|holder| !holder.is_running());
-        let mut is_lost = self.holder.is_none()
-            && (self.may_hold || matches!(within(TICK, are_in_force()).await, Ok(false)));
+        let exited = self.holder.take_if(|holder| !holder.is_running());
+        let mut is_lost = exited.is_some()
+            || self.holder.is_none() && matches!(within(TICK, are_in_force()).await, Ok(false));
         if is_due {
             self.listed_at = Instant::now();
+            is_lost |= self.may_hold && self.holder.is_none();
             is_lost |= self.lacks_rules();
             // Installing the rules again puts them at the top of the chains of iptables.
             is_lost |= self.has_new_preceding_rules();
@@ -132,8 +140,9 @@ impl RuleKeeper {
 
     async fn install(&mut self) -> anyhow::Result<()> {
         self.installed_for = None;
-        self.install_ordinary()?;
+        let ordinary = self.install_ordinary();
 
+        // The held table must not keep an earlier list while a step of the ordinary one fails.
         if self.may_hold
             && let Err(e) = self.install_held().await
         {
@@ -141,14 +150,15 @@ impl RuleKeeper {
                 "the rules cannot be protected from `nft flush ruleset`, which needs Linux 5.12 \
                  and nftables 1.0: {e:#}"
             );
-            self.may_hold = false;
+            self.may_hold = self.has_held;
         }
+        ordinary?;
         crate::open_bridges(&self.machine);
 
         let list = self.machine.interception.as_ref();
         tracing::info!(
             firewall = self.firewall.name(),
-            protected = self.may_hold,
+            protected = self.holder.is_some(),
             inbound_ports = list.map(|it| it.inbound_ports.len()),
             destinations = list.map(|it| it.destinations.len()),
             takes_outside = list.map(|it| it.takes_outside),
@@ -171,16 +181,51 @@ impl RuleKeeper {
 
     /// After a failure there is no holder, and so no held table with an earlier list.
     async fn install_held(&mut self) -> anyhow::Result<()> {
+        let mut holder = self.holder.take().map_or_else(TableHolder::start, Ok)?;
+        holder.run(&self.held_without_destinations()).await?;
+
+        // Meanwhile the ordinary table has them.
+        let lists = self.machine.interception.iter();
+        let destinations = Vec::from_iter(lists.flat_map(|it| &it.destinations).copied());
+        for added in destinations.chunks(DESTINATIONS_PER_SCRIPT) {
+            let script = self.changes_script(&[nftables::HELD], added, &[]);
+            holder.run(&script).await?;
+        }
+
+        self.holder = Some(holder);
+        self.has_held = true;
+        Ok(())
+    }
+
+    fn held_without_destinations(&mut self) -> String {
+        let list = self.machine.interception.as_mut();
+        let destinations = list.map(|it| std::mem::take(&mut it.destinations));
+
         let mut script = String::new();
         for family in crate::families(&self.config) {
             let ruleset = rules::ruleset(&self.config, &self.machine, family);
             script += &nftables::held(family, &ruleset);
         }
 
-        let mut holder = self.holder.take().map_or_else(TableHolder::start, Ok)?;
-        holder.run(&script).await?;
-        self.holder = Some(holder);
-        Ok(())
+        if let Some((list, destinations)) = self.machine.interception.as_mut().zip(destinations) {
+            list.destinations = destinations;
+        }
+        script
+    }
+
+    fn changes_script(
+        &self,
+        tables: &[&str],
+        added: &[SocketAddr],
+        removed: &[SocketAddr],
+    ) -> String {
+        let mut script = String::new();
+        for family in crate::families(&self.config) {
+            for table in tables {
+                script += &nftables::destination_changes(table, family, added, removed);
+            }
+        }
+        script
     }
 
     /// Changes the list. The kernel gets that by [`RuleKeeper::install_change`].
@@ -227,25 +272,22 @@ impl RuleKeeper {
 
     async fn change_destinations(&mut self, change: &InterceptionChange) -> anyhow::Result<()> {
         let InterceptionChange { added, removed, .. } = change;
-        let held = self.holder.is_some().then_some(nftables::HELD);
-        let mut script = String::new();
-        for table in std::iter::once(nftables::TABLE).chain(held) {
-            for family in crate::families(&self.config) {
-                script += &nftables::destination_changes(table, family, added, removed);
-            }
-        }
-        if script.is_empty() {
-            return Ok(());
-        }
+        let tables: &[&str] = match self.holder {
+            Some(_) => &[nftables::TABLE, nftables::HELD],
+            None => &[nftables::TABLE],
+        };
+        let additions = added.chunks(DESTINATIONS_PER_SCRIPT);
+        let removals = removed.chunks(DESTINATIONS_PER_SCRIPT);
+        let additions = additions.map(|part| (part, &[][..]));
 
-        match &mut self.holder {
-            Some(holder) => holder.run(&script).await?,
-            None => {
-                let step = Step {
-                    input: script,
-                    ..Step::new("nft -f -")
-                };
-                step.run()?;
+        for (added, removed) in additions.chain(removals.map(|part| (&[][..], part))) {
+            let input = self.changes_script(tables, added, removed);
+            match &mut self.holder {
+                Some(holder) => holder.run(&input).await?,
+                None => {
+                    let command = "nft -f -".to_owned();
+                    Step { command, input }.run()?;
+                }
             }
         }
         tracing::debug!(
