@@ -107,11 +107,12 @@ def app(node: Node, db: GuardedMachine) -> GuardedMachine:
 
 def wait_for_calls(one: GuardedMachine, other: GuardedMachine) -> None:
     """The mesh is strict, so these calls have mTLS."""
-    for caller, server in ((one, other), (other, one)):
-        wait_until(
-            lambda caller=caller, server=server: fate(caller, server.address, ENROLLED) != "closed",
-            f"{caller.name} calls {server.name} by its address",
-        )
+    wait_until(
+        lambda: (
+            "closed" not in (fate(one, other.address, ENROLLED), fate(other, one.address, ENROLLED))
+        ),
+        f"{one.name} and {other.name} call each other by address",
+    )
 
 
 def assert_only_the_enrolled_port_is_closed(machine: GuardedMachine) -> None:
@@ -285,11 +286,11 @@ def test_a_generated_name_that_the_company_has_too_keeps_its_other_ports(
 
     node.apply_and_wait({"type": "HostnameGenerator", "name": "corp", "spec": names})
 
+    wait_until(
+        lambda: all(one.resolve("app.corp.example").startswith("241.") for one in (app, db)),
+        "the sidecars have the generated names",
+    )
     for machine in (app, db):
-        wait_until(
-            lambda machine=machine: machine.resolve("app.corp.example").startswith("241."),
-            f"{machine.name} has the generated names",
-        )
         assert machine.resolve("db.corp.example") == db.address
         assert machine.resolve("db.svc.mesh.local").startswith("241.")
         with pytest.raises(Failure, match="gets no address"):

@@ -16,17 +16,34 @@ use std::{
     net::IpAddr,
     time::{Duration, Instant},
 };
+use tokio::time::timeout;
 
 /// A name that has got its virtual IP is not forwarded again for this long. The company's addresses
 /// are never cached, because a failover may change them.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// It then waits only this long, so that it still resolves while the name servers are down.
+const RECHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// A wildcard has any number of names.
 const MAX_NAMES: usize = 1024;
 
+/// What the name servers have last said of a name.
+#[derive(Clone, Copy, PartialEq)]
+enum NameVerdict {
+    Instance,
+    NoInstance { at: Instant },
+}
+
 #[derive(Default)]
 pub struct CompanyNames {
-    /// When each name was last found to lead to no instance.
-    without_instance: Mutex<HashMap<Name, Instant>>,
+    verdicts: Mutex<HashMap<Name, NameVerdict>>,
+}
+
+/// Returns `None` unless the name servers have said what the name has.
+fn decode(answer: Option<&[u8]>) -> Option<Message> {
+    let is_certain = |it: &Message| {
+        [ResponseCode::NoError, ResponseCode::NXDomain].contains(&it.response_code())
+    };
+    Message::from_vec(answer?).ok().filter(is_certain)
 }
 
 fn address_in(record: &Record) -> Option<IpAddr> {
@@ -55,22 +72,33 @@ impl CompanyNames {
         is_instance: impl Fn(IpAddr) -> bool,
     ) -> Option<Vec<u8>> {
         let query = question.query()?;
-        let checked = self.without_instance.lock().get(query.name()).copied();
-        if checked.is_some_and(|at| at.elapsed() < RECHECK_INTERVAL) {
-            return None;
-        }
-
+        let verdict = self.verdicts.lock().get(query.name()).copied();
         let other = other_question(question, query)?;
-        let (answer, other) = tokio::join!(forward(bytes.to_vec()), forward(other));
-        let decode = |bytes: &Option<Vec<u8>>| Message::from_vec(bytes.as_ref()?).ok();
-        let decoded = decode(&answer);
-        let other = decode(&other);
+        let both = async { tokio::join!(forward(bytes.to_vec()), forward(other)) };
+        let (answer, other) = match verdict {
+            Some(NameVerdict::NoInstance { at }) if at.elapsed() < RECHECK_INTERVAL => return None,
+            Some(NameVerdict::NoInstance { .. }) => {
+                timeout(RECHECK_TIMEOUT, both).await.unwrap_or_default()
+            }
+            Some(NameVerdict::Instance) | None => both.await,
+        };
 
+        let decoded = decode(answer.as_deref());
+        let other = decode(other.as_deref());
         let records = decoded.iter().chain(&other).flat_map(Message::answers);
-        if !records.filter_map(address_in).any(&is_instance) {
-            self.note_without_instance(query.name());
+        let addresses = Vec::from_iter(records.filter_map(address_in));
+
+        // The client gets the failure that it would get without a mesh.
+        let has_failed = addresses.is_empty() && (decoded.is_none() || other.is_none());
+        if has_failed && verdict == Some(NameVerdict::Instance) {
+            return reply(question, ResponseCode::ServFail).to_vec().ok();
+        }
+        if !addresses.into_iter().any(&is_instance) {
+            tracing::debug!(name = %query.name(), "the name servers give no instance for a name");
+            self.note(query.name(), NameVerdict::NoInstance { at: Instant::now() });
             return None;
         }
+        self.note(query.name(), NameVerdict::Instance);
 
         // Some name servers fail a question for a type that the name lacks.
         let Some(mut decoded) = decoded.filter(|it| !it.answers().is_empty()) else {
@@ -84,13 +112,12 @@ impl CompanyNames {
         decoded.to_vec().ok()
     }
 
-    fn note_without_instance(&self, name: &Name) {
-        tracing::debug!(%name, "the name servers give no instance of the service with this name");
-        let mut names = self.without_instance.lock();
-        if names.len() >= MAX_NAMES {
-            names.clear();
+    fn note(&self, name: &Name, verdict: NameVerdict) {
+        let mut verdicts = self.verdicts.lock();
+        if verdicts.len() >= MAX_NAMES && !verdicts.contains_key(name) {
+            verdicts.clear();
         }
-        names.insert(name.clone(), Instant::now());
+        verdicts.insert(name.clone(), verdict);
     }
 }
 
@@ -105,6 +132,7 @@ mod tests {
     /// A name server with these addresses for every name.
     struct TestServer {
         addresses: Vec<IpAddr>,
+        is_down: bool,
         questions: Cell<usize>,
         names: CompanyNames,
     }
@@ -113,6 +141,7 @@ mod tests {
         fn with(addresses: &[&str]) -> TestServer {
             TestServer {
                 addresses: addresses.iter().map(|it| it.parse().unwrap()).collect(),
+                is_down: false,
                 questions: Cell::new(0),
                 names: CompanyNames::default(),
             }
@@ -129,10 +158,10 @@ mod tests {
                     answer.add_answer(Record::from_rdata(query.name().clone(), 5, data));
                 }
             }
-            answer.to_vec().ok()
+            answer.to_vec().ok().filter(|_| !self.is_down)
         }
 
-        /// The addresses that a client gets, each with its TTL.
+        /// The addresses that a client gets, each with its TTL, or the error.
         async fn ask(&self, kind: RecordType) -> Option<Vec<String>> {
             let name = Name::from_ascii("db.corp.example.").unwrap();
             let mut question = Message::new();
@@ -143,6 +172,9 @@ mod tests {
 
             let answer = self.names.answer(&question, &bytes, forward, is_instance);
             let answer = Message::from_vec(&answer.await?).unwrap();
+            if answer.response_code() != ResponseCode::NoError {
+                return Some(vec![format!("{:?}", answer.response_code())]);
+            }
             let records = answer.answers().iter();
             Some(Vec::from_iter(
                 records.map(|it| format!("{} {}", it.data(), it.ttl())),
@@ -176,5 +208,17 @@ mod tests {
         assert_eq!(server.ask(RecordType::AAAA).await, None);
 
         assert_eq!(server.questions.get(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_lost_answer_does_not_move_a_name_to_its_virtual_ip() {
+        let mut server = TestServer::with(&[INSTANCE]);
+        assert!(server.ask(RecordType::A).await.is_some());
+
+        server.is_down = true;
+        assert_eq!(server.ask(RecordType::A).await.unwrap(), ["ServFail"]);
+
+        server.is_down = false;
+        assert_eq!(server.ask(RecordType::A).await.unwrap(), ["10.0.0.2 5"]);
     }
 }
