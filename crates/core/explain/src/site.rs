@@ -1,14 +1,18 @@
 //! One mesh in one zone, with the configurations of its proxies.
 
-use crate::{reader::ProxyConfig, zone::Zone};
-use ikada_envoy::{GenerateError, Generated, partial::DnsTable};
+use crate::{reader::ProxyConfig, why::ports::SitePorts, zone::Zone};
+use ikada_envoy::{
+    GenerateError, Generated, listed,
+    partial::{self, DnsTable},
+};
 use ikada_model::{Dataplane, Key, Kind, Resource};
 use ikada_policy::{MatchOptions, Proxy, legacy, match_kind};
-use ikada_topology::Topology;
+use ikada_topology::{AddressOwner, Topology};
 use ikada_world::{Expect, Op};
 use std::{
     cell::{OnceCell, RefCell},
     collections::{BTreeSet, HashMap},
+    net::SocketAddr,
     rc::Rc,
     sync::Arc,
 };
@@ -27,6 +31,8 @@ pub(crate) struct MeshSite {
     pub(crate) zone: Rc<Zone>,
     pub(crate) mesh: String,
     configs: RefCell<HashMap<ConfigKey, Rc<ProxyConfig>>>,
+    /// The service of the outbound at each address, for the clients that are generated in parts.
+    outbounds: OnceCell<HashMap<SocketAddr, String>>,
     /// The same site without its patches.
     unpatched: OnceCell<Box<MeshSite>>,
 }
@@ -37,6 +43,7 @@ impl MeshSite {
             zone,
             mesh: mesh.to_owned(),
             configs: RefCell::default(),
+            outbounds: OnceCell::new(),
             unpatched: OnceCell::new(),
         }
     }
@@ -102,6 +109,46 @@ impl MeshSite {
         })
     }
 
+    /// The services that a client must be generated with, to have its outbound at an address.
+    pub(crate) fn services_at(&self, client: &Resource, address: SocketAddr) -> BTreeSet<String> {
+        if self.outbounds.get().is_none()
+            && let Some(all) = self.zone.in_parts(client, partial::services_by_address)
+        {
+            self.outbounds.get_or_init(|| all);
+        }
+
+        let service = self.outbounds.get().and_then(|all| all.get(&address));
+        service.into_iter().cloned().collect()
+    }
+
+    /// The listener and the cluster with which a client calls an instance at its own address. They
+    /// come from the node for direct access. Otherwise the sidecar generates them.
+    pub(crate) fn config_for_address(
+        &self,
+        client: &Resource,
+        address: SocketAddr,
+    ) -> Option<ProxyConfig> {
+        let own = self.own_config(client).ok()?;
+
+        let resources = if let Some(listener) = own.outbound_at(address) {
+            let mut names = own.names_of_listener(&listener.name).clusters;
+            names.insert(listener.name.clone());
+            let all = own.resources().iter();
+            Vec::from_iter(all.filter(|it| names.contains(&*it.name)).cloned())
+        } else {
+            let ports = SitePorts::of(self);
+            let listing = ports.instances_at(address).filter(|it| it.is_listed);
+            let owners = Vec::from_iter(listing.filter_map(AddressOwner::instance));
+            self.zone.with_context(client, |context, memo| {
+                listed::generate_call(context, memo, address, &owners)
+            })?
+        };
+
+        let mut config = ProxyConfig::new(resources);
+        config.only_address = Some(address);
+        Some(config)
+    }
+
     /// The MeshProxyPatches and the ProxyTemplate that select a proxy.
     fn patches(&self, proxy: &Resource) -> Vec<Arc<Resource>> {
         let world = &self.zone.world;
@@ -122,6 +169,11 @@ impl MeshSite {
         proxy: &Resource,
         services: Option<&BTreeSet<String>>,
     ) -> Option<Rc<ProxyConfig>> {
+        self.without_patches(proxy)?.config(proxy, services).ok()
+    }
+
+    /// It is `None` if the proxy has no patches.
+    fn without_patches(&self, proxy: &Resource) -> Option<&MeshSite> {
         if self.patches(proxy).is_empty() {
             return None;
         }
@@ -136,7 +188,7 @@ impl MeshSite {
                 });
             Box::new(self.with(self.zone.edited(deletions.collect())))
         });
-        site.config(proxy, services).ok()
+        Some(site)
     }
 
     /// Says which patches add, change or remove one of the `used` resources of a proxy, if any do.
@@ -146,7 +198,14 @@ impl MeshSite {
         config: &ProxyConfig,
         used: &[ResourceName],
     ) -> Option<String> {
-        let unpatched = self.unpatched(proxy, config.only_services.as_ref())?;
+        let unpatched = if let Some(address) = config.only_address {
+            let found = self
+                .without_patches(proxy)?
+                .config_for_address(proxy, address);
+            Rc::new(found.unwrap_or_else(|| ProxyConfig::new(Vec::new())))
+        } else {
+            self.unpatched(proxy, config.only_services.as_ref())?
+        };
         let (type_url, name) = used.iter().find(|(type_url, name)| {
             config.get(type_url, name).map(|it| it.version)
                 != unpatched.get(type_url, name).map(|it| it.version)

@@ -331,8 +331,8 @@ impl Comparison {
         let mut abandoned = BTreeMap::new();
         for (name, cluster) in &stats.clusters {
             let Some((destination, target)) = directory
-                .destinations(name)
-                .first()
+                .destinations_of(client, name)
+                .next()
                 .and_then(|to| Some((to, directory.target(to)?)))
             else {
                 continue;

@@ -18,15 +18,27 @@ pub enum Destination {
         /// The number of the port.
         port: u32,
     },
+    /// The instances of one service that clients of their zone call by address.
+    ByAddress {
+        zone: String,
+        /// The name of the service's node.
+        service: String,
+        /// The port of the inbounds.
+        port: u32,
+    },
 }
 
 impl Destination {
     /// The name of the service or the resource.
     pub fn name(&self) -> &str {
         match self {
-            Destination::Service(name) => name,
+            Destination::Service(service) | Destination::ByAddress { service, .. } => service,
             Destination::Resource { kri, .. } => &kri.name,
         }
+    }
+
+    pub fn is_by_address(&self) -> bool {
+        matches!(self, Destination::ByAddress { .. })
     }
 }
 
@@ -47,6 +59,12 @@ pub fn stat_name(name: &str) -> String {
             }
         })
         .collect()
+}
+
+/// Whether the statistics with this name are those of calls by address.
+pub(crate) fn counts_by_address(name: &str) -> bool {
+    let rest = name.strip_prefix(ikada_first_use::listed::NAME);
+    rest.is_some_and(|rest| rest.starts_with('_'))
 }
 
 /// The cluster of a subset or of a gateway ends in a hash of tags.
@@ -96,7 +114,7 @@ impl Destinations {
         }
     }
 
-    fn add(&mut self, cluster: &str, destination: Destination) {
+    pub(crate) fn add(&mut self, cluster: &str, destination: Destination) {
         let same_name = self.by_name.entry(stat_name(cluster)).or_default();
         if !same_name.contains(&destination) {
             same_name.push(destination);

@@ -5,6 +5,7 @@
 //! one node. A name that leads to several nodes is a node of its own, with those as its members: a
 //! client's statistics do not say which of them got a call.
 
+mod addresses;
 mod earlier;
 mod find;
 
@@ -20,7 +21,7 @@ use ikada_model::{
     Dataplane, Kind, Kri, MeshService, Resource,
     dataplane::{Inbound, Outbound},
     kinds::{external_service::ExternalService, zone_ingress::ZoneIngress},
-    labels::{DISPLAY_NAME, ORIGIN, TAG_SERVICE, WORKLOAD},
+    labels::{ADDRESS_PREFIX, DISPLAY_NAME, ORIGIN, TAG_SERVICE, WORKLOAD},
 };
 use ikada_policy::{
     backend::{CallSite, of_any_zone},
@@ -135,7 +136,7 @@ fn variant(proxy: &Resource) -> u64 {
     proxy
         .labels
         .iter()
-        .filter(|(key, _)| *key != DISPLAY_NAME)
+        .filter(|(key, _)| *key != DISPLAY_NAME && !key.starts_with(ADDRESS_PREFIX))
         .chain(tags)
         .for_each(|pair| pair.hash(&mut hasher));
     hasher.finish()
@@ -206,6 +207,9 @@ impl Directory {
             .flat_map(|kind| world.list_in(kind, mesh))
             .map(|r| &**r);
         directory.destinations = Destinations::new(tagged, resources);
+        if world.mesh_behaviour(mesh).is_ikada() {
+            directory.add_listed_addresses();
+        }
         directory.add_outbounds(world, mesh, topology);
         for node in &mut directory.nodes {
             node.remote = own_zone.is_some_and(|own| !node.zone.is_empty() && node.zone != own);
@@ -221,6 +225,21 @@ impl Directory {
     /// What the cluster with this name leads to.
     pub fn destinations(&self, cluster: &str) -> &[Destination] {
         self.destinations.of_cluster(cluster)
+    }
+
+    /// The same for the proxy with this index. A call by address stays in its client's zone.
+    pub fn destinations_of(
+        &self,
+        client: usize,
+        cluster: &str,
+    ) -> impl Iterator<Item = &Destination> + use<'_> {
+        let own_zone = &self.nodes[self.proxies[client].node].zone;
+        self.destinations(cluster)
+            .iter()
+            .filter(move |destination| match destination {
+                Destination::ByAddress { zone, .. } => zone == own_zone,
+                _ => true,
+            })
     }
 
     /// The index of the node with this id.

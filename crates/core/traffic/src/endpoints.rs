@@ -97,6 +97,14 @@ fn fields(line: &str) -> Option<(&str, &str, &str)> {
     Some((subject, field, value))
 }
 
+/// Splits `web::10.0.0.1:80` into the cluster and the endpoint. Both can have an IPv6 address.
+pub(crate) fn split_cluster(subject: &str) -> Option<(&str, &str)> {
+    match subject.rfind("::[") {
+        Some(at) => Some((&subject[..at], &subject[at + 2..])),
+        None => subject.split_once("::"),
+    }
+}
+
 fn keep(
     all: &mut BTreeMap<(String, String), Endpoint>,
     (subject, endpoint): (&str, Endpoint),
@@ -108,7 +116,7 @@ fn keep(
         endpoint.calls,
     ];
     let was_tried = attempts != [0; 3] || endpoint.fails_health_check;
-    if let Some((cluster, address)) = subject.split_once("::")
+    if let Some((cluster, address)) = split_cluster(subject)
         && (was_tried || is_wanted(address))
         && all.len() < MAX_ENDPOINTS
     {

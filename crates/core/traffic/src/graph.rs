@@ -147,7 +147,7 @@ impl Graph {
                     own.entry(node).or_default().add(meter, cluster, 1.0);
                     continue;
                 }
-                let destination = directory.destinations.of_cluster(cluster).first();
+                let destination = directory.destinations_of(index, cluster).next();
                 let called = destination
                     .and_then(|destination| directory.target(destination))
                     .map(|target| target.node);

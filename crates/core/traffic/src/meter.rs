@@ -1,6 +1,7 @@
 //! Turns the readings of one proxy into rates, and adds up the rates of several.
 
 use crate::{
+    destinations::counts_by_address,
     latency::{self, Quantiles},
     report::SidecarReport,
     silence::ClusterSilence,
@@ -226,7 +227,11 @@ impl Meter {
                 None if self.is_truncated && !has_restarted => continue,
                 _ => &unused,
             };
-            let change = Recent::between(before, now);
+            let mut change = Recent::between(before, now);
+            // No listener counts the calls by address to one service.
+            if counts_by_address(name) {
+                change.counters.separate_retried_connections();
+            }
             let counted = &change.counters;
 
             let has_answer = counted.received_bytes > 0

@@ -1,7 +1,7 @@
 //! All calls that a mesh's proxies have counted, and for how long their counters are complete.
 
 use crate::{
-    destinations::{Destination, stat_name},
+    destinations::{Destination, counts_by_address, stat_name},
     directory::Directory,
     graph::inbound_clusters,
     stats::ProxyStats,
@@ -68,8 +68,8 @@ pub struct Observed {
     /// The inbounds that have passed calls to their application, as a proxy and a position, with
     /// the number of those.
     pub served: BTreeMap<(usize, usize), u64>,
-    /// The proxies that have called an instance by its own address. Their statistics do not name
-    /// its service.
+    /// The proxies that have called an instance whose service is not known: with direct access, or
+    /// at an address that is no longer listed.
     pub direct_clients: BTreeSet<usize>,
 }
 
@@ -93,12 +93,16 @@ impl Observed {
                     .insert((proxy, *position), cluster.counters.calls());
                 continue;
             }
-            if name.contains("direct_access") {
+
+            let mut destinations = directory.destinations_of(proxy, name).peekable();
+            let is_by_address = name.contains("direct_access") || counts_by_address(name);
+            if is_by_address && destinations.peek().is_none() {
                 self.direct_clients.insert(proxy);
             }
+
             // Services whose names differ only in punctuation share their statistics, so any of
             // them may have been called.
-            for destination in directory.destinations(name) {
+            for destination in destinations {
                 let count = self
                     .calls
                     .entry(destination.clone())

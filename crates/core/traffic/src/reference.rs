@@ -114,6 +114,9 @@ impl ServiceReference {
     pub fn of_destination(destination: &Destination) -> ServiceReference {
         match destination {
             Destination::Service(name) => ServiceReference::of_tag(name),
+            Destination::ByAddress { zone, service, .. } => {
+                ServiceReference::parse(&format!("{zone}/{service}"))
+            }
             Destination::Resource { kri, .. } => ServiceReference::of_resource(kri),
         }
     }

@@ -17,8 +17,8 @@ pub const FILTER: &str = concat!(
     r"ssl\.fail_verify_[a-z_]+|upstream_rq_(total|active|cancelled|tx_reset|pending_total|",
     r"completed|4xx|5xx|[1-5][0-9][0-9]|time|(per_try_(idle_)?)?timeout|retry|rx_reset|",
     r"(pending|active)_overflow|pending_(active|failure_eject))|health_check\.network_failure|",
-    r"upstream_cx_(total|active|connect_(fail|timeout)|none_healthy|http[123]_total|overflow|",
-    r"destroy_(local|remote)_with_active_rq|[rt]x_bytes_total))$|",
+    r"upstream_cx_(total|active|connect_(fail|timeout|attempts_exceeded)|none_healthy|",
+    r"http[123]_total|overflow|destroy_(local|remote)_with_active_rq|[rt]x_bytes_total))$|",
     r"^http\.[^.]*\.(downstream_rq_(total|completed|active|[145]xx|[rt]x_reset|header_timeout|",
     r"ws_on_non_ws_route|failed_path_normalization|overload_close)|no_(route|cluster)|",
     r"downstream_cx_(protocol_error|upgrades_total)|ext_authz\.error|",
@@ -61,6 +61,8 @@ pub struct Counters {
     pub connections: u64,
     /// Connection attempts that failed.
     pub failed_connections: u64,
+    /// TCP connections of the application for which every attempt has failed.
+    pub unconnected_streams: u64,
     /// Calls for which the cluster had no healthy endpoint.
     pub no_endpoint: u64,
     /// Bytes sent to the cluster.
@@ -222,6 +224,7 @@ impl Counters {
             grpc_denials: with(self.grpc_denials, other.grpc_denials)?,
             connections: with(self.connections, other.connections)?,
             failed_connections: with(self.failed_connections, other.failed_connections)?,
+            unconnected_streams: with(self.unconnected_streams, other.unconnected_streams)?,
             no_endpoint: with(self.no_endpoint, other.no_endpoint)?,
             sent_bytes: with(self.sent_bytes, other.sent_bytes)?,
             received_bytes: with(self.received_bytes, other.received_bytes)?,
@@ -282,6 +285,16 @@ impl Counters {
             change.answered = self.answered.saturating_sub(earlier.answered);
         }
         change
+    }
+
+    /// Counts the failed attempts of a TCP connection as retries, except for its last one.
+    pub(crate) fn separate_retried_connections(&mut self) {
+        let retried = self
+            .failed_connections
+            .saturating_sub(self.unconnected_streams);
+        self.failed_connections -= retried;
+        self.connections = self.connections.saturating_sub(retried);
+        self.retries = retried;
     }
 
     fn completed(&self) -> CompletedResponses {
@@ -586,6 +599,7 @@ impl ProxyStats {
             "upstream_cx_connect_timeout" => |c, n| c.counters.connect_timeouts = n,
             "upstream_cx_total" => |c, n| c.counters.connections = n,
             "upstream_cx_connect_fail" => |c, n| c.counters.failed_connections = n,
+            "upstream_cx_connect_attempts_exceeded" => |c, n| c.counters.unconnected_streams = n,
             "upstream_cx_none_healthy" => |c, n| c.counters.no_endpoint = n,
             "upstream_cx_tx_bytes_total" => |c, n| c.counters.sent_bytes = n,
             "upstream_cx_rx_bytes_total" => |c, n| c.counters.received_bytes = n,

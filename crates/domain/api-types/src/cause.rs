@@ -112,6 +112,8 @@ causes! {
         ProxyRefused = "proxy-refused",
         ProxyRejects = "proxy-rejects",
         ProxyAddressStale = "proxy-address-stale",
+        ProxyAddressUnproven = "proxy-address-unproven",
+        ProxyJoinUnfinished = "proxy-join-unfinished",
         ProxyDuplicateName = "proxy-duplicate-name",
         ProxyNotReady = "proxy-not-ready",
         FirstUseOff = "first-use-off",

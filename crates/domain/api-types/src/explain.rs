@@ -368,6 +368,9 @@ pub struct CallRoute {
 pub struct CallBackend {
     /// The name of the cluster.
     pub cluster: String,
+    /// The name under which Envoy counts the calls by address to all instances of its service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub statistics: Option<String>,
     /// Its weight among the route's clusters.
     pub weight: u64,
     /// The timeout of a connection attempt.

@@ -206,7 +206,8 @@ pub struct MapEdge {
     /// The Dataplane to give to `_why` as the client. It is one that is denied, if there is any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
-    /// The name to give to `_why` as the service, if it is not the name of the called node.
+    /// What to give to `_why` as the service, if it is not the name of the called node. For calls
+    /// by address it is one of the addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// The ids of the egresses and ingresses that the calls can pass, egresses first. Calls to a
@@ -292,6 +293,10 @@ pub struct ZoneCoverage {
     pub failed: usize,
     /// Those that have called so many services that only the most called are in the map.
     pub truncated: usize,
+    /// Those whose machines redirect only the mesh's own traffic. Their calls to the outside are
+    /// not counted, unless a policy restricts or changes them.
+    #[serde(default, skip_serializing_if = "crate::batch::is_zero")]
+    pub mesh_scope: usize,
     /// Why one of the proxies could not be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -24,6 +24,16 @@ pub struct AddressOwner {
     pub is_listed: bool,
 }
 
+impl AddressOwner {
+    /// It is `None` for the port of a zone proxy.
+    pub fn instance(&self) -> Option<ServiceInstance<'_>> {
+        let PortRole::Inbound(position) = self.role else {
+            return None;
+        };
+        ServiceInstance::all_of(&self.proxy).nth(position)
+    }
+}
+
 /// The inbounds and zone proxies of a mesh, by the addresses that clients dial.
 ///
 /// It lasts until a Dataplane, a ZoneIngress, a ZoneEgress or a resolved name changes.

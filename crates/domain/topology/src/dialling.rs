@@ -6,7 +6,7 @@ use crate::{
     zone_proxies::{dialled_address, listeners},
 };
 use ikada_model::{
-    Kind, Resource, Tags,
+    Dataplane, Kind, Resource, Tags,
     dataplane::State,
     kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
     labels,
@@ -29,6 +29,16 @@ impl<'a> DialAddress<'a> {
             port,
             other_ips: &[],
         }
+    }
+}
+
+/// The host at which other meshes dial the `crossMesh` listeners of a gateway.
+pub fn gateway_host(gateway: &Dataplane) -> &str {
+    let networking = &gateway.networking;
+    if networking.advertised_address.is_empty() {
+        &networking.address
+    } else {
+        &networking.advertised_address
     }
 }
 

@@ -35,7 +35,7 @@ mod tests;
 mod zone_proxies;
 
 pub use addresses::{AddressIndex, AddressOwner, PortRole};
-pub use dialling::{DialAddress, count_addresses};
+pub use dialling::{DialAddress, count_addresses, gateway_host};
 pub use hosts::{HostAddresses, HostPort, MAX_ADDRESSES, ResolvedHosts};
 pub use instances::{ServiceInstance, name_in_zone};
 pub use listing::{ClaimedAddress, NotListed};

@@ -28,13 +28,15 @@ Examples:
   ikadactl why east/web west/backend
   ikadactl why web MeshMultiZoneService/backend
   ikadactl why web backend.svc.mesh.local
+  ikadactl why web 192.0.2.11:8000
   ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart
   ikadactl why web backend --send --path /health"
 )]
 pub struct Why {
     /// Name of a Dataplane, or of a service or workload. On a global it can be ZONE/NAME
     pub client: String,
-    /// Name or host name of the destination. Put KIND/ first to choose among services of one name
+    /// Name, host name or address of the destination. Put KIND/ first to choose among services of
+    /// one name
     #[arg(value_name = "[ZONE/]SERVICE[:PORT]")]
     pub service: String,
     /// Mesh of the client

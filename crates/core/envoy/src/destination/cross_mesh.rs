@@ -11,7 +11,7 @@ use crate::{
 };
 use ikada_model::{Kind, Mesh, Tags, labels, labels::TAG_SERVICE};
 use ikada_policy::{gateway::cross_mesh::listeners_of, select::tags_match};
-use ikada_topology::DialAddress;
+use ikada_topology::{DialAddress, gateway_host};
 
 /// The mesh that the tags of a destination name.
 pub(crate) fn mesh_of(tags: &Tags) -> Option<&str> {
@@ -78,13 +78,7 @@ pub(crate) fn add_listeners(
             continue;
         };
         world.note(Input::All(Kind::MeshGateway, mesh_view.mesh_name.into()));
-        let networking = &dataplane.networking;
-        let written = if networking.advertised_address.is_empty() {
-            &networking.address
-        } else {
-            &networking.advertised_address
-        };
-        let Some(address) = world.resolve(written) else {
+        let Some(address) = world.resolve(gateway_host(dataplane)) else {
             continue;
         };
         for listener in listeners_of(world.unrecorded(), resource)

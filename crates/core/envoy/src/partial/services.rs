@@ -14,7 +14,10 @@ use ikada_model::labels::TRAFFIC_DISTRIBUTION;
 use ikada_policy::budget;
 use ikada_topology::is_from_global;
 use prost::Message;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::SocketAddr,
+};
 
 /// The services that have outbounds.
 pub struct ServiceNames {
@@ -44,6 +47,22 @@ pub fn service_names(context: &ProxyContext<'_>, memo: &Memo) -> Option<ServiceN
             names.all.insert(service);
         }
         Some(names)
+    })
+}
+
+/// The service of the outbound at each address.
+pub fn services_by_address(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+) -> Option<HashMap<SocketAddr, String>> {
+    with_sidecar(context, memo, "names", |proxy, _| {
+        let outbounds = Virtual::of_edition(proxy);
+        let entries = outbounds.all().iter().filter_map(|outbound| {
+            let port = u16::try_from(outbound.port).ok()?;
+            let address = SocketAddr::new(outbound.address.parse().ok()?, port);
+            Some((address, outbound.service()))
+        });
+        Some(entries.collect())
     })
 }
 

@@ -6,7 +6,8 @@ use crate::zone::Zone;
 use ikada_envoy::{ProxyMetadata, Reach, Read};
 use ikada_model::{
     Dataplane, JsonExt, Key, Kind, Mesh, ProxyId, Resource, Tags,
-    labels::{DISPLAY_NAME, TAG_SERVICE},
+    dataplane::addresses::AddressRecord,
+    labels::{ADDRESS_PREFIX, DISPLAY_NAME, TAG_SERVICE},
     mesh::MeshServicesMode,
 };
 use ikada_policy::{PolicySpec, legacy};
@@ -53,20 +54,29 @@ pub(super) fn by_resource<'a>(
         let address = proxy
             .view::<Dataplane>()
             .map_or("", |dataplane| &dataplane.networking.address);
+        let record = AddressRecord::read(&proxy.labels);
         let is_named = [proxy.name(), proxy.display_name(), address]
             .iter()
-            .any(|name| words.contains(name));
+            .any(|name| words.contains(name))
+            || record
+                .entries()
+                .any(|(ip, _)| words.contains(ip.to_string().as_str()));
         match address.parse::<IpAddr>() {
             Ok(ip) if is_unchanged && !is_named && (ip.is_ipv4() || !has_patches) => {
                 let labels: Vec<_> = proxy
                     .labels
                     .iter()
-                    .filter(|(label, _)| *label != DISPLAY_NAME)
+                    .filter(|(label, _)| {
+                        *label != DISPLAY_NAME && !label.starts_with(ADDRESS_PREFIX)
+                    })
                     .collect();
+                let recorded = record.entries();
+                let proofs = Vec::from_iter(recorded.map(|(it, is_proven)| (it == ip, is_proven)));
                 let spec = proxy.spec.text().replace(&format!("\"{address}\""), "");
                 Ok((
                     proxy.mesh(),
                     labels,
+                    proofs,
                     spec,
                     ip.is_ipv4(),
                     reports_redirection(&after.world, proxy),

@@ -8,6 +8,7 @@ use crate::{
     },
     zone::listeners,
 };
+use envoy_types::pb::envoy::config::listener::v3::FilterChainMatch;
 use ikada_envoy::{Generated, type_urls};
 use ikada_model::kinds::mesh_global_rate_limit;
 use std::collections::{BTreeMap, BTreeSet};
@@ -192,15 +193,45 @@ pub(crate) fn is_passthrough(name: &str) -> bool {
     name.starts_with("outbound:passthrough") || name.contains("passthrough_outbound")
 }
 
+/// Which calls to the outside a transparent proxy passes on.
+pub(crate) enum PassthroughReach {
+    Nothing,
+    Some,
+    Everything,
+}
+
+impl PassthroughReach {
+    pub(crate) fn of(resources: &[Generated]) -> PassthroughReach {
+        let listeners = passthrough_listeners(resources);
+        let mut chains = listeners.iter().flat_map(ListenerView::all_chains);
+
+        if chains.any(|it| it.matcher == FilterChainMatch::default() && passes_tcp(it, resources)) {
+            PassthroughReach::Everything
+        } else if passed_through(resources).is_empty() {
+            PassthroughReach::Nothing
+        } else {
+            PassthroughReach::Some
+        }
+    }
+}
+
+fn passthrough_listeners(resources: &[Generated]) -> Vec<ListenerView> {
+    let passthrough = listeners(resources).filter(|listener| is_passthrough(&listener.name));
+    passthrough.filter_map(ListenerView::read).collect()
+}
+
+/// Whether a chain hands its connections to a cluster that exists.
+fn passes_tcp(chain: &ChainView, resources: &[Generated]) -> bool {
+    let mut clusters = chain.tcp_proxy().into_iter().flat_map(|it| &it.clusters);
+    clusters.any(|(name, _)| {
+        let mut all = resources.iter();
+        all.any(|it| it.type_url == type_urls::CLUSTER && *it.name == **name)
+    })
+}
+
 /// The addresses, ports and domains outside of the mesh that a transparent proxy passes calls to.
 pub(super) fn passed_through(resources: &[Generated]) -> BTreeSet<String> {
-    let has_cluster = |name: &str| {
-        resources
-            .iter()
-            .any(|it| it.type_url == type_urls::CLUSTER && *it.name == *name)
-    };
-    let passthrough = listeners(resources).filter(|listener| is_passthrough(&listener.name));
-    let passthrough = Vec::from_iter(passthrough.filter_map(ListenerView::read));
+    let passthrough = passthrough_listeners(resources);
 
     let mut open = BTreeSet::new();
     for chain in passthrough.iter().flat_map(ListenerView::all_chains) {
@@ -208,9 +239,7 @@ pub(super) fn passed_through(resources: &[Generated]) -> BTreeSet<String> {
             let hosts = routes.virtual_hosts.iter().filter(|host| forwards(host));
             open.extend(hosts.map(|host| format!("{:?} {:?}", chain.matcher, host.domains)));
         }
-        if let Some(proxy) = chain.tcp_proxy()
-            && proxy.clusters.iter().any(|(name, _)| has_cluster(name))
-        {
+        if passes_tcp(chain, resources) {
             open.insert(format!("{:?}", chain.matcher));
         }
     }

@@ -23,7 +23,8 @@ mod traffic;
 mod unreachable;
 mod zones;
 
-pub(crate) use guards::is_passthrough;
+pub(crate) use guards::{PassthroughReach, is_passthrough};
+pub(crate) use unreachable::is_virtual;
 
 use crate::{Explainer, zone::Zone};
 use changes::{ChangeList, ResourcePair};

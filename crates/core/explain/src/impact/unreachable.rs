@@ -5,6 +5,8 @@
 //! one client is not followed again for the others that have the same one. Of a class of clients,
 //! only the first is generated. The others repeat its failing calls with their own certificates.
 
+mod addresses;
+
 use super::{
     ResourcePair,
     guards::{is_passthrough, service_of},
@@ -69,6 +71,8 @@ pub(super) struct ChangedCallPaths {
     clients: BTreeSet<(usize, Key)>,
     /// Those whose own configuration changes.
     changed: HashSet<(usize, Key)>,
+    /// Those of them whose inbounds or certificates change.
+    changed_servers: HashSet<(usize, Key)>,
     /// The classes of those that the comparison has found one for.
     classes: HashMap<(usize, Key), PathClass>,
     /// The meshes in which an inbound or a zone proxy changes. An empty name stands for all.
@@ -131,6 +135,7 @@ impl ChangedCallPaths {
         let affects_all =
             (is_zone_proxy && is_changed) || before.identities(stored) != after.identities(proxy);
         if affects_all || existing.any(|pair| is_inbound(pair.name)) {
+            self.changed_servers.insert((zone, proxy.key.clone()));
             let servers = self.servers.entry(proxy.mesh().to_owned()).or_default();
             if affects_all {
                 servers.add_all();
@@ -235,10 +240,7 @@ impl ChangedCallPaths {
         for (mesh, mut clients) in meshes {
             // If the time runs out, the clients that change themselves have been examined.
             clients.sort_by_key(|client| !self.changed.contains(client));
-            let networks = [0, 1].map(|side| {
-                let known = zones.iter().map(|pair| &pair[side]);
-                MeshNetwork::new(explainer, worlds[side], mesh, known)
-            });
+            let networks = networks(explainer, worlds, mesh, &zones);
 
             let classes = super::groups::split(clients, |client| {
                 let class = search
@@ -250,6 +252,7 @@ impl ChangedCallPaths {
                 self.follow_class(&mut search, &networks, &zones[class[0].0], &class);
             }
         }
+        self.follow_addresses(&mut search, explainer, worlds, &zones);
 
         UnreachableCalls {
             calls: search.found.into_values().collect(),
@@ -321,6 +324,19 @@ impl ChangedCallPaths {
             }
         }
     }
+}
+
+/// A mesh before and after the change.
+fn networks<'a>(
+    explainer: &'a Explainer,
+    worlds: [&'a World; 2],
+    mesh: &'a str,
+    zones: &[[Rc<Zone>; 2]],
+) -> [MeshNetwork<'a>; 2] {
+    [0, 1].map(|side| {
+        let known = zones.iter().map(|pair| &pair[side]);
+        MeshNetwork::new(explainer, worlds[side], mesh, known)
+    })
 }
 
 fn versions_of(resources: &[Generated]) -> Versions<'_> {
@@ -404,7 +420,7 @@ impl<'a> ComparedClient<'a> {
         }
 
         match callee {
-            Some(callee) if is_virtual(&old.host) => new
+            Some(callee) if old.host.parse().is_ok_and(is_virtual) => new
                 .config
                 .listeners(|it| contains(it, &callee.service))
                 .find(is_same),
@@ -431,11 +447,10 @@ fn backend(cluster: &str, directory: &Directory) -> CalledService {
 }
 
 /// Whether an address is in the ranges from which virtual IPs are taken by default.
-fn is_virtual(ip: &str) -> bool {
-    match ip.parse() {
-        Ok(IpAddr::V4(ip)) => ip.octets()[0] >= 240,
-        Ok(IpAddr::V6(ip)) => ip.segments()[..2] == [0xfd00, 0xfd00],
-        Err(_) => false,
+pub(crate) fn is_virtual(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.octets()[0] >= 240,
+        IpAddr::V6(ip) => ip.segments()[..2] == [0xfd00, 0xfd00],
     }
 }
 

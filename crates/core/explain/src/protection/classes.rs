@@ -4,6 +4,8 @@ use super::{generation::has_mesh_certificate, survey::Survey};
 use ikada_envoy::MISSING_EXTENSIONS_KEY;
 use ikada_model::{
     Dataplane, Kind, Resource, Tags,
+    dataplane::JoinStage,
+    forwarding::MESH_SCOPE_FEATURE,
     kinds::{mesh_global_rate_limit, mesh_opa},
     labels::{DISPLAY_NAME, TAG_INSTANCE},
 };
@@ -21,12 +23,13 @@ use std::{
 pub(super) const SPIRE_FEATURE: &str = "feature-spire";
 
 /// The parts of an insight that can change a protection. Parsing each insight would take too long.
-static REPORTS: LazyLock<[Finder<'static>; 8]> = LazyLock::new(|| {
+static REPORTS: LazyLock<[Finder<'static>; 9]> = LazyLock::new(|| {
     [
         "\"features\"",
         mesh_opa::FEATURE,
         mesh_global_rate_limit::FEATURE,
         SPIRE_FEATURE,
+        MESH_SCOPE_FEATURE,
         "feature-transparent-proxy-in-dataplane-metadata",
         "feature-bind-outbounds",
         "feature-unified-resource-naming",
@@ -186,6 +189,7 @@ impl<'w> Survey<'w> {
         let hasher = &mut HASH_KEY.build_hasher();
         self.add_tags(&proxy.labels, is_compared, hasher);
         proxy.kubernetes_uid().is_some().hash(hasher);
+        JoinStage::of(&proxy.labels).as_str().hash(hasher);
         self.words().get(proxy.display_name()).hash(hasher);
         self.words().get(networking.address.as_str()).hash(hasher);
         for inbound in &networking.inbound {

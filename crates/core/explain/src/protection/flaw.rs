@@ -36,6 +36,8 @@ pub(super) enum Flaw {
     NoCertificate,
     #[error("a selected inbound also accepts calls without mTLS, to which no permission applies")]
     AcceptsPlainText,
+    #[error("it does not apply to plain text on a selected machine that is joining or leaving")]
+    Joining,
     #[error("it does not protect a selected port whose protocol is not http, http2 or grpc")]
     NotHttp,
     #[error("it does not apply to the listeners of a gateway")]
@@ -87,7 +89,7 @@ impl Flaw {
             Flaw::NotExclusive | Flaw::NotReady | Flaw::NoSpiffeId | Flaw::NoCertificate => {
                 GapCause::NoCertificate
             }
-            Flaw::AcceptsPlainText => GapCause::AcceptsPlainText,
+            Flaw::AcceptsPlainText | Flaw::Joining => GapCause::AcceptsPlainText,
             Flaw::NotHttp => GapCause::NotHttp,
             Flaw::OnGateway | Flaw::WrongList | Flaw::NotTransparent => GapCause::WrongProxyType,
             Flaw::NoFilter => GapCause::NoFilter,
@@ -118,6 +120,7 @@ impl Flaw {
                  Otherwise look for a patch that changes the inbound's TLS."
             }
             Flaw::AcceptsPlainText => "Make the inbound strict, in the Mesh or with a MeshTLS.",
+            Flaw::Joining => "Let `ikada-dp join` or `ikada-dp leave` finish on that machine.",
             Flaw::NotHttp => "Set the protocol of the port, or select only HTTP services.",
             Flaw::OnGateway => {
                 "Protect the services behind the gateway, or give a builtin gateway a MeshOPA."

@@ -20,7 +20,7 @@ use crate::{
 use ikada_envoy::{ProxyMetadata, type_urls};
 use ikada_model::{
     Dataplane, Key, Kind, Resource,
-    dataplane::Inbound,
+    dataplane::{Inbound, JoinStage},
     kinds::{mesh_global_rate_limit, mesh_opa::Document},
 };
 use ikada_policy::{
@@ -68,9 +68,13 @@ impl Port<'_> {
 
     /// Why a call without a client certificate gets in.
     pub(super) fn why_open(&self) -> Option<Flaw> {
-        match self.chains.iter().filter(|chain| chain.has_mtls()).count() {
-            0 => Some(Flaw::NoCertificate),
-            secured => (secured < self.chains.len()).then_some(Flaw::AcceptsPlainText),
+        let open = Vec::from_iter(self.chains.iter().filter(|chain| !chain.has_mtls()));
+        if open.len() == self.chains.len() {
+            Some(Flaw::NoCertificate)
+        } else if open.iter().any(|chain| !chain.is_for_joining) {
+            Some(Flaw::AcceptsPlainText)
+        } else {
+            (!open.is_empty()).then_some(Flaw::Joining)
         }
     }
 }
@@ -379,7 +383,11 @@ impl Inspection<'_, '_> {
             .iter()
             .filter(|it| it.type_url == type_urls::CLUSTER);
         if !clusters.any(|cluster| is_passthrough(&cluster.name)) {
-            return Outcome::Holds;
+            // The firewall of an unlisted machine may redirect nothing.
+            return match JoinStage::of(&self.proxy.labels) {
+                JoinStage::Unlisted => Outcome::Fails(Flaw::Joining),
+                JoinStage::Listed | JoinStage::Joined => Outcome::Holds,
+            };
         }
         let of_kind = self
             .applied

@@ -6,7 +6,10 @@ use super::{
 };
 use envoy_types::pb::envoy::{
     config::{
-        cluster::v3::Cluster,
+        cluster::v3::{
+            Cluster,
+            cluster::{ClusterDiscoveryType, DiscoveryType},
+        },
         core::v3::{TransportSocket, transport_socket::ConfigType},
         endpoint::v3::{ClusterLoadAssignment, lb_endpoint::HostIdentifier},
     },
@@ -80,6 +83,8 @@ pub(crate) struct ClusterView {
     pub(crate) alt_stat_name: Option<String>,
     pub(crate) connect_timeout: Option<String>,
     pub(crate) is_http2: bool,
+    /// It has no endpoints, and connects to the address that the client has dialled.
+    pub(crate) keeps_destination: bool,
     pub(crate) tls: Option<TlsSettings>,
     /// The transport sockets of the endpoints that have these tags. The first that fits is used.
     pub(crate) tls_by_tags: Vec<(MetadataTags, Option<TlsSettings>)>,
@@ -112,7 +117,10 @@ impl ClusterView {
             (tags, entry.transport_socket.as_ref().map(TlsSettings::read))
         });
 
+        let original_dst = ClusterDiscoveryType::Type(DiscoveryType::OriginalDst.into());
+
         Some(ClusterView {
+            keeps_destination: cluster.cluster_discovery_type == Some(original_dst),
             alt_stat_name: non_empty(cluster.alt_stat_name),
             connect_timeout: cluster.connect_timeout.map(duration_text),
             is_http2: options.filter_map(unpack).any(is_http2),

@@ -9,7 +9,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::TrafficDirection,
     listener::v3::{FilterChain, FilterChainMatch, Listener, filter, listener_filter},
 };
-use ikada_envoy::Generated;
+use ikada_envoy::{Generated, JOINING_CHAIN};
 use ikada_model::labels::TAG_SERVICE;
 use ikada_model::url::join_host_port;
 
@@ -98,6 +98,8 @@ impl ListenerView {
 
 pub(crate) struct ChainView {
     pub(crate) matcher: FilterChainMatch,
+    /// It accepts plain text only while its machine joins or leaves.
+    pub(crate) is_for_joining: bool,
     pub(crate) tls: Option<TlsSettings>,
     /// The network filters.
     pub(crate) filters: Vec<FilterView>,
@@ -111,6 +113,7 @@ impl ChainView {
         });
 
         Some(ChainView {
+            is_for_joining: chain.name == JOINING_CHAIN,
             matcher: chain.filter_chain_match.unwrap_or_default(),
             tls: chain.transport_socket.as_ref().map(TlsSettings::read),
             filters: Option::from_iter(filters)?,

@@ -27,7 +27,7 @@ pub(crate) use values::{MetadataTags, duration_text, from_json, share_of, to_jso
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use ikada_envoy::{Generated, type_urls};
 use prost::Message;
-use std::{collections::BTreeSet, sync::OnceLock};
+use std::{collections::BTreeSet, net::SocketAddr, sync::OnceLock};
 
 /// A decoded resource takes many times its encoded size, so larger ones are not read.
 pub(crate) const MAX_READ_BYTES: usize = 4 << 20;
@@ -70,6 +70,8 @@ impl DecodedResource {
 pub(crate) struct ProxyConfig {
     /// The services that it has outbounds for, if the others were not generated.
     pub(crate) only_services: Option<BTreeSet<String>>,
+    /// It has only the resources for the calls to this address.
+    pub(crate) only_address: Option<SocketAddr>,
     resources: Vec<Generated>,
     /// The positions of the resources, ordered by name and type.
     by_name: Vec<usize>,
@@ -86,6 +88,7 @@ impl ProxyConfig {
             by_name,
             resources,
             only_services: None,
+            only_address: None,
         }
     }
 
@@ -132,6 +135,14 @@ impl ProxyConfig {
             .iter()
             .filter(move |it| it.type_url == type_urls::LISTENER && is_wanted(it))
             .filter_map(|it| self.listener(&it.name).ok())
+    }
+
+    /// The listener that takes the application's connections to exactly this address.
+    pub(crate) fn outbound_at(&self, address: SocketAddr) -> Option<&ListenerView> {
+        let host = address.ip().to_string();
+        let port = u32::from(address.port());
+        self.listeners(|it| memchr::memmem::find(&it.bytes, host.as_bytes()).is_some())
+            .find(|it| it.is_outbound && it.host == host && it.port == port)
     }
 
     /// The routes of a connection manager, whether they are inline or come by RDS.

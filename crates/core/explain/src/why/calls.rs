@@ -34,6 +34,10 @@ impl ClientQuestion<'_> {
             request: self.request.clone(),
             ..ProxiedCall::default()
         };
+        if let Some(address) = self.question.address() {
+            return Ok(vec![self.call_address(address, &proxied)]);
+        }
+
         let outbounds = self
             .outbounds(self.hop.config)
             .into_iter()
@@ -119,8 +123,10 @@ impl ClientQuestion<'_> {
         let (entered, upstreams) = ListenerMatch::of(&self.hop, listener, proxied);
         let mut route = entered.route.clone();
         let policies = match &mut route {
-            Some(route) => self.hop.name_policies(route, listener, &entered, proxied),
-            None => Vec::new(),
+            Some(route) if self.hop.config.only_address.is_none() => {
+                self.hop.name_policies(route, listener, &entered, proxied)
+            }
+            _ => Vec::new(),
         };
 
         let tls = entered.chain.and_then(|chain| chain.tls.as_ref());

@@ -46,6 +46,8 @@ pub(super) struct ClientTls {
 pub(super) struct ProxiedCall {
     pub(super) request: Request,
     pub(super) tls: Option<ClientTls>,
+    /// It goes to an address for which the client has no listener.
+    pub(super) is_passthrough: bool,
     /// An earlier proxy has read the request, and answers with a status if the call fails.
     pub(super) is_http: bool,
     pub(super) is_http2: bool,
@@ -211,7 +213,14 @@ impl<'c> ListenerMatch<'c> {
             used: vec![(type_urls::LISTENER, listener.name.clone())],
         };
 
-        let upstreams = select(listener, proxied.tls.as_ref()).and_then(|chain| {
+        // A strict inbound closes plain text whether or not its chain matches only TLS.
+        let is_strict = hop.inbound.is_some() && listener.all_chains().all(ChainView::has_mtls);
+        let chain = match listener.tls_chain() {
+            Some(chain) if is_strict && proxied.tls.is_none() => Ok(chain),
+            _ => select(listener, proxied.tls.as_ref()),
+        };
+
+        let upstreams = chain.and_then(|chain| {
             entered.chain = Some(chain);
             hop.handshake(chain, proxied)?;
             entered.run_network_filters(hop, chain, proxied)

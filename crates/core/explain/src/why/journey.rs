@@ -108,6 +108,7 @@ fn passed_on(
         } else {
             received.tls.clone()
         },
+        is_passthrough: false,
         is_http: received.is_http || entered.is_http,
         is_http2: if entered.is_http {
             cluster.is_http2
@@ -129,7 +130,7 @@ impl PathProxy<'_> {
         self.number == 0 && self.is_gateway() && chain.rbac_rules().next().is_some()
     }
 
-    fn unknown(&self, reason: String) -> PermissionDecision {
+    pub(super) fn unknown(&self, reason: String) -> PermissionDecision {
         plain(self.proxy, Verdict::Unknown, reason)
     }
 
@@ -290,13 +291,20 @@ impl PathProxy<'_> {
         });
 
         let cluster = self.config.cluster(name).ok();
-        CallBackend {
+        let mut backend = CallBackend {
             cluster: name.clone(),
+            statistics: None,
             weight: upstream.weight,
             connect_timeout: cluster.and_then(|it| it.connect_timeout.clone()),
             total_endpoints: all.len(),
             endpoints: listed.collect(),
+        };
+        if let Some(address) = self.config.only_address {
+            backend.statistics = cluster.and_then(|it| it.alt_stat_name.clone());
+            backend.endpoints = self.endpoints_at(address);
+            backend.total_endpoints = backend.endpoints.len();
         }
+        backend
     }
 
     /// All ways in which a call through a cluster can end.
@@ -316,6 +324,18 @@ impl PathProxy<'_> {
         };
 
         let name = &upstream.cluster;
+        if let Ok(cluster) = self.config.cluster(name)
+            && cluster.keeps_destination
+        {
+            let sent = passed_on(received, entered, cluster, &upstream.request);
+            if self.inbound.is_some() {
+                return vec![self.delivered(received, entered, &sent)];
+            }
+            if let Some(address) = self.config.only_address {
+                return self.call_instances_at(address, cluster, sent);
+            }
+        }
+
         let (cluster, all) = match (self.config.cluster(name), self.config.endpoints(name)) {
             (Ok(cluster), Ok(all)) => (cluster, all),
             (Err(ReadError::Missing), _) => {
@@ -562,7 +582,16 @@ impl PathProxy<'_> {
                 }];
             }
         };
+        self.enter(&site, &port, proxied)
+    }
 
+    /// All ways in which a call can end that arrives at a port of the next proxy.
+    pub(super) fn enter(
+        &self,
+        site: &Rc<MeshSite>,
+        port: &ProxyPort,
+        proxied: &ProxiedCall,
+    ) -> Vec<PermissionDecision> {
         let config = match site.own_config(&port.proxy) {
             Ok(config) => config,
             Err(e) => {
@@ -575,7 +604,7 @@ impl PathProxy<'_> {
         };
         let next = PathProxy {
             inquiry: self.inquiry,
-            site: &site,
+            site,
             proxy: &port.proxy,
             config: &config,
             inbound: port.inbound(),
@@ -635,6 +664,9 @@ impl PathProxy<'_> {
         let own = self.site.zone.identities(self.proxy);
         let expects_http = chain.manager().is_some();
         let reason = match (&chain.tls, &proxied.tls) {
+            (Some(_), None) if proxied.is_passthrough => {
+                "The inbound requires mTLS, and closes a connection in plain text."
+            }
             (Some(_), _) if !self.has_identity => return Err(CallStop::NoCertificate),
             (None, Some(_)) if !self.has_identity && expects_http => {
                 "The gateway uses TLS, and the inbound expects HTTP. Set its protocol to tcp."

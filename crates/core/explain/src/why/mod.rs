@@ -6,11 +6,12 @@
 //!
 //! `client` and `reference` find the two ends of a question. `calls` begins at the client's
 //! listeners for the service. If it has none, `search` tries the routes, and `no_outbound` gives
-//! the reason.
+//! the reason. `address` answers a question that has an address in place of a service.
 //!
 //! The client is generated with only the outbounds that `outbound` finds for the question, and each
 //! later proxy with none.
 
+pub(crate) mod address;
 mod calls;
 mod chain;
 mod client;
@@ -23,7 +24,7 @@ mod no_outbound;
 pub(crate) mod opa;
 pub(crate) mod outbound;
 pub(crate) mod outcome;
-mod ports;
+pub(crate) mod ports;
 mod question;
 mod reference;
 mod search;
@@ -140,18 +141,31 @@ impl CallExplainer<'_> {
             .world
             .get(&self.explainer.key_in_zone(stored))
             .ok_or_else(|| question.no_client())?;
-        let services = services_named(&site, &question.service);
+        self.of_proxy(&site, client, question)
+    }
+
+    /// `client` is a resource of the site.
+    fn of_proxy(
+        &self,
+        site: &Rc<MeshSite>,
+        client: &Resource,
+        question: &Question,
+    ) -> Result<Why, WhyError> {
+        let services = match question.address() {
+            Some(address) => site.services_at(client, address),
+            None => services_named(site, &question.service),
+        };
         let config = site.config(client, Some(&services))?;
 
         let identities = site.zone.identities(client);
         let request = question.request.as_sent();
         let has_identity = !identities.is_empty();
         let is_planned = !self
-            .health(&site, client)
+            .health(site, client)
             .is_ok_and(|health| health.is_connected());
         let hop = PathProxy {
             inquiry: self,
-            site: &site,
+            site,
             proxy: client,
             config: &config,
             inbound: None,

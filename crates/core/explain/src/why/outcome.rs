@@ -8,15 +8,15 @@ use super::{
     search::arriving,
 };
 use crate::{
-    Explainer, Request,
+    Explainer, Question, Request,
     reader::{ListenerView, ProxyConfig},
     site::MeshSite,
     zone::Zone,
 };
-use ikada_api_types::explain::{PermissionDecision, Verdict};
+use ikada_api_types::explain::{CallPath, PermissionDecision, Verdict};
 use ikada_model::{Key, Resource};
 use ikada_world::World;
-use std::{collections::BTreeSet, rc::Rc, sync::Arc};
+use std::{collections::BTreeSet, net::SocketAddr, rc::Rc, sync::Arc};
 
 /// The zones of one mesh in one world.
 pub(crate) struct MeshNetwork<'a> {
@@ -48,6 +48,13 @@ pub(crate) struct CallOutcome {
 }
 
 impl CallOutcome {
+    pub(crate) fn of(call: CallPath) -> CallOutcome {
+        CallOutcome {
+            clusters: Vec::from_iter(call.backends.into_iter().map(|backend| backend.cluster)),
+            ends: call.permissions,
+        }
+    }
+
     pub(crate) fn end(&self, verdict: Verdict) -> Option<&PermissionDecision> {
         self.ends.iter().find(|end| end.verdict == verdict)
     }
@@ -94,6 +101,20 @@ impl<'a> MeshNetwork<'a> {
             proxy,
             site,
         })
+    }
+
+    /// Follows a client's call to an address. It is `None` where [`Self::client`] is.
+    pub(crate) fn call_address(
+        &self,
+        zone: &str,
+        key: &Key,
+        address: SocketAddr,
+    ) -> Option<CallPath> {
+        let site = self.inquiry.site(zone, self.mesh);
+        let client = site.zone.world.get(key)?;
+        let question = Question::to_address(client, address);
+        let mut why = self.inquiry.of_proxy(&site, client, &question).ok()?;
+        why.calls.pop()
     }
 }
 

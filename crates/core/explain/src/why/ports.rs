@@ -6,8 +6,10 @@ use crate::{
 };
 use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound, url::join_host_port};
 use ikada_policy::gateway::cross_mesh::listeners_of;
-use ikada_topology::{AddressIndex, AddressOwner, PortRole, ZoneHop, ZoneProxy, ZoneRole};
-use std::sync::Arc;
+use ikada_topology::{
+    AddressIndex, AddressOwner, PortRole, ZoneHop, ZoneProxy, ZoneRole, gateway_host,
+};
+use std::{net::SocketAddr, sync::Arc};
 
 /// The names of outbound listeners begin with one of these.
 const OUTBOUND_NAMES: [&str; 4] = ["outbound:", "kri_msvc_", "kri_extsvc_", "kri_mzsvc_"];
@@ -37,11 +39,9 @@ impl ProxyPort {
         world
             .list_in(Kind::Dataplane, &site.mesh)
             .find_map(|proxy| {
-                let networking = &proxy.view::<Dataplane>()?.networking;
-                let advertised = Some(&networking.advertised_address).filter(|it| !it.is_empty());
-                let host = advertised.unwrap_or(&networking.address);
+                let host = gateway_host(proxy.view::<Dataplane>()?);
                 let resolved = site.zone.settings.hosts.get(host);
-                let ip = resolved.map_or(host.as_str(), |it| it.first());
+                let ip = resolved.map_or(host, |it| it.first());
 
                 let mut ports = listeners_of(world, proxy)
                     .into_iter()
@@ -75,14 +75,14 @@ impl ProxyPort {
 }
 
 /// The topology of a site, which later answers share.
-pub(super) struct SitePorts {
+pub(crate) struct SitePorts {
     zone: String,
     addresses: AddressIndex,
     zone_proxies: Vec<ZoneProxy>,
 }
 
 impl SitePorts {
-    pub(super) fn of(site: &MeshSite) -> Arc<SitePorts> {
+    pub(crate) fn of(site: &MeshSite) -> Arc<SitePorts> {
         let kinds = [
             Kind::Dataplane,
             Kind::ZoneIngress,
@@ -107,6 +107,18 @@ impl SitePorts {
                 endpoint.zone.is_empty() || endpoint.zone == owner.zone
             }
         })
+    }
+
+    /// The inbounds of this zone at which a connection to an address can arrive, listed or not.
+    pub(crate) fn instances_at(&self, address: SocketAddr) -> impl Iterator<Item = &AddressOwner> {
+        let owners = match self.addresses.claimants(address) {
+            // No instance claims a loopback address, or one that its name resolves to.
+            [] => self.addresses.owners(&address.to_string()),
+            claimants => claimants,
+        };
+        owners
+            .iter()
+            .filter(|owner| owner.zone == self.zone && owner.instance().is_some())
     }
 
     pub(super) fn can_dial(&self, hop: &ZoneHop<'_>) -> bool {

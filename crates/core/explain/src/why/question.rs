@@ -5,6 +5,7 @@ use ikada_envoy::GenerateError;
 use ikada_model::{Dataplane, Kind, Resource};
 use ikada_traffic::{DESTINATION_KINDS, Destination, ServiceReference};
 use ikada_world::World;
+use std::net::{IpAddr, SocketAddr};
 
 /// A call to explain.
 #[derive(Clone, Debug, Default)]
@@ -15,7 +16,8 @@ pub struct Question {
     pub client: String,
     /// On a global, the zone in which to look for the client. Any zone will do if it is empty.
     pub zone: String,
-    /// The name of the destination. [`CallExplainer::resolve`] accepts all forms of a reference.
+    /// The name of the destination, or its address and port. [`CallExplainer::resolve`] accepts
+    /// all forms of a reference.
     pub service: String,
     /// The zone of the destination, if it is a MeshService. Any zone will do if it is empty.
     pub service_zone: String,
@@ -42,11 +44,34 @@ impl Question {
             reference: Some(ServiceReference::of_destination(destination)),
             port: match destination {
                 Destination::Service(_) => None,
-                Destination::Resource { port, .. } => Some(*port),
+                Destination::Resource { port, .. } | Destination::ByAddress { port, .. } => {
+                    Some(*port)
+                }
             },
             any_path: true,
             ..Question::default()
         }
+    }
+
+    /// Asks about the calls of a Dataplane to an address.
+    pub fn to_address(client: &Resource, address: SocketAddr) -> Question {
+        Question {
+            mesh: client.mesh().to_owned(),
+            client: client.name().to_owned(),
+            service: address.to_string(),
+            ..Question::default()
+        }
+    }
+
+    /// The destination, if it is an address and a port.
+    pub fn address(&self) -> Option<SocketAddr> {
+        let address: SocketAddr = self.service.parse().ok()?;
+        Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
+    }
+
+    /// The destination, if it is an address whose port is not in `service`.
+    pub(super) fn host_address(&self) -> Option<IpAddr> {
+        self.service.trim_matches(['[', ']']).parse().ok()
     }
 
     /// The destination as it is written in `service_zone` and `service`. `ikadactl` splits it at
@@ -95,6 +120,9 @@ pub enum WhyError {
     /// One destination is needed, and each of these texts selects one that the name fits.
     #[error("the name fits several destinations, so write one of these: {}", .0.join(", "))]
     Ambiguous(Vec<String>),
+    /// The destination is an address without a port.
+    #[error("a call by address needs a port, as in {}", SocketAddr::new(*.0, 8080))]
+    NoPort(IpAddr),
     /// The service does not exist.
     #[error("mesh {mesh:?} has no service named {name:?}{}", .port.map(|port| format!(" with port {port}")).unwrap_or_default())]
     NoService {

@@ -10,7 +10,7 @@ use ikada_policy::resource::ports;
 use ikada_traffic::{
     DESTINATION_KINDS, Destination, ServiceAliases, ServiceKind, ServiceReference,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 impl CallExplainer<'_> {
     /// Returns a user's question with its `reference`, and with the plain name as its `service`. A
@@ -20,10 +20,23 @@ impl CallExplainer<'_> {
         let client = client.ok_or_else(|| self.missing_client(&question))?;
         let client_zone = self.explainer.zone_of(client);
 
+        if question.address().is_some() {
+            return Ok(question);
+        }
+
         let written = question.destination();
-        let reference = match self.find_by_name(&question.mesh, &written) {
-            Some(reference) => reference,
-            None => self.find_by_alias(&question.mesh, client_zone, written)?,
+        let named = self.find_by_name(&question.mesh, &written);
+        let reference = match (named, question.host_address()) {
+            (Some(reference), _) => reference,
+            (None, Some(ip)) => {
+                let port = question.port.and_then(|port| u16::try_from(port).ok());
+                let port = port.ok_or(WhyError::NoPort(ip))?;
+                return Ok(Question {
+                    service: SocketAddr::new(ip, port).to_string(),
+                    ..question
+                });
+            }
+            (None, None) => self.find_by_alias(&question.mesh, client_zone, written)?,
         };
         Ok(Question {
             service: reference.name.clone(),

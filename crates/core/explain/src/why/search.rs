@@ -98,7 +98,9 @@ impl ClientQuestion<'_> {
                 return Some((cluster.name.to_string(), question.service.clone()));
             }
             let description = match destinations.of_cluster(&cluster.name).first()? {
-                Destination::Service(service) => service.clone(),
+                Destination::Service(service) | Destination::ByAddress { service, .. } => {
+                    service.clone()
+                }
                 Destination::Resource { port, .. }
                     if question.port.is_some_and(|wanted| wanted != *port) =>
                 {

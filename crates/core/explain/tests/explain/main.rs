@@ -1,5 +1,6 @@
 //! Questions about small meshes. The oracle compares the answers with real Envoys.
 
+mod addresses;
 mod classes;
 mod convert;
 mod cross_mesh;

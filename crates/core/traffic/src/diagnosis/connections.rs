@@ -14,7 +14,7 @@ use ikada_api_types::{
     service_map::NodeKind,
     top::FailingEndpoint,
 };
-use ikada_model::Resource;
+use ikada_model::{Resource, dataplane::JoinStage};
 use std::{net::SocketAddrV4, time::Duration};
 
 /// How long a failed connection counts. Calls that wait for one fail only every few seconds.
@@ -26,6 +26,22 @@ pub(super) fn symptom(has_timed_out: bool) -> &'static str {
     } else {
         "refuses or closes"
     }
+}
+
+fn fix_of_closed_port(server: &Resource, address: &str) -> String {
+    let advice = "Check that the proxy and its machine run, and open its ports.";
+    // With the scope `mesh`, the host's firewall sees the original port.
+    if JoinStage::reported(&server.labels).is_some() {
+        return advice.to_owned();
+    }
+
+    // Any other Dataplane does not say whether its sidecar is transparent.
+    let (_, port) = address.rsplit_once(':').unwrap_or_default();
+    format!(
+        "{advice} With a transparent proxy, a host firewall must match the original port: `meta \
+         l4proto tcp ct original proto-dst {port} accept` in nftables, or `-p tcp -m conntrack \
+         --ctorigdstport {port} -j ACCEPT` in iptables. Do not open port 15006."
+    )
 }
 
 impl<'a> Analysis<'a> {
@@ -183,15 +199,23 @@ impl<'a> Analysis<'a> {
         }
 
         // Private addresses repeat between zones, so an instance must be in the caller's own.
-        let instance = target.inbounds.iter().find_map(|(index, inbound)| {
+        let mut instances = target.inbounds.iter().filter_map(|(index, inbound)| {
             let proxy = &directory.proxies[*index];
             let node = proxy.inbound_nodes[*inbound];
-            let is_there = directory.nodes[node].zone == caller.zone
-                && proxy.address(node)? == endpoint.address;
-            is_there.then_some((*index, node))
+            let has_address = if destination.is_by_address() {
+                let mut listed = directory.listed_addresses((*index, *inbound));
+                listed.any(|address| address.to_string() == endpoint.address)
+            } else {
+                proxy.address(node)? == endpoint.address
+            };
+            (has_address && directory.nodes[node].zone == caller.zone).then_some((*index, node))
         });
-        let Some((index, node)) = instance else {
-            if directory.nodes[target.node].kind == NodeKind::External {
+        let instance = instances.next();
+
+        // It is not known which of its instances has a floating address now.
+        let is_floating = destination.is_by_address() && instances.next().is_some();
+        let Some((index, node)) = instance.filter(|_| !is_floating) else {
+            if is_floating || directory.nodes[target.node].kind == NodeKind::External {
                 self.list_endpoint(caller, target.node, endpoint.address, None, has_timed_out);
             }
             return None;
@@ -225,15 +249,8 @@ impl<'a> Analysis<'a> {
         self.link_node(position, node);
         self.link_proxy(position, index, HopRole::ServerSidecar);
 
-        // A Dataplane does not say whether its sidecar is transparent.
-        let (_, port) = endpoint.address.rsplit_once(':').unwrap_or_default();
         let fault = self.fault(position);
-        fault.incident.fix = format!(
-            "Check that the proxy and its machine run, and open its ports. With a transparent \
-             proxy, a host firewall must match the original port: `meta l4proto tcp ct original \
-             proto-dst {port} accept` in nftables, or `-p tcp -m conntrack --ctorigdstport {port} \
-             -j ACCEPT` in iptables. Do not open port 15006."
-        );
+        fault.incident.fix = fix_of_closed_port(resource, endpoint.address);
         fault.add_evidence(format!(
             "{} at {} {} the connections of {}.",
             resource.display_name(),

@@ -119,8 +119,9 @@ pub struct CallingProxy<'a> {
 
 impl<'a> CallingProxy<'a> {
     pub(super) fn destination(&self, cluster: &str) -> Option<&'a Destination> {
-        match self.resource.kind() {
-            Kind::Dataplane => self.directory.destinations(cluster).first(),
+        match (self.index, self.resource.kind()) {
+            (Some(index), _) => self.directory.destinations_of(index, cluster).next(),
+            (None, Kind::Dataplane) => self.directory.destinations(cluster).first(),
             _ => self.directory.destination_at_zone_proxy(cluster),
         }
     }

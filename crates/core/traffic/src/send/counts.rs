@@ -1,6 +1,6 @@
 //! The counters of one Envoy that say what became of a call.
 
-use crate::stat_name;
+use crate::{endpoints::split_cluster, stat_name};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -145,7 +145,7 @@ impl Counts {
             _ => return None,
         };
         let value: u64 = value.parse().ok().filter(|value| *value > 0)?;
-        let (cluster, address) = rest.split_once("::")?;
+        let (cluster, address) = split_cluster(rest)?;
         if self.endpoints.len() < MAX_ENDPOINTS && is_wanted(&stat_name(cluster)) {
             let counter = counter(self.endpoints.entry(address.parse().ok()?).or_default());
             *counter = counter.saturating_add(value);

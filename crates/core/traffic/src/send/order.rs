@@ -1,5 +1,7 @@
 //! What a sidecar is asked to send. The API and the sidecar both validate it.
 
+use ikada_api_types::explain::CallPath;
+use ikada_first_use::listed::is_call;
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, time::Duration};
 
@@ -44,7 +46,10 @@ pub struct Order {
     pub listener: SocketAddr,
     /// The clusters whose counters the sidecar reports.
     pub clusters: Vec<String>,
-    /// The method, if the listener speaks HTTP.
+    /// The listener passes TCP on to an inbound that speaks HTTP, so a request is sent.
+    #[serde(default)]
+    pub is_server_http: bool,
+    /// The method, for HTTP.
     pub method: String,
     /// The path and query.
     pub path: String,
@@ -88,6 +93,21 @@ fn check_header(name: &str, value: &str) -> Result<(), InvalidOrder> {
 }
 
 impl Order {
+    /// Makes it the order for a predicted call through this listener.
+    pub fn set_call(&mut self, listener: SocketAddr, call: &CallPath) {
+        self.listener = listener;
+        self.destination.clone_from(&call.destination);
+
+        let backends = call.backends.iter();
+        let names = backends.flat_map(|it| std::iter::once(&it.cluster).chain(&it.statistics));
+        self.clusters = names.cloned().collect();
+
+        // A call ends with a path or a status only if a proxy has read it as HTTP.
+        let mut ends = call.permissions.iter().map(|decision| &decision.end);
+        self.is_server_http = self.clusters.iter().any(|name| is_call(name))
+            && ends.any(|end| end.path.is_some() || end.status.is_some());
+    }
+
     /// Checks all but the listener, which only the sidecar's Envoy can confirm.
     ///
     /// # Errors

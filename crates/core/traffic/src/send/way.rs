@@ -105,6 +105,7 @@ fn needed_hops<'a>(
         Destination::Resource { kri, .. } => {
             find_by_kri(world, kri).map(|it| CallTarget::Resource(it))
         }
+        Destination::ByAddress { .. } => None,
     };
     let paths = target.into_iter().flat_map(|it| topology.paths(from, it));
     paths.flatten().collect()
@@ -180,6 +181,7 @@ impl Way {
         let is_external = match destination {
             Destination::Service(service) => topology.has_external_service(service),
             Destination::Resource { kri, .. } => kri.kind == Kind::MeshExternalService,
+            Destination::ByAddress { .. } => false,
         };
         let client = Hop {
             name: Some(prediction.client.clone()),
@@ -263,6 +265,14 @@ impl Finder<'_> {
         self.endpoints.iter().any(|it| it.address == address)
     }
 
+    /// The address at which the client dials an instance of its zone, if it does.
+    fn dialled_address(&self, instance: &ServiceInstance<'_>) -> Option<String> {
+        let listed = instance.listed_addresses().map(|it| it.to_string());
+        std::iter::once(instance.dialled().to_string())
+            .chain(listed)
+            .find(|address| self.endpoints.iter().any(|it| it.address == *address))
+    }
+
     /// A zone resolves the DNS name of an egress. The prediction then says whose address that is.
     fn dials_egress(&self, egress: &Resource, at: HostPort<'_>) -> bool {
         let is_resolved = |endpoint: &&CallEndpoint| {
@@ -342,9 +352,20 @@ impl Finder<'_> {
                 && !self.way.is_external
                 && (deciding.contains(name_in_zone(proxy, self.is_global).as_str())
                     || deciding.contains(proxy.display_name()));
-            let serving: Vec<_> = ServiceInstance::all_of(proxy)
-                .filter(|it| is_remote_server || zone == self.zone && self.is_dialled(it.dialled()))
-                .collect();
+            if !is_remote_server && zone != self.zone {
+                continue;
+            }
+
+            let (serving, addresses): (Vec<_>, Vec<_>) = ServiceInstance::all_of(proxy)
+                .filter_map(|instance| {
+                    let address = if is_remote_server {
+                        instance.dialled().to_string()
+                    } else {
+                        self.dialled_address(&instance)?
+                    };
+                    Some((instance, address))
+                })
+                .unzip();
             if serving.is_empty() {
                 continue;
             }
@@ -355,7 +376,6 @@ impl Finder<'_> {
                     stat_name(&format!("self_inbound_dp_{}", inbound.section())),
                 ]
             });
-            let addresses = serving.iter().map(|it| it.dialled().to_string()).collect();
             self.add(HopRole::ServerSidecar, proxy, addresses).clusters = clusters.collect();
         }
     }

@@ -6,7 +6,7 @@ pub(crate) mod tally;
 pub use focus::{Focus, FocusError};
 
 use crate::{
-    destinations::stat_name,
+    destinations::{Destination, stat_name},
     directory::{Directory, Proxy},
     graph::{Route, inbound_clusters, is_passthrough, nodes_of},
     meter::{Meter, MeterWindow},
@@ -31,9 +31,11 @@ pub struct Line {
     pub row: TopClient,
     /// The calls with the most failures. Passthrough has none.
     pub route: Option<Route>,
-    /// The service's instances deny connections, and these calls are TCP. A client's proxy cannot
+    /// The service's instances deny calls, and the client's proxy passes these on as TCP. It cannot
     /// tell a denied connection from a short one.
     pub may_be_denied: bool,
+    /// Some of the calls go to the addresses of instances.
+    pub is_by_address: bool,
 }
 
 /// The rows of a question, each list with the worst first.
@@ -54,6 +56,7 @@ pub struct Rows {
 struct Calls {
     tally: Tally,
     is_http: bool,
+    is_by_address: bool,
     /// The proxy with the most failures, their rate, and what it calls.
     worst: Option<(usize, f64, Option<Route>)>,
 }
@@ -200,7 +203,7 @@ impl<'a> Sample<'a> {
         let mut lines: BTreeMap<(usize, usize), Calls> = BTreeMap::new();
         for (index, meter, scale) in self.proxies.iter().copied() {
             for cluster in meter.clusters().filter(|_| self.focus.is_client(index)) {
-                let destination = directory.destinations(cluster.0).first();
+                let destination = directory.destinations_of(index, cluster.0).next();
                 let target = destination.and_then(|destination| directory.target(destination));
                 let passthrough = || is_passthrough(cluster.0).then_some(directory.passthrough);
                 let to = target.map(|target| target.node).or_else(passthrough);
@@ -221,6 +224,7 @@ impl<'a> Sample<'a> {
                 let calls = lines.entry((from, to)).or_default();
                 calls.tally.add(&tally, scale);
                 calls.is_http |= cluster.1.is_http;
+                calls.is_by_address |= destination.is_some_and(Destination::is_by_address);
                 if calls.worst.as_ref().is_none_or(|it| it.1 < tally.failed()) {
                     let route = destination.map(|destination| Route {
                         client: index,
@@ -259,6 +263,7 @@ impl<'a> Sample<'a> {
             },
             route: None,
             may_be_denied: false,
+            is_by_address: false,
         });
         lines.collect()
     }
@@ -305,7 +310,11 @@ impl Rows {
 
         let mut zones: BTreeMap<&str, [Tally; 2]> = BTreeMap::new();
         let mut services: BTreeMap<usize, (MeasuredAt, Tally)> = BTreeMap::new();
+        let mut called_by_address = BTreeSet::new();
         for ((from, to), calls) in &lines {
+            if calls.is_by_address {
+                called_by_address.insert(*to);
+            }
             services.entry(*to).or_default().1.add(&calls.tally, 1.0);
             let [sent, _] = zones.entry(&directory.nodes[*from].zone).or_default();
             sent.add(&calls.tally, 1.0);
@@ -313,8 +322,12 @@ impl Rows {
         for (node, tally) in served.iter().filter(|(node, _)| is_shown(**node)) {
             let [_, received] = zones.entry(&directory.nodes[*node].zone).or_default();
             received.add(tally, 1.0);
-            let has_clients = services.get(node).is_some_and(|it| it.1.is_active());
-            if tally.is_active() && !has_clients && !focus.has_client() {
+
+            // A client that calls by address counts connections, and sees only their failures.
+            let clients_can_tell = services.get(node).is_some_and(|(_, sent)| {
+                sent.has_failures() || (sent.is_active() && !called_by_address.contains(node))
+            });
+            if tally.is_active() && !clients_can_tell && !focus.has_client() {
                 services.insert(*node, (MeasuredAt::Instances, tally.clone()));
             }
         }
@@ -334,6 +347,7 @@ impl Rows {
             let denies = || {
                 let instances = sample.behind(to, &served);
                 instances.has(Status::Closed, Symptom::Denied)
+                    || (calls.is_by_address && instances.has(Status::Forbidden, Symptom::Denied))
             };
             Some(Line {
                 row: TopClient {
@@ -343,7 +357,10 @@ impl Rows {
                     rates: calls.tally.rates(),
                 },
                 route,
-                may_be_denied: !calls.is_http && calls.tally.is_active() && denies(),
+                may_be_denied: (calls.is_by_address || !calls.is_http)
+                    && calls.tally.is_active()
+                    && denies(),
+                is_by_address: calls.is_by_address,
             })
         };
         let instance = |(index, node, tally): (usize, usize, Tally)| {

@@ -1,6 +1,7 @@
 //! Statistics in the form that Envoy 1.40 prints, and maps of small meshes. The browser tests check
 //! the map against real Envoys.
 
+mod addresses;
 mod chains;
 mod comparison;
 mod counting;

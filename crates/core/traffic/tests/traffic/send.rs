@@ -296,6 +296,7 @@ fn an_order_cannot_steer_envoy_or_announce_a_body() {
             destination: "web".to_owned(),
             listener: INGRESS.parse().unwrap(),
             clusters: Vec::new(),
+            is_server_http: false,
             method: "GET".to_owned(),
             path: path.to_owned(),
             headers: vec![(name.to_owned(), value.to_owned())],

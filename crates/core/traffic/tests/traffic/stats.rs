@@ -102,6 +102,7 @@ fn clusters_are_recognized_in_every_style_of_name() {
         let name = |destination: &Destination| match destination {
             Destination::Service(name) => name.clone(),
             Destination::Resource { kri, port } => format!("{}/{}:{port}", kri.zone, kri.name),
+            Destination::ByAddress { .. } => unreachable!("only a directory has addresses"),
         };
         destinations.of_cluster(cluster).iter().map(name).collect()
     };

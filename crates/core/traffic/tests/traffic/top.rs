@@ -35,13 +35,13 @@ fn directory() -> Directory {
 }
 
 /// Turns `rq_5xx=2 cx_total=1` into lines of a cluster.
-fn cluster(name: &str, counters: &str) -> String {
+pub fn cluster(name: &str, counters: &str) -> String {
     let line = |it: &str| format!("cluster.{name}.upstream_{}\n", it.replace('=', ": "));
     counters.split_whitespace().map(line).collect()
 }
 
 /// A proxy that has counted this in one second. Its gauges had their values before.
-fn meter(page: &str) -> Meter {
+pub fn meter(page: &str) -> Meter {
     let is_lasting = |line: &&str| line.contains("pending_active") || line.contains("cx_active");
     let before = Vec::from_iter(page.lines().filter(is_lasting)).join("\n");
     let start = Instant::now();
@@ -59,7 +59,7 @@ fn rows(pages: &[String]) -> Rows {
     Rows::new(&directory, &focus, &meters, 10)
 }
 
-fn causes(rates: &Rates) -> Vec<(Symptom, f64)> {
+pub fn causes(rates: &Rates) -> Vec<(Symptom, f64)> {
     rates
         .failures
         .iter()

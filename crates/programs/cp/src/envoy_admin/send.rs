@@ -75,8 +75,7 @@ impl LocalEnvoys {
                     order.destination
                 )
             })?;
-        order.listener = listener;
-        order.clusters = call.backends.iter().map(|b| b.cluster.clone()).collect();
+        order.set_call(listener, &call);
         let mut seen = self.pass_on(proxy, &order).await?;
         let backends = call.backends.into_iter();
         seen.endpoints = backends.flat_map(|backend| backend.endpoints).collect();

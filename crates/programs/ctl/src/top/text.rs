@@ -118,6 +118,17 @@ fn gap(zone: &TopZone) -> Option<String> {
     Some(format!("zone {}: {why}", coverage.name))
 }
 
+/// Says whose calls to the outside the rows may lack.
+fn unseen_outside(top: &Top) -> Option<String> {
+    let count: usize = top.zones.iter().map(|zone| zone.coverage.mesh_scope).sum();
+    (count > 0).then(|| {
+        format!(
+            "Calls to the outside are not known for {count} of the proxies. They bypass those \
+             sidecars, unless a policy restricts them.\n"
+        )
+    })
+}
+
 fn headline(top: &Top, mesh: &str) -> String {
     let zones = || top.zones.iter().map(|zone| &zone.coverage);
     let read: usize = zones().map(|zone| zone.read).sum();
@@ -175,6 +186,7 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         section(&["INSTANCE", "SERVICE", "ADDRESS"], instances),
         section(&["ZONE"], zones),
         (top.omitted > 0).then(omitted),
+        unseen_outside(top),
         list("What is wrong:", incidents),
         list(
             "Not read, or not ready:",

@@ -22,7 +22,7 @@ import {
   placeText,
 } from "./incidents";
 import { ServiceName } from "./ServiceName";
-import { gapsOf, impactText, type Top, topLink } from "./top";
+import { gapsOf, impactText, type Top, topLink, unseenOutside } from "./top";
 import "./incident.css";
 
 /**
@@ -203,6 +203,16 @@ export function Reasons({ incidents, label = "Why calls fail", namesMesh }: Reas
 }
 
 export function NotRead({ top }: { top: Top }) {
+  const outside = unseenOutside(top.zones.map((zone) => zone.coverage));
+  return (
+    <>
+      <UnreadProxies top={top} />
+      {outside && <p className="muted">{outside}</p>}
+    </>
+  );
+}
+
+function UnreadProxies({ top }: { top: Top }) {
   const gaps = [...new Set(gapsOf(top))];
   if (!gaps.length) return null;
   return (

@@ -85,6 +85,13 @@ function gapOf({ coverage, remote }: Top["zones"][number]): string | undefined {
   return undefined;
 }
 
+/** Says whose calls to the outside may be missing. It is undefined if all sidecars see theirs. */
+export function unseenOutside(zones: readonly Schemas["ZoneCoverage"][]): string | undefined {
+  const unseen = zones.reduce((sum, zone) => sum + (zone.meshScope ?? 0), 0);
+  if (!unseen) return undefined;
+  return `Calls to the outside are not known for ${proxies(unseen)}. They bypass those sidecars, unless a policy restricts them.`;
+}
+
 /** What the rates lack, as sentences. */
 export function gapsOf({ zones, silent }: Top): string[] {
   return [

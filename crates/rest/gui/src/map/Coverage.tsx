@@ -3,6 +3,7 @@
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { count, plural } from "../format";
+import { unseenOutside } from "../incident/top";
 import { withAge } from "../inventory/common/counts";
 import { Notice, Status, Table } from "../ui";
 import type { ServiceMap } from "./model";
@@ -53,10 +54,11 @@ export function CoverageNotice({ map }: { map: ServiceMap }) {
       `Of ${proxies(total(map, "truncated"))}, only the most called services are counted.`,
     map.omittedEdges > 0 && `The ${count(map.omittedEdges)} least busy calls are left out.`,
   ].filter(Boolean);
-  if (!gaps.length) return null;
+  const outside = unseenOutside(map.zones);
+  if (!gaps.length) return outside ? <p className="muted">{outside}</p> : null;
   return (
     <Notice tone="warn">
-      {gaps.join(" ")} <Link to={link({ panel: "coverage" })}>Details</Link>
+      {gaps.join(" ")} {outside} <Link to={link({ panel: "coverage" })}>Details</Link>
     </Notice>
   );
 }

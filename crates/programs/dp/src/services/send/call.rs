@@ -79,6 +79,16 @@ pub(super) struct CallResult {
     pub(super) duration: Duration,
 }
 
+impl CallResult {
+    /// The result of a request through a TCP listener, which answers nothing itself.
+    pub(super) fn passed_through(mut self) -> CallResult {
+        if let Answer::Response { is_forwarded, .. } = &mut self.answer {
+            *is_forwarded = true;
+        }
+        self
+    }
+}
+
 /// Sends the request of an order, and reads its response.
 pub(super) async fn request(
     stream: Box<dyn Stream>,

@@ -8,7 +8,7 @@ use ikada_api_types::{
     incident::IncidentCause,
     top::{Failure, FailureSymptom as Symptom, Rates},
 };
-use ikada_explain::{CallExplainer, Explainer, Question};
+use ikada_explain::{CallExplainer, Explainer, Permissions, Question};
 use ikada_model::{Dataplane, Kind, Resource};
 use ikada_policy::{selection, spec::is_shadow};
 use ikada_traffic::{
@@ -60,11 +60,16 @@ pub fn explain(
         }
     }
     let inquiry = explainer.inquiry(world);
+    let mut permissions = explainer.permissions(world);
     let lines = rows.lines.iter_mut();
     let lines = lines.filter(|line| line.may_be_denied || needs_explanation(&line.row.rates));
     for (_, line) in lines.enumerate().take_while(|it| has_time(it.0)) {
         let Some(route) = &line.route else { continue };
         let call = worst_call(&inquiry, directory, route);
+        if line.may_be_denied && line.is_by_address {
+            line.may_be_denied = denies_all(&mut permissions, directory, route);
+        }
+
         let called = directory.node_by_id(&line.row.service.id);
         let behind = called.map(|node| directory.with_members(node));
         let instances = rows.instances.iter().map(|(_, row)| row).filter(|row| {
@@ -89,13 +94,28 @@ fn worst_call(
     route: &Route,
 ) -> Option<CallPath> {
     let client = &directory.proxies[route.client].resource;
-    let why = inquiry
-        .why(&Question::to(client, &route.destination))
-        .ok()?;
+    let question = match directory.example_address(&route.destination) {
+        Some(address) => Question::to_address(client, address),
+        None => Question::to(client, &route.destination),
+    };
+    let why = inquiry.why(&question).ok()?;
 
     why.calls
         .into_iter()
         .min_by_key(|call| call.verdict == Verdict::Allowed)
+}
+
+/// Whether each instance denies every call of the client. The counters of calls by address name
+/// neither the instance nor the request.
+fn denies_all(permissions: &mut Permissions<'_>, directory: &Directory, route: &Route) -> bool {
+    let client = &directory.proxies[route.client].resource;
+    let target = directory.target(&route.destination);
+
+    let mut servers = target.into_iter().flat_map(|target| &target.servers);
+    servers.all(|(server, inbound)| {
+        let server = &directory.proxies[*server].resource;
+        permissions.of_inbound(client, server, *inbound) == Verdict::Denied
+    })
 }
 
 fn is_of_policy(cause: IncidentCause) -> bool {

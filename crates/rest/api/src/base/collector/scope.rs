@@ -2,7 +2,7 @@
 
 use ikada_api_types::service_map::ZoneCoverage;
 use ikada_health::{ProxyHealth, Visibility, zone::ZoneHealth};
-use ikada_model::{Key, Resource};
+use ikada_model::{Key, Resource, dataplane::JoinStage};
 use ikada_traffic::{
     Directory,
     diagnosis::{FailedCall, MeshEvidence, ProxyEvidence, ProxyReading, ProxyState},
@@ -243,6 +243,7 @@ impl MeshScope {
                 ..ZoneCoverage::default()
             });
             zone.proxies += 1;
+            zone.mesh_scope += usize::from(JoinStage::reported(&proxy.resource.labels).is_some());
             zone.online += usize::from(proxy.health.is_connected());
 
             let Some(reading) = readings

@@ -319,7 +319,7 @@ pub(super) async fn predict<T: Send + 'static>(
 fn unexplained(world: &World, error: &WhyError) -> ApiError {
     let status = match error {
         WhyError::Generation(_) => StatusCode::CONFLICT,
-        WhyError::Ambiguous(_) => StatusCode::BAD_REQUEST,
+        WhyError::Ambiguous(_) | WhyError::NoPort(_) => StatusCode::BAD_REQUEST,
         _ => StatusCode::NOT_FOUND,
     };
     let detail = format!("{error}{}", error.suggestion(world));

@@ -90,6 +90,7 @@ fn order(asked: &SendRequest) -> Result<Order, ApiError> {
         destination: String::new(),
         listener: (Ipv4Addr::UNSPECIFIED, 0).into(),
         clusters: Vec::new(),
+        is_server_http: false,
         method: asked.method.as_deref().unwrap_or("GET").to_uppercase(),
         path: asked.path.as_deref().unwrap_or("/").to_owned(),
         headers: headers?,
@@ -280,9 +281,8 @@ pub async fn answer(
     }
     let (mut chosen, destination) = chosen?;
     let listener = chosen.listener.as_deref().and_then(|at| at.parse().ok());
-    order.listener = listener.ok_or_else(|| not_sent("the listener has no IP address"))?;
-    order.destination = chosen.destination.clone();
-    order.clusters = chosen.backends.iter().map(|b| b.cluster.clone()).collect();
+    let listener = listener.ok_or_else(|| not_sent("the listener has no IP address"))?;
+    order.set_call(listener, &chosen);
     let envoys = call.state.envoys.as_deref();
     let envoys = envoys.ok_or_else(|| ApiError::not_implemented(TITLE, "asking an Envoy"))?;
 

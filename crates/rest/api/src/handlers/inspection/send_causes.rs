@@ -40,9 +40,12 @@ pub(super) async fn find(
     let scope = ikada_shares::spawn_blocking(move || {
         let world = asked.world();
         let directory = permissions::directory(&asked.state, &world, client.mesh());
+        let mut proxies = directory.proxies.iter();
+        let index = proxies.position(|it| it.resource.key == client.key)?;
+
         let mut destinations = clusters
             .iter()
-            .filter_map(|it| directory.destinations(it).first());
+            .filter_map(|it| directory.destinations_of(index, it).next());
         let destination = destinations.next()?.clone();
         if destinations.any(|other| *other != destination) {
             return None;
@@ -50,16 +53,12 @@ pub(super) async fn find(
 
         let service = &directory.nodes[directory.target(&destination)?.node].id;
         let focus = Focus::new(&directory, Some(service), Some(client.name()), None).ok()?;
-        let client = directory
-            .proxies
-            .iter()
-            .position(|it| it.resource.key == client.key)?;
 
         let mut scope =
             top::scope_of_caller(&asked, world, &visibility, Arc::new(directory), focus);
         scope.sent = Some(FailedCall {
             route: Route {
-                client,
+                client: index,
                 destination,
             },
             end,

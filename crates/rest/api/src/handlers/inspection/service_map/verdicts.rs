@@ -191,9 +191,12 @@ impl Verdicts {
                 .target(&route.destination)
                 .map(|target| &directory.nodes[target.node]);
             edge.client = Some(directory.proxies[route.client].resource.name().to_owned());
-            edge.service = called
-                .filter(|node| node.name != service)
-                .map(|_| service.to_owned());
+            edge.service = match directory.example_address(&route.destination) {
+                Some(address) => Some(address.to_string()),
+                None => called
+                    .filter(|node| node.name != service)
+                    .map(|_| service.to_owned()),
+            };
         }
     }
 }
