@@ -19,6 +19,8 @@ NOT_CAUSED = {
     "zone-version": "It needs a control plane of Kuma of a version that Ikada does not know.",
     "zone-withheld": "It needs a zone of stock Kuma, because Ikada's zones freeze instead.",
     "policies-unknown": "It needs a search that takes ten seconds, which depends on the machine.",
+    "proxy-address-unproven": "It needs a transparent proxy behind NAT.",
+    "proxy-join-unfinished": "It needs a join that is stuck for three minutes.",
     "kubernetes-unreachable": "It needs Kubernetes.",
     "gateway-api-problem": "It needs Kubernetes.",
     "kubernetes-held": "It needs Kubernetes.",

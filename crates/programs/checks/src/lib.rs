@@ -13,6 +13,7 @@ mod credentials;
 mod denials;
 mod derived;
 mod kubernetes;
+mod machines;
 mod members;
 mod mesh_defaults;
 mod node;
@@ -39,6 +40,7 @@ pub use derived::of_controllers;
 pub use kubernetes::{
     KubernetesReport, notes_on_kubernetes, of_kubernetes, unknown_kubernetes, without_kumas_topics,
 };
+pub use machines::notes_on_machines;
 pub use mesh_defaults::notes_on_defaults;
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
 pub use overload::add_overloads;

@@ -2,6 +2,7 @@
 
 use crate::{
     credentials::{Credential, Purpose},
+    machines,
     overload::WAITING_FIX,
     validity::Validity,
 };
@@ -58,6 +59,9 @@ pub(super) fn findings(
         if let Some(insight) =
             insight.filter(|_| survey.visibility.last_report(world, proxy).is_connected())
         {
+            all.extend(machines::of_address(world, proxy, insight));
+            all.extend(machines::of_stage(proxy, now));
+
             let insight: Insight = serde_json::from_str(insight.spec.text()).unwrap_or_default();
             all.extend(of_insight(&proxy.key, &insight, now));
             all.extend(of_first_use(proxy, &insight));

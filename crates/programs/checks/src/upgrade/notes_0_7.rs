@@ -90,6 +90,12 @@ pub const NOTES: &[UpgradeNote] = &[
         detector: Resources(omitted::closed_cross_mesh_listeners),
     },
     UpgradeNote {
+        id: "calls-by-address",
+        fix: "Allow each client that calls an instance at its address, and ignore this note. \
+              `allow-mesh` allows all of them.",
+        detector: Resources(traffic::plain_calls_by_address),
+    },
+    UpgradeNote {
         id: "path-slashes",
         fix: "Write `ambiguousSlashes` in the rule: `Normalize` keeps merging and redirecting, and \
               `Reject` leaves paths alone.",
@@ -121,6 +127,14 @@ pub const NOTES: &[UpgradeNote] = &[
     UpgradeNote {
         id: "lifted-protections",
         fix: "Keep `mtls` in the file of your Mesh, and replace a CA with `ikadactl ca rotate`.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "enroll-protocol",
+        fix: "If a script enrolls a new HTTP service, write its protocol, as in --port 8080/http.",
         detector: Missing {
             reason: "the cluster does not know your scripts",
             may_apply: always,
@@ -202,6 +216,15 @@ pub const NOTES: &[UpgradeNote] = &[
               on 127.0.0.1, or add --allow-bypass.",
         detector: Missing {
             reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
+        id: "machine-rules",
+        fix: "Install nftables and upgrade all nodes before the next `join --transparent-proxy`. \
+              Before a machine joins again, enroll all its ports that need mTLS.",
+        detector: Missing {
+            reason: "the cluster does not know the programs and ports of your machines",
             may_apply: always,
         },
     },

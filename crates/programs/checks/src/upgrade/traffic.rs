@@ -4,7 +4,12 @@ use super::{
     AffectedItem,
     UpgradeImpact::{Changed, Unknown},
 };
-use ikada_model::{Kind, kinds::mesh_traffic_permission::RuleConf};
+use ikada_model::{
+    Kind, Mesh, Resource,
+    kinds::{mesh_tls, mesh_traffic_permission::RuleConf},
+    mesh::TlsMode,
+};
+use ikada_policy::PolicySpec;
 use ikada_world::World;
 use ikada_zone_state::sync::reader::Reader;
 use serde::Deserialize;
@@ -49,6 +54,41 @@ pub(super) fn normalized_paths(world: &World) -> Vec<AffectedItem> {
         }
     }
     found
+}
+
+/// The meshes and MeshTLS policies under which a call by address has passed in plain text, and will
+/// get mTLS.
+pub(super) fn plain_calls_by_address(world: &World) -> Vec<AffectedItem> {
+    let message = "calls by address to its permissive inbounds will need a permission";
+
+    let mut found = Vec::new();
+    for mesh in world.list(Kind::Mesh) {
+        if !ikada_envoy::listed::is_enabled(world, mesh.name()) {
+            continue;
+        }
+
+        let backend = mesh.view::<Mesh>().and_then(Mesh::enabled_backend);
+        if backend.is_some_and(|it| it.mode == TlsMode::Permissive) {
+            found.push(Changed.on(&mesh.key, message));
+        }
+        let policies = world.list_in(Kind::MeshTLS, mesh.name());
+        let permissive = policies.filter(|policy| is_permissive(policy));
+        found.extend(permissive.map(|policy| Changed.on(&policy.key, message)));
+    }
+    found
+}
+
+fn is_permissive(policy: &Resource) -> bool {
+    let Some(spec) = policy.view::<PolicySpec>() else {
+        return false;
+    };
+
+    let of_rules = spec.rules.iter().map(|rule| rule.default.tree());
+    let mut confs = of_rules.chain(spec.from.iter().map(|item| item.conf.clone()));
+    confs.any(|conf| {
+        mesh_tls::Conf::deserialize(&*conf)
+            .is_ok_and(|conf| conf.mode == Some(mesh_tls::Mode::Permissive))
+    })
 }
 
 pub(super) fn has_ikada_mode(world: &World) -> bool {

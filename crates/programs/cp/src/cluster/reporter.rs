@@ -464,7 +464,11 @@ impl ikada_api::Checker for Reporter {
         let mut notes = ikada_checks::notes_on_defaults(&world, zones::mode(config.mode, &world));
         let of_policies = {
             let world = world.clone();
-            tokio::task::spawn_blocking(move || ikada_checks::notes_on_denials(&world))
+            tokio::task::spawn_blocking(move || {
+                let mut notes = ikada_checks::notes_on_denials(&world);
+                notes.extend(ikada_checks::notes_on_machines(&world));
+                notes
+            })
         };
         notes.extend(of_policies.await.unwrap_or_default());
         let protections = self.protections.clone();

@@ -21,6 +21,17 @@
   name: normalizes
   spec: {rules: [{default: {allow: *open, ambiguousSlashes: Normalize}}]}
 - type: Mesh
+  name: permissive
+  labels: {note: calls-by-address, ikada.io/defaults: 0.5.0}
+  mtls: &permissive {enabledBackend: ca, backends: [{name: ca, type: builtin, mode: PERMISSIVE}]}
+- {type: Mesh, name: permissive-as-in-kuma, mtls: *permissive}
+- type: MeshTLS
+  mesh: permissive
+  name: open
+  labels: {note: calls-by-address}
+  spec: {rules: [{default: {mode: Permissive}}]}
+- {type: MeshTLS, mesh: permissive, name: closed, spec: {rules: [{default: {mode: Strict}}]}}
+- type: Mesh
   name: legacy
   mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}
 - type: ExternalService
