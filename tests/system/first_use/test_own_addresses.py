@@ -96,18 +96,24 @@ def translate_source(machine: Machine, rule: str) -> None:
         run("nft", f"add rule ip host out {rule}")
 
 
-def test_a_second_address_is_proven_and_a_masqueraded_one_is_not(
+def test_a_second_address_is_proven_and_a_masqueraded_or_shared_one_is_not(
     node: Node, client: Machine
 ) -> None:
     server = database(node, "second")
     translate_source(server, "ip saddr 172.17.0.0/16 oifname eth0 masquerade")
     with server.network():
-        ip("address add 10.77.0.100/24 dev eth0", "address add 172.17.0.1/32 dev lo")
+        ip(
+            "address add 10.77.0.100/24 dev eth0",
+            "link add docker0 up type bridge",
+            "address add 172.17.0.1/16 dev docker0",
+            # The node's replies would reach it, but other machines may have it too.
+            "address add 10.77.0.102/32 dev lo",
+        )
 
     server.start()
 
     # The node has no IPv6 address that the machine knows.
-    unproven = {"172.17.0.1": "unproven", server.ipv6_address: "unproven"}
+    unproven = dict.fromkeys(["172.17.0.1", "10.77.0.102", server.ipv6_address], "unproven")
     record = {server.address: "proven", "10.77.0.100": "proven"} | unproven
     wait_for_record(server, record)
     wait_for_answer(client, server.address, server)

@@ -81,10 +81,24 @@ impl Family {
 
 /// The addresses of all interfaces that are up.
 pub fn addresses() -> Vec<IpAddr> {
+    addresses_of(|_| true)
+}
+
+/// Those that are on no loopback or dummy device, where machines keep an address that they share
+/// by anycast or direct server return.
+pub fn unshared_addresses() -> Vec<IpAddr> {
+    addresses_of(|flags| {
+        let is_dummy = flags.contains(InterfaceFlags::IFF_NOARP)
+            && !flags.contains(InterfaceFlags::IFF_POINTOPOINT);
+        !is_dummy && !flags.contains(InterfaceFlags::IFF_LOOPBACK)
+    })
+}
+
+fn addresses_of(is_wanted: impl Fn(InterfaceFlags) -> bool) -> Vec<IpAddr> {
     let interfaces = nix::ifaddrs::getifaddrs()
         .into_iter()
         .flatten()
-        .filter(|i| i.flags.contains(InterfaceFlags::IFF_UP));
+        .filter(|i| i.flags.contains(InterfaceFlags::IFF_UP) && is_wanted(i.flags));
     interfaces
         .filter_map(|i| i.address)
         .filter_map(|a| {

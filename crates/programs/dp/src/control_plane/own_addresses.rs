@@ -239,7 +239,13 @@ impl AddressReporter {
             node.socket.is_ipv4() == address.is_ipv4()
                 && (is_main || !host::has_address(node.socket.ip()))
         };
-        if !host::has_address(address) {
+        // The node's replies to a shared address reach one of its machines by chance.
+        let provable = if is_main {
+            host::addresses()
+        } else {
+            host::unshared_addresses()
+        };
+        if !provable.contains(&address) {
             return Ok(false);
         }
 

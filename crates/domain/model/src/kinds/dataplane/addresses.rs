@@ -18,6 +18,10 @@ use std::{
 /// The most addresses that are recorded for one proxy.
 pub const MAX_RECORDED_ADDRESSES: usize = 16;
 
+/// A Dataplane with more inbounds has no second addresses. Each inbound asks for those, and the
+/// answer reads all inbounds.
+const MAX_INBOUNDS: usize = 256;
+
 /// The feature of a transparent sidecar that reports the addresses of its machine.
 pub const REPORTS_ADDRESSES_FEATURE: &str = "feature-ikada-reports-addresses";
 
@@ -130,6 +134,9 @@ pub fn second_addresses(dataplane: &Resource) -> Vec<(IpAddr, bool)> {
     if !record.is_empty()
         && let Some(spec) = dataplane.view::<Dataplane>()
     {
+        if spec.networking.inbound.len() > MAX_INBOUNDS {
+            return Vec::new();
+        }
         let declared = spec.networking.declared_addresses();
         record.retain(|address, _| !declared.contains(address));
     }
