@@ -76,7 +76,12 @@ impl Deferred {
             .map_or(0, |revisions| revisions.awaited)
     }
 
-    fn start(&self, revision: u64, or_earlier: bool, planner: &Notify) -> HashMap<Arc<str>, u64> {
+    pub(super) fn start(
+        &self,
+        revision: u64,
+        or_earlier: bool,
+        planner: &Notify,
+    ) -> HashMap<Arc<str>, u64> {
         let mut needed = HashMap::new();
         for (mesh, revisions) in self.0.lock().iter_mut() {
             if revisions
@@ -133,20 +138,10 @@ impl Proxies {
     pub(crate) fn await_batches(&self, revision: u64, or_earlier: bool) -> Awaited {
         let start =
             |deferred: &Deferred| deferred.start(revision, or_earlier, &self.configure.wake);
-
-        // No entry that changes nothing wakes the tasks that follow the listed addresses.
-        let world = self.store.world();
-        let last_change = if world.index() < revision {
-            revision
-        } else {
-            revision.min(super::plan::changed(&world))
-        };
-        let addresses = &self.configure.deferred_addresses;
-
         Awaited {
             endpoints: start(&self.configure.deferred),
             pages: start(&self.configure.deferred_pages),
-            addresses: addresses.start(last_change, or_earlier, &self.configure.wake),
+            addresses: self.needed_addresses(revision, or_earlier),
         }
     }
 }

@@ -4,8 +4,9 @@
 //! streams are notified in groups, at a pace that depends only on the number of proxies. So any
 //! number of changes costs each stream one response for each circle through the groups.
 
+use super::{deferred::Deferred, plan};
 use crate::{Proxies, Proxy};
-use ikada_envoy::listed::ListedTable;
+use ikada_envoy::listed::{ListedTable, OutdatedRows};
 use ikada_first_use::listed::{FEATURE, ListedPages};
 use ikada_world::{ChangeSet, World};
 use ikada_xds::ListedFeed;
@@ -36,15 +37,29 @@ const SHORTEST_CIRCLE: Duration = Duration::from_millis(250);
 /// took.
 const MERGE_FACTOR: u32 = 4;
 
-/// The meshes that have a task.
 #[derive(Default)]
-pub(crate) struct ListedMeshes(Mutex<HashMap<Arc<str>, Arc<ListedMesh>>>);
+pub(crate) struct ListedMeshes {
+    /// The meshes that have a task.
+    all: Mutex<HashMap<Arc<str>, Arc<ListedMesh>>>,
+    /// The revisions that have changed an instance, with or without its rows. Whoever waits for the
+    /// version of a Dataplane then also waits for the rows of its earlier versions.
+    revisions: Deferred,
+}
+
+#[derive(Clone, Copy, Default)]
+struct ListedProgress {
+    /// The index of the last world that the task has followed.
+    followed: u64,
+    /// The revision of the pages in that world.
+    changed: u64,
+}
 
 struct ListedMesh {
     name: Arc<str>,
     groups: [watch::Sender<Option<Arc<ListedPages>>>; GROUPS],
     /// Asks for another circle.
     changed: Notify,
+    progress: Mutex<ListedProgress>,
 }
 
 impl ListedMesh {
@@ -54,6 +69,8 @@ impl ListedMesh {
 
     /// Only the first pages wake the streams, because their Envoys wait for those.
     fn publish(&self, pages: ListedPages) {
+        self.progress.lock().changed = pages.revision;
+
         let pages = Arc::new(pages);
         for group in &self.groups {
             group.send_if_modified(|current| current.replace(pages.clone()).is_none());
@@ -86,23 +103,25 @@ impl ListedMesh {
         };
         let table = Arc::new(Mutex::new(ListedTable::new(self.name.clone(), zone)));
 
-        let mut followed = None;
         while let Some(proxies) = proxies.upgrade().filter(|it| it.keeps_listing(self)) {
             // The next world has the changes that the bus has gathered.
             bus = bus.resubscribe();
             let world = proxies.store.world();
             let began = Instant::now();
-            let pages = self.update(&table, &world).await;
+            let revisions = &proxies.configure.listed.revisions;
 
-            let has_changed = pages.is_some();
-            let deferred = &proxies.configure.deferred_addresses;
-            if let Some(pages) = pages {
-                let first = followed.map_or(0, |index| index + 1);
-                deferred.add(&self.name, first..=world.index());
-                self.publish(pages);
+            let mut has_changed = false;
+            let outdated = table.lock().compare(&world);
+            if let Some(outdated) = outdated {
+                if let Some(pages) = self.update(&table, &world, outdated).await {
+                    self.publish(pages);
+                    has_changed = true;
+                }
+                let first = self.progress.lock().followed + 1;
+                revisions.add(&self.name, first..=world.index());
             }
-            deferred.set_followed(&self.name, world.index());
-            followed = Some(world.index());
+            self.progress.lock().followed = world.index();
+            revisions.set_followed(&self.name, world.index());
             drop((proxies, world));
 
             if has_changed {
@@ -120,9 +139,8 @@ impl ListedMesh {
         &self,
         table: &Arc<Mutex<ListedTable>>,
         world: &Arc<World>,
+        outdated: OutdatedRows,
     ) -> Option<ListedPages> {
-        let outdated = table.lock().compare(world)?;
-
         let own_table = table.clone();
         let world = world.clone();
         let update = move || own_table.lock().update(&world, outdated);
@@ -150,7 +168,7 @@ impl Proxies {
         }
         proxy.sync.lock().listed_revision = Some(0);
 
-        let mut meshes = self.configure.listed.0.lock();
+        let mut meshes = self.configure.listed.all.lock();
         let mesh = meshes
             .entry(proxy.id.mesh.clone())
             .or_insert_with_key(|name| self.start_listing(name));
@@ -163,8 +181,9 @@ impl Proxies {
             name: name.clone(),
             groups: std::array::from_fn(|_| watch::Sender::default()),
             changed: Notify::new(),
+            progress: Mutex::default(),
         });
-        self.configure.deferred_addresses.set_followed(name, 0);
+        self.configure.listed.revisions.set_followed(name, 0);
 
         let served = mesh.clone();
         let proxies = Arc::downgrade(self);
@@ -180,13 +199,40 @@ impl Proxies {
 
     /// Forgets a mesh that has no stream, and returns false then.
     fn keeps_listing(&self, mesh: &ListedMesh) -> bool {
-        let mut meshes = self.configure.listed.0.lock();
+        let mut meshes = self.configure.listed.all.lock();
         let has_streams = mesh.has_streams();
         if !has_streams {
             meshes.remove(&mesh.name);
-            self.configure.deferred_addresses.remove(&mesh.name);
+            self.configure.listed.revisions.remove(&mesh.name);
         }
         has_streams
+    }
+
+    /// For each mesh, the revision of the pages that its proxies need in order to have `revision`.
+    pub(super) fn needed_addresses(
+        &self,
+        revision: u64,
+        or_earlier: bool,
+    ) -> HashMap<Arc<str>, u64> {
+        // An entry that changes nothing wakes no task.
+        let world = self.store.world();
+        let revision = if world.index() < revision {
+            revision
+        } else {
+            revision.min(plan::changed(&world))
+        };
+
+        let listed = &self.configure.listed;
+        let mut needed = listed.revisions.start(revision, or_earlier, &Notify::new());
+        for (name, mesh) in listed.all.lock().iter() {
+            let progress = *mesh.progress.lock();
+            if let Some(needed) = needed.get_mut(name)
+                && progress.followed >= revision
+            {
+                *needed = progress.changed.min(*needed);
+            }
+        }
+        needed
     }
 
     fn listed_circle(&self) -> Duration {

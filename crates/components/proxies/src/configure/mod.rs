@@ -56,8 +56,6 @@ pub(crate) struct Configure {
     pub(super) deferred: deferred::Deferred,
     /// The revisions that have changed a catalogue.
     pub(super) deferred_pages: deferred::Deferred,
-    /// The revisions that have changed the listed addresses of a mesh.
-    deferred_addresses: deferred::Deferred,
     listed: listed::ListedMeshes,
     completeness: completeness::CompletenessGuard,
     /// The size of all catalogues.
@@ -85,7 +83,6 @@ impl Configure {
             inbox: Mutex::default(),
             deferred: deferred::Deferred::default(),
             deferred_pages: deferred::Deferred::default(),
-            deferred_addresses: deferred::Deferred::default(),
             listed: listed::ListedMeshes::default(),
             completeness: completeness::CompletenessGuard::default(),
             catalogue_bytes: AtomicUsize::new(0),

@@ -109,8 +109,18 @@ async fn a_new_address_regenerates_no_caller_and_its_rollout_waits_for_the_ack()
     assert!(b.proxy("caller").sync.lock().generated_from() < revision);
     assert!(!b.proxies.sync_report(revision).synced);
 
+    // A later version of the instance changes no row, and needs the same ACK.
+    let stored = b.dataplane("192-0-2-1").unwrap();
+    let mut relabelled = Put::replacing(&stored, stored.spec.clone());
+    relabelled.labels.insert("team".to_owned(), "a".to_owned());
+    b.apply(vec![Op::Put(relabelled)]).await;
+    let version = b.store.world().index();
+    let pending = || b.proxies.rollout(version, &[], "here").pending;
+    assert_eq!(pending(), 1);
+
     caller.on_listed_ack(listed.revision);
     assert!(b.proxies.wait_synced(revision, LIMIT).await.synced);
+    eventually("the later version", LIMIT, || pending() == 0).await;
 
     // A revision that lists nothing waits for no further ACK.
     let secret = json!({"data": "YQ=="});
