@@ -40,16 +40,18 @@ pub mod wire;
 pub use certificate::{CertificateState, CertificateStatus};
 pub use confirm::PREDECESSOR_TIMEOUT;
 pub use events::{
-    ActiveCluster, ConnectionClosing, DiskOrder, DiskOutcome, EnvoyRole, FallbackSource, HoldEvent,
-    ModulesOutcome, NodeFeatures, RelayAction, RelayEvent, RelayTime, RemovalReason, SessionAction,
-    SessionEvent, SessionWarning,
+    ActiveCluster, ConnectionClosing, DiskOrder, DiskOutcome, EnvoyRole, FallbackSource,
+    FirewallEvent, HoldEvent, ModulesOutcome, NodeFeatures, RelayAction, RelayEvent, RelayTime,
+    RemovalReason, SessionAction, SessionEvent, SessionWarning,
 };
 pub use listeners::{ListenerStage, ListenerStart};
 pub use machine::{RelayStart, SidecarRelay};
 pub use saved::SavedConfiguration;
 pub use saving::FLUSH_TIMEOUT;
 pub use session::EnvoySession;
-pub use state::{CatalogueError, LoadProgress, RelayState, WARMING_TICK};
+pub use state::{
+    CatalogueError, FirewallList, FirewallRules, LoadProgress, RelayState, WARMING_TICK,
+};
 pub use streams::{StreamDecisions, StreamFault, StreamVerdict};
 pub use takeover::{ActiveConfig, RELOAD_GATE};
 

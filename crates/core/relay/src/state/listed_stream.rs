@@ -144,7 +144,7 @@ impl RelayState {
         !self.listed.is_empty()
     }
 
-    /// Whether `ip` lists each port of these virtual IPs, under an identity that a call to that port
+    /// Whether `ip` lists each port of these virtual IPs, under an identity that a call to it
     /// would accept. The instance may be the proxy itself, and need not be ready.
     pub fn leads_to(&self, virtual_ips: &[IpAddr], ip: IpAddr) -> bool {
         let mut listeners = self.listeners.iter().filter_map(|(_, held)| {

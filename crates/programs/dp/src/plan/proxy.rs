@@ -1,7 +1,10 @@
 //! What flags, files and the machine say of the proxy, before the control plane is asked.
 
 use super::{DefinitionSettings, Plan, PlanSettings, envoy_plan::RETRIES, resource};
-use crate::{control_plane::Identity, services::otel::Environment};
+use crate::{
+    control_plane::{Identity, own_addresses::RedirectedAddresses},
+    services::otel::Environment,
+};
 use anyhow::{Context, ensure};
 use ikada_dp_common::host;
 use ikada_dp_firewall::config::{self, Config, DNS_PORT};
@@ -135,6 +138,25 @@ impl Proxy {
         );
         ensure!(named.is_empty(), "{hint}; run it as {named} (kumaDPUser)");
         Ok(Some(hint))
+    }
+
+    /// The second addresses of a Pod come from Kubernetes, so its sidecar reports none.
+    pub fn redirected_addresses(&self) -> RedirectedAddresses {
+        match &self.redirect {
+            Some(config) if config.redirect.inbound.enabled && !self.is_injected => {
+                match config.ip_family_mode {
+                    config::FamilyMode::Ipv4 => RedirectedAddresses::Ipv4,
+                    config::FamilyMode::Dualstack => RedirectedAddresses::All,
+                }
+            }
+            _ => RedirectedAddresses::None,
+        }
+    }
+
+    /// Whether the firewall redirects only the mesh's own traffic.
+    pub fn has_mesh_scope(&self) -> bool {
+        let scope = self.redirect.as_ref().map(|config| config.scope);
+        scope == Some(config::Scope::Mesh)
     }
 
     /// Whether its traffic is known to be redirected.

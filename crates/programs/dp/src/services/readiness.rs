@@ -1,7 +1,10 @@
 //! Serves `/ready` on a port of its own. Each request is answered by asking Envoy.
 
 use super::dns::Records;
-use crate::{host::descriptors, xds::RelayDriver};
+use crate::{
+    host::descriptors,
+    xds::{FirewallFault, Interceptor, RelayDriver},
+};
 use anyhow::Context;
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -48,6 +51,8 @@ pub enum ReadyState {
     ListenersRejected,
     /// The OPA policy of a new proxy is not compiled.
     PolicyMissing,
+    /// Envoy is ready, but the firewall may not redirect what it serves.
+    Firewall(FirewallFault),
     Terminating,
 }
 
@@ -59,6 +64,12 @@ impl ReadyState {
             ReadyState::NotReady => "NOT_READY",
             ReadyState::ListenersRejected => "NOT_READY: Envoy has rejected its listeners",
             ReadyState::PolicyMissing => "NOT_READY: the OPA policy is not compiled",
+            ReadyState::Firewall(FirewallFault::GuardUnreachable) => {
+                "NOT_READY: ikada-dp-firewall cannot be reached"
+            }
+            ReadyState::Firewall(FirewallFault::ListUndelivered) => {
+                "NOT_READY: ikada-dp-firewall has not taken the ports and addresses to redirect"
+            }
             ReadyState::Terminating => "TERMINATING",
         };
         (StatusCode::SERVICE_UNAVAILABLE, text)
@@ -79,6 +90,7 @@ pub struct ReadinessConfig {
     pub records: Option<Latest<Records>>,
     /// A new proxy is not ready before this has compiled its OPA policy.
     pub authorizer: Option<Arc<Authorizer>>,
+    pub interceptor: Option<Arc<Interceptor>>,
 }
 
 /// Serves the readiness port. It may be reachable from outside, so it has only `/ready`,
@@ -95,6 +107,7 @@ pub fn start(
         admin: config.admin,
         records: config.records,
         authorizer: config.authorizer,
+        interceptor: config.interceptor,
         driver: driver.clone(),
         has_policy: AtomicBool::new(false),
         envoy_ready: OnceLock::new(),
@@ -116,6 +129,7 @@ pub struct Readiness {
     admin: Option<AdminAddress>,
     records: Option<Latest<Records>>,
     authorizer: Option<Arc<Authorizer>>,
+    interceptor: Option<Arc<Interceptor>>,
     /// A new proxy is not ready before Envoy has accepted the routes of the relay's listeners.
     driver: Arc<RelayDriver>,
     /// The proxy has had no OPA policy, or a compiled one. A later policy never takes it out of
@@ -255,6 +269,15 @@ impl Readiness {
     }
 
     pub async fn state(&self) -> ReadyState {
+        let state = self.envoy_state().await;
+        match self.interceptor.as_ref().and_then(|it| it.fault()) {
+            Some(fault) if state == ReadyState::Ready => ReadyState::Firewall(fault),
+            _ => state,
+        }
+    }
+
+    /// The state without regard to the firewall, which a hot restart does not need.
+    pub async fn envoy_state(&self) -> ReadyState {
         if self.terminating.load(Ordering::Relaxed) {
             return ReadyState::Terminating;
         }
@@ -351,6 +374,7 @@ mod tests {
             admin,
             records: None,
             authorizer: None,
+            interceptor: None,
         };
         start(config, &Arc::default(), tasks)
     }

@@ -10,7 +10,8 @@
 //! | `warming`, `sweep` | Envoy's admin API |
 //! | `fallback` | A node that does not answer a new Envoy |
 //!
-//! `denials` has the library close the connections that the relay finds denied.
+//! `denials` has the library close the connections that the relay finds denied. The
+//! `interceptor` has the firewall redirect what Envoy serves.
 //!
 //! It may use Envoy's xDS socket and admin API, the library's sockets and files, and the file of
 //! the addresses `in_use`. It reaches a node only through `control_plane`. It may delay an event,
@@ -23,6 +24,7 @@ mod fallback;
 pub mod first_use;
 mod hold;
 mod in_use;
+pub mod interceptor;
 pub mod relay;
 mod status;
 mod streams;
@@ -31,6 +33,7 @@ mod warming;
 
 pub use detour::add_detour;
 pub use driver::{DiskGuard, RelayDriver, SavingGuard};
+pub use interceptor::{FirewallFault, Interceptor};
 pub use sweep::sweep;
 
 use crate::host::workdir::WorkDir;
