@@ -37,7 +37,8 @@ pub struct EnrollmentRequest {
     /// The port of a sidecar's service, or of an ingress or egress. The defaults of those two are
     /// 10001 and 10002.
     pub port: Option<u16>,
-    /// The protocol of a sidecar's service. The default is `http`.
+    /// The protocol of a sidecar's service. The default is the one that its port has, or `tcp` for
+    /// a new port.
     pub protocol: Option<String>,
     /// Further ports of a sidecar's service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -48,6 +49,10 @@ pub struct EnrollmentRequest {
     /// of that name. It can have no others.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// IP addresses and networks of the sidecars' machines. Calls to an address among them get mTLS
+    /// even if no node sees the sidecar connect from it, as behind NAT.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub machine_addresses: Vec<String>,
     /// How many nodes may join with the token. The default is 1.
     pub uses: Option<u32>,
     /// How long the token is valid. The default is `1h`, and `8760h` for a zone, which keeps using
@@ -67,7 +72,7 @@ pub struct EnrollmentRequest {
 pub struct ServicePort {
     /// The port that other proxies call.
     pub port: u16,
-    /// The default is `http`.
+    /// The default is the protocol that the port has, or `tcp` for a new port.
     pub protocol: Option<String>,
 }
 

@@ -24,9 +24,9 @@ const PROTOCOLS: [&str; 5] = ["http", "http2", "grpc", "tcp", "kafka"];
                   number of proxies can join with one token.
 
 Examples:
-  ikadactl enroll web --port 8080                # then: ikada-dp join TOKEN
-  ikadactl enroll db --port 5432 --protocol tcp --tag version=v2
-  ikadactl enroll shop --port 8080 --port 9090/grpc
+  ikadactl enroll web --port 8080/http           # then: ikada-dp join TOKEN
+  ikadactl enroll db --port 5432 --tag version=v2
+  ikadactl enroll shop --port 8080/http --port 9090/grpc
   ikadactl enroll cart --port 8080 --label team=shop --label 'rack=*'
   ikadactl enroll edge --gateway
   ikadactl enroll --ingress
@@ -55,7 +55,8 @@ pub struct Enroll {
     /// 10002 for an egress]
     #[arg(long, value_name = "PORT[/PROTOCOL]", value_parser = service_port, required_unless_present_any = ["gateway", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"])]
     port: Vec<ServicePort>,
-    /// Treat the service's traffic as this protocol, on ports that name none [default: http]
+    /// Treat the service's traffic as this protocol, on ports that name none [default: the one
+    /// that the port has, or tcp for a new one]
     #[arg(long, value_parser = PROTOCOLS)]
     protocol: Option<String>,
     /// Put the service into this mesh [default: default]
@@ -68,6 +69,10 @@ pub struct Enroll {
     /// tag of that name. They can have no others
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     label: Vec<Pairs>,
+    /// Trust the sidecars that claim an address in these networks (repeatable). Calls by address
+    /// need this if the nodes see another source, as behind NAT or a load balancer
+    #[arg(long, value_name = "IP[/BITS]", value_delimiter = ',')]
+    address: Vec<String>,
     /// Let this many nodes join with the token [default: 1]
     #[arg(long, value_name = "COUNT")]
     uses: Option<u32>,
@@ -218,6 +223,7 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         labels: Pairs::all(&args.label)
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect(),
+        machine_addresses: args.address.clone(),
         uses: args.uses,
         valid_for: args.valid_for.clone(),
         renew_for: args.renew_for.clone(),
