@@ -246,6 +246,11 @@ SUITES = {
         full=(pytest("first_use", seconds=240),),
         short=(pytest("first_use", "-m", "short", seconds=65),),
     ),
+    "firewall": Suite(
+        (*FIREWALL, program("iptables-legacy", "iptables"), program("sysctl", "procps")),
+        full=(pytest("firewall", seconds=120),),
+        short=(pytest("firewall", "-m", "short", seconds=25),),
+    ),
     "incidents": Suite(
         FIREWALL,
         full=(pytest("incidents", "-rP", seconds=300),),
@@ -299,6 +304,7 @@ SUITES = {
         full=(
             pytest("applications/test_three_ways.py", "--seeds=500", "--sandboxes=2", seconds=900),
             pytest("applications/test_limits.py", seconds=30),
+            pytest("applications/test_clients.py", seconds=40),
             pytest("applications/test_open_connections.py", "-m", "not short", seconds=60),
         ),
     ),

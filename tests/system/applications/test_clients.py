@@ -15,7 +15,6 @@ import pytest
 
 from tests.system.harness import (
     HUB,
-    HUB_IPV6,
     GuardedMachine,
     HubSidecar,
     Json,
@@ -28,6 +27,7 @@ from tests.system.harness import (
 )
 from tests.system.harness.certificates import new_certificate
 from tests.system.harness.http import REQUEST_TIMEOUT
+from tests.system.harness.hub import HUB_IPV6
 from tests.system.harness.process import memory_bytes
 from tests.system.harness.waiting import Failure
 

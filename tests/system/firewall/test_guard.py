@@ -152,8 +152,10 @@ def test_the_stored_list_outlasts_the_sidecar_the_guard_a_flush_and_a_reboot(
     app.stop()
     assert_closed()
 
-    with paused(app.guard.pid), app.network():
-        run("nft", "flush ruleset")
+    # A stopped process cannot reinstall anything, so only the kernel keeps these rules.
+    with paused(app.guard.pid):
+        with app.network():
+            run("nft", "flush ruleset")
         assert_closed()
 
     app.guard.stop()

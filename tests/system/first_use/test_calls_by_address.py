@@ -7,7 +7,6 @@ import contextlib
 import itertools
 import socket
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -39,7 +38,7 @@ DENIED = 8002
 # Each test that needs an address which no client has called takes one of these ports.
 COLD_PORTS = range(8010, 8020)
 cold_ports = iter(COLD_PORTS)
-spare_ports = itertools.count(9000)
+alias_numbers = itertools.count(210)
 
 
 @pytest.fixture(scope="module")
@@ -105,16 +104,14 @@ def counter(client: Machine, name: str) -> int:
     return int(client.admin(f"/stats?filter=^{name}$").partition(": ")[2] or 0)
 
 
-@contextlib.contextmanager
-def chat_server(node: Node, service: str) -> Iterator[tuple[HubSidecar, int]]:
-    """Runs an instance at a new port of the hub, and returns when every client has listed it."""
-    port = next(spare_ports)
-    served = [apps.served_inbound(service, port, apps.greet_and_echo)]
-    sidecar = HubSidecar(node, dataplane(f"chat-{port}", HUB, served))
-    sidecar.start()
-    node.apply_and_wait(sidecar.dataplane)
-    yield sidecar, port
-    sidecar.stop()
+def alias_of_servers() -> str:
+    """Returns a new address that a translation leads to the servers, which do not list it."""
+    address = f"10.77.0.{next(alias_numbers)}"
+    ip(f"address add {address}/24 dev hub")
+    run("nft", "add table ip aliases")
+    run("nft", "add chain ip aliases arrival { type nat hook prerouting priority dstnat; }")
+    run("nft", f"add rule ip aliases arrival ip daddr {address} dnat to {HUB}")
+    return address
 
 
 def stored(name: str, service: str, address: str, port: int) -> Json:
@@ -162,12 +159,7 @@ def test_the_permissions_of_the_instance_decide(node: Node, eager: Machine) -> N
 
 @pytest.mark.short
 def test_only_an_owner_of_the_address_is_accepted(node: Node, lazy: Machine) -> None:
-    # A translation leads this address to a server of the mesh that does not list it.
-    address = "10.77.0.200"
-    ip(f"address add {address}/24 dev hub")
-    run("nft", "add table ip moved")
-    run("nft", "add chain ip moved in { type nat hook prerouting priority dstnat; }")
-    run("nft", f"add rule ip moved in ip daddr {address} dnat to {HUB}")
+    address = alias_of_servers()
     former = stored("former", "former", address, CHAT)
     node.apply_and_wait(former)
 
@@ -187,23 +179,24 @@ def test_only_an_owner_of_the_address_is_accepted(node: Node, lazy: Machine) -> 
 
 
 def test_a_withdrawn_address_keeps_its_open_calls(node: Node, client: Machine) -> None:
-    name = f"by_address:{HUB}"
-    with chat_server(node, "leaving") as (server, port), client.connect(HUB, port) as stream:
+    address = alias_of_servers()
+    node.apply_and_wait(stored("leaving", "chat", address, CHAT))
+
+    with client.connect(address, CHAT) as stream:
         assert stream.recv(100) == GREETING
 
-        # Its proxy keeps its configuration, and the client's drain time is 0.
-        node.ctl("delete", "dataplane", server.name, "--wait")
+        node.ctl("delete", "dataplane", "leaving", "--wait")
 
         # The server is still strict, so it does not greet a client that has no mTLS.
-        with client.connect(HUB, port) as plain, contextlib.suppress(ConnectionResetError):
+        with client.connect(address, CHAT) as plain, contextlib.suppress(ConnectionResetError):
             plain.sendall(b"plain text")
             assert plain.recv(100) != GREETING
-        assert f"{name}:{port}" in client.clusters()
+        assert (address, CHAT) in client.listeners()
         assert_open(stream)
 
-        stream.close()
-        wait_until(lambda: (HUB, port) not in client.listeners(), "the idle listener is removed")
-    wait_until(lambda: f"{name}:{port}" not in client.clusters(), "its cluster is removed")
+    name = f"by_address:{address}:{CHAT}"
+    wait_until(lambda: (address, CHAT) not in client.listeners(), "the idle listener is removed")
+    wait_until(lambda: name not in client.clusters(), "its cluster is removed")
 
 
 def test_no_call_fails_in_a_reload(eager: Machine) -> None:

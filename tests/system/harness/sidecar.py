@@ -65,7 +65,8 @@ class Sidecar(Process):
         return socket.create_connection((address, port), REQUEST_TIMEOUT)
 
     def is_ready(self) -> bool:
-        stream = self.connect("127.0.0.1", self.readiness_port)
+        is_ipv6 = ":" in self.dataplane.get("networking", {}).get("address", "")
+        stream = self.connect("::1" if is_ipv6 else "127.0.0.1", self.readiness_port)
         return request("http://localhost/ready", stream=stream).ok
 
     def wait_until_ready(self, timeout: float = TIMEOUT) -> None:

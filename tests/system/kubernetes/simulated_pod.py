@@ -33,7 +33,6 @@ from .objects import (
     set_status,
 )
 
-NAME = "web-1"
 PROBES: Json = {
     "readinessProbe": {"httpGet": {"path": "/", "port": 8080}},
     "livenessProbe": {"tcpSocket": {"port": 8080}},
@@ -52,30 +51,37 @@ class SimulatedPod:
     """A Pod of the Service `web`, in a new mesh and a new namespace that are both named `mesh`.
 
     The mesh has mTLS from `ca_backend` and allows all traffic. The application has port 8080.
+    A Pod of another `app` goes into the mesh and the namespace that the one of `web` has created.
     """
 
-    def __init__(self, kubernetes: Kubernetes, mesh: str, **ca_backend: object) -> None:
+    def __init__(
+        self, kubernetes: Kubernetes, mesh: str, app: str = "web", **ca_backend: object
+    ) -> None:
         self.kubernetes = kubernetes
         self.api = kubernetes.api
         self.namespace = mesh
-        self._add_mesh(mtls_spec(**ca_backend))
-        self.cluster_ip = add_service(self.api, mesh, "web")
-        wanted = pod(NAME, "web", {"ikada.io/sidecar-cpu-limit": "1"}, **PROBES)
+        self.name = f"{app}-1"
+        if app == "web":
+            self._add_mesh(mtls_spec(**ca_backend))
+        self.cluster_ip = add_service(self.api, mesh, app)
+        wanted = pod(self.name, app, {"ikada.io/sidecar-cpu-limit": "1"}, **PROBES)
         self.spec = self.api.post(f"{CORE}/namespaces/{mesh}/pods", wanted)["spec"]
         self.init_spec, self.sidecar_spec = self.spec["initContainers"]
         folder = kubernetes.folder
-        self.token = folder / f"{mesh}.token"
+        self.token = folder / f"{mesh}-{app}.token"
         self.renew_token()
 
-        pause = Process(folder, f"{mesh}-pause", "unshare", "--net", "--mount", "sh", "-c", PAUSE)
+        pause = Process(
+            folder, f"{mesh}-{app}-pause", "unshare", "--net", "--mount", "sh", "-c", PAUSE
+        )
         pause.launch()
         pause.wait_while_running(lambda: netns.is_sleeping(pause.pid), "the Pod has its namespaces")
         number = next(_numbers)
         self.address = netns.connect(pause.pid, f"pod{number}", f"10.92.{number}")
         self.enter = ["nsenter", f"--target={pause.pid}", "--net", "--mount"]
-        self.application = Process(folder, f"{mesh}-app", *self.enter, *HTTP_SERVER, 8080)
+        self.application = Process(folder, f"{mesh}-{app}", *self.enter, *HTTP_SERVER, 8080)
         command = self.command(self.sidecar_spec, *self.sidecar_spec["args"])
-        self.sidecar = Process(folder, f"{mesh}-sidecar", *command)
+        self.sidecar = Process(folder, f"{mesh}-{app}-sidecar", *command)
 
     def _add_mesh(self, spec: Json) -> None:
         name = self.namespace
@@ -93,12 +99,12 @@ class SimulatedPod:
         )
 
     def renew_token(self) -> None:
-        self.token.write_text(self.kubernetes.token_of_pod(self.namespace, NAME))
+        self.token.write_text(self.kubernetes.token_of_pod(self.namespace, self.name))
 
     def command(self, container: Json, *arguments: str) -> list[object]:
         """Returns the command line that runs `ikada-dp` in a container."""
         fields = {
-            "metadata.name": NAME,
+            "metadata.name": self.name,
             "metadata.namespace": self.namespace,
             "status.podIP": self.address,
             "status.hostIP": HOST,
@@ -136,7 +142,7 @@ class SimulatedPod:
     def launch_sidecar(self) -> None:
         self.run_init_container()
         self.sidecar.launch()
-        set_status(self.api, self.namespace, NAME, self.address)
+        set_status(self.api, self.namespace, self.name, self.address)
 
     def start_application(self) -> None:
         self.application.launch()

@@ -3,6 +3,8 @@
 import json
 import subprocess
 import sys
+from http.client import HTTPException
+from pathlib import Path
 
 import pytest
 
@@ -76,6 +78,18 @@ class TestAddresses:
         address = web.add_service("late")
         wait_until_equal(lambda: web.call(address), 404)
         assert held.communicate("\n")[0].strip() == "HTTP/1.1 404"
+
+    def test_a_pod_without_a_headless_service_is_called_at_its_address(self, kubernetes, web):
+        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        other = SimulatedPod(kubernetes, "paths", "other")
+        other.start()
+
+        wait_until_equal(lambda: web.call(f"{other.address}:8080"), 404)
+
+        with pytest.raises((OSError, HTTPException)):
+            other.get(8080, "/")
+        other.application.kill()
+        other.sidecar.stop()
 
     def test_the_api_server_is_reached_without_passthrough(self, api, web):
         api.patch(MESH, {"spec": {"networking": {"outbound": {"passthrough": False}}}})

@@ -75,12 +75,14 @@ class Mesh:
     def top(self) -> Json:
         return dict(json.loads(self.cp.ctl("top", "--once", "-o", "json", check=False)))
 
-    def row_of_client(self, cause: str = "") -> Json | None:
-        """Returns the row of the calls to `web`, once they all have this cause of failure."""
+    def rates_of_client(self, cause: str = "") -> Json | None:
+        """Returns the rates of the calls to `web`, once they have only this cause of failure."""
         for row in self.top().get("clients", []):
-            causes = [failure["cause"] for failure in row.get("failures", [])]
-            if row["service"]["name"] == "web" and row["calls"] and causes == cause.split():
-                return dict(row)
+            rates = row["rates"]
+            causes = [failure["cause"] for failure in rates.get("failures", [])]
+            is_of_client = (row["client"]["name"], row["service"]["name"]) == ("client", "web")
+            if is_of_client and rates["calls"] and causes == cause.split():
+                return dict(rates)
         return None
 
 
@@ -95,12 +97,11 @@ def test_top_and_the_map_give_the_calls_to_the_service(mesh: Mesh) -> None:
         return [edge for edge in found if edge["state"] == "active" and edge.get("verdict")]
 
     with mesh.load():
-        row = wait_until(mesh.row_of_client, "top has the calls")
+        wait_until(mesh.rates_of_client, "top has the calls")
         services = mesh.top()["services"]
         (edge,) = wait_until(edges, "the map has the calls")
 
-    assert row["client"]["name"] == "client"
-    assert [one["service"]["name"] for one in services if one["calls"]] == ["web"]
+    assert [one["service"]["name"] for one in services if one["rates"]["calls"]] == ["web"]
     assert (edge["to"], edge["verdict"], edge["service"]) == ("service/default/web", "allowed", WEB)
 
 
@@ -125,14 +126,14 @@ def test_a_denial_is_predicted_and_then_named(mesh: Mesh) -> None:
     mesh.cp.apply_and_wait(BLOCK)
 
     with mesh.load():
-        row = wait_until(lambda: mesh.row_of_client("denied"), "top has the denial")
+        rates = wait_until(lambda: mesh.rates_of_client("denied"), "top has the denial")
     sent = mesh.cp.ctl_exiting(2, "why", "client", WEB, "--send")
     predicted = mesh.cp.ctl_exiting(2, "why", "client", WEB)
     mesh.cp.delete_batch(BLOCK)
 
     assert "client -> web in mesh default: allowed now, then denied" in preview
-    assert row["failed"] == row["calls"]
-    assert [policy["name"] for policy in row["failures"][0]["policies"]] == ["block"]
+    assert rates["failed"] == rates["calls"]
+    assert [policy["name"] for policy in rates["failures"][0]["policies"]] == ["block"]
     assert "MeshTrafficPermission block denies the client" in predicted
     assert "status 403" in sent
     assert "sidecar of server" in sent
@@ -164,11 +165,11 @@ def test_a_connection_that_fails_counts_once_and_has_its_cause(mesh: Mesh) -> No
     wait_until(lambda: mesh.call_web() != "200 ok", "the server is gone")
 
     with mesh.load():
-        row = wait_until(lambda: mesh.row_of_client("connectionFailed"), "top has the failures")
+        rates = wait_until(lambda: mesh.rates_of_client("connectionFailed"), "top has the failures")
         causes = wait_until(
             lambda: [incident["cause"] for incident in mesh.top()["incidents"]],
             "top has an incident",
         )
 
-    assert row["retries"] == pytest.approx(2 * row["failed"], rel=0.2)
+    assert rates["retries"] == pytest.approx(2 * rates["failed"], rel=0.2)
     assert causes == ["proxy-unreachable"]

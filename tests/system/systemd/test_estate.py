@@ -190,12 +190,13 @@ class TestEstate:
     def test_the_mesh_becomes_strict(
         self, site: Site, node: SystemdMachine, estate: Estate, traffic: Traffic
     ) -> None:
-        page = f"curl -s --max-time 10 {estate.app.address}:8080"
-        assert node.run(page) == "hello"
+        # The node has no sidecar. PostgreSQL rejects it, if it sees the call at all.
+        reaches_postgres = "(psql -h db-1 -U postgres 2>&1 || true) | grep pg_hba.conf"
+        assert node.succeeds(reaches_postgres)
 
         set_mtls_mode(site, node, "STRICT")
 
-        assert not node.succeeds(page), "a machine without a sidecar has reached an enrolled port"
+        assert not node.succeeds(reaches_postgres)
         assert node.run("ssh db-1 'echo ${SSH_CLIENT%% *}'") == node.address
         assert reconnect_the_replica(estate) == estate.replica.address
         assert not traffic.readable_ports()

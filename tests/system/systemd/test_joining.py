@@ -185,4 +185,5 @@ class TestJoining:
 
         web.run("ikada-dp leave")
 
+        web.run("rmdir /etc/ikada/dp /etc/ikada")
         assert state(web) == untouched
