@@ -314,6 +314,11 @@ bench-policies: ## Measure matching of policies and generation; writes target/be
 	$(PREPARE) ikada-bench
 	@$(DIST)/ikada-bench policies $(ARGS)
 
+.PHONY: bench-addresses
+bench-addresses: ## Measure a joined machine: a call by address, a call to the outside, and 10,000 listed addresses. Needs root. Options in ARGS, e.g. ARGS="--only outside".
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.addresses $(ARGS)
+
 .PHONY: bench-envoy
 bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time and latency of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
 	$(PREPARE)

@@ -1,7 +1,8 @@
-"""Two Envoys with nothing but mutual TLS and HTTP/2 between them: the least that a request through
-a mesh can cost.
+"""Two Envoys with nothing but mutual TLS between them: the least that a call through a mesh can
+cost. They carry HTTP requests over HTTP/2, or opaque TCP.
 """
 
+import contextlib
 import json
 
 from tests.system.harness import (
@@ -32,7 +33,7 @@ def address(host: str, port: int) -> Json:
     return {"address": {"socket_address": {"address": host, "port_value": port}}}
 
 
-def configuration(listen: Json, upstream: Json, chain: Json, cluster: Json) -> str:
+def http_filter() -> Json:
     routes = {
         "virtual_hosts": [
             {
@@ -44,11 +45,14 @@ def configuration(listen: Json, upstream: Json, chain: Json, cluster: Json) -> s
     }
     router = typed("router", "filters.http.router.v3.Router")
     manager = "filters.network.http_connection_manager.v3.HttpConnectionManager"
-    chain = {
-        "filters": [
-            typed("http", manager, stat_prefix="http", route_config=routes, http_filters=[router])
-        ]
-    } | chain
+    return typed("http", manager, stat_prefix="http", route_config=routes, http_filters=[router])
+
+
+def tcp_filter() -> Json:
+    return typed("tcp", "filters.network.tcp_proxy.v3.TcpProxy", stat_prefix="tcp", cluster="next")
+
+
+def configuration(listen: Json, upstream: Json, chain: Json, cluster: Json) -> str:
     cluster = {
         "name": "next",
         "load_assignment": {
@@ -66,8 +70,16 @@ def configuration(listen: Json, upstream: Json, chain: Json, cluster: Json) -> s
     )
 
 
-def start(machine: Machine, app_port: int, concurrency: int) -> list[Process]:
-    """Starts the server's Envoy on the hub, and the client's on the machine at `CLIENT_PORT`."""
+def start(
+    machine: Machine,
+    app_port: int,
+    concurrency: int,
+    server_machine: Machine | None = None,
+    is_http: bool = True,
+) -> list[Process]:
+    """Starts the client's Envoy on the machine at `CLIENT_PORT`. The server's is on the hub unless
+    it has a machine.
+    """
     folder = machine.folder
     pair = new_certificate(folder, "bare", IS_CA)
     pair.key.chmod(0o644)
@@ -100,7 +112,8 @@ def start(machine: Machine, app_port: int, concurrency: int) -> list[Process]:
             "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": options
         }
     }
-    between = address(HUB, SERVER_PORT)
+    between = address(server_machine.address if server_machine else HUB, SERVER_PORT)
+    chain = {"filters": [http_filter() if is_http else tcp_filter()]}
 
     def launch(name: str, config: str) -> Process:
         flags = ["--disable-hot-restart", "--log-level", "warning", "--concurrency", concurrency]
@@ -111,10 +124,12 @@ def start(machine: Machine, app_port: int, concurrency: int) -> list[Process]:
 
     application = address("127.0.0.1", app_port)
     downstream = tls("Downstream", require_client_certificate=True)
-    server = launch("bare-server", configuration(between, application, downstream, {}))
+    with server_machine.network() if server_machine else contextlib.nullcontext():
+        server = launch("bare-server", configuration(between, application, chain | downstream, {}))
     with machine.network():
         local = address("127.0.0.1", CLIENT_PORT)
-        client = launch("bare-client", configuration(local, between, {}, tls("Upstream") | http2))
+        upstream = tls("Upstream") | (http2 if is_http else {})
+        client = launch("bare-client", configuration(local, between, chain, upstream))
         url = f"http://127.0.0.1:{CLIENT_PORT}"
         client.wait_while_running(lambda: request(url).ok, "the bare Envoys answer")
     return [client, server]

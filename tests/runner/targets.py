@@ -104,6 +104,7 @@ def table() -> dict[str, Target]:
         "bench-top": (*NAMESPACES, program("openssl")),
         "bench-rate-limit": (*NAMESPACES, h2load),
         "bench-opa": (*NAMESPACES, h2load),
+        "bench-addresses": (*FIREWALL, program("openssl")),
         "bench-envoy": (*FIREWALL, program("openssl")),
         "bench-sidecar-start": FIREWALL,
         "bench-storms": FIREWALL,
