@@ -10,8 +10,8 @@ from http.client import parse_headers
 from queue import SimpleQueue
 
 from tests.system.harness import HUB
+from tests.system.harness.dns import A_RECORD
 from tests.system.harness.http import REQUEST_TIMEOUT
-from tests.system.harness.machine import A_RECORD
 
 from .policies import HEALTH_PATH
 

@@ -20,6 +20,10 @@ docs/contribute/testing.md explains how to write and run a test.
     hub           A bridge for machines, and `HubSidecar`: a proxy on it with its own user
     machine       `Machine`: a network namespace on the hub, with a transparent proxy
                   `GuardedMachine`: the same with the scope `mesh` and its guard
+                  `WorkloadSidecar`: one of several proxies on such a machine
+    members       `Member`: a process with a user and a cgroup, whose sockets the test uses
+    cgroups       `Cgroups`: those of a machine without systemd
+    dns           A DNS client
     systemd       `SystemdMachine`: a container that boots systemd, and can lose its power
     debian        The Debian systems that those machines start from
     packages      `build_packages`, and `UnpackedImage`: the container image in a chroot
@@ -36,12 +40,14 @@ docs/contribute/testing.md explains how to write and run a test.
 """
 
 from .certificates import IS_CA, IS_NOT_CA, KeyPair, new_certificate
+from .cgroups import Cgroups
 from .cluster import Cluster
 from .http import Response, fetch, fetch_json, request
 from .hub import HUB, HubSidecar
 from .kubelet import Kubelet
 from .kubernetes import Kubernetes
-from .machine import GuardedMachine, Machine
+from .machine import GuardedMachine, Machine, WorkloadSidecar
+from .members import Member
 from .node import KUMA_DEFAULT_MESH, Node
 from .ports import free_port
 from .process import Process, cpu_seconds, memory_bytes, paused
@@ -75,6 +81,7 @@ __all__ = [
     "ROOT",
     "TARGET",
     "TIMEOUT",
+    "Cgroups",
     "Cluster",
     "Failure",
     "GuardedMachine",
@@ -84,6 +91,7 @@ __all__ = [
     "Kubelet",
     "Kubernetes",
     "Machine",
+    "Member",
     "Node",
     "Process",
     "Request",
@@ -91,6 +99,7 @@ __all__ = [
     "Server",
     "Sidecar",
     "Traffic",
+    "WorkloadSidecar",
     "Zones",
     "allow_all",
     "attempt",

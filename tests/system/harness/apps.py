@@ -77,7 +77,10 @@ Handler = Callable[[str, socket.socket], None]
 def serve(service: str, handler: Handler = describe_request) -> int:
     """Listens on all addresses of the hub, and returns the port."""
     listener = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
+    return serve_on(listener, service, handler)
 
+
+def serve_on(listener: socket.socket, service: str, handler: Handler) -> int:
     def handle(stream: socket.socket) -> None:
         with stream, contextlib.suppress(OSError):
             handler(service, stream)

@@ -10,21 +10,24 @@ import json
 import shutil
 import socket
 from collections.abc import Iterator
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from .http import REQUEST_TIMEOUT
+from . import dns
+from .cgroups import Cgroups
 from .hub import HUB, HUB_IPV6, PROXY_USER, HubSidecar
+from .members import Member
 from .node import Node
 from .process import Process
 from .programs import ip, run
-from .resources import dataplane, inbound
+from .resources import Json, dataplane, inbound
 from .sandbox import LIBC
-from .waiting import Failure, wait_until
+from .waiting import wait_until
 
-A_RECORD = 1
-AAAA_RECORD = 28
 GUARD_RUNTIME = Path("/run/ikada-firewall")
 GUARD_STATE = Path("/var/lib/ikada-firewall")
+# The one inbound of a service that only calls has this port.
+PLACEHOLDER_PORT = 49151
 _host_numbers = itertools.count(2)
 
 
@@ -77,30 +80,28 @@ class Machine(HubSidecar):
 
     def resolve(self, name: str, family: int = socket.AF_INET) -> str:
         """Sends one DNS query, and returns the first address of the answer."""
-        kind = A_RECORD if family == socket.AF_INET else AAAA_RECORD
-        labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
-        query = bytes.fromhex("0001 0100 0001 0000 0000 0000") + labels + bytes([0, 0, kind, 0, 1])
         with self.network(), socket.socket(type=socket.SOCK_DGRAM) as stream:
-            stream.settimeout(REQUEST_TIMEOUT)
-            stream.sendto(query, (HUB, 53))
-            answer = stream.recv(512)
-        if answer[6:8] == b"\0\0":
-            raise Failure(f"{self.name} gets no address for {name}: response code {answer[3] & 15}")
-        # ikada-dp points to the question's name, and kuma-dp repeats it.
-        is_pointer = answer[len(query)] >= 0xC0
-        name_bytes = 2 if is_pointer else len(labels) + 1
-        # The record's type, class, TTL and length follow its name.
-        start = len(query) + name_bytes + 10
-        return socket.inet_ntop(family, answer[start : start + answer[start - 1]])
+            return dns.resolve(stream, name, family)
+
+
+@dataclass(frozen=True)
+class SidecarPorts:
+    inbound: int
+    outbound: int
+    dns: int
+
+
+DEFAULT_PORTS = SidecarPorts(inbound=15006, outbound=15001, dns=15053)
 
 
 class GuardedMachine(Machine):
     """A machine with the scope `mesh`, whose guard runs from the beginning.
 
     Nothing is redirected until its proxy has started. `dataplane` may be changed before that.
+    Without `whole_machine` it has only the workloads that are added, and its own proxy is unused.
     """
 
-    def __init__(self, node: Node, name: str, *flags: object) -> None:
+    def __init__(self, node: Node, name: str, *flags: object, whole_machine: bool = True) -> None:
         self.guard = Process(node.folder, f"{name}-guard")
         self.redirect_file = self.guard.home / "redirect.yaml"
         # These two are /run/ikada-firewall and /var/lib/ikada-firewall for its programs.
@@ -108,19 +109,37 @@ class GuardedMachine(Machine):
         self.guard_state = self.guard.home / "state"
         self.guard_runtime.mkdir()
         self.guard_state.mkdir()
-        super().__init__(node, name, f"--transparent-proxy-config={self.redirect_file}", *flags)
+
+        self.cgroups = Cgroups(name)
+        self.whole_machine = whole_machine
+        self.workloads: list[WorkloadSidecar] = []
+        self.next_port = itertools.count(15100)
+        super().__init__(node, name, *self.sidecar_flags(name), *flags)
+
+    def sidecar_flags(self, workload: str) -> list[str]:
+        return [f"--transparent-proxy-config={self.redirect_file}", f"--workload={workload}"]
 
     def install_rules(self) -> None:
-        dns = {"captureAll": True}
-        config = {"scope": "mesh", "kumaDPUser": PROXY_USER, "redirect": {"dns": dns}}
-        self.redirect_file.write_text(json.dumps(config))
-
+        self.write_redirect_file()
         self.guard.command = [
+            *self.cgroups.entering(),
             *mounting(self.guard_runtime, GUARD_RUNTIME),
             *mounting(self.guard_state, GUARD_STATE),
             *(self.program, "firewall", f"--config-file={self.redirect_file}"),
         ]
         self.start_guard()
+
+    def write_redirect_file(self) -> None:
+        redirect = {"dns": {"captureAll": True}}
+        config: Json = {"scope": "mesh", "kumaDPUser": PROXY_USER, "redirect": redirect}
+
+        entries = [workload.entry for workload in self.workloads]
+        if not self.whole_machine:
+            config["workloads"] = entries
+        elif entries:
+            own = {"name": self.name, "wholeMachine": True, "ports": asdict(DEFAULT_PORTS)}
+            config["workloads"] = [own, *entries]
+        self.redirect_file.write_text(json.dumps(config))
 
     def start_guard(self) -> None:
         """Returns when the guard has installed its rules."""
@@ -136,9 +155,42 @@ class GuardedMachine(Machine):
             lambda: installations() > before, f"{self.name} has its rules"
         )
 
+    def reload_guard(self) -> None:
+        """Returns when the kernel has what `redirect_file` says."""
+        run(*mounting(self.guard_runtime, GUARD_RUNTIME), self.program, "reload-firewall")
+
+    def refresh_guard(self) -> None:
+        """Returns when the kernel has today's cgroups, as at the start of a unit."""
+        run(*mounting(self.guard_runtime, GUARD_RUNTIME), self.program, "refresh-firewall")
+
+    def member(self, user: int = 0, unit: str = "") -> Member:
+        """Starts a process, which belongs to a workload only if one has its user or its unit."""
+        cgroup = self.cgroups.create(f"system.slice/{unit}") if unit else None
+        with self.network():
+            return Member(self.folder, self.name, user, cgroup)
+
+    def add_workload(
+        self, name: str, *flags: object, user: int | None = None, unit: str = ""
+    ) -> "WorkloadSidecar":
+        """Returns a proxy that is not started yet. Add the first before the machine's own starts,
+        because that renames the workload of the whole machine.
+        """
+        added = WorkloadSidecar(self, name, *flags, user=user, unit=unit)
+        self.workloads.append(added)
+        self.write_redirect_file()
+        self.reload_guard()
+        return added
+
+    def remove_workload(self, workload: "WorkloadSidecar") -> None:
+        workload.stop()
+        self.workloads.remove(workload)
+        self.write_redirect_file()
+        self.reload_guard()
+
     def reboot(self) -> None:
-        """Ends all programs and rules, and starts only the guard again."""
-        self.stop()
+        """Ends all proxies and rules, and starts only the guard again."""
+        for sidecar in (self, *self.workloads):
+            sidecar.stop()
         self.guard.kill()
         shutil.rmtree(self.guard_runtime)
         self.guard_runtime.mkdir()
@@ -149,20 +201,61 @@ class GuardedMachine(Machine):
             )
         self.start_guard()
 
-    def launch(self) -> None:
-        """Runs the proxy with the one capability that its unit has."""
-        command = self.command
+    @contextlib.contextmanager
+    def as_unit(self, sidecar: HubSidecar) -> Iterator[None]:
+        """A proxy that is launched meanwhile gets the cgroup and the one capability of its unit."""
+        command = sidecar.command
+        cgroup = self.cgroups.entering(f"system.slice/ikada-dp@{sidecar.name}.service")
         identity = (f"--reuid={PROXY_USER}", f"--regid={PROXY_USER}", "--clear-groups")
         capabilities = ("--inh-caps=+net_raw", "--ambient-caps=+net_raw")
         mount = mounting(self.guard_runtime, GUARD_RUNTIME)
 
-        self.command = [*mount, "setpriv", *identity, *capabilities, *command]
-        self.user = None
+        sidecar.command = [*cgroup, *mount, "setpriv", *identity, *capabilities, *command]
+        sidecar.user = None
         try:
-            super().launch()
+            yield
         finally:
-            self.command = command
-            self.user = PROXY_USER
+            sidecar.command = command
+            sidecar.user = PROXY_USER
+
+    def launch(self) -> None:
+        with self.as_unit(self):
+            super().launch()
+
+
+class WorkloadSidecar(HubSidecar):
+    """The proxy of a user or a unit on a `GuardedMachine`. `member` is one of its processes.
+
+    Its service has its name, and no port until `dataplane` gets one.
+    """
+
+    def __init__(
+        self, machine: GuardedMachine, name: str, *flags: object, user: int | None, unit: str
+    ) -> None:
+        only_calls = [inbound(name, PLACEHOLDER_PORT, "tcp")]
+        admin = {"port": next(machine.next_port)}
+        super().__init__(
+            machine.node,
+            dataplane(name, machine.address, only_calls, admin=admin) | {"labels": {"app": name}},
+            *("--transparent-proxy", *machine.sidecar_flags(name), *flags),
+        )
+        self.machine = machine
+        self.member = machine.member(user or 0, unit)
+        self.ports = SidecarPorts(*itertools.islice(machine.next_port, 3))
+        self.entry: Json = {
+            "name": name,
+            "units": [unit] if unit else [],
+            "users": [] if user is None else [user],
+            "ports": asdict(self.ports),
+        }
+
+    def launch(self) -> None:
+        with self.machine.network(), self.machine.as_unit(self):
+            super().launch()
+
+    def connect(self, address: str, port: int) -> socket.socket:
+        """Connects as root. `member` connects as the workload."""
+        return self.machine.connect(address, port)
 
 
 def mounting(directory: Path, target: Path) -> list[object]:

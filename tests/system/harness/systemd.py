@@ -5,7 +5,6 @@ over it, so that it can lose unsynced writes. They need root and a sandbox, whos
 everything but empty cgroups.
 """
 
-import contextlib
 import fcntl
 import os
 import signal
@@ -17,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
+from .cgroups import remove_cgroups
 from .process import Process
 from .programs import attempt, ip, run
 from .sandbox import require_sandbox
@@ -83,20 +83,6 @@ Ciphers aes128-gcm@openssh.com
 def in_parallel(action: Callable[[T], object], items: Iterable[T]) -> None:
     with ThreadPoolExecutor(16) as pool:
         list(pool.map(action, items))
-
-
-def cgroup_root() -> Path:
-    return next(
-        Path(line.split()[1])
-        for line in Path("/proc/mounts").read_text().splitlines()
-        if line.split()[2] == "cgroup2"
-    )
-
-
-def remove_cgroups(top: Path) -> None:
-    for folder, _, _ in os.walk(top, topdown=False):
-        with contextlib.suppress(OSError):
-            os.rmdir(folder)
 
 
 class SystemdMachine:

@@ -12,9 +12,9 @@ from tests.system.harness import (
     TARGET,
     run,
 )
+from tests.system.harness.cgroups import cgroup_root, remove_cgroups
 from tests.system.harness.debian import build_image
 from tests.system.harness.packages import ENVOY_PACKAGE, build_packages
-from tests.system.harness.systemd import cgroup_root, remove_cgroups
 
 from .releases import package_last_release
 from .scenarios import Scenario
