@@ -319,6 +319,11 @@ bench-addresses: ## Measure a joined machine: a call by address, a call to the o
 	$(PREPARE)
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.addresses $(ARGS)
 
+.PHONY: bench-workloads
+bench-workloads: ## Measure 20 workloads on one machine beside a single one: memory, and the time to connect. Needs root. Options in ARGS, e.g. ARGS="--workloads 50".
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.workloads $(ARGS)
+
 .PHONY: bench-envoy
 bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time and latency of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
 	$(PREPARE)

@@ -176,7 +176,7 @@ SUITES = {
                 show_output=True,
             ),
         ),
-        short=(pytest("systemd", "-m", "short", "--sandboxes=2", seconds=170, show_output=True),),
+        short=(pytest("systemd", "-m", "short", "--sandboxes=2", seconds=350, show_output=True),),
     ),
     "diagnostics": Suite(
         (program("openssl"),),

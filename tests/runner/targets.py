@@ -105,6 +105,7 @@ def table() -> dict[str, Target]:
         "bench-rate-limit": (*NAMESPACES, h2load),
         "bench-opa": (*NAMESPACES, h2load),
         "bench-addresses": (*FIREWALL, program("openssl")),
+        "bench-workloads": FIREWALL,
         "bench-envoy": (*FIREWALL, program("openssl")),
         "bench-sidecar-start": FIREWALL,
         "bench-storms": FIREWALL,

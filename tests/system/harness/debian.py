@@ -20,6 +20,9 @@ IMAGES = {
     "cloud": f"{PLAIN} iptables docker.io podman netavark busybox-static cloud-init",
     "estate": f"{PLAIN} nginx-light apache2 postgresql redis-server mariadb-server nfs-ganesha "
     "nfs-ganesha-mem libnfs-utils tcpdump",
+    # Podman's default runtime raises a limit, which these machines may not do.
+    "workloads": f"{PLAIN} libpam-systemd cron iptables podman runc netavark redis-server "
+    "memcached",
 }
 LEFT_OUT = ("/usr/share/locale/*", "/usr/share/info/*", "/usr/share/man/*", "/usr/share/doc/*")
 # These units need hardware or the internet, or would keep the machines busy.
@@ -36,6 +39,7 @@ MASKED = (
 DISABLED = (
     *("docker*", "containerd*", "podman*", "networking*"),
     *("nginx*", "apache*", "postgresql*", "redis*", "mariadb*", "nfs*", "rpcbind*"),
+    "memcached*",
 )
 # cloud-init is off until a scenario removes the first file. It then reads only a seed on the
 # machine's disk, and asks no metadata service.

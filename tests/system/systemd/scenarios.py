@@ -8,7 +8,7 @@ from tests.system.harness import (
 )
 
 from . import manual
-from .site import INSTALL, REHEARSE, TWO_ZONES, UPGRADE
+from .site import INSTALL, REHEARSE, TRANSPARENT_PROXY, TWO_ZONES, UPGRADE
 
 # The suites for cloud identities and Kubernetes run the files in these folders.
 TESTED_ELSEWHERE = {ROOT / "deploy" / folder for folder in ("ecs", "helm", "kubernetes")}
@@ -51,6 +51,7 @@ SCENARIOS = {
     "test_main_path.py": Scenario(
         tuple(f"{TWO_ZONES}#{heading}" for heading in ("Create *", "Add *", "Turn *", "Test *"))
     ),
+    "test_members.py": Scenario(image="cloud"),
     "test_new_machines.py": Scenario(),
     "test_ordering.py": Scenario(),
     "test_ports.py": Scenario(),
@@ -62,6 +63,7 @@ SCENARIOS = {
     "test_upgrade.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
     "test_upgrade_scope.py": Scenario(last_release=True),
     "test_upgrade_zones.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
+    "test_workloads.py": Scenario((f"{TRANSPARENT_PROXY}#*",), image="workloads"),
     "test_zones.py": Scenario((f"{REHEARSE}#*", f"{TWO_ZONES}#Use *")),
 }
 

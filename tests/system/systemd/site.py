@@ -22,10 +22,17 @@ from .load import Client, Writer
 BACKUP = "docs/operate/backup.md"
 INSTALL = "docs/start/install.md"
 REHEARSE = "docs/operate/rehearse.md"
+TRANSPARENT_PROXY = "docs/mesh/transparent-proxy.md"
 TUNING = "docs/operate/tuning.md"
 TWO_ZONES = "docs/start/two-zones.md"
 UPGRADE = "docs/operate/upgrade.md"
 PRINTS_TOKEN = re.compile(r"ikada-cp init|ikadactl enroll")
+
+
+def whole_machine_flag(machine: SystemdMachine) -> str:
+    """The last release lacks this flag of `join`, and has no other kind of workload."""
+    flag = "--whole-machine"
+    return flag if flag in machine.run("ikada-dp join --help") else ""
 
 
 @dataclass
@@ -121,15 +128,20 @@ class Site:
         heading: str,
         instead: dict[str, list[SystemdMachine]] | None = None,
         together: bool = False,
+        for_clients: bool = False,
     ) -> str:
         """Runs a section of the manual, and returns the last output.
 
         `instead` has the machines that stand for those of the manual. With `together`, the machines
-        of a step do not wait for each other."""
+        of a step do not wait for each other. With `for_clients`, a sidecar serves its whole
+        machine, because the tests' clients run outside the application's unit."""
         outputs = []
 
         def run_step(step: manual.Step, machine: SystemdMachine) -> None:
-            outputs.extend(self.run_steps(machine, step))
+            for command in step.commands:
+                is_widened = for_clients and "--transparent-proxy" in command
+                flag = f" {whole_machine_flag(machine)}" if is_widened else ""
+                outputs.append(self.command(machine, command + flag))
 
         for step in manual.steps(ROOT / page, heading):
             chosen = [

@@ -1,5 +1,6 @@
 """Runs the application in Docker and in Podman, each on its own machine with a published port."""
 
+import json
 from collections.abc import Iterator
 
 import pytest
@@ -8,6 +9,7 @@ from tests.system.harness.systemd import (
     SystemdMachine,
 )
 
+from .containers import DOCKER_SETTINGS, PODMAN_SETTINGS
 from .load import no_plain_answers
 from .mesh import (
     WEB,
@@ -19,33 +21,13 @@ from .site import Site
 pytestmark = pytest.mark.sandbox
 
 
-# The machines' own root is an overlay, and their cgroups have no controllers.
-SETTINGS = {
-    "/etc/docker/daemon.json": '{"storage-driver": "vfs"}',
-    "/etc/containers/storage.conf": """
-[storage]
-driver = "vfs"
-runroot = "/run/containers/storage"
-graphroot = "/var/lib/containers/storage"
-""",
-    "/etc/containers/containers.conf": """
-[containers]
-pids_limit = 0
-default_ulimits = []
-keyring = false
-[network]
-network_backend = "netavark"
-""",
-}
-
-
 @pytest.fixture(scope="module")
 def hosts(site: Site) -> list[SystemdMachine]:
     """The machines of Docker and of Podman. Each publishes a port, and then joins the mesh."""
     node, _, *machines = start_node_and_client(site, "docker-1", "podman-1")
     site.install([], machines)
     for machine in machines:
-        for path, text in SETTINGS.items():
+        for path, text in (DOCKER_SETTINGS | PODMAN_SETTINGS).items():
             machine.write(path, text)
     site.network["docker-1"].run("systemctl enable --now docker")
     for machine in machines:
@@ -92,6 +74,49 @@ def assert_both_serve(site: Site) -> None:
         app.wait_for(f"{calls} | grep {name}")
     with site.traffic(app, WEB):
         app.run(f"for _ in $(seq 50); do curl -sf --max-time 30 {WEB}; done")
+
+
+@pytest.mark.parametrize("name", ["docker-1", "podman-1"])
+@pytest.mark.usefixtures("hosts")
+def test_survey_knows_containers_and_socket_units(site: Site, name: str) -> None:
+    machine = site.network[name]
+    client = site.network["app-1"]
+    start = f"{engine(machine)} run -d --stop-signal KILL"
+    httpd = "localhost/web /busybox httpd -f -p"
+    machine.write("/run/systemd/system/late.socket", "[Socket]\nListenStream=7002")
+    machine.write("/run/systemd/system/late.service", "[Service]\nExecStart=sleep 600")
+    machine.run(
+        f"{start} --name Cache_1 -p 7000:80 {httpd} 80",
+        f"{start} --name direct --network host {httpd} 7001",
+        "systemctl start late.socket",
+    )
+    call = f"bash -c 'exec 3<>/dev/tcp/{machine.address}/7000; sleep 60'"
+    client.wait_for(f"curl -s {machine.address}:7000", f"curl -s {machine.address}:7001")
+    client.run(f"systemd-run {call}")
+    machine.run(f"systemd-run --unit caller {call}")
+    machine.wait_for(f"ikada-dp survey | grep '^7000 .*caller.service (1), {client.address} (1)$'")
+
+    report = json.loads(machine.run("ikada-dp survey -o json"))
+
+    [web] = [port for port in report["ports"] if port["port"] == 8080]
+    assert (web["owner"]["container"], web["status"]) == ("web", "enrolled")
+    assert [(it["service"], it["ports"], it["join"].split()[-1]) for it in report["proposals"]] == [
+        ("cache-1", [7000], "Cache_1"),
+        ("direct", [7001], "direct"),
+        ("late", [7002], "late.service"),
+        ("caller", [], "caller.service"),
+    ]
+    assert report["notes"] == []
+
+    proposal = report["proposals"][0]
+    site.command(site.network["cp-1"], proposal["enroll"])
+    site.command(machine, proposal["join"])
+    machine.run("ikada-dp survey | grep '^7000 .*enrolled as cache-1'")
+    machine.run(
+        "ikada-dp leave cache-1",
+        f"{engine(machine)} rm -f Cache_1 direct",
+        "systemctl stop late.socket",
+    )
 
 
 @pytest.mark.usefixtures("only_with_mtls")
