@@ -3,7 +3,10 @@
 use crate::{AdmissionError, pipeline::Draft};
 use ikada_model::{
     Dataplane, Kind,
-    dataplane::addresses::{AddressRecord, second_addresses},
+    dataplane::{
+        addresses::{AddressRecord, second_addresses},
+        exclusions::InboundExclusions,
+    },
     mesh::MeshBehaviour,
 };
 use serde::Deserialize;
@@ -36,5 +39,9 @@ pub(crate) fn record(draft: &mut Draft<'_>) -> Result<(), AdmissionError> {
     }
 
     AddressRecord::of(entries).write(draft.labels.to_mut());
+
+    // Only the proxy knows these.
+    let exclusions = draft.current.map(|it| InboundExclusions::read(&it.labels));
+    exclusions.unwrap_or_default().write(draft.labels.to_mut());
     Ok(())
 }

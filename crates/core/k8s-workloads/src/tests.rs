@@ -285,12 +285,41 @@ fn a_port_that_goes_past_the_sidecar_is_marked() {
     for annotations in [
         json!({"traffic.kuma.io/exclude-inbound-ports": "22,8000-8999"}),
         json!({file: "redirect: {inbound: {excludePorts: [22, 8080]}}"}),
+        json!({file: "redirect: {inbound: {includePorts: [80]}}"}),
         json!({file: "redirect: {inbound: {enabled: false}}"}),
     ] {
         assert_eq!(
             address_labels("ikada", annotations, "POD_NAME"),
-            ["excluded-port.ikada.io/8080"]
+            ["exclusion.ikada.io/port-8080"]
         );
+    }
+}
+
+#[test]
+fn excluded_clients_and_an_own_config_map_are_marked() {
+    let file = "traffic.kuma.io/transparent-proxy-config";
+    let own = "traffic.kuma.io/transparent-proxy-configmap-name";
+    let clients = ["exclusion.ikada.io/from-10.0.0.0_8"];
+
+    for (annotations, expected) in [
+        (
+            json!({"traffic.kuma.io/exclude-inbound-ips": "10.0.0.0/8"}),
+            &clients[..],
+        ),
+        (
+            json!({file: "redirect: {inbound: {excludePortsForIPs: [10.0.0.0/8]}}"}),
+            &clients[..],
+        ),
+        (
+            json!({file: "{}", own: "mine"}),
+            &["exclusion.ikada.io/unknown"][..],
+        ),
+        (
+            json!({file: "redirect: {inbound: {includePorts: '80,8080'}}"}),
+            &[][..],
+        ),
+    ] {
+        assert_eq!(address_labels("ikada", annotations, "POD_NAME"), expected);
     }
 }
 

@@ -80,7 +80,8 @@ fn metadata(launcher: Launcher) -> Value {
         let tag = concat!("ikada-dp-", env!("CARGO_PKG_VERSION"));
         metadata["version"]["kumaDp"]["gitTag"] = json!(tag);
         metadata["systemCaPath"] = json!("/etc/ssl/certs/ca-certificates.crt");
-        metadata["dynamicMetadata"] = json!({"ikada.cpus": "2"});
+        metadata["dynamicMetadata"] =
+            json!({"ikada.cpus": "2", ikada_model::dataplane::exclusions::EXCLUSIONS_KEY: ""});
         metadata["otelEnvInventory"] = json!({"pipeEnabled": true});
         metadata["transparentProxy"] = json!({
             "ipFamilyMode": "dualstack",

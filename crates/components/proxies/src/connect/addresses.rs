@@ -3,13 +3,19 @@
 //! An address is proven if a node has seen an authenticated connection of the proxy from it, or if
 //! the token names it. It stays proven for as long as the proxy claims it. The source of a
 //! connection proves nothing unless the proxy also claims it, because it may be that of a NAT.
+//!
+//! Each stream also says which connections the proxy's firewall lets past it.
 
 use crate::{Proxies, Proxy, ProxyId, authentication::Grant};
 use ikada_envoy::ProxyMetadata;
 use ikada_model::{
     Dataplane, Kind, Labels, Resource,
-    dataplane::addresses::{
-        AddressRecord, REPORTS_ADDRESSES_FEATURE, is_machine_address, is_of_pod, second_addresses,
+    dataplane::{
+        addresses::{
+            AddressRecord, REPORTS_ADDRESSES_FEATURE, is_machine_address, is_of_pod,
+            second_addresses,
+        },
+        exclusions::{EXCLUSIONS_KEY, InboundExclusions},
     },
     mesh::MeshBehaviour,
 };
@@ -22,6 +28,8 @@ use std::{
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+
+const TRANSPARENT_FEATURE: &str = "feature-transparent-proxy-in-dataplane-metadata";
 
 /// What a proxy claims besides the addresses that its Dataplane declares.
 #[derive(Clone, Copy)]
@@ -39,10 +47,12 @@ pub(crate) struct AddressEvidence<'a> {
     peer: Option<IpAddr>,
     grant: &'a Grant,
     second: SecondAddresses<'a>,
+    /// It is `None` unless the connection is that of a stream.
+    metadata: Option<&'a ProxyMetadata>,
 }
 
 impl<'a> AddressEvidence<'a> {
-    pub fn of_stream(peer: Option<IpAddr>, grant: &'a Grant, metadata: &ProxyMetadata) -> Self {
+    pub fn of_stream(peer: Option<IpAddr>, grant: &'a Grant, metadata: &'a ProxyMetadata) -> Self {
         let second = if metadata.has_feature(REPORTS_ADDRESSES_FEATURE) {
             SecondAddresses::AsRecorded
         } else {
@@ -52,6 +62,7 @@ impl<'a> AddressEvidence<'a> {
             peer,
             grant,
             second,
+            metadata: Some(metadata),
         }
     }
 
@@ -60,13 +71,33 @@ impl<'a> AddressEvidence<'a> {
         if let Some(dataplane) = recorded_dataplane(world, sent) {
             let stored = world.get(&sent.key).map(|stored| &**stored);
             self.record(dataplane, stored, true).write(labels);
+            self.record_exclusions(dataplane, labels);
         }
     }
 
-    /// The record of a stored Dataplane with this evidence. It is `None` if it has no record.
-    fn update(self, world: &World, stored: &Resource) -> Option<AddressRecord> {
-        let dataplane = recorded_dataplane(world, stored)?;
-        Some(self.record(dataplane, Some(stored), false))
+    /// Adds this evidence to the `labels` of a stored Dataplane, if it has a record.
+    fn update(self, world: &World, stored: &Resource, labels: &mut Labels) {
+        if let Some(dataplane) = recorded_dataplane(world, stored) {
+            self.record(dataplane, Some(stored), false).write(labels);
+            self.record_exclusions(dataplane, labels);
+        }
+    }
+
+    /// Stock `kuma-dp` and `ikada-dp` 0.6.0 do not say what their firewall excludes.
+    fn record_exclusions(self, dataplane: &Dataplane, labels: &mut Labels) {
+        let Some(metadata) = self.metadata else {
+            return;
+        };
+        let ports = dataplane.networking.transparent_proxying.as_ref();
+        let is_transparent = metadata.has_feature(TRANSPARENT_FEATURE)
+            || ports.is_some_and(|it| it.redirect_port_inbound.max(it.redirect_port_outbound) > 0);
+
+        let exclusions = match metadata.dynamic[EXCLUSIONS_KEY].as_str() {
+            Some(text) => InboundExclusions::parse(text),
+            None if is_transparent => InboundExclusions::unknown(),
+            None => InboundExclusions::default(),
+        };
+        exclusions.write(labels);
     }
 
     fn record(
@@ -145,6 +176,7 @@ impl Proxies {
             peer: peer.map(|peer| peer.ip()),
             grant: &principal.grant,
             second: SecondAddresses::Reported(addresses),
+            metadata: None,
         };
         self.record_addresses(id, evidence).await?;
 
@@ -152,12 +184,10 @@ impl Proxies {
         let Some(stored) = world.get(&id.key()) else {
             return Ok(BTreeSet::new());
         };
-        let (Some(dataplane), Some(record)) = (
-            recorded_dataplane(&world, stored),
-            evidence.update(&world, stored),
-        ) else {
+        let Some(dataplane) = recorded_dataplane(&world, stored) else {
             return Ok(BTreeSet::new());
         };
+        let record = evidence.record(dataplane, Some(stored), false);
         let mut unproven = dataplane.networking.declared_addresses();
         unproven.extend(addresses);
         unproven.retain(|address| is_machine_address(*address) && !record.proves(*address));
@@ -170,9 +200,7 @@ impl Proxies {
         evidence: AddressEvidence<'_>,
     ) -> Result<(), Status> {
         let relabelled = self.relabel(id, |stored, labels| {
-            if let Some(record) = evidence.update(&self.store.world(), stored) {
-                record.write(labels);
-            }
+            evidence.update(&self.store.world(), stored, labels);
         });
         relabelled.await.map(drop)
     }
@@ -185,8 +213,9 @@ impl Proxies {
 
         let world = self.store.world();
         let is_news = world.get(&proxy.id.key()).is_some_and(|stored| {
-            let record = evidence(proxy).update(&world, stored);
-            record.is_some_and(|record| record != AddressRecord::read(&stored.labels))
+            let mut labels = Labels::clone(&stored.labels);
+            evidence(proxy).update(&world, stored, &mut labels);
+            stored.labels != labels
         });
         if !is_news {
             return;

@@ -6,7 +6,7 @@ use super::{
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_model::{
-    dataplane::addresses::REPORTS_ADDRESSES_FEATURE,
+    dataplane::{addresses::REPORTS_ADDRESSES_FEATURE, exclusions::EXCLUSIONS_KEY},
     labels::{BY_ADDRESS, DEFAULTS, INSTANCES},
 };
 use ikada_topology::ServiceInstance;
@@ -33,6 +33,7 @@ struct Machine {
     bench: Bench,
     token: String,
     reports_addresses: bool,
+    exclusions: Option<&'static str>,
 }
 
 impl Machine {
@@ -47,6 +48,7 @@ impl Machine {
             token: token(&bench, claims),
             bench,
             reports_addresses: true,
+            exclusions: None,
         };
         machine.set_mode("ikada").await;
         machine
@@ -60,7 +62,7 @@ impl Machine {
     }
 
     async fn connect(&self, from: &str, sent: Option<&Value>) -> session::ProxySession {
-        use envoy_types::pb::google::protobuf::{ListValue, Value as Pb, value::Kind};
+        use envoy_types::pb::google::protobuf::{ListValue, Struct, Value as Pb, value::Kind};
 
         let metadata = match sent {
             Some(sent) => json!({"dataplane.resource": sent.to_string()}),
@@ -78,6 +80,19 @@ impl Machine {
             };
             let fields = &mut open.node.metadata.as_mut().unwrap().fields;
             fields.insert("features".to_owned(), features);
+        }
+
+        if let Some(text) = self.exclusions {
+            let value = |kind| Pb { kind: Some(kind) };
+            let entry = (
+                EXCLUSIONS_KEY.to_owned(),
+                value(Kind::StringValue(text.to_owned())),
+            );
+            let dynamic = Kind::StructValue(Struct {
+                fields: [entry].into(),
+            });
+            let fields = &mut open.node.metadata.as_mut().unwrap().fields;
+            fields.insert("dynamicMetadata".to_owned(), value(dynamic));
         }
 
         let source = ProxySource(self.bench.proxies.clone());
@@ -318,4 +333,41 @@ async fn nothing_is_recorded_until_the_mesh_gets_ikadas_mode() {
     })
     .await;
     stop.cancel();
+}
+
+#[tokio::test]
+async fn a_transparent_proxy_is_listed_only_if_it_says_that_its_port_is_redirected() {
+    let mut machine = Machine::with_token_for(&[]).await;
+    let mut sent = dataplane(MAIN);
+    sent["networking"]["transparentProxying"] =
+        json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+
+    for (exclusions, is_listed) in [
+        (None, false),
+        (Some("22"), true),
+        (Some("22,8000-8999"), false),
+        (Some(""), true),
+    ] {
+        machine.exclusions = exclusions;
+        machine.connect(MAIN, Some(&sent)).await;
+        machine.report(MAIN, &[MAIN]).await;
+
+        assert_eq!(machine.listed() == [MAIN], is_listed, "{exclusions:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_operators_write_keeps_the_exclusions_that_the_proxy_has_reported() {
+    let mut machine = Machine::with_token_for(&[]).await;
+    machine.store_as_operator(&Labels::new(), MAIN).await;
+    machine.exclusions = Some("8080");
+    let _session = machine.connect(MAIN, None).await;
+    eventually("the port is unlisted", LIMIT, || {
+        machine.listed().is_empty()
+    })
+    .await;
+
+    machine.store_as_operator(&Labels::new(), MAIN).await;
+
+    assert!(machine.listed().is_empty());
 }

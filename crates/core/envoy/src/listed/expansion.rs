@@ -20,6 +20,7 @@ use envoy_types::pb::envoy::{
     extensions::filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy::ClusterSpecifier},
 };
 use ikada_first_use::listed::{CallTemplate, Owner, call_name};
+use ikada_model::dataplane::exclusions::InboundExclusions;
 use prost::Message;
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -27,6 +28,15 @@ use std::{collections::BTreeSet, net::SocketAddr};
 pub struct AddressCall {
     pub listener: Generated,
     pub cluster: Generated,
+}
+
+/// Whether the firewall of an owner lets this proxy's calls past its sidecar. They then stay plain
+/// text, as to an address that is withdrawn.
+pub fn is_excluded(template: &CallTemplate, address: SocketAddr, owners: &[Owner]) -> bool {
+    let sources = Vec::from_iter(template.source_ips.iter().filter_map(|it| it.parse().ok()));
+    owners.iter().any(|owner| {
+        InboundExclusions::parse(&owner.excluded_clients).has_client(&sources, address.ip())
+    })
 }
 
 /// Generates a listed address. Returns `None` without an identity to accept, or if the template

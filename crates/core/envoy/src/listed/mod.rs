@@ -11,7 +11,7 @@ mod expansion;
 mod table;
 pub(crate) mod template;
 
-pub use expansion::{AddressCall, connections_gauge, expand_call, expand_withdrawn};
+pub use expansion::{AddressCall, connections_gauge, expand_call, expand_withdrawn, is_excluded};
 pub use table::{ListedTable, OutdatedRows};
 pub use template::template_resource;
 
@@ -31,6 +31,15 @@ pub fn is_enabled(world: &World, mesh_name: &str) -> bool {
     })
 }
 
+/// Whether a cluster is that of a MeshService of this zone, under either scheme of names.
+pub fn is_service_in_zone(cluster: &str, zone: &str) -> bool {
+    let of_service = match Vec::from_iter(cluster.split('_'))[..] {
+        ["kri", "msvc", _, zone, _, _, ..] | [_, _, _, zone, "msvc", _] => zone,
+        _ => return false,
+    };
+    of_service == zone || of_service.is_empty()
+}
+
 /// The cluster and the listener that a sidecar generates for an address which these `instances`
 /// list. It is `None` if the call stays plain text. An ordinary listener at the address would win.
 pub fn generate_call(
@@ -48,7 +57,10 @@ pub fn generate_call(
 
     let template = generate_sidecar(context, memo, Some(&BTreeSet::new())).call_template?;
     let is_own = template.own_addresses.contains(&address.to_string());
-    if is_own || (address.is_ipv6() && !template.has_ipv6) {
+    if is_own
+        || (address.is_ipv6() && !template.has_ipv6)
+        || is_excluded(&template, address, &owners)
+    {
         return None;
     }
 

@@ -7,7 +7,7 @@
 use super::{Dataplane, Networking};
 use crate::{
     Resource,
-    labels::{ADDRESS_PREFIX, BY_ADDRESS, ENV, EXCLUDED_PORT_PREFIX, INSTANCES, Labels},
+    labels::{ADDRESS_PREFIX, BY_ADDRESS, ENV, EXCLUSION_PREFIX, INSTANCES, Labels},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -146,7 +146,7 @@ pub fn second_addresses(dataplane: &Resource) -> Vec<(IpAddr, bool)> {
 /// Whether a label of a Dataplane only says at which addresses it is called.
 pub fn is_address_label(name: &str, value: &str) -> bool {
     name.starts_with(ADDRESS_PREFIX)
-        || name.starts_with(EXCLUDED_PORT_PREFIX)
+        || name.starts_with(EXCLUSION_PREFIX)
         || (name == INSTANCES && value == BY_ADDRESS)
 }
 
