@@ -10,12 +10,15 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.system.harness import (
+    HUB,
+    Failure,
     GuardedMachine,
     Json,
     Node,
@@ -25,7 +28,9 @@ from tests.system.harness import (
     wait_until,
     wait_until_equal,
 )
-from tests.system.harness.hub import PROXY_USER, start_mtls_node
+from tests.system.harness.hub import LOAD_ON_FIRST_USE, PROXY_USER, start_mtls_node
+
+from .name_server import serve_dns
 
 pytestmark = pytest.mark.sandbox
 
@@ -71,13 +76,13 @@ def accepts_plain_text(server: GuardedMachine) -> bool:
 
 
 @contextlib.contextmanager
-def no_call_fails(caller: GuardedMachine, server: GuardedMachine) -> Iterator[None]:
+def never_fails(attempt: Callable[[], bool]) -> Iterator[None]:
     outcomes: list[bool] = []
     done = threading.Event()
 
     def keep_calling() -> None:
         while not done.wait(0.01):
-            outcomes.append(call(caller, server))
+            outcomes.append(attempt())
 
     thread = threading.Thread(target=keep_calling)
     thread.start()
@@ -88,6 +93,12 @@ def no_call_fails(caller: GuardedMachine, server: GuardedMachine) -> Iterator[No
         done.set()
         thread.join()
     assert all(outcomes), f"{outcomes.count(False)} of {len(outcomes)} calls have failed"
+
+
+def no_call_fails(
+    caller: GuardedMachine, server: GuardedMachine
+) -> contextlib.AbstractContextManager[None]:
+    return never_fails(partial(call, caller, server))
 
 
 def order(machine: GuardedMachine, name: str) -> Json:
@@ -173,6 +184,63 @@ def test_a_machine_joins_and_leaves_a_strict_mesh_under_traffic(
         assert left["openConnections"] == 1
         db.stop()
         assert accepts_plain_text(db)
+
+
+def test_a_companys_name_keeps_its_address_through_a_join_and_a_leave(
+    node: Node, app: GuardedMachine
+) -> None:
+    name = "ledger.corp.example"
+    ledger = new_machine(node, "ledger")
+    prepare_first_join(ledger)
+    records = {name: ledger.address}
+    serve_dns(records)
+    names = {"selector": {"meshService": {}}, "template": "{{ .DisplayName }}.corp.example"}
+    node.apply_and_wait({"type": "HostnameGenerator", "name": "corp", "spec": names})
+    lazy = new_machine(node, "lazy")
+    lazy.load_services(LOAD_ON_FIRST_USE)
+    lazy.start()
+
+    def resolves_to(prefix: str) -> bool:
+        with contextlib.suppress(Failure, OSError):
+            return all(client.resolve(name).startswith(prefix) for client in (app, lazy))
+        return False
+
+    with never_fails(partial(resolves_to, ledger.address)), no_call_fails(app, ledger):
+        ledger.start()
+        wait_until(lambda: lazy.resolve("ledger.svc.mesh.local"), "the service exists")
+        order(ledger, "join")
+        wait_for_step(ledger, "joined")
+        order(ledger, "leave")
+        wait_for_step(ledger, "left")
+        ledger.stop()
+
+    records[name] = HUB
+    assert resolves_to(HUB)
+    del records[name]
+    assert resolves_to("241."), "the mesh no longer has the name"
+    lazy.stop()
+
+
+@pytest.mark.parametrize("setting", ["excludePorts", "includePorts", "excludePortsForIPs"])
+def test_a_call_that_the_server_excludes_from_its_sidecar_stays_plain_text(
+    node: Node, app: GuardedMachine, setting: str
+) -> None:
+    server = new_machine(node, setting.lower())
+    values = {"excludePorts": PORT, "includePorts": PORT + 1, "excludePortsForIPs": app.address}
+    config = json.loads(server.redirect_file.read_text())
+    config["redirect"]["inbound"] = {setting: values[setting]}
+    server.redirect_file.write_text(json.dumps(config))
+    server.reload_guard()
+    prepare_first_join(server)
+
+    with no_call_fails(app, server):
+        server.start()
+        order(server, "join")
+        wait_for_step(server, "joined")
+
+    assert handshakes(server) == 0
+    assert accepts_plain_text(server) == (setting != "excludePortsForIPs")
+    server.stop()
 
 
 def test_a_change_to_strict_closes_only_plain_connections(node: Node, app: GuardedMachine) -> None:

@@ -6,6 +6,7 @@
 
 use super::{LoadProgress, RelayState, expansions::Outbounds, held::Held};
 use crate::wire::{Request, Response};
+use ikada_envoy::last_known::AssignedEndpoints;
 use ikada_first_use::listed::{PAGES_TYPE, TEMPLATE_TYPE};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -152,6 +153,29 @@ impl RelayState {
             Some(self.accepts_owner(held, SocketAddr::new(ip, socket.port())))
         });
         listeners.next() == Some(true) && listeners.all(|accepts| accepts)
+    }
+
+    /// Whether these virtual IPs lead only to services of this zone that have neither an endpoint
+    /// nor a listed address. So it is before their first machine has joined, and after the last has
+    /// left. A service whose instances are down is not vacant.
+    pub fn is_vacant(&self, virtual_ips: &[IpAddr]) -> bool {
+        let listeners = self.listeners.iter().map(|(_, held)| held);
+        let names = listeners
+            .filter(|held| held.socket.is_some_and(|it| virtual_ips.contains(&it.ip())))
+            .flat_map(Held::strings);
+
+        // A listener also names the clusters of its logs and traces, which have no assignment.
+        let mut services = names.filter_map(|name| {
+            let cluster = self.clusters.get(name)?;
+            let assignment = self.endpoints.get(cluster.endpoints.as_ref()?);
+            let endpoints = assignment.and_then(|it| AssignedEndpoints::read(&it.body));
+            let identities = cluster.strings().filter(|it| it.starts_with("spiffe://"));
+            Some(
+                endpoints == Some(AssignedEndpoints::Empty)
+                    && !self.listed.may_have_instance(name, identities),
+            )
+        });
+        services.next() == Some(true) && services.all(|is_vacant| is_vacant)
     }
 
     fn accepts_owner(&self, listener: &Held, address: SocketAddr) -> bool {

@@ -1,9 +1,11 @@
 //! Generated names that the company's name servers have too, such as `db.corp.example`.
 //!
-//! Such a name also leads to the other ports of its machine, which a virtual IP lacks. So if the
-//! name servers answer with listed addresses of the very service that has the name, the client gets
-//! those, and its calls have mTLS by address. Their other addresses are left out, because a call to
-//! them would be plain text. A and AAAA are decided together, because a client may use either.
+//! Such a name also leads to the other ports of its machine, which a virtual IP lacks. So the
+//! client gets the company's answer if that has a listed address of the very service that has the
+//! name. It also gets it while that service is vacant, because the virtual IP then leads nowhere.
+//!
+//! A and AAAA are decided together, because a client may use either. A family without a listed
+//! address is left out, because its calls would be plain text.
 
 use super::records::reply;
 use hickory_proto::{
@@ -12,25 +14,30 @@ use hickory_proto::{
 };
 use parking_lot::Mutex;
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     net::IpAddr,
-    time::{Duration, Instant},
+    time::Duration,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// A name that has got its virtual IP is not forwarded again for this long. The company's addresses
 /// are never cached, because a failover may change them.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// It then waits only this long, so that it still resolves while the name servers are down.
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// An unchanged answer is still passed on for this long after its reason has gone. The endpoint
+/// and the listed address of a machine that joins or leaves do not arrive together.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// A wildcard has any number of names.
 const MAX_NAMES: usize = 1024;
 
 /// What the name servers have last said of a name.
-#[derive(Clone, Copy, PartialEq)]
-enum NameVerdict {
-    Instance,
-    NoInstance { at: Instant },
+#[derive(Clone)]
+struct NameVerdict {
+    addresses: BTreeSet<IpAddr>,
+    /// The client has got them, and not the virtual IP.
+    is_passed_on: bool,
+    at: Instant,
 }
 
 #[derive(Default)]
@@ -70,46 +77,63 @@ impl CompanyNames {
         bytes: &[u8],
         forward: impl Fn(Vec<u8>) -> Forwarded,
         is_instance: impl Fn(IpAddr) -> bool,
+        is_vacant: impl Fn() -> bool,
     ) -> Option<Vec<u8>> {
         let query = question.query()?;
-        let verdict = self.verdicts.lock().get(query.name()).copied();
+        let is_due = |addresses: &BTreeSet<IpAddr>| {
+            addresses.iter().copied().any(&is_instance) || (!addresses.is_empty() && is_vacant())
+        };
+
+        let verdict = self.verdicts.lock().get(query.name()).cloned();
         let other = other_question(question, query)?;
         let both = async { tokio::join!(forward(bytes.to_vec()), forward(other)) };
-        let (answer, other) = match verdict {
-            Some(NameVerdict::NoInstance { at }) if at.elapsed() < RECHECK_INTERVAL => return None,
-            Some(NameVerdict::NoInstance { .. }) => {
+        let (answer, other) = match &verdict {
+            Some(last) if !last.is_passed_on && !is_due(&last.addresses) => {
+                if last.at.elapsed() < RECHECK_INTERVAL {
+                    return None;
+                }
                 timeout(RECHECK_TIMEOUT, both).await.unwrap_or_default()
             }
-            Some(NameVerdict::Instance) | None => both.await,
+            _ => both.await,
         };
 
         let decoded = decode(answer.as_deref());
         let other = decode(other.as_deref());
         let records = decoded.iter().chain(&other).flat_map(Message::answers);
-        let addresses = Vec::from_iter(records.filter_map(address_in));
+        let addresses = BTreeSet::from_iter(records.filter_map(address_in));
 
         // The client gets the failure that it would get without a mesh.
+        let passed_on = verdict.filter(|last| last.is_passed_on);
         let has_failed = addresses.is_empty() && (decoded.is_none() || other.is_none());
-        if has_failed && verdict == Some(NameVerdict::Instance) {
+        if has_failed && passed_on.is_some() {
             return reply(question, ResponseCode::ServFail).to_vec().ok();
         }
-        if !addresses.into_iter().any(&is_instance) {
+
+        let is_passed_on = is_due(&addresses);
+        let is_in_grace = passed_on
+            .is_some_and(|last| last.addresses == addresses && last.at.elapsed() < GRACE_PERIOD);
+        if is_passed_on || !is_in_grace {
+            let verdict = NameVerdict {
+                addresses: addresses.clone(),
+                is_passed_on,
+                at: Instant::now(),
+            };
+            self.note(query.name(), verdict);
+        }
+        if !is_passed_on && !is_in_grace {
             tracing::debug!(name = %query.name(), "the name servers give no instance for a name");
-            self.note(query.name(), NameVerdict::NoInstance { at: Instant::now() });
             return None;
         }
-        self.note(query.name(), NameVerdict::Instance);
 
         // Some name servers fail a question for a type that the name lacks.
-        let Some(mut decoded) = decoded.filter(|it| !it.answers().is_empty()) else {
+        let asked = decoded.iter().flat_map(Message::answers);
+        let asked = Vec::from_iter(asked.filter_map(address_in));
+        let has_only_other_family =
+            !asked.iter().copied().any(&is_instance) && addresses.into_iter().any(&is_instance);
+        if asked.is_empty() || has_only_other_family {
             return reply(question, ResponseCode::NoError).to_vec().ok();
-        };
-        let is_kept = |record: &Record| address_in(record).is_none_or(&is_instance);
-        if decoded.answers().iter().all(is_kept) {
-            return answer;
         }
-        decoded.answers_mut().retain(is_kept);
-        decoded.to_vec().ok()
+        answer
     }
 
     fn note(&self, name: &Name, verdict: NameVerdict) {
@@ -133,6 +157,8 @@ mod tests {
     struct TestServer {
         addresses: Vec<IpAddr>,
         is_down: bool,
+        is_listed: bool,
+        is_vacant: bool,
         questions: Cell<usize>,
         names: CompanyNames,
     }
@@ -142,6 +168,8 @@ mod tests {
             TestServer {
                 addresses: addresses.iter().map(|it| it.parse().unwrap()).collect(),
                 is_down: false,
+                is_listed: true,
+                is_vacant: false,
                 questions: Cell::new(0),
                 names: CompanyNames::default(),
             }
@@ -168,9 +196,11 @@ mod tests {
             question.add_query(Query::query(name, kind));
             let bytes = question.to_vec().unwrap();
             let forward = |bytes: Vec<u8>| std::future::ready(self.respond(&bytes));
-            let is_instance = |ip: IpAddr| ip.to_string() == INSTANCE;
+            let is_instance = |ip: IpAddr| self.is_listed && ip.to_string() == INSTANCE;
 
-            let answer = self.names.answer(&question, &bytes, forward, is_instance);
+            let answer = self
+                .names
+                .answer(&question, &bytes, forward, is_instance, || self.is_vacant);
             let answer = Message::from_vec(&answer.await?).unwrap();
             if answer.response_code() != ResponseCode::NoError {
                 return Some(vec![format!("{:?}", answer.response_code())]);
@@ -183,11 +213,49 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_gets_only_the_addresses_that_have_mtls() {
+    async fn a_client_gets_all_addresses_of_a_family_that_has_an_instance() {
         let server = TestServer::with(&["10.0.0.1", INSTANCE, "fd00::2"]);
 
-        assert_eq!(server.ask(RecordType::A).await.unwrap(), ["10.0.0.2 5"]);
+        assert_eq!(
+            server.ask(RecordType::A).await.unwrap(),
+            ["10.0.0.1 5", "10.0.0.2 5"]
+        );
         assert_eq!(server.ask(RecordType::AAAA).await, Some(Vec::new()));
+    }
+
+    #[tokio::test]
+    async fn a_cached_virtual_ip_ends_when_the_address_is_listed_or_the_service_is_vacant() {
+        for is_vacant in [false, true] {
+            let mut server = TestServer::with(&[INSTANCE]);
+            server.is_listed = false;
+            assert_eq!(server.ask(RecordType::A).await, None);
+
+            server.is_listed = !is_vacant;
+            server.is_vacant = is_vacant;
+
+            assert_eq!(server.ask(RecordType::A).await.unwrap(), ["10.0.0.2 5"]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_vacant_service_keeps_a_name_that_the_company_lacks() {
+        let mut server = TestServer::with(&[]);
+        server.is_vacant = true;
+
+        assert_eq!(server.ask(RecordType::A).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_outlasts_its_reason_only_for_the_grace_period() {
+        let mut server = TestServer::with(&[INSTANCE]);
+        assert!(server.ask(RecordType::A).await.is_some());
+        server.is_listed = false;
+
+        tokio::time::advance(GRACE_PERIOD / 2).await;
+        assert!(server.ask(RecordType::A).await.is_some());
+
+        tokio::time::advance(GRACE_PERIOD / 2).await;
+        assert_eq!(server.ask(RecordType::A).await, None);
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! The DNS server. It answers queries for the addresses of mesh host names and forwards all others.
 
 mod company_names;
+mod fallback;
 mod lookups;
 mod records;
 mod sockets;
@@ -9,9 +10,9 @@ mod start;
 mod tests;
 mod upstream;
 
+pub use fallback::fallback;
 pub use lookups::RecentLookups;
 pub use records::Records;
-pub use sockets::fallback;
 pub use start::{DnsConfig, DnsState, start};
 
 use crate::xds::RelayDriver;
@@ -260,7 +261,16 @@ impl Server {
                     .any(|it| it.state().leads_to(virtual_ips, ip))
             })
         };
-        names.answer(question, bytes, forward, is_instance).await
+        let is_vacant = || {
+            driver.is(|relay| {
+                relay
+                    .accepting()
+                    .any(|it| it.state().is_vacant(virtual_ips))
+            })
+        };
+        names
+            .answer(question, bytes, forward, is_instance, is_vacant)
+            .await
     }
 
     fn record_lookup(&self, question: &Message, answer: &[u8], virtual_ips: &[IpAddr]) {
