@@ -4,12 +4,14 @@
 //! Envoy drains a filter chain if its match or the listener's inspectors change. So the inbounds
 //! of such a sidecar are always generated as permissive ones. At the end, a strict inbound loses
 //! its chains for plain text, unless the machine is joining or leaving.
+//!
+//! A machine with the scope `all` gets that form only when it leaves, and drains anyway.
 
 use crate::{
     view::ProxyView,
     wire::resources::{Chain, ListenerItem},
 };
-use ikada_model::dataplane::JoinStage;
+use ikada_model::dataplane::{JoinStage, addresses::REPORTS_ADDRESSES_FEATURE};
 
 /// The name of a chain for plain text that only the [`JoinStage`] allows. `ikada-dp` keeps its TCP
 /// connections when it goes, like those from before the join, which never passed the sidecar.
@@ -17,13 +19,15 @@ pub const JOINING_CHAIN: &str = "ikada_joining";
 
 /// Whether the proxy's inbounds have the permissive form under every policy.
 pub(crate) fn has_permissive_form(proxy: &ProxyView<'_>) -> bool {
-    proxy.context.metadata.has_mesh_scope()
+    proxy.context.metadata.has_mesh_scope() || is_allowed_by_stage(proxy)
 }
 
 /// Whether the proxy accepts plain text because its machine is joining or leaving.
 pub(crate) fn is_allowed_by_stage(proxy: &ProxyView<'_>) -> bool {
-    has_permissive_form(proxy)
-        && JoinStage::of(&proxy.context.dataplane.labels).accepts_plain_text()
+    let metadata = proxy.context.metadata;
+    JoinStage::of(&proxy.context.dataplane.labels).accepts_plain_text()
+        && (metadata.has_mesh_scope()
+            || (metadata.has_feature(REPORTS_ADDRESSES_FEATURE) && proxy.behaviour().is_ikada()))
 }
 
 /// Makes an inbound of the permissive form strict, as far as the stage allows.

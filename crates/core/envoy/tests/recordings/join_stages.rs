@@ -5,7 +5,12 @@ use ikada_envoy::{
     JOINING_CHAIN, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate,
     type_urls,
 };
-use ikada_model::{Kind, forwarding::MESH_SCOPE_FEATURE, labels::JOIN_STAGE};
+use ikada_model::{
+    Kind,
+    dataplane::addresses::REPORTS_ADDRESSES_FEATURE,
+    forwarding::MESH_SCOPE_FEATURE,
+    labels::{DEFAULTS, JOIN_STAGE},
+};
 use serde_json::{Value, json};
 
 const INBOUNDS: [&str; 2] = ["inbound:10.0.0.2:80", "inbound:10.0.0.2:5432"];
@@ -38,7 +43,11 @@ fn config(proxy: &str, features: &[&str], (of_mesh, of_policy): Modes, stage: &s
     let allow = json!({"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]});
 
     let mut filler = Filler::default();
-    filler.put(&json!({"type": "Mesh", "name": "default", "mtls": mtls}));
+    let mut mesh = json!({"type": "Mesh", "name": "default", "mtls": mtls});
+    if features.contains(&REPORTS_ADDRESSES_FEATURE) {
+        mesh["labels"] = json!({DEFAULTS: "ikada"});
+    }
+    filler.put(&mesh);
     filler.put(&web);
     filler.put(&dataplane("cli", &client));
     filler.put(&policy("MeshTrafficPermission", allow));
@@ -147,7 +156,24 @@ fn a_strict_tcp_inbound_takes_a_handshake_that_begins_late() {
 }
 
 #[test]
-fn the_label_opens_no_proxy_of_another_scope() {
+fn a_machine_with_the_scope_all_opens_only_its_inbounds_when_it_leaves() {
+    let features = [REPORTS_ADDRESSES_FEATURE, "feature-strict-inbound-ports"];
+
+    for modes in STRICT {
+        for name in INBOUNDS {
+            assert!(inbound(name, &features, modes, "none").plain.is_empty());
+            assert!(!inbound(name, &features, modes, "unlisted").plain.is_empty());
+        }
+    }
+    let others = inbound("inbound:passthrough:ipv4", &features, STRICT[0], "unlisted").plain;
+    let ports = others
+        .iter()
+        .map(|it| &it["filterChainMatch"]["destinationPort"]);
+    assert_eq!(Vec::from_iter(ports), [80, 5432]);
+}
+
+#[test]
+fn the_label_opens_no_proxy_that_cannot_leave() {
     for name in INBOUNDS {
         assert!(inbound(name, &[], STRICT[0], "listed").plain.is_empty());
     }

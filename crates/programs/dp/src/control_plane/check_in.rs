@@ -15,6 +15,7 @@ use ikada_dp_common::{
 use ikada_enroll::check_in::{
     self, AwaitedProxies, HeldKeys, ProxyName, Response, StageOutcome, StageReport,
 };
+use ikada_model::dataplane::JoinStage;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
@@ -141,6 +142,20 @@ pub async fn report_stage(
         Some(StageOutcome::Unacknowledged) => Ok(false),
         Some(StageOutcome::Failed(reason)) => bail!(reason),
         None => bail!("the node is too old to know the stages of a join"),
+    }
+}
+
+/// Makes the clients of a sidecar with the scope `all` call its address in plain text. Its inbounds
+/// accept that first.
+pub async fn unlist(forwarder: &StreamForwarder, proxy: &ProxyName) {
+    for (stage, awaited) in [
+        (JoinStage::Listed, AwaitedProxies::Own),
+        (JoinStage::Unlisted, AwaitedProxies::Peers),
+    ] {
+        forwarder.set_stage(stage);
+        if let Err(e) = report_stage(forwarder, proxy, awaited).await {
+            tracing::warn!("cannot report the leave, so calls by address may fail: {e:#}");
+        }
     }
 }
 

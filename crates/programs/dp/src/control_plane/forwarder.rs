@@ -13,7 +13,7 @@ use ikada_dp_common::{
 use ikada_enroll::check_in::{REVISION_HEADER, STAGE_HEADER};
 use ikada_model::dataplane::JoinStage;
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 use tokio::{net::UnixListener, sync::watch, time::Instant};
@@ -31,7 +31,7 @@ pub type CurrentStage = Arc<parking_lot::Mutex<JoinStage>>;
 
 pub struct StreamForwarder {
     pub(super) upstream: ControlPlaneLink,
-    stage: Option<CurrentStage>,
+    stage: OnceLock<CurrentStage>,
     /// Each open xDS stream holds a receiver.
     xds_streams: watch::Sender<()>,
     /// Signals the first configuration on each connection.
@@ -80,7 +80,7 @@ impl StreamForwarder {
     ) -> anyhow::Result<StreamForwarder> {
         Ok(StreamForwarder {
             upstream: ControlPlaneLink::new(nodes, token, revision, ca_pem)?,
-            stage: None,
+            stage: OnceLock::new(),
             xds_streams: watch::channel(()).0,
             served: watch::channel(()).0,
             refusal: watch::Sender::default(),
@@ -90,12 +90,17 @@ impl StreamForwarder {
     }
 
     pub fn with_stage(self, stage: Option<CurrentStage>) -> StreamForwarder {
+        let stage = stage.map_or_else(OnceLock::new, OnceLock::from);
         StreamForwarder { stage, ..self }
     }
 
-    /// It is `None` unless the proxy is a sidecar with the scope `mesh`.
+    pub(super) fn set_stage(&self, stage: JoinStage) {
+        *self.stage.get_or_init(CurrentStage::default).lock() = stage;
+    }
+
+    /// It is `None` unless the proxy is a sidecar with the scope `mesh`, or is leaving.
     pub(super) fn stage(&self) -> Option<JoinStage> {
-        self.stage.as_ref().map(|stage| *stage.lock())
+        self.stage.get().map(|stage| *stage.lock())
     }
 
     /// Makes this the forwarder of the previous Envoy of a hot restart. The control plane would

@@ -4,13 +4,10 @@
 //! before the application. At a shutdown the unit `ikada-dp-drain@` therefore asks for the drain.
 //! The application stops next, and the sidecar last.
 
-use super::supervise;
-use crate::{
-    host::{sockets::listen_privately, workdir::WorkDir},
-    services::readiness::Readiness,
-};
+use super::{RunSettings, prepare::Prepared, supervise};
+use crate::host::{sockets::listen_privately, workdir::WorkDir};
 use anyhow::Context;
-use ikada_dp_common::{admin::AdminAddress, net::within};
+use ikada_dp_common::net::within;
 use std::{io::ErrorKind, path::Path, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -25,13 +22,12 @@ const MARGIN: Duration = Duration::from_secs(10);
 /// time in seconds, and learns of its end from the end of the connection.
 pub async fn serve(
     dir: &WorkDir,
-    readiness: &Readiness,
-    admin: Option<&AdminAddress>,
-    drain_time: impl Fn() -> Duration,
+    prepared: &Prepared,
+    settings: &RunSettings,
 ) -> anyhow::Result<()> {
     let listener = listen_privately(&dir.socket(SOCKET))?;
     let (mut requester, _) = listener.accept().await?;
-    let drain_time = drain_time();
+    let drain_time = prepared.drain_time(settings);
     // The drain does not depend on a requester that waits for it.
     let _ = requester.write_u64(drain_time.as_secs()).await;
 
@@ -39,9 +35,11 @@ pub async fn serve(
         seconds = drain_time.as_secs_f64(),
         "draining the inbounds before the application stops"
     );
-    readiness.terminate();
-    supervise::order(admin, "/healthcheck/fail").await;
-    tokio::time::sleep(drain_time).await;
+    prepared.readiness.terminate();
+    supervise::order(prepared.admin(), "/healthcheck/fail").await;
+
+    let unlisted = tokio::time::timeout(drain_time, prepared.unlist_if_leaving(dir));
+    let _ = tokio::join!(unlisted, tokio::time::sleep(drain_time));
     Ok(())
 }
 

@@ -79,6 +79,17 @@ impl Prepared {
         }
     }
 
+    /// `leave` ends the redirection of the scope `all` during the drain, and the application could
+    /// not read mTLS. A sidecar with the scope `mesh` has its own steps for this.
+    pub async fn unlist_if_leaving(&self, dir: &WorkDir) {
+        if let Some(forwarder) = &self.forwarder
+            && self.stages.is_none()
+            && dir.path().join(check_in::LEAVING_FILE).exists()
+        {
+            check_in::unlist(forwarder, &self.name).await;
+        }
+    }
+
     /// Tells the control plane that no other Envoy follows this one under its name.
     pub async fn announce_stop(&self, dir: &WorkDir) {
         if let Some(forwarder) = &self.forwarder {
@@ -156,7 +167,7 @@ pub async fn prepare(
         takeover_notice = Some(relay::start(configs.relay(), forwarders, &mut context)?);
     }
     outage::start(configs.outage(), fallback, &mut context);
-    let interceptor = interceptor::start(proxy.redirect.as_ref(), &mut context)?;
+    let interceptor = interceptor::start(proxy.redirect.as_ref(), &proxy.workload, &mut context)?;
 
     // 5. Hold connections until their service is loaded, and close those of denied clients. Both
     //    need the relay, and use the library in Envoy.

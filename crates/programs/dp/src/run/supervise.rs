@@ -123,10 +123,7 @@ impl Supervision<'_> {
     /// Returns when `ikada-dp drain` has drained the proxy. Only a unit's proxy listens for that.
     async fn drain_on_request(&self) {
         if self.handover.is_some() {
-            let prepared = self.prepared;
-            let admin = prepared.admin();
-            let drain_time = || prepared.drain_time(self.settings);
-            match drain::serve(self.dir, &prepared.readiness, admin, drain_time).await {
+            match drain::serve(self.dir, self.prepared, self.settings).await {
                 Ok(()) => return,
                 Err(e) => tracing::warn!("the proxy cannot drain before its application: {e:#}"),
             }

@@ -26,7 +26,7 @@ impl JoinStage {
         JoinStage::reported(labels).unwrap_or_default()
     }
 
-    /// It is `None` for the Dataplane of any proxy but a sidecar with the scope `mesh`.
+    /// It is `None` unless the proxy is a sidecar with the scope `mesh`, or is leaving.
     pub fn reported(labels: &Labels) -> Option<JoinStage> {
         JoinStage::parse(labels.get(JOIN_STAGE)?)
     }
