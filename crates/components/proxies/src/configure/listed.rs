@@ -31,6 +31,8 @@ const GROUPS: usize = 32;
 const CIRCLE_PER_PROXY: Duration = Duration::from_micros(300);
 /// It takes this many times as long while many proxies arrive. Each of those is a change.
 const CROWDED_FACTOR: u32 = 4;
+/// That factor never stretches it beyond this, so that a new address works within 5 s.
+const LONGEST_CROWDED_CIRCLE: Duration = Duration::from_secs(4);
 /// The shortest time between the starts of two circles. A sidecar rewrites its lists each time.
 const SHORTEST_CIRCLE: Duration = Duration::from_millis(250);
 /// After the pages have changed, further changes are merged for this many times as long as that
@@ -237,11 +239,29 @@ impl Proxies {
 
     fn listed_circle(&self) -> Duration {
         let count = u32::try_from(self.table.lock().len()).unwrap_or(u32::MAX);
-        let circle = CIRCLE_PER_PROXY * count;
-        if self.connect.arrivals.is_crowded() {
-            circle * CROWDED_FACTOR
-        } else {
-            circle
-        }
+        circle_time(count, self.connect.arrivals.is_crowded())
+    }
+}
+
+fn circle_time(proxies: u32, is_crowded: bool) -> Duration {
+    let circle = CIRCLE_PER_PROXY * proxies;
+    if is_crowded {
+        (circle * CROWDED_FACTOR)
+            .min(LONGEST_CROWDED_CIRCLE)
+            .max(circle)
+    } else {
+        circle
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crowd_slows_a_circle_to_4_s_at_most_and_never_speeds_it_up() {
+        assert_eq!(circle_time(1_000, true), Duration::from_millis(1200));
+        assert_eq!(circle_time(10_000, true), Duration::from_secs(4));
+        assert_eq!(circle_time(30_000, true), circle_time(30_000, false));
     }
 }
