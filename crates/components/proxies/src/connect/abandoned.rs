@@ -7,6 +7,9 @@
 //!
 //! A sidecar with the scope `mesh` that has not left is first only taken out of its service. Its
 //! addresses stay listed for [`LISTED_ABSENCE`], so that nobody sends plain text when it returns.
+//!
+//! A proxy that stays in its service also stays listed. It may only have lost the control plane,
+//! and would reject plain text.
 
 use super::replicas::{OnlineShare, ReplicaShares, is_online};
 use crate::{Proxies, ProxyId, health, subscriptions};
@@ -29,8 +32,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
 /// How often the age is written into the insight, from where the next leader continues.
 const SAVE_INTERVAL: Duration = Duration::from_secs(3600);
-/// A machine reboots in this time. If it is gone for good, calls to its address fail for as long,
-/// even if a machine outside the mesh has got that address.
+/// A machine reboots in this time. If it is gone for good, calls to its address fail for at least
+/// as long, even if a machine outside the mesh has got that address.
 const LISTED_ABSENCE: Duration = Duration::from_secs(600);
 
 pub(crate) const SELF_REGISTERED: &str = "selfRegistered";

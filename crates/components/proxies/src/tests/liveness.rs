@@ -590,3 +590,29 @@ async fn a_sidecar_that_is_taken_out_keeps_its_own_address_and_loses_a_floating_
         AddressRecord::of([own])
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_instance_stays_listed_unless_it_has_said_that_it_stops() {
+    for has_stopped in [false, true] {
+        let mut cluster = Cluster::new(1, IKADA, "a b").await;
+        cluster.stage = Some(JoinStage::Joined);
+        cluster.connect(0, address(0)).await;
+        let id = cluster.bench.id("p0");
+        let record = AddressRecord::of([(address(0).ip(), true)]);
+        let proved = cluster
+            .node(0)
+            .relabel(&id, |_, labels| record.write(labels));
+        proved.await.unwrap();
+
+        if has_stopped {
+            cluster.announce(0).await;
+        }
+        cluster.close(0..1).await;
+        sleep(20 * MINUTE).await;
+
+        let stored = cluster.bench.dataplane("p0");
+        let kept = stored.map(|it| AddressRecord::read(&it.labels));
+        assert_eq!(kept, (!has_stopped).then_some(record));
+        cluster.stop.cancel();
+    }
+}
