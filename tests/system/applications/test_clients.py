@@ -22,6 +22,7 @@ from tests.system.harness import (
     dataplane,
     inbound,
     resource,
+    run,
     wait_until,
     wait_until_equal,
 )
@@ -97,6 +98,11 @@ class Site(http.server.BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["content-length"]))
         self.begin(len(body))
         self.wfile.write(body)
+
+    def handle_expect_100(self) -> bool:
+        """Rejects an upload by its headers, and closes the connection."""
+        self.send_error(413)
+        return False
 
     def begin(self, length: int) -> None:
         self.send_response(200)
@@ -284,6 +290,20 @@ def test_two_proxies_on_one_address_share_no_connection_to_the_application(mesh:
     left, right = map(set, zip(*ports, strict=True))
     assert left.isdisjoint(right)
     assert len(left) < len(ports), "no connection is used again"
+
+
+def test_a_rejected_upload_gets_its_status_if_the_client_asks_first(mesh: Mesh, folder: Path):
+    """Without `Expect`, Envoy's write of the body can fail before it has read the answer."""
+    upload = folder / "upload"
+    upload.write_bytes(bytes(5 * MIB))
+    url = f"http://{mesh.virtual_ip('meshservices', 'web-four')}:{HTTP_PORT}/"
+    curl = ["curl", "-qs", "-o/dev/null", "-w%{http_code}", "--data-binary", f"@{upload}"]
+    asks_first = ["-HExpect: 100-continue", "--expect100-timeout", REQUEST_TIMEOUT]
+
+    with mesh.eager.network():
+        statuses = {run(*curl, *asks_first, url) for _ in range(20)}
+
+    assert statuses == {"413"}
 
 
 def fill(stream: socket.socket) -> None:
