@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use ikada_model::forwarding::{SOURCE_V4, SOURCE_V6};
+use ikada_net::socket_info::{self, SocketInfo, TcpState};
 use ikada_pki::tls::SYSTEM_CA_PATHS;
 use ipnet::IpNet;
 use nix::{
@@ -152,57 +153,30 @@ pub fn name() -> anyhow::Result<String> {
         .to_lowercase())
 }
 
-/// One line of `/proc/net/tcp`.
-struct TcpSocket {
-    local_port: u16,
-    state: u8,
-    /// A process has it open. That is false before `accept`, and after `close`.
-    is_held: bool,
-}
-
-impl TcpSocket {
-    const ESTABLISHED: u8 = 0x01;
-    const SYN_RECEIVED: u8 = 0x03;
-    const LISTEN: u8 = 0x0A;
-
-    fn parse(line: &str) -> Option<TcpSocket> {
-        let mut fields = line.split_whitespace();
-        let (_, port) = fields.nth(1)?.rsplit_once(':')?;
-        Some(TcpSocket {
-            local_port: u16::from_str_radix(port, 16).ok()?,
-            state: u8::from_str_radix(fields.nth(1)?, 16).ok()?,
-            is_held: fields.nth(5)? != "0",
-        })
+fn count_sockets(states: &[TcpState], is_wanted: impl Fn(SocketInfo) -> bool) -> usize {
+    let mut count = 0;
+    let listed = socket_info::for_each(states, |socket| count += usize::from(is_wanted(socket)));
+    if let Err(error) = listed {
+        tracing::warn!(%error, "cannot list the TCP sockets");
     }
-
-    fn count(is_wanted: impl Fn(&TcpSocket) -> bool) -> usize {
-        ["/proc/net/tcp", "/proc/net/tcp6"]
-            .iter()
-            .filter_map(|table| fs::read_to_string(table).ok())
-            .map(|text| {
-                text.lines()
-                    .filter_map(TcpSocket::parse)
-                    .filter(&is_wanted)
-                    .count()
-            })
-            .sum()
-    }
+    count
 }
 
 /// Whether something takes TCP connections on a port.
 pub fn listens_on(port: u16) -> bool {
-    TcpSocket::count(|socket| socket.local_port == port && socket.state == TcpSocket::LISTEN) > 0
+    count_sockets(&[TcpState::Listen], |socket| socket.local.port() == port) > 0
 }
 
 /// The number of TCP connections to these local ports that their server has not closed.
 pub fn accepted_connections(ports: &[u16]) -> usize {
-    TcpSocket::count(|socket| {
-        ports.contains(&socket.local_port)
-            && match socket.state {
-                TcpSocket::LISTEN => false,
-                TcpSocket::ESTABLISHED | TcpSocket::SYN_RECEIVED => true,
-                _ => socket.is_held,
-            }
+    let states = [
+        TcpState::Established,
+        TcpState::SynReceived,
+        TcpState::Other,
+    ];
+    count_sockets(&states, |socket| {
+        let is_open = socket.state != TcpState::Other || socket.inode != 0;
+        is_open && ports.contains(&socket.local.port())
     })
 }
 

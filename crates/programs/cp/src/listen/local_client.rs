@@ -5,7 +5,7 @@
 //! can point it at any local port, and a TCP route adds no header. Only the process at the other
 //! end tells such a connection from that of a local user.
 
-use ikada_net::socket_info::{SocketInfo, look_up};
+use ikada_net::socket_info::{SocketInfo, TcpState, look_up};
 use nix::unistd::{Uid, User, geteuid};
 use std::{
     collections::{HashMap, HashSet},
@@ -96,7 +96,7 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
         }
         // If this end is still open, a NAT rule has hidden the client's socket.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return if look_up(server, client).is_ok_and(|own| own.is_established) {
+            return if look_up(server, client).is_ok_and(|own| own.state == TcpState::Established) {
                 Opener::Unprivileged
             } else {
                 Opener::Gone
