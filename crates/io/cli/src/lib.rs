@@ -1,11 +1,13 @@
 //! Code that the command lines of `ikada-cp`, `ikada-dp` and `ikadactl` share: argument parsing in
-//! the style of Kuma's programs, Mustache templates, YAML input, Go durations and HTTP clients.
+//! the style of Kuma's programs, Mustache templates, YAML input, Go durations, tables and HTTP
+//! clients.
 
 mod arguments;
 mod flags;
 mod http;
 mod input;
 mod mustache;
+mod table;
 mod yaml;
 
 pub use arguments::{parse_arguments, without_empty};
@@ -13,6 +15,7 @@ pub use flags::{FlagError, Items, Pairs, environment, items, pairs};
 pub use http::{ServerTrust, client_builder, client_with, http_client, trust_pem};
 pub use input::{InputError, read_bounded};
 pub use mustache::{MustacheError, Rendered, render, render_checked, variables};
+pub use table::render_table;
 pub use yaml::{FieldError, parse_yaml, text_field};
 
 use std::time::Duration;
