@@ -351,7 +351,7 @@ fn waits_starts_and_stops() {
         (mode(&workdir), mode(&workdir.join("bootstrap.yaml"))),
         (0o711, 0o600)
     );
-    assert_eq!(mode(&workdir.join("kuma-al-web-1-default.sock")), 0o666);
+    assert_eq!(mode(&workdir.join("kuma-al-web-1-default.sock")), 0o600);
     let config = workdir.join("bootstrap.yaml").display().to_string();
     assert_eq!(
         args,

@@ -31,14 +31,13 @@ pub fn listen_for_questions(dir: &WorkDir, name: &str) -> anyhow::Result<tokio::
     )?)
 }
 
-/// Makes a FIFO and opens it, or takes the one that the previous program had open.
-pub fn open_fifo(path: &Path, mode: u32) -> std::io::Result<pipe::Receiver> {
+/// Makes a FIFO for this user only and opens it, or takes the one that the previous program had
+/// open.
+pub fn open_fifo(path: &Path) -> std::io::Result<pipe::Receiver> {
     let create = || {
         // The pipe of an earlier Envoy may still be there.
         let _ = std::fs::remove_file(path);
-        nix::unistd::mkfifo(path, Mode::from_bits_truncate(mode))?;
-        // The umask may have taken bits.
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
+        nix::unistd::mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR)?;
         // Open for writing too: the pipe does not end when Envoy closes it.
         std::fs::OpenOptions::new()
             .read(true)
@@ -46,5 +45,7 @@ pub fn open_fifo(path: &Path, mode: u32) -> std::io::Result<pipe::Receiver> {
             .open(path)
     };
     let file = descriptors::inherit_or_open(&path.to_string_lossy(), create)?;
+    // Release 0.6.0 has left that of the access logs open to everybody.
+    file.set_permissions(PermissionsExt::from_mode(0o600))?;
     pipe::Receiver::from_file(file)
 }

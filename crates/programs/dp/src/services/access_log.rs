@@ -116,12 +116,13 @@ fn parse(line: &str) -> Option<(String, String)> {
 }
 
 impl Streamer {
-    /// Makes the FIFO (mode 0666: Envoy may run as another user).
+    /// Makes the FIFO for this user only. Whoever writes to it makes this program connect to any
+    /// address and send any text, and the firewall lets those connections reach the application.
     ///
     /// # Errors
     /// It cannot be made.
     fn create(path: &Path) -> anyhow::Result<Streamer> {
-        let receiver = open_fifo(path, 0o666)
+        let receiver = open_fifo(path)
             .with_context(|| format!("cannot create the access log pipe {}", path.display()))?;
         Ok(Streamer {
             path: path.to_owned(),

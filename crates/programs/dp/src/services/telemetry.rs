@@ -5,12 +5,11 @@ use super::{
     metrics::{self, Application, Metrics, Scraper},
     otel::{self, Environment, Exporter, Signal},
 };
-use crate::{control_plane::Identity, xds::PartContext};
+use crate::{control_plane::Identity, host::sockets::listen_privately, xds::PartContext};
 use anyhow::ensure;
 use ikada_dp_common::{
     admin::AdminAddress,
     dynamic::{self, Source},
-    net::listen_at,
     tasks::TaskSet,
 };
 use ikada_model::kinds::mesh_metric::MAX_COLLECTORS;
@@ -52,7 +51,7 @@ pub fn start(config: TelemetryConfig<'_>, context: &mut PartContext<'_>) {
         warning: Default::default(),
     };
     let metrics = Metrics::new(name, scraper, policy.clone(), config.aggregate);
-    match listen_at(&dir.socket(&format!("kuma-mh-{name}-{mesh}"))) {
+    match listen_privately(&dir.socket(&format!("kuma-mh-{name}-{mesh}"))) {
         Ok(listener) => tasks.spawn(metrics.clone().serve(listener)),
         Err(e) => tracing::warn!("cannot serve metrics to Prometheus: {e:#}"),
     }
@@ -143,7 +142,8 @@ impl Collectors {
                 .into_iter()
                 .filter_map(|signal| self.exporter(backend, signal))
                 .collect();
-            match self.own_socket(&backend.socket_path).and_then(listen_at) {
+            let socket = self.own_socket(&backend.socket_path);
+            match socket.and_then(listen_privately) {
                 Ok(listener) => tasks.spawn(otel::relay(listener, exporters)),
                 Err(e) => tracing::warn!(
                     backend = backend.name,

@@ -32,7 +32,7 @@ pub struct ReportFifo {
 
 impl ReportFifo {
     pub fn open(path: PathBuf) -> io::Result<ReportFifo> {
-        let fifo = open_fifo(&path, 0o600)?;
+        let fifo = open_fifo(&path)?;
         let metadata = File::from(fifo.as_fd().try_clone_to_owned()?).metadata()?;
         Ok(ReportFifo {
             path,
