@@ -137,7 +137,8 @@ impl MeshSite {
             Vec::from_iter(all.filter(|it| names.contains(&*it.name)).cloned())
         } else {
             let ports = SitePorts::of(self);
-            let listing = ports.instances_at(address).filter(|it| it.is_listed);
+            let instances = ports.instances_for(client, address);
+            let listing = instances.into_iter().filter(|it| it.is_listed);
             let owners = Vec::from_iter(listing.filter_map(AddressOwner::instance));
             self.zone.with_context(client, |context, memo| {
                 listed::generate_call(context, memo, address, &owners)

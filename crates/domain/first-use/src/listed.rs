@@ -8,6 +8,9 @@
 //! Each proxy also gets a [`CallTemplate`]. At the first connection to an address, its sidecar
 //! fills in that address and its owners.
 //!
+//! A neighbour is another workload of the sidecar's own machine. No row has its loopback addresses,
+//! which every machine has. The sidecar derives them from the rows at [`CallTemplate::local_ips`].
+//!
 //! Nodes and sidecars of different releases read these messages, so fields may only be added.
 
 use crate::catalogue::Page;
@@ -47,6 +50,12 @@ pub struct Owner {
     /// Its certificate has one of these SPIFFE IDs.
     #[prost(string, repeated, tag = "2")]
     pub identities: Vec<String>,
+    /// Its inbound also takes this port at each of its machine's [`CallTemplate::local_ips`].
+    #[prost(bool, tag = "3")]
+    pub is_on_local_ips: bool,
+    /// Its firewall lets the clients of these networks past its sidecar. Commas separate them.
+    #[prost(string, tag = "4")]
+    pub excluded_clients: String,
 }
 
 /// How one proxy calls any listed address.
@@ -70,6 +79,16 @@ pub struct CallTemplate {
     /// Whether IPv6 connections are redirected to the proxy.
     #[prost(bool, tag = "6")]
     pub has_ipv6: bool,
+    /// The addresses of the proxy's machine, with the loopback and the unproven ones. It is empty
+    /// unless the scope is `mesh`.
+    #[prost(string, repeated, tag = "7")]
+    pub local_ips: Vec<String>,
+    /// The addresses from which the proxy's calls may come, with the likeliest one first.
+    #[prost(string, repeated, tag = "8")]
+    pub source_ips: Vec<String>,
+    /// The zone of the proxy, and of all listed addresses.
+    #[prost(string, tag = "9")]
+    pub zone: String,
 }
 
 /// The listed addresses of one mesh, as a node holds them.

@@ -12,6 +12,14 @@ pub const SOURCE_V4: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 /// The source of forwarded IPv6 connections.
 pub const SOURCE_V6: Ipv6Addr = Ipv6Addr::from_bits(6);
 
+/// The loopback addresses at which the workloads of one machine call each other with mTLS. Debian
+/// gives the second one to the host's own name.
+pub const LOOPBACK_ADDRESSES: [IpAddr; 3] = [
+    IpAddr::V4(Ipv4Addr::LOCALHOST),
+    IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1)),
+    IpAddr::V6(Ipv6Addr::LOCALHOST),
+];
+
 /// The source of a forwarded connection to this address.
 pub fn source_for(destination: IpAddr) -> IpAddr {
     match destination {

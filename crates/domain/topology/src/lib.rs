@@ -38,7 +38,7 @@ pub use addresses::{AddressIndex, AddressOwner, PortRole};
 pub use dialling::{DialAddress, count_addresses, gateway_host};
 pub use hosts::{HostAddresses, HostPort, MAX_ADDRESSES, ResolvedHosts};
 pub use instances::{ServiceInstance, name_in_zone};
-pub use listing::{ClaimedAddress, NotListed};
+pub use listing::{ClaimedAddress, NotListed, local_ips, source_ips};
 pub use paths::{CallTarget, ZoneHop, ZonePath};
 pub use reader::{TopologyInput, WorldReader, ZoneReader};
 pub use zone_proxies::{ZoneProxy, ZoneRole};

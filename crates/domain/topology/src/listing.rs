@@ -6,11 +6,13 @@
 
 use crate::ServiceInstance;
 use ikada_model::{
+    Dataplane, Resource,
     dataplane::{
         JoinStage, PLACEHOLDER_PORT, State,
         addresses::{AddressRecord, is_machine_address, is_of_pod, second_addresses},
+        exclusions::InboundExclusions,
     },
-    labels::EXCLUDED_PORT_PREFIX,
+    forwarding::LOOPBACK_ADDRESSES,
 };
 use std::net::{IpAddr, SocketAddr};
 
@@ -21,8 +23,10 @@ pub enum NotListed {
     Unproven,
     /// The machine has not finished joining, or is leaving.
     Stage,
-    /// The Pod's firewall does not redirect the port to its sidecar.
+    /// The firewall does not redirect the port to the sidecar.
     ExcludedPort,
+    /// The control plane does not know whether it does.
+    UnknownExclusions,
 }
 
 /// An address and port that an instance claims.
@@ -35,7 +39,42 @@ pub struct ClaimedAddress {
     pub not_listed: Option<NotListed>,
 }
 
+/// The addresses at which a proxy with the scope `mesh` calls the other workloads of its machine.
+///
+/// They need no proof, because they come from the caller's own record and concern only its calls.
+pub fn local_ips(proxy: &Resource) -> Vec<IpAddr> {
+    let dataplane = proxy.view::<Dataplane>();
+    let Some(dataplane) = dataplane.filter(|_| has_mesh_scope(proxy)) else {
+        return Vec::new();
+    };
+
+    let mut all = Vec::from(LOOPBACK_ADDRESSES);
+    all.extend(machine_address(&dataplane.networking.address));
+    all.extend(second_addresses(proxy).into_iter().map(|(ip, _)| ip));
+    all
+}
+
+/// The addresses from which a proxy's calls may come, with the likeliest one first.
+pub fn source_ips(proxy: &Resource) -> Vec<IpAddr> {
+    let dataplane = proxy.view::<Dataplane>();
+    let main = dataplane.and_then(|it| machine_address(&it.networking.address));
+
+    let mut second = second_addresses(proxy);
+    second.sort_by_key(|(_, is_proven)| !is_proven);
+    let second = second.into_iter().map(|(ip, _)| ip);
+    main.into_iter().chain(second).collect()
+}
+
+fn has_mesh_scope(proxy: &Resource) -> bool {
+    JoinStage::reported(&proxy.labels).is_some()
+}
+
 impl ServiceInstance<'_> {
+    /// Whether its inbound takes connections at all [`local_ips`] of its proxy.
+    pub fn is_on_local_ips(&self) -> bool {
+        self.inbound.address.is_empty() && has_mesh_scope(self.proxy)
+    }
+
     /// The addresses at which it is called with mTLS, if its mesh has calls by address.
     pub fn listed_addresses(&self) -> impl Iterator<Item = SocketAddr> + use<> {
         let claimed = self.claimed_addresses().into_iter();
@@ -66,8 +105,11 @@ impl ServiceInstance<'_> {
             addresses.extend(second_addresses(self.proxy));
         }
 
-        let obstacle = if labels.contains_key(&format!("{EXCLUDED_PORT_PREFIX}{port}")) {
+        let exclusions = InboundExclusions::read(labels);
+        let obstacle = if exclusions.has_port(port) {
             Some(NotListed::ExcludedPort)
+        } else if exclusions.is_unknown() {
+            Some(NotListed::UnknownExclusions)
         } else if !JoinStage::of(labels).is_listed() {
             Some(NotListed::Stage)
         } else {

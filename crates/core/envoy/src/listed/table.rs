@@ -6,7 +6,9 @@ use ikada_first_use::{
     catalogue::{Page, PageError, Row, Table},
     listed::{ListedPages, Owner},
 };
-use ikada_model::{DataplaneInsight, Kind, Mesh, mesh::TlsMode};
+use ikada_model::{
+    DataplaneInsight, Kind, Mesh, dataplane::exclusions::InboundExclusions, mesh::TlsMode,
+};
 use ikada_policy::identity::{Selected, has_identities, names_of, selected_identity};
 use ikada_topology::ServiceInstance;
 use ikada_world::{Change, World};
@@ -84,6 +86,8 @@ impl<'w> ListingMesh<'w> {
         (!identities.is_empty()).then(|| Owner {
             statistics: instance.statistics_by_address(),
             identities: identities.into_iter().collect(),
+            is_on_local_ips: instance.is_on_local_ips(),
+            excluded_clients: InboundExclusions::read(&instance.proxy.labels).client_list(),
         })
     }
 

@@ -25,7 +25,7 @@ use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::L
 use ikada_first_use::listed::{CallTemplate, FEATURE, NAME, TEMPLATE_TYPE};
 use ikada_model::{Kind, Tags};
 use ikada_policy::Matched;
-use ikada_topology::ServiceInstance;
+use ikada_topology::{ServiceInstance, local_ips, source_ips};
 use prost::Message;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -97,6 +97,9 @@ pub(crate) fn take(
         .get(&proxy.naming.passthrough("outbound", "ipv4"))
         .filter(|_| !proxy_patch::applies(proxy, matched.of(Kind::MeshProxyPatch)));
 
+    let local_ips = local_ips(proxy.context.dataplane);
+    let source_ips = source_ips(proxy.context.dataplane);
+
     Ok(Some(CallTemplate {
         listener: listener.bytes.to_vec(),
         cluster: encode_cluster(*cluster),
@@ -104,6 +107,9 @@ pub(crate) fn take(
         secrets: proxy.membership.secrets_over_xds(),
         own_addresses: own_addresses(proxy),
         has_ipv6: Transparent::of(proxy)?.is_some_and(|it| it.ipv6),
+        local_ips: local_ips.iter().map(ToString::to_string).collect(),
+        source_ips: source_ips.iter().map(ToString::to_string).collect(),
+        zone: proxy.context.settings.zone.clone(),
     }))
 }
 

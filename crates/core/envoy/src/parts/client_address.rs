@@ -9,7 +9,7 @@ use crate::{
     view::ProxyView,
     wire::{
         inspectors,
-        proto::{listener_filter, socket_address},
+        proto::{boolv, listener_filter, socket_address},
     },
 };
 use envoy_types::pb::envoy::{
@@ -100,6 +100,14 @@ pub(crate) fn keep(proxy: &ProxyView<'_>, listener: &mut Listener, is_ipv6: bool
         ..filter()
     };
     listener.listener_filters = vec![restore_destination, keep_source];
+}
+
+/// Marks a passthrough listener as one that only a sidecar can have. The answer to a SYN flood has
+/// no user, so the firewall could not otherwise tell it from that of a program that took the port.
+pub(crate) fn mark_as_sidecars(proxy: &ProxyView<'_>, listener: &mut Listener) {
+    if proxy.context.metadata.has_feature(CLIENT_ADDRESS_FEATURE) {
+        listener.transparent = boolv(true);
+    }
 }
 
 /// The source of the connections to an application that do not have their client's address. The

@@ -10,24 +10,28 @@ use crate::{
     memo::Remembered,
     view::ProxyView,
     wire::{
-        hcm::{http, manager, prefix_route, static_cluster, tcp_proxy, to_cluster},
+        hcm::{http, manager, prefix_route, static_cluster, tcp_clusters, tcp_proxy, to_cluster},
         naming::{SENDER, listener_copy, self_inbound, socket_path},
         proto::{
             boolv, pipe, sanitize, seconds, socket, tags_metadata, u32v, unified_name_metadata,
         },
         resources::{
-            Chain, ClusterItem, HttpVersion, ListenerItem, NETWORK_RBAC, NetworkFilter, Protocol,
-            ProxyPart, ResourceSet, TLS_INSPECTOR, http_filter, network_filter,
+            Chain, ClusterItem, Hcm, HttpVersion, ListenerItem, NETWORK_RBAC, NetworkFilter,
+            Protocol, ProxyPart, ResourceSet, TLS_INSPECTOR, http_filter, network_filter,
         },
         tls,
     },
 };
 use envoy_types::pb::envoy::{
     config::{
-        cluster::v3::cluster::{LbConfig, OriginalDstLbConfig},
+        cluster::v3::{
+            Cluster,
+            cluster::{LbConfig, OriginalDstLbConfig},
+        },
         core::v3::{HttpProtocolOptions, TrafficDirection, TransportSocket},
         listener::v3::{FilterChainMatch, Listener},
         rbac::v3::Rbac as Rules,
+        route::v3::route::Action,
     },
     extensions::filters::{
         http::grpc_stats::v3::FilterConfig as GrpcStats,
@@ -42,11 +46,15 @@ use envoy_types::pb::envoy::{
 use envoy_types::pb::google::protobuf::Duration;
 use ikada_model::{
     dataplane::{Inbound, addresses::second_addresses},
+    forwarding::LOOPBACK_ADDRESSES,
     kinds::mesh_global_rate_limit,
     mesh::TlsMode,
 };
 use ikada_policy::InboundKey;
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 /// Route table entries and timeouts before policies: twice those of outbounds, so that the client's
 /// side gives up first.
@@ -96,7 +104,8 @@ impl Inb<'_> {
         }
     }
 
-    /// The other addresses of the machine at which it takes redirected connections.
+    /// The other addresses of the machine at which it takes redirected connections. With the
+    /// scope `mesh`, those of the machine's other processes are redirected too.
     pub(crate) fn second_addresses(&self, proxy: &ProxyView<'_>) -> Vec<IpAddr> {
         let Ok(Some(transparent)) = Transparent::of(proxy) else {
             return Vec::new();
@@ -107,10 +116,41 @@ impl Inb<'_> {
 
         let own: Option<IpAddr> = self.address.parse().ok();
         let recorded = second_addresses(proxy.context.dataplane).into_iter();
-        recorded
-            .map(|(address, _)| address)
-            .filter(|address| Some(*address) != own && (address.is_ipv4() || transparent.ipv6))
-            .collect()
+        let mut all = Vec::from_iter(recorded.map(|(address, _)| address));
+        if proxy.context.metadata.has_mesh_scope() {
+            all.extend(self.free_loopback_addresses(proxy));
+        }
+
+        all.retain(|address| Some(*address) != own && (address.is_ipv4() || transparent.ipv6));
+        all
+    }
+
+    /// Envoy rejects two listeners on one address, so an inbound that names one keeps it.
+    fn free_loopback_addresses(&self, proxy: &ProxyView<'_>) -> Vec<IpAddr> {
+        let mut free = Vec::from(LOOPBACK_ADDRESSES);
+        for other in &proxy.dataplane.networking.inbound {
+            if other.port == self.inbound.port && !other.address.is_empty() {
+                let named = proxy.world.resolve(&other.address);
+                let named = named.and_then(|it| it.parse::<IpAddr>().ok());
+                free.retain(|address| Some(*address) != named);
+            }
+        }
+        free
+    }
+
+    /// The name of the cluster for its calls at loopback addresses, if its own would take them to
+    /// the `serviceAddress`. Another program may listen there, or could not be shown their source.
+    pub(crate) fn loopback_cluster(&self, proxy: &ProxyView<'_>) -> Option<String> {
+        let needs_one = !self.inbound.service_address.is_empty()
+            && self.inbound.workload_port() == self.inbound.port
+            && !self.is_limiter(proxy);
+        needs_one.then(|| listener_copy(&self.cluster, Ipv4Addr::LOCALHOST.into()))
+    }
+
+    /// Whether it leads to the rate limit service in `ikada-dp`.
+    fn is_limiter(&self, proxy: &ProxyView<'_>) -> bool {
+        let metadata = proxy.context.metadata;
+        metadata.has_feature(mesh_global_rate_limit::FEATURE) && self.protocol == Protocol::Grpc
     }
 }
 
@@ -189,10 +229,51 @@ pub(crate) fn copy_to_second_addresses(
             let mut copy = ListenerItem::clone(original);
             copy.listener.name = listener_copy(&i.listener, address);
             copy.listener.address = socket(&address.to_string(), i.inbound.port);
+            if address.is_loopback()
+                && let Some(name) = i.loopback_cluster(proxy)
+            {
+                add_loopback_cluster(set, &i, &name);
+                set_cluster(&mut copy, &name);
+            }
             set.add_listener(copy);
         }
     }
     Ok(())
+}
+
+/// Copies the inbound's cluster, with the same statistics, so that it calls the dialled address.
+/// Where the client's address is not kept, the kernel chooses the same one.
+fn add_loopback_cluster(set: &mut ResourceSet, i: &Inb<'_>, name: &str) {
+    let Some(original) = set.clusters.get(&i.cluster) else {
+        return;
+    };
+    let dialled = transparent::original_dst(name).cluster;
+
+    let mut copy = ClusterItem::clone(original);
+    copy.cluster = Cluster {
+        name: dialled.name,
+        alt_stat_name: sanitize(&i.cluster),
+        cluster_discovery_type: dialled.cluster_discovery_type,
+        lb_policy: dialled.lb_policy,
+        load_assignment: None,
+        upstream_bind_config: None,
+        ..copy.cluster
+    };
+    set.add_cluster(copy);
+}
+
+/// Sends all that an inbound forwards to this cluster.
+fn set_cluster(inbound: &mut ListenerItem, name: &str) {
+    for chain in &mut inbound.chains {
+        for tcp in chain.tcp_proxies_mut() {
+            tcp.cluster_specifier = Some(tcp_clusters(&[(name.to_owned(), 1)]));
+        }
+        for route in chain.hcms_mut().flat_map(Hcm::routes_mut) {
+            if let Some(Action::Route(action)) = &mut route.action {
+                action.cluster_specifier = to_cluster(name).cluster_specifier;
+            }
+        }
+    }
 }
 
 /// A cluster that calls the application at the address that the client has dialled.
@@ -221,11 +302,7 @@ fn add_cluster(
     let part = ProxyPart::Inbound(i.key(proxy), i.protocol);
     // The rate limit service believes what Envoy says about the client, so no other process may
     // reach it.
-    let is_limiter = proxy
-        .context
-        .metadata
-        .has_feature(mesh_global_rate_limit::FEATURE)
-        && i.protocol == Protocol::Grpc;
+    let is_limiter = i.is_limiter(proxy);
     let limiter = is_limiter.then(|| {
         pipe(&socket_path(
             &proxy.context.metadata.workdir,

@@ -123,6 +123,7 @@ impl Transparent {
             // The kernel forgets the redirection of a half-closed connection after a minute without
             // a packet. The server's late answer would then never reach the application.
             outbound.listener.tcp_keepalive = resilience::client_probes(proxy);
+            client_address::mark_as_sidecars(proxy, &mut outbound.listener);
             set.add_listener(outbound);
             if self.inbound_port == 0 {
                 continue;
@@ -135,6 +136,7 @@ impl Transparent {
 
             let mut inbound = inbound_passthrough(proxy, &name, any, self.inbound_port, &strict);
             client_address::keep(proxy, &mut inbound.listener, is_ipv6);
+            client_address::mark_as_sidecars(proxy, &mut inbound.listener);
             set.add_listener(inbound);
         }
         let mut nowhere =
@@ -286,8 +288,11 @@ pub(crate) fn inbound_chains(
         .iter()
         .map(|i| i.port)
         .collect();
+    // With the scope `all`, this would open every port of the machine.
+    let is_open =
+        proxy.context.metadata.has_mesh_scope() && super::plain_text::is_allowed_by_stage(proxy);
     if strict.is_empty()
-        || super::plain_text::is_allowed_by_stage(proxy)
+        || is_open
         || !proxy
             .context
             .metadata

@@ -155,7 +155,7 @@ pub(crate) fn self_inbound(section: &str) -> String {
     format!("self_inbound_dp_{section}")
 }
 
-/// The copy of an inbound's listener for a second address of its machine.
+/// The copy of an inbound's listener or cluster for a second address of its machine.
 pub(crate) fn listener_copy(listener: &str, address: IpAddr) -> String {
     format!("{listener}@{address}")
 }

@@ -128,6 +128,43 @@ fn a_second_address_gets_a_copy_of_each_inbound_and_changes_no_listener() {
 }
 
 #[test]
+fn only_the_scope_mesh_takes_local_calls_at_the_loopback_addresses() {
+    let zone = with_host(as_installed(zone()), &[]);
+
+    let scope_mesh = generate(&zone, &SCOPE_MESH);
+    let scope_all = generate(&zone, &SCOPE_ALL);
+
+    for address in ["127.0.0.1", "127.0.1.1", "::1"] {
+        let name = format!("inbound:192.0.2.9:80@{address}");
+        let original = &scope_mesh[LISTENER]["inbound:192.0.2.9:80"];
+        assert_eq!(
+            scope_mesh[LISTENER][&name]["filterChains"],
+            original["filterChains"]
+        );
+        assert_eq!(scope_all[LISTENER][&name], Value::Null);
+    }
+    assert_eq!(scope_mesh[CLUSTER]["localhost:80"]["type"], "ORIGINAL_DST");
+}
+
+#[test]
+fn a_call_at_a_loopback_address_stays_there_although_the_inbound_has_a_service_address() {
+    let xds = generate(&with_host(as_installed(zone()), &[]), &SCOPE_MESH);
+
+    for port in [81, 82, 83] {
+        let name = format!("localhost:{port}@127.0.0.1");
+        let cluster = &xds[CLUSTER][&name];
+        assert_eq!(cluster["type"], "ORIGINAL_DST");
+        assert_eq!(cluster["altStatName"], format!("localhost_{port}"));
+        assert_eq!(cluster["upstreamBindConfig"], Value::Null);
+
+        for address in ["127.0.0.1", "::1"] {
+            let tcp = manager(&xds, &format!("inbound:192.0.2.9:{port}@{address}"));
+            assert_eq!(tcp["cluster"], name);
+        }
+    }
+}
+
+#[test]
 fn no_second_address_leads_around_a_patch_of_its_inbound() {
     let mut zone = with_host(as_installed(zone()), &["192.0.2.10"]);
     let removal = json!({

@@ -292,6 +292,30 @@ fn only_a_sidecar_with_the_feature_mtls_and_ikadas_mode_gets_a_template() {
 }
 
 #[test]
+fn only_the_scope_mesh_calls_and_is_called_at_local_addresses() {
+    let joined = |mut proxy: Value| {
+        proxy["labels"][JOIN_STAGE] = "joined".into();
+        proxy
+    };
+    let mut client = joined(instance("cli", "cli", "10.0.0.1"));
+    client["labels"]["address.ikada.io/172.17.0.1"] = "unproven".into();
+    let mut bound = joined(instance("bound", "bound", "10.0.0.3"));
+    bound["networking"]["inbound"][0]["address"] = "10.0.0.3".into();
+
+    let scope_all = world_with(&[]);
+    let scope_mesh = world_with(&[client, bound, joined(instance("web", "web", "10.0.0.2"))]);
+
+    assert!(template(&scope_all, SIDECAR).unwrap().local_ips.is_empty());
+    assert!(!owners(&scope_all, SERVER)[0].is_on_local_ips);
+    assert_eq!(
+        template(&scope_mesh, SIDECAR).unwrap().local_ips,
+        ["127.0.0.1", "127.0.1.1", "::1", "10.0.0.1", "172.17.0.1"]
+    );
+    assert!(owners(&scope_mesh, SERVER)[0].is_on_local_ips);
+    assert!(!owners(&scope_mesh, "10.0.0.3:80")[0].is_on_local_ips);
+}
+
+#[test]
 fn a_permissive_mesh_lists_an_instance_once_it_has_a_certificate() {
     let permissive = mesh(Some("PERMISSIVE"));
 

@@ -24,8 +24,13 @@ use ikada_api_types::{
 };
 use ikada_envoy::interception::takes_outside;
 use ikada_first_use::listed::{FEATURE, is_call};
-use ikada_model::{Dataplane, Kind, Resource, dataplane::JoinStage};
-use ikada_topology::{AddressOwner, NotListed, ServiceInstance};
+use ikada_model::{
+    Dataplane, Kind, Resource,
+    dataplane::{JoinStage, exclusions::InboundExclusions},
+};
+use ikada_topology::{
+    AddressOwner, ClaimedAddress, NotListed, ServiceInstance, local_ips, source_ips,
+};
 use std::net::SocketAddr;
 
 const OPAQUE: &str = " The call has mTLS. The client's sidecar passes it on as TCP, so the \
@@ -45,19 +50,32 @@ pub(crate) fn instance_service(instance: &ServiceInstance<'_>) -> String {
     tag.map_or_else(|| service_name(instance.proxy), str::to_owned)
 }
 
-fn why_not_listed(owner: &AddressOwner, address: SocketAddr) -> Option<NotListed> {
+/// No instance claims a loopback address, where it is listed if it is at its main one.
+fn claim_at(owner: &AddressOwner, address: SocketAddr) -> Option<ClaimedAddress> {
     let claims = owner.instance()?.claimed_addresses();
-    claims.iter().find(|it| it.address == address)?.not_listed
+    let is_loopback = address.ip().is_loopback();
+    claims
+        .into_iter()
+        .find(|it| it.address == address || (is_loopback && it.is_dialled))
+}
+
+fn why_not_listed(owner: &AddressOwner, address: SocketAddr) -> Option<NotListed> {
+    claim_at(owner, address)?.not_listed
 }
 
 /// Why an instance is called in plain text at an address, as a clause.
 fn server_obstacle(owner: &AddressOwner, address: SocketAddr) -> String {
     let name = owner.proxy.name();
-    let ip = address.ip();
+    let ip = claim_at(owner, address)
+        .map_or(address, |claim| claim.address)
+        .ip();
     match why_not_listed(owner, address) {
         Some(NotListed::Unproven) => format!("nothing proves that {ip} is an address of {name}"),
         Some(NotListed::Stage) => format!("{name} is joining or leaving the mesh"),
         Some(NotListed::ExcludedPort) => format!("{name} excludes the port from its sidecar"),
+        Some(NotListed::UnknownExclusions) => {
+            format!("{name} does not report which ports its firewall excludes")
+        }
         None => format!("{name} cannot be listed at {address}"),
     }
 }
@@ -126,9 +144,11 @@ impl PathProxy<'_> {
     /// The instances that list an address, or else those that have it.
     fn owners_at(&self, address: SocketAddr) -> Vec<AddressOwner> {
         let ports = SitePorts::of(self.site);
-        let has_listed = ports.instances_at(address).any(|owner| owner.is_listed);
-        let owners = ports.instances_at(address);
-        let owners = owners.filter(|owner| owner.is_listed == has_listed);
+        let owners = ports.instances_for(self.proxy, address);
+        let has_listed = owners.iter().any(|owner| owner.is_listed);
+        let owners = owners
+            .into_iter()
+            .filter(|owner| owner.is_listed == has_listed);
         owners.take(MAX_LISTED).cloned().collect()
     }
 
@@ -177,6 +197,12 @@ impl PathProxy<'_> {
         self.is_transparent() && JoinStage::of(&self.proxy.labels).is_listed()
     }
 
+    /// Whether the firewall of an instance lets this client past its sidecar.
+    fn is_excluded_by(&self, owner: &AddressOwner, address: SocketAddr) -> bool {
+        let exclusions = InboundExclusions::read(&owner.proxy.labels);
+        exclusions.has_client(&source_ips(self.proxy), address.ip())
+    }
+
     /// Why this client calls these instances in plain text, as clauses.
     fn obstacles(&self, address: SocketAddr, owners: &[AddressOwner]) -> Vec<String> {
         let zone = &self.site.zone;
@@ -199,6 +225,12 @@ impl PathProxy<'_> {
 
         let mut all = Vec::from_iter(of_client.map(str::to_owned));
         all.extend(unlisted.map(|owner| server_obstacle(owner, address)));
+        if let Some(owner) = owners.iter().find(|it| self.is_excluded_by(it, address)) {
+            let name = owner.proxy.name();
+            all.push(format!(
+                "{name} excludes the client's address from its sidecar"
+            ));
+        }
         if all.is_empty() {
             all.push("the client or the instance has no certificate".to_owned());
         }
@@ -225,8 +257,10 @@ impl PathProxy<'_> {
         };
         let mut ends = Vec::new();
         for owner in owners {
-            if why_not_listed(owner, address) == Some(NotListed::ExcludedPort) {
-                let reason = "No permission applies to that port.".to_owned();
+            if why_not_listed(owner, address) == Some(NotListed::ExcludedPort)
+                || self.is_excluded_by(owner, address)
+            {
+                let reason = "No permission applies to that call.".to_owned();
                 combine(&mut ends, plain(&owner.proxy, Verdict::Allowed, reason));
                 continue;
             }
@@ -248,7 +282,8 @@ impl PathProxy<'_> {
             let reason = "The client has no listener at this virtual IP and port.";
             return Some(plain(self.proxy, Verdict::Unreachable, reason.to_owned()));
         }
-        if !self.is_redirected() || address.ip().is_loopback() {
+        let is_local = address.ip().is_loopback() || local_ips(self.proxy).contains(&address.ip());
+        if !self.is_redirected() || is_local {
             return None;
         }
 

@@ -7,9 +7,12 @@ use crate::{
 use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound, url::join_host_port};
 use ikada_policy::gateway::cross_mesh::listeners_of;
 use ikada_topology::{
-    AddressIndex, AddressOwner, PortRole, ZoneHop, ZoneProxy, ZoneRole, gateway_host,
+    AddressIndex, AddressOwner, PortRole, ZoneHop, ZoneProxy, ZoneRole, gateway_host, local_ips,
 };
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 /// The names of outbound listeners begin with one of these.
 const OUTBOUND_NAMES: [&str; 4] = ["outbound:", "kri_msvc_", "kri_extsvc_", "kri_mzsvc_"];
@@ -110,7 +113,7 @@ impl SitePorts {
     }
 
     /// The inbounds of this zone at which a connection to an address can arrive, listed or not.
-    pub(crate) fn instances_at(&self, address: SocketAddr) -> impl Iterator<Item = &AddressOwner> {
+    fn instances_at(&self, address: SocketAddr) -> impl Iterator<Item = &AddressOwner> {
         let owners = match self.addresses.claimants(address) {
             // No instance claims a loopback address, or one that its name resolves to.
             [] => self.addresses.owners(&address.to_string()),
@@ -119,6 +122,39 @@ impl SitePorts {
         owners
             .iter()
             .filter(|owner| owner.zone == self.zone && owner.instance().is_some())
+    }
+
+    /// The same for the connections of one client. At a local address of its machine, those are
+    /// also the inbounds that have the port at another one.
+    pub(crate) fn instances_for(
+        &self,
+        client: &Resource,
+        address: SocketAddr,
+    ) -> Vec<&AddressOwner> {
+        let direct = Vec::from_iter(self.instances_at(address));
+        let local_ips = local_ips(client);
+        if !local_ips.contains(&address.ip()) || direct.iter().any(|owner| owner.is_listed) {
+            return direct;
+        }
+
+        let mut found = Vec::new();
+        for ip in &local_ips {
+            for owner in self.instances_at(SocketAddr::new(*ip, address.port())) {
+                let Some(instance) = owner.instance() else {
+                    continue;
+                };
+                // Other machines can claim the same second address.
+                let main = instance.dataplane.networking.address.parse::<IpAddr>();
+                let is_here = main.is_ok_and(|main| local_ips.contains(&main));
+                if is_here && (*ip == address.ip() || instance.is_on_local_ips()) {
+                    found.push(owner);
+                }
+            }
+        }
+
+        found.sort_by_key(|owner| (owner.proxy.key.clone(), !owner.is_listed));
+        found.dedup_by(|a, b| a.proxy.key == b.proxy.key);
+        found
     }
 
     pub(super) fn can_dial(&self, hop: &ZoneHop<'_>) -> bool {

@@ -179,6 +179,54 @@ fn the_clients_routes_and_patches_do_not_apply_to_a_call_by_address() {
     assert_eq!(by_address.policies, []);
 }
 
+/// `web` and `cron` run on the machine of `backend-1`, which has a bridge like every other.
+fn shared_machine(backend: Value) -> World {
+    let neighbour = |name, service, port: u16| {
+        let mut proxy = machine(name, service, 3);
+        proxy["networking"]["inbound"][0]["port"] = port.into();
+        proxy
+    };
+    let mut proxies = [
+        neighbour("web-1", "web", 8081),
+        neighbour("cron-1", "cron", 8082),
+        machine("backend-2", "backend", 4),
+        backend,
+    ];
+    for proxy in &mut proxies {
+        proxy["labels"]["address.ikada.io/172.17.0.1"] = "unproven".into();
+    }
+    with(&estate("STRICT"), proxies)
+}
+
+#[test]
+fn a_call_to_a_neighbour_has_mtls_and_its_permissions_at_every_local_address() {
+    let world = shared_machine(machine("backend-1", "backend", 3));
+
+    for address in [BACKEND, "127.0.0.1:8080", "[::1]:8080", "172.17.0.1:8080"] {
+        let allowed = call(&world, "web", address);
+
+        expect(&allowed, Verdict::Allowed, &["backend allows", "has mTLS"]);
+        assert_eq!(allowed.permissions[0].proxies, ["backend-1"], "{address}");
+        expect(&call(&world, "cron", address), Verdict::Denied, &[]);
+    }
+}
+
+#[test]
+fn a_loopback_call_to_an_own_port_or_to_an_unproven_neighbour_has_no_mtls() {
+    let world = shared_machine(unproven_backend());
+
+    expect(
+        &call(&world, "web", "127.0.0.1:8081"),
+        Verdict::Allowed,
+        &["the client's own"],
+    );
+    expect(
+        &call(&world, "web", "127.0.0.1:8080"),
+        Verdict::Unreachable,
+        &["nothing proves that 10.0.0.3"],
+    );
+}
+
 #[test]
 fn a_floating_address_leads_to_each_of_its_instances() {
     let floating = "address.ikada.io/10.0.0.100";
@@ -527,4 +575,19 @@ fn tune_proposes_a_permission_and_keeps_the_calls_of_a_client_that_calls_only_by
         Verdict::Allowed,
         &["has mTLS"],
     );
+}
+
+#[test]
+fn a_call_that_may_go_past_the_sidecar_stays_plain_text() {
+    for (exclusion, verdict, reason) in [
+        ("port-8080", Verdict::Allowed, "excludes the port"),
+        ("from-10.0.0.2_32", Verdict::Allowed, "excludes the client"),
+        ("from-10.0.0.1_32", Verdict::Denied, "has mTLS"),
+        ("unknown", Verdict::Unreachable, "does not report"),
+    ] {
+        let backend = backend_with(&format!("exclusion.ikada.io/{exclusion}"), "true");
+        let world = with(&estate("STRICT"), [backend]);
+
+        expect(&call(&world, "cron", BACKEND), verdict, &[reason]);
+    }
 }

@@ -1,7 +1,7 @@
 //! Calls by address, seen only through events and actions.
 
 use crate::{
-    wire::{Any, CLUSTER, LISTENER, Request, Resource, Response},
+    wire::{Any, CLUSTER, ENDPOINTS, LISTENER, Request, Resource, Response},
     *,
 };
 use ikada_envoy::json::{from_value, to_value};
@@ -31,9 +31,19 @@ const NEW_NODE: NodeFeatures = NodeFeatures {
     knows_listed_addresses: true,
 };
 const OWN: &str = "10.0.0.1:80";
+/// The caller's machine. Its last address is unproven.
+const LOCAL_IPS: [&str; 4] = ["127.0.0.1", "::1", "10.0.0.1", "172.17.0.1"];
+/// The inbound of this owner names one address.
+const BOUND: &str = "bound";
+/// The firewall of this owner lets the caller past its sidecar.
+const EXCLUDING: &str = "excluding";
 
 fn server() -> SocketAddr {
     "10.0.0.2:80".parse().unwrap()
+}
+
+fn at(address: &str) -> SocketAddr {
+    address.parse().unwrap()
 }
 
 fn resource(type_url: &str, name: &str, version: String, body: Vec<u8>) -> Resource {
@@ -60,6 +70,9 @@ fn template(allows_outside: bool) -> Resource {
         cluster: from_value(CLUSTER, &cluster).unwrap(),
         passthrough: allows_outside.then_some(passthrough),
         own_addresses: vec![OWN.to_owned()],
+        local_ips: LOCAL_IPS.map(str::to_owned).into(),
+        source_ips: vec!["10.0.0.1".to_owned()],
+        zone: "east".to_owned(),
         ..CallTemplate::default()
     };
     let version = allows_outside.to_string();
@@ -202,6 +215,13 @@ impl TestCaller {
         let owner = Owner {
             statistics: name.to_owned(),
             identities: vec![format!("spiffe://default/{name}")],
+            is_on_local_ips: name != BOUND,
+            excluded_clients: if name == EXCLUDING {
+                "10.0.0.0/24"
+            } else {
+                "10.9.0.0/16"
+            }
+            .to_owned(),
         };
         let row = Row {
             service: address.to_string(),
@@ -232,7 +252,11 @@ impl TestCaller {
 
     /// The servers that the cluster of the server's address accepts. Plain text has none.
     fn accepted(&self) -> Vec<&str> {
-        let tls = &self.clusters[&call_name(server())]["transportSocket"]["typedConfig"];
+        self.accepted_at(server())
+    }
+
+    fn accepted_at(&self, address: SocketAddr) -> Vec<&str> {
+        let tls = &self.clusters[&call_name(address)]["transportSocket"]["typedConfig"];
         let combined = &tls["commonTlsContext"]["combinedValidationContext"];
         let names = combined["defaultValidationContext"]["matchTypedSubjectAltNames"].as_array();
         let names = names.into_iter().flatten();
@@ -366,5 +390,158 @@ fn the_next_envoy_calls_with_mtls_although_its_node_knows_no_listed_addresses() 
         assert!(caller.has_call());
         assert_eq!(caller.accepted(), ["spiffe://default/web"]);
         assert!(caller.to_node.iter().all(|it| it.type_url != PAGES_TYPE));
+    }
+}
+
+#[test]
+fn a_neighbours_port_is_listed_at_every_local_address_in_either_order_of_arrival() {
+    let mut rows_first = TestCaller::connect(0, None, NEW_NODE);
+    rows_first.set_owner(at("10.0.0.1:5432"), "db", true);
+    rows_first.send(TEMPLATE_TYPE, vec![template(true)], Vec::new());
+    let mut template_first = TestCaller::connect(0, None, NEW_NODE);
+    template_first.send(TEMPLATE_TYPE, vec![template(true)], Vec::new());
+    template_first.set_owner(at("10.0.0.1:5432"), "db", true);
+
+    for mut caller in [rows_first, template_first] {
+        let listed = ["127.0.0.1:5432", "10.0.0.1:5432", "172.17.0.1:5432"].map(at);
+        assert_eq!(caller.known(), listed.into());
+
+        for address in listed {
+            caller.handle(RelayEvent::ListedAddressUsed(address));
+            assert_eq!(caller.accepted_at(address), ["spiffe://default/db"]);
+        }
+    }
+}
+
+#[test]
+fn an_own_port_a_remote_one_and_one_that_names_its_address_are_not_listed_on_loopback() {
+    let mut caller = TestCaller::calling();
+
+    caller.set_owner(at("172.17.0.1:80"), "other", true);
+    caller.set_owner(at("10.0.0.2:5432"), "db", true);
+    caller.set_owner(at("10.0.0.1:6379"), BOUND, true);
+
+    assert!(caller.known().contains(&at("10.0.0.1:6379")));
+    assert!(caller.known().iter().all(|it| !it.ip().is_loopback()));
+}
+
+#[test]
+fn a_loopback_call_follows_its_neighbours_successor_and_withdrawal_without_a_drain() {
+    let [listed, loopback] = ["10.0.0.1:5432", "127.0.0.1:5432"].map(at);
+    let mut caller = TestCaller::calling();
+    caller.set_owner(listed, "db", true);
+    caller.handle(RelayEvent::ListedAddressUsed(loopback));
+
+    caller.set_owner(listed, "next", true);
+    caller.set_owner(listed, "db", false);
+    assert_eq!(caller.accepted_at(loopback), ["spiffe://default/next"]);
+
+    caller.set_owner(listed, "next", false);
+    assert_eq!(caller.known(), [server()].into());
+    assert!(caller.accepted_at(loopback).is_empty());
+    assert!(caller.relay.is_listed(at("172.17.0.1:5432")));
+    assert!(caller.drained.is_empty());
+}
+
+#[test]
+fn the_next_envoy_calls_a_neighbour_without_a_node() {
+    let loopback = at("127.0.0.1:5432");
+    let mut caller = TestCaller::calling();
+    caller.set_owner(at("10.0.0.1:5432"), "db", true);
+    caller.handle(RelayEvent::ListedAddressUsed(loopback));
+    let saved = caller.relay.save_for_reload().unwrap();
+
+    let next = TestCaller::connect(1, Some(&saved), NodeFeatures::default());
+
+    assert_eq!(next.accepted_at(loopback), ["spiffe://default/db"]);
+}
+
+#[test]
+fn a_caller_that_the_owner_excludes_sends_plain_text() {
+    let mut caller = TestCaller::calling();
+
+    caller.set_owner(server(), EXCLUDING, true);
+    assert!(caller.accepted().is_empty());
+
+    caller.set_owner(server(), EXCLUDING, false);
+    assert_eq!(caller.accepted(), ["spiffe://default/web"]);
+}
+
+const VIRTUAL: &str = "241.0.0.1:80";
+
+impl TestCaller {
+    /// Its virtual IP leads to a cluster that accepts the identity `db`, and has no endpoint.
+    fn with_service(name: &str) -> TestCaller {
+        let mut caller = TestCaller::calling();
+        let mut send = |type_url: &str, value: Value| {
+            let body = from_value(type_url, &value).unwrap();
+            let one = resource(type_url, name, "1".to_owned(), body);
+            caller.send(type_url, vec![one], Vec::new());
+        };
+
+        let names = json!([{"sanType": "URI", "matcher": {"exact": "spiffe://default/db"}}]);
+        let validation = json!({"validationContext": {"matchTypedSubjectAltNames": names}});
+        let tls =
+            json!({"name": "tls", "typedConfig": {"@type": TLS, "commonTlsContext": validation}});
+        send(
+            CLUSTER,
+            json!({"name": name, "edsClusterConfig": {"serviceName": name}, "transportSocket": tls}),
+        );
+
+        let tcp = json!({"name": "tcp", "typedConfig": {"@type": TCP_PROXY, "cluster": name}});
+        let address = json!({"socketAddress": {"address": "241.0.0.1", "portValue": 80}});
+        send(
+            LISTENER,
+            json!({"name": name, "address": address, "filterChains": [{"filters": [tcp]}]}),
+        );
+
+        let subscription = Request {
+            subscribe: vec![name.to_owned()],
+            ..request(ENDPOINTS)
+        };
+        caller.on_own(SessionEvent::EnvoyRequest(subscription));
+        caller.assign(name, &[]);
+        caller
+    }
+
+    fn assign(&mut self, cluster: &str, instances: &[Vec<u8>]) {
+        let body = ikada_envoy::last_known::assignment(cluster, instances);
+        let assignment = resource(ENDPOINTS, cluster, instances.len().to_string(), body);
+        self.send(ENDPOINTS, vec![assignment], Vec::new());
+    }
+
+    fn has_vacant_service(&self) -> bool {
+        self.state().is_vacant(&[at(VIRTUAL).ip()])
+    }
+}
+
+#[test]
+fn a_service_is_vacant_while_it_has_neither_an_endpoint_nor_a_listed_address() {
+    let name = "default_db__east_msvc_80";
+    let mut caller = TestCaller::with_service(name);
+    assert!(caller.has_vacant_service());
+
+    caller.set_owner(at("10.0.0.3:80"), "db", true);
+    assert!(!caller.has_vacant_service());
+
+    caller.set_owner(at("10.0.0.3:80"), "db", false);
+    assert!(caller.has_vacant_service());
+
+    caller.assign(name, &[Vec::new()]);
+    assert!(!caller.has_vacant_service());
+}
+
+#[test]
+fn a_service_behind_a_zone_proxy_is_never_vacant() {
+    for (name, is_vacant) in [
+        ("kri_msvc_default_east__db_80", true),
+        ("kri_msvc_default_west__db_80", false),
+        ("default_db__west_msvc_80", false),
+        ("default_msvc__east_extsvc_80", false),
+        ("kri_mzsvc_default___db_80", false),
+    ] {
+        let caller = TestCaller::with_service(name);
+
+        assert_eq!(caller.has_vacant_service(), is_vacant, "{name}");
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! An address is in use from its first connection. When it is withdrawn, its listener stays for the
 //! open connections and passes new ones as plain text, until a sweep has found it idle.
+//!
+//! The port of a neighbour counts as listed at every local address. That may be too much, as with a
+//! Dataplane that is left over. The firewall uses only the ports that are enrolled on this machine.
 
 use super::{
     catalogue::{CatalogueError, resource},
@@ -16,7 +19,7 @@ use crate::{
 use bytes::Bytes;
 use ikada_envoy::{
     Generated,
-    listed::{AddressCall, expand_call, expand_withdrawn},
+    listed::{AddressCall, expand_call, expand_withdrawn, is_excluded, is_service_in_zone},
 };
 use ikada_first_use::{
     Needs,
@@ -27,16 +30,21 @@ use ikada_first_use::{
 use prost::Message;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem::take,
-    net::SocketAddr,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    mem::{replace, take},
+    net::{IpAddr, SocketAddr},
     sync::Arc,
 };
+
+/// Further ports of neighbours are listed only where the node lists them.
+const MAX_NEIGHBOUR_PORTS: usize = 4096;
 
 struct HeldTemplate {
     /// It is kept encoded, because the next program may know more of its fields.
     resource: Resource,
     decoded: CallTemplate,
     own_addresses: BTreeSet<SocketAddr>,
+    local_ips: BTreeSet<IpAddr>,
 }
 
 impl HeldTemplate {
@@ -53,6 +61,10 @@ pub struct ListedAddresses {
     replica: Replica,
     /// The addresses of each page, in order.
     index: BTreeMap<String, Box<[SocketAddr]>>,
+    /// The hashes of the identities of each page, in order.
+    identities: BTreeMap<String, Box<[u64]>>,
+    /// The other workloads of this machine, by their ports.
+    neighbours: BTreeMap<u16, Vec<Owner>>,
     /// The last update of each of these pages has failed.
     damaged: BTreeSet<String>,
     /// Connections to these may still be on their way from the library.
@@ -71,15 +83,33 @@ impl ListedAddresses {
         self.template.iter().any(|it| it.can_call(address))
     }
 
-    /// The addresses that the proxy calls with mTLS.
+    fn is_local(&self, ip: IpAddr) -> bool {
+        self.template.iter().any(|it| it.local_ips.contains(&ip))
+    }
+
+    fn local_addresses(&self, port: u16) -> impl Iterator<Item = SocketAddr> {
+        let ips = self.template.iter().flat_map(|it| &it.local_ips);
+        ips.map(move |ip| SocketAddr::new(*ip, port))
+    }
+
+    fn neighbours_at(&self, address: SocketAddr) -> Option<&Vec<Owner>> {
+        let owners = self.neighbours.get(&address.port())?;
+        self.is_local(address.ip()).then_some(owners)
+    }
+
+    /// The addresses that the proxy calls with mTLS. Some are repeated.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        let all = self.index.values().flatten().copied();
+        let ports = self.neighbours.keys();
+        let of_neighbours = ports.flat_map(|port| self.local_addresses(*port));
+        let all = self.index.values().flatten().copied().chain(of_neighbours);
         all.filter(|address| self.can_call(*address))
     }
 
     pub fn has(&self, address: SocketAddr) -> bool {
         let mut pages = self.index.values();
-        self.can_call(address) && pages.any(|page| page.binary_search(&address).is_ok())
+        self.can_call(address)
+            && (self.neighbours_at(address).is_some()
+                || pages.any(|page| page.binary_search(&address).is_ok()))
     }
 
     /// Whether it is listed, or was until a moment ago.
@@ -92,6 +122,21 @@ impl ListedAddresses {
         let owners = self.owners(&[address].into());
         let owners = owners.unwrap_or_default().into_values().flatten();
         owners.flat_map(|owner| owner.identities).collect()
+    }
+
+    /// Whether any instance of a cluster with these SPIFFE IDs may be in the mesh. That is known
+    /// only for a MeshService of this zone.
+    pub fn may_have_instance<'a>(
+        &self,
+        cluster: &str,
+        identities: impl Iterator<Item = &'a str>,
+    ) -> bool {
+        let mut zones = self.template.iter().map(|it| &it.decoded.zone);
+        !zones.any(|zone| is_service_in_zone(cluster, zone))
+            || identities.map(hash_identity).any(|hash| {
+                let mut pages = self.identities.values();
+                pages.any(|page| page.binary_search(&hash).is_ok())
+            })
     }
 
     /// Decompresses each page only once.
@@ -116,6 +161,29 @@ impl ListedAddresses {
         Ok(owners)
     }
 
+    /// Reads the neighbours from the rows. Returns the addresses whose owners have changed.
+    fn update_neighbours(&mut self) -> Result<Vec<SocketAddr>, PageError> {
+        let own = self.template.iter().flat_map(|it| &it.own_addresses);
+        let own_ports = BTreeSet::from_iter(own.map(SocketAddr::port));
+        let listed = self.index.values().flatten().copied();
+        let local = listed.filter(|it| self.is_local(it.ip()) && !own_ports.contains(&it.port()));
+
+        let mut found = BTreeMap::<u16, Vec<Owner>>::new();
+        for (address, mut owners) in self.owners(&local.collect())? {
+            owners.retain(|owner| owner.is_on_local_ips);
+            if !owners.is_empty() && found.len() < MAX_NEIGHBOUR_PORTS {
+                found.entry(address.port()).or_default().append(&mut owners);
+            }
+        }
+
+        let before = replace(&mut self.neighbours, found);
+        let ports = before.keys().chain(self.neighbours.keys());
+        let changed = ports.filter(|port| before.get(port) != self.neighbours.get(port));
+        Ok(Vec::from_iter(
+            changed.flat_map(|port| self.local_addresses(*port)),
+        ))
+    }
+
     pub fn secrets(&self) -> impl Iterator<Item = &String> {
         self.template.iter().flat_map(|it| &it.decoded.secrets)
     }
@@ -132,8 +200,10 @@ impl ListedAddresses {
                 let body = Bytes::copy_from_slice(&sent.resource.unwrap_or_default().value);
                 let decoded = CallTemplate::decode(&*body)?;
                 let own = decoded.own_addresses.iter();
+                let local = decoded.local_ips.iter();
                 Some(HeldTemplate {
                     own_addresses: own.filter_map(|text| text.parse().ok()).collect(),
+                    local_ips: local.filter_map(|text| text.parse().ok()).collect(),
                     resource: resource(TEMPLATE_TYPE, NAME, sent.version, body),
                     decoded,
                 })
@@ -141,6 +211,7 @@ impl ListedAddresses {
             None => None,
         };
         self.stale.extend(self.calls.keys());
+        self.update_neighbours()?;
         Ok(true)
     }
 
@@ -154,6 +225,7 @@ impl ListedAddresses {
         for name in removed {
             self.damaged.remove(name);
             self.index.remove(name);
+            self.identities.remove(name);
             changed.append(&mut self.replica.remove(name));
         }
 
@@ -166,8 +238,17 @@ impl ListedAddresses {
             }
         }
 
+        let mut changed: Vec<SocketAddr> =
+            Vec::from_iter(changed.iter().filter_map(|text| text.parse().ok()));
+        if changed.iter().any(|address| self.is_local(address.ip())) {
+            match self.update_neighbours() {
+                Ok(addresses) => changed.extend(addresses),
+                Err(error) => outcome = Err(error.into()),
+            }
+        }
+
         let mut withdrawn = BTreeSet::new();
-        for address in changed.iter().filter_map(|text| text.parse().ok()) {
+        for address in changed {
             if self.calls.contains_key(&address) {
                 self.stale.insert(address);
             }
@@ -190,8 +271,17 @@ impl ListedAddresses {
         let body = page.resource.as_ref().map_or(&[][..], |it| &it.value);
         changed.extend(self.replica.apply(&page.name, version, body)?);
 
-        let rows = self.replica.content(&page.name)?.into_keys();
-        let addresses: BTreeSet<_> = rows.filter_map(|(text, _)| text.parse().ok()).collect();
+        let rows = self.replica.content(&page.name)?;
+        let owners = rows.values().filter_map(|it| Owner::decode(&**it).ok());
+        let identities = owners.flat_map(|owner| owner.identities);
+        let hashes = BTreeSet::from_iter(identities.map(|it| hash_identity(&it)));
+        self.identities
+            .insert(page.name.clone(), hashes.into_iter().collect());
+
+        let addresses: BTreeSet<_> = rows
+            .keys()
+            .filter_map(|(text, _)| text.parse().ok())
+            .collect();
         self.index
             .insert(page.name.clone(), addresses.into_iter().collect());
         Ok(())
@@ -256,9 +346,11 @@ impl ListedAddresses {
 
         let mut warning = None;
         for address in stale {
-            let is_listed = self.has(address);
+            let of_rows = owners.as_ref().ok().and_then(|all| all.get(&address));
+            let is_listed = self.has(address)
+                && !of_rows.is_some_and(|owners| is_excluded(&template.decoded, address, owners));
             let call = if is_listed {
-                let owners = owners.as_ref().ok().and_then(|all| all.get(&address));
+                let owners = of_rows.or_else(|| self.neighbours_at(address));
                 owners.and_then(|owners| expand_call(&template.decoded, address, owners))
             } else {
                 expand_withdrawn(&template.decoded, address)
@@ -309,6 +401,10 @@ impl ListedAddresses {
         let _ = self.set_template(saved.template);
         let _ = self.apply_pages(saved.pages, &[]);
     }
+}
+
+fn hash_identity(identity: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(identity)
 }
 
 fn marked(address: SocketAddr, call: AddressCall, secrets: &[String]) -> Outbounds {

@@ -82,6 +82,9 @@ impl Origins {
                 let name = crate::wire::naming::listener_copy(&i.listener, address);
                 all.insert((type_urls::LISTENER, name.into()), "inbound");
             }
+            if let Some(name) = i.loopback_cluster(proxy) {
+                all.insert((type_urls::CLUSTER, name.into()), "inbound");
+            }
             all.insert((type_urls::CLUSTER, i.cluster.into()), "inbound");
             all.insert((type_urls::LISTENER, i.listener.into()), "inbound");
         }

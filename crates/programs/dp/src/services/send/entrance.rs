@@ -29,7 +29,8 @@ pub(super) fn add_to(bootstrap: &mut EnvoyBootstrap, dir: &WorkDir) -> Result<()
     bootstrap.add_static(vec![cluster], vec![listener], hidden)
 }
 
-/// Connects to the listener of `destination`, as if from the proxy's own address.
+/// Connects to the listener of `destination`, as if from the proxy's own address. A call to a
+/// loopback address comes from one.
 pub(super) async fn connect(
     socket: &Path,
     own: Option<IpAddr>,
@@ -39,8 +40,12 @@ pub(super) async fn connect(
         SocketAddr::V4(_) => ("TCP4", IpAddr::from(Ipv4Addr::LOCALHOST)),
         SocketAddr::V6(_) => ("TCP6", IpAddr::from(Ipv6Addr::LOCALHOST)),
     };
-    let source = own.filter(|own| own.is_ipv4() == destination.is_ipv4());
-    let source = source.unwrap_or(loopback);
+    let source = match own {
+        Some(own) if own.is_ipv4() == destination.is_ipv4() && !destination.ip().is_loopback() => {
+            own
+        }
+        _ => loopback,
+    };
     let header = format!(
         "PROXY {family} {source} {} 1 {}\r\n",
         destination.ip(),
