@@ -24,8 +24,9 @@ from tests.system.harness import (
     wait_until,
 )
 from tests.system.harness.hub import LOAD_ALL, LOAD_ON_FIRST_USE, start_mtls_node
-from tests.system.harness.machine import A_RECORD
 from tests.system.harness.process import paused
+
+from .name_server import serve_dns
 
 pytestmark = pytest.mark.sandbox
 
@@ -173,7 +174,7 @@ def test_damaged_files_close_only_the_enrolled_port(
 ) -> None:
     config = app.redirect_file.read_text()
     app.stop()
-    for file in app.guard_state.iterdir():
+    for file in app.guard_state.glob("*/*"):
         file.write_bytes(b"\0\xff damaged")
 
     app.reboot()
@@ -200,7 +201,7 @@ def test_a_sidecar_is_not_ready_without_its_guard_and_gives_a_new_one_its_list(
     assert fate(app, db.address, ENROLLED) != "closed"
     app.reload()
 
-    for file in app.guard_state.iterdir():
+    for file in app.guard_state.glob("*/*"):
         file.unlink()
     app.start_guard()
 
@@ -247,35 +248,6 @@ def test_a_restriction_is_not_acked_while_the_kernel_lacks_it(
 
     node.delete_batch(RESTRICTION)
     wait_for_the_outside(app, db)
-
-
-def serve_dns(records: dict[str, str]) -> None:
-    """Plays the company's name server, which has these A records."""
-    server = socket.socket(type=socket.SOCK_DGRAM)
-    server.bind((HUB, 53))
-
-    def answer(query: bytes) -> bytes:
-        end = query.index(b"\0", 12)
-        labels = []
-        at = 12
-        while at < end:
-            labels.append(query[at + 1 : at + 1 + query[at]].decode())
-            at += 1 + query[at]
-        address = records.get(".".join(labels))
-
-        record = b""
-        if address and query[end + 2] == A_RECORD:
-            record = bytes.fromhex("c00c 0001 0001 0000001e 0004") + socket.inet_aton(address)
-        flags = b"\x81\x80" if address else b"\x81\x83"
-        counts = bytes([0, 1, 0, bool(record), 0, 0, 0, 0])
-        return query[:2] + flags + counts + query[12 : end + 5] + record
-
-    def run_server() -> None:
-        while True:
-            query, client = server.recvfrom(512)
-            server.sendto(answer(query), client)
-
-    threading.Thread(target=run_server, daemon=True).start()
 
 
 @pytest.mark.short

@@ -4,6 +4,7 @@
 use crate::{
     config::{self, Config},
     firewall::Firewall,
+    membership::ContainerEngine,
 };
 use anyhow::Context;
 use clap::Args;
@@ -207,8 +208,9 @@ impl Install {
 /// `firewall`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The rules stay when it stops. If the file cannot be used, every port except 22 \
-                  is redirected. The unit ikada-dp-firewall runs it.
+    after_help = "The rules stay when it stops. If the file cannot be used, the enrolled ports stay \
+                  redirected, or else every port except 22. The unit ikada-dp-firewall runs it, \
+                  and `systemctl reload ikada-dp-firewall` applies a changed file.
 
 Example:
   ikada-dp firewall --config-file /etc/ikada/redirect.yaml"
@@ -220,6 +222,34 @@ pub struct Guard {
     /// Install the rules in this firewall [default: the first one that works]
     #[arg(long, value_enum, env = "IKADA_TRANSPARENT_PROXY_FIREWALL")]
     pub firewall: Option<Firewall>,
+}
+
+/// `refresh-firewall`.
+#[derive(Debug, Args)]
+pub struct RefreshFirewall {
+    /// Fail after this long without an answer [default: 5000]
+    #[arg(long, value_name = "MILLISECONDS")]
+    pub timeout_millis: Option<u64>,
+}
+
+/// `follow-containers`.
+#[derive(Debug, Args)]
+pub struct FollowContainers {
+    /// The engine that runs the containers
+    #[arg(value_enum)]
+    pub engine: ContainerEngine,
+    /// The name of the workload
+    pub workload: String,
+    /// Read the workloads from this YAML or JSON file; later files override earlier ones
+    #[arg(long, required = true, value_name = "FILE")]
+    pub config_file: Vec<PathBuf>,
+}
+
+/// `try-units`.
+#[derive(Debug, Args)]
+pub struct TryUnits {
+    /// The unit in which this command runs
+    pub unit: String,
 }
 
 /// `uninstall transparent-proxy`.

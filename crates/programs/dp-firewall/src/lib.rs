@@ -6,12 +6,14 @@
 pub mod args;
 pub mod config;
 mod connections;
+mod conntrack;
 mod containers;
 mod firewall;
 mod guard;
 pub mod host_firewall;
 pub mod interception;
 mod iptables;
+pub mod membership;
 mod nftables;
 mod precedence;
 mod routing;
@@ -28,10 +30,11 @@ use args::{Install, Uninstall};
 use config::{Config, FamilyMode, Scope};
 use firewall::{Firewall, Step};
 use ikada_dp_common::host::{self, Family};
-use interception::{InterceptionStore, STATE_DIRECTORY};
+use interception::STATE_DIRECTORY;
 use nix::unistd::{Uid, User};
 use rules::{Machine, Ruleset};
-use std::io::Write;
+use serde_json::json;
+use std::{io::Write, path::Path};
 
 const SSH: u16 = 22;
 const NO_FIREWALL: &str = "this machine has neither nft nor iptables: install the package nftables";
@@ -49,7 +52,7 @@ fn working_firewall() -> Option<Firewall> {
 /// Fails if this machine lacks what the rules of a scope need. It changes nothing.
 pub fn check_tools(scope: Scope) -> anyhow::Result<()> {
     match scope {
-        Scope::Mesh => check_mesh_rules()?,
+        Scope::Mesh => check_mesh_rules(&Config::of(vec![json!({"scope": "mesh"})])?)?,
         Scope::All => {
             let firewall = working_firewall().context(NO_FIREWALL)?;
             firewall.present(Family::V4)?;
@@ -64,18 +67,23 @@ pub fn check_tools(scope: Scope) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A workload with a container also needs a table of the family `bridge`.
+fn check_container_rules() -> anyhow::Result<()> {
+    let ports = json!({"inbound": 1, "outbound": 2, "dns": 3});
+    let workload = json!({"name": "trial", "containers": ["trial"], "ports": ports});
+
+    let layer = json!({"scope": "mesh", "workloads": [workload]});
+    check_mesh_rules(&Config::of(vec![layer])?)
+}
+
 /// Has the kernel validate the rules of the scope `mesh`, without installing them.
-fn check_mesh_rules() -> anyhow::Result<()> {
+fn check_mesh_rules(config: &Config) -> anyhow::Result<()> {
     firewall::find("nft").context(MESH_NEEDS_NFTABLES)?;
     let present = Firewall::Nftables.present(Family::V4)?;
 
-    let config = Config {
-        scope: Scope::Mesh,
-        ..Config::of(Vec::new())?
-    };
     let mut check = Step::new("nft --check -f -");
-    for family in families(&config) {
-        let rules = rules::ruleset(&config, &Machine::default(), family);
+    for family in families(config) {
+        let rules = rules::ruleset(config, &Machine::default(), family);
         check.input += &nftables::script(family, &present, &rules);
     }
     check.run().map(drop).context(
@@ -141,7 +149,7 @@ fn check_not_guarded() -> anyhow::Result<()> {
         .is_ok_and(|tables| tables.contains(nftables::HELD));
     ensure!(
         !is_guarded,
-        "`ikada-dp firewall` keeps its rules in place: edit its file and restart it, or run \
+        "`ikada-dp firewall` keeps its rules in place: edit its file and reload it, or run \
          `systemctl disable --now ikada-dp-firewall`"
     );
     Ok(())
@@ -253,11 +261,19 @@ pub fn uninstall(args: &Uninstall) -> anyhow::Result<()> {
     if !args.dry_run {
         check_not_guarded()?;
         containers::open_only(&[])?;
-        InterceptionStore::at(STATE_DIRECTORY)
-            .forget()
-            .context("cannot remove the stored list of what is redirected")?;
+        guard::forget_state(Path::new(STATE_DIRECTORY))
+            .context("cannot remove the stored lists of what is redirected")?;
     }
     let mut steps = removals(installed);
+    if !args.dry_run
+        && !steps.is_empty()
+        && let Err(e) = conntrack::delete_proxy_entries()
+    {
+        tracing::warn!(
+            "some new connections may hang during the next two minutes, because the proxy's \
+             tracked connections cannot be deleted: {e}"
+        );
+    }
     steps.extend(host_firewall::mirror::removal());
     steps.extend(routing::removal());
     let done = if steps.is_empty() {

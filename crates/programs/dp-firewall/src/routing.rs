@@ -6,6 +6,7 @@
 //! protocol is `kernel`.
 
 use crate::{firewall::Step, rules::Machine};
+use std::collections::BTreeSet;
 
 const TABLE: &str = "15006";
 /// No machine has this address (RFC 7600). It is only looked up.
@@ -14,11 +15,9 @@ const ELSEWHERE: &str = "192.0.0.8";
 /// Returns the ports of the applications that have no route for their replies. Their rule is gone,
 /// or a later rule of another program precedes it.
 fn unrouted_ports(machine: &Machine) -> impl Iterator<Item = u16> {
-    let ports = machine
-        .interception
-        .iter()
-        .flat_map(|it| &it.loopback_ports);
-    ports.copied().filter(|port| {
+    let lists = machine.interceptions.values();
+    let ports = BTreeSet::from_iter(lists.flat_map(|it| &it.loopback_ports).copied());
+    ports.into_iter().filter(|port| {
         let lookup = format!("ip -4 route get {ELSEWHERE} from 127.0.0.1 ipproto tcp sport {port}");
         Step::new(lookup).run().is_err()
     })

@@ -1,14 +1,12 @@
 //! Notices that the rules are gone. Only root may read them, so one of them is tried: it leads a
 //! datagram from one socket of ours to another.
 
-use crate::{config::Scope, containers, precedence};
+use crate::{config::Scope, containers, interception::GUARD_DIRECTORY, precedence};
 use ikada_dp_common::{host::Family, net::within};
 use std::{net::Ipv4Addr, time::Duration};
 use tokio::net::UdpSocket;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The directory of the unit `ikada-dp-firewall`.
-const GUARD_DIRECTORY: &str = "/run/ikada-firewall";
 
 pub async fn are_in_force() -> anyhow::Result<bool> {
     let redirected = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;

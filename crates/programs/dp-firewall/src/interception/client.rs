@@ -1,9 +1,10 @@
-//! The sidecar's end of the guard's socket.
+//! The other end of the guard's socket, for a sidecar and for `ikada-dp reload-firewall`.
 
 use super::{
-    Interception, MAX_DESTINATIONS,
-    protocol::{GuardAnswer, GuardRequest, MessageStream},
+    GUARD_SOCKET, Interception, MAX_DESTINATIONS,
+    protocol::{GuardAnswer, GuardOpening, GuardRequest, MessageStream},
 };
+use serde::Serialize;
 use std::{io, path::Path, time::Duration};
 use tokio::{net::UnixStream, time::timeout};
 
@@ -30,14 +31,27 @@ pub struct GuardClient {
     delivered: Option<Interception>,
 }
 
+/// Returns when the kernel has the guard's present configuration. If that is not valid, the guard
+/// keeps the former one.
+pub async fn reload_guard() -> Result<(), GuardError> {
+    let client = GuardClient::open(Path::new(GUARD_SOCKET), GuardOpening::Reload).await;
+    client.map(drop)
+}
+
 impl GuardClient {
-    /// Returns when the guard has accepted this process's user.
-    pub async fn connect(socket: &Path) -> Result<GuardClient, GuardError> {
+    /// Returns when the guard has accepted this process as the sidecar of a workload, and the
+    /// kernel can tell it from the other sidecars.
+    pub async fn connect(socket: &Path, workload: &str) -> Result<GuardClient, GuardError> {
+        GuardClient::open(socket, GuardOpening::Hello(workload.to_owned())).await
+    }
+
+    async fn open(socket: &Path, opening: GuardOpening) -> Result<GuardClient, GuardError> {
         let mut client = GuardClient {
             stream: MessageStream::new(UnixStream::connect(socket).await?),
             delivered: None,
         };
-        client.exchange(None).await?;
+        client.exchange(None::<GuardOpening>).await?;
+        client.exchange(Some(opening)).await?;
         Ok(client)
     }
 
@@ -71,7 +85,7 @@ impl GuardClient {
     }
 
     /// Without a request, it waits for the greeting.
-    async fn exchange(&mut self, request: Option<GuardRequest>) -> Result<(), GuardError> {
+    async fn exchange(&mut self, request: Option<impl Serialize>) -> Result<(), GuardError> {
         let answer = async {
             if let Some(request) = request {
                 self.stream.send(&request).await?;

@@ -1,8 +1,9 @@
 //! What the rules of the scope `mesh` redirect, and its way from the sidecar to the guard.
 //!
-//! The sidecar works the list out, and gives it to `ikada-dp firewall` with a [`GuardClient`]. The
-//! guard stores it, and answers when the kernel has it. So the list outlasts the sidecar, the guard
-//! and a reboot, and ends only with [`GuardClient::release`] or `uninstall`.
+//! Each workload has one list. Its sidecar works that out, and gives it to `ikada-dp firewall` with
+//! a [`GuardClient`]. The guard stores it, and answers when the kernel has it. So the list outlasts
+//! the sidecar, the guard and a reboot. It ends only with [`GuardClient::release`], with its
+//! workload's entry in the configuration, or with `uninstall`.
 
 mod client;
 pub(crate) mod protocol;
@@ -11,14 +12,18 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use client::{GuardClient, GuardError};
+pub use client::{GuardClient, GuardError, reload_guard};
 pub use store::{InterceptionStore, STATE_DIRECTORY};
 
 use protocol::InterceptionUpdate;
 use std::{collections::BTreeSet, net::SocketAddr};
 
-/// The guard listens here if its scope is `mesh`.
+/// The directory of the unit `ikada-dp-firewall`.
+pub(crate) const GUARD_DIRECTORY: &str = "/run/ikada-firewall";
+/// The guard serves the sidecars and root here.
 pub const GUARD_SOCKET: &str = "/run/ikada-firewall/guard.sock";
+/// A connection of any user makes the guard look up the members of its workloads.
+pub(crate) const REFRESH_SOCKET: &str = "/run/ikada-firewall/refresh.sock";
 /// With more destinations than this, all outgoing connections are redirected.
 pub const MAX_DESTINATIONS: usize = 200_000;
 

@@ -1,7 +1,8 @@
 //! The messages between a sidecar and the guard. Each is one line of JSON.
 //!
-//! The guard greets a connection with an answer, and then answers each request in turn. The two may
-//! be of different releases during an upgrade, so unknown fields are ignored.
+//! The guard greets a connection with an answer. It then answers one [`GuardOpening`], and each
+//! request in turn. The two may be of different releases during an upgrade, so unknown fields are
+//! ignored.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{collections::BTreeSet, io, net::SocketAddr};
@@ -12,6 +13,16 @@ use tokio::{
 
 /// It holds the replacement of [`super::MAX_DESTINATIONS`] IPv6 addresses by as many others.
 pub const MAX_MESSAGE_BYTES: u64 = 32 << 20;
+
+/// The first message of a connection.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum GuardOpening {
+    /// The requests that follow are those of this workload's sidecar.
+    Hello(String),
+    /// Root asks the guard to read its configuration again. Nothing follows.
+    Reload,
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,4 +1,5 @@
-//! Keeps the list on disk, for the next start of the guard.
+//! Keeps a workload's list on disk, for the next start of the guard. Each workload has a directory
+//! such as `workload-shop`.
 //!
 //! What protects the machine is stored in the names of empty files: `intercepting`, `outside`, and
 //! one such as `inbound-5432` or `loopback-5432` for each port. So it has no content that could be
@@ -16,11 +17,12 @@ use std::{
     io::{self, Read, Write},
     net::SocketAddr,
     os::unix::fs::DirBuilderExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 pub const STATE_DIRECTORY: &str = "/var/lib/ikada-firewall";
 
+const WORKLOAD: &str = "workload-";
 const INTERCEPTING: &str = "intercepting";
 const OUTSIDE: &str = "outside";
 const INBOUND: &str = "inbound-";
@@ -66,26 +68,40 @@ fn lines_of<'a>(sign: char, addresses: impl IntoIterator<Item = &'a SocketAddr>)
     lines.collect()
 }
 
+/// A missing directory has none.
+fn names_in(directory: &Path) -> io::Result<BTreeSet<String>> {
+    let entries = match fs::read_dir(directory) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        entries => entries?,
+    };
+
+    let mut names = BTreeSet::new();
+    for entry in entries {
+        names.extend(entry?.file_name().into_string());
+    }
+    Ok(names)
+}
+
 impl InterceptionStore {
-    pub fn at(directory: impl Into<PathBuf>) -> InterceptionStore {
+    /// The name must be that of a validated configuration's workload.
+    pub fn of(state_directory: &Path, workload: &str) -> InterceptionStore {
         InterceptionStore {
-            directory: directory.into(),
+            directory: state_directory.join(format!("{WORKLOAD}{workload}")),
             lines: None,
             warning: ThrottledWarning::default(),
         }
     }
 
-    fn marks(&self) -> io::Result<BTreeSet<String>> {
-        let entries = match fs::read_dir(&self.directory) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
-            entries => entries?,
-        };
+    /// Returns the workloads that may have a stored list.
+    pub(crate) fn workloads(state_directory: &Path) -> io::Result<Vec<String>> {
+        let names = names_in(state_directory)?;
+        let workloads = names.iter().filter_map(|it| it.strip_prefix(WORKLOAD));
+        Ok(workloads.map(str::to_owned).collect())
+    }
 
-        let mut marks = BTreeSet::new();
-        for entry in entries {
-            let name = entry?.file_name().into_string().ok();
-            marks.extend(name.filter(|name| is_mark(name)));
-        }
+    fn marks(&self) -> io::Result<BTreeSet<String>> {
+        let mut marks = names_in(&self.directory)?;
+        marks.retain(|name| is_mark(name));
         Ok(marks)
     }
 
@@ -174,7 +190,12 @@ impl InterceptionStore {
         for name in present.difference(wanted) {
             fs::remove_file(self.directory.join(name))?;
         }
-        ikada_fs::portable::sync_dir(&self.directory)
+
+        // The directory itself may be new.
+        let directories = self.directory.ancestors();
+        directories
+            .take(2)
+            .try_for_each(ikada_fs::portable::sync_dir)
     }
 
     fn write_destinations(
@@ -200,14 +221,13 @@ impl InterceptionStore {
         Ok(())
     }
 
-    /// Leaves the empty directory, because the unit of a running guard has it mounted.
+    /// Removes the list. The marks go first, because only their removal is synced.
     pub fn forget(&mut self) -> io::Result<()> {
         self.lines = None;
         self.set_marks(&BTreeSet::new())?;
 
-        let path = self.directory.join(DESTINATIONS);
-        if path.exists() {
-            fs::remove_file(path)?;
+        if self.directory.exists() {
+            fs::remove_dir_all(&self.directory)?;
         }
         Ok(())
     }

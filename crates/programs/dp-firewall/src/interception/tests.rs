@@ -1,12 +1,19 @@
 use super::{
     protocol::{GuardAnswer, GuardRequest, MAX_MESSAGE_BYTES, MessageStream},
-    server::{self, MAX_CONNECTIONS, PendingRequest},
+    server::{self, AdmittedSidecars, GuardTask, MAX_CONNECTIONS_PER_WORKLOAD, PendingTask},
     *,
 };
+use crate::config::Config;
 use proptest::prelude::*;
+use serde_json::json;
 use std::{fs, path::PathBuf};
 use tempfile::TempDir;
-use tokio::{io::AsyncWriteExt, net::UnixStream, sync::mpsc, task::JoinHandle};
+use tokio::{
+    io::AsyncWriteExt,
+    net::UnixStream,
+    sync::{mpsc, watch},
+    task::JoinHandle,
+};
 
 fn address(number: u32) -> SocketAddr {
     (std::net::Ipv4Addr::from(0x0a00_0000 + number), 5432).into()
@@ -32,7 +39,7 @@ proptest! {
         )
     ) {
         let directory = TempDir::new().unwrap();
-        let mut store = InterceptionStore::at(directory.path().join("state"));
+        let mut store = InterceptionStore::of(&directory.path().join("state"), "db");
         let mut guarded = Interception::default();
 
         for (numbers, port, takes_outside, is_whole) in steps {
@@ -57,8 +64,8 @@ proptest! {
 #[test]
 fn a_change_appends_only_its_own_lines_and_the_file_stays_bounded() {
     let directory = TempDir::new().unwrap();
-    let mut store = InterceptionStore::at(directory.path());
-    let file = directory.path().join("destinations");
+    let mut store = InterceptionStore::of(directory.path(), "db");
+    let file = directory.path().join("workload-db/destinations");
     let lines = || fs::read_to_string(&file).unwrap().lines().count();
     let mut list = list_of(0..100);
     store.save(&list).unwrap();
@@ -79,10 +86,10 @@ fn a_change_appends_only_its_own_lines_and_the_file_stays_bounded() {
 #[test]
 fn damage_to_every_file_keeps_the_ports_and_the_readable_destinations() {
     let directory = TempDir::new().unwrap();
-    let mut store = InterceptionStore::at(directory.path());
+    let mut store = InterceptionStore::of(directory.path(), "db");
     store.save(&list_of(1..4)).unwrap();
 
-    for entry in fs::read_dir(directory.path()).unwrap() {
+    for entry in fs::read_dir(directory.path().join("workload-db")).unwrap() {
         let damaged = b"\0\0\xff\n+10.0.0.2:5432\n\n+10.0.0.3:54";
         fs::write(entry.unwrap().path(), damaged).unwrap();
     }
@@ -93,10 +100,10 @@ fn damage_to_every_file_keeps_the_ports_and_the_readable_destinations() {
 #[test]
 fn only_ports_that_cannot_be_stored_are_an_error() {
     let directory = TempDir::new().unwrap();
-    fs::create_dir(directory.path().join("destinations")).unwrap();
+    fs::create_dir_all(directory.path().join("workload-db/destinations")).unwrap();
     fs::write(directory.path().join("file"), "").unwrap();
-    let mut without_destinations = InterceptionStore::at(directory.path());
-    let mut without_directory = InterceptionStore::at(directory.path().join("file"));
+    let mut without_destinations = InterceptionStore::of(directory.path(), "db");
+    let mut without_directory = InterceptionStore::of(&directory.path().join("file"), "db");
 
     without_destinations.save(&list_of([1])).unwrap();
 
@@ -109,7 +116,7 @@ fn only_ports_that_cannot_be_stored_are_an_error() {
 fn an_empty_list_differs_from_a_forgotten_one() {
     let directory = TempDir::new().unwrap();
     let state = directory.path().join("state");
-    let mut store = InterceptionStore::at(&state);
+    let mut store = InterceptionStore::of(&state, "db");
     store.forget().unwrap();
     assert!(!state.exists());
 
@@ -121,34 +128,61 @@ fn an_empty_list_differs_from_a_forgotten_one() {
     assert_eq!(fs::read_dir(state).unwrap().count(), 0);
 }
 
-/// The guard's socket without a firewall behind it.
+/// The guard's socket without a firewall behind it. Its workloads are `web` and `db`.
 struct TestGuard {
     socket: PathBuf,
-    requests: mpsc::Receiver<PendingRequest>,
+    admitted: watch::Sender<AdmittedSidecars>,
+    tasks: mpsc::Receiver<PendingTask>,
     server: JoinHandle<()>,
     _directory: TempDir,
 }
 
+fn admitting(names: &[&str]) -> AdmittedSidecars {
+    let workloads = Vec::from_iter(names.iter().zip([10, 20]).map(|(name, port)| {
+        let ports = json!({"inbound": port, "outbound": port + 1, "dns": port + 2});
+        json!({"name": name, "users": [port], "ports": ports})
+    }));
+
+    AdmittedSidecars {
+        proxy_user: nix::unistd::geteuid().as_raw(),
+        config: Config::of(vec![json!({"scope": "mesh", "workloads": workloads})]).unwrap(),
+    }
+}
+
 impl TestGuard {
-    fn for_user(user: u32) -> TestGuard {
+    fn start() -> TestGuard {
         let directory = TempDir::new().unwrap();
         let socket = directory.path().join("run/guard.sock");
-        let (sender, requests) = mpsc::channel(1);
+        let (sender, tasks) = mpsc::channel(1);
+        let (admitted, receiver) = watch::channel(admitting(&["db", "web"]));
         let listener = server::listen(&socket).unwrap();
         TestGuard {
             socket,
-            requests,
-            server: tokio::spawn(server::serve(listener, vec![user], sender)),
+            admitted,
+            tasks,
+            server: tokio::spawn(server::serve(listener, receiver, sender)),
             _directory: directory,
         }
     }
 
-    fn start() -> TestGuard {
-        TestGuard::for_user(nix::unistd::geteuid().as_raw())
+    async fn connect(&mut self) -> Result<GuardClient, GuardError> {
+        self.connect_as("db").await
     }
 
-    async fn connect(&self) -> Result<GuardClient, GuardError> {
-        GuardClient::connect(&self.socket).await
+    async fn connect_as(&mut self, workload: &str) -> Result<GuardClient, GuardError> {
+        let admit = async {
+            let pending = self.tasks.recv().await.unwrap();
+            assert!(
+                matches!(pending.task, GuardTask::Admit { workload: name, .. } if name == workload)
+            );
+            pending.answer.send(GuardAnswer::Done).unwrap();
+            std::future::pending().await
+        };
+
+        tokio::select! {
+            client = GuardClient::connect(&self.socket, workload) => client,
+            never = admit => never,
+        }
     }
 
     /// Has the client send a list, gives this answer, and returns the update that has arrived.
@@ -160,16 +194,19 @@ impl TestGuard {
     ) -> InterceptionUpdate {
         let succeeds = matches!(answer, GuardAnswer::Done);
         let guard = async {
-            let pending = self.requests.recv().await.unwrap();
+            let pending = self.tasks.recv().await.unwrap();
             pending.answer.send(answer).unwrap();
-            pending.request
+            pending.task
         };
 
-        let (result, request) = tokio::join!(client.intercept(list), guard);
+        let (result, task) = tokio::join!(client.intercept(list), guard);
         assert_eq!(result.is_ok(), succeeds);
-        match request {
-            GuardRequest::Intercept(update) => update,
-            GuardRequest::Release => panic!("the client has sent a release"),
+        match task {
+            GuardTask::Change {
+                request: GuardRequest::Intercept(update),
+                ..
+            } => update,
+            other => panic!("the client has sent {other:?}"),
         }
     }
 }
@@ -206,12 +243,51 @@ async fn too_many_destinations_redirect_all_outgoing_connections() {
 }
 
 #[tokio::test]
-async fn another_user_is_told_why_it_is_not_served() {
-    let guard = TestGuard::for_user(nix::unistd::geteuid().as_raw() + 1);
+async fn the_sidecar_of_an_unknown_workload_is_told_why_it_is_not_served() {
+    let mut guard = TestGuard::start();
 
-    let error = guard.connect().await.err().unwrap();
+    let error = guard.connect_as("../shop").await.err().unwrap();
 
-    assert!(error.to_string().contains("is not the kumaDPUser"));
+    assert!(error.to_string().contains("has no workload ../shop"));
+}
+
+#[tokio::test]
+async fn a_sidecar_is_not_affected_by_those_of_another_workload_or_by_its_removal() {
+    let mut guard = TestGuard::start();
+    let mut db = guard.connect().await.unwrap();
+    let mut web = guard.connect_as("web").await.unwrap();
+    guard.take(&mut web, list_of([1]), GuardAnswer::Done).await;
+    guard.take(&mut db, list_of([2]), GuardAnswer::Done).await;
+
+    guard.admitted.send_replace(admitting(&["db"]));
+
+    assert!(matches!(web.closed().await, GuardError::Unreachable(_)));
+    guard.take(&mut db, list_of([3]), GuardAnswer::Done).await;
+}
+
+#[tokio::test]
+async fn one_refresh_answers_all_who_wait_and_no_later_caller() {
+    let directory = TempDir::new().unwrap();
+    let socket = directory.path().join("refresh.sock");
+    let listener = server::listen(&socket).unwrap();
+    let connect = async || MessageStream::new(UnixStream::connect(&socket).await.unwrap());
+    let early = [connect().await, connect().await];
+    let (sender, mut tasks) = mpsc::channel(1);
+    tokio::spawn(server::serve_refreshes(listener, sender));
+
+    let first = tasks.recv().await.unwrap();
+    let mut late = connect().await;
+    first.answer.send(GuardAnswer::Done).unwrap();
+    let second = tasks.recv().await.unwrap();
+    second
+        .answer
+        .send(GuardAnswer::Failed(String::new()))
+        .unwrap();
+
+    for mut stream in early {
+        assert!(matches!(stream.receive().await, Ok(GuardAnswer::Done)));
+    }
+    assert!(matches!(late.receive().await, Ok(GuardAnswer::Failed(_))));
 }
 
 #[tokio::test]
@@ -227,12 +303,12 @@ async fn only_the_newest_sidecar_counts_until_it_has_gone() {
 
     drop(new);
     assert!(matches!(old.closed().await, GuardError::Unreachable(_)));
-    assert!(guard.requests.try_recv().is_err());
+    assert!(guard.tasks.try_recv().is_err());
 }
 
 #[tokio::test]
 async fn a_client_learns_that_the_guard_has_stopped() {
-    let guard = TestGuard::start();
+    let mut guard = TestGuard::start();
     let mut client = guard.connect().await.unwrap();
 
     guard.server.abort();
@@ -241,16 +317,17 @@ async fn a_client_learns_that_the_guard_has_stopped() {
 }
 
 #[tokio::test]
-async fn the_number_of_connections_is_limited() {
-    let guard = TestGuard::start();
+async fn the_number_of_connections_is_limited_for_each_workload() {
+    let mut guard = TestGuard::start();
     let mut clients = Vec::new();
-    for _ in 0..MAX_CONNECTIONS {
+    for _ in 0..MAX_CONNECTIONS_PER_WORKLOAD {
         clients.push(guard.connect().await.unwrap());
     }
 
     let error = guard.connect().await.err().unwrap();
 
     assert!(error.to_string().contains("already serves 4 sidecars"));
+    assert!(guard.connect_as("web").await.is_ok());
 }
 
 #[tokio::test]
@@ -259,7 +336,7 @@ async fn a_malformed_or_endless_request_is_rejected() {
     let endless = vec![b' '; usize::try_from(MAX_MESSAGE_BYTES).unwrap()];
 
     for (request, expected) in [
-        (&b"{\"intercept\": 1}\n"[..], "invalid type"),
+        (&b"{\"hello\": 1}\n"[..], "invalid type"),
         (&endless, "more than"),
     ] {
         let mut stream = UnixStream::connect(&guard.socket).await.unwrap();

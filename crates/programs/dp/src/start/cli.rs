@@ -5,6 +5,7 @@ use crate::{
     control_plane::login::Auth,
     join::args::{Join, Leave},
     run::ReloadStep,
+    survey::SurveyArgs,
     xds::LoadServices,
 };
 use clap::{
@@ -15,8 +16,7 @@ use ikada_cli::Pairs;
 use ikada_dp_cni::installer::Installer;
 use ikada_dp_common::flags::Switch;
 use ikada_dp_firewall::{
-    args::{Guard, Install, Uninstall},
-    config::DNS_PORT,
+    args::{FollowContainers, Guard, Install, RefreshFirewall, TryUnits, Uninstall},
     validator::Validate,
 };
 use ikada_log::LogArgs;
@@ -38,6 +38,8 @@ pub struct Cli {
 pub enum Command {
     /// Fetch the bootstrap configuration and run Envoy
     Run(Box<Run>),
+    /// List this machine's TCP ports, their owners and peers, and the commands that enroll them
+    Survey(SurveyArgs),
     /// Set up this machine's proxy from a token of `ikadactl enroll` or from its cloud identity,
     /// and start it
     Join(Box<Join>),
@@ -65,6 +67,18 @@ pub enum Command {
     Uninstall(Uninstalled),
     /// Install the transparent proxy rules, and keep them in place until stopped
     Firewall(Guard),
+    /// Make `firewall` read its configuration again, and wait until the kernel has it
+    #[command(hide = true)]
+    ReloadFirewall,
+    /// Make `firewall` look for units and containers that have started, and wait for that
+    #[command(hide = true)]
+    RefreshFirewall(RefreshFirewall),
+    /// Tell `firewall` about each start of a workload's containers, until stopped
+    #[command(hide = true)]
+    FollowContainers(FollowContainers),
+    /// Try in a private network whether the kernel can tell this unit's sockets from others
+    #[command(hide = true)]
+    TryUnits(TryUnits),
     /// Forward this machine's redirected DNS queries whenever no sidecar serves them
     DnsFallback(DnsFallback),
     /// Copy the files of `run` into the runtime directory of a systemd unit
@@ -297,6 +311,10 @@ pub struct Run {
         value_delimiter = ','
     )]
     pub transparent_proxy_config: Vec<PathBuf>,
+    /// Be the sidecar of this entry in that file's list of workloads [default: the name of
+    /// --dataplane-file, without its extension]
+    #[arg(long, value_name = "NAME")]
+    pub workload: Option<String>,
     /// Listen on the virtual IP of every service, without firewall rules; the control plane must
     /// allocate loopback addresses
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BIND_OUTBOUNDS", switch = false)]
@@ -567,9 +585,12 @@ pub struct Reload {
                   sudo -u ikada-dp ikada-dp dns-fallback"
 )]
 pub struct DnsFallback {
-    /// Share this port with the sidecar's DNS server
-    #[arg(long, env = "KUMA_DNS_PROXY_PORT", default_value_t = DNS_PORT, value_name = "PORT")]
-    pub dns_proxy_port: u16,
+    /// Share the DNS port of each workload in this file of `firewall`, which SIGHUP reads again
+    #[arg(long, value_name = "FILE")]
+    pub config_file: Vec<PathBuf>,
+    /// Share this port with the sidecar's DNS server [default: those in --config-file, or 15053]
+    #[arg(long, env = "KUMA_DNS_PROXY_PORT", value_name = "PORT")]
+    pub dns_proxy_port: Option<u16>,
     /// Forward queries to these name servers, in order [default: those in /etc/resolv.conf]
     #[arg(long, env = "IKADA_DNS_UPSTREAM", value_name = "IP[:PORT]", value_delimiter = ',', value_parser = name_server)]
     pub dns_upstream: Vec<SocketAddr>,

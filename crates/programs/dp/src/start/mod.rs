@@ -13,10 +13,12 @@ use crate::{
     plan::bootstrap,
     run::{self, drain, handover, pod},
     services::dns,
+    survey,
 };
 use anyhow::Context;
 use cli::{Cli, Command, Installed, Uninstalled};
 use ikada_dp_common::input;
+use ikada_dp_firewall::{interception, membership};
 use std::process::ExitCode;
 
 pub fn main() -> ExitCode {
@@ -54,13 +56,18 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
                 args.warn_of_unused_flags();
                 run::run(args.settings(cli.log.log_level)).await
             }
+            Command::Survey(args) => survey::run(&args),
             Command::Join(args) => join::join(*args).await,
             Command::Leave(args) => join::leave(&args).await,
             Command::UndoJoin(args) => join::undo_join(&args).await,
             Command::Reload(args) => handover::request(&args.work_dir, args.timeout).await,
             Command::Firewall(args) => ikada_dp_firewall::guard(&args).await,
+            Command::ReloadFirewall => Ok(interception::reload_guard().await?),
+            Command::RefreshFirewall(args) => membership::refresh(&args).await,
+            Command::FollowContainers(args) => membership::follow_containers(&args).await,
+            Command::TryUnits(args) => membership::try_units(&args),
             Command::DnsFallback(args) => {
-                dns::fallback(args.dns_proxy_port, args.dns_upstream).await
+                dns::fallback(&args.config_file, args.dns_proxy_port, &args.dns_upstream).await
             }
             Command::CopyInputs(args) => input::copy_all(args.input_files()),
             Command::PrintLibrary => print_library(),
