@@ -1,15 +1,6 @@
-//! The sockets of the DNS server, and `ikada-dp dns-fallback`.
-//!
-//! The firewall redirects DNS queries whether a sidecar runs or not. The fallback binds the same
-//! port on the wildcard address. The kernel prefers the sidecar's socket on the loopback address,
-//! so the fallback gets a query exactly when no sidecar would. `SO_REUSEPORT` allows both binds,
-//! and only to one user.
+//! The sockets of the DNS server. Those of the fallback have the wildcard address.
 
-use super::{Server, Upstream};
 use crate::host::descriptors;
-use anyhow::Context;
-use ikada_dp_common::host;
-use ikada_dp_firewall::config::RESOLV_CONF;
 use nix::{
     libc,
     sys::socket::{
@@ -17,11 +8,11 @@ use nix::{
         SockaddrStorage, setsockopt, sockopt,
     },
 };
+use socket2::{SockFilter, SockRef};
 use std::{
     io::{self, IoSlice},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::{AsRawFd, OwnedFd},
-    sync::Arc,
 };
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -43,14 +34,32 @@ fn open(address: SocketAddr, kind: SockType, shares_port: bool) -> io::Result<Ow
         setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
     }
     if address.ip().is_unspecified() {
-        // Other machines must not get an open resolver.
-        setsockopt(&fd, sockopt::BindToDevice, &"lo".into())?;
+        keep_local(&fd, address)?;
     }
     socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;
     if kind == SockType::Stream {
         socket::listen(&fd, Backlog::MAXCONN)?;
     }
     Ok(fd)
+}
+
+/// Other machines must not get an open resolver. The rules lead a container's query to 127.0.0.1,
+/// but it arrives by a bridge. So with IPv4 the destination decides, and not the interface.
+fn keep_local(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {
+    const LOAD_WORD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
+    const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
+    const KEEP_BYTES: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+    const DESTINATION: u32 = (libc::SKF_NET_OFF + 16).cast_unsigned();
+
+    if address.is_ipv6() {
+        return Ok(setsockopt(fd, sockopt::BindToDevice, &"lo".into())?);
+    }
+    SockRef::from(fd).attach_filter(&[
+        SockFilter::new(LOAD_WORD, 0, 0, DESTINATION),
+        SockFilter::new(JUMP_IF_EQUAL, 0, 1, Ipv4Addr::LOCALHOST.to_bits()),
+        SockFilter::new(KEEP_BYTES, 0, 0, u32::MAX),
+        SockFilter::new(KEEP_BYTES, 0, 0, 0),
+    ])
 }
 
 /// Binds UDP and TCP. After a hot restart these are the previous program's sockets, with the
@@ -98,40 +107,4 @@ pub async fn reply(socket: &UdpSocket, answer: &[u8], client: SocketAddr) -> io:
         MsgFlags::empty(),
         Some(&SockaddrStorage::from(client)),
     )?)
-}
-
-/// Forwards queries until it is killed. Mesh names get SERVFAIL, which resolvers do not cache.
-pub async fn fallback(port: u16, name_servers: Vec<SocketAddr>) -> anyhow::Result<()> {
-    let at = |ip: IpAddr| SocketAddr::new(ip, port);
-    let own = vec![
-        at(Ipv4Addr::LOCALHOST.into()),
-        at(Ipv6Addr::LOCALHOST.into()),
-    ];
-    let upstream = Upstream::new(name_servers, RESOLV_CONF.into());
-    let server = Server::new(
-        own,
-        tokio::sync::watch::channel(None).1,
-        upstream,
-        Arc::default(),
-        Arc::default(),
-        false,
-        false,
-    );
-    let mut served = Vec::new();
-    for address in [at(Ipv4Addr::UNSPECIFIED.into())]
-        .into_iter()
-        .chain(host::has_ipv6().then(|| at(Ipv6Addr::UNSPECIFIED.into())))
-    {
-        let (udp, tcp) = bind(address, true).with_context(|| {
-            format!("cannot serve DNS on {address}: run this as the sidecar's user")
-        })?;
-        served.push(server.clone().serve(udp, tcp));
-    }
-    tracing::info!(
-        port,
-        "forwarding DNS queries whenever no sidecar serves them"
-    );
-    ikada_dp_common::systemd::notify(sd_notify::NotifyState::Ready);
-    futures::future::join_all(served).await;
-    Ok(())
 }
