@@ -98,6 +98,7 @@ class Host(Namespace):
         shutil.rmtree(STATE, ignore_errors=True)
         self.guard = Process(folder, self.name, PROGRAMS / "ikada-dp", "firewall")
         self.guard.command.append("--config-file=redirect.yaml")
+        self.more_config: dict[str, object] = {}
         # The original destinations of the connections that the sidecar has accepted.
         self.intercepted: list[Address] = []
         # The sidecar calls another address in place of these.
@@ -105,40 +106,46 @@ class Host(Namespace):
         # With 0, the kernel chooses the port of each of the sidecar's connections.
         self.source_port = 0
 
-    def start_guard(self, **redirect: object) -> None:
+    def configure(self, **redirect: object) -> None:
         defaults = {"virtualIPs": "240.0.0.0/6,fd00:fd00::/64", "dns": {"captureAll": True}}
         config = {"scope": "mesh", "kumaDPUser": PROXY_USER, "redirect": defaults | redirect}
-        (self.guard.home / "redirect.yaml").write_text(json.dumps(config))
+        (self.guard.home / "redirect.yaml").write_text(json.dumps(config | self.more_config))
+
+    def start_guard(self, **redirect: object) -> None:
+        self.configure(**redirect)
         self.guard.log.unlink(missing_ok=True)
         with self.entered():
             self.guard.launch()
         self.guard.wait_while_running(lambda: "installed" in self.guard.last_lines(), "the rules")
 
-    def tell_guard(self, request: object) -> None:
+    def tell_guard(self, request: object, workload: str = "app") -> None:
         with socket.socket(socket.AF_UNIX) as stream, stream.makefile() as answers:
             stream.settimeout(TIMEOUT)
             stream.connect(str(GUARD_SOCKET))
             assert json.loads(answers.readline()) == "done"
-            stream.sendall(json.dumps(request).encode() + b"\n")
-            assert json.loads(answers.readline()) == "done"
+            for message in ({"hello": workload}, request):
+                stream.sendall(json.dumps(message).encode() + b"\n")
+                assert json.loads(answers.readline()) == "done"
 
     def intercept(
         self,
         destinations: Iterable[Address] = (),
         loopback_ports: Iterable[int] = (),
         takes_outside: bool = False,
+        inbound_ports: Iterable[int] = (PORT,),
+        workload: str = "app",
     ) -> None:
-        """Enrolls `PORT`, and lists the destinations."""
+        """Enrolls the ports, and lists the destinations."""
         listed = [f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port in destinations]
         update = {
-            "inboundPorts": [PORT],
+            "inboundPorts": list(inbound_ports),
             "loopbackPorts": list(loopback_ports),
             "takesOutside": takes_outside,
             "isWhole": True,
             "added": listed,
             "removed": [],
         }
-        self.tell_guard({"intercept": update})
+        self.tell_guard({"intercept": update}, workload)
 
     def release(self) -> None:
         self.tell_guard("release")
@@ -148,7 +155,7 @@ class Host(Namespace):
             for anywhere, loopback in (("0.0.0.0", V4.loopback), ("::", V6.loopback)):
                 accept_all(self.listen((anywhere, port), PROXY_USER), self.relay)
                 if port == INBOUND:
-                    self.answer_dns((loopback, 15053), b"sidecar")
+                    self.answer_dns((loopback, 15053), b"sidecar", PROXY_USER)
 
     def join(self, *destinations: Address, **redirect: object) -> None:
         self.start_guard(**redirect)

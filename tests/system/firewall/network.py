@@ -9,6 +9,7 @@ import itertools
 import socket
 import struct
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 
 from tests.system.harness import TIMEOUT, ip, run
@@ -56,7 +57,7 @@ def copy(source: socket.socket, target: socket.socket) -> None:
 
 
 class Call:
-    """An open connection to a server of `Namespace.serve`."""
+    """An open connection to a server of `SocketMaker.serve`."""
 
     def __init__(self, stream: socket.socket) -> None:
         self.stream = stream
@@ -78,56 +79,12 @@ class Call:
         return answer == message
 
 
-class Namespace:
-    def __init__(self) -> None:
-        require_sandbox()
-        self.name = f"n{next(_numbers)}"
-        ip(f"netns add {self.name}")
-        self.ip("link set lo up")
-        self.run("sysctl -q net.ipv6.conf.default.accept_dad=0 net.ipv4.conf.all.rp_filter=1")
+class SocketMaker(ABC):
+    """Serves and calls with sockets of one kind."""
 
-    @contextlib.contextmanager
-    def entered(self) -> Iterator[None]:
-        with open("/proc/thread-self/ns/net") as before, open(f"/run/netns/{self.name}") as own:
-            enter_namespace(own.fileno())
-            try:
-                yield
-            finally:
-                enter_namespace(before.fileno())
-
-    def run(self, *commands: str, stdin: str = "") -> str:
-        with self.entered():
-            return run("sh", "-ec", "\n".join(commands), stdin=stdin)
-
-    def ip(self, *commands: str) -> None:
-        self.run("ip -batch -", stdin="\n".join(commands))
-
-    def nft(self, script: str) -> None:
-        self.run("nft -f -", stdin=script)
-
-    def plug(self, interface: str, other: "Namespace") -> None:
-        """Connects an interface to `eth0` of another namespace."""
-        self.ip(f"link add {interface} up type veth peer name eth0 netns {other.name}")
-        other.ip("link set eth0 up")
-        self.compute_checksums(interface)
-        other.compute_checksums("eth0")
-
-    def compute_checksums(self, interface: str) -> None:
-        """With offloading, a packet with a wrong checksum would pass a veth pair."""
-        for command in ETHTOOL_SET_CHECKSUM_OFFLOADS:
-            setting = ctypes.create_string_buffer(struct.pack("II", command, 0))
-            request = struct.pack("16sP16x", interface.encode(), ctypes.addressof(setting))
-            with self.new_socket("0.0.0.0") as control:
-                fcntl.ioctl(control, SIOCETHTOOL, request)
-
+    @abstractmethod
     def new_socket(self, like: str, kind: int = socket.SOCK_STREAM, user: int = 0) -> socket.socket:
         """Creates a socket of a user, with the family of the address `like`."""
-        with self.entered():
-            LIBC.setfsuid(user)
-            try:
-                return socket.socket(family_of(like), kind)
-            finally:
-                LIBC.setfsuid(0)
 
     def listen(self, address: Address, user: int = 0) -> socket.socket:
         listener = self.new_socket(address[0], user=user)
@@ -175,8 +132,8 @@ class Namespace:
             assert call.works()
             return call.seen_address
 
-    def answer_dns(self, address: Address, answer: bytes) -> None:
-        server = self.new_socket(address[0], socket.SOCK_DGRAM)
+    def answer_dns(self, address: Address, answer: bytes, user: int = 0) -> None:
+        server = self.new_socket(address[0], socket.SOCK_DGRAM, user)
         server.bind(address)
 
         def serve() -> None:
@@ -185,9 +142,60 @@ class Namespace:
 
         in_background(serve)
 
-    def ask_dns(self, server: str) -> bytes:
+    def ask_dns(self, server: str, port: int = 53) -> bytes:
         with self.new_socket(server, socket.SOCK_DGRAM) as client:
             client.settimeout(TIMEOUT)
-            client.connect((server, 53))
+            client.connect((server, port))
             client.send(b"?")
             return client.recv(512)
+
+
+class Namespace(SocketMaker):
+    def __init__(self) -> None:
+        require_sandbox()
+        self.name = f"n{next(_numbers)}"
+        ip(f"netns add {self.name}")
+        self.ip("link set lo up")
+        self.run("sysctl -q net.ipv6.conf.default.accept_dad=0 net.ipv4.conf.all.rp_filter=1")
+
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        with open("/proc/thread-self/ns/net") as before, open(f"/run/netns/{self.name}") as own:
+            enter_namespace(own.fileno())
+            try:
+                yield
+            finally:
+                enter_namespace(before.fileno())
+
+    def run(self, *commands: str, stdin: str = "") -> str:
+        with self.entered():
+            return run("sh", "-ec", "\n".join(commands), stdin=stdin)
+
+    def ip(self, *commands: str) -> None:
+        self.run("ip -batch -", stdin="\n".join(commands))
+
+    def nft(self, script: str) -> None:
+        self.run("nft -f -", stdin=script)
+
+    def plug(self, interface: str, other: "Namespace") -> None:
+        """Connects an interface to `eth0` of another namespace."""
+        self.ip(f"link add {interface} up type veth peer name eth0 netns {other.name}")
+        other.ip("link set eth0 up")
+        self.compute_checksums(interface)
+        other.compute_checksums("eth0")
+
+    def compute_checksums(self, interface: str) -> None:
+        """With offloading, a packet with a wrong checksum would pass a veth pair."""
+        for command in ETHTOOL_SET_CHECKSUM_OFFLOADS:
+            setting = ctypes.create_string_buffer(struct.pack("II", command, 0))
+            request = struct.pack("16sP16x", interface.encode(), ctypes.addressof(setting))
+            with self.new_socket("0.0.0.0") as control:
+                fcntl.ioctl(control, SIOCETHTOOL, request)
+
+    def new_socket(self, like: str, kind: int = socket.SOCK_STREAM, user: int = 0) -> socket.socket:
+        with self.entered():
+            LIBC.setfsuid(user)
+            try:
+                return socket.socket(family_of(like), kind)
+            finally:
+                LIBC.setfsuid(0)

@@ -1,13 +1,14 @@
 """The sidecar reaches its application from the client's address."""
 
 import socket
+import time
 
 import pytest
 
-from tests.system.harness import wait_until
+from tests.system.harness import PROGRAMS, wait_until
 
 from .host import PORT, V4, Addresses, Host
-from .network import REFUSED
+from .network import REFUSED, accept_all
 
 pytestmark = pytest.mark.sandbox
 
@@ -62,6 +63,42 @@ def test_the_sidecar_may_take_the_port_of_any_connection(host: Host, at: Address
 
     assert [call.seen_address for call in calls] == [at.peer] * 4
     assert all(call.works() for call in [*calls, untracked, tracked])
+
+
+def test_direct_calls_do_not_meet_the_sidecars_closed_connections(host: Host) -> None:
+    """The client's later calls come from the ports that the sidecar has used."""
+    host.nft("""table inet host { chain input {
+        type filter hook input priority 0; ct state established accept; }; }""")
+
+    def greet(stream: socket.socket) -> None:
+        with stream:
+            stream.sendall("{} {}".format(*stream.getpeername()).encode())
+
+    def call(source_port: int = 0) -> int:
+        # A dropped SYN is repeated after a second.
+        made = host.neighbour.call((V4.host, PORT), (V4.peer, source_port), wait=0.9)
+        with made.stream:
+            assert made.stream.recv(1) == b""
+        return made.seen_port
+
+    accept_all(host.listen((V4.host, PORT)), greet)
+    host.join()
+    for port in range(20000, 21000):
+        host.source_port = port
+        call()
+    # The rules are installed again at the release, so this one ends with the usual timeouts.
+    host.source_port = 21000
+    draining = host.neighbour.call((V4.host, PORT))
+    host.release()
+    draining.stream.close()
+    time.sleep(1.1)
+
+    assert [call(port) for port in range(20000, 20500)] == list(range(20000, 20500))
+
+    host.guard.stop()
+    host.run(f"{PROGRAMS}/ikada-dp uninstall transparent-proxy")
+
+    assert [call(port) for port in range(20500, 21001)] == list(range(20500, 21001))
 
 
 def test_marks_routing_rules_and_masquerading_of_others_change_nothing(

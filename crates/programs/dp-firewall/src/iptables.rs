@@ -47,7 +47,7 @@ pub fn has(present: &str, chains: &[Chain]) -> bool {
             present.contains(&format!(
                 "-A {} -j {}\n",
                 hook.to_uppercase(),
-                name(chain.name)
+                name(&chain.name)
             ))
         })
     })
@@ -61,7 +61,7 @@ fn table_lines(saved: &[&str], chains: &[&Chain]) -> Vec<String> {
         .filter(|name| name.starts_with(PREFIX))
         .map(str::to_owned)
         .collect();
-    let new: BTreeSet<String> = chains.iter().map(|chain| name(chain.name)).collect();
+    let new: BTreeSet<String> = chains.iter().map(|chain| name(&chain.name)).collect();
     // To declare a chain empties it.
     let mut lines: Vec<String> = old
         .union(&new)
@@ -82,7 +82,7 @@ fn table_lines(saved: &[&str], chains: &[&Chain]) -> Vec<String> {
     );
     lines.extend(old.difference(&new).map(|name| format!("-X {name}")));
     for chain in chains {
-        let name = name(chain.name);
+        let name = name(&chain.name);
         lines.extend(chain.rules.iter().map(|r| format!("-A {name} {}", rule(r))));
         lines.extend(chain.hook.map(|hook| {
             format!(

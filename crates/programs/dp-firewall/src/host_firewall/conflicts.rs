@@ -4,7 +4,7 @@ use super::{
     Allowance, Filter, Hook, HostRules, Probe,
     table::{Match, Verdict},
 };
-use crate::firewall::Firewall;
+use crate::{config::SidecarPorts, firewall::Firewall};
 use ikada_dp_common::host::Family;
 
 /// Stands for the proxy's user until it exists. No rule names it.
@@ -23,6 +23,12 @@ pub struct Conflict {
 /// exist yet.
 pub fn conflicts(family: Family, proxy_user: Option<u32>, inbound_ports: &[u16]) -> Vec<Conflict> {
     HostRules::read(family).conflicts(family, proxy_user, inbound_ports)
+}
+
+/// The same for a workload with a container on a bridge. Its calls were forwarded, and now end at
+/// its sidecar, so the input chains filter them.
+pub fn container_conflicts(family: Family, ports: SidecarPorts) -> Vec<Conflict> {
+    HostRules::read(family).container_conflicts(family, ports)
 }
 
 fn advice(filter: &Filter, allowance: Allowance) -> String {
@@ -48,6 +54,35 @@ impl HostRules {
             if self.is_published(call) {
                 conflicts.extend(self.published_port_conflicts(call, port));
             }
+        }
+        conflicts
+    }
+
+    pub(super) fn container_conflicts(&self, family: Family, ports: SidecarPorts) -> Vec<Conflict> {
+        let call = Probe {
+            port: Some(ports.outbound),
+            is_redirected: true,
+            ..Probe::unknown(family)
+        };
+        let allowances = [
+            Allowance::Port(ports.outbound),
+            Allowance::Port(ports.dns),
+            Allowance::UdpPort(ports.dns),
+        ];
+        let inputs = self.filters(Hook::Input, call);
+        let mut conflicts = Vec::new();
+
+        for filter in inputs.iter().filter(|it| it.drops_by_default()) {
+            let repair = allowances.map(|it| filter.repair(it)).join("; ");
+            conflicts.push(Conflict {
+                is_certain: !filter.outcomes().may_accept,
+                message: format!(
+                    "{} would drop the calls and DNS queries of a container on their way to its \
+                     sidecar. Run `{repair}`, and add those rules to your firewall's \
+                     configuration. Other machines still cannot call the sidecar there.",
+                    filter.description
+                ),
+            });
         }
         conflicts
     }

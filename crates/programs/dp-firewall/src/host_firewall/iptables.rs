@@ -45,6 +45,7 @@ pub(super) fn filter(saved: &str, firewall: Firewall, hook: Hook, probe: Probe) 
 pub(super) fn accepting_rule(hook: Hook, allowance: Allowance) -> String {
     match allowance {
         Allowance::Port(port) => format!("-p tcp --dport {port} -j ACCEPT"),
+        Allowance::UdpPort(port) => format!("-p udp --dport {port} -j ACCEPT"),
         Allowance::Loopback if hook == Hook::Output => "-o lo -j ACCEPT".to_owned(),
         Allowance::Loopback => "-i lo -j ACCEPT".to_owned(),
         Allowance::User(user) => format!("-m owner --uid-owner {user} -j ACCEPT"),

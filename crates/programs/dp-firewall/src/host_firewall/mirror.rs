@@ -19,6 +19,7 @@ use nix::{
 use std::{
     collections::{BTreeSet, HashMap},
     os::fd::{AsRawFd, OwnedFd},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
 
@@ -31,17 +32,15 @@ const REST_FACTOR: u32 = 4;
 
 /// Brings the copies up to date, and starts a thread that does so after each change of a table.
 /// The copies outlive the process. The scope `all` has none.
-pub fn start(config: &Config) -> anyhow::Result<()> {
+pub fn start(config: &Config) -> anyhow::Result<Option<MirrorHandle>> {
     if config.scope == Scope::All {
-        return removal().map_or(Ok(()), |step| step.run().map(drop));
+        return removal().map_or(Ok(None), |step| step.run().map(|_| None));
     }
 
     let events = subscribe().context("cannot subscribe to the changes of nftables")?;
-    let mut mirrors = Mirrors {
-        inbound_port: config.redirect.inbound.port,
-        installed: String::new(),
-    };
-    mirrors.update_or_log();
+    let handle = MirrorHandle::default();
+    handle.set_config(config);
+    let mirrors = handle.clone();
 
     let follow = move || {
         loop {
@@ -49,14 +48,34 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
                 return tracing::error!("cannot follow the changes of the host's firewall: {e}");
             }
             let start = Instant::now();
-            mirrors.update_or_log();
+            mirrors.lock().update_or_log();
             std::thread::sleep(start.elapsed() * REST_FACTOR);
         }
     };
     std::thread::Builder::new()
         .name("mirror".to_owned())
         .spawn(follow)?;
-    Ok(())
+    Ok(Some(handle))
+}
+
+/// Tells the thread of [`start`] which ports the sidecars have.
+#[derive(Clone, Default)]
+pub struct MirrorHandle(Arc<Mutex<Mirrors>>);
+
+impl MirrorHandle {
+    fn lock(&self) -> MutexGuard<'_, Mirrors> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns when the copies are up to date. Call it before the rules redirect to a new sidecar.
+    pub fn set_config(&self, config: &Config) {
+        let mut mirrors = self.lock();
+        mirrors.inbound_ports = match config.scope {
+            Scope::Mesh => config.workloads.iter().map(|it| it.ports.inbound).collect(),
+            Scope::All => Vec::new(),
+        };
+        mirrors.update_or_log();
+    }
 }
 
 /// Returns the step that removes all copies, if there are any.
@@ -89,8 +108,10 @@ fn table_names(listing: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
+#[derive(Default)]
 struct Mirrors {
-    inbound_port: u16,
+    /// Without any, there are no copies.
+    inbound_ports: Vec<u16>,
     /// The definitions that were loaded last.
     installed: String,
 }
@@ -110,11 +131,11 @@ impl Mirrors {
         let ruleset = Step::new("nft --terse --stateless list ruleset").run()?;
         let mut wanted = String::new();
         for table in ListedTable::parse_all(&ruleset) {
-            if table.copy(self.inbound_port).is_some() {
+            if table.copy(&self.inbound_ports).is_some() {
                 let command = format!("nft --stateless list table {} {}", table.family, table.name);
                 let listing = Step::new(command).run()?;
                 let whole = ListedTable::parse_all(&listing);
-                wanted.extend(whole.iter().filter_map(|it| it.copy(self.inbound_port)));
+                wanted.extend(whole.iter().filter_map(|it| it.copy(&self.inbound_ports)));
             }
         }
 
@@ -239,8 +260,9 @@ impl<'a> ListedTable<'a> {
     }
 
     /// Returns the definition of the copy, or `None` if the table needs none.
-    fn copy(&self, inbound_port: u16) -> Option<String> {
+    fn copy(&self, inbound_ports: &[u16]) -> Option<String> {
         let is_relevant = ["ip", "ip6", "inet"].contains(&self.family)
+            && !inbound_ports.is_empty()
             && !self.is_dormant
             && !self.name.starts_with(TABLE);
         let inputs = self
@@ -264,8 +286,10 @@ impl<'a> ListedTable<'a> {
             );
         }
 
+        let ports = Vec::from_iter(inbound_ports.iter().map(u16::to_string)).join(", ");
+        text += &format!("set {PREFIX}ports {{\ntype inet_service\nelements = {{ {ports} }}\n}}\n");
         let ours = format!(
-            "ct state new ct status dnat meta l4proto tcp ct reply proto-src {inbound_port}"
+            "ct state new ct status dnat meta l4proto tcp ct reply proto-src @{PREFIX}ports"
         );
         for input in inputs {
             let name = input.chain_name()?;
@@ -346,7 +370,7 @@ mod tests {
              \t\tjump common\n\t}}\n\n\
              \tchain common {{\n\t\tct status dnat accept\n\t\ttcp dport 22 accept\n\t}}\n}}\n"
         );
-        ListedTable::parse_all(&listing)[0].copy(15006)
+        ListedTable::parse_all(&listing)[0].copy(&[15006, 15100])
     }
 
     #[test]
@@ -356,12 +380,14 @@ mod tests {
 
     #[test]
     fn a_copy_has_what_the_input_chain_needs_and_keeps_its_policy() {
-        let ours = "ct state new ct status dnat meta l4proto tcp ct reply proto-src 15006";
+        let ours =
+            "ct state new ct status dnat meta l4proto tcp ct reply proto-src @ikada_mirror_ports";
         let expected = format!(
             "table inet ikada_mirror_host {{\n\
              set admitted {{\ntype ipv4_addr\n}}\n\
              chain input {{\njump common\nip saddr @admitted accept\n}}\n\
              chain common {{\ntcp dport 22 accept\n}}\n\
+             set ikada_mirror_ports {{\ntype inet_service\nelements = {{ 15006, 15100 }}\n}}\n\
              chain ikada_mirror_input {{\ntype filter hook input priority filter + 10\n\
              {ours} jump input\n{ours} drop\n}}\n}}\n"
         );

@@ -9,7 +9,7 @@ pub(crate) mod mirror;
 mod nftables;
 mod table;
 
-pub use conflicts::{Conflict, conflicts};
+pub use conflicts::{Conflict, conflicts, container_conflicts};
 
 use crate::{
     config::INBOUND_PORT,
@@ -104,6 +104,7 @@ enum Hook {
 #[derive(Clone, Copy)]
 enum Allowance {
     Port(u16),
+    UdpPort(u16),
     Loopback,
     User(u32),
 }

@@ -70,6 +70,7 @@ pub(super) fn is_of_iptables(family: &str, table: &str, chain: &str) -> bool {
 pub(super) fn accepting_rule(hook: Hook, allowance: Allowance) -> String {
     match allowance {
         Allowance::Port(port) => format!("tcp dport {port} accept"),
+        Allowance::UdpPort(port) => format!("udp dport {port} accept"),
         Allowance::Loopback if hook == Hook::Output => "oif lo accept".to_owned(),
         Allowance::Loopback => "iif lo accept".to_owned(),
         Allowance::User(user) => format!("meta skuid {user} accept"),

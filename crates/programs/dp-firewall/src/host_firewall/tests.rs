@@ -43,6 +43,28 @@ fn assert_conflict(found: Option<Conflict>, is_certain: bool, words: &str) {
     assert!(found.message.contains(words), "{found:?}");
 }
 
+#[test]
+fn an_input_chain_must_admit_a_container_to_its_sidecar() {
+    let ports = crate::config::SidecarPorts {
+        inbound: 15100,
+        outbound: 15101,
+        dns: 15102,
+    };
+    let conflict = |rules: &str| {
+        let saved = format!("*filter\n:INPUT DROP [0:0]\n{USUAL_RULES}\n{rules}\nCOMMIT\n");
+        saved_rules(saved)
+            .container_conflicts(Family::V4, ports)
+            .pop()
+    };
+
+    assert_conflict(
+        conflict(""),
+        true,
+        "-I INPUT -p udp --dport 15102 -j ACCEPT",
+    );
+    assert_eq!(conflict("-A INPUT -p tcp --dport 15101 -j ACCEPT"), None);
+}
+
 fn condition(left: Value, right: Value) -> Value {
     json!({"match": {"op": "==", "left": left, "right": right}})
 }

@@ -17,8 +17,8 @@ pub const TAG_BITS: u32 = 0xffff_0000;
 pub(super) const TAG: u32 = 0x1cad_0000;
 
 pub(super) fn chains(config: &Config, machine: &Machine) -> Vec<Chain> {
-    let chain = |name, hook, first, rules| Chain {
-        name,
+    let chain = |name: &str, hook, first, rules| Chain {
+        name: name.to_owned(),
         stage: Stage::Mangle,
         hook,
         first,
@@ -31,7 +31,7 @@ pub(super) fn chains(config: &Config, machine: &Machine) -> Vec<Chain> {
                 tests,
             ]
             .concat(),
-            Action::Jump(to),
+            Action::jump(to),
         )
     };
     let leave = |test| Rule(vec![test], Action::Leave);
@@ -75,17 +75,14 @@ pub(super) fn chains(config: &Config, machine: &Machine) -> Vec<Chain> {
             TAGGING,
             None,
             false,
-            inbound_rules(config, machine)
-                .into_iter()
-                .map(tag)
-                .collect(),
+            inbound_rules(config).into_iter().map(tag).collect(),
         ),
         chain(
             UNPUBLISHED,
             None,
             false,
             unpublished
-                .chain([Rule(Vec::new(), Action::Jump(TAGGING))])
+                .chain([Rule(Vec::new(), Action::jump(TAGGING))])
                 .collect(),
         ),
         chain("expected", Some("prerouting"), false, expected.collect()),

@@ -5,39 +5,46 @@
 //! address while it is routed, and has the client's again by the end of the input hook.
 //! That takes no mark and no routing rule, so those of other programs cannot interfere.
 
-use super::{Action, Chain, Field, FieldValue, Machine, Rule, Set, Stage, Test, user};
+use super::{
+    Action, Chain, Field, FieldValue, Machine, Rule, Set, Stage, Test, user,
+    workloads::has_containers,
+};
 use crate::{
     config::Config,
     values::{Protocol, Span},
 };
 
 /// The conntrack zone of the proxy's connections from a foreign address.
-const CLIENT_ZONE: u16 = 15006;
+pub(super) const CLIENT_ZONE: u16 = 15006;
 pub(super) const IN_CLIENT_ZONE: Test = Test::InZone(CLIENT_ZONE);
 /// Neither Linux nor Windows gives these ports to clients by default.
 const SPARE_PORTS: Span<u16> = Span(1024, 32767);
 const FOREIGN_SOURCE: &str = "foreign_source";
+const FIRST_CALL: &str = "first_call";
 const TCP: Test = Test::Carries(Protocol::Tcp);
 
 /// `zone_rules` are the other rules that set a zone. One chain costs each packet less than two.
 pub(super) fn chains(config: &Config, machine: &Machine, mut zone_rules: Vec<Rule>) -> Vec<Chain> {
     let guests = &config.redirect.vnet.networks.0;
-    let from_guests: Vec<Test> = guests.iter().map(|it| Test::From(it.network)).collect();
 
-    // The proxy calls its application for any client, and other machines for a guest.
-    for test in [Test::StaysHere].iter().chain(&from_guests) {
-        zone_rules.push(Rule(vec![test.clone(), TCP], Action::Jump(FOREIGN_SOURCE)));
+    // The proxy calls its application for any client, and other machines for a guest or a
+    // container. The addresses of containers are not known.
+    let mut conditions = vec![vec![Test::StaysHere, TCP]];
+    conditions.extend(guests.iter().map(|it| vec![Test::From(it.network), TCP]));
+    if has_containers(config) {
+        conditions = vec![vec![TCP]];
+    }
+    for tests in conditions {
+        zone_rules.push(Rule(tests, Action::jump(FOREIGN_SOURCE)));
     }
 
+    // The call gets its zone also if the set is full.
+    let first_call = [Action::AddTo(Set::Called), Action::Zone(CLIENT_ZONE)].map(Rule::always);
     let mut chains = vec![
+        Chain::called(FIRST_CALL, Stage::Raw, first_call.into()),
         Chain::called(FOREIGN_SOURCE, Stage::Raw, zoning_rules(machine)),
         Chain::base("zones", Stage::Raw, "output", zone_rules),
-        Chain::base(
-            "source",
-            Stage::Nat,
-            "postrouting",
-            source_rules(from_guests),
-        ),
+        Chain::base("source", Stage::Nat, "postrouting", source_rules()),
     ];
     // If NAT has changed the proxy's port, it sets the client's address again when a reply returns
     // by the loopback interface. It would discard the route if that were a change.
@@ -78,28 +85,32 @@ fn zoning_rules(machine: &Machine) -> Vec<Rule> {
     let any_packet = vec![Test::Listed(Set::Called), Test::FromElsewhere];
 
     vec![
-        Rule(first_call, Action::AddTo(Set::Called)),
+        Rule(first_call, Action::jump(FIRST_CALL)),
         Rule(any_packet, Action::Zone(CLIENT_ZONE)),
     ]
 }
 
-fn source_rules(from_guests: Vec<Test>) -> Vec<Rule> {
-    let rule = |test, action| Rule(vec![IN_CLIENT_ZONE, TCP, test], action);
+fn source_rules() -> Vec<Rule> {
+    let rule = |tests: &[Test], action| Rule([&[IN_CLIENT_ZONE, TCP], tests].concat(), action);
 
-    // The reply to a guest's address may not pass this machine, and neither does the reply of one
-    // container to another on the same bridge.
-    let mut rules: Vec<Rule> = from_guests
-        .into_iter()
-        .chain([Test::Listed(Set::Containers)])
-        .map(|test| rule(test, Action::Masquerade))
-        .collect();
-    rules.push(rule(
-        Test::Listed(Set::OpenConnections),
-        Action::ChangeSourcePort(SPARE_PORTS),
-    ));
-    // A rule of the host that masquerades the client's network would make the client look local.
-    rules.push(rule(Test::Original, Action::KeepSource));
-    rules
+    vec![
+        // While the entry of a closed connection lasts, the kernel changes the source port of a
+        // direct one that has the same reply direction, as after a leave.
+        rule(&[], Action::ExpireOnClose),
+        // Another machine's reply to the address of a guest or a container may not pass this one.
+        rule(
+            &[Test::NotRedirected, Test::GoesElsewhere],
+            Action::Masquerade,
+        ),
+        // Neither does the reply of one container to another on the same bridge.
+        rule(&[Test::Listed(Set::Containers)], Action::Masquerade),
+        rule(
+            &[Test::Listed(Set::OpenConnections)],
+            Action::ChangeSourcePort(SPARE_PORTS),
+        ),
+        // A rule of the host that masquerades the client's network would make the client look local.
+        rule(&[Test::Original], Action::KeepSource),
+    ]
 }
 
 /// Keeps the replies of containers and other machines from being forwarded to the client.

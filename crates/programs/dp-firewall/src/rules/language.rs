@@ -1,11 +1,9 @@
-//! Chains, rules and sets, in no firewall's language.
+//! Chains and rules, in no firewall's language.
 
-use crate::{
-    connections::OpenConnection,
-    values::{Protocol, Span},
-};
+use super::{FilledSet, PortSet, Set, WorkloadKey};
+use crate::values::{Protocol, Span};
 use ipnet::IpNet;
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 
 /// What a packet must be like.
 #[derive(Debug, Clone, PartialEq)]
@@ -25,7 +23,7 @@ pub enum Test {
     EndsHere,
     /// Connection tracking cannot place it.
     Invalid,
-    /// It is the SYN that opens a TCP connection. This test must follow a test of TCP ports.
+    /// It is the SYN that opens a TCP connection. For iptables it must follow a test of TCP ports.
     Syn,
     /// No NAT rule has changed its destination.
     NotRedirected,
@@ -33,19 +31,48 @@ pub enum Test {
 
     // Only nftables has the following tests.
     Carries(Protocol),
+    /// It is a SYN or a SYN-ACK.
+    HasSynFlag,
     Listed(Set),
     NotListed(Set),
+    PortIn(PortField, PortSet),
+    /// Its socket has a user, and that is another one.
+    NotUser(u32),
     /// Its source address is not one of this machine's.
     FromElsewhere,
-    /// Its socket may bind to any address (`IP_TRANSPARENT`).
+    /// The opposite of `StaysHere`.
+    GoesElsewhere,
+    /// The opposite of `EndsHere`.
+    PassesOn,
+    /// It is for a neighbour on the interface by which it has arrived.
+    ReturnsByItsInterface,
+    /// It comes from a container of a workload.
+    HasLinkTag,
+    /// Its socket may bind to any address (`IP_TRANSPARENT`). For an arriving SYN that is the
+    /// listener, as in the next two tests.
     TransparentSocket,
+    OrdinarySocket,
+    HasSocket,
     /// Its connection was opened in this conntrack zone.
     InZone(u16),
     /// It comes from the side that opened the connection.
     Original,
     Reply,
+    /// Connection tracking had its connection before it.
+    WasTracked,
+    /// The destination address of its connection before NAT.
+    CalledAt(IpNet),
     /// Its connection ends at this port after NAT. This must follow a test of the protocol.
     FinalPort(u16),
+}
+
+/// A port of a packet, or the destination port of its connection before or after NAT. The last two
+/// must follow a test of the protocol.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum PortField {
+    Destination(Protocol),
+    Original,
+    Final,
 }
 
 /// What becomes of it.
@@ -55,7 +82,7 @@ pub enum Action {
     Redirect(u16),
     /// To the same port of the loopback address.
     ToLoopback,
-    Jump(&'static str),
+    Jump(String),
     /// Tracks the original direction of its connection in this conntrack zone.
     Zone(u16),
     /// Sets the `TAG_BITS` of its mark.
@@ -67,15 +94,46 @@ pub enum Action {
     Reset,
 
     // Only nftables has the following actions.
-    /// Redirects its connection to another port of the same address.
-    ChangePort(u16),
+    /// Ends the evaluation of the base chain.
+    Accept,
+    /// Rejects it with ICMP.
+    Reject,
+    /// Continues in another chain, and does not return to this one.
+    Goto(String),
+    /// Goes to the chain that a map has for it, if there is one.
+    Dispatch(Set),
+    /// The same with the map [`Set::Cgroups`], for its socket's cgroup or an ancestor of that.
+    DispatchCgroup {
+        map: &'static str,
+        level: u32,
+    },
+    /// If its port is enrolled, redirects its connection to the sidecar's inbound port at the same
+    /// address.
+    ToInbound,
+    /// Redirects its connection to this port of 127.0.0.1.
+    ToLocalhost(u16),
     /// Settles the source address of its connection, so that no later NAT rule changes it.
     KeepSource,
     /// Gives its connection a random source port of this range.
     ChangeSourcePort(Span<u16>),
+    /// Ends the tracking of its TCP connection a moment after that is closed.
+    ExpireOnClose,
     AddTo(Set),
+    RemoveFrom(Set),
+    /// Changes this packet alone.
+    Assign(Field, FieldValue),
     /// Changes this packet alone, and ends the evaluation of the base chain.
     Rewrite(Vec<(Field, FieldValue)>),
+}
+
+impl Action {
+    pub fn jump(chain: &str) -> Action {
+        Action::Jump(chain.to_owned())
+    }
+
+    pub fn goto(chain: &str) -> Action {
+        Action::Goto(chain.to_owned())
+    }
 }
 
 /// A field of a packet's headers.
@@ -101,31 +159,14 @@ pub enum FieldValue {
     FinalPort,
 }
 
-/// A set of the scope `mesh`. Each is looked up by its own fields of a packet.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Set {
-    /// The enrolled destination ports.
-    InboundPorts,
-    /// The listed destination addresses and ports.
-    Destinations,
-    /// See [`OpenConnection`].
-    OpenConnections,
-    /// The destinations that the proxy has called from a foreign address. The rules fill it.
-    Called,
-    /// The containers that have called an enrolled port, each with its bridge. The rules fill it.
-    Containers,
-}
-
-/// The elements of the sets that the rules do not fill themselves.
-#[derive(Debug, Default)]
-pub struct SetElements {
-    pub inbound_ports: Vec<u16>,
-    pub destinations: Vec<SocketAddr>,
-    pub open_connections: Vec<OpenConnection>,
-}
-
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rule(pub Vec<Test>, pub Action);
+
+impl Rule {
+    pub fn always(action: Action) -> Rule {
+        Rule(Vec::new(), action)
+    }
+}
 
 /// The netfilter hook at which the kernel evaluates a chain.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -142,7 +183,7 @@ pub enum Stage {
 
 #[derive(Debug)]
 pub struct Chain {
-    pub name: &'static str,
+    pub name: String,
     pub stage: Stage,
     /// A hook such as `prerouting`. With `None`, other chains jump to it.
     pub hook: Option<&'static str>,
@@ -154,10 +195,13 @@ pub struct Chain {
 /// All that one address family gets. The default is nothing.
 #[derive(Debug, Default)]
 pub struct Ruleset {
-    /// A chain that is jumped to comes first.
+    /// For iptables, a chain that is jumped to comes first.
     pub chains: Vec<Chain>,
     /// Only the scope `mesh` has sets.
-    pub sets: Option<SetElements>,
+    pub sets: Vec<FilledSet>,
+    /// The workload of each container's link, by its interface index. It is `None` unless a
+    /// workload has containers.
+    pub links: Option<BTreeMap<u32, WorkloadKey>>,
 }
 
 impl Chain {
@@ -170,9 +214,9 @@ impl Chain {
     }
 
     /// Creates a chain that others jump to.
-    pub fn called(name: &'static str, stage: Stage, rules: Vec<Rule>) -> Chain {
+    pub fn called(name: impl Into<String>, stage: Stage, rules: Vec<Rule>) -> Chain {
         Chain {
-            name,
+            name: name.into(),
             stage,
             hook: None,
             first: true,

@@ -1,18 +1,22 @@
 //! The rules that redirect a machine's traffic, in no firewall's language. Pure.
 //!
-//! Both scopes share the NAT chains of `redirection`. The scope `all` adds `bypass`, and the scope
-//! `mesh` adds `client_address` and `host_view`.
+//! The scope `all` has the NAT chains of `redirection`, and `bypass`. The scope `mesh` has those of
+//! `mesh_redirection` for its `workloads`, and `client_address`, `host_view` and `sidecar_ports`.
 
 mod bypass;
 mod client_address;
 mod host_view;
 mod language;
+mod mesh_redirection;
 mod redirection;
+mod sets;
+mod sidecar_ports;
+mod workloads;
 
 pub use bypass::TAG_BITS;
-pub use language::{
-    Action, Chain, Field, FieldValue, Rule, Ruleset, Set, SetElements, Stage, Test,
-};
+pub use language::{Action, Chain, Field, FieldValue, PortField, Rule, Ruleset, Stage, Test};
+pub use sets::{Element, FilledSet, PortSet, Set, WorkloadKey};
+pub use workloads::{Cgroup, Members, membership};
 
 use crate::{
     config::{Config, Scope},
@@ -21,10 +25,16 @@ use crate::{
     values::{Protocol, Span},
 };
 use ikada_dp_common::host::Family;
-use std::net::IpAddr;
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
+use workloads::{ActiveWorkload, OWNERS};
 
 /// Connection tracking keeps the proxy's own DNS questions in this zone.
 const DNS_ZONE: u16 = 15053;
+/// The zones of the connections that a proxy opens.
+pub const PROXY_ZONES: [u16; 2] = [client_address::CLIENT_ZONE, DNS_ZONE];
 const DNS: Span<u16> = Span(53, 53);
 const EVERY_PORT: Span<u16> = Span(1, u16::MAX);
 
@@ -38,9 +48,14 @@ pub struct Machine {
     pub name_servers: Vec<IpAddr>,
     /// The bridges that lead to its containers.
     pub bridges: Vec<String>,
-    /// What the scope `mesh` redirects. With `None` it redirects no new connection.
-    pub interception: Option<Interception>,
+    /// What the scope `mesh` redirects, by the name of the workload. One without an entry has no
+    /// ports and no members.
+    pub interceptions: BTreeMap<String, Interception>,
+    /// By the name of the workload. Its users are in the configuration.
+    pub members: BTreeMap<String, Members>,
     pub open_connections: Vec<OpenConnection>,
+    /// What the earlier rules have put into [`Set::Called`].
+    pub called: Vec<SocketAddr>,
 }
 
 fn user(id: u32) -> Test {
@@ -49,34 +64,9 @@ fn user(id: u32) -> Test {
 
 /// Returns the rules of one address family.
 pub fn ruleset(config: &Config, machine: &Machine, family: Family) -> Ruleset {
-    let mut chains = redirection::chains(config, machine, family);
-    chains.extend(container_chains(machine, family));
-    if config.drop_invalid_packets {
-        let rules = vec![Rule(vec![Test::Invalid], Action::Drop)];
-        chains.push(Chain {
-            first: false,
-            ..Chain::base("strays", Stage::Mangle, "prerouting", rules)
-        });
-    }
-
-    let dns_zone = Vec::from_iter(dns_zone(config, machine));
-    let sets = match config.scope {
-        Scope::All => {
-            chains.extend(bypass::chains(config, machine));
-            if !dns_zone.is_empty() {
-                chains.push(Chain::base("own_dns", Stage::Raw, "output", dns_zone));
-            }
-            let unknown = reject_virtual_ips(config, &[]);
-            chains.push(Chain::base("virtual_ips", Stage::Filter, "output", unknown));
-            let own_ports = reject_own_ports(config);
-            chains.push(Chain::base("own_ports", Stage::Filter, "input", own_ports));
-            None
-        }
-        Scope::Mesh => {
-            chains.extend(client_address::chains(config, machine, dns_zone));
-            chains.extend(host_view::chains(config));
-            Some(set_elements(config, machine, family))
-        }
+    let mut rules = match config.scope {
+        Scope::All => scope_all(config, machine, family),
+        Scope::Mesh => scope_mesh(config, machine, family),
     };
 
     let is_foreign = |test: &Test| {
@@ -85,31 +75,64 @@ pub fn ruleset(config: &Config, machine: &Machine, family: Family) -> Ruleset {
             Test::From(n) | Test::To(n) | Test::NotTo(n) if Family::of(n.addr()) != family
         )
     };
-    for chain in &mut chains {
+    for chain in &mut rules.chains {
         chain.rules.retain(|rule| !rule.0.iter().any(is_foreign));
     }
-    Ruleset { chains, sets }
+    rules
 }
 
-fn set_elements(config: &Config, machine: &Machine, family: Family) -> SetElements {
-    let Some(interception) = &machine.interception else {
-        return SetElements::default();
-    };
-    let ports = interception.inbound_ports.iter().copied();
-    let destinations = interception.destinations.iter().copied();
-    let connections = machine.open_connections.iter().copied();
+fn scope_all(config: &Config, machine: &Machine, family: Family) -> Ruleset {
+    let mut chains = redirection::chains(config, machine, family);
+    chains.extend(container_chains(machine, family));
+    chains.extend(stray_chain(config));
+    chains.extend(bypass::chains(config, machine));
 
-    SetElements {
-        inbound_ports: ports
-            .filter(|port| config.redirect.inbound.takes(*port))
-            .collect(),
-        destinations: destinations
-            .filter(|address| Family::of(address.ip()) == family)
-            .collect(),
-        open_connections: connections
-            .filter(|connection| Family::of(connection.client.ip()) == family)
-            .collect(),
+    if let Some(rule) = dns_zone(config, machine) {
+        chains.push(Chain::base("own_dns", Stage::Raw, "output", vec![rule]));
     }
+    let unknown = reject_virtual_ips(config);
+    chains.push(Chain::base("virtual_ips", Stage::Filter, "output", unknown));
+    let own_ports = reject_own_ports(config);
+    chains.push(Chain::base("own_ports", Stage::Filter, "input", own_ports));
+
+    Ruleset {
+        chains,
+        ..Ruleset::default()
+    }
+}
+
+fn scope_mesh(config: &Config, machine: &Machine, family: Family) -> Ruleset {
+    let active = ActiveWorkload::all(config, machine);
+    let mut rules = membership(config, machine);
+    rules
+        .sets
+        .extend(sets::sets(config, machine, &active, family));
+    mesh_redirection::add(config, machine, &active, family, &mut rules);
+
+    let mut dns_zones = Vec::new();
+    if let Some(of_proxy) = dns_zone(config, machine) {
+        let of_others = vec![
+            Test::Ports(Protocol::Udp, DNS),
+            Test::NotUser(machine.proxy_user),
+        ];
+        dns_zones = vec![of_proxy, Rule(of_others, Action::jump(OWNERS))];
+    }
+
+    let chains = &mut rules.chains;
+    chains.extend(container_chains(machine, family));
+    chains.extend(stray_chain(config));
+    chains.extend(client_address::chains(config, machine, dns_zones));
+    chains.extend(sidecar_ports::chains(config, machine, &active, family));
+    chains.extend(host_view::chains(config, machine));
+    rules
+}
+
+fn stray_chain(config: &Config) -> Option<Chain> {
+    let rules = vec![Rule(vec![Test::Invalid], Action::Drop)];
+    config.drop_invalid_packets.then(|| Chain {
+        first: false,
+        ..Chain::base("strays", Stage::Mangle, "prerouting", rules)
+    })
 }
 
 /// An application that takes the port of an earlier question of the proxy would pass for that
@@ -123,16 +146,16 @@ fn dns_zone(config: &Config, machine: &Machine) -> Option<Rule> {
 
 /// The proxy passes a connection to an unknown port of a virtual IP on to that address. No machine
 /// has it, so the client would hang.
-fn reject_virtual_ips(config: &Config, tests: &[Test]) -> Vec<Rule> {
+fn reject_virtual_ips(config: &Config) -> Vec<Rule> {
     let networks = config.redirect.virtual_ips.0.iter();
     networks
         .map(|network| {
-            let opening = [
+            let opening = vec![
                 Test::To(*network),
                 Test::Ports(Protocol::Tcp, EVERY_PORT),
                 Test::Syn,
             ];
-            Rule([tests, &opening].concat(), Action::Reset)
+            Rule(opening, Action::Reset)
         })
         .collect()
 }
@@ -173,14 +196,14 @@ fn container_chains(machine: &Machine, family: Family) -> Vec<Chain> {
     };
     vec![
         Chain {
-            name: "to_containers",
+            name: "to_containers".to_owned(),
             stage: Stage::Nat,
             hook: Some("postrouting"),
             first: true,
             rules: machine.bridges.iter().map(passing).collect(),
         },
         Chain {
-            name: "loopback",
+            name: "loopback".to_owned(),
             stage: Stage::Raw,
             hook: Some("prerouting"),
             first: true,

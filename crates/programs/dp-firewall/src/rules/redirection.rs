@@ -1,25 +1,22 @@
-//! The NAT chains, which choose the connections that enter the proxy.
+//! The NAT chains of the scope `all`, and the rules that the scope `mesh` has too.
 
 use super::{
-    Action, Chain, DNS, EVERY_PORT, Machine, Rule, Set, Stage, Test, bypass::TAG, proxy_ports,
-    reject_virtual_ips, user,
+    Action, Chain, DNS, EVERY_PORT, Machine, Rule, Stage, Test, bypass::TAG, proxy_ports, user,
 };
 use crate::{
-    config::{Config, Flow, Scope},
+    config::{Config, Flow},
     values::{Protocol, Span},
 };
 use ikada_dp_common::host::Family;
 use ipnet::IpNet;
 
 /// Takes connections to this machine's ports.
-const INBOUND: &str = "inbound";
+pub(super) const INBOUND: &str = "inbound";
 
 pub(super) fn chains(config: &Config, machine: &Machine, family: Family) -> Vec<Chain> {
-    let mut inbound = inbound_rules(config, machine);
-    if config.scope == Scope::All {
-        inbound.insert(0, Rule(vec![Test::Marked(TAG)], Action::Mark(0)));
-    }
-    let arriving = arriving_rules(config, machine);
+    let mut inbound = inbound_rules(config);
+    inbound.insert(0, Rule(vec![Test::Marked(TAG)], Action::Mark(0)));
+    let arriving = arriving_rules(config);
     let leaving = leaving_rules(config, machine, family);
 
     let mut chains = vec![
@@ -37,22 +34,22 @@ pub(super) fn chains(config: &Config, machine: &Machine, family: Family) -> Vec<
 /// Restricts a TCP redirection to SYN packets. If nothing tracked connections before the rules were
 /// installed, the kernel treats the next packet of an open connection as a new one, and redirecting
 /// that packet would cut the connection.
-fn redirect_new_connections_only(Rule(tests, action): &mut Rule) {
+pub(super) fn redirect_new_connections_only(Rule(tests, action): &mut Rule) {
     let tcp = tests
         .iter()
         .position(|test| matches!(test, Test::Ports(Protocol::Tcp, _)));
-    if let (Some(at), Action::Redirect(_) | Action::ChangePort(_)) = (tcp, action) {
+    if let (Some(at), Action::Redirect(_) | Action::ToLocalhost(_)) = (tcp, action) {
         tests.insert(at + 1, Test::Syn);
     }
 }
 
-/// Whether DNS queries are redirected.
-fn takes_dns(config: &Config, machine: &Machine) -> bool {
-    config.redirect.dns.enabled && (config.scope == Scope::All || machine.interception.is_some())
-}
-
 /// Redirects the ports of a flow, of packets that pass the `tests` and one of the `targets`.
-fn port_rules(flow: &Flow, tests: &[Test], targets: &[Vec<Test>], action: &Action) -> Vec<Rule> {
+pub(super) fn port_rules(
+    flow: &Flow,
+    tests: &[Test],
+    targets: &[Vec<Test>],
+    action: &Action,
+) -> Vec<Rule> {
     if !flow.enabled {
         return Vec::new();
     }
@@ -74,25 +71,13 @@ fn port_rules(flow: &Flow, tests: &[Test], targets: &[Vec<Test>], action: &Actio
     rules
 }
 
-/// Redirects the outgoing connections that pass the `tests` and belong to the scope.
-fn outbound_rules(config: &Config, machine: &Machine, tests: &[Test]) -> Vec<Rule> {
-    let targets = match (config.scope, &machine.interception) {
-        (Scope::Mesh, None) => Vec::new(),
-        (Scope::Mesh, Some(interception)) if !interception.takes_outside => {
-            let networks = config.redirect.virtual_ips.0.iter();
-            networks
-                .map(|network| vec![Test::To(*network)])
-                .chain([vec![Test::Listed(Set::Destinations)]])
-                .collect()
-        }
-        _ => vec![Vec::new()],
-    };
+/// Redirects the outgoing connections that pass the `tests`.
+fn outbound_rules(config: &Config, tests: &[Test]) -> Vec<Rule> {
     let flow = &config.redirect.outbound;
-
-    port_rules(flow, tests, &targets, &Action::Redirect(flow.port))
+    port_rules(flow, tests, &[Vec::new()], &Action::Redirect(flow.port))
 }
 
-pub(super) fn inbound_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
+pub(super) fn inbound_rules(config: &Config) -> Vec<Rule> {
     let flow = &config.redirect.inbound;
     // Connections to the proxy's own ports are left for `reject_own_ports`.
     let excluded = flow
@@ -103,24 +88,12 @@ pub(super) fn inbound_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
     let left = excluded.chain(proxy_ports(config).map(|port| Test::Ports(Protocol::Tcp, port)));
     let mut rules: Vec<Rule> = left.map(|test| Rule(vec![test], Action::Leave)).collect();
 
-    if config.scope == Scope::All {
-        let action = Action::Redirect(flow.port);
-        rules.extend(port_rules(flow, &[], &[Vec::new()], &action));
-        return rules;
-    }
-
-    let enrolled = Test::Listed(Set::InboundPorts);
-    for bridge in &machine.bridges {
-        let tests = vec![Test::ComesBy(bridge.clone()), enrolled.clone()];
-        rules.push(Rule(tests, Action::AddTo(Set::Containers)));
-    }
-    // The address stays, so the host's filters and routing rules see the one that was called.
-    let action = Action::ChangePort(flow.port);
-    rules.extend(port_rules(flow, &[], &[vec![enrolled]], &action));
+    let action = Action::Redirect(flow.port);
+    rules.extend(port_rules(flow, &[], &[Vec::new()], &action));
     rules
 }
 
-fn arriving_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
+fn arriving_rules(config: &Config) -> Vec<Rule> {
     let outbound = &config.redirect.outbound;
     let dns = &config.redirect.dns;
     let mut rules = Vec::new();
@@ -132,7 +105,7 @@ fn arriving_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
                 test,
             ]
         };
-        if takes_dns(config, machine) {
+        if dns.enabled {
             rules.extend(Protocol::BOTH.map(|protocol| {
                 Rule(with(Test::Ports(protocol, DNS)), Action::Redirect(dns.port))
             }));
@@ -144,12 +117,8 @@ fn arriving_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
                 .iter()
                 .map(|network| Rule(with(Test::To(*network)), Action::Leave)),
         );
-        // A guest reaches this machine's own addresses directly, as a local program does.
-        if config.scope == Scope::Mesh {
-            rules.push(Rule(with(Test::EndsHere), Action::Leave));
-        }
         let beyond = with(Test::NotTo(guests.network));
-        rules.extend(outbound_rules(config, machine, &beyond));
+        rules.extend(outbound_rules(config, &beyond));
     }
     rules.extend(
         config
@@ -160,24 +129,26 @@ fn arriving_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
             .iter()
             .map(|guests| Rule(vec![Test::ComesBy(guests.interface.clone())], Action::Leave)),
     );
-    rules.push(Rule(vec![Test::EndsHere], Action::Jump(INBOUND)));
+    rules.push(Rule(vec![Test::EndsHere], Action::jump(INBOUND)));
     rules
+}
+
+/// By this rule `watch` tells that the rules are there.
+pub(super) fn probe_rule() -> Rule {
+    let own = IpNet::from(Family::V4.passing_source());
+    let tests = vec![
+        Test::From(own),
+        Test::To(own),
+        Test::Ports(Protocol::Udp, EVERY_PORT),
+    ];
+    Rule(tests, Action::ToLoopback)
 }
 
 fn leaving_rules(config: &Config, machine: &Machine, family: Family) -> Vec<Rule> {
     let outbound = &config.redirect.outbound;
     let proxy = user(machine.proxy_user);
-    let own = IpNet::from(Family::V4.passing_source());
     let mut rules = vec![
-        // By this one `watch` tells that the rules are there.
-        Rule(
-            vec![
-                Test::From(own),
-                Test::To(own),
-                Test::Ports(Protocol::Udp, EVERY_PORT),
-            ],
-            Action::ToLoopback,
-        ),
+        probe_rule(),
         // The proxy hands a connection to its application.
         Rule(
             vec![Test::StaysHere, Test::From(family.passing_source().into())],
@@ -187,14 +158,6 @@ fn leaving_rules(config: &Config, machine: &Machine, family: Family) -> Vec<Rule
             vec![Test::Ports(Protocol::Tcp, DNS), proxy.clone()],
             Action::Leave,
         ),
-    ];
-    if config.scope == Scope::Mesh {
-        // The proxy calls its application from the client's address, which may be a local one.
-        let tests = vec![proxy.clone(), Test::TransparentSocket];
-        rules.push(Rule(tests, Action::Leave));
-        rules.extend(reject_virtual_ips(config, std::slice::from_ref(&proxy)));
-    }
-    rules.extend([
         // The proxy has chosen the instance beside it: that connection has to go through the
         // inbound listener like any other.
         Rule(
@@ -203,11 +166,28 @@ fn leaving_rules(config: &Config, machine: &Machine, family: Family) -> Vec<Rule
                 Test::NotTo(family.loopback()),
                 proxy.clone(),
             ],
-            Action::Jump(INBOUND),
+            Action::jump(INBOUND),
         ),
         Rule(vec![proxy], Action::Leave),
-    ]);
-    for excluded in &outbound.exclude_users.0 {
+    ];
+    rules.extend(excluded_users(config));
+    // Before the excluded networks: the name server is often in one of them.
+    rules.extend(dns_rules(config, machine, config.redirect.dns.port));
+    rules.push(Rule(vec![Test::StaysHere], Action::Leave));
+    rules.extend(
+        outbound
+            .exclude_networks
+            .0
+            .iter()
+            .map(|network| Rule(vec![Test::To(*network)], Action::Leave)),
+    );
+    rules.extend(outbound_rules(config, &[]));
+    rules
+}
+
+pub(super) fn excluded_users(config: &Config) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for excluded in &config.redirect.outbound.exclude_users.0 {
         for ports in excluded.protocols.iter().flat_map(|protocol| {
             excluded
                 .ports
@@ -222,24 +202,14 @@ fn leaving_rules(config: &Config, machine: &Machine, family: Family) -> Vec<Rule
             );
         }
     }
-    // Before the excluded networks: the name server is often in one of them.
-    rules.extend(dns_rules(config, machine));
-    rules.push(Rule(vec![Test::StaysHere], Action::Leave));
-    rules.extend(
-        outbound
-            .exclude_networks
-            .0
-            .iter()
-            .map(|network| Rule(vec![Test::To(*network)], Action::Leave)),
-    );
-    rules.extend(outbound_rules(config, machine, &[]));
     rules
 }
 
-fn dns_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
+/// Redirects the queries of local processes to a port.
+pub(super) fn dns_rules(config: &Config, machine: &Machine, port: u16) -> Vec<Rule> {
     let dns = &config.redirect.dns;
     let mut rules = Vec::new();
-    if !takes_dns(config, machine) {
+    if !dns.enabled {
         return rules;
     }
     for question in Protocol::BOTH.map(|protocol| Test::Ports(protocol, DNS)) {
@@ -249,11 +219,11 @@ fn dns_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
                 .map(|id| Rule(vec![question.clone(), user(id)], Action::Leave)),
         );
         match dns.capture_all {
-            true => rules.push(Rule(vec![question], Action::Redirect(dns.port))),
+            true => rules.push(Rule(vec![question], Action::Redirect(port))),
             false => rules.extend(machine.name_servers.iter().map(|ip| {
                 Rule(
                     vec![question.clone(), Test::To((*ip).into())],
-                    Action::Redirect(dns.port),
+                    Action::Redirect(port),
                 )
             })),
         }

@@ -1,5 +1,9 @@
 //! What is redirected where: the file that `install transparent-proxy` and `run` both read. Its
-//! keys are those of Kuma's.
+//! keys are those of Kuma's, and `scope` and `workloads`.
+
+mod workloads;
+
+pub use workloads::{MAX_MEMBERS, MAX_WORKLOADS, SidecarPorts, UNLISTED_WORKLOAD, Workload};
 
 use crate::values::{self, List, Span, UserPorts, VirtualNetwork};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -39,6 +43,9 @@ pub struct Config {
     pub ip_family_mode: FamilyMode,
     #[serde(default)]
     pub scope: Scope,
+    /// A file without this key has one workload: the whole machine, with the ports of `redirect`.
+    #[serde(default)]
+    pub workloads: Vec<Workload>,
     pub redirect: Redirect,
     pub drop_invalid_packets: bool,
     pub dry_run: bool,
@@ -202,6 +209,7 @@ impl Config {
                 fields.remove("insertRedirectInsteadOfAppend");
             }
         }
+        let lists_workloads = all.get("workloads").is_some();
         let mut config: Config = serde_path_to_error::deserialize(all)
             .map_err(|e| anyhow!("the transparent proxy configuration is not valid: {e}"))?;
         let Redirect {
@@ -215,12 +223,34 @@ impl Config {
             inbound.exclude_users.0.is_empty(),
             "redirect.inbound.excludePortsForUIDs: inbound connections have no UID to match"
         );
-        let ports = [inbound.port, outbound.port, dns.port];
+        let own_ports = SidecarPorts {
+            inbound: inbound.port,
+            outbound: outbound.port,
+            dns: dns.port,
+        };
+        let ports = own_ports.all();
         ensure!(
             ports[0] != ports[1] && !ports[..2].contains(&ports[2]),
             "the inbound, outbound and DNS ports must differ: {ports:?}"
         );
+
+        if lists_workloads {
+            ensure!(
+                config.scope == Scope::Mesh,
+                "the key `workloads` needs `scope: mesh`"
+            );
+            workloads::validate(&config.workloads).map_err(|e| anyhow!("workloads: {e}"))?;
+        } else {
+            config.workloads = vec![Workload::unlisted(own_ports)];
+        }
         Ok(config)
+    }
+
+    /// Returns the workload of a sidecar. Without the key `workloads`, that of every name is the
+    /// whole machine.
+    pub fn workload(&self, name: &str) -> Option<&Workload> {
+        let mut workloads = self.workloads.iter();
+        workloads.find(|it| it.name == name || it.name == UNLISTED_WORKLOAD)
     }
 
     /// Returns the part that the bootstrap request reports to the control plane.

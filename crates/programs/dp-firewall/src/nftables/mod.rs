@@ -1,0 +1,221 @@
+//! The rules as `nft -f` reads them: one table for each address family.
+//!
+//! The IP hooks see only the bridge by which a container's packet arrives, and not its link. So a
+//! machine with such workloads also has a table of the family `bridge`, which goes with that of IPv4.
+//! It tags packets in their priority, which the kernel clears when they leave a container.
+
+mod sets;
+mod syntax;
+
+pub use syntax::nat_priority;
+
+use crate::{
+    config::{Config, Workload},
+    firewall::Step,
+    rules::{self, Cgroup, Element, Machine, Ruleset, Set, WorkloadKey},
+};
+use ikada_dp_common::host::Family;
+use std::{collections::BTreeMap, net::SocketAddr};
+use syntax::{NatOrder, SYN, link_tag, word};
+
+/// The name of the ordinary table. Every table of ours begins with it.
+pub const TABLE: &str = "ikada";
+/// The name of the table that belongs to a process.
+pub const HELD: &str = "ikada_held";
+const BRIDGE: &str = "bridge";
+const OWNER_FLAG: &str = "  flags owner\n";
+/// A set `called` with more elements is mostly out of date, and starts empty in a new table.
+const MAX_KEPT_CALLS: usize = 4096;
+
+fn is_present(present: &str, family: &str, table: &str) -> bool {
+    let start = format!("table {family} {table} {{");
+    present.lines().any(|line| line.starts_with(&start))
+}
+
+/// Whether the ordinary table exists. `present` is what `nft list chains` says.
+pub fn has_table(present: &str, family: Family) -> bool {
+    is_present(present, word(family), TABLE)
+}
+
+/// Replaces our table with these rules, or removes it where there are none.
+pub fn script(family: Family, present: &str, rules: &Ruleset) -> String {
+    let table = format!("table {} {TABLE}", word(family));
+    let mut text = if has_table(present, family) {
+        format!("delete {table}\n")
+    } else {
+        String::new()
+    };
+    if !rules.chains.is_empty() {
+        text += &format!("{table} {{\n{}}}\n", body(family, rules, NatOrder::First));
+    }
+    text + &bridge_table(TABLE, family, present, rules)
+}
+
+/// Creates or replaces the held table. Only the process that runs this script can change or flush
+/// it. Its destinations may follow later, because the ordinary table decides first.
+pub fn held(family: Family, present: &str, rules: &Ruleset) -> String {
+    let table = format!("table {} {HELD}", word(family));
+    let body = body(family, rules, NatOrder::Second);
+
+    format!("add {table} {{ flags owner; }}\ndelete {table}\n{table} {{\n{OWNER_FLAG}{body}}}\n")
+        + &bridge_table(HELD, family, present, rules)
+}
+
+/// Only the scope `mesh` has sets and timeouts, and only there the order of the two tables matters.
+fn body(family: Family, rules: &Ruleset, order: NatOrder) -> String {
+    let (mut text, order) = if rules.sets.is_empty() {
+        (String::new(), NatOrder::Any)
+    } else {
+        (syntax::brief_timeouts(family), order)
+    };
+
+    for set in &rules.sets {
+        text += &sets::definition(family, set);
+    }
+    for chain in &rules.chains {
+        text += &syntax::chain(family, chain, order);
+    }
+    text
+}
+
+fn bridge_table(name: &str, family: Family, present: &str, rules: &Ruleset) -> String {
+    let table = format!("table {BRIDGE} {name}");
+    let is_held = name == HELD;
+    let mut text = String::new();
+    if family != Family::V4 {
+        return text;
+    }
+
+    // The held table may have ended with its process since it was listed.
+    if is_held && (rules.links.is_some() || is_present(present, BRIDGE, name)) {
+        text += &format!("add {table} {{ flags owner; }}\ndelete {table}\n");
+    } else if is_present(present, BRIDGE, name) {
+        text += &format!("delete {table}\n");
+    }
+    let Some(links) = &rules.links else {
+        return text;
+    };
+
+    let flags = if is_held { OWNER_FLAG } else { "" };
+    let tag = "meta priority set iif map @links";
+    text += &format!(
+        "{table} {{\n{flags}  map links {{ type iface_index : classid; }}\n  chain tagging {{\n    \
+         type filter hook prerouting priority -301;\n    {SYN} {tag}\n    udp dport 53 {tag}\n  \
+         }}\n}}\n"
+    );
+    text + &link_elements(name, links)
+}
+
+fn link_elements(table: &str, links: &BTreeMap<u32, WorkloadKey>) -> String {
+    let elements = links
+        .iter()
+        .map(|(link, workload)| format!("{link} : {}", link_tag(*workload)));
+    element_command("add", &format!("{BRIDGE} {table} links"), elements)
+}
+
+fn element_command(verb: &str, set: &str, elements: impl Iterator<Item = String>) -> String {
+    sets::list(elements).map_or(String::new(), |list| {
+        format!("{verb} element {set} {list}\n")
+    })
+}
+
+/// Changes a workload's destinations of one family in a table, and ignores the addresses of the
+/// other. The script fails if a removed address is not in the set.
+pub fn destination_changes(
+    table: &str,
+    family: Family,
+    workload: &Workload,
+    added: &[SocketAddr],
+    removed: &[SocketAddr],
+) -> String {
+    let name = sets::name(Set::Destinations(workload.key()));
+    let set = format!("{} {table} {name}", word(family));
+    let mut text = String::new();
+
+    for (verb, addresses) in [("delete", removed), ("add", added)] {
+        let own = addresses.iter().filter(|it| Family::of(it.ip()) == family);
+        let elements = own.map(|it| sets::element(&Element::Address(*it)));
+        text += &element_command(verb, &set, elements);
+    }
+    text
+}
+
+/// Replaces all cgroups and links in a table that was installed for the same configuration, and for
+/// lists of the same workloads.
+pub fn member_changes(table: &str, family: Family, config: &Config, machine: &Machine) -> String {
+    let rules = rules::membership(config, machine);
+    let place = format!("{} {table}", word(family));
+    let mut text = String::new();
+
+    for map in &rules.sets {
+        let name = format!("{place} {}", sets::name(map.set));
+        text += &format!("flush map {name}\n");
+        text += &element_command("add", &name, map.elements.iter().map(sets::element));
+    }
+    for chain in &rules.chains {
+        let name = format!("{place} {}", chain.name);
+        text += &format!("flush chain {name}\n");
+        for rule in &chain.rules {
+            text += &format!("add rule {name} {}\n", syntax::rule(family, rule));
+        }
+    }
+    if let (Family::V4, Some(links)) = (family, &rules.links) {
+        text += &format!("flush map {BRIDGE} {table} links\n");
+        text += &link_elements(table, links);
+    }
+    text
+}
+
+/// Creates a table that drops the UDP datagrams to a port, unless their socket is in the cgroup. It
+/// finds the cgroup as the real rules do.
+pub fn cgroup_trial(cgroup: &Cgroup, udp_port: u16) -> String {
+    let Cgroup { path, level } = cgroup;
+    format!(
+        "table ip {TABLE}_trial {{\n  \
+         map members {{ type cgroupsv2 : verdict; elements = {{ \"{path}\" : accept }}; }}\n  \
+         chain trial {{\n    type filter hook output priority 0;\n    \
+         udp dport {udp_port} socket cgroupv2 level {level} vmap @members\n    \
+         udp dport {udp_port} drop\n  }}\n}}\n"
+    )
+}
+
+/// Returns what the installed rules have put into their sets `called`. A socket that was closed with
+/// unsent data needs its element in the next table too.
+pub fn read_called() -> Vec<SocketAddr> {
+    let mut called = Vec::new();
+    for family in [Family::V4, Family::V6] {
+        let listing = [HELD, TABLE].into_iter().find_map(|table| {
+            let set = format!("{} {table} {}", word(family), sets::name(Set::Called));
+            Step::new(format!("nft --numeric list set {set}"))
+                .run()
+                .ok()
+        });
+        let addresses = listed_addresses(&listing.unwrap_or_default());
+        if addresses.len() <= MAX_KEPT_CALLS {
+            called.extend(addresses);
+        }
+    }
+    called
+}
+
+fn listed_addresses(listing: &str) -> Vec<SocketAddr> {
+    let address = |element: &str| {
+        let (ip, port) = element.trim().split_once(" . ")?;
+        Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
+    };
+    listing.split(['{', ',', '}']).filter_map(address).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_elements_of_a_listed_set_are_read() {
+        let listing = "table ip6 ikada {\n\tset called {\n\t\ttype ipv6_addr . inet_service\n\
+                       \t\telements = { ::1 . 80,\n\t\t\t     2001:db8::1 . 6379 }\n\t}\n}\n";
+
+        let expected = ["[::1]:80", "[2001:db8::1]:6379"].map(|it| it.parse().unwrap());
+        assert_eq!(listed_addresses(listing), expected);
+    }
+}

@@ -1,0 +1,361 @@
+"""Which sidecar takes a connection on a machine with several workloads."""
+
+import contextlib
+import socket
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.system.harness import TIMEOUT
+from tests.system.harness.hub import PROXY_USER
+
+from .host import PORT, V4, V6, Addresses
+from .network import DROPPED, REFUSED, Address, Call, SocketMaker, accept_all
+from .shared_host import SharedHost, Workload
+from .test_host_firewall import LIKE_FIREWALLD, fill
+
+pytestmark = pytest.mark.sandbox
+
+WEB = 8081
+BATCH_USER = 1001
+
+
+@pytest.fixture
+def shared(folder: Path, private_state: None) -> Iterator[SharedHost]:
+    machine = SharedHost(folder)
+    machine.neighbour.serve(PORT)
+    machine.neighbour.answer_dns((V4.peer, 53), b"company")
+    machine.neighbour.answer_dns((V6.peer, 53), b"company")
+    yield machine
+    machine.guard.stop()
+
+
+def add_unit(shared: SharedHost, name: str, has_sidecar=True) -> tuple[Workload, SocketMaker]:
+    process = shared.process(f"{name}.service")
+    return shared.add_workload(name, has_sidecar, units=[f"{name}.service"]), process
+
+
+@pytest.mark.short
+def test_a_unit_precedes_a_user_and_a_user_the_whole_machine(shared: SharedHost, at: Addresses):
+    server = (at.peer, PORT)
+    in_unit = shared.process("web.service/worker", BATCH_USER)
+    in_template = shared.process("system-job.slice/job@a\\x2db.service", BATCH_USER)
+    of_user = shared.process(user=BATCH_USER)
+    shell = shared.process()
+    shared.add_workload("batch", users=[BATCH_USER]).intercept(server)
+    shared.add_workload("web", units=["web.service", "job@a\\x2db.service"]).intercept(server)
+    shared.upstreams[at.virtual_ip, 80] = server
+
+    for caller, name in [(in_unit, "web"), (in_template, "web"), (of_user, "batch")]:
+        assert shared.path(caller, server) == [f"{name} out", at.host]
+        assert shared.path(caller, (at.virtual_ip, 80)) == [f"{name} out", at.host]
+        assert caller.ask_dns(at.peer) == name.encode()
+    assert shared.path(shell, server) == [at.host]
+    assert shared.path(shell, (at.virtual_ip, 80)) == [REFUSED]
+    assert shell.ask_dns(at.peer) == b"company"
+
+    shared.add_workload("rest", wholeMachine=True).intercept(server)
+
+    assert shared.path(shell, server) == ["rest out", at.host]
+    assert shared.path(of_user, server) == ["batch out", at.host]
+
+
+def test_each_workload_has_its_own_list_and_ports(shared: SharedHost, at: Addresses):
+    shared.serve(PORT)
+    shared.serve(WEB)
+    web, in_web = add_unit(shared, "web")
+    redis, in_redis = add_unit(shared, "redis")
+    web.intercept((at.peer, PORT), ports=[WEB])
+    redis.intercept(ports=[PORT])
+
+    assert shared.path(shared.neighbour, (at.host, WEB)) == ["web in", at.peer]
+    assert shared.path(shared.neighbour, (at.host, PORT)) == ["redis in", at.peer]
+    assert shared.path(in_redis, (at.peer, PORT)) == [at.host]
+
+    redis.intercept(ports=[PORT], takes_outside=True)
+
+    assert shared.path(in_redis, (at.stranger, PORT)) == ["redis out", at.host]
+    assert shared.path(in_web, (at.stranger, PORT)) == [at.host]
+
+
+@pytest.mark.short
+def test_a_local_call_passes_the_inbound_at_every_address(shared: SharedHost, at: Addresses):
+    shared.serve(PORT)
+    web, in_web = add_unit(shared, "web")
+    redis, in_redis = add_unit(shared, "redis")
+    listed = [(at.loopback, PORT), (at.host, PORT)]
+    web.intercept(*listed, takes_outside=True)
+    redis.intercept(*listed, ports=[PORT])
+    shell = shared.process()
+
+    for address in (at.loopback, at.host):
+        server = (address, PORT)
+        assert shared.path(in_redis, server) == [address]
+        assert shared.path(in_web, server) == ["web out", "redis in", address]
+        assert shared.path(shell, server) == ["redis in", address]
+        assert shared.path(shared, server) == ["redis in", address]
+    assert shared.path(in_web, (at.second, PORT), at.host) == ["redis in", at.host]
+
+
+def test_the_sidecars_source_address_exempts_only_the_ports_sidecar(shared: SharedHost):
+    shared.serve(PORT)
+    server = (V4.loopback, PORT)
+    web, in_web = add_unit(shared, "web")
+    redis, _ = add_unit(shared, "redis")
+    web.intercept(server)
+    redis.intercept(ports=[PORT])
+    source = "127.0.0.6"
+
+    assert shared.path(redis.sidecar, server, source) == [source]
+    assert shared.path(web.sidecar, server, source) == ["redis in", source]
+    assert shared.path(shared.process(), server, source) == ["redis in", source]
+    assert shared.path(in_web, server, source) == ["web out", "redis in", source]
+
+    unknown_sidecar = shared.process(user=PROXY_USER)
+    assert shared.path(unknown_sidecar, server, source) == [REFUSED]
+    assert shared.path(unknown_sidecar, (V4.host, PORT)) == ["redis in", V4.host]
+
+
+def test_an_exclusion_of_outbound_calls_does_not_bypass_an_inbound(shared: SharedHost):
+    shared.serve(PORT)
+    web, in_web = add_unit(shared, "web")
+    redis, _ = add_unit(shared, "redis")
+    web.intercept((V4.host, PORT))
+    redis.intercept(ports=[PORT])
+
+    for exclusion in [{"excludePortsForUIDs": 1000}, {"excludePorts": PORT}]:
+        shared.guard.stop()
+        shared.start_guard(outbound=exclusion)
+        assert shared.path(in_web, (V4.host, PORT)) == ["redis in", V4.host]
+
+
+def test_localhost_is_refused_at_the_address_on_which_nothing_listens(shared: SharedHost):
+    shared.serve(PORT, V4.loopback)
+    web, in_web = add_unit(shared, "web")
+    redis, _ = add_unit(shared, "redis")
+    web.intercept((V6.loopback, PORT))
+    redis.intercept(ports=[PORT])
+
+    assert shared.path(in_web, (V6.loopback, PORT)) == [REFUSED]
+    assert shared.path(shared.process(), (V6.loopback, PORT)) == [REFUSED]
+
+
+@pytest.mark.short
+def test_nobody_borrows_a_sidecars_ports(shared: SharedHost, at: Addresses):
+    web, in_web = add_unit(shared, "web")
+    redis, in_redis = add_unit(shared, "redis")
+    web.intercept()
+    redis.intercept()
+
+    for caller in (in_redis, shared.process()):
+        for port in (web.inbound, web.outbound):
+            assert shared.path(caller, (at.loopback, port)) == [REFUSED]
+        with pytest.raises((ConnectionRefusedError, PermissionError)):
+            caller.ask_dns(at.loopback, web.dns)
+    assert in_web.ask_dns(at.loopback, web.dns) == b"web"
+
+
+@pytest.mark.parametrize("syn_cookies", [0, 2])
+def test_nobody_takes_the_place_of_a_sidecar_that_is_down(shared: SharedHost, syn_cookies: int):
+    shared.run(f"sysctl -q net.ipv4.tcp_syncookies={syn_cookies}")
+    web, in_web = add_unit(shared, "web", has_sidecar=False)
+    web.intercept((V4.peer, PORT), ports=[WEB])
+    calls = [(in_web, (V4.peer, PORT)), (shared.neighbour, (V4.host, WEB))]
+    assert [caller.outcome(server) for caller, server in calls] == [REFUSED] * 2
+
+    squatter = shared.process()
+    squatter.serve(web.inbound)
+    squatter.serve(web.outbound)
+    squatter.answer_dns((V4.loopback, web.dns), b"forged")
+
+    assert [caller.outcome(server, may_hang=True) for caller, server in calls] == [DROPPED] * 2
+    with in_web.new_socket(V4.peer, socket.SOCK_DGRAM) as client, pytest.raises(TimeoutError):
+        client.settimeout(0.3)
+        client.sendto(b"?", (V4.peer, 53))
+        client.recv(512)
+
+
+def test_a_transparent_listener_may_send_syn_cookies(shared: SharedHost, at: Addresses):
+    shared.run("sysctl -q net.ipv4.tcp_syncookies=2")
+    web, _ = add_unit(shared, "web", has_sidecar=False)
+    web.intercept(ports=[WEB])
+    listener = web.sidecar.listen((at.host, web.inbound))
+    listener.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+
+    with shared.neighbour.new_socket(at.host) as client:
+        client.settimeout(TIMEOUT)
+        client.connect((at.host, WEB))
+        assert listener.accept()[1][0] == at.peer
+
+
+def reset(stream: socket.socket) -> None:
+    with stream:
+        stream.recv(1)
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+def connects(caller: SocketMaker, server: Address, source: str = V4.host) -> bool:
+    """Calls a server of `reset`, always from the same port."""
+    with caller.new_socket(server[0]) as stream:
+        stream.settimeout(TIMEOUT)
+        stream.bind((source, 40000))
+        if stream.connect_ex(server):
+            return False
+        stream.send(b".")
+        with contextlib.suppress(ConnectionResetError):
+            stream.recv(1)
+        return True
+
+
+def test_the_port_of_a_reset_connection_does_not_pass_on_its_path(shared: SharedHost):
+    """The kernel keeps the NAT of such a connection for 10 s."""
+    web, in_web = add_unit(shared, "web", has_sidecar=False)
+    redis, in_redis = add_unit(shared, "redis")
+    web.intercept((V4.peer, PORT), ports=[WEB])
+    redis.intercept()
+
+    accept_all(web.sidecar.listen(("0.0.0.0", web.outbound)), reset)
+    accept_all(in_web.listen(("0.0.0.0", WEB)), reset)
+
+    for server in [(V4.peer, PORT), (V4.host, WEB)]:
+        assert connects(in_web, server)
+        assert connects(in_web, server)
+        assert not connects(in_redis, server)
+
+
+def test_a_query_from_the_port_of_an_earlier_one_has_its_own_answer(shared: SharedHost):
+    web, in_web = add_unit(shared, "web")
+    redis, in_redis = add_unit(shared, "redis")
+    web.intercept()
+    redis.intercept()
+
+    def ask(caller: SocketMaker) -> bytes:
+        with caller.new_socket(V4.peer, socket.SOCK_DGRAM) as client:
+            client.settimeout(TIMEOUT)
+            client.bind((V4.host, 40000))
+            client.sendto(b"?", (V4.peer, 53))
+            return client.recv(512)
+
+    callers = [shared.process(), in_web, in_redis]
+    assert [ask(it) for it in callers * 2] == [b"company", b"web", b"redis"] * 2
+
+
+def test_a_started_unit_changes_no_other_element_and_closes_no_call(shared: SharedHost):
+    server = (V4.peer, PORT)
+    shared.serve(WEB)
+    web, in_web = add_unit(shared, "web")
+    web.intercept(server, ports=[WEB])
+    calls = [in_web.call(server), shared.neighbour.call((V4.host, WEB))]
+    shared.add_workload("job", units=["job@a.service"]).intercept(server)
+    handle = shared.run("nft --handle --terse list table ip ikada").splitlines()[0]
+
+    job = shared.process("system-job.slice/job@a.service")
+    shared.refresh()
+
+    assert shared.path(job, server) == ["job out", V4.host]
+    assert shared.run("nft --handle --terse list table ip ikada").splitlines()[0] == handle
+    assert all(call.works() for call in calls)
+    shared.nft("flush ruleset")
+    assert shared.path(job, server) == ["job out", V4.host]
+
+
+def test_a_closed_sidecar_socket_sends_its_rest_after_a_reload(shared: SharedHost):
+    web, _ = add_unit(shared, "web")
+    web.intercept(ports=[WEB])
+    listener = shared.listen((V4.host, WEB))
+    sent = 0
+
+    with web.sidecar.new_socket(V4.host) as stream:
+        stream.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+        stream.bind((V4.peer, 0))
+        stream.connect((V4.host, WEB))
+        stream.setblocking(False)
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                sent += stream.send(bytes(1 << 16))
+    shared.add_workload("batch", users=[BATCH_USER])
+
+    with listener.accept()[0] as accepted, accepted.makefile("rb") as rest:
+        accepted.settimeout(TIMEOUT)
+        assert len(rest.read()) == sent
+
+
+def test_the_hosts_rules_judge_a_local_call_as_its_callers(shared: SharedHost, at: Addresses):
+    shared.serve(PORT)
+    server = (at.loopback, PORT)
+    web, in_web = add_unit(shared, "web")
+    redis, _ = add_unit(shared, "redis")
+    web.intercept(server)
+    redis.intercept(ports=[PORT])
+    others = f"--syn --dport {PORT} -m owner ! --uid-owner 1000"
+    shared.run(f"{at.iptables} -A OUTPUT -p tcp {others} -j REJECT --reject-with tcp-reset")
+
+    assert shared.path(in_web, server) == ["web out", "redis in", at.loopback]
+    assert shared.path(shared.process(user=BATCH_USER), server) == [REFUSED]
+
+
+def test_firewalld_filters_the_ports_of_a_later_workload(shared: SharedHost):
+    shared.serve(PORT)
+    shared.nft(fill(LIKE_FIREWALLD, V4))
+    add_unit(shared, "web")
+    redis, _ = add_unit(shared, "redis")
+    redis.intercept(ports=[PORT])
+
+    assert shared.path(shared.neighbour, (V4.host, PORT)) == ["redis in", V4.peer]
+    assert shared.path(shared.neighbour, (V4.host, PORT), V4.stranger) == [REFUSED]
+
+
+@pytest.mark.short
+@pytest.mark.parametrize("bridge_netfilter", [0, 1])
+def test_a_container_is_known_by_its_link(shared: SharedHost, at: Addresses, bridge_netfilter):
+    server = (at.peer, PORT)
+    sibling, container = shared.add_containers(at)
+    shared.run(f"sysctl -q net.bridge.bridge-nf-call-{at.iptables}={bridge_netfilter}")
+    shared.serve(WEB)
+    shared.serve(9000)
+    web, _ = add_unit(shared, "web")
+    web.intercept(ports=[WEB, PORT])
+    shop = shared.add_workload("shop", containers=["shop"])
+    shop.intercept((at.host, WEB), (at.host, PORT), ports=[9000], takes_outside=True)
+    shared.announce_container("shop", container)
+    own, other = at.containers[1], at.containers[0]
+
+    assert shared.path(container, server) == ["shop out", at.host]
+    assert shared.path(container, (at.host, WEB)) == ["shop out", "web in", own]
+    assert shared.path(container, (at.gateway, WEB)) == ["web in", own]
+    assert shared.path(container, (at.host, PORT)) == ["shop out", "web in", at.gateway]
+    assert shared.path(container, (at.host, 9000)) == [own]
+    assert shared.path(container, (other, 80)) == [own]
+    assert container.ask_dns(at.peer) == (b"shop" if at is V4 else b"company")
+    assert shared.path(sibling, (at.host, 9000)) == ["shop in", other]
+    assert shared.path(sibling, (at.virtual_ip, 80)) == [REFUSED]
+    assert shared.path(sibling, (at.gateway, shop.outbound)) == [REFUSED]
+
+
+def test_the_next_container_at_an_address_has_no_identity(shared: SharedHost):
+    server = (V4.peer, PORT)
+    address = V4.containers[1]
+    successor, container = shared.add_containers(V4)
+    # With this setting the kernel loses the refusal, and the call waits until the entry expires.
+    shared.run("sysctl -q net.bridge.bridge-nf-call-iptables=0")
+    shop = shared.add_workload("shop", has_sidecar=False, containers=["shop"])
+    shop.intercept(server)
+    shared.announce_container("shop", container)
+    accept_all(shop.sidecar.listen(("0.0.0.0", shop.outbound)), reset)
+    assert connects(container, server, address)
+    assert connects(container, server, address)
+
+    container.ip(f"address del {address}/{V4.prefix} dev eth0")
+    successor.ip(f"address add {address}/{V4.prefix} dev eth0")
+    shared.ip("neighbour flush dev docker0")
+
+    assert not connects(successor, server, address)
+    with successor.new_socket(V4.peer) as stream:
+        stream.settimeout(TIMEOUT)
+        # The rules tag a link with this priority.
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, 0x1CAD0000 | shop.outbound)
+        stream.bind((address, 0))
+        stream.connect(server)
+        assert Call(stream).seen_address == V4.host
