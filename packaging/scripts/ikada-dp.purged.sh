@@ -12,7 +12,7 @@ for variables in /etc/ikada/dp/*.env; do
     rm -f "$proxy.token" "$proxy.redis" "$proxy.ca.pem" "$proxy.yaml.orig" "$proxy.yaml" "$variables"
   fi
 done
-for file in "$redirect" /etc/systemd/system/*.d/ikada-dp-*.conf; do
+for file in "$redirect" /etc/systemd/system/*.d/ikada-dp-*.conf /etc/systemd/system/*.d/ikada-identity.conf; do
   if grep -qs "$own" "$file"; then
     rm -f "$file"
     rmdir "${file%/*}" 2> /dev/null || true

@@ -17,8 +17,9 @@ ikada_proxies:
   hosts:
     web-1:
       ikada_proxy_enroll: [web, --port, 8080/http]
+      ikada_proxy_join: [--transparent-proxy, --application-unit, web]
     app-1:
       ikada_proxy_enroll: [app, --port, 8080/http]
+      ikada_proxy_join: [--transparent-proxy, --application-unit, app]
   vars:
     ikada_proxy_zone: main
-    ikada_proxy_join: [--transparent-proxy]

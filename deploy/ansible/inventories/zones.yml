@@ -1,6 +1,6 @@
 ---
 # A global and two zones. Each cluster has one node here; list three for high availability.
-# The workload in the west calls the one in the east, through an ingress on the east's node.
+# The two workloads of a machine in the west call the one in the east, through an ingress on the east's node.
 all:
   vars:
     ansible_user: root
@@ -29,8 +29,11 @@ ikada_proxies:
     stock-1:
       ikada_proxy_zone: east
       ikada_proxy_enroll: [stock, --port, 8080/http]
-      ikada_proxy_join: [--transparent-proxy]
+      ikada_proxy_join: [--transparent-proxy, --application-unit, stock]
     shop-1:
       ikada_proxy_zone: west
-      ikada_proxy_enroll: [shop, --port, 8080/http]
-      ikada_proxy_join: [--transparent-proxy]
+      ikada_proxy_services:
+        - enroll: [shop, --port, 8080/http]
+          join: [--transparent-proxy, --application-unit, shop]
+        - enroll: [reports]
+          join: [--transparent-proxy, --user, reports]

@@ -16,7 +16,7 @@ from tests.system.harness.systemd import (
 from tests.system.harness.waiting import TIMEOUT
 
 from .load import start_application
-from .site import Site
+from .site import Site, whole_machine_flag
 
 WEB = "web.svc.mesh.local:8080"
 CLOUD_WEB = "web.svc.cloud.mesh.local:8080"
@@ -36,8 +36,10 @@ def start_mesh(site: Site, packages: str = "packages") -> Mesh:
     start_application(web)
     start_application(app, "app")
     page = site.install_page(packages)
-    site.follow(page, "Start the mesh")
-    assert site.follow(page, "Verify") == "hello from web-1"
+    site.follow(page, "Start the mesh", for_clients=True)
+    app.wait_for(f"curl -sf --max-time 10 {WEB}")
+    expected = "hello from web-1" if packages == "released" else ": REACHED"
+    assert expected in site.follow(page, "Verify")
     wait_until_healthy(nodes)
     return Mesh(nodes, web, app)
 
@@ -56,9 +58,9 @@ def start_node_and_client(site: Site, *others: str) -> list[SystemdMachine]:
 def join(
     site: Site, node: SystemdMachine, service: str, *machines: SystemdMachine, flags: str = ""
 ) -> None:
-    """Enrolls a service on a node, and starts its sidecar on the machines."""
+    """Enrolls a service on a node, and starts its sidecar for the whole of each machine."""
     site.command(node, f"ikadactl enroll {service} --port 8080/http")
-    command = f"ikada-dp join TOKEN --transparent-proxy {flags}"
+    command = f"ikada-dp join TOKEN --transparent-proxy {whole_machine_flag(machines[0])} {flags}"
     in_parallel(lambda one: site.command(one, command), machines)
 
 
@@ -82,6 +84,13 @@ def apply_policy(node: SystemdMachine, kind: str, service: str, spec: Json) -> N
     target = {"targetRef": {"kind": "Dataplane", "labels": {"app": service}}}
     node.write("policy.json", json.dumps(resource(kind, "change", target | spec)))
     node.run("ikadactl apply -f policy.json")
+
+
+def set_mtls_mode(site: Site, node: SystemdMachine, mode: str) -> None:
+    mesh = json.loads(node.run("ikadactl get mesh default -o json"))
+    mesh["mtls"]["backends"][0]["mode"] = mode
+    node.write("mesh.json", json.dumps(mesh))
+    site.command(node, "ikadactl apply -f mesh.json --wait")
 
 
 def registered(node: SystemdMachine) -> dict[str, str]:

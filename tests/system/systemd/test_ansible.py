@@ -118,6 +118,7 @@ def mesh(site: Site) -> Mesh:
     """The machines of the inventory cluster.yml, on which nothing is installed yet."""
     *nodes, web, app = boot(site, "cp-1", "cp-2", "cp-3", "web-1", "app-1")
     start_application(web)
+    start_application(app, "app")
     return Mesh(nodes, web, app)
 
 
@@ -190,8 +191,15 @@ class TestPlaybook:
 def test_the_playbook_installs_a_global_and_two_zones(site: Site) -> None:
     in_parallel(SystemdMachine.cut_power, site.network.machines.values())
     *_, shop, stock = boot(site, "global-1", "west-1", "east-1", "shop-1", "stock-1")
-    start_application(stock)
+    start_application(stock, "stock")
+    start_application(shop, "shop")
+    shop.run("useradd reports")
+    call = "curl -sf --max-time 10 stock.svc.east.mesh.local:8080"
+
     play(site, "zones.yml")
-    shop.wait_for("curl -sf stock.svc.east.mesh.local:8080 | grep stock-1")
-    assert "ikada-envoy" in shop.run("readlink /proc/$(pidof envoy)/exe")
+
+    shop.wait_for(f"setpriv --reuid reports {call} | grep stock-1")
+    assert not shop.succeeds(call)
+    assert play(site, "zones.yml") == 0
+    assert "ikada-envoy" in stock.run("readlink /proc/$(pidof envoy)/exe")
     assert "rbac" in site.network["west-1"].run("cat /etc/ikada/cp.yaml")

@@ -58,4 +58,4 @@ class TestOwnCertificate:
     def test_a_token_from_before_the_renewal_still_works(self, site: Site) -> None:
         machine = site.network["web-2"]
         site.command(machine, "ikada-dp leave")
-        site.command(machine, "ikada-dp join TOKEN --transparent-proxy")
+        site.command(machine, "ikada-dp join TOKEN --transparent-proxy --whole-machine")

@@ -13,6 +13,7 @@ from tests.system.harness.systemd import POLL_INTERVAL, SystemdMachine, in_paral
 
 from .estate import MARKER, Call, Estate
 from .load import Client
+from .mesh import set_mtls_mode
 from .site import Site
 
 pytestmark = pytest.mark.sandbox
@@ -141,13 +142,6 @@ def traffic(site: Site, estate: Estate, node: SystemdMachine) -> Traffic:
     return Traffic(site, estate)
 
 
-def set_mtls_mode(site: Site, node: SystemdMachine, mode: str) -> None:
-    mesh = json.loads(node.run("ikadactl get mesh default -o json"))
-    mesh["mtls"]["backends"][0]["mode"] = mode
-    node.write("mesh.json", json.dumps(mesh))
-    site.command(node, "ikadactl apply -f mesh.json --wait")
-
-
 def reconnect_the_replica(estate: Estate) -> str:
     """Ends the stream of replication, and returns the address from which the next one comes."""
     psql = "cd /; runuser -u postgres -- psql -qAt -c"
@@ -174,7 +168,9 @@ class TestEstate:
             service, ports = ENROLLED[name]
             flags = " ".join(f"--port {port}" for port in ports)
             site.command(node, f"ikadactl enroll {service} {flags}")
-            site.command(site.network[name], "ikada-dp join TOKEN --transparent-proxy")
+            site.command(
+                site.network[name], "ikada-dp join TOKEN --transparent-proxy --whole-machine"
+            )
             traffic.check()
 
     def test_no_call_between_enrolled_ports_can_be_read(

@@ -7,13 +7,13 @@ import pytest
 
 from tests.system.harness.systemd import SystemdMachine, in_parallel
 
-from .load import Client, start_application
-from .mesh import WEB, shorten_drain, start_node_and_client
+from .load import APPLICATION, Client, start_application
+from .mesh import WEB, apply_policy, shorten_drain, start_node_and_client
 from .site import Site
 
 pytestmark = pytest.mark.sandbox
 
-JOIN = "ikada-dp join TOKEN --transparent-proxy --application-unit web"
+JOIN = "ikada-dp join TOKEN --transparent-proxy --whole-machine --application-unit web"
 DEFINITION = "/etc/ikada/dp/web.yaml"
 # Root reaches the control plane, and the sidecar's user does not.
 FIREWALL = """
@@ -24,12 +24,20 @@ table inet filter {
   }
 }
 """
+UNTRACKED = """
+table inet untracked {
+  chain prerouting {
+    type filter hook prerouting priority raw
+    tcp dport 7070 notrack
+  }
+}
+"""
 STATE = (
     "find /etc /var/lib -path '*ikada*' -not -path '/var/lib/dpkg/*' | sort",
     "find /etc -path '*ikada*' -type f -exec sha256sum {} + | sort",
     "systemctl list-units --all --type service --state loaded --no-legend 'ikada*'",
     "systemctl show --property Wants --property DropInPaths web | tr ' =' '\\n' | sort",
-    "nft list tables | grep ikada || true",
+    "nft list tables | grep ikada | sort || true",
     "ip rule",
     "ip -brief address show lo",
 )
@@ -38,6 +46,18 @@ STATE = (
 def state(machine: SystemdMachine) -> str:
     """Everything that `join` may change."""
     return machine.run(*STATE)
+
+
+def shared_processes(machine: SystemdMachine) -> str:
+    """The processes that another workload's join or leave must not replace."""
+    units = "ikada-dp-firewall ikada-dp-dns ikada-dp@web"
+    envoys = "pgrep --parent $(systemctl show --property MainPID --value ikada-dp@web)"
+    return machine.run(f"systemctl show --property MainPID {units}", envoys)
+
+
+def block_new_sidecars(machine: SystemdMachine) -> None:
+    """They need a new connection to a node, and the open ones stay."""
+    machine.run("sed 's/tcp dport/ct state new &/' firewall.nft | nft -f -")
 
 
 def wait_until_undone(machine: SystemdMachine) -> None:
@@ -69,6 +89,15 @@ def web(site: Site) -> SystemdMachine:
     node.run("ikadactl apply -f mesh.json --wait")
     site.command(node, "ikadactl enroll web --port 8080/http")
     return machine
+
+
+@pytest.fixture(scope="module")
+def join_shop(site: Site, web: SystemdMachine) -> str:
+    """Starts a second application on the machine, and returns the command with which it joins."""
+    web.write("/etc/systemd/system/shop.service", APPLICATION.replace("app.py", "app.py 9090"))
+    web.run("systemctl start shop")
+    token = site.network["cp-1"].run("ikadactl enroll shop --port 9090/http")
+    return f"ikada-dp join {token} --transparent-proxy --application-unit shop"
 
 
 @pytest.fixture(scope="module")
@@ -166,14 +195,75 @@ class TestJoining:
         self, site: Site, web: SystemdMachine
     ) -> None:
         before = state(web), web.run("pidof envoy")
-        # The reload needs a new connection to a node, and the open one stays.
-        web.run("sed 's/tcp dport/ct state new &/' firewall.nft | nft -f -")
+        block_new_sidecars(web)
 
         failed = web.attempt(f"ikada-dp join {site.token} --service-probe tcp")
 
         web.run("nft delete table inet filter")
         assert "the machine is as it was" in failed.stderr
         assert (state(web), web.run("pidof envoy")) == before
+
+    def test_a_second_workload_that_fails_or_is_killed_leaves_no_trace(
+        self, site: Site, web: SystemdMachine, join_shop: str
+    ) -> None:
+        before = state(web), shared_processes(web)
+        block_new_sidecars(web)
+
+        failed = web.attempt(f"{join_shop} --timeout 5s")
+        after_failure = state(web), shared_processes(web)
+        web.run(f"systemd-run --collect --unit joining {join_shop}")
+        web.wait_for("test $(systemctl show --property MainPID --value ikada-dp@shop) != 0")
+        web.run("systemctl kill --signal KILL joining")
+        wait_until_undone(web)
+
+        web.run("nft delete table inet filter")
+        assert "the machine is as it was" in failed.stderr
+        assert after_failure == before
+        assert (state(web), shared_processes(web)) == before
+
+    def test_a_second_workload_has_its_own_ports_and_leaves_alone(
+        self, site: Site, web: SystemdMachine, join_shop: str
+    ) -> None:
+        node = site.network["cp-1"]
+        before = state(web), shared_processes(web)
+        backend = {"type": "Prometheus", "prometheus": {"port": 5670}}
+        apply_policy(node, "MeshMetric", "shop", {"default": {"backends": [backend]}})
+
+        with site.traffic(site.network["app-1"], WEB):
+            printed = web.run(f"{join_shop} 2>&1")
+            repeated = web.run(f"{join_shop} 2>&1")
+            site.network["app-1"].wait_for("curl -sf shop.svc.mesh.local:9090")
+            node.wait_for(f"curl -sf {web.address}:15103/metrics | grep shop")
+            sent = node.run("ikadactl why shop web --send")
+            web.run("ikada-dp leave shop")
+
+        assert "These processes call the mesh as shop: the unit shop.service." in printed
+        assert "Nothing was changed." in repeated
+        assert "REACHED" in sent
+        assert (state(web), shared_processes(web)) == before
+
+    def test_join_warns_if_it_is_not_told_the_owner_of_the_port(
+        self, web: SystemdMachine, join_shop: str
+    ) -> None:
+        mistaken = join_shop.replace("--application-unit shop", "--user nobody")
+
+        printed = web.run(f"{mistaken} 2>&1", "ikada-dp leave shop")
+
+        assert "Port 9090 belongs to the unit shop.service" in printed
+
+    def test_a_new_port_is_refused_if_the_firewall_conflicts(
+        self, site: Site, web: SystemdMachine
+    ) -> None:
+        before = state(web)
+        token = site.network["cp-1"].run("ikadactl enroll web --port 8080 --port 7070")
+        web.write("untracked.nft", UNTRACKED)
+        web.run("nft -f untracked.nft")
+
+        refused = web.attempt(f"ikada-dp join {token}")
+
+        web.run("nft delete table inet untracked")
+        assert "give --force" in refused.stderr
+        assert state(web) == before
 
     def test_an_interrupted_leave_can_be_run_again(
         self, web: SystemdMachine, untouched: str

@@ -49,7 +49,7 @@ class TestPorts:
 
     def test_check_names_the_rule_for_dropped_calls(self, site: Site, web: SystemdMachine) -> None:
         web.write(REDIRECT, "kumaDPUser: ikada-dp")
-        join(site, web, "--transparent-proxy")
+        join(site, web, "--transparent-proxy --whole-machine")
         calls = f"while true; do curl -s --max-time 8 {WEB}; sleep 0.5; done"
         site.network["app-1"].run(f"systemd-run --unit calls sh -c '{calls}'")
 
@@ -69,12 +69,14 @@ class TestPorts:
             site.network["app-1"].wait_for(f"curl -sf --max-time 10 web.svc.mesh.local:{port}")
         assert "Warning" not in join(site, web, "--transparent-proxy")
 
-    def test_a_second_service_is_told_its_alternatives(
+    def test_a_second_service_cannot_take_one_of_the_ports(
         self, site: Site, web: SystemdMachine
     ) -> None:
-        token = site.network["cp-1"].run("ikadactl enroll shop --port 7070")
+        token = site.network["cp-1"].run("ikadactl enroll shop --port 9090")
 
-        assert "--port PORT --port PORT" in web.attempt(f"ikada-dp join {token}").stderr
+        refused = web.attempt(f"ikada-dp join {token} --transparent-proxy --user www-data")
+
+        assert "port 9090 belongs to web" in refused.stderr
 
     def test_leaving_keeps_the_operators_rules_and_file(self, web: SystemdMachine) -> None:
         web.run("ikada-dp leave")

@@ -6,7 +6,7 @@
 //! the node are sent, and `ikada-instance-health` whether the application is ready.
 //!
 //! Each folder's `mod.rs` says what it may touch. A folder imports only those after it: `start`,
-//! `join`, `run`, `stages`, `plan`, `services`, `xds`, `control_plane`, `envoy`, `host`.
+//! `join`, `survey`, `run`, `stages`, `plan`, `services`, `xds`, `control_plane`, `envoy`, `host`.
 //!
 //! The files of a first use log under `ikada_dp::first_use`, which the manual names.
 
@@ -22,6 +22,7 @@ mod run;
 mod services;
 mod stages;
 mod start;
+mod survey;
 mod xds;
 
 #[cfg(feature = "opa")]

@@ -68,8 +68,8 @@ pub fn unproven(work_dir: &Path) -> Option<Vec<IpAddr>> {
 pub fn advice(address: IpAddr) -> String {
     format!(
         "no node has seen this machine connect from {address}, so calls to that address stay plain \
-         text, and fail in a strict mesh. Add `--address {address}`, or its network, to `ikadactl \
-         enroll`, and join again with that token"
+         text, and fail in a strict mesh. Add `--machine-address {address}`, or its network, to \
+         `ikadactl enroll`, and join again with that token"
     )
 }
 

@@ -11,9 +11,12 @@ use std::{net::IpAddr, path::PathBuf};
 #[command(
     after_help = "It writes /etc/ikada/dp/SERVICE.{yaml,token,env,ca.pem}, starts the unit ikada-dp@SERVICE, and waits until the proxy is ready.
 If it fails or is killed, the machine stays as it was. Running it again changes only what the token and the flags say.
+Run it once for each service of a machine. With --transparent-proxy, name the service's processes; `ikada-dp survey` lists them.
 
 Examples:
   ikada-dp join ikada1-... --transparent-proxy --application-unit web
+  ikada-dp join ikada1-... --transparent-proxy --user reports --container renderer
+  ikada-dp join ikada1-... --transparent-proxy --whole-machine
   ikada-dp join ikada1-... --outbound 5432:db:5432 --outbound 9001:west/web:8080
   ikada-dp join - --advertised-address west.example.org < ingress.token
   ikada-dp join --auth-type aws --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem --port 8080"
@@ -39,14 +42,27 @@ pub struct Join {
     /// kuma.io/protocol [default: the one that the port has, or tcp]
     #[arg(long, requires = "auth_type", conflicts_with = "token", value_parser = ["http", "http2", "grpc", "tcp", "kafka"])]
     pub protocol: Option<String>,
-    /// Redirect the enrolled ports and this machine's calls to the mesh through the sidecar, which
+    /// Redirect the enrolled ports and the service's calls to the mesh through the sidecar, which
     /// needs nftables
     #[arg(long)]
     pub transparent_proxy: bool,
     /// Start this systemd unit after the sidecar is ready, and at a shutdown stop it after the
-    /// drain (repeatable) [default: the units of an earlier join]
+    /// drain. With --transparent-proxy, its processes call the mesh as the service (repeatable)
+    /// [default: the units of an earlier join]
     #[arg(long, value_name = "UNIT")]
     pub application_unit: Vec<String>,
+    /// Let the processes of this user call the mesh as the service (repeatable) [default: the users
+    /// of an earlier join]
+    #[arg(long)]
+    pub user: Vec<String>,
+    /// Let this container of Docker or Podman call the mesh as the service (repeatable) [default:
+    /// the containers of an earlier join]
+    #[arg(long, value_name = "NAME")]
+    pub container: Vec<String>,
+    /// Let every process that no other service has call the mesh as this one; =false takes that
+    /// back [default: as in an earlier join, or false]
+    #[arg(long, switch = None)]
+    pub whole_machine: Option<bool>,
     /// Do not redirect inbound connections to these ports, even if they are enrolled
     #[arg(
         long,
@@ -131,6 +147,21 @@ pub struct Join {
     pub auth: Auth,
 }
 
+/// Parses the flags of a `join` with a token.
+#[cfg(test)]
+pub fn parse_flags(flags: &str) -> Join {
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        join: Join,
+    }
+
+    let words = ["join", "TOKEN"].into_iter();
+    Command::parse_from(words.chain(flags.split_whitespace())).join
+}
+
 #[derive(Clone, Debug)]
 pub struct Outbound {
     pub local_port: u16,
@@ -180,7 +211,7 @@ fn outbound(text: &str) -> Result<Outbound, FlagError> {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "It moves the traffic back, drains and stops the proxy, and removes its firewall rules and the files that `join` wrote. The control plane then deletes the Dataplane.
+    after_help = "It moves the traffic back, drains and stops the proxy, and removes its firewall rules and the files that `join` wrote. The control plane then deletes the Dataplane. The machine's other proxies stay as they are.
 If it is interrupted, run it again.
 
 Examples:

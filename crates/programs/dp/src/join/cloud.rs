@@ -1,7 +1,7 @@
 //! Joins with the identity that a cloud gives the machine. The control plane says what the proxy
 //! is, and no token is stored.
 
-use super::{args::Join, aws, instance::Instance};
+use super::{args::Join, aws, definition::served_inbounds, instance::Instance};
 use crate::control_plane::{
     addresses, call,
     login::{Auth, AuthType, Login},
@@ -27,13 +27,9 @@ fn port(machine: &Machine, name: &str, args: &Join) -> Option<u16> {
     }
 
     let definition = Instance { machine, name }.definition()?;
-    let networking = &definition["networking"];
-    u16::deserialize(
-        networking
-            .pointer("/inbound/0/port")
-            .or(networking.get("port"))?,
-    )
-    .ok()
+    let inbounds = served_inbounds(&definition);
+    let holder = inbounds.first().copied();
+    u16::deserialize(&holder.unwrap_or(&definition["networking"])["port"]).ok()
 }
 
 /// Asks a node which protocol this port of the token's service has.

@@ -3,7 +3,7 @@
 use super::args::{Join, Outbound};
 use anyhow::{anyhow, ensure};
 use ikada_enroll::{ProxyRole, SidecarPort, Workload};
-use ikada_model::{DecodeError, ProxyKind, decode, labels};
+use ikada_model::{DecodeError, ProxyKind, dataplane::PLACEHOLDER_PORT, decode, labels};
 use ikada_pki::token::DataplaneClaims;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -28,6 +28,38 @@ pub fn instance(role: &ProxyRole) -> &str {
     }
 }
 
+/// The ports that a sidecar's token enrolls.
+pub fn token_ports(role: &ProxyRole) -> &[SidecarPort] {
+    match role {
+        ProxyRole::Sidecar { ports, .. } => ports.all(),
+        _ => &[],
+    }
+}
+
+/// Fails if a sidecar without a port would open those that it had, or could not call anything.
+pub fn check_without_ports(role: &ProxyRole, args: &Join, earlier: &Value) -> anyhow::Result<()> {
+    if !matches!(role, ProxyRole::Sidecar { ports, .. } if ports.all().is_empty()) {
+        return Ok(());
+    }
+    let name = instance(role);
+
+    let ports = inbound_ports(earlier);
+    let flags: String = ports.iter().map(|it| format!(" --port {it}")).collect();
+    ensure!(
+        ports.is_empty(),
+        "this token has no port, so those of {name} would no longer be protected: run `ikadactl \
+         enroll {name}{flags}`, or `ikada-dp leave {name}` first"
+    );
+
+    let has_outbounds = !args.outbound.is_empty() || earlier["networking"]["outbound"].is_array();
+    ensure!(
+        args.transparent_proxy || has_outbounds,
+        "{name} has no port, and no way to call the mesh: enroll it with --port, or join with \
+         --transparent-proxy or --outbound"
+    );
+    Ok(())
+}
+
 pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
     let for_service = !args.service_port.is_empty()
         || args.service_address.is_some()
@@ -46,10 +78,20 @@ pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
         args.outbound.is_empty() || !args.transparent_proxy,
         "this sidecar is transparent, so --outbound does not apply: run `ikada-dp leave` first"
     );
-    let ports = match role {
-        ProxyRole::Sidecar { ports, .. } => ports.all(),
-        _ => &[],
-    };
+    let names_processes =
+        !args.user.is_empty() || !args.container.is_empty() || args.whole_machine.is_some();
+    ensure!(
+        args.transparent_proxy || !names_processes,
+        "--user, --container and --whole-machine need --transparent-proxy"
+    );
+
+    let ports = token_ports(role);
+    ensure!(
+        !ports.is_empty() || !for_service,
+        "this token has no port, so --service-… does not apply: run `ikadactl enroll {} --port \
+         PORT`",
+        instance(role)
+    );
     ensure!(
         args.service_port.is_empty() || args.service_port.len() == ports.len(),
         "give one --service-port for each port of the token, in this order: {}",
@@ -69,16 +111,18 @@ pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn inbounds(definition: &Value) -> &[Value] {
-    let list = definition["networking"]["inbound"].as_array();
-    list.map(Vec::as_slice).unwrap_or_default()
+/// The inbounds of a definition, without the placeholder of a service that only calls.
+pub fn served_inbounds(definition: &Value) -> Vec<&Value> {
+    let all = definition["networking"]["inbound"].as_array();
+    let all = all.into_iter().flatten();
+    all.filter(|it| it["port"] != PLACEHOLDER_PORT).collect()
 }
 
 /// The ports on which other proxies call a sidecar.
 pub fn inbound_ports(definition: &Value) -> BTreeSet<u16> {
-    let ports = inbounds(definition).iter().map(|inbound| &inbound["port"]);
-    ports
-        .filter_map(|port| u16::deserialize(port).ok())
+    served_inbounds(definition)
+        .into_iter()
+        .filter_map(|inbound| u16::deserialize(&inbound["port"]).ok())
         .collect()
 }
 
@@ -121,7 +165,8 @@ impl DefinitionBuilder<'_> {
                 return true;
             };
             let mut listed = bound.get(name).into_iter().flatten();
-            name == labels::TAG_PROTOCOL || listed.any(|listed| listed == "*" || value == listed)
+            [labels::TAG_PROTOCOL, labels::METRICS_PORT].contains(&name)
+                || listed.any(|listed| listed == "*" || value == listed)
         };
 
         let mut kept = earlier.as_object().cloned().unwrap_or_default();
@@ -141,12 +186,19 @@ impl DefinitionBuilder<'_> {
     /// The earlier inbound with the port at this position in the token, or else the one that this
     /// port replaces.
     fn earlier_inbound(&self, ports: &[SidecarPort], position: usize) -> Option<&Value> {
-        let all = inbounds(self.earlier);
+        let all = served_inbounds(self.earlier);
         let same = all.iter().find(|it| it["port"] == ports[position].port);
         let replaced = all
             .get(position)
             .filter(|it| ports.iter().all(|new| it["port"] != new.port));
-        same.or(replaced)
+        same.or(replaced).copied()
+    }
+
+    /// Builds the only inbound of a service without a port, which gives it its identity.
+    fn placeholder(&self, workload: &Workload) -> Value {
+        let mut tags = self.tags(workload, &self.earlier["networking"]["inbound"][0]["tags"]);
+        tags[labels::TAG_PROTOCOL] = json!("tcp");
+        json!({"port": PLACEHOLDER_PORT, "tags": tags})
     }
 
     /// Builds the inbound for the port at this position in the token.
@@ -237,9 +289,13 @@ impl DefinitionBuilder<'_> {
         match self.role {
             ProxyRole::Sidecar { workload, ports } => {
                 let positions = 0..ports.all().len();
-                networking["inbound"] = positions
+                let mut inbounds = positions
                     .map(|position| self.inbound(workload, ports.all(), position))
-                    .collect::<anyhow::Result<_>>()?;
+                    .collect::<anyhow::Result<Vec<_>>>()?;
+                if inbounds.is_empty() {
+                    inbounds.push(self.placeholder(workload));
+                }
+                networking["inbound"] = inbounds.into();
                 remove(&mut networking, "gateway");
             }
             ProxyRole::Gateway { workload } => {
@@ -306,95 +362,4 @@ fn remove(object: &mut Value, field: &str) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::Parser;
-    use ikada_enroll::SidecarPorts;
-    use std::collections::BTreeMap;
-
-    #[derive(Parser)]
-    struct Command {
-        #[command(flatten)]
-        join: Join,
-    }
-
-    fn port(port: u16, protocol: &str, is_implied: bool) -> SidecarPort {
-        SidecarPort {
-            port,
-            protocol: protocol.to_owned(),
-            is_implied,
-        }
-    }
-
-    /// The token lets the machine choose the label `rack`.
-    fn join(port: SidecarPort, flags: &str, earlier: Option<&Value>) -> Value {
-        let words = ["join", "TOKEN"].into_iter();
-        let args = Command::parse_from(words.chain(flags.split_whitespace())).join;
-        let role = ProxyRole::Sidecar {
-            workload: Workload {
-                mesh: "default".to_owned(),
-                service: "web".to_owned(),
-                tags: BTreeMap::new(),
-                labels: BTreeMap::new(),
-            },
-            ports: SidecarPorts::One(port),
-        };
-        let claims = DataplaneClaims {
-            labels: Some([("rack".to_owned(), vec!["*".to_owned()])].into()),
-            ..DataplaneClaims::default()
-        };
-        let builder = DefinitionBuilder {
-            role: &role,
-            claims,
-            args: &args,
-            earlier: earlier.unwrap_or(&Value::Null),
-            address: IpAddr::from([192, 0, 2, 1]),
-        };
-        builder.build("web-1", None).unwrap()
-    }
-
-    #[test]
-    fn a_second_join_keeps_the_flags_of_the_first_and_the_operators_fields() {
-        let flags = "--service-port 81 --service-probe /up --outbound 5432:db:5432";
-        let mut first = join(port(80, "http", false), flags, None);
-        first["labels"]["rack"] = json!("a");
-        first["networking"]["inbound"][0]["name"] = json!("main");
-        first["networking"]["transparentProxying"] = json!({"directAccessServices": ["db"]});
-
-        let second = join(port(80, "tcp", true), "", Some(&first));
-
-        assert_eq!(second, first);
-    }
-
-    #[test]
-    fn a_second_join_changes_what_it_is_told() {
-        let first = join(port(80, "http", false), "--service-port 81", None);
-
-        let second = join(port(80, "tcp", false), "--service-port 82", Some(&first));
-
-        let inbound = &second["networking"]["inbound"][0];
-        assert_eq!(inbound["servicePort"], 82);
-        assert_eq!(inbound["tags"]["kuma.io/protocol"], "tcp");
-    }
-
-    #[test]
-    fn another_port_keeps_only_a_service_port_that_was_given() {
-        for (flags, expected) in [("--service-port 81", 81), ("", 90)] {
-            let first = join(port(80, "tcp", true), flags, None);
-
-            let second = join(port(90, "tcp", true), "", Some(&first));
-
-            assert_eq!(second["networking"]["inbound"][0]["servicePort"], expected);
-        }
-    }
-
-    #[test]
-    fn labels_and_tags_that_the_token_does_not_allow_go() {
-        let expected = join(port(80, "tcp", true), "", None);
-        let mut first = expected.clone();
-        first["labels"]["team"] = json!("shop");
-        first["networking"]["inbound"][0]["tags"]["version"] = json!("v1");
-
-        assert_eq!(join(port(80, "tcp", true), "", Some(&first)), expected);
-    }
-}
+mod tests;

@@ -1,11 +1,14 @@
 //! Says where the calls of other machines would bypass a proxy, or be dropped before it.
 
-use super::{args::Join, definition::inbound_ports};
+use super::{
+    args::Join,
+    definition::{inbound_ports, served_inbounds},
+};
 use crate::services::application::accept_queue;
 use anyhow::bail;
 use ikada_dp_common::host::{self, Family};
 use ikada_dp_firewall::{
-    config::{Config, FamilyMode},
+    config::{Config, FamilyMode, SidecarPorts},
     host_firewall::{self, Conflict, InboundCall},
 };
 use ikada_model::dataplane::Inbound;
@@ -17,6 +20,8 @@ pub(super) struct Exposure<'a> {
     /// The address at which other proxies call this one.
     pub address: IpAddr,
     pub redirection: Option<&'a Config>,
+    /// Containers on a bridge call the mesh at these ports of the machine.
+    pub container_ports: Option<SidecarPorts>,
     /// The proxy of an earlier join runs, so a listener on an inbound's own port is Envoy's.
     pub is_running: bool,
 }
@@ -26,20 +31,46 @@ fn application_inbounds(definition: &Value, args: &Join) -> Vec<Inbound> {
     if args.rate_limit_service {
         return Vec::new();
     }
-    Vec::deserialize(&definition["networking"]["inbound"]).unwrap_or_default()
+    let inbounds = served_inbounds(definition).into_iter();
+    Vec::from_iter(inbounds.filter_map(|it| Inbound::deserialize(it).ok()))
+}
+
+/// The redirected families in which other machines can call this one. Many machines drop all of
+/// IPv6, and have only a link-local address in it.
+fn called_families(
+    main: IpAddr,
+    config: &Config,
+    addresses: impl IntoIterator<Item = IpAddr>,
+) -> Vec<Family> {
+    let is_called = |ip: IpAddr| match ip {
+        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+        IpAddr::V6(v6) => {
+            config.ip_family_mode == FamilyMode::Dualstack
+                && !v6.is_loopback()
+                && !v6.is_unicast_link_local()
+                && ip != Family::V6.passing_source()
+        }
+    };
+
+    let mut addresses = addresses.into_iter();
+    let other = addresses.find(|ip| ip.is_ipv4() != main.is_ipv4() && is_called(*ip));
+    [main].into_iter().chain(other).map(Family::of).collect()
 }
 
 impl Exposure<'_> {
-    /// Fails if the rules would break calls, or if the sidecar would protect nothing, unless the
-    /// flags ask for such a setup.
-    pub fn refuse_harm(&self, definition: &Value, args: &Join) -> anyhow::Result<()> {
+    /// Fails if the rules would break calls or void those of a firewall, unless that is forced.
+    pub fn refuse_conflicts(&self, definition: &Value, args: &Join) -> anyhow::Result<()> {
         let mut conflicts = self.conflicts(definition).into_iter();
         if !args.force
             && let Some(conflict) = conflicts.find(|conflict| conflict.is_certain)
         {
             bail!("{} To join all the same, give --force", conflict.message);
         }
+        Ok(())
+    }
 
+    /// Fails if the sidecar would protect nothing, unless the flags ask for such a setup.
+    pub fn refuse_bypass(&self, definition: &Value, args: &Join) -> anyhow::Result<()> {
         let forwards_to_loopback = args.service_address.is_none_or(|ip| ip.is_loopback());
         if args.allow_bypass || !forwards_to_loopback {
             return Ok(());
@@ -58,17 +89,14 @@ impl Exposure<'_> {
 
     /// Checks each port on which the proxy of this definition receives calls.
     pub fn warnings(&self, definition: &Value, args: &Join) -> Vec<String> {
-        let networking = &definition["networking"];
-        let inbounds = Vec::<Inbound>::deserialize(&networking["inbound"]).unwrap_or_default();
-        let zone_proxy_port = u16::deserialize(&networking["port"]).ok();
+        let zone_proxy_port = u16::deserialize(&definition["networking"]["port"]).ok();
 
         let mut warnings: Vec<String> = application_inbounds(definition, args)
             .iter()
             .filter_map(|inbound| self.bypass_warning(inbound))
             .collect();
 
-        let inbound_ports = inbounds.iter().filter_map(|it| it.port.try_into().ok());
-        let ports = inbound_ports.chain(zone_proxy_port);
+        let ports = inbound_ports(definition).into_iter().chain(zone_proxy_port);
         warnings.extend(ports.filter_map(|port| self.firewall_warning(port)));
 
         let conflicts = self.conflicts(definition).into_iter();
@@ -84,7 +112,17 @@ impl Exposure<'_> {
         let user = ikada_dp_firewall::proxy_user(&config.user).ok();
         let ports = Vec::from_iter(inbound_ports(definition));
 
-        host_firewall::conflicts(Family::of(self.address), user, &ports)
+        let mut conflicts = Vec::new();
+        for family in called_families(self.address, config, host::addresses()) {
+            let mut found = host_firewall::conflicts(family, user, &ports);
+            if let Some(ports) = self.container_ports {
+                found.extend(host_firewall::container_conflicts(family, ports));
+            }
+            // One table of nftables can serve both families.
+            found.retain(|it| !conflicts.contains(it));
+            conflicts.extend(found);
+        }
+        conflicts
     }
 
     /// Whether the rules give another machine's connection to this inbound.
@@ -165,7 +203,7 @@ impl Exposure<'_> {
             return Some(format!(
                 "Warning: connections to {called} are not redirected, so they bypass the sidecar. \
                  Correct the excluded ports in {}.",
-                super::transparent::CONFIG
+                super::redirection::CONFIG
             ));
         }
         let has_own_port = !is_transparent || inbound.workload_port() != inbound.port;
@@ -192,6 +230,7 @@ mod tests {
         let exposure = Exposure {
             address: IpAddr::from([192, 0, 2, 1]),
             redirection,
+            container_ports: None,
             is_running: false,
         };
         let inbound = json!({"port": 80, "servicePort": service_port});
@@ -214,6 +253,23 @@ mod tests {
             warning(None, 1)
                 .unwrap()
                 .starts_with("Note: nothing listens")
+        );
+    }
+
+    #[test]
+    fn the_firewall_of_ipv6_counts_only_if_it_has_callers_and_rules() {
+        let families = |mode: &str, addresses: &[&str]| {
+            let config = Config::of(vec![json!({"ipFamilyMode": mode})]).unwrap();
+            let addresses = addresses.iter().map(|it| it.parse().unwrap());
+            called_families(IpAddr::from([192, 0, 2, 1]), &config, addresses)
+        };
+
+        let local = ["192.0.2.1", "::1", "::6", "fe80::1"];
+        assert_eq!(families("dualstack", &local), [Family::V4]);
+        assert_eq!(families("ipv4", &["2001:db8::1"]), [Family::V4]);
+        assert_eq!(
+            families("dualstack", &["2001:db8::1"]),
+            [Family::V4, Family::V6]
         );
     }
 

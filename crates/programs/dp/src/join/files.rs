@@ -1,5 +1,6 @@
 //! A change of one file, which is worked out before any is made.
 
+use super::UNIT_DIRECTORY;
 use ikada_enroll::Machine;
 
 pub struct FileChange {
@@ -54,6 +55,15 @@ impl FileChange {
         }
         Ok(())
     }
+}
+
+/// The units that have a drop-in of this name.
+pub fn units_with_drop_in(machine: &Machine, file: &str) -> Vec<String> {
+    let entries = std::fs::read_dir(machine.path(UNIT_DIRECTORY));
+    (entries.into_iter().flatten().flatten())
+        .filter(|entry| entry.path().join(file).exists())
+        .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(".d")?.to_owned()))
+        .collect()
 }
 
 pub fn apply_all(machine: &Machine, changes: &[FileChange]) -> anyhow::Result<()> {

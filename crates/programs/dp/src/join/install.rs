@@ -13,7 +13,8 @@ use super::{
     ordering,
     plan::{ExistingProxies, JoinPlan},
     progress,
-    transparent::{self, EarlierRules},
+    redirection::EarlierRules,
+    transparent,
     variables::{self, UnitSettings},
 };
 use crate::{
@@ -133,6 +134,8 @@ pub struct Installation<'a> {
     proxy_files: ProxyFiles,
     /// The configuration of the rules, and the sidecar's capability.
     redirect_files: Vec<FileChange>,
+    /// The drop-ins by which the workload's units tell the guard that they start.
+    member_files: Vec<&'a FileChange>,
     ordering_files: Vec<FileChange>,
     /// The sidecar moves the traffic only after the commit.
     is_staged: bool,
@@ -160,8 +163,11 @@ impl<'a> Installation<'a> {
             || variables::need_restart(&existing.own, &settings.environment);
 
         let mut redirect_files = Vec::new();
+        let mut member_files = Vec::new();
         if let Some(redirection) = &plan.redirection {
             redirect_files.extend(redirection.files(instance));
+            let drop_ins = redirection.hooks.drop_ins.iter();
+            member_files.extend(drop_ins.filter(|change| is_needed(change)));
         }
         redirect_files.retain(is_needed);
         let mut ordering_files = ordering::files(instance, &plan.application_units);
@@ -183,9 +189,9 @@ impl<'a> Installation<'a> {
         // Ports that a sidecar or the rules have protected never accept plain text again.
         let is_new = existing.definition.is_none();
         let is_open = match plan.redirection.as_ref().map(|it| it.earlier) {
-            Some(EarlierRules::None) => is_new || existing.is_transparent(),
-            Some(EarlierRules::Mesh) => is_new,
-            Some(EarlierRules::All) | None => false,
+            Some(EarlierRules::None | EarlierRules::Others) => is_new || existing.is_transparent(),
+            Some(EarlierRules::Own) => is_new,
+            Some(EarlierRules::Image | EarlierRules::Unlisted) | None => false,
         };
         let is_staged = is_open && !is_running;
 
@@ -195,6 +201,7 @@ impl<'a> Installation<'a> {
             activation,
             proxy_files: files,
             redirect_files,
+            member_files,
             ordering_files,
             is_staged,
         })
@@ -207,17 +214,23 @@ impl<'a> Installation<'a> {
     /// The units that run from now on, also after a reboot.
     fn units(&self) -> Vec<String> {
         let mut units = vec![self.instance.unit()];
-        if self.plan.redirection.is_some() {
+        if let Some(redirection) = &self.plan.redirection {
             units.extend(transparent::UNITS.map(|(unit, _)| unit.to_owned()));
+            let engines = redirection.hooks.engines.iter();
+            units.extend(engines.map(|engine| engine.unit(self.instance.name)));
         }
         units
     }
 
     fn firewall_change(&self) -> FirewallChange {
-        match &self.plan.redirection {
-            Some(redirection) if redirection.earlier == EarlierRules::None => FirewallChange::Added,
-            Some(_) if !self.redirect_files.is_empty() => FirewallChange::Reconfigured,
-            _ => FirewallChange::None,
+        match self.plan.redirection.as_ref().map(|it| it.earlier) {
+            Some(EarlierRules::None) => FirewallChange::Added,
+            Some(EarlierRules::Others) => FirewallChange::WorkloadAdded,
+            Some(EarlierRules::Image | EarlierRules::Unlisted) => FirewallChange::Replaced,
+            Some(EarlierRules::Own) if !self.redirect_files.is_empty() => {
+                FirewallChange::Reconfigured
+            }
+            Some(EarlierRules::Own) | None => FirewallChange::None,
         }
     }
 
@@ -243,6 +256,7 @@ impl<'a> Installation<'a> {
             &self.ordering_files,
         ];
         let mut paths: Vec<String> = (changes.into_iter().flatten())
+            .chain(self.member_files.iter().copied())
             .map(|change| change.path.clone())
             .collect();
         if self.is_staged {
@@ -250,7 +264,7 @@ impl<'a> Installation<'a> {
         }
         if machine.has_systemd() {
             let units = [UNIT, ordering::DRAIN_UNIT].into_iter();
-            let units = units.chain(transparent::UNITS);
+            let units = units.chain(transparent::shared_unit_files());
             paths.extend(units.map(|(unit, _)| format!("{UNIT_DIRECTORY}/{unit}")));
         }
         Ok((journal, paths))
@@ -262,7 +276,8 @@ impl<'a> Installation<'a> {
         progress::cancel_leave(instance);
 
         // A proxy that has these files keeps trying, so its machine can boot before the nodes.
-        if self.activation == Activation::None && self.ordering_files.is_empty() {
+        let has_drop_ins = !self.ordering_files.is_empty() || !self.member_files.is_empty();
+        if self.activation == Activation::None && !has_drop_ins {
             self.start(&mut false).await?;
             self.make_lasting()?;
             if !self.plan.application_units.is_empty() {
@@ -311,7 +326,12 @@ impl<'a> Installation<'a> {
 
         machine.create_users(USERS, "")?;
         if let Some(redirection) = &self.plan.redirection {
-            redirection.set_up(machine, &self.redirect_files)?;
+            let changes = self
+                .member_files
+                .iter()
+                .copied()
+                .chain(&self.redirect_files);
+            transparent::set_up(instance, redirection, &Vec::from_iter(changes))?;
         }
 
         if self.activation == Activation::Restart {
@@ -351,9 +371,10 @@ impl<'a> Installation<'a> {
 
     /// Waits until a sidecar is in the mesh again, which it is not after an interrupted `leave`.
     fn finish_stages(&self) -> anyhow::Result<()> {
-        if self.plan.redirection.is_none() {
+        let Some(redirection) = &self.plan.redirection else {
             return Ok(());
-        }
+        };
+        redirection.hooks.remove_idle_followers(self.instance)?;
         progress::join(self.instance).context("the sidecar has not finished, and goes on by itself")
     }
 }

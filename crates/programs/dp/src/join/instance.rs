@@ -9,6 +9,7 @@ use super::{
 use crate::{
     control_plane::{SERVER_CAS_FILE, check_in::LEAVING_FILE, read_saved_cas, token},
     run::handover,
+    survey::PROXY_DIRECTORY,
 };
 use anyhow::{bail, ensure};
 use ikada_dp_common::admin::{self, AdminAddress};
@@ -22,7 +23,6 @@ use std::{
     time::Duration,
 };
 
-const DIRECTORY: &str = "/etc/ikada/dp";
 /// systemd keeps the state of a unit with `DynamicUser` in the first, and links to it in the other.
 const STATE_DIRECTORIES: [&str; 2] = ["/var/lib/private/ikada-dp", "/var/lib/ikada-dp"];
 
@@ -48,7 +48,7 @@ impl<'a> Instance<'a> {
     }
 
     pub fn file(&self, extension: &str) -> String {
-        format!("{DIRECTORY}/{}.{extension}", self.name)
+        format!("{PROXY_DIRECTORY}/{}.{extension}", self.name)
     }
 
     pub fn work_dir(&self) -> String {
@@ -234,7 +234,7 @@ impl<'a> Instance<'a> {
 
 /// The proxies that have a file here, with their variables.
 pub fn instances(machine: &Machine) -> anyhow::Result<BTreeMap<String, Environment>> {
-    let files = std::fs::read_dir(machine.path(DIRECTORY))
+    let files = std::fs::read_dir(machine.path(PROXY_DIRECTORY))
         .into_iter()
         .flatten()
         .flatten()
@@ -250,7 +250,7 @@ pub fn instances(machine: &Machine) -> anyhow::Result<BTreeMap<String, Environme
         .map(|name| {
             Ok((
                 name.clone(),
-                machine.environment(&format!("{DIRECTORY}/{name}.env"))?,
+                machine.environment(&format!("{PROXY_DIRECTORY}/{name}.env"))?,
             ))
         })
         .collect()

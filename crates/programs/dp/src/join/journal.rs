@@ -5,7 +5,7 @@
 //! If `join` is killed, or the machine restarts, that unit gets the lock and settles the journal.
 //! Without systemd, the next `join` or `leave` does.
 
-use super::{install::Activation, instance::Instance, ordering, progress, transparent};
+use super::{install::Activation, instance::Instance, members, ordering, progress, transparent};
 use anyhow::Context;
 use ikada_enroll::{Machine, MachineArgs};
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,11 @@ pub enum FirewallChange {
     None,
     /// The machine had no rules.
     Added,
-    /// Its rules get another configuration.
+    /// Its rules get another workload.
+    WorkloadAdded,
+    /// Its rules with the scope `all` are replaced.
+    Replaced,
+    /// The rules of this workload get another configuration.
     Reconfigured,
 }
 
@@ -187,7 +191,7 @@ impl JoinJournal {
         let machine = instance.machine;
         machine.say("Undoing the join");
 
-        if self.firewall == FirewallChange::Added
+        if [FirewallChange::Added, FirewallChange::WorkloadAdded].contains(&self.firewall)
             && progress::step(instance).is_some_and(|step| !step.is_idle())
             && let Err(e) = progress::leave(instance)
         {
@@ -202,6 +206,9 @@ impl JoinJournal {
         }
         for unit in &self.enabled_units {
             machine.set_enabled(unit, false)?;
+        }
+        if self.firewall != FirewallChange::None {
+            members::stop_followers(instance)?;
         }
         if self.firewall == FirewallChange::Added {
             transparent::remove_rules(machine)?;
@@ -220,10 +227,14 @@ impl JoinJournal {
                 instance.unit()
             ));
         }
-        if self.firewall == FirewallChange::Reconfigured {
-            transparent::restart_guard(machine)?;
+        match self.firewall {
+            FirewallChange::None | FirewallChange::Added => Ok(()),
+            FirewallChange::Replaced => transparent::return_to_all(machine),
+            FirewallChange::WorkloadAdded | FirewallChange::Reconfigured => {
+                transparent::reload_rules(machine)?;
+                members::start_enabled_followers(instance)
+            }
         }
-        Ok(())
     }
 
     fn restore_files(&self, machine: &Machine) -> anyhow::Result<()> {

@@ -5,7 +5,8 @@ use super::{
     UNIT,
     args::Leave,
     instance::{Instance, instances},
-    journal, ordering, progress, transparent,
+    journal, ordering, progress,
+    transparent::{self, RuleRemoval},
     variables::REDIRECT,
 };
 use crate::{run::drain::Drain, stages};
@@ -40,10 +41,12 @@ pub fn set_aside(machine: &Machine, file: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A sidecar with the scope `all` has no stages. In the first half of its drain, its callers move
-/// to other instances. In the second half nothing new is redirected, and open connections end.
+/// A sidecar with the scope `all` has no steps. In the first half of its drain, its callers move to
+/// other instances, or to plain text. In the second half nothing new is redirected, and open
+/// connections end.
 async fn drain_and_release(instance: &Instance<'_>) -> anyhow::Result<()> {
     let machine = instance.machine;
+    instance.mark_as_leaving()?;
     let drain = Drain::begin(&machine.path(&instance.work_dir())).await;
     let Ok(Some(drain)) = drain else {
         return transparent::release_all(machine);
@@ -70,7 +73,7 @@ async fn leave_in_stages(instance: &Instance<'_>) -> anyhow::Result<()> {
     while progress::step(instance).is_none() {
         ensure!(
             Instant::now() < end,
-            "the sidecar does not answer, so calls from the mesh to this machine fail until you \
+            "the sidecar does not answer, so calls from the mesh to its ports fail until you \
              delete its Dataplane with `ikadactl delete dataplane NAME`"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -129,10 +132,16 @@ pub async fn leave(args: &Leave) -> anyhow::Result<()> {
         name: &name,
     };
 
-    let is_transparent = environment.get(REDIRECT).is_some();
-    if is_transparent && let Err(e) = move_traffic_back(&instance).await {
-        machine.say(&format!("Warning: the rules are removed at once: {e:#}"));
-        transparent::remove_rules(machine)?;
+    let mut rules = None;
+    if environment.get(REDIRECT).is_some() {
+        let has_other_sidecar = all.values().any(|it| it.get(REDIRECT).is_some());
+        rules = Some(RuleRemoval::plan(&instance, has_other_sidecar)?);
+    }
+    if let Some(rules) = &rules
+        && let Err(e) = move_traffic_back(&instance).await
+    {
+        machine.say(&format!("Warning: its rules are removed at once: {e:#}"));
+        rules.remove_rules(machine)?;
     }
 
     if !instance.mark_as_leaving()? {
@@ -143,8 +152,8 @@ pub async fn leave(args: &Leave) -> anyhow::Result<()> {
     }
 
     machine.disable(&instance.unit())?;
-    if is_transparent {
-        transparent::remove(&instance)?;
+    if let Some(rules) = &rules {
+        rules.finish(&instance)?;
     }
     ordering::remove(&instance, all.is_empty())?;
     instance.remove_state()?;
@@ -161,6 +170,11 @@ pub async fn leave(args: &Leave) -> anyhow::Result<()> {
         for extension in ["yaml", "env"] {
             set_aside(machine, &instance.file(extension))?;
         }
+    }
+    if let Some(heir) = rules.as_ref().and_then(RuleRemoval::heir) {
+        machine.say(&format!(
+            "Note: its processes now call the mesh as {heir}, which has the whole machine."
+        ));
     }
     machine.finish(&format!("The proxy of {name} has left the mesh."));
     Ok(())

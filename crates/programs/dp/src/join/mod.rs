@@ -15,10 +15,15 @@ mod install;
 mod instance;
 mod journal;
 mod leave;
+mod members;
 mod ordering;
 mod outbounds;
+mod overlap;
 mod plan;
+mod ports;
 mod progress;
+mod redirection;
+mod selection;
 mod transparent;
 mod variables;
 
@@ -38,8 +43,8 @@ use ikada_enroll::{Invitation, Machine, ProxyInvitation, check_in::original_name
 use install::{Activation, Installation};
 use instance::{Instance, instances};
 use plan::{ExistingProxies, JoinPlan};
+use redirection::{EarlierRules, Redirection};
 use std::time::{Duration, Instant};
-use transparent::{EarlierRules, Redirection};
 
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 const PROGRAM: &str = "/usr/bin/ikada-dp";
@@ -70,11 +75,14 @@ pub async fn join(mut args: Join) -> anyhow::Result<()> {
     let plan = JoinPlan::new(&instance, &invitation, &existing, args).await?;
     let settings = variables::update(existing.own.clone(), &instance, &invitation, &plan, args)?;
 
-    // A machine that has joined must be able to get a new token or port.
+    // A machine that has joined must be able to get a new token.
     let exposure = plan.exposure(&instance)?;
     let is_newly_redirected = plan.redirection.as_ref().is_some_and(Redirection::is_new);
-    if plan.is_first_join() || is_newly_redirected {
-        exposure.refuse_harm(&plan.definition, args)?;
+    if is_newly_redirected || plan.redirects_more(&existing) {
+        exposure.refuse_conflicts(&plan.definition, args)?;
+    }
+    if is_newly_redirected || plan.is_first_join() {
+        exposure.refuse_bypass(&plan.definition, args)?;
     }
     if is_newly_redirected {
         exchange::check_stages(&invitation).await?;
@@ -151,7 +159,14 @@ fn warn_of_losses(machine: &Machine, existing: &ExistingProxies, plan: &JoinPlan
         None => {}
     }
 
-    if (plan.redirection.as_ref()).is_some_and(|it| it.earlier == EarlierRules::All) {
+    let Some(redirection) = &plan.redirection else {
+        return;
+    };
+    let overlaps = overlap::notes(machine, redirection);
+    for line in redirection.losses().into_iter().chain(overlaps) {
+        machine.say(&line);
+    }
+    if [EarlierRules::Image, EarlierRules::Unlisted].contains(&redirection.earlier) {
         machine.say(
             "Note: from now on only the enrolled ports pass the sidecar. The others are reachable \
              as on a machine without a mesh.",
@@ -214,6 +229,14 @@ fn report_ready(
     let machine = instance.machine;
     for warning in args.outbound.iter().filter_map(outbounds::warning) {
         machine.say(&warning);
+    }
+    if let Some(redirection) = &plan.redirection {
+        for line in redirection.report() {
+            machine.say(&line);
+        }
+        if redirection.inbound_ports.is_empty() {
+            machine.say("Note: the service only calls, so none of its ports is protected.");
+        }
     }
 
     // The proxy of a cloned machine has given itself another name.

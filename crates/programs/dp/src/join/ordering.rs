@@ -33,12 +33,19 @@ pub(super) fn resolve(instance: &Instance<'_>, names: &[String]) -> anyhow::Resu
 
     let mut units = Vec::new();
     for name in names {
+        // systemd answers only for an instance of a template.
+        let is_template = name.ends_with('@') || name.ends_with("@.service");
+        let asked = if is_template {
+            name.replacen('@', "@any", 1)
+        } else {
+            name.clone()
+        };
         ensure!(
-            machine.unit_property(name, "LoadState")? == "loaded",
+            machine.unit_property(&asked, "LoadState")? == "loaded",
             "systemd has no unit {name:?}: install the application first, or leave out \
              --application-unit"
         );
-        let unit = machine.unit_property(name, "Id")?;
+        let unit = machine.unit_property(&asked, "Id")?;
         ensure!(
             !unit.starts_with("ikada-dp") && !earlier.contains(&unit.as_str()),
             "the sidecar needs {unit}, so that cannot be its application"
@@ -52,7 +59,11 @@ pub(super) fn resolve(instance: &Instance<'_>, names: &[String]) -> anyhow::Resu
                  line, and run `systemctl daemon-reload`"
             );
         }
-        units.push(unit);
+        units.push(if is_template {
+            unit.replacen("@any", "@", 1)
+        } else {
+            unit
+        });
     }
     Ok(units)
 }
@@ -61,8 +72,12 @@ fn drain_unit(instance: &Instance<'_>) -> String {
     format!("ikada-dp-drain@{}.service", instance.name)
 }
 
+fn drop_in_name(instance: &Instance<'_>) -> String {
+    format!("ikada-dp-{}.conf", instance.name)
+}
+
 fn drop_in(instance: &Instance<'_>, unit: &str) -> String {
-    format!("{UNIT_DIRECTORY}/{unit}.d/ikada-dp-{}.conf", instance.name)
+    format!("{UNIT_DIRECTORY}/{unit}.d/{}", drop_in_name(instance))
 }
 
 /// The application does not want the sidecar, which therefore stays off after `systemctl disable`.
@@ -78,13 +93,10 @@ fn drop_in_text(instance: &Instance<'_>) -> String {
 /// The removals of our drop-ins from all units but these.
 fn removals(instance: &Instance<'_>, kept: &[String]) -> Vec<FileChange> {
     let machine = instance.machine;
-    let entries = std::fs::read_dir(machine.path(UNIT_DIRECTORY));
 
     let mut removals = Vec::new();
-    for entry in entries.into_iter().flatten().flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if let Some(unit) = name.strip_suffix(".d")
-            && !kept.iter().any(|kept| kept == unit)
+    for unit in &files::units_with_drop_in(machine, &drop_in_name(instance)) {
+        if !kept.contains(unit)
             && let Ok(Some(text)) = machine.read(&drop_in(instance, unit))
             && text == drop_in_text(instance)
         {

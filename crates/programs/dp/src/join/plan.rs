@@ -6,26 +6,28 @@ use super::{
     exposure::Exposure,
     instance::{Instance, instances},
     ordering,
-    transparent::{self, Redirection},
-    variables::{BINARY, RATE_LIMIT_SERVICE, READINESS_PORT, REDIRECT, REDIS_URL_FILE},
+    ports::{self, FIRST_READINESS_PORT, PortClaims, readiness_port_of},
+    redirection::{RedirectFile, Redirection, RedirectionInputs, TransparentProxies},
+    variables::{BINARY, RATE_LIMIT_SERVICE, REDIRECT, REDIS_URL_FILE},
 };
 use crate::{envoy, plan::own_address::address_towards};
 use anyhow::{Context, bail, ensure};
 use ikada_dp_common::host;
-use ikada_dp_firewall::config::Scope;
 use ikada_enroll::{Environment, Machine, ProxyInvitation, ProxyRole, to_yaml};
-use ikada_model::ident::name_error;
+use ikada_model::{ident::name_error, labels::METRICS_PORT};
 use ikada_pki::token::unverified_claims;
 use serde::Deserialize;
-use serde_json::Value;
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr, TcpListener},
-    path::PathBuf,
-    time::Duration,
-};
+use serde_json::{Value, json};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
-const FIRST_READINESS_PORT: u16 = 9902;
+/// A proxy of the machine other than the one that joins.
+struct OtherProxy {
+    instance: String,
+    /// It is null if its file cannot be read.
+    definition: Value,
+    readiness_port: u16,
+    is_transparent: bool,
+}
 
 /// The proxies that the machine already has.
 pub struct ExistingProxies {
@@ -33,18 +35,26 @@ pub struct ExistingProxies {
     pub own: Environment,
     /// The definition that an earlier join has written, with the operator's edits.
     pub definition: Option<Value>,
-    others: BTreeMap<String, Environment>,
+    others: Vec<OtherProxy>,
 }
 
 impl ExistingProxies {
     pub fn read(instance: &Instance<'_>) -> anyhow::Result<Self> {
-        let mut others = instances(instance.machine)?;
-        let own = others.remove(instance.name).unwrap_or_default();
+        let machine = instance.machine;
+        let mut all = instances(machine)?;
+        let own = all.remove(instance.name).unwrap_or_default();
+        let others = all.iter().map(|(name, environment)| OtherProxy {
+            instance: name.clone(),
+            definition: Instance { machine, name }.definition().unwrap_or_default(),
+            readiness_port: readiness_port_of(environment).unwrap_or(FIRST_READINESS_PORT),
+            is_transparent: environment.get(REDIRECT).is_some(),
+        });
+
         let definition = instance.definition().filter(|_| instance.has_joined(&own));
         Ok(ExistingProxies {
             own,
             definition,
-            others,
+            others: others.collect(),
         })
     }
 
@@ -87,30 +97,59 @@ impl ExistingProxies {
         }
     }
 
-    /// A machine has one set of redirection rules. This fails if the join conflicts with them, and
-    /// warns if they take the connections of another proxy.
+    /// Rules without a list of workloads send everything to one sidecar. This fails if the join
+    /// would add another, and warns if they take the connections of another kind of proxy.
     pub fn check_redirection(&self, machine: &Machine, role: &ProxyRole) -> anyhow::Result<()> {
-        if let Some((other, _)) = self
-            .others
-            .iter()
-            .find(|(_, other)| other.get(REDIRECT).is_some())
-        {
-            ensure!(
-                !matches!(role, ProxyRole::Sidecar { .. }),
-                "this machine's traffic is redirected to the sidecar of {other}, so it cannot have \
-                 a second one. For a second port with the same identity, run `ikadactl enroll \
-                 {other} --port PORT --port PORT` and join again. For a service with its own \
-                 identity, run `ikada-dp leave {other}` and join both without --transparent-proxy, \
-                 or use another machine"
+        let Some(other) = self.others.iter().find(|it| it.is_transparent) else {
+            return Ok(());
+        };
+        let other = &other.instance;
+        if RedirectFile::read(machine).is_ok_and(|file| file.listed().next().is_some()) {
+            return Ok(());
+        }
+
+        if matches!(role, ProxyRole::Sidecar { .. }) {
+            RedirectFile::read(machine)?;
+            bail!(
+                "this machine redirects all traffic to the sidecar of {other}, so it cannot have a \
+                 second one yet: enroll {other} with all ports that need mTLS, and join with that \
+                 token first"
             );
-            if transparent::configured_scope(machine) != Some(Scope::Mesh) {
-                machine.say(&format!(
-                    "Warning: all inbound connections go to the sidecar of {other}, also those to \
-                     this proxy, until that sidecar joins again"
-                ));
+        }
+        machine.say(&format!(
+            "Warning: all inbound connections go to the sidecar of {other}, also those to this \
+             proxy, until that sidecar joins again"
+        ));
+        Ok(())
+    }
+
+    fn transparent_proxies(&self) -> TransparentProxies {
+        TransparentProxies {
+            this: self.is_transparent(),
+            other: self.others.iter().any(|it| it.is_transparent),
+        }
+    }
+
+    fn port_claims(&self, instance: &Instance<'_>) -> PortClaims {
+        let mut claims = PortClaims::default();
+        for other in &self.others {
+            let ports = ports::used_by(&other.definition, other.readiness_port);
+            claims.add(&other.instance, other.is_transparent, ports);
+        }
+
+        // A join that depends on the file reports its errors later.
+        if let Ok(file) = RedirectFile::read(instance.machine) {
+            for workload in file.listed().filter(|it| it.name != instance.name) {
+                claims.add(&workload.name, true, workload.ports.all());
             }
         }
-        Ok(())
+        claims
+    }
+
+    /// The name of a Dataplane that another proxy of this machine has registered is not free.
+    fn has_dataplane(&self, role: &ProxyRole, name: &str) -> bool {
+        let mut others = self.others.iter().map(|it| &it.definition);
+        others.any(|it| it["name"] == name && it["mesh"] == mesh_of(role))
     }
 }
 
@@ -143,13 +182,18 @@ impl JoinPlan {
         args: &Join,
     ) -> anyhow::Result<Self> {
         let machine = instance.machine;
+        let role = &invitation.role;
+        let earlier = existing.definition.as_ref().unwrap_or(&Value::Null);
+        definition::check_without_ports(role, args, earlier)?;
         let application_units = ordering::resolve(instance, &args.application_unit)?;
-        let name = proxy_name(args, instance.name)?;
+        let name = proxy_name(args, instance.name, |it| existing.has_dataplane(role, it))?;
         let envoy = find_envoy(machine, args, &existing.own).await?;
 
+        let mut port_claims = existing.port_claims(instance);
+        port_claims.reserve(definition::token_ports(role).iter().map(|it| it.port));
         let readiness_port = match args.readiness_port.or(readiness_port_of(&existing.own)) {
             Some(port) => port,
-            None => free_readiness_port(&existing.others)?,
+            None => port_claims.choose_readiness_port()?,
         };
         let address = match args.address {
             Some(address) => address,
@@ -161,19 +205,37 @@ impl JoinPlan {
             .admin_port
             .or((readiness_port != FIRST_READINESS_PORT).then(|| readiness_port - 1));
 
-        let earlier = existing.definition.as_ref().unwrap_or(&Value::Null);
         let claims = unverified_claims(&invitation.token).unwrap_or_default();
         let builder = DefinitionBuilder {
-            role: &invitation.role,
+            role,
             claims: serde_json::from_value(claims).unwrap_or_default(),
             args,
             earlier,
             address,
         };
         if let Some(previous) = instance.definition() {
-            check_same_type_and_mesh(instance, &previous, &invitation.role)?;
+            check_same_type_and_mesh(instance, &previous, role)?;
         }
-        let definition = builder.build(&name, admin_port)?;
+        let mut definition = builder.build(&name, admin_port)?;
+        let used_ports = ports::used_by(&definition, readiness_port);
+        port_claims.check(&used_ports, args.transparent_proxy)?;
+
+        let mut redirection = None;
+        if args.transparent_proxy {
+            port_claims.reserve(used_ports);
+            let inputs = RedirectionInputs {
+                args,
+                control_plane: &invitation.addresses,
+                inbound_ports: definition::inbound_ports(&definition),
+                claims: &port_claims,
+                joined: existing.transparent_proxies(),
+            };
+            let rules = redirection.insert(Redirection::new(instance, inputs)?);
+            if let Some(port) = rules.metrics_port {
+                definition["labels"][METRICS_PORT] = json!(port.to_string());
+            }
+        }
+
         let changes_identity = definition["name"] != earlier["name"]
             || definition["networking"]["admin"] != earlier["networking"]["admin"];
 
@@ -183,17 +245,6 @@ impl JoinPlan {
             Some(text) if definition == *earlier => text.clone(),
             _ => to_yaml(&definition)?,
         };
-
-        let mut redirection = None;
-        if args.transparent_proxy {
-            redirection = Some(Redirection::new(
-                machine,
-                args,
-                &invitation.addresses,
-                definition::inbound_ports(&definition),
-                existing.is_transparent(),
-            )?);
-        }
 
         Ok(JoinPlan {
             name,
@@ -213,13 +264,32 @@ impl JoinPlan {
         self.previous_definition.is_none()
     }
 
+    /// Whether the rules get a port or a container that they did not have.
+    pub fn redirects_more(&self, existing: &ExistingProxies) -> bool {
+        let earlier = existing.definition.as_ref().map(definition::inbound_ports);
+        self.redirection.as_ref().is_some_and(|rules| {
+            rules.adds_container() || !rules.inbound_ports.is_subset(&earlier.unwrap_or_default())
+        })
+    }
+
     /// How the calls of other machines would reach the proxy and its application.
     pub(super) fn exposure(&self, instance: &Instance<'_>) -> anyhow::Result<Exposure<'_>> {
+        let rules = self.redirection.as_ref();
+        let with_containers = rules.filter(|it| it.hooks.has_bridged_container);
         Ok(Exposure {
             address: self.address,
-            redirection: self.redirection.as_ref().map(|it| &it.config),
+            redirection: rules.map(|it| &it.file.config),
+            container_ports: with_containers.map(|it| it.workload.ports),
             is_running: instance.machine.is_running(&instance.unit())?,
         })
+    }
+}
+
+/// It is empty for a zone proxy.
+fn mesh_of(role: &ProxyRole) -> &str {
+    match role {
+        ProxyRole::Sidecar { workload, .. } | ProxyRole::Gateway { workload } => &workload.mesh,
+        ProxyRole::Ingress { .. } | ProxyRole::Egress { .. } => "",
     }
 }
 
@@ -228,13 +298,9 @@ fn check_same_type_and_mesh(
     previous: &Value,
     role: &ProxyRole,
 ) -> anyhow::Result<()> {
-    let mesh = match role {
-        ProxyRole::Sidecar { workload, .. } | ProxyRole::Gateway { workload } => &*workload.mesh,
-        ProxyRole::Ingress { .. } | ProxyRole::Egress { .. } => "",
-    };
     let resource = definition::kind(role).resource();
 
-    for (field, value) in [("type", resource.name()), ("mesh", mesh)] {
+    for (field, value) in [("type", resource.name()), ("mesh", mesh_of(role))] {
         ensure!(
             !previous[field].is_string() || previous[field] == value,
             "this machine's proxy {0} has the {field} {1}: run `ikada-dp leave {0}` to replace it",
@@ -243,29 +309,6 @@ fn check_same_type_and_mesh(
         );
     }
     Ok(())
-}
-
-fn readiness_port_of(environment: &Environment) -> Option<u16> {
-    environment
-        .get(READINESS_PORT)?
-        .parse()
-        .ok()
-        .filter(|port| *port > 1)
-}
-
-/// The first readiness port that is free together with the admin port below it. A stopped proxy
-/// keeps its ports.
-fn free_readiness_port(others: &BTreeMap<String, Environment>) -> anyhow::Result<u16> {
-    let is_claimed = |port: u16| {
-        others
-            .values()
-            .any(|other| readiness_port_of(other).unwrap_or(FIRST_READINESS_PORT) == port)
-    };
-    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok();
-    let found = (FIRST_READINESS_PORT..9999)
-        .step_by(2)
-        .find(|port| !is_claimed(*port) && is_free(*port) && is_free(port - 1));
-    found.context("no port from 9902 to 9998 is free: set --readiness-port")
 }
 
 async fn find_envoy(
@@ -291,7 +334,11 @@ async fn find_envoy(
     Ok(binary)
 }
 
-fn proxy_name(args: &Join, instance: &str) -> anyhow::Result<String> {
+fn proxy_name(
+    args: &Join,
+    instance: &str,
+    is_taken: impl Fn(&str) -> bool,
+) -> anyhow::Result<String> {
     let name = match &args.name {
         Some(name) => name.clone(),
         None => {
@@ -300,13 +347,17 @@ fn proxy_name(args: &Join, instance: &str) -> anyhow::Result<String> {
                 host.split('.').next() != Some("localhost"),
                 "this machine has no host name that could name the proxy: set --name"
             );
-            if host.starts_with(&format!("{instance}-")) {
+            if host.starts_with(&format!("{instance}-")) && !is_taken(&host) {
                 host
             } else {
                 format!("{instance}-{host}")
             }
         }
     };
+    ensure!(
+        !is_taken(&name),
+        "another proxy of this machine has the name {name}: set --name"
+    );
     name_error(&name).map_or(Ok(name.clone()), |problem| {
         bail!("{name:?} cannot name a proxy ({problem}): set --name")
     })

@@ -1,6 +1,6 @@
 //! The variables that `join` writes into a proxy's environment file, and that `run` reads.
 
-use super::{args::Join, cloud, definition, instance::Instance, plan::JoinPlan, transparent};
+use super::{args::Join, cloud, definition, instance::Instance, plan::JoinPlan, redirection};
 use crate::{control_plane::addresses, services::rate_limit::read_redis_url};
 use ikada_enroll::{Environment, ProxyInvitation, ProxyRole};
 use ikada_log::LogLevel;
@@ -75,7 +75,7 @@ pub fn update(
 
     tune(&mut environment, role, plan.is_first_join(), args)?;
     if args.transparent_proxy {
-        environment.set(REDIRECT, &real(transparent::CONFIG))?;
+        environment.set(REDIRECT, &real(redirection::CONFIG))?;
     }
     cloud::configure(&args.auth, machine, &mut environment)?;
 

@@ -1,6 +1,6 @@
 //! Requests Envoy's bootstrap configuration from the control plane, with retries.
 
-use super::{Proxy, first_use};
+use super::{Proxy, exclusions, first_use};
 use crate::{
     control_plane::{
         ControlPlaneSettings, Nodes, own_addresses::RedirectedAddresses, token::Token,
@@ -15,6 +15,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use ikada_cli::{ServerTrust, client_builder};
 use ikada_dp_common::host;
 use ikada_model::ProxyKind;
+use ikada_model::dataplane::{exclusions::EXCLUSIONS_KEY, machine::PROCESSES_KEY};
 use ikada_net::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -151,6 +152,8 @@ impl Request {
         let cpus = std::thread::available_parallelism()
             .ok()
             .map(|cpus| (CPUS, cpus.to_string()));
+        let redirect = proxy.redirect.as_ref();
+        let excluded = redirect.map(|config| exclusions::describe(&config.redirect.inbound));
         Request {
             mesh: identity.mesh.clone(),
             name: identity.name.clone(),
@@ -177,6 +180,8 @@ impl Request {
                 .iter()
                 .map(|ip| ("HOST_IP", ip.clone()))
                 .chain(cpus)
+                .chain(excluded.map(|text| (EXCLUSIONS_KEY, text)))
+                .chain(proxy.processes.clone().map(|it| (PROCESSES_KEY, it)))
                 .collect(),
             readiness_port: settings.readiness_port,
             // Historic name: true says that the probe proxy is there.
@@ -241,6 +246,7 @@ impl Request {
     pub fn lasting_part(mut self) -> Request {
         self.version.kuma_dp.git_tag = "";
         self.dynamic_metadata.remove(CPUS);
+        self.dynamic_metadata.remove(PROCESSES_KEY);
         self.resources.max_heap_size_bytes = 0;
         self
     }

@@ -1,7 +1,7 @@
 //! Finds out what the next Envoy is started from.
 //!
-//! `proxy`, `resource`, `own_address` and `clone` say who the proxy is. `envoy_plan` adds the
-//! `bootstrap` configuration of a node, and `outage` takes the saved one if no node answers.
+//! `proxy`, `resource`, `workload`, `own_address` and `clone` say who the proxy is. `envoy_plan`
+//! adds the `bootstrap` configuration of a node, and `outage` takes the saved one if none answers.
 //!
 //! It may read the user's files and the machine, write the state directory, ask a node, and run an
 //! Envoy for a check. It never disturbs an Envoy that serves.
@@ -9,16 +9,19 @@
 pub mod bootstrap;
 pub mod clone;
 mod envoy_plan;
+mod exclusions;
 mod first_use;
 pub mod outage;
 pub mod own_address;
 mod proxy;
 mod resource;
+mod workload;
 
 pub use bootstrap::BootstrapSettings;
 pub use envoy_plan::Plan;
 pub use proxy::{Proxy, ProxySettings};
 pub use resource::DefinitionSettings;
+pub use workload::{describe_members, describe_processes};
 
 use crate::{
     control_plane::{ControlPlaneSettings, login::Auth, token::TokenSettings},

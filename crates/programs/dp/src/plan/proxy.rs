@@ -1,6 +1,6 @@
 //! What flags, files and the machine say of the proxy, before the control plane is asked.
 
-use super::{DefinitionSettings, Plan, PlanSettings, envoy_plan::RETRIES, resource};
+use super::{DefinitionSettings, Plan, PlanSettings, envoy_plan::RETRIES, resource, workload};
 use crate::{
     control_plane::{Identity, own_addresses::RedirectedAddresses},
     services::otel::Environment,
@@ -17,6 +17,8 @@ pub struct ProxySettings {
     /// It is a boolean or YAML.
     pub transparent_proxy: Option<String>,
     pub transparent_proxy_config: Vec<PathBuf>,
+    /// The name of the sidecar's entry in that configuration.
+    pub workload: Option<String>,
     pub dns_enabled: bool,
     pub dns_port: Option<u16>,
     pub otel_pipe: bool,
@@ -38,8 +40,13 @@ impl ProxySettings {
 pub struct Proxy {
     pub kind: ProxyKind,
     pub identity: Identity,
-    /// Where the flags, and not the Dataplane, say that traffic is redirected.
+    /// Where the flags, and not the Dataplane, say that traffic is redirected. Its ports are those
+    /// of this sidecar.
     pub redirect: Option<Config>,
+    /// The name by which the guard knows this sidecar. It is empty without `redirect`.
+    pub workload: String,
+    /// Says which processes of a machine call through this sidecar.
+    pub processes: Option<String>,
     /// `None`: no DNS is served.
     pub dns_port: Option<u16>,
     /// `None`: Envoy speaks to collectors itself.
@@ -87,11 +94,16 @@ impl Proxy {
             "only one file can be read from standard input"
         );
         let is_sidecar = kind == ProxyKind::Dataplane;
-        let redirect = if is_sidecar {
+        let is_injected = is_sidecar && given.definition.pod_proxy.is_some();
+        let mut redirect = if is_sidecar {
             redirection(given)?
         } else {
             None
         };
+        let workload = (redirect.as_mut())
+            .map(|config| workload::select(config, given.workload.as_deref()))
+            .transpose()?;
+
         let dns = redirect.as_ref().map(|config| &config.redirect.dns);
         let dns_port = (is_sidecar && given.dns_enabled).then(|| {
             given
@@ -114,7 +126,11 @@ impl Proxy {
             kind,
             identity,
             redirect,
-            is_injected: is_sidecar && given.definition.pod_proxy.is_some(),
+            processes: (workload.as_ref())
+                .filter(|_| !is_injected)
+                .map(workload::describe_processes),
+            workload: workload.map(|it| it.name).unwrap_or_default(),
+            is_injected,
             dns_port,
             otel: (is_sidecar && given.otel_pipe)
                 .then(|| Arc::new(Environment::read(|name| std::env::var(name).ok()))),

@@ -127,6 +127,9 @@ impl Run {
 
     fn proxy_settings(&self) -> ProxySettings {
         let dns_ports = [self.dns.dns_proxy_port, self.dns.dns_coredns_port];
+        // A reload keeps flags and variables, so a sidecar of 0.6.0 cannot be given the name.
+        let file_stem = self.dataplane_file.as_ref().and_then(|it| it.file_stem());
+        let default_workload = file_stem.map(|it| it.to_string_lossy().into_owned());
         ProxySettings {
             definition: DefinitionSettings {
                 kind: self.proxy_type,
@@ -139,6 +142,7 @@ impl Run {
             },
             transparent_proxy: self.transparent_proxy.clone(),
             transparent_proxy_config: self.transparent_proxy_config.clone(),
+            workload: self.workload.clone().or(default_workload),
             dns_enabled: self.dns.dns_enabled,
             dns_port: dns_ports.into_iter().flatten().find(|port| *port != 0),
             otel_pipe: self.otel_pipe,

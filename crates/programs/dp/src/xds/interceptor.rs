@@ -58,6 +58,7 @@ impl InterceptorState {
 
 pub struct Interceptor {
     driver: Arc<RelayDriver>,
+    workload: String,
     /// The rules redirect these as a whole.
     virtual_ips: Vec<IpNet>,
     state: watch::Sender<InterceptorState>,
@@ -68,6 +69,7 @@ pub struct Interceptor {
 #[tracing::instrument(name = "interceptor", level = "debug", skip_all)]
 pub fn start(
     redirect: Option<&Config>,
+    workload: &str,
     context: &mut PartContext<'_>,
 ) -> anyhow::Result<Option<Arc<Interceptor>>> {
     let Some(config) = redirect.filter(|it| it.scope == Scope::Mesh) else {
@@ -81,6 +83,7 @@ pub fn start(
 
     let interceptor = Arc::new(Interceptor {
         driver: context.driver.clone(),
+        workload: workload.to_owned(),
         virtual_ips: config.redirect.virtual_ips.0.clone(),
         state: watch::Sender::new(InterceptorState {
             wanted: None,
@@ -161,7 +164,7 @@ impl Interceptor {
 
     /// Serves one connection to the guard, which begins with the whole list.
     async fn follow(&self, backoff: &mut Backoff) -> Result<Infallible, GuardError> {
-        let mut guard = GuardClient::connect(Path::new(GUARD_SOCKET)).await?;
+        let mut guard = GuardClient::connect(Path::new(GUARD_SOCKET), &self.workload).await?;
         tracing::info!("connected to `ikada-dp firewall`");
         self.state.send_modify(|state| state.fault = None);
 

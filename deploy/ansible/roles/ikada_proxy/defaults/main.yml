@@ -4,3 +4,7 @@
 ikada_proxy_node: "{{ groups[ikada_proxy_zone] | first }}"
 # More arguments of `ikada-dp join`, such as [--transparent-proxy, --application-unit, web].
 ikada_proxy_join: []
+# For several proxies on a machine, set this in place of those two variables. They join in this order.
+ikada_proxy_services:
+  - enroll: "{{ ikada_proxy_enroll }}"
+    join: "{{ ikada_proxy_join }}"

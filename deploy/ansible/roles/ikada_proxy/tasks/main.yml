@@ -1,45 +1,31 @@
 ---
-- name: Join the mesh, unless the machine has joined with these arguments
-  vars:
-    ikada_proxy_wanted: "{{ {'zone': ikada_proxy_zone, 'enroll': ikada_proxy_enroll, 'join': ikada_proxy_join} | to_json(sort_keys=true) }}"
-  block:
-    # `ikada-dp leave` deletes the token.
-    - name: Read the arguments of the last join
-      ansible.builtin.shell:
-        cmd: if ls /etc/ikada/dp/*.token > /dev/null 2>&1; then cat /etc/ikada/ansible-proxy.json 2> /dev/null || true; fi
-      register: ikada_proxy_last
-      changed_when: false
+# The file has a line for each proxy. `ikada-dp leave` deletes a token, and then all proxies join again.
+- name: Read the arguments of the last joins
+  ansible.builtin.shell:
+    cmd: |
+      set -o pipefail
+      last=$(cat /etc/ikada/ansible-proxy.json 2> /dev/null)
+      tokens=$(find /etc/ikada/dp -maxdepth 1 -name '*.token' 2> /dev/null | wc -l)
+      if [ "$tokens" -ge "$(wc -l <<< "$last")" ]; then echo "$last"; fi
+    executable: /bin/bash
+  register: ikada_proxy_last
+  changed_when: false
 
-    - name: Get a token from the zone
-      ansible.builtin.command:
-        argv: "{{ ['ikadactl', 'enroll'] + ikada_proxy_enroll }}"
-      delegate_to: "{{ ikada_proxy_node }}"
-      when: ikada_proxy_last.stdout != ikada_proxy_wanted
-      register: ikada_proxy_token
-      changed_when: true
-      no_log: true
+- name: Begin the list of this run's arguments
+  ansible.builtin.set_fact:
+    ikada_proxy_wanted_lines: []
 
-    # Without no_log, Ansible writes the token to the machine's journal.
-    - name: Start the proxy
-      ansible.builtin.command:
-        argv: "{{ ['ikada-dp', 'join', '-'] + ikada_proxy_join }}"
-        stdin: "{{ ikada_proxy_token.stdout }}"
-      when: ikada_proxy_last.stdout != ikada_proxy_wanted
-      register: ikada_proxy_joined
-      changed_when: true
-      failed_when: false
-      no_log: true
+- name: Join the mesh with each proxy
+  ansible.builtin.include_tasks: join.yml
+  loop: "{{ ikada_proxy_services }}"
+  loop_control:
+    loop_var: ikada_proxy_service
 
-    - name: Report why the proxy has not joined
-      ansible.builtin.fail:
-        msg: "{{ ikada_proxy_joined.stderr | default('') or ikada_proxy_joined.msg | default('') }}"
-      when: ikada_proxy_joined is not skipped and ikada_proxy_joined.rc | default(1) != 0
-
-    - name: Record the arguments
-      ansible.builtin.copy:
-        content: "{{ ikada_proxy_wanted }}"
-        dest: /etc/ikada/ansible-proxy.json
-        mode: "0644"
+- name: Record the arguments
+  ansible.builtin.copy:
+    content: "{{ ikada_proxy_wanted_lines | join('\n') }}"
+    dest: /etc/ikada/ansible-proxy.json
+    mode: "0644"
 
 - name: Hot restart the proxies that run a replaced ikada-dp or Envoy
   ansible.builtin.shell:
@@ -51,10 +37,13 @@
         envoys=$(for child in $(cat /proc/"$main"/task/*/children); do readlink "/proc/$child/exe" || true; done)
         if [ "$(readlink "/proc/$main/exe")" != /usr/bin/ikada-dp ] || ! grep -qv ' (deleted)$' <<< "$envoys"; then
           systemctl reload "$unit"
-          systemctl try-restart ikada-dp-firewall ikada-dp-dns
-          echo reloaded
+          reloaded=yes
         fi
       done
+      if [ -n "${reloaded-}" ]; then
+        systemctl try-restart ikada-dp-firewall ikada-dp-dns 'ikada-dp-docker@*' 'ikada-dp-podman@*'
+        echo reloaded
+      fi
     executable: /bin/bash
   throttle: 1
   register: ikada_proxy_reload

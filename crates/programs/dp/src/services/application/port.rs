@@ -57,7 +57,7 @@ impl ApplicationPort {
         let networking = &dataplane.networking;
 
         let mut ports = BTreeMap::new();
-        for inbound in &networking.inbound {
+        for inbound in networking.ports() {
             let ip = networking.workload_address(inbound).parse().ok()?;
             let address = SocketAddr::new(ip, inbound.workload_port().try_into().ok()?);
             let protocol = match inbound.protocol().map(str::to_ascii_lowercase).as_deref() {
@@ -92,6 +92,11 @@ mod tests {
             resource: Some(json!({"type": "Dataplane", "networking": networking})),
             ..Identity::default()
         })
+    }
+
+    #[test]
+    fn a_service_that_only_calls_has_no_port_to_watch() {
+        assert!(ports(json!([{"port": 49151}])).unwrap().is_empty());
     }
 
     #[test]
