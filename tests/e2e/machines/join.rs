@@ -3,6 +3,7 @@
 
 mod keys;
 mod machine_life;
+mod only_calls;
 mod production;
 
 use anyhow::{Context, Result, bail, ensure};

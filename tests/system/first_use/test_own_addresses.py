@@ -201,7 +201,7 @@ def test_an_operator_names_the_addresses_of_a_machine_behind_nat(
     )
     wait_for_record(server, {server.address: "unproven", server.ipv6_address: "unproven"})
 
-    networks = "--address=10.77.0.0/24,fd77::/64"
+    networks = "--machine-address=10.77.0.0/24,fd77::/64"
     invitation = node.ctl("enroll", "db", f"--port={PORT}", networks).split()[-1]
     packed = base64.urlsafe_b64decode(invitation.removeprefix("ikada1-") + "===")
     server.token.write_text(json.loads(zlib.decompress(packed))["proxy"]["token"])

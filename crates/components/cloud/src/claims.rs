@@ -89,6 +89,7 @@ pub fn of(principal: &Principal, zone: &str, free_labels: &[String]) -> Result<V
         workload,
         labels: Some(labels),
         addresses: Vec::new(),
+        only_calls: false,
     }))
 }
 

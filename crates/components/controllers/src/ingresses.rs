@@ -78,6 +78,8 @@ impl Offers {
             .view::<Dataplane>()
             .into_iter()
             .flat_map(|dp| &dp.networking.inbound)
+            // Kuma lists a Pod without a Service too.
+            .filter(|i| !i.is_placeholder() || resource.kubernetes_uid().is_some())
             .filter(|i| i.is_endpoint(&resource.labels));
         let external = resource
             .view::<ExternalService>()

@@ -2,7 +2,7 @@
 //! that generate the listeners.
 
 use crate::{
-    parts::prometheus::{Endpoint, tag_labels},
+    parts::prometheus::{Endpoint, served_port, tag_labels},
     policies::conf,
 };
 use ikada_model::{
@@ -133,9 +133,10 @@ impl<'a> Finder<'a> {
                 let has_files = listener
                     .tls
                     .is_some_and(|tls| tls.mode == TlsMode::ProvidedTLS);
+                let port = served_port(resource, listener.port, listeners.iter().map(|it| it.port));
                 (
                     client(listener).to_owned(),
-                    Target::new(proxy.dataplane, listener.port, &listener.path, has_files),
+                    Target::new(proxy.dataplane, port, &listener.path, has_files),
                 )
             };
             return Some(listeners.iter().map(target).collect());

@@ -60,10 +60,20 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// The address and port of its first inbound that belongs to a node.
+    /// The port of the inbound at this position. A placeholder has none.
+    pub fn port(&self, position: usize) -> Option<u32> {
+        let inbound = inbounds(&self.resource).get(position)?;
+        (!inbound.is_placeholder()).then_some(inbound.port)
+    }
+
+    /// The address and port of its first inbound that belongs to a node. A placeholder has only the
+    /// address.
     pub(crate) fn address(&self, node: usize) -> Option<String> {
         let position = self.inbound_nodes.iter().position(|own| *own == node)?;
         let instance = ServiceInstance::all_of(&self.resource).nth(position)?;
+        if instance.inbound.is_placeholder() {
+            return Some(instance.dialled().host.to_owned());
+        }
         Some(instance.dialled().to_string())
     }
 }

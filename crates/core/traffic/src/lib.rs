@@ -25,6 +25,7 @@ mod reference;
 mod rejection;
 pub mod report;
 mod sample;
+mod selectors;
 pub mod send;
 mod silence;
 mod stats;

@@ -1,110 +1,17 @@
 //! Writes MeshTrafficPermissions that allow single clients, and takes out of existing ones what
 //! allows every client.
 
-use crate::directory::{Directory, inbounds};
-use ikada_model::{
-    JsonExt, Kind, Resource,
-    labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE, WORKLOAD},
-};
+pub use crate::selectors::{Selector, Selectors};
+
+use ikada_model::{JsonExt, Kind, Resource, labels::TAG_SERVICE};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The label of the permissions that were proposed from observed calls. Its value is `true`.
 pub const OBSERVED: &str = "ikada.io/observed";
 const SPIFFE: &str = "spiffe://";
-/// The labels that often have the name of a proxy's service.
-const SERVICE_LABELS: [&str; 3] = [WORKLOAD, "app.kubernetes.io/name", "app"];
 /// A name becomes the value of a label, which may have 63 characters.
 const MAX_NAME: usize = 63;
-
-/// Selects the inbounds of one service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Selector {
-    /// The service, for the name of a policy.
-    pub name: String,
-    /// The policy's `targetRef`.
-    pub target: Value,
-}
-
-/// The selector of each inbound of a mesh.
-pub struct Selectors<'d> {
-    directory: &'d Directory,
-    /// For a `kuma.io/service`, a label with that value which exactly its proxies have. These have
-    /// no other inbound.
-    labels: BTreeMap<&'d str, &'static str>,
-}
-
-impl<'d> Selectors<'d> {
-    /// Reads the proxies of a mesh.
-    pub fn new(directory: &'d Directory) -> Self {
-        let mut tagged: BTreeMap<&str, BTreeSet<usize>> = BTreeMap::new();
-        let mut labelled: BTreeMap<(&str, &str), BTreeSet<usize>> = BTreeMap::new();
-        for (index, proxy) in directory.proxies.iter().enumerate() {
-            for service in inbounds(&proxy.resource)
-                .iter()
-                .filter_map(|inbound| inbound.service())
-            {
-                tagged.entry(service).or_default().insert(index);
-            }
-            for pair in SERVICE_LABELS
-                .into_iter()
-                .filter_map(|label| Some((label, proxy.resource.label(label)?)))
-            {
-                labelled.entry(pair).or_default().insert(index);
-            }
-        }
-        tagged.retain(|_, proxies| {
-            proxies
-                .iter()
-                .all(|proxy| directory.proxies[*proxy].inbound_nodes.len() == 1)
-        });
-        let exact = |(service, proxies): (&'d str, BTreeSet<usize>)| {
-            SERVICE_LABELS
-                .into_iter()
-                .find(|label| labelled.get(&(*label, service)) == Some(&proxies))
-                .map(|label| (service, label))
-        };
-        Selectors {
-            directory,
-            labels: tagged.into_iter().filter_map(exact).collect(),
-        }
-    }
-
-    /// The selector of the inbound at this position of a proxy. It also selects later instances of
-    /// the service, unless the proxy has neither a service tag nor a workload.
-    pub fn of(&self, (proxy, position): (usize, usize)) -> Selector {
-        let proxy = &*self.directory.proxies[proxy].resource;
-        let inbound = &inbounds(proxy)[position];
-        if let Some(service) = inbound.service() {
-            let target = match self.labels.get(service) {
-                Some(label) => json!({"kind": "Dataplane", "labels": {*label: service}}),
-                None => json!({"kind": "MeshSubset", "tags": {TAG_SERVICE: service}}),
-            };
-            return Selector {
-                name: service.to_owned(),
-                target,
-            };
-        }
-        let (label, value) = proxy
-            .label(WORKLOAD)
-            .map_or((DISPLAY_NAME, proxy.display_name()), |workload| {
-                (WORKLOAD, workload)
-            });
-        let mut selector = Selector {
-            name: value.to_owned(),
-            target: json!({"kind": "Dataplane", "labels": {label: value}}),
-        };
-        if !proxy.namespace().is_empty() {
-            selector.name = format!("{value}-{}", proxy.namespace());
-            selector.target["labels"][NAMESPACE] = proxy.namespace().into();
-        }
-        if inbounds(proxy).len() > 1 {
-            selector.name = format!("{}-{}", selector.name, inbound.section());
-            selector.target["sectionName"] = inbound.section().into();
-        }
-        selector
-    }
-}
 
 /// Valid names for a policy, the most readable first. They depend only on the arguments, so that a
 /// later run finds the policy again.

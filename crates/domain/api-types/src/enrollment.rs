@@ -35,7 +35,7 @@ pub struct EnrollmentRequest {
     /// The mesh of a sidecar or gateway. The default is `default`.
     pub mesh: Option<String>,
     /// The port of a sidecar's service, or of an ingress or egress. The defaults of those two are
-    /// 10001 and 10002.
+    /// 10001 and 10002. Without it, a sidecar's service only calls, and its token allows no port.
     pub port: Option<u16>,
     /// The protocol of a sidecar's service. The default is the one that its port has, or `tcp` for
     /// a new port.
@@ -64,6 +64,13 @@ pub struct EnrollmentRequest {
     /// The URLs that a proxy or zone dials instead of those of the nodes, such as that of a load
     /// balancer.
     pub addresses: Vec<String>,
+}
+
+impl EnrollmentRequest {
+    /// Whether it is for a service without a port.
+    pub fn only_calls(&self) -> bool {
+        self.enrollee == Enrollee::Sidecar && self.port.is_none()
+    }
 }
 
 /// A port of a sidecar's service.

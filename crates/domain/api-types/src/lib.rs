@@ -26,6 +26,7 @@ pub mod insights;
 pub mod inspection;
 pub mod kubernetes;
 pub mod loaded;
+pub mod machines;
 pub mod observed_permissions;
 pub mod overview;
 pub mod propagation;

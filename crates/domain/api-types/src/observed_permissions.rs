@@ -61,6 +61,9 @@ pub struct ObservedCall {
     pub client_proxy: String,
     /// The name of the called service.
     pub service: String,
+    /// The ports of its instances that were called. An external service has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<u32>,
     /// The requests, or for TCP the connections, since the client's Envoys started.
     pub count: u64,
     /// What becomes of it.

@@ -4,6 +4,7 @@
 use crate::insights::ZoneSync;
 use ikada_model::{
     Dataplane, Labels,
+    dataplane::machine::reported_processes,
     kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
     labels::ZONE,
 };
@@ -93,6 +94,14 @@ pub struct Insight {
     pub warnings: Vec<String>,
     /// The sync with a zone. Kuma does not have it.
     pub sync: Option<ZoneSync>,
+    /// The processes that a sidecar serves.
+    #[serde(rename = "metadata", deserialize_with = "processes")]
+    pub processes: Option<String>,
+}
+
+/// The proxy chooses its metadata, so no form of that may fail a list.
+fn processes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    Value::deserialize(from).map(|metadata| reported_processes(&metadata))
 }
 
 impl Insight {

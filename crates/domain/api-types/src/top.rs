@@ -3,6 +3,7 @@
 use crate::{
     batch::ResourceId,
     incident::{Incident, ServiceHistory},
+    machines::MachineWorkloads,
     service_map::{Latency, NodeKind, ZoneCoverage},
 };
 use schemars::JsonSchema;
@@ -36,13 +37,19 @@ pub struct Top {
     /// The calls that reach each instance, including retries. Without a service in the question,
     /// only the instances with failures are listed.
     pub instances: Vec<TopInstance>,
+    /// The machines with several workloads. With a service or a client in the question, only theirs
+    /// are listed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub machines: Vec<MachineWorkloads>,
+    /// The number of such machines beyond the limit.
+    pub omitted_machines: usize,
     /// The calls that each zone sends and receives.
     pub zones: Vec<TopZone>,
     /// The addresses to which proxies cannot connect. Finding them needs `VIEW_CLUSTERS`.
     pub endpoints: Vec<FailingEndpoint>,
     /// The proxies that are offline or have not answered.
     pub silent: Vec<SilentProxy>,
-    /// The number of rows of all lists beyond the limit.
+    /// The number of rows of the other lists beyond the limit.
     pub omitted: usize,
 }
 

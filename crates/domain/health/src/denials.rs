@@ -25,7 +25,7 @@ pub enum DenialLimit {
 impl DenialLimit {
     /// What a sidecar's program and its Envoy lack. It is `None` for one that has never connected.
     pub fn of_programs(world: &World, proxy: &Resource) -> Option<DenialLimit> {
-        let inbounds = &proxy.view::<Dataplane>()?.networking.inbound;
+        let inbounds = Vec::from_iter(proxy.view::<Dataplane>()?.networking.ports());
         let insight = world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name())?;
         let insight = Some(insight.spec.parsed()).filter(|_| !inbounds.is_empty())?;
         let stream = insight["subscriptions"].as_array()?.last()?;

@@ -91,6 +91,9 @@ pub const SUSPECTED: &str = "ikada.io/suspected";
 /// A node records the [`JoinStage`](crate::dataplane::JoinStage) of a sidecar in this label of its
 /// Dataplane.
 pub const JOIN_STAGE: &str = "ikada.io/join-stage";
+/// A Dataplane with this label serves Prometheus on that port, in place of the one that its
+/// policies name. `join` sets it for a sidecar that shares its machine's address with another.
+pub const METRICS_PORT: &str = "ikada.io/metrics-port";
 /// The global adds this label to a MeshService that it sends to other zones, such as `1-of-2`.
 pub const INSTANCES: &str = "ikada.io/instances";
 /// A Dataplane has this value of [`INSTANCES`] if the control plane has recorded its addresses.
@@ -98,8 +101,9 @@ pub const BY_ADDRESS: &str = "by-address";
 /// With an IP address, this label of a Dataplane is an entry of its
 /// [`AddressRecord`](crate::dataplane::addresses::AddressRecord).
 pub const ADDRESS_PREFIX: &str = "address.ikada.io/";
-/// With the port of an inbound, this label says that a Pod's firewall does not redirect that port.
-pub const EXCLUDED_PORT_PREFIX: &str = "excluded-port.ikada.io/";
+/// Each label of a Dataplane with this prefix is one of its
+/// [`InboundExclusions`](crate::dataplane::exclusions::InboundExclusions).
+pub const EXCLUSION_PREFIX: &str = "exclusion.ikada.io/";
 /// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.
 pub const SESSION_AFFINITY: &str = "ikada.io/session-affinity";
 /// This label of a MeshService says which Pods its Service prefers: `Local` for the client's node

@@ -528,7 +528,7 @@ mod listing {
     fn a_pod_is_listed_at_both_addresses_unless_its_port_is_excluded() {
         let pod = (labels::ENV, "kubernetes");
         let second = ("address.ikada.io/2001-db8--1", "proven");
-        let excluded = ("excluded-port.ikada.io/80", "true");
+        let excluded = ("exclusion.ikada.io/port-80", "true");
 
         assert_eq!(
             claims(&[pod, RECORDED, second], one_inbound()),

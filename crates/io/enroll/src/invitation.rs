@@ -110,21 +110,27 @@ pub struct SidecarPort {
     pub is_implied: bool,
 }
 
-/// The two forms in which a token has the ports. 0.6.0 writes and reads both.
+/// The forms in which a token has the ports. 0.6.0 writes and reads the first two.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, rename_all_fields = "camelCase")]
 pub enum SidecarPorts {
     One(SidecarPort),
-    Several { ports: Vec<SidecarPort> },
+    Several {
+        ports: Vec<SidecarPort>,
+    },
+    /// The service only calls. An empty list would start a join that 0.6.0 cannot finish. For this
+    /// form it asks for an upgrade instead.
+    None {
+        only_calls: bool,
+    },
 }
 
 impl SidecarPorts {
-    pub fn new(first: SidecarPort, more: Vec<SidecarPort>) -> SidecarPorts {
-        if more.is_empty() {
-            return SidecarPorts::One(first);
-        }
-        SidecarPorts::Several {
-            ports: [vec![first], more].concat(),
+    pub fn new(ports: Vec<SidecarPort>) -> SidecarPorts {
+        match ports.as_slice() {
+            [] => SidecarPorts::None { only_calls: true },
+            [only] => SidecarPorts::One(only.clone()),
+            _ => SidecarPorts::Several { ports },
         }
     }
 
@@ -132,6 +138,7 @@ impl SidecarPorts {
         match self {
             SidecarPorts::One(port) => std::slice::from_ref(port),
             SidecarPorts::Several { ports } => ports,
+            SidecarPorts::None { .. } => &[],
         }
     }
 }
@@ -280,13 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_with_one_port_or_several_is_read_back() {
+    fn a_sidecar_with_any_number_of_ports_is_read_back() {
         let port = |port| SidecarPort {
             port,
             protocol: "http".to_owned(),
             is_implied: true,
         };
-        for more in [Vec::new(), vec![port(81)]] {
+        for ports in [Vec::new(), vec![port(80)], vec![port(80), port(81)]] {
             let role = ProxyRole::Sidecar {
                 workload: Workload {
                     mesh: "default".to_owned(),
@@ -294,7 +301,7 @@ mod tests {
                     tags: BTreeMap::new(),
                     labels: BTreeMap::new(),
                 },
-                ports: SidecarPorts::new(port(80), more),
+                ports: SidecarPorts::new(ports),
             };
 
             let json = serde_json::to_string(&role).unwrap();

@@ -52,9 +52,9 @@ pub(super) fn of_address(
              text, and fail under strict mTLS"
         ),
         format!(
-            "If the address is that machine's, enroll it again with `ikadactl enroll --address \
-             {address}`, and run the new join command there. If you have stored the Dataplane \
-             yourself, apply it again."
+            "If the address is that machine's, enroll it again with `ikadactl enroll \
+             --machine-address {address}`, and run the new join command there. If you have stored \
+             the Dataplane yourself, apply it again."
         ),
     ))
 }
@@ -102,7 +102,7 @@ pub fn notes_on_machines(world: &World) -> Vec<String> {
         format!(
             "These machines have an IPv6 address that nothing proves: {names}. Calls to it stay \
              plain text, and fail under strict mTLS. If it is called, enroll the machine with \
-             --address."
+             --machine-address."
         )
     });
     of_scope.into_iter().chain(of_ipv6).collect()
@@ -188,7 +188,7 @@ mod tests {
 
         let found = address_finding(&world(installed::labels(), Labels::new(), &features));
 
-        assert!(found.unwrap().fix.contains("--address 192.0.2.11"));
+        assert!(found.unwrap().fix.contains("--machine-address 192.0.2.11"));
         assert!(address_finding(&world(installed::labels(), proven, &features)).is_none());
         assert!(address_finding(&world(installed::labels(), Labels::new(), &[])).is_none());
         assert!(address_finding(&world(Labels::new(), Labels::new(), &features)).is_none());

@@ -28,6 +28,7 @@ Examples:
   ikadactl enroll db --port 5432 --tag version=v2
   ikadactl enroll shop --port 8080/http --port 9090/grpc
   ikadactl enroll cart --port 8080 --label team=shop --label 'rack=*'
+  ikadactl enroll batch                          # a service that only calls
   ikadactl enroll edge --gateway
   ikadactl enroll --ingress
   ikadactl enroll --node                         # then: ikada-cp join TOKEN
@@ -51,9 +52,9 @@ pub struct Enroll {
     /// Enroll a zone with this name in this global
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
-    /// Serve the service on this port (repeatable for a sidecar) [default: 10001 for an ingress,
-    /// 10002 for an egress]
-    #[arg(long, value_name = "PORT[/PROTOCOL]", value_parser = service_port, required_unless_present_any = ["gateway", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"])]
+    /// Serve the service on this port (repeatable for a sidecar). Without one, the service only
+    /// calls [default: 10001 for an ingress, 10002 for an egress]
+    #[arg(long, value_name = "PORT[/PROTOCOL]", value_parser = service_port)]
     port: Vec<ServicePort>,
     /// Treat the service's traffic as this protocol, on ports that name none [default: the one
     /// that the port has, or tcp for a new one]
@@ -72,7 +73,7 @@ pub struct Enroll {
     /// Trust the sidecars that claim an address in these networks (repeatable). Calls by address
     /// need this if the nodes see another source, as behind NAT or a load balancer
     #[arg(long, value_name = "IP[/BITS]", value_delimiter = ',')]
-    address: Vec<String>,
+    machine_address: Vec<String>,
     /// Let this many nodes join with the token [default: 1]
     #[arg(long, value_name = "COUNT")]
     uses: Option<u32>,
@@ -144,7 +145,11 @@ fn describe_effect(args: &Enroll) -> String {
     if let Some(service) = &args.service {
         let proxies = if args.gateway { "gateways" } else { "sidecars" };
         let mesh = args.mesh.as_deref().unwrap_or("default");
-        format!("print a token for {proxies} of the service {service:?} in the mesh {mesh:?}")
+        let only_calls = args.port.is_empty() && !args.gateway;
+        let ports = if only_calls { ", without a port" } else { "" };
+        format!(
+            "print a token for {proxies} of the service {service:?} in the mesh {mesh:?}{ports}"
+        )
     } else if let Some(zone) = &args.zone {
         format!("print a token for the zone {zone:?}")
     } else if args.node {
@@ -223,7 +228,7 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         labels: Pairs::all(&args.label)
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect(),
-        machine_addresses: args.address.clone(),
+        machine_addresses: args.machine_address.clone(),
         uses: args.uses,
         valid_for: args.valid_for.clone(),
         renew_for: args.renew_for.clone(),

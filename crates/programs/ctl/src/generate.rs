@@ -52,6 +52,7 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
                 workload: workload.clone(),
                 labels,
                 addresses: Vec::new(),
+                only_calls: false,
             };
             token(root, life, "/tokens/dataplane", body, &claims).await
         }

@@ -9,6 +9,7 @@ mod idle_policies;
 mod insights;
 mod links;
 mod loaded;
+mod machines;
 mod offline_zones;
 mod propagation;
 mod zones;
@@ -117,6 +118,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
         Inspected::IdlePolicies { mesh, output } => {
             idle_policies::list(client, mesh, output.output).await
         }
+        Inspected::Machines { mesh, output } => machines::run(client, mesh, output.output).await,
         Inspected::Meshes(o) => {
             show(
                 client,

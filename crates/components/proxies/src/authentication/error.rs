@@ -77,6 +77,11 @@ pub enum AuthError {
          dpServer.authn.login.freeLabels"
     )]
     UnlistedLabel { name: String, value: String },
+    #[error(
+        "the dataplane has the port {0}, and its token is for a service without a port: create a \
+         token with `ikadactl enroll --port`"
+    )]
+    UnexpectedPort(u32),
     #[error("the cluster requires tokens now, and this stream was opened without a token check")]
     TokenRequired,
     #[error("the cluster no longer accepts tokens of the stored signing key {0:?}")]

@@ -440,7 +440,7 @@ pub fn check_labels(
     check_bound_labels(claims, dataplane, false)?;
     let is_allowed = |name: &str, value: &str| {
         let is_true = match name {
-            labels::TAG_PROTOCOL => true,
+            labels::TAG_PROTOCOL | labels::METRICS_PORT => true,
             labels::WORKLOAD => value == claims.workload,
             labels::MESH => value == dataplane.mesh(),
             labels::DISPLAY_NAME => value == dataplane.name(),

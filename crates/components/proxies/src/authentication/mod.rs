@@ -13,10 +13,10 @@ mod grant;
 mod login;
 mod new_keys;
 mod pods;
-mod port_protocol;
 mod proof;
 mod rejections;
 mod required;
+mod service_ports;
 mod token_cache;
 mod tokens;
 mod zone_proxy_keys;
@@ -323,6 +323,7 @@ impl Authentication {
                 dataplane,
             )?;
             principal.grant.check_role(world, dataplane, stored)?;
+            service_ports::check_allowed(&token.claims, dataplane)?;
             grant::check_kubernetes_labels(&token.claims, dataplane, stored)
         };
         let is_v3 = world.is_v3(&id.mesh);

@@ -471,3 +471,29 @@ async fn a_credential_is_checked_from_the_headers_alone() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_token_without_a_port_neither_adds_one_nor_takes_one_away() {
+    let b = bench().await;
+    let token = token(&b, json!({"Mesh": "default", "OnlyCalls": true}));
+    let without_port = |name: &str| {
+        let mut dataplane = resource(name);
+        dataplane["networking"]["inbound"][0]["port"] = 49151.into();
+        dataplane
+    };
+    let mut with_probes = without_port("probed");
+    with_probes["probes"] = json!({"port": 9000});
+    store(&b, &resource("stored")).await;
+
+    connect(&b, &without_port("batch"), &token).await.unwrap();
+
+    for (dataplane, port) in [
+        (resource("adds"), 8080),
+        (with_probes, 9000),
+        (without_port("stored"), 8080),
+    ] {
+        let status = connect(&b, &dataplane, &token).await.err().unwrap();
+        let wanted = format!("has the port {port}, and its token is for a service without a port");
+        assert!(status.message().contains(&wanted), "{status}");
+    }
+}

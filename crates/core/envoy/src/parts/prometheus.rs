@@ -14,10 +14,10 @@ use envoy_types::pb::envoy::config::{
     core::v3::{CidrRange, TrafficDirection},
     listener::v3::{FilterChainMatch, Listener},
 };
-use ikada_model::{Dataplane, Resource};
+use ikada_model::{Dataplane, Resource, labels::METRICS_PORT};
 use ikada_world::World;
-use serde_json::Value;
-use std::collections::BTreeMap;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const LISTENER: &str = "kuma:metrics:prometheus";
 pub(crate) const CLUSTER: &str = "kuma:metrics:hijacker";
@@ -55,6 +55,7 @@ impl Endpoint {
                 .get("metrics")
                 .and_then(conf)
                 .into_iter()
+                .chain(labelled_port(dataplane).map(|port| json!({"port": port})))
                 .chain(self.layers.iter().cloned())
                 .collect(),
         }
@@ -117,6 +118,22 @@ impl Endpoint {
             format!("/?{query}")
         }
     }
+}
+
+fn labelled_port(dataplane: &Resource) -> Option<u16> {
+    let port = dataplane.label(METRICS_PORT)?.parse().ok();
+    port.filter(|port| *port != 0)
+}
+
+/// The port on which a proxy serves a MeshMetric's backend with the port `given`. Under the label
+/// [`METRICS_PORT`], `all` ports of its backends become consecutive ones in the same order.
+pub(crate) fn served_port(dataplane: &Resource, given: u32, all: impl Iterator<Item = u32>) -> u32 {
+    let Some(first) = labelled_port(dataplane) else {
+        return given;
+    };
+    let lower: BTreeSet<u32> = all.filter(|port| *port < given).collect();
+    let served = u16::try_from(usize::from(first) + lower.len());
+    served.map_or(given, u32::from)
 }
 
 /// Without the fields that have their empty value.

@@ -92,18 +92,20 @@ pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch)
     }
     let mut backends = Vec::new();
     let mut clients = BTreeMap::new();
-    for prometheus in given
+    let listeners = given
         .iter()
         .filter(|b| b.backend_type == BackendType::Prometheus)
-        .filter_map(|b| b.prometheus.as_ref())
-    {
+        .filter_map(|b| b.prometheus.as_ref());
+    for prometheus in listeners.clone() {
         // One port has room for one listener.
         if *clients
             .entry(prometheus.port)
             .or_insert(&prometheus.client_id)
             == &prometheus.client_id
         {
-            add_prometheus(proxy, to, prometheus);
+            let all = listeners.clone().map(|it| it.port);
+            let port = prometheus::served_port(proxy.context.dataplane, prometheus.port, all);
+            add_prometheus(proxy, to, prometheus, port);
         }
         if backends.is_empty() {
             backends.push(Backend {
@@ -142,11 +144,11 @@ pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch)
 }
 
 /// A listener that Prometheus asks; the sidecar answers behind it.
-fn add_prometheus(proxy: &ProxyView<'_>, to: &mut Added<'_>, given: &Prometheus) {
+fn add_prometheus(proxy: &ProxyView<'_>, to: &mut Added<'_>, given: &Prometheus, port: u32) {
     let meta = proxy.context.metadata;
     let resource = proxy.context.dataplane;
     // Envoy would reject one of the two listeners, and that might be the inbound.
-    if given.port == meta.admin_port || prometheus::is_taken(proxy.dataplane, given.port) {
+    if port == meta.admin_port || prometheus::is_taken(proxy.dataplane, port) {
         return;
     }
     let name = given
@@ -196,7 +198,7 @@ fn add_prometheus(proxy: &ProxyView<'_>, to: &mut Added<'_>, given: &Prometheus)
         listener: Listener {
             stat_prefix: proxy.naming.stat_prefix(&listener),
             name: listener,
-            address: socket(proxy.world.resolve(address).unwrap_or(address), given.port),
+            address: socket(proxy.world.resolve(address).unwrap_or(address), port),
             traffic_direction: TrafficDirection::Inbound as i32,
             bypass_overload_manager: meta.sheds_load,
             enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),

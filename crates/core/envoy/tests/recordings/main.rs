@@ -20,6 +20,7 @@ mod limits;
 mod listed;
 mod live;
 mod live_zones;
+mod metrics_port;
 mod naming;
 mod passthrough;
 mod patches;

@@ -23,8 +23,8 @@ pub enum AllowError {
     NotFound(String),
     /// No inbound decides.
     #[error(
-        "The service has no proxy here. Allow the call on the global or in the service's zone, or \
-         for an external service on the egress."
+        "The service has no proxy with a port here. Allow the call on the global or in the \
+         service's zone, or for an external service on the egress."
     )]
     NoServers,
     /// The client has no certificate.
@@ -118,9 +118,9 @@ impl Explainer {
         }
         let resource = |proxy: usize| &*directory.proxies[proxy].resource;
         let selectors = Selectors::new(directory);
-        let mut groups = BTreeMap::<String, (Selector, Vec<Server>)>::new();
+        let mut groups = BTreeMap::<String, (&Selector, Vec<Server>)>::new();
         // A selector also selects the service's instances in other zones, whose form matters too.
-        for server in distinct(directory, all_inbounds(directory)) {
+        for server in distinct(directory, &selectors, all_inbounds(directory)) {
             let selector = selectors.of(server);
             groups
                 .entry(selector.target.to_string())

@@ -36,6 +36,8 @@ struct Call {
     identity: String,
     /// The called node.
     service: usize,
+    /// The ports of its instances.
+    ports: BTreeSet<u32>,
     count: u64,
     /// The verdicts now. It is `None` if the time ran out.
     verdicts: Option<Vec<(Verdict, Decider)>>,
@@ -56,6 +58,8 @@ pub(super) struct Calls {
     pub(super) without_known_client: BTreeSet<usize>,
     /// The nodes that accept every client now, and that were never called.
     pub(super) never_called: BTreeSet<usize>,
+    /// The same for the ports of the other nodes.
+    pub(super) never_called_ports: BTreeSet<(usize, u32)>,
     /// The nodes that were called, and have no proxy now.
     pub(super) without_proxies: BTreeSet<usize>,
     /// The calls that an instance denies now and would allow, because it has started or was closed
@@ -66,6 +70,7 @@ pub(super) struct Calls {
 /// One of each group of inbounds that the same permissions select.
 pub(super) fn distinct(
     directory: &Directory,
+    selectors: &Selectors,
     servers: impl Iterator<Item = Server>,
 ) -> Vec<Server> {
     let mut seen = BTreeSet::new();
@@ -75,9 +80,14 @@ pub(super) fn distinct(
                 directory.proxies[*proxy].inbound_nodes[*position],
                 directory.proxies[*proxy].variant,
                 *position,
+                selectors.of((*proxy, *position)).section(),
             ))
         })
         .collect()
+}
+
+fn port_of(directory: &Directory, (proxy, position): &Server) -> Option<u32> {
+    directory.proxies[*proxy].port(*position)
 }
 
 pub(super) fn all_inbounds(directory: &Directory) -> impl Iterator<Item = Server> {
@@ -86,13 +96,14 @@ pub(super) fn all_inbounds(directory: &Directory) -> impl Iterator<Item = Server
         .iter()
         .enumerate()
         .flat_map(|(index, proxy)| (0..proxy.inbound_nodes.len()).map(move |at| (index, at)))
+        .filter(|server| port_of(directory, server).is_some())
 }
 
 /// The inbounds that each selector selects, by its text. Equal instances count once, unless a
 /// replaced permission names a single proxy.
 fn selected(
     subject: &Subject<'_>,
-    selectors: &Selectors<'_>,
+    selectors: &Selectors,
     replaced: &Edits,
 ) -> BTreeMap<String, Vec<Server>> {
     let names_proxy = replaced
@@ -107,7 +118,7 @@ fn selected(
     let servers: Vec<Server> = if names_proxy {
         inbounds.collect()
     } else {
-        distinct(subject.directory, inbounds)
+        distinct(subject.directory, selectors, inbounds)
     };
     let mut groups = BTreeMap::<String, Vec<Server>>::new();
     for server in servers {
@@ -189,7 +200,8 @@ impl Calls {
                 continue;
             };
             let node = &directory.nodes[target.node];
-            let servers = distinct(directory, target.inbounds.iter().copied());
+            let servers = distinct(directory, &selectors, target.inbounds.iter().copied());
+            let ports = BTreeSet::from_iter(servers.iter().filter_map(|it| port_of(directory, it)));
             if servers.is_empty() && node.kind == NodeKind::Service && !node.remote {
                 calls.without_proxies.insert(target.node);
             }
@@ -243,7 +255,7 @@ impl Calls {
                         calls
                             .clients
                             .entry(text)
-                            .or_insert((selector, BTreeSet::new()))
+                            .or_insert_with(|| (selector.clone(), BTreeSet::new()))
                             .1
                             .insert(identity.clone());
                         covered.insert(*server);
@@ -254,6 +266,7 @@ impl Calls {
                     client,
                     identity,
                     service: target.node,
+                    ports: ports.clone(),
                     count,
                     verdicts,
                     is_proposed,
@@ -281,32 +294,42 @@ impl Calls {
         let (served, idle): (Vec<Server>, Vec<Server>) = all_inbounds(directory)
             .filter(|server| !called.contains(server))
             .partition(|s| observed.served.contains_key(s));
-        let mut open_nodes = |servers: Vec<Server>| -> BTreeSet<usize> {
-            let is_open = |server: &Server| {
+        let mut open_among = |servers: Vec<Server>| -> Vec<Server> {
+            let mut servers = distinct(directory, &selectors, servers.into_iter());
+            servers.retain(|server| {
                 let proxy = &directory.proxies[server.0].resource;
                 Instant::now() >= deadline
                     || spiffe_id(proxy, &now.identities(proxy))
                         .is_some_and(|id| open.contains(*server, &id, now))
-            };
-            distinct(directory, servers.into_iter())
-                .into_iter()
-                .filter(is_open)
-                .map(|server| node_of(&server))
-                .collect()
+            });
+            servers
         };
-        calls.without_known_client = open_nodes(served);
-        calls.never_called = open_nodes(idle);
-        let active: BTreeSet<usize> = called
-            .iter()
-            .chain(observed.served.keys())
-            .map(node_of)
-            .collect();
-        calls.never_called.retain(|node| !active.contains(node));
+        calls.without_known_client = open_among(served).iter().map(node_of).collect();
+
+        // A permission for one instance also selects the same port of the others.
+        let mut active = BTreeMap::<usize, BTreeSet<Option<&str>>>::new();
+        for server in called.iter().chain(observed.served.keys()) {
+            let sections = active.entry(node_of(server)).or_default();
+            sections.insert(selectors.of(*server).section());
+        }
+        for server in open_among(idle) {
+            let node = node_of(&server);
+            match active.get(&node) {
+                None => {
+                    calls.never_called.insert(node);
+                }
+                Some(sections) if sections.contains(&selectors.of(server).section()) => {}
+                Some(_) => {
+                    let port = port_of(directory, &server).map(|port| (node, port));
+                    calls.never_called_ports.extend(port);
+                }
+            }
+        }
         calls
     }
 
     /// What becomes of each call in the world that `after` evaluates. The calls of all zones, ports
-    /// and versions of a service are one.
+    /// and versions of a service are one, if they have the same status.
     pub(super) fn judged(
         &mut self,
         directory: &Directory,
@@ -353,12 +376,16 @@ impl Calls {
                     identity: call.identity.clone(),
                     client_proxy: proxy.resource.name().to_owned(),
                     service: service.clone(),
+                    ports: Vec::new(),
                     count: 0,
                     status,
                     proposed: false,
                 });
             entry.count = entry.count.saturating_add(call.count);
             entry.proposed |= call.is_proposed;
+            entry.ports.extend(&call.ports);
+            entry.ports.sort_unstable();
+            entry.ports.dedup();
         }
         merged.into_values().collect()
     }

@@ -396,6 +396,8 @@ impl Explainer {
             &calls,
             options.min_observed_seconds,
         );
+        plan.notes
+            .extend(risks::note_on_shared_permissions(subject.directory, &after));
         let not_local = subject.not_local(&replaced).map(Refusal::NotLocal);
         plan.notes.extend(
             not_local

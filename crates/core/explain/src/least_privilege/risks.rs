@@ -1,8 +1,11 @@
 //! Says for how long each proxy was observed, and why enforcing may deny a legitimate call.
 
-use super::calls::Calls;
+use super::{calls::Calls, is_proposed};
 use ikada_api_types::observed_permissions::{CallStatus, ObservedProxy, PermissionPlan};
+use ikada_model::Kind;
+use ikada_policy::{Proxy, index::candidate_policies, selection};
 use ikada_traffic::{Directory, Observed, StatsError, first_names, span};
+use ikada_world::World;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names that a sentence lists before it only counts.
@@ -40,6 +43,38 @@ fn proxies(directory: &Directory, observed: &Observed) -> Vec<ObservedProxy> {
     }
     all.sort_by_key(|proxy| proxy.observed_seconds);
     all
+}
+
+/// Names the proposals that select several ports of a proxy in the `enforced` world. They select by
+/// tag, or were stored by 0.6.0 or before the service had its second port.
+pub(super) fn note_on_shared_permissions(
+    directory: &Directory,
+    enforced: &World,
+) -> Option<String> {
+    let mut seen = BTreeSet::new();
+    let mut names = BTreeSet::new();
+
+    for proxy in &directory.proxies {
+        if proxy.inbound_nodes.len() < 2 || !seen.insert(proxy.variant) {
+            continue;
+        }
+        let Some(view) = Proxy::new(enforced, &proxy.resource) else {
+            continue;
+        };
+        for policy in candidate_policies(enforced, Kind::MeshTrafficPermission, &view) {
+            let inbounds = selection(enforced, &proxy.resource, policy).inbounds;
+            let ports = BTreeSet::from_iter(inbounds.iter().map(|it| it.port));
+            if is_proposed(policy) && ports.len() > 1 {
+                names.insert(policy.name());
+            }
+        }
+    }
+
+    naming(
+        "These permissions also open the ports of their service that a client has not called. \
+         Once a label sets its Dataplanes apart, delete them and store the proposal again",
+        names,
+    )
 }
 
 /// Adds the proxies, the risks and the notes to a plan that has its calls.
@@ -153,6 +188,22 @@ pub(super) fn describe(
         naming(
             "No call to these services was seen, so they get no permission",
             nodes(&calls.never_called),
+        ),
+        naming(
+            "No call to these ports was seen, so they get no permission",
+            calls
+                .never_called_ports
+                .iter()
+                .map(|(node, port)| format!("{}:{port}", directory.nodes[*node].name)),
+        ),
+        naming(
+            "No label sets the Dataplanes of these services apart, so their permissions select by \
+             tag, which is deprecated. Give them a label of their own, such as `app`",
+            calls
+                .clients
+                .values()
+                .filter(|(selector, _)| selector.is_by_tag())
+                .map(|(selector, _)| &selector.name),
         ),
         Some(
             "A client that has no proxy now, such as a monthly job, was not observed. Write a \

@@ -1,9 +1,11 @@
 //! Computes the rows of `ikadactl top` from the meters of a mesh's proxies.
 
 mod focus;
+mod machines;
 pub(crate) mod tally;
 
 pub use focus::{Focus, FocusError};
+pub use machines::shared_machines;
 
 use crate::{
     destinations::{Destination, stat_name},

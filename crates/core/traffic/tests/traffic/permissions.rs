@@ -1,4 +1,4 @@
-use crate::world;
+use crate::{mesh_service, world};
 use ikada_model::{Json, Key, Kind, Resource};
 use ikada_traffic::{
     Directory,
@@ -76,36 +76,86 @@ fn only_what_allows_a_whole_trust_domain_of_the_mesh_is_removed() {
     );
 }
 
+fn proxy(name: &str, labels: Value, inbound: Value) -> Value {
+    let networking = json!({"address": "10.0.0.1", "inbound": inbound});
+    json!({"type": "Dataplane", "name": name, "labels": labels, "networking": networking})
+}
+
+fn tagged(ports: &[(&str, u32)]) -> Value {
+    let inbound =
+        |(service, port): &(&str, u32)| json!({"port": port, "tags": {"kuma.io/service": service}});
+    ports.iter().map(inbound).collect()
+}
+
+fn selectors(resources: impl IntoIterator<Item = Value>) -> Selectors {
+    Selectors::new(&Directory::of(&world(resources), "default", Some("east")))
+}
+
 #[test]
 fn a_selector_uses_a_label_only_if_exactly_the_proxies_of_the_service_have_it() {
-    let proxy = |name: &str, labels: Value, inbound: Value| {
-        let networking = json!({"address": "10.0.0.1", "inbound": inbound});
-        json!({"type": "Dataplane", "name": name, "labels": labels, "networking": networking})
-    };
-    let tagged = |service: &str| json!([{"port": 80, "tags": {"kuma.io/service": service}}]);
-    let world = world([
-        proxy("a", json!({"app": "api"}), tagged("api")),
-        proxy("b", json!({"app": "db"}), tagged("db")),
-        proxy("c", json!({"app": "db"}), tagged("backup")),
-        proxy(
-            "d",
-            json!({"kuma.io/workload": "shop"}),
-            json!([{"port": 80, "name": "http"}, {"port": 81}]),
-        ),
+    let ports = json!([{"port": 80, "name": "http"}, {"port": 81}]);
+    let selectors = selectors([
+        proxy("a", json!({"app": "api"}), tagged(&[("api", 80)])),
+        proxy("b", json!({"app": "db"}), tagged(&[("db", 80)])),
+        proxy("c", json!({"app": "db"}), tagged(&[("backup", 80)])),
+        proxy("d", json!({"kuma.io/workload": "shop"}), ports),
+        proxy("e", json!({"app": "api"}), tagged(&[("job", 49151)])),
     ]);
-    let directory = Directory::of(&world, "default", Some("east"));
-    let target = |proxy: usize| Selectors::new(&directory).of((proxy, 0)).target;
+
+    let target = |proxy: usize| &selectors.of((proxy, 0)).target;
     assert_eq!(
-        target(0),
+        *target(0),
         json!({"kind": "Dataplane", "labels": {"app": "api"}})
     );
     assert_eq!(
-        target(1),
+        *target(1),
         json!({"kind": "MeshSubset", "tags": {"kuma.io/service": "db"}})
     );
     assert_eq!(
-        target(3),
+        *target(3),
         json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "shop"}, "sectionName": "http"})
+    );
+}
+
+#[test]
+fn a_selector_names_the_port_if_any_instance_has_several() {
+    let labels = json!({"app": "cache"});
+    let both = tagged(&[("cache", 6379), ("cache", 11211)]);
+    let selectors = selectors([
+        proxy("a", labels.clone(), both),
+        proxy("b", labels.clone(), tagged(&[("cache", 11211)])),
+    ]);
+
+    let wanted = json!({"kind": "Dataplane", "labels": labels, "sectionName": "11211"});
+    assert_eq!(selectors.of((0, 1)).target, wanted);
+    assert_eq!(selectors.of((0, 1)).name, "cache-11211");
+    assert_eq!(selectors.of((1, 0)), selectors.of((0, 1)));
+    assert_eq!(selectors.of((0, 0)).section(), Some("6379"));
+}
+
+#[test]
+fn a_port_that_is_another_service_at_some_instance_is_not_selected_by_its_number() {
+    let labels = json!({"app": "shop"});
+    let selectors = selectors([
+        proxy("a", labels.clone(), tagged(&[("web", 80), ("admin", 81)])),
+        proxy("b", labels, tagged(&[("web", 81), ("admin", 80)])),
+    ]);
+
+    assert!(selectors.of((0, 0)).is_by_tag());
+}
+
+#[test]
+fn a_selector_takes_the_labels_of_the_mesh_service() {
+    let labels = json!({"component": "api", "pod-template-hash": "5d"});
+    let selector = json!({"dataplaneLabels": {"matchLabels": {"component": "api"}}});
+    let selectors = selectors([
+        proxy("a", labels, tagged(&[("api", 8080)])),
+        mesh_service("api", selector),
+    ]);
+
+    assert_eq!(
+        selectors.of((0, 0)).target,
+        json!({"kind": "Dataplane", "labels": {"component": "api"}})
     );
 }
 

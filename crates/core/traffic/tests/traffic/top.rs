@@ -2,9 +2,10 @@
 
 use crate::{synced, world};
 use ikada_api_types::top::{FailureSymptom as Symptom, Rates};
+use ikada_model::labels::{ADDRESS_PREFIX, BY_ADDRESS, INSTANCES};
 use ikada_traffic::{
     Directory, Meter, ProxyStats,
-    top::{Focus, FocusError, Rows},
+    top::{Focus, FocusError, Rows, shared_machines},
 };
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -225,4 +226,35 @@ fn a_question_reads_only_the_proxies_that_can_tell() {
     assert_eq!(read(None, None, Some("east")), Ok(vec![0]));
     let unknown = FocusError::Service("east/web".to_owned());
     assert_eq!(read(Some("east/web"), None, None), Err(unknown));
+}
+
+#[test]
+fn only_shared_machines_in_the_focus_are_listed() {
+    let proven = |name: &str, zone: &str, address: &str| {
+        let mut dataplane = sidecar(name, name, zone, address);
+        dataplane["labels"][INSTANCES] = BY_ADDRESS.into();
+        dataplane["labels"][format!("{ADDRESS_PREFIX}{address}")] = "proven".into();
+        dataplane
+    };
+    let resources = [
+        proven("shop", "east", "10.0.0.1"),
+        proven("cron", "east", "10.0.0.1"),
+        sidecar("liar", "liar", "east", "10.0.0.1"),
+        proven("alone", "west", "10.0.0.1"),
+        proven("db", "east", "10.0.0.2"),
+        proven("cache", "east", "10.0.0.2"),
+    ];
+    let directory = Directory::of(&world(resources), "default", None);
+    let listed = |service, client, limit| {
+        let focus = Focus::new(&directory, service, client, None).unwrap();
+        let (machines, omitted) = shared_machines(&directory, &focus, limit);
+        let workloads = machines.into_iter().flat_map(|it| it.workloads);
+        (Vec::from_iter(workloads.map(|it| it.name)), omitted)
+    };
+
+    assert_eq!(listed(None, None, 10).0, ["cron", "shop", "cache", "db"]);
+    assert_eq!(listed(Some("db"), None, 10).0, ["cache", "db"]);
+    assert_eq!(listed(None, Some("cron"), 10).0, ["cron", "shop"]);
+    assert!(listed(Some("alone"), None, 10).0.is_empty());
+    assert_eq!(listed(None, None, 1).1, 1);
 }

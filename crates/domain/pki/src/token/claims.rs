@@ -48,6 +48,9 @@ pub struct DataplaneClaims {
     /// proven. Kuma does not know it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
+    /// The proxy may have no port. Kuma does not know it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_calls: bool,
 }
 
 /// A zone.

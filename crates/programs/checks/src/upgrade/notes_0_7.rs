@@ -229,6 +229,15 @@ pub const NOTES: &[UpgradeNote] = &[
         },
     },
     UpgradeNote {
+        id: "machine-identity",
+        fix: "If a script joins new machines with --transparent-proxy, name the service's unit, \
+              user or container, or add --whole-machine.",
+        detector: Missing {
+            reason: "the cluster does not know your scripts",
+            may_apply: always,
+        },
+    },
+    UpgradeNote {
         id: "deleted-zones",
         fix: "If a script deletes a Zone that should connect again, give that zone a new token.",
         detector: Missing {

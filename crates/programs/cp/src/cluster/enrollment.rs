@@ -22,6 +22,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+/// Instances may each have their own port.
+const MAX_SUGGESTED_PORTS: usize = 8;
+
 /// The URL at which proxies reach this node, or zones if it is a global's. Its certificate has that
 /// host.
 pub(super) fn client_url(config: &Config) -> Option<String> {
@@ -107,10 +110,34 @@ fn sidecar_ports(
             .unwrap_or_else(|| proxies.port_protocol(&workload.mesh, &workload.service, port)),
         is_implied: protocol.is_none(),
     };
-    let first = port(request.port.unwrap_or_default(), &request.protocol);
+    let first = request.port.map(|first| port(first, &request.protocol));
     let more = request.more_ports.iter();
+    let more = more.map(|it| port(it.port, &it.protocol));
 
-    SidecarPorts::new(first, more.map(|it| port(it.port, &it.protocol)).collect())
+    SidecarPorts::new(first.into_iter().chain(more).collect())
+}
+
+/// A machine that joined without the service's ports would leave them open to everyone.
+fn check_has_no_port(mesh: &str, service: &str, proxies: &Proxies) -> Result<(), ClusterError> {
+    let ports = proxies.service_ports(mesh, service);
+    if ports.is_empty() {
+        return Ok(());
+    }
+
+    let flags = ports.iter().take(MAX_SUGGESTED_PORTS);
+    let flags = Vec::from_iter(flags.map(|port| format!("--port {port}")));
+    Err(ClusterError::refused(format!(
+        "the service {service} has ports, which this token would leave unprotected: add {}. For a \
+         workload that only calls, choose another name",
+        flags.join(" ")
+    )))
+}
+
+fn warning_about_no_port(service: &str) -> String {
+    format!(
+        "{service} has no port, so it can only call. The mesh neither offers nor protects a port \
+         on which it listens. If it has one, enroll it with --port"
+    )
 }
 
 impl Enrollments {
@@ -316,7 +343,12 @@ impl Enroller for Enrollments {
                 self.zone(&approved, claims).await?
             }
             Credential::Zone(claims) => self.proxy(&approved, json!(claims)).await?,
-            Credential::Dataplane(claims) => self.proxy(&approved, json!(claims)).await?,
+            Credential::Dataplane(claims) => {
+                if claims.only_calls {
+                    check_has_no_port(&claims.mesh, &request.name, &self.proxies)?;
+                }
+                self.proxy(&approved, json!(claims)).await?
+            }
         };
         tracing::info!(
             id,
@@ -331,6 +363,7 @@ impl Enroller for Enrollments {
             valid_for,
             warning: match approved.credential {
                 Credential::Node => self.warning_about_zones(),
+                _ if request.only_calls() => Some(warning_about_no_port(&request.name)),
                 _ => None,
             },
         })

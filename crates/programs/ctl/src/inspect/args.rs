@@ -17,8 +17,9 @@ pub struct Inspect {
 pub enum Inspected {
     /// List data plane proxies with their connections and certificates
     #[command(
-        after_help = "Examples:\n  ikadactl inspect dataplanes -m demo\n  ikadactl inspect \
-                      dataplanes --tag kuma.io/service=web -o json"
+        after_help = "NOTES says which of the listed proxies share a machine. `inspect machines` \
+                      has all of them.\n\nExamples:\n  ikadactl inspect dataplanes -m demo\n  \
+                      ikadactl inspect dataplanes --tag kuma.io/service=web -o json"
     )]
     Dataplanes {
         /// Mesh
@@ -62,6 +63,19 @@ pub enum Inspected {
                       idle-policies -m demo -o json"
     )]
     IdlePolicies {
+        /// Mesh
+        #[arg(short, long, default_value = "default")]
+        mesh: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List a mesh's workloads by machine, with their ports and their units, users or containers
+    #[command(
+        after_help = "A machine is a zone and a proven address. Only a transparent sidecar \
+                      reports its processes.\n\nExamples:\n  ikadactl inspect machines\n  \
+                      ikadactl inspect machines -m demo -o json"
+    )]
+    Machines {
         /// Mesh
         #[arg(short, long, default_value = "default")]
         mesh: String,

@@ -1,12 +1,13 @@
 //! The table of `inspect dataplanes`.
 
-use super::{OfflineZones, connections};
+use super::{OfflineZones, connections, machines::MachineProxies};
 use crate::base::table::{self, age, or_dash};
 use ikada_api_types::overview::Overview;
 use ikada_model::{
     dataplane::{Networking, State},
     labels::TAG_SERVICE,
 };
+use std::net::IpAddr;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
 const HEADER: [&str; 17] = [
@@ -31,7 +32,7 @@ const HEADER: [&str; 17] = [
 
 /// Status and notes: a gateway is online with its stream; others count their ready inbounds and
 /// listeners.
-fn status(overview: &Overview) -> (&'static str, Vec<String>) {
+pub(super) fn status(overview: &Overview) -> (&'static str, Vec<String>) {
     let networking = &overview.dataplane.networking;
     let online = overview.insight.is_online();
     if networking.gateway.is_some() {
@@ -70,7 +71,11 @@ fn status(overview: &Overview) -> (&'static str, Vec<String>) {
 
 /// The table of overviews.
 pub fn table(items: &[Overview], offline: &OfflineZones, now: OffsetDateTime) -> String {
-    let rows: Vec<Vec<String>> = items.iter().map(|o| row(o, offline, now)).collect();
+    let machines = MachineProxies::of(items);
+    let rows = items
+        .iter()
+        .map(|it| row(it, machines.shared_by(it), offline, now));
+    let rows = Vec::from_iter(rows);
     table::render(&HEADER, &rows)
 }
 
@@ -80,7 +85,12 @@ fn tags(networking: &Networking) -> String {
     table::merged_tags(of_inbounds.chain(networking.gateway.iter().map(|g| &g.tags)))
 }
 
-fn row(overview: &Overview, offline: &OfflineZones, now: OffsetDateTime) -> Vec<String> {
+fn row(
+    overview: &Overview,
+    shared_machine: Option<IpAddr>,
+    offline: &OfflineZones,
+    now: OffsetDateTime,
+) -> Vec<String> {
     let insight = &overview.insight;
     let mtls = &overview.insight.mtls;
     let version = connections::last(insight).version;
@@ -97,6 +107,7 @@ fn row(overview: &Overview, offline: &OfflineZones, now: OffsetDateTime) -> Vec<
         .collect();
     let (status, mut notes) = status(overview);
     notes.extend(insight.last_error.iter().chain(&insight.warnings).cloned());
+    notes.extend(shared_machine.map(|address| format!("shares the machine {address}")));
     vec![
         overview.mesh.clone(),
         overview.name.clone(),
@@ -196,9 +207,9 @@ mod tests {
         let offline = OfflineZones(["west".to_owned()].into());
         let mut of_west = overview.clone();
         of_west["labels"] = json!({"kuma.io/zone": "west"});
-        assert_eq!(row(&example(of_west), &offline, now)[3], "Unknown");
+        assert_eq!(row(&example(of_west), None, &offline, now)[3], "Unknown");
         assert_eq!(
-            row(&example(overview), &offline, now)[1..],
+            row(&example(overview), None, &offline, now)[1..],
             [
                 "cli",
                 "kuma.io/service=cli",
@@ -218,6 +229,9 @@ mod tests {
                 ""
             ]
         );
-        assert_eq!(row(&Overview::default(), &offline, now).len(), HEADER.len());
+        assert_eq!(
+            row(&Overview::default(), None, &offline, now).len(),
+            HEADER.len()
+        );
     }
 }

@@ -5,13 +5,16 @@ use crate::base::table;
 use ikada_api_types::{
     batch::ResourceId,
     incident::Incident,
+    machines::{MachineWorkload, MachineWorkloads},
     top::{Failure, Rates, ServiceRef, Top, TopZone},
 };
 use ikada_model::escape::escape;
-use ikada_traffic::{diagnosis::explanation, span};
+use ikada_traffic::{diagnosis::explanation, first_names, span};
 
 /// Scripts cut these by their position, so a new one goes last.
 const RATE_COLUMNS: [&str; 6] = ["CALLS/S", "FAILED", "P50", "P99", "CAUSES", "4XX"];
+/// The line of a machine names this many workloads.
+const NAMED_WORKLOADS: usize = 6;
 
 fn named(service: &ServiceRef) -> String {
     match service.zone.as_str() {
@@ -101,6 +104,27 @@ fn list(title: &str, lines: impl Iterator<Item = String>) -> Option<String> {
     (!lines.is_empty()).then(|| format!("{title}\n{lines}"))
 }
 
+fn machine_line(machine: &MachineWorkloads) -> String {
+    let describe = |workload: &MachineWorkload| match &workload.processes {
+        Some(processes) => format!("{} ({processes})", workload.name),
+        None => workload.name.clone(),
+    };
+    let workloads = Vec::from_iter(machine.workloads.iter().map(describe));
+    let names = first_names(&workloads, NAMED_WORKLOADS);
+
+    format!("{} in zone {}: {names}", machine.address, machine.zone)
+}
+
+fn machines(top: &Top) -> Option<String> {
+    let others = (top.omitted_machines > 0).then(|| {
+        let count = top.omitted_machines;
+        format!("and {count} more, which `ikadactl inspect machines` lists")
+    });
+
+    let lines = top.machines.iter().map(machine_line);
+    list("Shared machines:", lines.chain(others))
+}
+
 fn gap(zone: &TopZone) -> Option<String> {
     let coverage = &zone.coverage;
     let why = match () {
@@ -185,6 +209,7 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         section(&["CLIENT", "SERVICE"], clients),
         section(&["INSTANCE", "SERVICE", "ADDRESS"], instances),
         section(&["ZONE"], zones),
+        machines(top),
         (top.omitted > 0).then(omitted),
         unseen_outside(top),
         list("What is wrong:", incidents),

@@ -9,6 +9,7 @@ use crate::base::{
     consent::{ConsentFlags, report_dry_run},
     exit, names,
     output::{self, warn},
+    table::or_dash,
     typed,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -86,6 +87,7 @@ fn call_row(call: &ObservedCall) -> Vec<String> {
         call.service.clone(),
         call.count.to_string(),
         status.to_owned(),
+        or_dash(&Vec::from_iter(call.ports.iter().map(u32::to_string)).join(",")),
     ]
 }
 
@@ -145,7 +147,7 @@ fn report(plan: &PermissionPlan) -> String {
     });
     [
         bounded_table(
-            &["CLIENT", "SERVICE", "CALLS", "WHEN ENFORCED"],
+            &["CLIENT", "SERVICE", "CALLS", "WHEN ENFORCED", "PORTS"],
             plan.calls.iter().map(call_row).collect(),
             MAX_CALLS,
         ),

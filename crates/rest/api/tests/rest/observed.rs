@@ -342,6 +342,29 @@ async fn a_closed_subset_of_the_servers_is_not_opened() {
 }
 
 #[tokio::test]
+async fn a_proposal_that_can_only_select_all_ports_by_their_tag_says_so() {
+    let all = permission("all", rules("allow", "Prefix", "spiffe://default"));
+    let app = start(ZONE, vec![all]).await;
+    let inbound = |port: u32| json!({"port": port, "tags": {"kuma.io/service": "api"}});
+    let networking = json!({"address": "10.0.0.2", "inbound": [inbound(8080), inbound(9090)]});
+    app.store.apply(vec![Op::Put(Put::new(
+        Key::new(Kind::Dataplane, "default", "api-2"),
+        Labels::new(),
+        Json::from_value(&json!({"networking": networking})),
+    ))]);
+
+    let notes = plan(&app, "").await.notes;
+
+    for (text, name) in [
+        ("which is deprecated", ": api."),
+        ("also open the ports", ": observed-api."),
+    ] {
+        let is_it = |note: &String| note.contains(text) && note.ends_with(name);
+        assert!(notes.iter().any(is_it), "{notes:#?}");
+    }
+}
+
+#[tokio::test]
 async fn a_permission_of_kubernetes_is_kept_and_the_user_is_told_how() {
     let app = start(
         ZONE,

@@ -1,7 +1,9 @@
 //! Dataplane: what is known of it, and the typed view of its canonical spec.
 
 pub mod addresses;
+pub mod exclusions;
 mod join_stage;
+pub mod machine;
 mod rules;
 
 pub use join_stage::JoinStage;
@@ -483,6 +485,10 @@ impl Inbound {
             self.name.clone()
         }
     }
+    /// Whether it only carries the tags of a workload that has no port.
+    pub fn is_placeholder(&self) -> bool {
+        self.port == PLACEHOLDER_PORT
+    }
     /// Tag `kuma.io/service`.
     pub fn service(&self) -> Option<&str> {
         self.tags.get(TAG_SERVICE).map(String::as_str)
@@ -534,6 +540,10 @@ impl Inbound {
 }
 
 impl Networking {
+    /// The inbounds without a placeholder.
+    pub fn ports(&self) -> impl Iterator<Item = &Inbound> {
+        self.inbound.iter().filter(|it| !it.is_placeholder())
+    }
     /// Address an inbound binds.
     pub fn inbound_address<'a>(&'a self, inbound: &'a Inbound) -> &'a str {
         if inbound.address.is_empty() {

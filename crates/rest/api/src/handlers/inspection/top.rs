@@ -22,7 +22,7 @@ use ikada_shares::Pool;
 use ikada_traffic::{
     Directory,
     diagnosis::MeshDiagnosis,
-    top::{Focus, name_in_zone},
+    top::{Focus, name_in_zone, shared_machines},
 };
 use ikada_world::World;
 use std::sync::Arc;
@@ -195,6 +195,8 @@ fn summarize(
     let mut rows = scope.rows(readings, limit);
     policies::explain(explainer, scope, &mut rows, &mut diagnosis.faults);
 
+    let (machines, omitted_machines) = shared_machines(&scope.directory, &scope.focus, limit);
+
     let mut pending = 0;
     for coverage in scope.coverage(readings) {
         if coverage.connected {
@@ -240,6 +242,8 @@ fn summarize(
         services: rows.services,
         clients: rows.lines.into_iter().map(|line| line.row).collect(),
         instances: rows.instances.into_iter().map(|(_, row)| row).collect(),
+        machines,
+        omitted_machines,
         zones: rows.zones.into_values().collect(),
         endpoints: diagnosis.endpoints.into_iter().take(limit).collect(),
         silent: silent.into_iter().take(limit).collect(),

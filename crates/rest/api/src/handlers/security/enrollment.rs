@@ -13,7 +13,7 @@ use ikada_api_types::{
     common::Empty,
     enrollment::{Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest, ServicePort},
 };
-use ikada_model::{Mode, checks, go, ident, labels};
+use ikada_model::{Mode, checks, dataplane::PLACEHOLDER_PORT, go, ident, labels};
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
 use std::{
     collections::BTreeSet,
@@ -115,11 +115,20 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
             "proxies are enrolled on a node of their zone, and this control plane is a global",
         ),
     }
-    require(
-        r.port.map_or(r.enrollee != Sidecar, |port| port != 0),
-        "port",
-        "must be from 1 to 65535",
-    );
+    require(r.port != Some(0), "port", "must be from 1 to 65535");
+    if r.enrollee == Sidecar {
+        require(
+            r.port.is_some() || (r.protocol.is_none() && r.more_ports.is_empty()),
+            "port",
+            "must be given with a protocol or further ports",
+        );
+        let mut all = r.port.iter().chain(r.more_ports.iter().map(|it| &it.port));
+        require(
+            all.all(|port| u32::from(*port) != PLACEHOLDER_PORT),
+            "port",
+            "must not be 49151, which in a Dataplane stands for no port",
+        );
+    }
     let is_protocol =
         |protocol: &Option<String>| protocol.as_deref().is_none_or(|it| PROTOCOLS.contains(&it));
     require(
@@ -211,6 +220,7 @@ fn credential(request: &EnrollmentRequest, own_zone: &str) -> Credential {
                 labels: Some(labels.map(|(key, value)| (key, vec![value])).collect()),
                 workload: request.name.clone(),
                 addresses: request.machine_addresses.clone(),
+                only_calls: request.only_calls(),
             })
         }
     }

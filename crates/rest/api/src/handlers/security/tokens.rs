@@ -107,6 +107,7 @@ pub async fn dataplane(
         workload: rq.workload,
         labels: rq.labels,
         addresses: Vec::new(),
+        only_calls: false,
     };
     sign(
         &call,

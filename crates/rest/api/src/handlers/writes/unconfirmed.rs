@@ -184,7 +184,7 @@ impl ProxySearch<'_> {
         }
 
         let dataplane = proxy.view::<Dataplane>();
-        let has_inbounds = dataplane.is_some_and(|it| !it.networking.inbound.is_empty());
+        let has_inbounds = dataplane.is_some_and(|it| it.networking.ports().next().is_some());
         if !has_inbounds || !self.selected.may_deny_at(self.world, proxy) {
             None
         } else if health.is_connected() {

@@ -9,7 +9,8 @@ export function ProxiesPage() {
       title="This mesh has no proxies"
       command={`ikadactl enroll web --mesh ${mesh} --port 8080`}
     >
-      Enroll a service, and run the printed command on its machine.
+      Enroll a service, and run the printed command on its machine. One that only calls needs no
+      port.
     </Empty>
   );
   return (

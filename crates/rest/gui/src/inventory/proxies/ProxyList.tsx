@@ -6,6 +6,7 @@ import { type Column, Labels, SelectFilter, Time } from "../../ui";
 import { useParam } from "../../url";
 import { Chips, None, ownLabels } from "../common/names";
 import { ResourceList } from "../common/ResourceList";
+import { processesOf } from "./machine";
 import { ProblemNotices, ProxyStatus } from "./Problems";
 import { type Dataplane, proxyProblems, proxyType, servicesOf, sidecarVersion } from "./status";
 
@@ -59,7 +60,12 @@ export function ProxyList({ mesh, query, service, empty }: Props) {
     },
     {
       header: "Address",
-      cell: ({ dataplane }) => <code>{dataplane.networking?.address}</code>,
+      cell: (proxy) => (
+        <>
+          <code>{proxy.dataplane.networking?.address}</code>
+          {processesOf(proxy) && <div className="muted">{processesOf(proxy)}</div>}
+        </>
+      ),
       sort: "address",
     },
     {

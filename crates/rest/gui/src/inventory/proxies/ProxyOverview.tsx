@@ -28,8 +28,10 @@ import { Chips, ownLabels, SERVICE, WORKLOAD } from "../common/names";
 import { type Stats, useStats } from "../envoy/hooks";
 import { recentTraffic, type Traffic, WINDOW } from "../envoy/stats";
 import { isHttp, trafficColumns } from "../envoy/Traffic";
+import { processesOf } from "./machine";
 import { PortDrawer } from "./PortDrawer";
 import { isOutbound, type Port, portTitle, trafficPrefixes, useLoaded, usePorts } from "./ports";
+import { SharedMachine } from "./SharedMachine";
 import { connectionFacts } from "./shared";
 import { type Dataplane, isConnected, isHealthy } from "./status";
 import { portsInUse } from "./usage";
@@ -74,6 +76,7 @@ function Summary({ proxy, transparent }: { proxy: Dataplane; transparent?: boole
                 </Link>
               ),
             ],
+            ["Processes", processesOf(proxy)],
             ["Outgoing traffic", transparent !== undefined && reach],
             ["Loads services", loading],
             ["Catalogue", firstUse?.noCatalogue && `Not used, because ${firstUse.noCatalogue}`],
@@ -327,6 +330,7 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
         </Notice>
       )}
       <Summary proxy={proxy} transparent={inbounds.data?.transparent} />
+      <SharedMachine proxy={proxy} />
       {can.ready && !mayInspect ? (
         <Forbidden>
           The inbounds and outbounds of a proxy need the permission to inspect its mesh.

@@ -70,6 +70,7 @@ function Calls({ mesh, plan, onAllow }: Props) {
       columns={[
         { header: "Client", cell: (call) => call.client },
         { header: "Service", cell: (call) => call.service },
+        { header: "Ports", cell: (call) => call.ports?.join(", ") },
         { header: "Identity of the client", cell: (call) => <code>{call.identity}</code> },
         { header: "Calls", cell: (call) => count(call.count), numeric: true },
         {
