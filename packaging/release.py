@@ -71,7 +71,7 @@ def commit_time() -> int:
         return int(given)
     try:
         return int(output("git", "log", "-1", "--format=%ct"))
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         raise PackagingError(
             "The packages take their date from the last commit, and git found none. Set "
             "SOURCE_DATE_EPOCH."
@@ -105,7 +105,7 @@ class Release:
         is_fips: bool,
         base_image: Path | None,
         envoy: Path | None,
-    ) -> "Release":
+    ) -> Release:
         project = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]
         release = Release(
             project["version"],

@@ -189,7 +189,7 @@ class ResultRow:
         verdict = "yes" if self.requests == 1 else f"after {self.requests} requests"
         return [value, f"{self.peak_mib:,.0f}", f"NO: {self.failure}" if self.failure else verdict]
 
-    def ratio_to(self, baseline: "ResultRow") -> str:
+    def ratio_to(self, baseline: ResultRow) -> str:
         if self.failure or not baseline.value:
             return ""
         return f"{'< ' if baseline.failure else ''}{self.value / baseline.value:.3g}"

@@ -111,7 +111,7 @@ class Gateway:
             connection.request("GET", f"/r{number}/", headers={"Host": self.host(number)})
             response = connection.getresponse()
             response.read()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             connection.close()
             self.failures += 1
             return False

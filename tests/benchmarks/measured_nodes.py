@@ -86,7 +86,7 @@ class MeasuredNode(Node):
                 try:
                     self.fetch("/globalsecrets/timed", "PUT", secret)
                     seconds.append(time.monotonic() - start)
-                except (Failure, OSError, HTTPException):
+                except Failure, OSError, HTTPException:
                     seconds.append(math.inf)
 
         writer = threading.Thread(target=write, daemon=True)

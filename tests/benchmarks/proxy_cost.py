@@ -25,7 +25,7 @@ class Reading:
     sent: int = 0
     churn: int = 0
 
-    def __sub__(self, earlier: "Reading") -> "Reading":
+    def __sub__(self, earlier: Reading) -> Reading:
         return Reading(
             self.seconds - earlier.seconds,
             self.cpu - earlier.cpu,

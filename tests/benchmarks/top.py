@@ -75,7 +75,7 @@ def serve_admin_ports(node: Node) -> None:
                     body = json.dumps({"node": {"id": f"default.{proxy['name']}"}})
                 headers = f"server: envoy\r\ncontent-length: {len(body)}"
                 writer.write(f"HTTP/1.1 200 OK\r\n{headers}\r\n\r\n{body}".encode())
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             writer.close()
 
     loop = asyncio.new_event_loop()

@@ -223,7 +223,7 @@ def scrape(url: str) -> str | None:
     address, path = url.removeprefix("http://").split("/", 1)
     try:
         answer = send(address, "GET", f"/{path}")
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
     return answer.text if answer.status == 200 and "\nenvoy_" in answer.text else None
 

@@ -41,7 +41,7 @@ class Application(http.server.BaseHTTPRequestHandler):
     """
 
     protocol_version = "HTTP/1.1"
-    machine: "Machine"
+    machine: Machine
     app: str
     tls: ssl.SSLContext | None
 

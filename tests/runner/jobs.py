@@ -54,7 +54,7 @@ class Job:
     failure: str | None = None
     output: str = ""
 
-    def filled(self, **values: object) -> "Job":
+    def filled(self, **values: object) -> Job:
         """Returns a copy with these values in place of each {name} in its command and variables."""
 
         def fill(text: str) -> str:

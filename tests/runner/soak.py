@@ -111,7 +111,7 @@ def source_fingerprint(clone: Path) -> str:
         files = [clone / os.fsdecode(name) for name in untracked.split(b"\0")]
         parts = [git("rev-parse", "HEAD"), git("diff", "--binary", "HEAD", "--"), untracked]
         parts += [file.read_bytes() for file in files if file.is_file()]
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return secrets.token_hex()
     return digest("".join(map(digest, parts)).encode())
 

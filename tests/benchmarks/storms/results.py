@@ -114,7 +114,7 @@ class RunResults:
         file.write_text(json.dumps(asdict(self)))
 
     @staticmethod
-    def load(file: Path) -> "RunResults":
+    def load(file: Path) -> RunResults:
         fields = json.loads(file.read_text())
         fields["rows"] = [StormRow(**row) for row in fields["rows"]]
         if cost := fields["return_cost"]:

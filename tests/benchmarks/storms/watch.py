@@ -86,7 +86,7 @@ class StormWatch:
             and bool(self.denials())
         )
 
-    def run(self, storm: Callable[["StormWatch"], None]) -> None:
+    def run(self, storm: Callable[[StormWatch], None]) -> None:
         """Causes the storm, waits for its end, and fills in the row."""
         mesh = self.mesh
         mesh.observer = self.observe

@@ -81,7 +81,7 @@ class Conversation:
         self.seen = {}
         try:
             next(self._steps)
-        except (StopIteration, Over):
+        except StopIteration, Over:
             self.close()
         return self.seen
 

@@ -6,7 +6,6 @@ import signal
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from tests.system.harness import (
     HUB,
@@ -29,10 +28,8 @@ BUSY_LISTENERS = "/stats?type=Gauges&usedonly&filter=^listener_manager.total_.*(
 # This is the manual's remedy for a lost end of a TCP connection, which one seed in 75 would meet.
 SEND_BUFFERS = "4096 1048576 4194304"
 
-T = TypeVar("T")
 
-
-def concurrently(action: Callable[[T], object], items: Iterable[T]) -> None:
+def concurrently[T](action: Callable[[T], object], items: Iterable[T]) -> None:
     with ThreadPoolExecutor(16) as pool:
         list(pool.map(action, items))
 

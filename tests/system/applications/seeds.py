@@ -137,7 +137,7 @@ class Way:
 class Call:
     """The same conversation without a mesh, with all services loaded, and on first use."""
 
-    def __init__(self, seed: "Seed", service: Service, by_name: bool) -> None:
+    def __init__(self, seed: Seed, service: Service, by_name: bool) -> None:
         self.seed = seed
         self.service = service
         self.name = f"call {len(seed.calls)} to {service.name}"

@@ -181,7 +181,7 @@ def answers(host: Host, port: int, identity: KeyPair, request: bytes, start: byt
             with client_context(identity).wrap_socket(plain) as secure:
                 secure.sendall(request)
                 answer = secure.recv(100)
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
     assert not answer or answer.startswith(start), f"{host.name}:{port}: {answer!r}"
     return bool(answer)

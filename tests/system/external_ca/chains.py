@@ -155,5 +155,5 @@ def carries_traffic(folder: Path, chain: Chain) -> bool:
 def is_ready(port: int) -> bool:
     try:
         return request(f"http://127.0.0.1:{port}/ready").ok
-    except (Failure, OSError):
+    except Failure, OSError:
         return False

@@ -54,14 +54,14 @@ class Relay:
                 threading.Thread(target=self.write, args=(sink, chunks), daemon=True).start()
 
     def read(
-        self, source: socket.socket, chunks: "queue.Queue[tuple[float, bytes]]", is_delayed: bool
+        self, source: socket.socket, chunks: queue.Queue[tuple[float, bytes]], is_delayed: bool
     ) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(4096):
                 chunks.put((time.monotonic() + (self.delay if is_delayed else 0), data))
         chunks.put((0, b""))
 
-    def write(self, sink: socket.socket, chunks: "queue.Queue[tuple[float, bytes]]") -> None:
+    def write(self, sink: socket.socket, chunks: queue.Queue[tuple[float, bytes]]) -> None:
         with contextlib.suppress(OSError):
             while (chunk := chunks.get())[1]:
                 time.sleep(

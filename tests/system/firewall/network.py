@@ -177,7 +177,7 @@ class Namespace(SocketMaker):
     def nft(self, script: str) -> None:
         self.run("nft -f -", stdin=script)
 
-    def plug(self, interface: str, other: "Namespace") -> None:
+    def plug(self, interface: str, other: Namespace) -> None:
         """Connects an interface to `eth0` of another namespace."""
         self.ip(f"link add {interface} up type veth peer name eth0 netns {other.name}")
         other.ip("link set eth0 up")

@@ -19,7 +19,7 @@ FIRST_SIDECAR_PORT = 15100
 class LocalProcess(SocketMaker):
     """Its sockets have its user and its cgroup."""
 
-    def __init__(self, host: "SharedHost", cgroup: str, user: int) -> None:
+    def __init__(self, host: SharedHost, cgroup: str, user: int) -> None:
         with host.entered():
             self.member = Member(host.guard.folder, host.name, user, host.cgroups.create(cgroup))
 
@@ -33,7 +33,7 @@ class LocalProcess(SocketMaker):
 class Workload:
     """Its sidecar forwards each connection from its client's address, and notes that in `hops`."""
 
-    def __init__(self, host: "SharedHost", name: str, selector: dict[str, object]) -> None:
+    def __init__(self, host: SharedHost, name: str, selector: dict[str, object]) -> None:
         self.host = host
         self.name = name
         self.inbound = FIRST_SIDECAR_PORT + 3 * len(host.workloads)

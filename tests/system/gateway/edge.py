@@ -202,6 +202,6 @@ class Edge:
         try:
             stream = self.connect(to, name, preface, client)
             response = request(url, method or "GET", body, headers=headers, stream=stream)
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return EchoResponse(0, {}, b"")
         return EchoResponse(response.status, response.headers, response.body)

@@ -3,13 +3,10 @@
 import json
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from .node import Node
 from .resources import Json
 from .waiting import wait_until_equal
-
-N = TypeVar("N", bound=Node)
 
 # With the profile `lan`, unoptimized nodes lose their quorum on a busy machine.
 RAFT_TIMING = {
@@ -21,14 +18,14 @@ RAFT_TIMING = {
 }
 
 
-class Cluster(Generic[N]):
+class Cluster[N: Node]:
     """The first node founds the cluster, and the others join it."""
 
     def __init__(self, nodes: Sequence[N]) -> None:
         self.nodes = list(nodes)
 
     @staticmethod
-    def of_size(folder: Path, size: int, /, **settings: object) -> "Cluster[Node]":
+    def of_size(folder: Path, size: int, /, **settings: object) -> Cluster[Node]:
         return Cluster([Node(folder, f"cp-{number + 1}", **settings) for number in range(size)])
 
     def start(self) -> None:

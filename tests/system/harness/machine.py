@@ -171,7 +171,7 @@ class GuardedMachine(Machine):
 
     def add_workload(
         self, name: str, *flags: object, user: int | None = None, unit: str = ""
-    ) -> "WorkloadSidecar":
+    ) -> WorkloadSidecar:
         """Returns a proxy that is not started yet. Add the first before the machine's own starts,
         because that renames the workload of the whole machine.
         """
@@ -181,7 +181,7 @@ class GuardedMachine(Machine):
         self.reload_guard()
         return added
 
-    def remove_workload(self, workload: "WorkloadSidecar") -> None:
+    def remove_workload(self, workload: WorkloadSidecar) -> None:
         workload.stop()
         self.workloads.remove(workload)
         self.write_redirect_file()

@@ -14,7 +14,7 @@ from pathlib import Path
 from .waiting import TIMEOUT, wait_until
 
 # Every process that was launched. A failed test shows their logs, and `kill_all` ends them.
-launched: list["Process"] = []
+launched: list[Process] = []
 
 
 class Process:

@@ -14,7 +14,6 @@ import uuid
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from .cgroups import remove_cgroups
 from .process import Process
@@ -22,7 +21,6 @@ from .programs import attempt, ip, run
 from .sandbox import require_sandbox
 from .waiting import TIMEOUT, Failure, wait_until
 
-T = TypeVar("T")
 DOMAIN = "example.org"
 GATEWAY = "192.0.2.1"
 # The two addresses of the router in front of the machines that are behind NAT.
@@ -80,15 +78,13 @@ Ciphers aes128-gcm@openssh.com
 """
 
 
-def in_parallel(action: Callable[[T], object], items: Iterable[T]) -> None:
+def in_parallel[T](action: Callable[[T], object], items: Iterable[T]) -> None:
     with ThreadPoolExecutor(16) as pool:
         list(pool.map(action, items))
 
 
 class SystemdMachine:
-    def __init__(
-        self, network: "Network", name: str, number: int, behind_nat: bool = False
-    ) -> None:
+    def __init__(self, network: Network, name: str, number: int, behind_nat: bool = False) -> None:
         self.network = network
         self.name = name
         self.number = number

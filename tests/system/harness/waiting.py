@@ -3,21 +3,18 @@
 import time
 from collections.abc import Callable
 from http.client import HTTPException
-from typing import TypeVar
 
 # This is long because a busy machine must not fail a test. A test of a deadline passes its own.
 TIMEOUT = 300.0
 FIRST_INTERVAL = 0.05
 LONGEST_INTERVAL = 0.7
 
-T = TypeVar("T")
-
 
 class Failure(Exception):
     """A command or a request has failed. `wait_until` retries it, unlike an `AssertionError`."""
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T | None],
     what: str = "the condition holds",
     *,

@@ -57,7 +57,7 @@ class App:
         if self.dependency:
             try:
                 self.dependency()
-            except (OSError, Failure):
+            except OSError, Failure:
                 return 500, SECRET
         return self.status, SECRET + " " * self.padding
 

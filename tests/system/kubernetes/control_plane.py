@@ -72,7 +72,7 @@ class KubernetesNode(Node):
         self,
         kubernetes: Kubernetes,
         name: str = "cp",
-        front: "KubernetesNode | None" = None,
+        front: KubernetesNode | None = None,
         /,
         **settings: object,
     ) -> None:

@@ -34,7 +34,7 @@ class Caller:
             self.connection.request("GET", path, headers=headers)
             response = self.connection.getresponse()
             body = response.read()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             self.connection.close()
             raise
         if response.will_close:

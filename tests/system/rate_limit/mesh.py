@@ -53,7 +53,7 @@ def get(host: str, port: int, headers: Headers = (), source: str = "") -> HTTPRe
 class Proxy:
     """A folder in which `ikada-dp join` runs as on a machine."""
 
-    def __init__(self, mesh: "Mesh", service: str, token: str, *flags: object) -> None:
+    def __init__(self, mesh: Mesh, service: str, token: str, *flags: object) -> None:
         number = len(mesh.proxies) + 2
         self.service = service
         self.name = f"{service}-{number}"

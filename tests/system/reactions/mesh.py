@@ -93,7 +93,7 @@ class Mesh:
         self.instances: list[Instance] = []
 
     @classmethod
-    def install(cls, folder: Path, **settings: object) -> "Mesh":
+    def install(cls, folder: Path, **settings: object) -> Mesh:
         node = Node(folder, **NODE_SETTINGS, **settings)
         node.start()
         node.apply_batch(installed_mesh())

@@ -120,7 +120,7 @@ class Host:
 class WebInstance(Process):
     """An application that answers with the name of its zone, and its transparent proxy."""
 
-    def __init__(self, site: "Site") -> None:
+    def __init__(self, site: Site) -> None:
         folder = site.folder
         name = f"web-{site.name}"
         super().__init__(folder, f"{name}-dp", user=PROXY_USER)
