@@ -45,7 +45,7 @@ const parsePath = (text: string): Path =>
 export function resolvePath(text: string, root: unknown): Path {
   const path: (string | number)[] = [];
   let value = root;
-  for (let rest = parsePath(text); rest.length; ) {
+  for (let rest = parsePath(text); rest.length;) {
     const fields = Object(value) as Record<string, unknown>;
     const joined = rest.join(".");
     const isDottedName = rest.length > 1 && Object.hasOwn(fields, joined);
