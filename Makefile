@@ -1,5 +1,5 @@
-# Start with `make demo` and `make test`. Both do all the set-up on a Linux machine with Rust, a C compiler, Python 3.11 and make.
-# The GUI and the tests also need Node.js 20.19 or a later 20, or 22.12 or later.
+# Start with `make demo` and `make test`. Both do all the set-up on a Linux machine with Rust 1.100, GCC 16, Python 3.15 and make.
+# The GUI and the tests also need Node.js 26.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -34,8 +34,8 @@ endif
 # The prerequisites of all goals are checked here, before any rule runs. tests/runner/targets.py has a row for each target.
 GOALS := $(foreach goal,$(filter-out help clean,$(MAKECMDGOALS)),$(if $(findstring /,$(goal)),,$(goal)))
 ifneq ($(strip $(GOALS)),)
-ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 11))' 2>/dev/null),True)
-$(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, or name it, as in PYTHON=python3.11)
+ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 15))' 2>/dev/null),True)
+$(error $(PYTHON) is missing or older than 3.15. Install Python 3.15 or later, or name it, as in PYTHON=python3.15)
 endif
 ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' FULL='$(FULL)' MESH='$(MESH)' NO_CONFORMANCE='$(NO_CONFORMANCE)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)' KUMA_DIR='$(KUMA_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)

@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/tools
@@ -27,7 +27,7 @@ jobs:
       # It downloads Envoy's own release, and fails unless that has the checksum in packaging/envoy.sha256.
       # As root, the target installs the system packages that it lacks.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: target/packages
@@ -42,10 +42,13 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
+      - uses: actions/download-artifact@v8
         with:
           name: packages
           path: target/packages

@@ -6,7 +6,7 @@
 static int slowly(long call, int fd)
 {
     struct timespec pause = {0, 25 * 1000 * 1000};
-    syscall(SYS_nanosleep, &pause, NULL);
+    syscall(SYS_nanosleep, &pause, nullptr);
     return syscall(call, fd);
 }
 

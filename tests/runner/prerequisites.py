@@ -118,8 +118,7 @@ def cross_compiler(machine: str) -> tuple[Need, ...]:
 
 
 def has_node() -> bool:
-    found = version("node", "--version")
-    return ((20, 19) <= found < (21,) or found >= (22, 12)) and shutil.which("npm") is not None
+    return version("node", "--version") >= (26,) and shutil.which("npm") is not None
 
 
 def has_chromium() -> bool:
@@ -139,7 +138,10 @@ RUST = (
         lambda: version("rustc", "--version") >= tuple(map(int, RUST_VERSION.split(".")[:2])),
         f"Rust {RUST_VERSION} or later is missing. Install it from https://rustup.rs.",
     ),
-    program("cc", "gcc"),
+    Need(
+        lambda: version("cc", "-dumpversion") >= (16,),
+        "GCC 16 or later is missing. Install it, and put it into PATH as `cc`.",
+    ),
     writable(ROOT),
     writable(TARGET),
 )
@@ -162,10 +164,7 @@ VENV = (
 )
 NODE = Need(
     has_node,
-    (
-        "The GUI and the tests need npm and Node.js 20.19 or a later 20, or 22.12 or later. "
-        "Install them from https://nodejs.org."
-    ),
+    "The GUI and the tests need npm and Node.js 26 or later. Install them from https://nodejs.org.",
 )
 GO = program("go", "golang-go")
 FIPS_TOOLS = (program("cmake"), GO, program("perl"))

@@ -16,7 +16,7 @@ from unittest import mock
 
 from tests.system.harness import wait_until
 
-from . import jobs, packaged, rust, targets, workspace_hack
+from . import jobs, packaged, prerequisites, rust, targets, workspace_hack
 from .jobs import Job
 from .prerequisites import ROOT
 from .report import Report
@@ -51,6 +51,20 @@ class Prerequisites(unittest.TestCase):
                 done = make(name, programs=())
                 self.assertEqual((done.returncode, done.stdout), (2, ""))
                 self.assertIn("cannot run on this machine", done.stderr)
+
+    def test_an_old_toolchain_is_rejected(self) -> None:
+        rust, gcc, *_ = prerequisites.RUST
+        for need, old, current in (
+            (rust, "rustc 1.99.0", "rustc 1.100.1"),
+            (gcc, "15.2.0", "16"),
+            (prerequisites.NODE, "v24.19.0", "v26.0.0"),
+        ):
+            with (
+                self.subTest(current),
+                mock.patch.object(prerequisites, "output", side_effect=[old, current]),
+            ):
+                self.assertFalse(need.is_met())
+                self.assertTrue(need.is_met())
 
     def test_packages_need_the_tools_of_their_formats(self) -> None:
         self.assertIn("rpmbuild is missing", make("packages", programs=()).stderr)

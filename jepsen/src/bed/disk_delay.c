@@ -10,14 +10,14 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { STEP_MILLIS = 25 };
+static constexpr int STEP_MILLIS = 25;
 
 static volatile struct control {
     uint32_t millis, includes_writes, delayed_calls;
 } *control;
 static dev_t device;
 
-__attribute__((constructor)) static void map_control_file(void)
+[[gnu::constructor]] static void map_control_file()
 {
     const char *file = getenv("DISK_DELAY_CONTROL"), *mount = getenv("DISK_DELAY_MOUNT");
     struct stat disk;
@@ -26,13 +26,13 @@ __attribute__((constructor)) static void map_control_file(void)
     device = disk.st_dev;
 
     int fd = open(file, O_RDWR | O_CLOEXEC);
-    void *mapped = mmap(NULL, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    void *mapped = mmap(nullptr, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     close(fd);
     if (mapped != MAP_FAILED)
         control = mapped;
 }
 
-static void delay(int fd, int is_write)
+static void delay(int fd, bool is_write)
 {
     struct stat file;
     if (!control || !control->millis || (is_write && !control->includes_writes))
@@ -43,35 +43,35 @@ static void delay(int fd, int is_write)
     __sync_fetch_and_add(&control->delayed_calls, 1);
     struct timespec step = {0, STEP_MILLIS * 1000 * 1000};
     for (uint64_t waited = 0; waited < control->millis; waited += STEP_MILLIS)
-        syscall(SYS_nanosleep, &step, NULL);
+        syscall(SYS_nanosleep, &step, nullptr);
 }
 
 int fsync(int fd)
 {
-    delay(fd, 0);
+    delay(fd, false);
     return syscall(SYS_fsync, fd);
 }
 
 int fdatasync(int fd)
 {
-    delay(fd, 0);
+    delay(fd, false);
     return syscall(SYS_fdatasync, fd);
 }
 
 ssize_t write(int fd, const void *data, size_t size)
 {
-    delay(fd, 1);
+    delay(fd, true);
     return syscall(SYS_write, fd, data, size);
 }
 
 ssize_t writev(int fd, const struct iovec *parts, int count)
 {
-    delay(fd, 1);
+    delay(fd, true);
     return syscall(SYS_writev, fd, parts, count);
 }
 
 ssize_t pwrite64(int fd, const void *data, size_t size, off64_t offset)
 {
-    delay(fd, 1);
+    delay(fd, true);
     return syscall(SYS_pwrite64, fd, data, size, offset);
 }

@@ -10,19 +10,19 @@
 
 static volatile int64_t *offset;
 
-__attribute__((constructor)) static void map_offset(void) {
+[[gnu::constructor]] static void map_offset() {
     const char *path = getenv("PROXY_CLOCK_OFFSET");
     int file = path ? open(path, O_RDONLY) : -1;
     if (file < 0) return;
 
-    void *mapped = mmap(NULL, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
+    void *mapped = mmap(nullptr, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
     if (mapped != MAP_FAILED) offset = mapped;
     close(file);
 }
 
 int clock_gettime(clockid_t id, struct timespec *now) {
     int code = syscall(SYS_clock_gettime, id, now);
-    int is_wall_clock = id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE;
+    bool is_wall_clock = id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE;
     if (code == 0 && offset && is_wall_clock) now->tv_sec += *offset;
     return code;
 }

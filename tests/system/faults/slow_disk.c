@@ -5,7 +5,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static int delay(void) {
+static int delay() {
     int milliseconds = 0;
     FILE *file = fopen("sync-delay", "r");
     if (file) {
