@@ -49,7 +49,10 @@ def planned_builds(arguments: list[str], workspace: Path = ROOT) -> set[str]:
             text=True,
             check=False,
         )
-        builds = {folder.name for folder in Path(target).glob("**/.fingerprint/*")}
+        builds = {
+            f"{found.parents[1].name}-{found.parent.name}"
+            for found in Path(target).glob("**/build/*/*/fingerprint")
+        }
 
     if NOT_COMPILING not in result.stderr or not builds:
         sys.exit(f"The builds of `cargo {' '.join(arguments)}` cannot be listed:\n{result.stderr}")
