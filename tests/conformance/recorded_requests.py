@@ -135,6 +135,8 @@ def send(machine: Machine, request: re.Match[str]) -> Answer:
             context = ssl.create_default_context(cafile=machine.pki.files("ca")[0])
             stage = " in the TLS handshake"
             context.check_hostname = False
+            # The recordings' CA has no key usage.
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
             connection.sock = context.wrap_socket(connection.sock, server_hostname=request[4])
             peer: Any = connection.sock.getpeercert()
             certificate = f" (certificate of {peer['subject'][0][0][1]})"

@@ -41,7 +41,6 @@ ROOT_VARIABLE = re.compile(r"TMPDIR|TE?MP|XDG_\w+|PIP_CACHE_DIR|(?i:npm_config_(
 LIBC = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
 AT_EMPTY_PATH = 0x1000
-CLONE_NEWNS = 0x20000
 MOUNT_ATTR_IDMAP = 0x100000
 MOVE_MOUNT_F_EMPTY_PATH = 4
 OPEN_TREE_CLONE = 1
@@ -203,7 +202,7 @@ def execute_as_user(command: list[str], scratch: Path) -> None:
     if has_outside_target:
         TARGET.mkdir(parents=True, exist_ok=True)
 
-    checked(LIBC.unshare(CLONE_NEWNS), "create a mount namespace")
+    os.unshare(os.CLONE_NEWNS)
     mount("--make-rprivate", "/")
     show_needed_paths(scratch)
     for cache in filter(Path.exists, (CARGO_HOME / "registry", CARGO_HOME / "git")):

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.system.harness import ENVOY, HUB, TIMEOUT, Failure, Process, attempt, ip, wait_until
-from tests.system.harness.machine import enter_namespace
 from tests.system.harness.sandbox import require_sandbox
 
 GUEST = Path(__file__).with_name("guest")
@@ -126,11 +125,11 @@ class Host(Process):
     def network(self) -> Iterator[None]:
         """Makes this thread create its sockets on the machine."""
         with open("/proc/thread-self/ns/net") as before, open(f"/proc/{self.pid}/ns/net") as own:
-            enter_namespace(own.fileno())
+            os.setns(own)
             try:
                 yield
             finally:
-                enter_namespace(before.fileno())
+                os.setns(before)
 
     def cut_power(self) -> None:
         """The machine falls silent, and its programs end. Its files stay."""

@@ -6,6 +6,7 @@ import errno
 import fcntl
 import functools
 import itertools
+import os
 import socket
 import struct
 import threading
@@ -13,7 +14,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 
 from tests.system.harness import TIMEOUT, ip, run
-from tests.system.harness.machine import enter_namespace
 from tests.system.harness.sandbox import LIBC, require_sandbox
 
 REFUSED = "refused"
@@ -161,11 +161,11 @@ class Namespace(SocketMaker):
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
         with open("/proc/thread-self/ns/net") as before, open(f"/run/netns/{self.name}") as own:
-            enter_namespace(own.fileno())
+            os.setns(own)
             try:
                 yield
             finally:
-                enter_namespace(before.fileno())
+                os.setns(before)
 
     def run(self, *commands: str, stdin: str = "") -> str:
         with self.entered():

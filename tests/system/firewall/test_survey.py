@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import shutil
 import sys
 import time
 from pathlib import Path
@@ -70,7 +69,7 @@ class SurveyedMachine(Namespace):
         program = PROGRAMS / "ikada-dp"
         if user:
             # The build's directory may be closed to this user.
-            program = shutil.copy(program, self.folder)
+            program = program.copy_into(self.folder, preserve_metadata=True)
         command = ["setpriv", f"--reuid={user}", program, "survey", *flags]
         with self.entered():
             return run(*self.cgroups.entering(), *command)

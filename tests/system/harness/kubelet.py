@@ -1,7 +1,6 @@
 """A Kubernetes node that runs real Pods: containerd, a kubelet, kube-proxy and CoreDNS."""
 
 import contextlib
-import ctypes
 import fcntl
 import hashlib
 import json
@@ -19,14 +18,12 @@ from tests.runner.tools import CONTAINERS_DIR
 
 from .kubernetes import HOST, POD_CIDR, Kubernetes, manifest
 from .programs import run
-from .sandbox import LIBC, require_sandbox
+from .sandbox import require_sandbox
 from .waiting import wait_until
 
 NODE_NAME = "node-1"
 BUSYBOX = CONTAINERS_DIR / "bin/busybox"
 PAUSE_IMAGE = "local.invalid/pause:1"
-CLONE_NEWUTS = 0x04000000
-CLONE_NEWIPC = 0x08000000
 # A kubelet writes these settings of the whole machine unless they have these values, so it is shown
 # files that do.
 KERNEL_SETTINGS = {
@@ -171,8 +168,7 @@ class Kubelet:
 
     def _isolate(self) -> None:
         """Gives the node its own host name, kernel settings and state folders."""
-        if LIBC.unshare(CLONE_NEWUTS | CLONE_NEWIPC):
-            raise OSError(ctypes.get_errno(), "this user may not create namespaces")
+        os.unshare(os.CLONE_NEWUTS | os.CLONE_NEWIPC)
         socket.sethostname(NODE_NAME)
         (self.folder / "sysctl").mkdir()
         for setting, value in KERNEL_SETTINGS.items():

@@ -4,9 +4,9 @@ The test plays the machine's application, by creating sockets in that namespace.
 """
 
 import contextlib
-import ctypes
 import itertools
 import json
+import os
 import shutil
 import socket
 from collections.abc import Iterator
@@ -21,7 +21,6 @@ from .node import Node
 from .process import Process
 from .programs import ip, run
 from .resources import Json, dataplane, inbound
-from .sandbox import LIBC
 from .waiting import wait_until
 
 GUARD_RUNTIME = Path("/run/ikada-firewall")
@@ -64,11 +63,11 @@ class Machine(HubSidecar):
     def network(self) -> Iterator[None]:
         """Makes this thread create its sockets and processes on the machine."""
         with open("/proc/thread-self/ns/net") as before, open(f"/run/netns/{self.name}") as own:
-            enter_namespace(own.fileno())
+            os.setns(own)
             try:
                 yield
             finally:
-                enter_namespace(before.fileno())
+                os.setns(before)
 
     def launch(self) -> None:
         with self.network():
@@ -265,8 +264,3 @@ def mounting(directory: Path, target: Path) -> list[object]:
     """
     script = f'mount -t tmpfs tmpfs {target.parent}; mkdir {target}; mount --bind "$0" {target}'
     return ["unshare", "--mount", "sh", "-ec", f'{script}; exec "$@"', directory]
-
-
-def enter_namespace(descriptor: int) -> None:
-    if LIBC.setns(descriptor, 0):
-        raise OSError(ctypes.get_errno(), "setns")

@@ -17,10 +17,6 @@ from typing import NoReturn
 from .programs import ip, run
 
 LIBC = ctypes.CDLL(None, use_errno=True)
-CLONE_NEWNS = 0x00020000
-CLONE_NEWUSER = 0x10000000
-CLONE_NEWPID = 0x20000000
-CLONE_NEWNET = 0x40000000
 PR_SET_PDEATHSIG = 1
 
 _is_inside = False
@@ -96,9 +92,8 @@ def hide_cloud_credentials(home: Path) -> None:
 def _unshare() -> None:
     user = os.geteuid()
     group = os.getegid()
-    flags = CLONE_NEWNET | CLONE_NEWNS | CLONE_NEWPID | (CLONE_NEWUSER if user else 0)
-    if LIBC.unshare(flags):
-        raise OSError(ctypes.get_errno(), "this user may not create namespaces")
+    flags = os.CLONE_NEWNET | os.CLONE_NEWNS | os.CLONE_NEWPID
+    os.unshare(flags | os.CLONE_NEWUSER if user else flags)
     if user:
         Path("/proc/self/setgroups").write_text("deny")
         Path("/proc/self/uid_map").write_text(f"0 {user} 1")

@@ -103,7 +103,7 @@ def stop_kuma(api: ApiClient) -> None:
 def kumas_ca(folder: Path) -> Path:
     directory = folder / "kuma-tls-cert"
     directory.mkdir()
-    ca = new_certificate(directory, "ca", IS_CA)
+    ca = new_certificate(directory, "ca", IS_CA, "keyUsage=critical,keyCertSign")
     names = f"subjectAltName=DNS:{KUMAS_HOST},DNS:{KUMAS_HOST}.svc"
     new_certificate(directory, "tls", IS_NOT_CA, names, issuer=ca)
     return ca.cert

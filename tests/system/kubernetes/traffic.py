@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import os
 import threading
 import time
 from collections import Counter
@@ -12,7 +13,6 @@ from typing import Self
 
 from tests.system.harness import wait_until
 from tests.system.harness.kubernetes import ApiClient
-from tests.system.harness.sandbox import CLONE_NEWNET, LIBC
 
 from .objects import CORE, pods_of
 
@@ -28,7 +28,7 @@ def network_of(pod: str) -> Path:
 def enter_network(network: Path) -> None:
     """Moves the calling thread into a network namespace."""
     with network.open() as file:
-        assert LIBC.setns(file.fileno(), CLONE_NEWNET) == 0
+        os.setns(file, os.CLONE_NEWNET)
 
 
 class Traffic:

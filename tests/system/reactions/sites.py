@@ -30,7 +30,6 @@ from tests.system.harness import (
 )
 from tests.system.harness.http import REQUEST_TIMEOUT
 from tests.system.harness.hub import PROXY_USER
-from tests.system.harness.machine import enter_namespace
 
 NAME_SERVER = "198.51.100.1"
 GLOBAL = "198.51.100.5"
@@ -92,11 +91,11 @@ class Host:
     def network(self) -> Iterator[None]:
         """Makes this thread create its sockets and processes on the host."""
         with open("/proc/thread-self/ns/net") as before, open(f"/run/netns/{self.name}") as own:
-            enter_namespace(own.fileno())
+            os.setns(own)
             try:
                 yield
             finally:
-                enter_namespace(before.fileno())
+                os.setns(before)
 
     def plug_into(self, bridge: str, *addresses: str) -> None:
         """The bridge is one of the network in which this thread is."""

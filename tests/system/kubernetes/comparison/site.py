@@ -1,6 +1,7 @@
 """A namespace with the ordinary workloads, and the calls of its Pods."""
 
 import contextlib
+import os
 import socket
 import threading
 from collections import Counter
@@ -12,7 +13,6 @@ from pathlib import Path
 
 from tests.system.harness import Failure, Json, Kubernetes, attempt, run, wait_until
 from tests.system.harness.kubernetes import manifest
-from tests.system.harness.sandbox import CLONE_NEWNET, LIBC
 
 from ..objects import CORE, add_namespace, pods_of, wait_until_injected
 
@@ -49,7 +49,7 @@ def socket_in(pod: Json, kind: socket.SocketKind) -> socket.socket:
 
     def create() -> socket.socket:
         with (process_of(pod) / "ns/net").open() as network:
-            assert LIBC.setns(network.fileno(), CLONE_NEWNET) == 0
+            os.setns(network, os.CLONE_NEWNET)
         return socket.socket(socket.AF_INET, kind)
 
     with ThreadPoolExecutor(1) as thread:
@@ -172,7 +172,7 @@ class Site:
 
         def send(address: str) -> None:
             with network.open() as namespace:
-                assert LIBC.setns(namespace.fileno(), CLONE_NEWNET) == 0
+                os.setns(namespace, os.CLONE_NEWNET)
             connection = HTTPConnection(address, 80, timeout=60)
             while not stopping.wait(0.1):
                 try:
