@@ -74,7 +74,8 @@ TEXTS = {
 
 
 def compressed(text: str) -> bytes:
-    return gzip.compress(text.encode(), mtime=0)
+    """Debian's policy asks for the highest level."""
+    return gzip.compress(text.encode(), compresslevel=9, mtime=0)
 
 
 def completions(release: Release, name: str) -> Files:
