@@ -1,5 +1,5 @@
 """Writes the two files beside it from the `FileDescriptorSet` of the locked envoy-types. Run it
-after an upgrade of that crate. It needs `zstd`.
+after an upgrade of that crate.
 
 envoy-types-VERSION.bin.zst The descriptors without their comments and source positions, which are
 most of their size.
@@ -10,6 +10,7 @@ maps.txt                     Where the map fields of each message are. src/wire/
 import json
 import subprocess
 from collections.abc import Iterator
+from compression import zstd
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -143,9 +144,7 @@ def main() -> None:
     descriptors = b"".join(
         varint(FILE << 3 | HAS_LENGTH) + varint(len(file)) + file for file in files
     )
-    compressed = subprocess.check_output(
-        ["zstd", "-19", f"--stream-size={len(descriptors)}"], input=descriptors
-    )
+    compressed = zstd.compress(descriptors, level=19)
     for old in HERE.glob("envoy-types-*.bin.zst"):
         old.unlink()
     (HERE / f"envoy-types-{package['version']}.bin.zst").write_bytes(compressed)
