@@ -22,7 +22,7 @@ OPA_DIR = ROOT / ".venv/opa"
 OPA_MODULE = "github.com/open-policy-agent/opa@v1.22.4"
 ETCD_DIR = ROOT / ".venv/etcd-server"
 ETCD_PACKAGE = "go.etcd.io/etcd/server/v3"
-ETCD_VERSION = "v3.6.17"
+ETCD_VERSION = "v3.7.5"
 ACTIONLINT_DIR = ROOT / ".venv/actionlint"
 MDBOOK_DIR = ROOT / ".venv/mdbook"
 # The conda environment with Kubernetes, and the unpacked packages of its container runtime.
