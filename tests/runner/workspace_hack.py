@@ -37,6 +37,9 @@ publish = false
 [lib]
 doctest = false
 test = false
+
+[lints.cargo]
+unused_dependencies = "allow"
 """
 
 

@@ -26,7 +26,6 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -48,7 +47,7 @@ const STREAM_INTERVAL: Duration = Duration::from_secs(1);
 /// An application serves a client if it has answered that client within this time.
 const SERVING_WINDOW: Duration = Duration::from_secs(5);
 
-type AnswerBody = UnsyncBoxBody<Bytes, Infallible>;
+type AnswerBody = UnsyncBoxBody<Bytes, !>;
 
 /// Records the end of a stream when it is dropped.
 struct OpenStream {

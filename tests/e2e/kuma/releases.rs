@@ -15,7 +15,7 @@ use ikada_kds::{Direction, Item, Protocol, kuma::codec, proto::kuma::Response};
 use ikada_model::{Json, Key, Kind, Labels};
 use prost::Message;
 use serde_json::json;
-use std::{convert::Infallible, path::Path};
+use std::path::Path;
 use tokio::net::TcpListener;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, body::Body};
@@ -63,9 +63,8 @@ async fn zone_under(dir: &Path, version: &'static str) -> Result<Node> {
     let address = format!("grpc://{}", listener.local_addr()?);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let service = service_fn(move |request| {
-                std::future::ready(Ok::<_, Infallible>(answer(version, request)))
-            });
+            let service =
+                service_fn(move |request| std::future::ready(Ok::<_, !>(answer(version, request))));
             let server = http2::Builder::new(TokioExecutor::new());
             tokio::spawn(server.serve_connection(TokioIo::new(stream), service));
         }

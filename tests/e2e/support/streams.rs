@@ -271,7 +271,7 @@ impl Proxy {
                 _ => vec![],
             };
             let request = DeltaDiscoveryRequest {
-                node: Some(self.node.clone()).filter(|_| at == 0),
+                node: (at == 0).then_some(self.node.clone()),
                 type_url: (*url).to_owned(),
                 resource_names_subscribe: subscribe,
                 initial_resource_versions: self.has[at].clone().into_iter().collect(),

@@ -3,7 +3,7 @@
 use crate::{catalog::Catalog, formats::List};
 use ikada_envoy::scrape::KINDS;
 use ikada_world::{Change, Replicator};
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, broadcast::error::RecvError, watch},
     task::{JoinError, spawn_blocking},
@@ -57,11 +57,11 @@ impl Discovery {
         };
         tokio::select! {
             list = changed => list,
-            never = self.follow() => match never {},
+            never = self.follow() => never,
         }
     }
 
-    async fn follow(&self) -> Infallible {
+    async fn follow(&self) -> ! {
         let _follower = self.follower.lock().await;
         let mut changes = self.store.subscribe();
         let is_relevant = |change: &Change| {
@@ -75,7 +75,7 @@ impl Discovery {
                 match changes.recv().await {
                     Ok(set) if !set.policy.iter().any(is_relevant) => {}
                     Ok(_) | Err(RecvError::Lagged(_)) => break,
-                    Err(RecvError::Closed) => return std::future::pending().await,
+                    Err(RecvError::Closed) => std::future::pending().await,
                 }
             }
             // The next round reads the latest world, which has all changes that are still queued.

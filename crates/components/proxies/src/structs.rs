@@ -32,7 +32,7 @@ fn value(v: &Pb, depth: usize) -> Value {
         Some(Kind::ListValue(l)) => {
             Value::Array(l.values.iter().map(|v| value(v, below)).collect())
         }
-        Some(Kind::NullValue(_)) | None => Value::Null,
+        _ => Value::Null,
     }
 }
 

@@ -30,6 +30,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::cluster::v3::cluster::{DiscoveryType, EdsClusterConfig};
+use ikada_message::message;
 use ikada_model::{Key, Resource, Tags};
 use ikada_policy::budget;
 use std::{collections::BTreeSet, sync::Arc};
@@ -236,10 +237,9 @@ fn in_mesh(
 /// A cluster whose endpoints come over ADS.
 pub(crate) fn eds(name: &str) -> ClusterItem {
     let mut item = ClusterItem::new(name, DiscoveryType::Eds, ProxyPart::System);
-    item.cluster.eds_cluster_config = Some(EdsClusterConfig {
+    item.cluster.eds_cluster_config = Some(message!(EdsClusterConfig {
         eds_config: Some(ads()),
-        ..Default::default()
-    });
+    }));
     item
 }
 

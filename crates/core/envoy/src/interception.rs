@@ -16,6 +16,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{BoolValue, Struct, value::Kind},
 };
+use ikada_message::message;
 use prost::Message;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -195,10 +196,9 @@ impl UnpatchedPassthrough {
         }
 
         // In concatenated messages, the last entry of a map counts.
-        let metadata = Some(Metadata {
+        let metadata = Some(message!(Metadata {
             filter_metadata: [entry(OUTSIDE_KEY, PATCHED)].into(),
-            ..Metadata::default()
-        });
+        }));
         let correction = ListenerMetadata { metadata }.encode_to_vec();
         for resource in patched {
             if !takes_outside(std::slice::from_ref(resource)) {

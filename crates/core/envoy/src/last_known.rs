@@ -23,6 +23,7 @@ use envoy_types::pb::{
     },
     google::protobuf::value::Kind,
 };
+use ikada_message::message;
 use prost::Message;
 
 /// An encoded `Address` of Envoy.
@@ -71,17 +72,15 @@ pub fn assignment(cluster: &str, instances: &[EncodedAddress]) -> Vec<u8> {
         .iter()
         .filter_map(|address| Address::decode(address.as_slice()).ok())
         .map(|address| endpoint_at(Some(address)));
-    let group = LocalityLbEndpoints {
+    let group = message!(LocalityLbEndpoints {
         locality: Some(Locality::default()),
         lb_endpoints: endpoints.collect(),
         load_balancing_weight: u32v(1),
-        ..Default::default()
-    };
-    let assignment = ClusterLoadAssignment {
+    });
+    let assignment = message!(ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
         endpoints: vec![group],
-        ..Default::default()
-    };
+    });
     assignment.encode_to_vec()
 }
 
@@ -97,7 +96,9 @@ pub fn verifies_servers(cluster: &[u8]) -> bool {
 }
 
 fn lists_spiffe_ids(socket: TransportSocket) -> Option<bool> {
-    let ConfigType::TypedConfig(config) = socket.config_type?;
+    let ConfigType::TypedConfig(config) = socket.config_type? else {
+        return None;
+    };
     let context = unpack::<UpstreamTlsContext>(&config)?.common_tls_context?;
     let ValidationContextType::CombinedValidationContext(combined) =
         context.validation_context_type?

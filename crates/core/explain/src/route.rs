@@ -106,6 +106,7 @@ pub(crate) fn matches(
     has_state: &dyn Fn(&FilterStateMatcher) -> Holds,
 ) -> Holds {
     // The pattern names every field, so that a new one cannot be overlooked.
+    #[warn(clippy::rest_pattern_accessible_field)]
     let RouteMatch {
         path_specifier: _,
         headers,
@@ -117,6 +118,7 @@ pub(crate) fn matches(
         grpc,
         tls_context,
         dynamic_metadata,
+        ..
     } = matcher;
     let is_understood = runtime_fraction.iter().all(|it| it.runtime_key.is_empty())
         && case_sensitive.is_none()
@@ -317,6 +319,7 @@ pub(crate) fn redirect(
         RedirectResponseCode::SeeOther => 303,
         RedirectResponseCode::TemporaryRedirect => 307,
         RedirectResponseCode::PermanentRedirect => 308,
+        _ => return None,
     };
 
     let old_scheme = request.header("x-forwarded-proto").unwrap_or("http");

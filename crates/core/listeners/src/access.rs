@@ -159,7 +159,7 @@ impl Reader<'_> {
         match Action::try_from(rules.action).ok()? {
             Action::Allow => Some(matches),
             Action::Deny => Some(!matches),
-            Action::Log => None,
+            _ => None,
         }
     }
 
@@ -209,7 +209,7 @@ impl Reader<'_> {
         let list = match &matcher.matcher_type {
             None => &[][..],
             Some(MatcherType::MatcherList(list)) => &list.matchers,
-            Some(MatcherType::MatcherTree(_)) => return None,
+            Some(_) => return None,
         };
         let mut items = Vec::new();
         for item in list {
@@ -249,6 +249,7 @@ impl Reader<'_> {
                 Some(fact) => self.formula.fact(fact),
                 None => self.unknown(single),
             },
+            _ => return None,
         })
     }
 
@@ -289,6 +290,6 @@ fn is_allow(on_match: &OnMatch) -> Option<bool> {
     match Action::try_from(decode_known::<NamedAction>(&config.value)?.action).ok()? {
         Action::Allow => Some(true),
         Action::Deny => Some(false),
-        Action::Log => None,
+        _ => None,
     }
 }

@@ -24,6 +24,7 @@ use envoy_types::pb::{
     google::protobuf::UInt64Value,
 };
 use ikada_envoy::JOINING_CHAIN;
+use ikada_message::message;
 use permissions::Abilities;
 use prost::Message;
 use std::collections::HashSet;
@@ -202,11 +203,10 @@ impl Chain {
         put(&mut chain, NAME, &names.chain);
         if self.takes_connections() {
             // No other statistic of Envoy counts the connections of one chain.
-            let counter = ConnectionLimit {
+            let counter = message!(ConnectionLimit {
                 stat_prefix: names.gauge.clone(),
-                max_connections: Some(UInt64Value { value: u64::MAX }),
-                ..Default::default()
-            };
+                max_connections: Some(message!(UInt64Value { value: u64::MAX })),
+            });
             let counter = filter::encode("ikada.count_connections", &pack(&counter));
             put(&mut chain, FILTERS, counter);
         }
@@ -262,10 +262,10 @@ impl Chain {
     pub fn render_trial(&self, names: &Names) -> Option<Bytes> {
         let manager = self.filters.iter().find(|f| f.kind == Kind::Manager)?;
         let name = format!("{}_trial", names.chain);
-        let never = FilterChainMatch {
+        let never = message!(FilterChainMatch {
             transport_protocol: name.clone(),
             ..self.conditions.clone().unwrap_or_default()
-        };
+        });
         let mut chain = Vec::new();
         put(&mut chain, FILTER_CHAIN_MATCH, never.encode_to_vec());
         put(&mut chain, FILTERS, &manager.encoded);

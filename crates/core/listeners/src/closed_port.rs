@@ -14,6 +14,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{BoolValue, Duration},
 };
+use ikada_message::message;
 
 pub const EXTENSION: &str = "envoy.filters.network.local_ratelimit";
 /// The statistic that counts the refused connections of all inbounds.
@@ -28,21 +29,20 @@ pub fn runtime_key(cluster: &str) -> String {
 }
 
 pub(crate) fn render_filter(cluster: &str) -> Bytes {
-    let limit = LocalRateLimit {
+    let limit = message!(LocalRateLimit {
         stat_prefix: STAT_PREFIX.to_owned(),
-        token_bucket: Some(TokenBucket {
+        token_bucket: Some(message!(TokenBucket {
             max_tokens: 0,
             tokens_per_fill: None,
-            fill_interval: Some(Duration {
+            fill_interval: Some(message!(Duration {
                 seconds: 3600,
                 nanos: 0,
-            }),
-        }),
-        runtime_enabled: Some(RuntimeFeatureFlag {
-            default_value: Some(BoolValue { value: false }),
+            })),
+        })),
+        runtime_enabled: Some(message!(RuntimeFeatureFlag {
+            default_value: Some(message!(BoolValue { value: false })),
             runtime_key: runtime_key(cluster),
-        }),
-        ..Default::default()
-    };
+        })),
+    });
     filter::encode("ikada.closed_port", &pack(&limit))
 }

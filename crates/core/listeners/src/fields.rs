@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use envoy_types::pb::google::protobuf::Any;
+use ikada_message::message;
 use prost::{
     Message, Name,
     encoding::{
@@ -100,10 +101,10 @@ pub fn decode_known<M: Message + Default>(encoded: &[u8]) -> Option<M> {
 
 /// Packs an encoded message of the type `M`.
 pub fn pack_as<M: Name>(value: Vec<u8>) -> Any {
-    Any {
+    message!(Any {
         type_url: M::type_url(),
         value,
-    }
+    })
 }
 
 pub fn pack<M: Name>(message: &M) -> Any {

@@ -97,7 +97,11 @@ pub fn encode(name: &str, config: &Any) -> Bytes {
     filter.into()
 }
 
-fn kind_of(Any { type_url, value }: &Any) -> Option<Kind> {
+fn kind_of(
+    Any {
+        type_url, value, ..
+    }: &Any,
+) -> Option<Kind> {
     match type_url.strip_prefix("type.googleapis.com/envoy.extensions.")? {
         "filters.network.http_connection_manager.v3.HttpConnectionManager" => Some(Kind::Manager),
         "filters.network.tcp_proxy.v3.TcpProxy" => Some(Kind::TcpProxy),

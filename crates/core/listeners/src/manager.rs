@@ -38,6 +38,7 @@ use envoy_types::pb::{
     google::protobuf::{Any, Duration},
 };
 use ikada_envoy::DRAIN_AFTER_FAILURE;
+use ikada_message::message;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,10 +135,9 @@ impl Manager {
         let filters = fields.all(HTTP_FILTERS).map(Filter::parse);
         let filters: Vec<Filter> = filters.collect::<Option<_>>()?;
         let mut slots = Slots::default();
-        let script_runner = Lua {
+        let script_runner = message!(Lua {
             stat_prefix: ROUTES_PREFIX.to_owned(),
-            ..Default::default()
-        };
+        });
         slots.add_disabled(KEEP_ALIVE_SLOT, pack(&script_runner));
         if let Some(metadata) = &routes.metadata
             && metadata.filter_metadata.contains_key(DRAIN_AFTER_FAILURE)
@@ -210,10 +210,7 @@ impl Manager {
             return None;
         }
         let kept: BTreeSet<&str> = successor.inline_filters().map(|f| &*f.name).collect();
-        let disabled = FilterConfig {
-            disabled: true,
-            ..Default::default()
-        };
+        let disabled = message!(FilterConfig { disabled: true });
         let mut configs = successor.configs();
         for filter in self.inline_filters() {
             if !kept.contains(&*filter.name) {
@@ -235,10 +232,10 @@ impl Manager {
 
     /// Encodes the manager with slots, and with a reference in place of its routes.
     pub fn render(&self, routes_name: &str, has_successor_slots: bool) -> Bytes {
-        let rds = Rds {
+        let rds = message!(Rds {
             config_source: Some(over_ads()),
             route_config_name: routes_name.to_owned(),
-        };
+        });
         let mut manager = self.fields.without(&[ROUTE_CONFIG, HTTP_FILTERS]);
         put(&mut manager, RDS, rds.encode_to_vec());
         if has_successor_slots {
@@ -278,10 +275,9 @@ impl Manager {
         put(&mut routes, ROUTES_NAME, name);
         // A map with several entries would be encoded in a random order.
         for entry in configs {
-            let addition = RouteConfiguration {
+            let addition = message!(RouteConfiguration {
                 typed_per_filter_config: [entry].into(),
-                ..Default::default()
-            };
+            });
             routes.extend(addition.encode_to_vec());
         }
         routes.into()
@@ -290,12 +286,11 @@ impl Manager {
 
 /// A chain waits for such a resource without a timeout, because it must never serve without it.
 pub fn over_ads() -> ConfigSource {
-    ConfigSource {
+    message!(ConfigSource {
         config_source_specifier: Some(ConfigSourceSpecifier::Ads(Default::default())),
         resource_api_version: ApiVersion::V3 as i32,
         initial_fetch_timeout: Some(Duration::default()),
-        ..Default::default()
-    }
+    })
 }
 
 /// Replaces the permissions in `configs` by those in `newer`.
@@ -317,10 +312,9 @@ pub fn as_http_rbac(filter: &Filter) -> Option<Vec<u8>> {
 
 /// Makes a chain deny the paths that its successor's permissions would see in another form.
 pub fn deny_paths_that_are_not_normal(configs: &mut FilterConfigs) {
-    let config = Rbac {
+    let config = message!(Rbac {
         rules: Some(paths::deny_not_normal()),
-        ..Rbac::default()
-    };
+    });
     let config = per_route_rbac(&config.encode_to_vec());
     configs.insert(SUCCESSOR_PATHS_SLOT.to_owned(), config);
 }
@@ -342,12 +336,11 @@ fn per_route_rbac(config: &[u8]) -> Any {
 }
 
 fn disabled_filter(name: &str, config: Any) -> Bytes {
-    let filter = HttpFilter {
+    let filter = message!(HttpFilter {
         name: name.to_owned(),
         disabled: true,
         config_type: Some(ConfigType::TypedConfig(config)),
-        ..Default::default()
-    };
+    });
     filter.encode_to_vec().into()
 }
 
@@ -357,14 +350,12 @@ pub fn end_keep_alive(configs: &mut FilterConfigs) {
 }
 
 fn set_script(configs: &mut FilterConfigs, source: &str) {
-    let script = DataSource {
+    let script = message!(DataSource {
         specifier: Some(Specifier::InlineString(source.to_owned())),
-        ..Default::default()
-    };
-    let config = LuaPerRoute {
+    });
+    let config = message!(LuaPerRoute {
         r#override: Some(Override::SourceCode(script)),
-        ..Default::default()
-    };
+    });
     configs.insert(KEEP_ALIVE_SLOT.to_owned(), pack(&config));
 }
 
@@ -406,10 +397,9 @@ impl Slots {
         }
 
         // The limits are in the routes already, where they enable the slot.
-        let limiter = LocalRateLimit {
+        let limiter = message!(LocalRateLimit {
             stat_prefix: "rate_limit".to_owned(),
-            ..Default::default()
-        };
+        });
         let is_limiter = |filter: &Filter| {
             filter.name == LIMIT_SLOT
                 && filter.kind == Kind::LocalLimit
@@ -436,10 +426,9 @@ impl Slots {
     fn add_rbac(&mut self, filter: &Filter) {
         let name = format!("{RBAC_SLOT_PREFIX}{}", self.rbac_slots);
         self.rbac_slots += 1;
-        let deny_all = Rbac {
+        let deny_all = message!(Rbac {
             rules: Some(Default::default()),
-            ..Default::default()
-        };
+        });
         self.rendered.push(filter::encode(&name, &pack(&deny_all)));
         self.configs.insert(name, per_route_rbac(&filter.config));
     }
@@ -477,10 +466,9 @@ fn rewrites_paths(routes: &RouteConfiguration) -> bool {
 }
 
 fn forwards_everything(routes: &RouteConfiguration) -> bool {
-    let everything = Some(RouteMatch {
+    let everything = Some(message!(RouteMatch {
         path_specifier: Some(PathSpecifier::Prefix("/".to_owned())),
-        ..Default::default()
-    });
+    }));
     let [host] = &routes.virtual_hosts[..] else {
         return false;
     };

@@ -9,6 +9,7 @@ use envoy_types::pb::envoy::{
         PathMatcher, RegexMatcher, StringMatcher, path_matcher, string_matcher::MatchPattern,
     },
 };
+use ikada_message::message;
 use regex::Regex;
 use std::sync::LazyLock;
 
@@ -39,28 +40,25 @@ pub fn ignores_query(pattern: &str) -> bool {
 
 /// The rules that deny such a path to every client.
 pub fn deny_not_normal() -> Rbac {
-    let pattern = MatchPattern::SafeRegex(RegexMatcher {
+    let pattern = MatchPattern::SafeRegex(message!(RegexMatcher {
         regex: format!(r"\C*(?:{NOT_NORMAL})\C*"),
-        ..RegexMatcher::default()
-    });
-    let path = PathMatcher {
-        rule: Some(path_matcher::Rule::Path(StringMatcher {
+    }));
+    let path = message!(PathMatcher {
+        rule: Some(path_matcher::Rule::Path(message!(StringMatcher {
             match_pattern: Some(pattern),
             ignore_case: false,
-        })),
-    };
-    let policy = Policy {
-        permissions: vec![Permission {
+        }))),
+    });
+    let policy = message!(Policy {
+        permissions: vec![message!(Permission {
             rule: Some(permission::Rule::UrlPath(path)),
-        }],
-        principals: vec![Principal {
+        })],
+        principals: vec![message!(Principal {
             identifier: Some(Identifier::Any(true)),
-        }],
-        ..Policy::default()
-    };
-    Rbac {
+        })],
+    });
+    message!(Rbac {
         action: Action::Deny.into(),
         policies: [("path_is_not_normal".to_owned(), policy)].into(),
-        ..Rbac::default()
-    }
+    })
 }

@@ -15,6 +15,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{self, Struct, Value, value::Kind},
 };
+use ikada_message::message;
 use prost::Message;
 use serde::Deserialize;
 use std::{net::SocketAddr, time::Duration};
@@ -134,10 +135,10 @@ impl LogFields {
         }
         put(&mut config, self.logs, self.report_log(chain, file));
 
-        let interval = protobuf::Duration {
+        let interval = message!(protobuf::Duration {
             seconds: REPORT_INTERVAL.as_secs().cast_signed(),
             nanos: 0,
-        };
+        });
         let mut options = Vec::new();
         put(&mut options, FLUSH_INTERVAL, interval.encode_to_vec());
         put(&mut config, self.options, options);
@@ -164,8 +165,8 @@ impl LogFields {
         let mut json = Vec::new();
         for (key, text) in entries {
             let kind = Some(Kind::StringValue(text.to_owned()));
-            let fields = [(key.to_owned(), Value { kind })].into();
-            json.extend(Struct { fields }.encode_to_vec());
+            let fields = [(key.to_owned(), message!(Value { kind }))].into();
+            json.extend(message!(Struct { fields }).encode_to_vec());
         }
         let mut format = Vec::new();
         put(&mut format, JSON_FORMAT, json);
@@ -188,10 +189,10 @@ fn periodic_filter(exclude: bool) -> Vec<u8> {
         AccessLogType::DownstreamPeriodic,
     ];
     let types = types.map(i32::from).into();
-    let filter = FilterSpecifier::LogTypeFilter(LogTypeFilter { types, exclude });
-    AccessLogFilter {
+    let filter = FilterSpecifier::LogTypeFilter(message!(LogTypeFilter { types, exclude }));
+    message!(AccessLogFilter {
         filter_specifier: Some(filter),
-    }
+    })
     .encode_to_vec()
 }
 

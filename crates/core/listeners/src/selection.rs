@@ -32,6 +32,7 @@ use envoy_types::pb::{
         },
     },
 };
+use ikada_message::message;
 use ipnet::IpNet;
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap, mem::take};
@@ -99,10 +100,10 @@ pub fn matcher<'a>(chains: impl Iterator<Item = (&'a Chain, &'a str)>) -> Option
     let choice = choose(&Vec::from_iter(&candidates), 0, &mut branches_left)?;
     let matcher = match choice.on_match {
         Some(on_match::OnMatch::Matcher(matcher)) => *matcher,
-        _ => Matcher {
+        _ => message!(Matcher {
             matcher_type: None,
             on_no_match: Some(Box::new(choice)),
-        },
+        }),
     };
     Some(matcher.encode_to_vec().into())
 }
@@ -144,7 +145,7 @@ fn choose(candidates: &[&Candidate<'_>], level: usize, left: &mut usize) -> Opti
             [one] => one.name.to_owned(),
             _ => return None,
         };
-        let action = extension("chain", pack(&StringValue { value }));
+        let action = extension("chain", pack(&message!(StringValue { value })));
         return Some(outcome(on_match::OnMatch::Action(action)));
     };
     let mut by_value: BTreeMap<&Value, Vec<&Candidate<'_>>> = BTreeMap::new();
@@ -169,20 +170,20 @@ fn choose(candidates: &[&Candidate<'_>], level: usize, left: &mut usize) -> Opti
     for (value, group) in by_value {
         branches.push((value, choose(&group, level + 1, left)?));
     }
-    let matcher = Matcher {
+    let matcher = message!(Matcher {
         matcher_type: Some(branch(criterion, branches)),
         on_no_match: Some(Box::new(otherwise)),
-    };
+    });
     Some(outcome(on_match::OnMatch::Matcher(Box::new(matcher))))
 }
 
 fn branch(criterion: Criterion, branches: Vec<(&Value, OnMatch)>) -> MatcherType {
     let input = match criterion {
-        Criterion::Port => pack(&DestinationPortInput {}),
-        Criterion::Address => pack(&DestinationIpInput {}),
-        Criterion::ServerName => pack(&ServerNameInput {}),
-        Criterion::Transport => pack(&TransportProtocolInput {}),
-        Criterion::Application => pack(&ApplicationProtocolInput {}),
+        Criterion::Port => pack(&message!(DestinationPortInput {})),
+        Criterion::Address => pack(&message!(DestinationIpInput {})),
+        Criterion::ServerName => pack(&message!(ServerNameInput {})),
+        Criterion::Transport => pack(&message!(TransportProtocolInput {})),
+        Criterion::Application => pack(&message!(ApplicationProtocolInput {})),
     };
     let input = Some(extension("input", input));
     let mut matchers = Vec::new();
@@ -195,52 +196,54 @@ fn branch(criterion: Criterion, branches: Vec<(&Value, OnMatch)>) -> MatcherType
             Value::Contains(text) => MatchPattern::Contains(text.clone()),
             Value::Range(range) => {
                 let value = range.prefix_len().into();
-                let ranges = vec![CidrRange {
+                let ranges = vec![message!(CidrRange {
                     address_prefix: range.addr().to_string(),
-                    prefix_len: Some(UInt32Value { value }),
-                }];
+                    prefix_len: Some(message!(UInt32Value { value })),
+                })];
                 range_matchers.push(IpRangeMatcher { ranges, on_match });
                 continue;
             }
         };
-        let single = SinglePredicate {
+        let single = message!(SinglePredicate {
             input: input.clone(),
-            matcher: Some(single_predicate::Matcher::ValueMatch(StringMatcher {
-                match_pattern: Some(pattern),
-                ignore_case: criterion == Criterion::ServerName,
-            })),
-        };
-        let predicate = Some(Predicate {
-            match_type: Some(MatchType::SinglePredicate(single)),
+            matcher: Some(single_predicate::Matcher::ValueMatch(message!(
+                StringMatcher {
+                    match_pattern: Some(pattern),
+                    ignore_case: criterion == Criterion::ServerName,
+                }
+            ))),
         });
-        matchers.push(FieldMatcher {
+        let predicate = Some(message!(Predicate {
+            match_type: Some(MatchType::SinglePredicate(single)),
+        }));
+        matchers.push(message!(FieldMatcher {
             predicate,
             on_match,
-        });
+        }));
     }
     if criterion != Criterion::Address {
-        return MatcherType::MatcherList(MatcherList { matchers });
+        return MatcherType::MatcherList(message!(MatcherList { matchers }));
     }
-    let ranges = Any {
+    let ranges = message!(Any {
         type_url: "type.googleapis.com/xds.type.matcher.v3.IPMatcher".to_owned(),
         value: IpMatcher { range_matchers }.encode_to_vec(),
-    };
-    MatcherType::MatcherTree(MatcherTree {
+    });
+    MatcherType::MatcherTree(message!(MatcherTree {
         input,
         tree_type: Some(TreeType::CustomMatch(extension("ranges", ranges))),
-    })
+    }))
 }
 
 fn extension(name: &str, config: Any) -> TypedExtensionConfig {
-    TypedExtensionConfig {
+    message!(TypedExtensionConfig {
         name: name.to_owned(),
         typed_config: Some(config),
-    }
+    })
 }
 
 fn outcome(on_match: on_match::OnMatch) -> OnMatch {
-    OnMatch {
+    message!(OnMatch {
         on_match: Some(on_match),
         keep_matching: false,
-    }
+    })
 }

@@ -20,6 +20,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{Any, UInt32Value},
 };
+use ikada_message::message;
 use prost::{Message, Name};
 
 /// The type of a resource of ECDS.
@@ -31,11 +32,10 @@ pub const CONNECT_SETTINGS: [u32; 2] = [21, 22];
 
 /// The encoded fields that make a TCP proxy connect after the TLS handshake.
 pub fn connect_after_handshake() -> Vec<u8> {
-    let settings = TcpProxy {
+    let settings = message!(TcpProxy {
         upstream_connect_mode: UpstreamConnectMode::OnDownstreamTlsHandshake as i32,
-        max_early_data_bytes: Some(UInt32Value { value: 0 }),
-        ..TcpProxy::default()
-    };
+        max_early_data_bytes: Some(message!(UInt32Value { value: 0 })),
+    });
     settings.encode_to_vec()
 }
 
@@ -75,23 +75,22 @@ impl Slots<'_> {
 
 /// Envoy closes a connection for which such a filter has no configuration.
 fn render<M: Name>(name: String) -> Vec<u8> {
-    let source = ExtensionConfigSource {
+    let source = message!(ExtensionConfigSource {
         config_source: Some(crate::manager::over_ads()),
         type_urls: vec![M::type_url()],
-        ..ExtensionConfigSource::default()
-    };
-    let filter = listener::Filter {
+    });
+    let filter = message!(listener::Filter {
         name,
         config_type: Some(ConfigType::ConfigDiscovery(source)),
-    };
+    });
     filter.encode_to_vec()
 }
 
 fn resource(name: String, config: Any) -> Routes {
-    let config = TypedExtensionConfig {
+    let config = message!(TypedExtensionConfig {
         name,
         typed_config: Some(config),
-    };
+    });
     let body = config.encode_to_vec().into();
     Routes::new(FILTER_CONFIG, config.name, body)
 }

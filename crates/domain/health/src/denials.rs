@@ -27,7 +27,7 @@ impl DenialLimit {
     pub fn of_programs(world: &World, proxy: &Resource) -> Option<DenialLimit> {
         let inbounds = Vec::from_iter(proxy.view::<Dataplane>()?.networking.ports());
         let insight = world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name())?;
-        let insight = Some(insight.spec.parsed()).filter(|_| !inbounds.is_empty())?;
+        let insight = (!inbounds.is_empty()).then_some(insight.spec.parsed())?;
         let stream = insight["subscriptions"].as_array()?.last()?;
 
         let mut features = insight["metadata"]["features"]

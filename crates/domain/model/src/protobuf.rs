@@ -462,9 +462,8 @@ fn unmarshal_error(value: &Value, go_type: &'static str) -> UnmarshalError {
 
 fn base64_error(error: &base64::DecodeError, len: usize) -> UnmarshalError {
     let at = match error {
-        base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => {
-            *at
-        }
+        base64::DecodeError::InvalidByte(at, _)
+        | base64::DecodeError::InvalidLastSymbol { offset: at, .. } => *at,
         base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => len,
     };
     UnmarshalError::Base64 { offset: at }

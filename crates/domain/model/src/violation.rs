@@ -37,7 +37,7 @@ impl Display for Violation {
 /// Path of a field. Immutable: every step returns a longer path. Validators make one for each field
 /// that they look at, so those of a usual length are not on the heap.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Path(SmallVec<[u8; 64]>);
+pub struct Path(SmallVec<u8, 64>);
 
 impl Path {
     /// The body itself, path "".
@@ -46,13 +46,13 @@ impl Path {
     }
     /// A path as written.
     pub fn of(path: impl AsRef<str>) -> Self {
-        Path(SmallVec::from_slice(path.as_ref().as_bytes()))
+        Path(SmallVec::from(path.as_ref().as_bytes()))
     }
     fn with(&self, parts: &[&str]) -> Self {
-        let mut text = SmallVec::from_slice(&self.0);
+        let mut text = self.0.clone();
         parts
             .iter()
-            .for_each(|part| text.extend_from_slice(part.as_bytes()));
+            .for_each(|part| text.extend_from_slice_copy(part.as_bytes()));
         Path(text)
     }
     /// `<path>.name`, or `name` below the root.

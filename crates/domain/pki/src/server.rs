@@ -107,6 +107,7 @@ impl Ca {
             return Err(Error::Certificate("it has ended".to_owned()));
         }
         let mut params = ca_params(organization, common_name);
+        params.use_authority_key_identifier_extension = true;
         validity(&mut params, now, SKEW, end)?;
         let key = key::signing_key(&other.key_pem)?;
         self.sign(&params, &key)

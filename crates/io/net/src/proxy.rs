@@ -58,7 +58,7 @@ impl Proxy {
     }
 
     fn intercept(&self) -> Result<Intercept, ProxyError> {
-        let matcher = Matcher::builder().all(self.url.as_str()).build();
+        let matcher = Matcher::builder().all(self.url.as_str()).build_lossy();
         matcher
             .intercept(&http::Uri::from_static("https://any.invalid"))
             .ok_or_else(|| ProxyError::Invalid {
@@ -215,7 +215,7 @@ impl Proxies {
         let matcher = Matcher::builder()
             .all("http://any.invalid")
             .no(entries.join(","))
-            .build();
+            .build_lossy();
         format!("http://{host}")
             .parse()
             .is_ok_and(|uri| matcher.intercept(&uri).is_none())

@@ -266,7 +266,7 @@ mod tests {
         metrics::{family::Family, gauge, histogram},
         registry::Registry,
     };
-    use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+    use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
     const PERIOD: Period = Period { start: 1, now: 2 };
 

@@ -11,7 +11,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 };
 use parking_lot::Mutex;
 use prost::Message;
-use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -66,7 +66,7 @@ async fn start(answers: &[Answer], variables: &[(&str, &str)]) -> Setup {
             let response = Response::builder()
                 .status(status)
                 .header("retry-after", if status == 429 { 3600 } else { 0 });
-            Ok::<_, Infallible>(
+            Ok::<_, !>(
                 response
                     .body(Full::new(Bytes::from(body.encode_to_vec())))
                     .unwrap(),

@@ -23,7 +23,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use proptest::prelude::*;
 use prost::Message;
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -221,7 +221,7 @@ fn machine(variant: Variant) -> Machine {
 async fn read(variant: Variant, bytes: &[u8], piece: usize) -> Result<usize, Status> {
     let pieces: Vec<_> = bytes
         .chunks(piece)
-        .map(|c| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(c))))
+        .map(|c| Ok::<_, !>(Frame::data(Bytes::copy_from_slice(c))))
         .collect();
     let mut requests = ikada_request_budget::grpc::Intake::new(Default::default(), LIMIT)
         .messages(StreamBody::new(tokio_stream::iter(pieces)));

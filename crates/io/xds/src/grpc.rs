@@ -152,7 +152,7 @@ fn trailers(status: Option<Status>) -> HeaderMap {
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn poll_frame(
         self: Pin<&mut Self>,

@@ -12,7 +12,6 @@ use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::Body;
 use ikada_request_budget::grpc::{Intake, Messages};
 use std::{
-    convert::Infallible,
     future::{Ready, ready},
     net::SocketAddr,
     sync::{
@@ -130,10 +129,10 @@ where
     B::Error: Into<tonic::codegen::StdError>,
 {
     type Response = Response<ResponseBody>;
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

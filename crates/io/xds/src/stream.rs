@@ -17,6 +17,7 @@ use bytes::Bytes;
 use envoy_types::pb::envoy::config::core::v3 as envoy_core;
 use http_body::Body;
 use ikada_first_use::{REPORT_TYPE, Report, listed::PAGES_TYPE};
+use ikada_message::message;
 use ikada_request_budget::grpc::{Messages, is_transport_error};
 use std::{net::SocketAddr, pin::Pin, sync::Arc, task::Poll};
 use tokio::{
@@ -192,11 +193,10 @@ where
                 "the first request of a stream must carry the node and its id",
             )));
         };
-        let node = envoy_core::Node {
+        let node = message!(envoy_core::Node {
             id: node.id,
             metadata: node.metadata,
-            ..Default::default()
-        };
+        });
         let credential = credential.map_err(Some)?;
         let handle = StreamHandle::default();
         let node_id = node.id.as_str().into();
@@ -635,7 +635,7 @@ mod tests {
     };
     use http_body::Frame;
     use prost::Message;
-    use std::{convert::Infallible, time::Duration};
+    use std::time::Duration;
     use tokio::sync::watch;
     use tokio_stream::StreamExt;
 
@@ -705,7 +705,7 @@ mod tests {
             &first,
         ]
         .concat();
-        let requests = tokio_stream::once(Ok::<_, Infallible>(Frame::data(Bytes::from(message))))
+        let requests = tokio_stream::once(Ok::<_, !>(Frame::data(Bytes::from(message))))
             .chain(tokio_stream::pending());
         let incoming = Incoming {
             id: 1,

@@ -427,7 +427,7 @@ fn rejected(rejection: Rejection) -> Reply {
     infallible(Ok(rejection.into_http::<tonic::body::Body>()))
 }
 
-fn infallible<B>(response: Result<http::Response<B>, std::convert::Infallible>) -> Reply
+fn infallible<B>(response: Result<http::Response<B>, !>) -> Reply
 where
     B: hyper::body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,

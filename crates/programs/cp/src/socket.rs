@@ -7,7 +7,6 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use ikada_api::OverSocket;
 use std::{
-    convert::Infallible,
     fs, io,
     os::unix::{
         fs::{FileTypeExt, MetadataExt, PermissionsExt},
@@ -157,7 +156,7 @@ where
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(OverSocket { owner });
         let reply = Box::pin(handler(request));
-        async move { Ok::<_, Infallible>(reply.await) }
+        async move { Ok::<_, !>(reply.await) }
     });
     http1(TokioIo::new(stream), service, IDLE, stop).await;
 }

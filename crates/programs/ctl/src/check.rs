@@ -120,6 +120,7 @@ fn unavailable(subject: &str, message: String, fix: &str) -> CheckReport {
 
 /// The control plane's report with what only the client can see, or a report that says why there is
 /// none.
+#[expect(clippy::result_large_err, reason = "both variants are reports")]
 pub async fn report(root: &Root) -> Result<CheckReport, CheckReport> {
     let misconfigured = |e: anyhow::Error| {
         unavailable(

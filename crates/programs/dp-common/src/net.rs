@@ -13,7 +13,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use std::{convert::Infallible, io, os::unix::fs::FileTypeExt, path::Path, time::Duration};
+use std::{io, os::unix::fs::FileTypeExt, path::Path, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::UnixListener,
@@ -86,7 +86,7 @@ fn serve_boxed(
     stream: Box<dyn Stream>,
     answer: Box<HttpHandler>,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
-    let service = service_fn(move |request| answer(request).map(Ok::<_, Infallible>));
+    let service = service_fn(move |request| answer(request).map(Ok::<_, !>));
     let mut builder = hyper::server::conn::http1::Builder::new();
     // Not a usual interval of probes or scrapes: a request that comes just as the connection is
     // closed is lost.

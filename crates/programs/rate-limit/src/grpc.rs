@@ -19,6 +19,7 @@ use ikada_dp_common::{
     grpc::{self, Code},
     net::{collect, within},
 };
+use ikada_message::message;
 use ikada_shares::{Holder, Pool};
 use prost::Message;
 use std::{
@@ -55,39 +56,37 @@ fn answer(question: &Question, verdicts: &[Verdict]) -> RateLimitResponse {
             let unit = [(1000, 1), (60_000, 2), (3_600_000, 3), (86_400_000, 4)]
                 .into_iter()
                 .find(|(length, _)| *length == counter.limit.interval);
-            DescriptorStatus {
+            message!(DescriptorStatus {
                 code: code(verdict.is_allowed),
-                current_limit: Some(RateLimit {
+                current_limit: Some(message!(RateLimit {
                     name: String::new(),
                     requests_per_unit: counter.limit.num,
                     unit: unit.map_or(0, |(_, unit)| unit),
-                }),
+                })),
                 limit_remaining: verdict.remaining,
-                duration_until_reset: Some(protobuf::Duration {
+                duration_until_reset: Some(message!(protobuf::Duration {
                     seconds: verdict.reset.div_ceil(1000).cast_signed(),
                     nanos: 0,
-                }),
+                })),
                 quota: None,
-            }
+            })
         });
     let wait = verdicts
         .iter()
         .filter(|verdict| !verdict.is_allowed)
         .map(|verdict| verdict.reset.div_ceil(1000))
         .max();
-    let retry_after = wait
-        .filter(|_| !question.is_shadow)
-        .map(|seconds| HeaderValue {
+    let retry_after = wait.filter(|_| !question.is_shadow).map(|seconds| {
+        message!(HeaderValue {
             key: "retry-after".to_owned(),
             value: seconds.to_string(),
-            ..Default::default()
-        });
-    RateLimitResponse {
+        })
+    });
+    message!(RateLimitResponse {
         overall_code: code(wait.is_none()),
         statuses: statuses.collect(),
         response_headers_to_add: retry_after.into_iter().collect(),
-        ..Default::default()
-    }
+    })
 }
 
 /// Returns the response, or a status with its message.

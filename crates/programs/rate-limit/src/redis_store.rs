@@ -167,11 +167,11 @@ impl Redis {
             return None;
         };
         let narrow = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-        let judge = |(counter, pair): (&Counter, &[u64])| {
+        let judge = |(counter, &[current, previous]): (&Counter, &[u64; 2])| {
             counter.limit.judge(
                 Counts {
-                    current: narrow(pair[0]),
-                    previous: narrow(pair[1]),
+                    current: narrow(current),
+                    previous: narrow(previous),
                 },
                 *now,
             )
@@ -179,7 +179,7 @@ impl Redis {
         Some(
             counters
                 .iter()
-                .zip(counts.chunks_exact(2))
+                .zip(counts.as_chunks().0)
                 .map(judge)
                 .collect(),
         )

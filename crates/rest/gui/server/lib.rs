@@ -16,7 +16,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const DISABLED: &str = "<!doctype html><title>GUI disabled</title><p>The GUI of this control \
                         plane is disabled (apiServer.gui.enabled, or a zone with a global).";
 const NOT_BUILT: &str = "<!doctype html><title>No GUI</title><p>This ikada-cp was built without \
-                         the GUI. To get it, install Ikada's packages, or install Node.js 20 and \
+                         the GUI. To get it, install Ikada's packages, or install Node.js 26 and \
                          run <code>make gui</code> before you build again.";
 
 /// The settings on which the GUI depends.

@@ -50,24 +50,19 @@ pub fn workspace() -> PathBuf {
         .to_path_buf()
 }
 
-/// Finds a program of this workspace in `IKADA_BIN_DIR`, or else in the target directory of the
-/// running program.
+/// Finds a program of this workspace in `IKADA_BIN_DIR`, or else beside or above the running
+/// program.
 pub fn program(name: &str) -> Result<PathBuf> {
     let exe = env::current_exe().context("cannot find the running program")?;
-    let beside = exe
-        .ancestors()
-        .skip(1)
-        .find(|dir| !dir.ends_with("deps"))
-        .context("cannot find the target directory")?;
-    let path = env::var_os("IKADA_BIN_DIR")
-        .map_or_else(|| beside.to_path_buf(), PathBuf::from)
-        .join(name);
-    ensure!(
-        path.is_file(),
-        "{} is missing: run `make build` first",
-        path.display()
-    );
-    Ok(path)
+    let folders = match env::var_os("IKADA_BIN_DIR") {
+        Some(folder) => vec![PathBuf::from(folder)],
+        None => exe.ancestors().skip(1).map(PathBuf::from).collect(),
+    };
+
+    let mut paths = folders.iter().map(|folder| folder.join(name));
+    paths
+        .find(|path| path.is_file())
+        .with_context(|| format!("{name} is missing: run `make build` first"))
 }
 
 /// Finds Envoy: `IKADA_ENVOY`, or else the one that `make setup` installed.

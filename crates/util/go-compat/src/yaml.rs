@@ -152,9 +152,9 @@ fn read_yaml(text: &str, rules: Rules, budget: &mut AliasBudget) -> Result<Vec<V
     loop {
         let (event, span) = reader.next()?;
         match event {
-            Event::StreamEnd => return Ok(documents),
-            Event::DocumentStart(..) => reader.anchors.clear(),
-            Event::StreamStart | Event::DocumentEnd => {}
+            Event::StreamEnd { .. } => return Ok(documents),
+            Event::DocumentStart { .. } => reader.anchors.clear(),
+            Event::StreamStart { .. } | Event::DocumentEnd { .. } => {}
             event => {
                 let document = reader.node(event, span, 0)?;
                 if !document.is_null() {
@@ -209,7 +209,7 @@ impl<'a> Reader<'a> {
                         message: first_line(&e.info()),
                     });
                 }
-                Some(Ok((Event::Comment(..) | Event::Anchor(..), _))) => {}
+                Some(Ok((Event::Comment { .. } | Event::Anchor { .. }, _))) => {}
                 Some(Ok(event)) => return Ok(event),
             }
         }
@@ -232,8 +232,17 @@ impl<'a> Reader<'a> {
         }
         self.count(1, span)?;
         let (value, anchor) = match event {
-            Event::Scalar(text, style, anchor, tag) => {
-                let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
+                let is_block = matches!(
+                    style,
+                    ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. }
+                );
                 let at_end = is_block
                     && self
                         .open_end
@@ -249,18 +258,24 @@ impl<'a> Reader<'a> {
                     anchor,
                 )
             }
-            Event::SequenceStart(_, anchor, _) => {
+            Event::SequenceStart {
+                anchor_id: anchor, ..
+            } => {
                 let mut items = Vec::new();
                 loop {
                     match self.next()? {
-                        (Event::SequenceEnd, _) => break (Value::Array(items), anchor),
+                        (Event::SequenceEnd { .. }, _) => break (Value::Array(items), anchor),
                         (event, span) => items.push(self.node(event, span, depth + 1)?),
                     }
                 }
             }
-            Event::MappingStart(_, anchor, _) => (self.map(depth)?, anchor),
-            Event::Alias(_) if !self.rules.in_file => return Err(error(span, NO_ALIASES.into())),
-            Event::Alias(id) => {
+            Event::MappingStart {
+                anchor_id: anchor, ..
+            } => (self.map(depth)?, anchor),
+            Event::Alias { .. } if !self.rules.in_file => {
+                return Err(error(span, NO_ALIASES.into()));
+            }
+            Event::Alias { anchor_id: id, .. } => {
                 let (value, size) = self
                     .anchors
                     .get(&id)
@@ -276,7 +291,7 @@ impl<'a> Reader<'a> {
                 self.count(nodes, span)?;
                 return Ok(value);
             }
-            Event::UnresolvedAlias(name) => {
+            Event::UnresolvedAlias { name, .. } => {
                 return Err(error(span, format!("unknown anchor '{name}' referenced")));
             }
             _ => return Err(error(span, "a value is expected".into())),
@@ -296,18 +311,29 @@ impl<'a> Reader<'a> {
         let mut merged: Vec<Map<String, Value>> = Vec::new();
         loop {
             let (event, span) = match self.next()? {
-                (Event::MappingEnd, _) => break,
+                (Event::MappingEnd { .. }, _) => break,
                 other => other,
             };
-            let is_merge =
-                matches!(&event, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
-            if let (true, Event::Scalar(key, ScalarStyle::Plain, ..)) = (self.rules.in_file, &event)
+            let plain_key = match &event {
+                Event::Scalar {
+                    value,
+                    style: ScalarStyle::Plain { .. },
+                    tag,
+                    ..
+                } => Some((&**value, tag)),
+                _ => None,
+            };
+            let is_merge = matches!(plain_key, Some(("<<", None)));
+            if self.rules.in_file
+                && let Some((key, _)) = plain_key
                 && let Some(message) = false_indentation(key)
             {
                 return Err(error(span, message));
             }
             let written = match &event {
-                Event::Scalar(text, ..) if self.rules.literal_keys => Some(text.to_string()),
+                Event::Scalar { value: text, .. } if self.rules.literal_keys => {
+                    Some(text.to_string())
+                }
                 _ => None,
             };
             let key = match (written, self.node(event, span, depth + 1)?) {
@@ -411,7 +437,7 @@ enum ScalarError {
 
 fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, ScalarError> {
     match tag.map(Tag::core_suffix) {
-        None if style == ScalarStyle::Plain => plain(text),
+        None if matches!(style, ScalarStyle::Plain { .. }) => plain(text),
         // Quoted, or with a tag of somebody's own.
         None | Some(None) => Ok(Value::String(text.to_owned())),
         Some(Some("str")) => Ok(Value::String(text.to_owned())),

@@ -21,7 +21,6 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{
-    convert::Infallible,
     future::pending,
     pin::{Pin, pin},
     sync::Arc,
@@ -36,7 +35,7 @@ use tokio::{
 
 const SMALL_ANSWER_BYTES: usize = 2;
 
-type AnswerBody = UnsyncBoxBody<Bytes, Infallible>;
+type AnswerBody = UnsyncBoxBody<Bytes, !>;
 
 enum ChainAnswer {
     Success { bytes: usize },

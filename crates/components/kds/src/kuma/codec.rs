@@ -136,7 +136,7 @@ pub fn encode_resource(item: &Item) -> Result<Bytes, EncodeError> {
         status: shown.get("status").map(|s| json(s.to_string())),
     }
     .encode_to_vec();
-    let version = format!("{:x}", Sha256::digest(&value));
+    let version = hex::encode(Sha256::digest(&value));
     let resource = Some(Any {
         type_url: KUMA_RESOURCE.to_owned(),
         value: value.into(),

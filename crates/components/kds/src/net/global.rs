@@ -33,7 +33,6 @@ use ikada_zone_state::{
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeSet, HashMap},
-    convert::Infallible,
     net::IpAddr,
     sync::{Arc, Weak},
     time::SystemTime,
@@ -713,7 +712,7 @@ impl Global {
     async fn supervise(
         &self,
         call: &Call,
-        stream: impl Future<Output = Result<Infallible, LinkError>>,
+        stream: impl Future<Output = Result<!, LinkError>>,
     ) -> Status {
         tokio::select! {
             Err(why) = stream => Status::aborted(why.0),

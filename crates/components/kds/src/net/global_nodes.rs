@@ -26,7 +26,6 @@ use ikada_zone_state::{
 use prost::Message;
 use std::{
     collections::BTreeSet,
-    convert::Infallible,
     net::SocketAddr,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -73,7 +72,7 @@ pub(super) struct NodeAnnouncer<'a> {
 }
 
 impl NodeAnnouncer<'_> {
-    pub async fn run(&self, Pipe { tx, mut rx }: Pipe) -> Result<Infallible, LinkError> {
+    pub async fn run(&self, Pipe { tx, mut rx }: Pipe) -> Result<!, LinkError> {
         tokio::select! {
             ended = self.send_changes(&tx) => ended,
             ended = self.store_acks(&mut rx) => ended,
@@ -85,7 +84,7 @@ impl NodeAnnouncer<'_> {
         self.tokens.borrow().renewal_key(&world)
     }
 
-    async fn send_changes(&self, to: &mpsc::Sender<Bytes>) -> Result<Infallible, LinkError> {
+    async fn send_changes(&self, to: &mpsc::Sender<Bytes>) -> Result<!, LinkError> {
         let mut ticks = ticks();
         let mut sent = None;
         loop {
@@ -101,7 +100,7 @@ impl NodeAnnouncer<'_> {
         }
     }
 
-    async fn store_acks(&self, messages: &mut Messages) -> Result<Infallible, LinkError> {
+    async fn store_acks(&self, messages: &mut Messages) -> Result<!, LinkError> {
         loop {
             let ack: GlobalNodesAck = receive(messages).await?;
             let ids = ack.trusted_cas;
@@ -169,7 +168,7 @@ pub(super) struct NodeLearner<'a> {
 
 impl NodeLearner<'_> {
     /// A failure never ends the connection.
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         loop {
             let (tx, opened) = self.connection.stream(NODES, self.node.options.intake());
             let Err(why) = match opened.await {
@@ -186,7 +185,7 @@ impl NodeLearner<'_> {
         &self,
         mut messages: Messages,
         acks: &mpsc::Sender<Bytes>,
-    ) -> Result<Infallible, LinkError> {
+    ) -> Result<!, LinkError> {
         let (latest, announcements) = watch::channel(self.next(&mut messages).await?);
         let reading = async {
             loop {
@@ -242,7 +241,7 @@ impl NodeLearner<'_> {
         &self,
         mut announcements: watch::Receiver<Announcement>,
         acks: &mpsc::Sender<Bytes>,
-    ) -> Result<Infallible, LinkError> {
+    ) -> Result<!, LinkError> {
         let mut acked = None;
         let mut is_direct = false;
         let mut next_lookup = Instant::now();

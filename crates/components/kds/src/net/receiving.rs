@@ -14,7 +14,6 @@ use crate::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::{
-    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -131,7 +130,7 @@ pub(super) async fn receive(
     mut supported: Option<watch::Receiver<bool>>,
     identified: impl FnOnce(),
     complete: impl FnOnce(),
-) -> Result<Infallible, LinkError> {
+) -> Result<!, LinkError> {
     let _counted = node.counted(&end);
     let receiver: LockedReceiver = Arc::new(Mutex::new(protocol.receiver(end.clone())));
     let mut ticks = ticks();

@@ -19,7 +19,6 @@ use ikada_world::Capabilities;
 use parking_lot::Mutex;
 use serde_json::json;
 use std::{
-    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -218,7 +217,7 @@ impl<'a> Sending<'a> {
     }
 
     /// Until the stream has to end. Then call [`Sending::close`].
-    pub async fn run(&self, mut wire: Wire) -> Result<Infallible, LinkError> {
+    pub async fn run(&self, mut wire: Wire) -> Result<!, LinkError> {
         let node = self.node;
         let zone = &self.end.zone;
         let options = &self.node.options;
@@ -350,7 +349,7 @@ impl<'a> Sending<'a> {
     }
 
     /// Makes the zone count as connected as soon as this connection has synced.
-    async fn note_first_sync(&self) -> Result<Infallible, LinkError> {
+    async fn note_first_sync(&self) -> Result<!, LinkError> {
         self.has_synced.subscribe().wait_for(|it| *it).await.ok();
         if let Some(mut receiver) = self.receiver.clone() {
             let opened = receiver.wait_for(|it| *it != ReceiverState::Unopened);
@@ -383,7 +382,7 @@ impl<'a> Sending<'a> {
     }
 
     /// Tells how far the other side is, and ends a stream that does not get on.
-    async fn watch(&self) -> Result<Infallible, LinkError> {
+    async fn watch(&self) -> Result<!, LinkError> {
         let node = self.node;
         let zone = &self.end.zone;
         let mut ticks = ticks();

@@ -32,7 +32,6 @@ use ikada_zone_state::{
 };
 use parking_lot::Mutex;
 use std::{
-    convert::Infallible,
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
@@ -123,7 +122,7 @@ pub async fn run_zone(
 }
 
 /// Kuma can be told to end links whose zone does not call.
-async fn check_health(connection: &Connection, mut answer: Bytes) -> Result<Infallible, LinkError> {
+async fn check_health(connection: &Connection, mut answer: Bytes) -> Result<!, LinkError> {
     loop {
         let asked = wire::decode(&HEALTH, &answer).ok().and_then(|answer| {
             GoDuration::parse(answer["interval"].as_str()?)
@@ -181,7 +180,7 @@ impl Zone<'_> {
         }
     }
 
-    async fn act(&self, standing: Standing) -> Infallible {
+    async fn act(&self, standing: Standing) -> ! {
         match standing {
             Standing::Alone => {
                 self.note_offline("").await;
@@ -359,7 +358,7 @@ impl Zone<'_> {
         }
     }
 
-    async fn end_when_kuma_runs(&self) -> Result<Infallible, LinkError> {
+    async fn end_when_kuma_runs(&self) -> Result<!, LinkError> {
         while !(self.node.options.may_kuma_run)() {
             sleep(POLL_INTERVAL).await;
         }
@@ -456,7 +455,7 @@ impl Zone<'_> {
             tokio::select! {
                 biased;
                 ended = sending.run(wire(Direction::ToGlobal)) => ended,
-                (never, ..) = admin => Ok(never),
+                (never, ..) = admin => never,
             }
         };
         let renewal_key = AtomicU64::new(0);
@@ -499,7 +498,7 @@ impl Zone<'_> {
         why
     }
 
-    async fn serve_admin(&self, connection: &Connection, rpc: AdminRpc) -> Infallible {
+    async fn serve_admin(&self, connection: &Connection, rpc: AdminRpc) -> ! {
         while let Some(admin) = &self.node.options.admin {
             let (tx, opened) = connection.stream(rpc.path(), self.node.options.intake());
             match opened.await {
@@ -541,7 +540,7 @@ impl Zone<'_> {
         connection: &Connection,
         mut token: String,
         renewal_key: &AtomicU64,
-    ) -> Result<Infallible, LinkError> {
+    ) -> Result<!, LinkError> {
         let mut ticks = ticks();
         let mut warned = None::<Instant>;
         let mut failed = None::<Instant>;

@@ -5,7 +5,7 @@ use ikada_kds::{Direction, Item, LinkError, Protocol, kuma::codec, proto::kuma::
 use ikada_model::{Kind, kri::synced_name, rest};
 use ikada_world::secrets;
 use prost::Message;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 
 /// Sends a resource as it is on the link of the zone `evil`, and asks to remove these. Gives what

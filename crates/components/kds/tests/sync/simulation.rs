@@ -15,7 +15,7 @@ use ikada_zone_state::{
     holds::HoldReason,
     zones::{self, Peer},
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, VecDeque};
 

@@ -15,6 +15,7 @@ use envoy_types::pb::envoy::{
     extensions::transport_sockets::tls::v3::{DownstreamTlsContext, TlsCertificate},
 };
 use ikada_envoy::zone_proxy_addresses;
+use ikada_message::message;
 use ikada_model::{Dataplane, Resource};
 use ikada_pki::{Ca, PemPair};
 use ikada_world::World;
@@ -28,10 +29,9 @@ pub(super) fn is_admin_listener(resource: &ikada_xds::Resource) -> bool {
 }
 
 fn inline(text: &str) -> Option<DataSource> {
-    Some(DataSource {
+    Some(message!(DataSource {
         specifier: Some(Specifier::InlineString(text.to_owned())),
-        ..Default::default()
-    })
+    }))
 }
 
 /// Puts the certificate into the TLS context of a transport socket. It returns `None` if the
@@ -46,11 +46,10 @@ fn put_certificate(socket: &mut TransportSocket, pair: &PemPair) -> Option<()> {
         .as_mut()?
         .tls_certificates
         .first_mut()?;
-    *certificate = TlsCertificate {
+    *certificate = message!(TlsCertificate {
         certificate_chain: inline(&pair.cert_pem),
         private_key: inline(&pair.key_pem),
-        ..Default::default()
-    };
+    });
     any.value = context.encode_to_vec();
     Some(())
 }

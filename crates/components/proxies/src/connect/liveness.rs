@@ -83,7 +83,7 @@ impl Liveness {
     pub fn wants_sample(&self, is_local: bool, now: Instant) -> bool {
         let now = self.millis(now);
         self.sampled[usize::from(is_local)]
-            .fetch_update(Relaxed, Relaxed, |next| {
+            .try_update(Relaxed, Relaxed, |next| {
                 (now >= next).then_some(now + SAMPLING)
             })
             .is_ok()

@@ -17,6 +17,7 @@ use envoy_types::pb::{
 };
 use ikada_config::Health;
 use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE};
+use ikada_message::message;
 use ikada_model::{
     Dataplane, GoDuration,
     dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, State},
@@ -68,10 +69,10 @@ pub(super) fn specifier(subject: &Subject<'_>, health: &Health) -> HealthCheckSp
     } else {
         health.interval
     };
-    HealthCheckSpecifier {
+    message!(HealthCheckSpecifier {
         cluster_health_checks: clusters,
         interval: duration(interval),
-    }
+    })
 }
 
 fn probes(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
@@ -95,12 +96,11 @@ fn probes(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
         let (cluster, addresses) = clusters.entry(port).or_insert_with(|| {
             let bind = (transparent && !ip.is_loopback()).then(|| {
                 let source = forwarding::source_for(ip);
-                BindConfig {
+                message!(BindConfig {
                     source_address: Some(socket(source.to_string(), 0)),
-                    ..Default::default()
-                }
+                })
             });
-            let cluster = ClusterHealthCheck {
+            let cluster = message!(ClusterHealthCheck {
                 cluster_name: format!("{WORKLOAD}{port}"),
                 health_checks: vec![check(
                     Some(probe),
@@ -108,17 +108,16 @@ fn probes(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
                     checker(probe, inbound.protocol()),
                 )],
                 upstream_bind_config: bind,
-                ..Default::default()
-            };
+            });
             (cluster, BTreeSet::new())
         });
         if addresses.insert(ip) {
-            let address = Address {
+            let address = message!(Address {
                 address: Some(address::Address::SocketAddress(socket(
                     ip.to_string(),
                     port,
                 ))),
-            };
+            });
             add_endpoint(cluster, address);
         }
     }
@@ -143,21 +142,20 @@ fn checker(probe: &Value, protocol: Option<&str>) -> HealthChecker {
     } else {
         CodecClientType::Http1
     };
-    HealthChecker::HttpHealthCheck(HttpHealthCheck {
+    HealthChecker::HttpHealthCheck(message!(HttpHealthCheck {
         host: text("host", "localhost"),
         path: text("path", "/"),
-        expected_statuses: vec![Int64Range {
+        expected_statuses: vec![message!(Int64Range {
             start: 200,
             end: 400,
-        }],
+        })],
         // Otherwise one bad answer counts, whatever `unhealthyThreshold` says.
-        retriable_statuses: vec![Int64Range {
+        retriable_statuses: vec![message!(Int64Range {
             start: 400,
             end: 600,
-        }],
+        })],
         codec_client_type: codec as i32,
-        ..Default::default()
-    })
+    }))
 }
 
 /// Whether the machine's traffic is redirected to the proxy, by the same rule as for inbound
@@ -195,10 +193,10 @@ fn admin(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck> {
         };
         address::Address::SocketAddress(socket(ip.to_owned(), meta.admin_port))
     } else {
-        address::Address::Pipe(Pipe {
+        address::Address::Pipe(message!(Pipe {
             path: meta.admin_socket_path.clone(),
             mode: 0,
-        })
+        }))
     };
     Some(own_check(subject, health, ADMIN, address, "/ready"))
 }
@@ -257,36 +255,33 @@ fn own_check(
 ) -> ClusterHealthCheck {
     let meta = subject.metadata;
     let unified = subject.exclusive && meta.has_feature("feature-unified-resource-naming");
-    let http = HttpHealthCheck {
+    let http = message!(HttpHealthCheck {
         host: "localhost".into(),
         path: path.into(),
-        ..Default::default()
-    };
-    let mut cluster = ClusterHealthCheck {
+    });
+    let mut cluster = message!(ClusterHealthCheck {
         cluster_name: if unified { new } else { legacy }.to_owned(),
         health_checks: vec![check(None, health, HealthChecker::HttpHealthCheck(http))],
-        ..Default::default()
-    };
+    });
     add_endpoint(
         &mut cluster,
-        Address {
+        message!(Address {
             address: Some(address),
-        },
+        }),
     );
     cluster
 }
 
 fn add_endpoint(cluster: &mut ClusterHealthCheck, address: Address) {
-    let endpoint = Endpoint {
+    let endpoint = message!(Endpoint {
         address: Some(address),
-        ..Default::default()
-    };
+    });
     match cluster.locality_endpoints.first_mut() {
         Some(l) => l.endpoints.push(endpoint),
-        None => cluster.locality_endpoints.push(LocalityEndpoints {
+        None => cluster.locality_endpoints.push(message!(LocalityEndpoints {
             locality: Some(Locality::default()),
             endpoints: vec![endpoint],
-        }),
+        })),
     }
 }
 
@@ -304,19 +299,18 @@ fn check(probe: Option<&Value>, health: &Health, checker: HealthChecker) -> Heal
             .and_then(|p| p.get(key)?.as_u64())
             .and_then(|n| u32::try_from(n).ok())
             .filter(|n| *n > 0);
-        Some(UInt32Value {
+        Some(message!(UInt32Value {
             value: n.unwrap_or(default),
-        })
+        }))
     };
-    HealthCheck {
+    message!(HealthCheck {
         timeout: duration(time("timeout").unwrap_or(health.check_timeout)),
         interval: duration(time("interval").unwrap_or(health.check_interval)),
         no_traffic_interval: duration(health.check_no_traffic_interval),
         healthy_threshold: threshold("healthyThreshold", health.healthy_threshold),
         unhealthy_threshold: threshold("unhealthyThreshold", health.unhealthy_threshold),
         health_checker: Some(checker),
-        ..Default::default()
-    }
+    })
 }
 
 fn resolve(hosts: &ResolvedHosts, name: &str) -> Option<IpAddr> {
@@ -326,18 +320,17 @@ fn resolve(hosts: &ResolvedHosts, name: &str) -> Option<IpAddr> {
 }
 
 fn socket(address: String, port: u32) -> SocketAddress {
-    SocketAddress {
+    message!(SocketAddress {
         address,
         port_specifier: Some(PortSpecifier::PortValue(port)),
-        ..Default::default()
-    }
+    })
 }
 
 fn duration(d: Duration) -> Option<protobuf::Duration> {
-    Some(protobuf::Duration {
+    Some(message!(protobuf::Duration {
         seconds: i64::try_from(d.as_secs()).unwrap_or(i64::MAX),
         nanos: i32::try_from(d.subsec_nanos()).unwrap_or(0),
-    })
+    }))
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ use http_body_util::{BodyStream, StreamBody};
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use std::{
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -124,7 +123,7 @@ impl ReceiveProgress {
             sleep(REPORT_INTERVAL).await;
             steps.changed().await.ok().map(|()| ((), steps))
         });
-        let frames = reports.map(|()| Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"."))));
+        let frames = reports.map(|()| Ok::<_, !>(Frame::data(Bytes::from_static(b"."))));
         Response::new(Body::new(StreamBody::new(frames)))
     }
 }

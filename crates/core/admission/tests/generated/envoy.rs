@@ -8,7 +8,7 @@ use crate::mesh::{self, body, examples, filled, generate, kind, parts, with, wit
 use ikada_envoy::{Budget, Memo, json::to_value, type_urls};
 use ikada_model::{Kind, decode, envoy_rules::format};
 use ikada_world::World;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeSet, HashSet},

@@ -218,7 +218,7 @@ fn references(server: &Server<'_>, keys: &SelectorKeys<'_>) -> Vec<TargetRef> {
     let mut in_zone = labels.clone();
     in_zone.extend(own(ZONE));
     let mut all = Vec::new();
-    let widest = Some(labels).filter(|_| !server.access.is_of_zone);
+    let widest = (!server.access.is_of_zone).then_some(labels);
     for labels in widest.into_iter().chain([in_zone, all_labels]) {
         all.extend(
             [String::new(), server.inbound.section()].map(|section_name| TargetRef {

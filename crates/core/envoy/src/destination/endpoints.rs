@@ -19,6 +19,7 @@ use envoy_types::pb::envoy::config::{
     endpoint::v3::{ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints},
 };
 use ikada_instance_health::ignores_suspicions;
+use ikada_message::message;
 use ikada_model::{
     Kind, MeshService, Resource,
     dataplane::{InboundAvailability, Tags, addresses::is_address_label},
@@ -531,36 +532,31 @@ pub(crate) fn lb_endpoint(
             .insert("io.kuma.labels".to_owned(), sent);
     }
 
-    LbEndpoint {
+    message!(LbEndpoint {
         metadata: (!metadata.filter_metadata.is_empty()).then_some(metadata),
         load_balancing_weight: weight(share.clamp(1, MAX_WEIGHT)),
         ..endpoint_at(socket(address, port))
-    }
+    })
 }
 
 /// The endpoints resource of a cluster.
 pub(crate) fn assignment(cluster: &str, localities: Localities) -> ClusterLoadAssignment {
-    let locality = |zone: String| {
-        (!zone.is_empty()).then(|| Locality {
-            zone,
-            ..Default::default()
-        })
-    };
+    let locality = |zone: String| (!zone.is_empty()).then(|| message!(Locality { zone }));
     let factor = multi_address::weight_factor(localities.values().flatten());
 
-    let mut assignment = ClusterLoadAssignment {
+    let mut assignment = message!(ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
         endpoints: localities
             .into_iter()
-            .map(|((zone, priority), endpoints)| LocalityLbEndpoints {
-                locality: locality(zone),
-                lb_endpoints: multi_address::expand(endpoints, factor),
-                priority,
-                ..Default::default()
-            })
+            .map(
+                |((zone, priority), endpoints)| message!(LocalityLbEndpoints {
+                    locality: locality(zone),
+                    lb_endpoints: multi_address::expand(endpoints, factor),
+                    priority,
+                })
+            )
             .collect(),
-        ..Default::default()
-    };
+    });
     last_resorts::move_to_lowest_priority(&mut assignment);
     assignment
 }

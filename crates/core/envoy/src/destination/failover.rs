@@ -22,6 +22,7 @@ use envoy_types::pb::envoy::{
     extensions::retry::host::previous_hosts::v3::PreviousHostsPredicate,
     r#type::v3::Percent,
 };
+use ikada_message::message;
 use ikada_topology::{count_addresses, is_from_global};
 
 /// Seconds between two probes of an open connection, and the time for the answer.
@@ -112,18 +113,20 @@ impl Destination {
 }
 
 /// The dead ones get traffic only when none is left.
-const PANIC_THRESHOLD: Percent = Percent { value: 1.0 };
+const PANIC_PERCENT: f64 = 1.0;
 
 /// Makes a retry choose an endpoint that the request has not tried.
 pub(crate) fn omit_previous_hosts() -> RetryHostPredicate {
-    RetryHostPredicate {
+    message!(RetryHostPredicate {
         name: "envoy.retry_host_predicates.previous_hosts".to_owned(),
-        config_type: Some(ConfigType::TypedConfig(pack(&PreviousHostsPredicate {}))),
-    }
+        config_type: Some(ConfigType::TypedConfig(pack(&message!(
+            PreviousHostsPredicate {}
+        )))),
+    })
 }
 
 pub(crate) fn ejection() -> OutlierDetection {
-    OutlierDetection {
+    message!(OutlierDetection {
         split_external_local_origin_errors: true,
         consecutive_local_origin_failure: u32v(FAILURES),
         enforcing_consecutive_5xx: u32v(0),
@@ -132,8 +135,7 @@ pub(crate) fn ejection() -> OutlierDetection {
         base_ejection_time: seconds(EJECTION_SECONDS),
         max_ejection_time: seconds(EJECTION_SECONDS),
         max_ejection_percent: u32v(100),
-        ..Default::default()
-    }
+    })
 }
 
 /// Makes an [`ejection`] reach Envoy's workers at once. By default it waits for a second if the
@@ -152,7 +154,9 @@ pub(crate) fn eject_unreachable(item: &mut ClusterItem) {
     item.cluster
         .common_lb_config
         .get_or_insert_default()
-        .healthy_panic_threshold = Some(PANIC_THRESHOLD);
+        .healthy_panic_threshold = Some(message!(Percent {
+        value: PANIC_PERCENT
+    }));
 }
 
 /// Takes back the panic threshold of [`eject_unreachable`], for a policy that expects Envoy's
@@ -166,7 +170,7 @@ pub(crate) fn restore_panic_threshold(item: &mut ClusterItem) {
     {
         config
             .healthy_panic_threshold
-            .take_if(|threshold| *threshold == PANIC_THRESHOLD);
+            .take_if(|threshold| threshold.value == PANIC_PERCENT);
         item.cluster
             .common_lb_config
             .take_if(|config| *config == Default::default());
@@ -189,24 +193,21 @@ pub(crate) fn protect_ingress(mesh_view: &MeshView<'_>, item: &mut ClusterItem) 
 
 /// Has a cluster close its dead connections within seconds.
 fn probe(item: &mut ClusterItem) {
-    let tcp_keepalive = Some(TcpKeepalive {
+    let tcp_keepalive = Some(message!(TcpKeepalive {
         keepalive_probes: u32v(FAILURES),
         keepalive_time: u32v(PROBE),
         keepalive_interval: u32v(PROBE),
-    });
-    item.cluster.upstream_connection_options = Some(UpstreamConnectionOptions {
-        tcp_keepalive,
-        ..Default::default()
-    });
+    }));
+    item.cluster.upstream_connection_options =
+        Some(message!(UpstreamConnectionOptions { tcp_keepalive }));
 
     // The kernel of a hung zone proxy acknowledges everything. Only a new request on a silent
     // connection causes a ping, because a periodic one would wait behind an upload on a slow link,
     // and gRPC servers behind a TCP port hang up on it.
     if let Some(options) = item.http2_options() {
-        options.connection_keepalive = Some(KeepaliveSettings {
+        options.connection_keepalive = Some(message!(KeepaliveSettings {
             connection_idle_interval: seconds(PROBE.into()),
             timeout: seconds(PROBE.into()),
-            ..Default::default()
-        });
+        }));
     }
 }

@@ -25,6 +25,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::{HashPolicy as TcpHashPolicy, hash_policy as tcp},
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Resource, Tags,
     dataplane::{Inbound, InboundAvailability},
@@ -86,19 +87,19 @@ pub(crate) fn balance_by_hash(item: &mut ClusterItem) {
 /// Hashes the client's address wherever no policy has chosen a hash.
 pub(crate) fn hash_client_address(chain: &mut Chain) {
     for proxy in chain.tcp_proxies_mut() {
-        proxy.hash_policy = vec![TcpHashPolicy {
-            policy_specifier: Some(tcp::PolicySpecifier::SourceIp(tcp::SourceIp {})),
-        }];
+        proxy.hash_policy = vec![message!(TcpHashPolicy {
+            policy_specifier: Some(tcp::PolicySpecifier::SourceIp(message!(tcp::SourceIp {}))),
+        })];
     }
     for route in chain.hcms_mut().flat_map(|hcm| hcm.routes_mut()) {
         if let Some(route::Action::Route(action)) = &mut route.action
             && action.hash_policy.is_empty()
         {
-            let source = ConnectionProperties { source_ip: true };
-            action.hash_policy.push(HashPolicy {
+            let source = message!(ConnectionProperties { source_ip: true });
+            action.hash_policy.push(message!(HashPolicy {
                 terminal: false,
                 policy_specifier: Some(PolicySpecifier::ConnectionProperties(source)),
-            });
+            }));
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::{
 use envoy_types::pb::envoy::config::endpoint::v3::{
     ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints, lb_endpoint::HostIdentifier,
 };
+use ikada_message::message;
 use ikada_model::Tags;
 use prost::Message;
 use std::collections::BTreeSet;
@@ -53,13 +54,12 @@ pub(crate) fn take(assignment: &mut ClusterLoadAssignment) -> Vec<LocalityLbEndp
         if lb_endpoints.is_empty() {
             return true;
         }
-        taken.push(LocalityLbEndpoints {
+        taken.push(message!(LocalityLbEndpoints {
             locality: group.locality.clone(),
             lb_endpoints,
             // A cluster that weighs localities ignores one without a weight.
             load_balancing_weight: u32v(1),
-            ..Default::default()
-        });
+        }));
         !group.lb_endpoints.is_empty()
     });
     taken

@@ -12,6 +12,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::endpoint::v3::LbEndpoint;
+use ikada_message::message;
 use ikada_model::Tags;
 use ikada_policy::budget;
 use ikada_topology::DialAddress;
@@ -77,16 +78,16 @@ pub(super) fn expand(all: Vec<MultiAddressEndpoint>, factor: u32) -> Vec<LbEndpo
 
         let mut others = Vec::new();
         for ((ip, port), position) in endpoint.others.iter().zip(1..) {
-            others.push(LbEndpoint {
+            others.push(message!(LbEndpoint {
                 host_identifier: endpoint_at(socket(ip, *port)).host_identifier,
                 load_balancing_weight: weight_at(position),
                 ..endpoint.first.clone()
-            });
+            }));
         }
-        expanded.push(LbEndpoint {
+        expanded.push(message!(LbEndpoint {
             load_balancing_weight: weight_at(0),
             ..endpoint.first
-        });
+        }));
         expanded.append(&mut others);
     }
     expanded

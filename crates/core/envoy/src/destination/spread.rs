@@ -15,6 +15,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{Struct, value::Kind},
 };
+use ikada_message::message;
 use ikada_model::{
     Tags,
     kinds::mesh_load_balancing_strategy::{
@@ -233,15 +234,12 @@ impl Spread {
                 groups.shorten(&mut endpoint);
                 let group = arranged
                     .entry((zone.clone(), sub_zone.clone(), priority))
-                    .or_insert_with(|| LocalityLbEndpoints {
-                        locality: Some(Locality {
-                            zone,
-                            sub_zone,
-                            ..Default::default()
-                        }),
-                        priority,
-                        load_balancing_weight: u32v(weight).filter(|w| w.value > 0),
-                        ..Default::default()
+                    .or_insert_with(|| {
+                        message!(LocalityLbEndpoints {
+                            locality: Some(message!(Locality { zone, sub_zone })),
+                            priority,
+                            load_balancing_weight: u32v(weight).filter(|w| w.value > 0),
+                        })
                     });
                 group.lb_endpoints.push(endpoint);
             }
@@ -252,10 +250,9 @@ impl Spread {
                 .lb_endpoints
                 .sort_by_cached_key(last_resorts::address_of);
         }
-        assignment.policy = Some(Policy {
+        assignment.policy = Some(message!(Policy {
             overprovisioning_factor: u32v(groups.overprovisioning),
-            ..Default::default()
-        });
+        }));
         assignment
     }
 }
@@ -319,7 +316,7 @@ impl Groups {
 }
 
 pub(crate) fn tag<'e>(endpoint: &'e LbEndpoint, of: &str, key: &str) -> Option<&'e String> {
-    let Struct { fields } = endpoint.metadata.as_ref()?.filter_metadata.get(of)?;
+    let Struct { fields, .. } = endpoint.metadata.as_ref()?.filter_metadata.get(of)?;
     match &fields.get(key)?.kind {
         Some(Kind::StringValue(value)) => Some(value),
         _ => None,

@@ -15,6 +15,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{UInt32Value, value::Kind},
 };
+use ikada_message::message;
 use ikada_model::{
     Tags, kinds::zone_ingress::AvailableService, labels, mesh_service::InstanceCounts,
 };
@@ -75,10 +76,9 @@ pub(super) fn attach_counts(assignment: &mut ClusterLoadAssignment, counts: &Cou
             .iter()
             .map(|(zone, counts)| (zone.clone(), counts.to_string()))
             .collect();
-        first.metadata = Some(Metadata {
+        first.metadata = Some(message!(Metadata {
             filter_metadata: [(COUNTS_METADATA.to_owned(), string_struct(&texts))].into(),
-            ..Default::default()
-        });
+        }));
     }
 }
 

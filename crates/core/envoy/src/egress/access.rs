@@ -15,6 +15,7 @@ use envoy_types::pb::envoy::{
         http::rbac::v3::Rbac as HttpRbac, network::rbac::v3::Rbac as NetworkRbac,
     },
 };
+use ikada_message::message;
 
 /// A MeshExternalService is for all members of its mesh, or for none.
 pub(super) fn by_mesh(proxy: &ProxyView<'_>, chain: &mut Chain) {
@@ -30,13 +31,7 @@ pub(super) fn by_mesh(proxy: &ProxyView<'_>, chain: &mut Chain) {
     if let Some(hcm) = chain.hcms_mut().next() {
         return hcm.manager.http_filters.insert(
             0,
-            http_filter(
-                HTTP_RBAC,
-                &HttpRbac {
-                    rules: Some(rules),
-                    ..Default::default()
-                },
-            ),
+            http_filter(HTTP_RBAC, &message!(HttpRbac { rules: Some(rules) })),
         );
     }
     chain.filters.insert(0, for_connections(&chain.name, rules));
@@ -50,27 +45,24 @@ pub(super) fn close(chain: &mut Chain, service: &str) {
 }
 
 fn everybody() -> Rules {
-    let principals = vec![Principal {
+    let principals = vec![message!(Principal {
         identifier: Some(Identifier::Any(true)),
-    }];
-    let policy = Policy {
-        permissions: vec![Permission {
+    })];
+    let policy = message!(Policy {
+        permissions: vec![message!(Permission {
             rule: Some(permission::Rule::Any(true)),
-        }],
+        })],
         principals,
-        ..Default::default()
-    };
-    Rules {
+    });
+    message!(Rules {
         policies: [("MeshTrafficPermission".to_owned(), policy)].into(),
-        ..Default::default()
-    }
+    })
 }
 
 fn for_connections(name: &str, rules: Rules) -> NetworkFilter {
-    let config = NetworkRbac {
+    let config = message!(NetworkRbac {
         rules: Some(rules),
         stat_prefix: format!("{}.", sanitize(name)),
-        ..Default::default()
-    };
+    });
     NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &config)))
 }

@@ -20,6 +20,7 @@ use envoy_types::pb::{
     },
     google::protobuf::Duration,
 };
+use ikada_message::message;
 use ikada_model::{Resource, kinds::mesh_external_service::MeshExternalService};
 use std::collections::BTreeMap;
 
@@ -77,27 +78,26 @@ impl Standby {
             // pauses in which the ejection reaches the workers.
             tcp.max_connect_attempts = u32v((FAILURES + 2) * self.skipped + 1);
             let millis = |n: i32| {
-                Some(Duration {
+                Some(message!(Duration {
                     seconds: 0,
                     nanos: n * 1_000_000,
-                })
+                }))
             };
-            tcp.backoff_options = Some(BackoffStrategy {
+            tcp.backoff_options = Some(message!(BackoffStrategy {
                 base_interval: millis(25),
                 max_interval: millis(250),
-            });
+            }));
         }
     }
 
     fn retry_policy(self) -> RetryPolicy {
         let attempts = i32::try_from(self.widest).unwrap_or(1);
-        RetryPolicy {
+        message!(RetryPolicy {
             retry_on: "connect-failure".to_owned(),
             num_retries: u32v(self.skipped),
             retry_host_predicate: vec![failover::omit_previous_hosts()],
             host_selection_retry_max_attempts: self.widest.into(),
             retry_priority: Some(resilience::omit_previous_priorities(attempts)),
-            ..Default::default()
-        }
+        })
     }
 }

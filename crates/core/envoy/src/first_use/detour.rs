@@ -36,6 +36,7 @@ use envoy_types::pb::{
     google::protobuf::Duration,
 };
 use ikada_first_use::{DESTINATION, HOLD_CLUSTER, HOLD_TIMEOUT, NAME, RETURN_CLUSTER};
+use ikada_message::message;
 use ikada_policy::budget;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -115,10 +116,7 @@ impl Remembered for ClusterIpsKey {
 }
 
 fn with_chains(listener: &Generated, filter_chains: Vec<FilterChain>) -> Generated {
-    let chains = encode(&Listener {
-        filter_chains,
-        ..Default::default()
-    });
+    let chains = encode(&message!(Listener { filter_chains }));
     of_bytes(
         type_urls::LISTENER,
         &listener.name,
@@ -129,21 +127,21 @@ fn with_chains(listener: &Generated, filter_chains: Vec<FilterChain>) -> Generat
 fn chain(name: &str, port: Option<u32>, ranges: &[Range], filters: &[Filter]) -> FilterChain {
     let prefix_ranges = ranges
         .iter()
-        .map(|range| CidrRange {
-            address_prefix: range.first.to_string(),
-            prefix_len: u32v(range.length),
+        .map(|range| {
+            message!(CidrRange {
+                address_prefix: range.first.to_string(),
+                prefix_len: u32v(range.length),
+            })
         })
         .collect();
-    FilterChain {
+    message!(FilterChain {
         name: port.map_or_else(|| name.to_owned(), |port| format!("{name}_{port}")),
-        filter_chain_match: Some(FilterChainMatch {
+        filter_chain_match: Some(message!(FilterChainMatch {
             destination_port: port.and_then(u32v),
             prefix_ranges,
-            ..Default::default()
-        }),
+        })),
         filters: filters.to_vec(),
-        ..Default::default()
-    }
+    })
 }
 
 /// The ranges and the ports that the chains of a listener match.
@@ -332,53 +330,49 @@ impl Detour {
 /// The rate limit filter waits for `ikada-dp`, and the TCP proxy then leads the connection back
 /// into Envoy.
 fn filters() -> Vec<Filter> {
-    let envoy = grpc_service::EnvoyGrpc {
+    let envoy = message!(grpc_service::EnvoyGrpc {
         cluster_name: HOLD_CLUSTER.to_owned(),
         authority: "localhost".to_owned(),
-        ..Default::default()
-    };
+    });
     // The retries carry a held connection over a reload of `ikada-dp`.
-    let retries = RetryPolicy {
+    let retries = message!(RetryPolicy {
         retry_on: "reset,connect-failure,refused-stream".to_owned(),
         num_retries: u32v(10),
-        retry_back_off: Some(BackoffStrategy {
-            base_interval: Some(Duration {
+        retry_back_off: Some(message!(BackoffStrategy {
+            base_interval: Some(message!(Duration {
                 seconds: 0,
                 nanos: 50_000_000,
-            }),
+            })),
             max_interval: seconds(1),
-        }),
-        ..Default::default()
-    };
-    let service = GrpcService {
+        })),
+    });
+    let service = message!(GrpcService {
         target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)),
         retry_policy: Some(retries),
-        ..Default::default()
-    };
-    let destination = Entry {
+    });
+    let destination = message!(Entry {
         key: "destination".to_owned(),
         value: DESTINATION.to_owned(),
-    };
-    let hold = RateLimit {
+    });
+    let hold = message!(RateLimit {
         stat_prefix: NAME.to_owned(),
         domain: NAME.to_owned(),
-        descriptors: vec![RateLimitDescriptor {
+        descriptors: vec![message!(RateLimitDescriptor {
             entries: vec![destination],
-            ..Default::default()
-        }],
+        })],
         timeout: seconds(HOLD_TIMEOUT.as_secs().cast_signed()),
         // Without its listener, a connection that goes on could come back to this chain.
         failure_mode_deny: true,
-        rate_limit_service: Some(RateLimitServiceConfig {
+        rate_limit_service: Some(message!(RateLimitServiceConfig {
             grpc_service: Some(service),
             transport_api_version: ApiVersion::V3 as i32,
-        }),
-    };
+        })),
+    });
     // The service's own listener has the idle timeout.
-    let back = TcpProxy {
+    let back = message!(TcpProxy {
         idle_timeout: seconds(0),
         ..tcp_proxy(NAME, RETURN_CLUSTER)
-    };
+    });
     vec![
         network_filter("envoy.filters.network.ratelimit", &hold),
         network_filter(TCP_PROXY, &back),

@@ -21,6 +21,7 @@ use envoy_types::pb::envoy::{
         tls_parameters::TlsProtocol,
     },
 };
+use ikada_message::message;
 use ikada_model::{
     JsonExt, Kind, Resource,
     kinds::mesh_gateway::{DataSource, FrontendValidationMode, MeshGateway, Protocol},
@@ -109,39 +110,36 @@ impl Certificates {
             let secret = client_cas::secret(proxy, &listener.key, conf);
             let name = secret.name.to_string();
             self.secrets.insert(name.clone(), secret);
-            ValidationContextType::ValidationContextSdsSecretConfig(SdsSecretConfig {
+            ValidationContextType::ValidationContextSdsSecretConfig(message!(SdsSecretConfig {
                 name,
                 sds_config: Some(ads()),
-            })
+            }))
         });
         let mode = listener.spec.frontend_validation().map(|conf| conf.mode);
         let require_client_certificate =
             boolv(mode == Some(FrontendValidationMode::AllowValidOnly));
-        let context = CommonTlsContext {
+        let context = message!(CommonTlsContext {
             validation_context_type: client_cas,
-            tls_params: Some(TlsParameters {
+            tls_params: Some(message!(TlsParameters {
                 tls_minimum_protocol_version: TlsProtocol::TlSv12 as i32,
-                ..Default::default()
-            }),
+            })),
             tls_certificate_sds_secret_configs: presented
                 .into_iter()
-                .map(|(_, name)| SdsSecretConfig {
+                .map(|(_, name)| message!(SdsSecretConfig {
                     name,
                     sds_config: Some(ads()),
-                })
+                }))
                 .collect(),
             alpn_protocols: if listener.spec.protocol == Protocol::Https {
                 vec!["h2".to_owned(), "http/1.1".to_owned()]
             } else {
                 Vec::new()
             },
-            ..Default::default()
-        };
-        let server = DownstreamTlsContext {
+        });
+        let server = message!(DownstreamTlsContext {
             common_tls_context: Some(context),
             require_client_certificate,
-            ..Default::default()
-        };
+        });
         Ok(transport_socket(TLS, &server))
     }
 
@@ -288,18 +286,17 @@ fn secret_of(name: &str, pair: &PemPair, redacted: bool) -> Generated {
     let text = |text: &str| Some(inline_text(text));
     let private_key = text(if redacted { HIDDEN } else { &pair.key_pem });
     // Kuma ends the chain with an empty line.
-    let certificate = TlsCertificate {
+    let certificate = message!(TlsCertificate {
         certificate_chain: text(&format!("{}\n", pair.cert_pem)),
         private_key,
-        ..Default::default()
-    };
+    });
     encoded(
         type_urls::SECRET,
         name,
-        &Secret {
+        &message!(Secret {
             name: name.to_owned(),
             r#type: Some(secret::Type::TlsCertificate(certificate)),
-        },
+        }),
     )
 }
 

@@ -31,6 +31,7 @@ use envoy_types::pb::envoy::{
         Rds, http_connection_manager::RouteSpecifier,
     },
 };
+use ikada_message::message;
 use ikada_model::{Kind, Resource, kinds::mesh_gateway::UdpListener};
 use ikada_policy::{
     Matched, budget,
@@ -105,7 +106,7 @@ impl Builder<'_, '_> {
         RoutedPort { port, outlines }: RoutedPort<'_>,
     ) -> Result<ListenerItem, Refusal> {
         let proxy = self.proxy;
-        let listener = envoy_listener::Listener {
+        let listener = message!(envoy_listener::Listener {
             name: gateway_listener(gateway, port.protocol, port.key.port),
             address: socket(&self.ip()?, port.key.port),
             traffic_direction: TrafficDirection::Inbound as i32,
@@ -117,8 +118,7 @@ impl Builder<'_, '_> {
                 .then(edge::proxy_protocol)
                 .into_iter()
                 .collect(),
-            ..Default::default()
-        };
+        });
         let mut item = ListenerItem {
             listener,
             chains: self.chains(gateway, port, outlines)?,
@@ -209,10 +209,10 @@ impl Builder<'_, '_> {
                     message,
                 }));
             }
-            let filter_chain_match = Some(FilterChainMatch {
+            let filter_chain_match = Some(message!(FilterChainMatch {
                 application_protocols: vec![tls::ALPN.to_owned()],
                 ..of_tls()
-            });
+            }));
             return Ok(Chain {
                 filter_chain_match,
                 transport_socket: Some(tls::downstream_of_all_meshes(self.proxy.membership)),
@@ -286,34 +286,33 @@ impl Builder<'_, '_> {
                 continue;
             };
             let Hcm { manager, routes } = &mut **hcm;
-            manager.route_specifier = Some(RouteSpecifier::Rds(Rds {
+            manager.route_specifier = Some(RouteSpecifier::Rds(message!(Rds {
                 config_source: Some(ads()),
                 route_config_name: routes.name.clone(),
-            }));
+            })));
             *filter = NetworkFilter::Other(Box::new(network_filter(HCM, manager)));
         }
         // Kuma's TCP listeners wait for the client's first bytes, so the wait is not shortened
         // here.
-        let listener = envoy_listener::Listener {
+        let listener = message!(envoy_listener::Listener {
             filter_chains: item.chains.into_iter().map(Chain::finish).collect(),
             ..item.listener
-        };
+        });
         self.resources
             .push(encoded(type_urls::LISTENER, &listener.name, &listener));
     }
 }
 
 fn of_tls() -> FilterChainMatch {
-    FilterChainMatch {
+    message!(FilterChainMatch {
         transport_protocol: "tls".to_owned(),
-        ..Default::default()
-    }
+    })
 }
 
 fn by_server_name(listener: &Listener<'_>) -> FilterChainMatch {
     let name = Some(&listener.key.hostname).filter(|name| *name != hostname::ANY);
-    FilterChainMatch {
+    message!(FilterChainMatch {
         server_names: name.cloned().into_iter().collect(),
         ..of_tls()
-    }
+    })
 }

@@ -11,6 +11,7 @@ use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{
     CertificateValidationContext, Secret, certificate_validation_context::TrustChainVerification,
     secret,
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Resource,
     kinds::mesh_gateway::{DataSource, FrontendValidation, FrontendValidationMode, MeshGateway},
@@ -68,10 +69,10 @@ pub(super) fn secret(
     encoded(
         type_urls::SECRET,
         &name,
-        &Secret {
+        &message!(Secret {
             name: name.clone(),
             r#type: Some(secret::Type::ValidationContext(context)),
-        },
+        }),
     )
 }
 

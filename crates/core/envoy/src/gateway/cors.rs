@@ -21,6 +21,7 @@ use envoy_types::pb::envoy::{
     },
     extensions::filters::http::cors::v3::{self as envoy_cors, CorsPolicy},
 };
+use ikada_message::message;
 use ikada_model::{
     kinds::mesh_http_route::{Cors, Match, Origin},
     policy::{
@@ -52,7 +53,7 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
         route
             .r#match
             .clone()
-            .map(|rest| RouteMatch { headers, ..rest })
+            .map(|rest| message!(RouteMatch { headers, ..rest }))
     };
     let any_of = Vec::from_iter(origins(conf).map(|origin| expression(&origin))).join("|");
     let mut all = Vec::new();
@@ -66,21 +67,20 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
     {
         // Envoy's filter acts only on a route that has a cluster. It answers all that this one
         // matches, so the cluster need not exist.
-        let nowhere = RouteAction {
+        let nowhere = message!(RouteAction {
             cluster_specifier: Some(ClusterSpecifier::Cluster(UNRESOLVED_BACKEND.to_owned())),
-            ..Default::default()
-        };
+        });
         let action = if is_forwarded {
             route.action.clone()
         } else {
             Some(Action::Route(nowhere))
         };
         all.push(with_filter(
-            Route {
+            message!(Route {
                 r#match: with_headers(&route, preflight(of, &any_of)),
                 action,
                 ..route.clone()
-            },
+            }),
             conf,
         ));
     }
@@ -99,10 +99,10 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
             .iter()
             .flat_map(|found| found.headers.clone())
             .chain([has("origin", &any_of)]);
-        let mut allowed = Route {
+        let mut allowed = message!(Route {
             r#match: with_headers(&route, conditions.collect()),
             ..route.clone()
-        };
+        });
         let credentials = conf
             .allow_credentials
             .filter(|allows| *allows)
@@ -127,10 +127,10 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
     let unannounced = Vec::from_iter(absent.map(|condition| announces(&condition.name, false)));
     if !unannounced.is_empty() {
         let alternatives = [
-            vec![HeaderMatcher {
+            vec![message!(HeaderMatcher {
                 invert_match: true,
                 ..has(":method", "OPTIONS")
-            }],
+            })],
             unannounced,
         ];
         for route in all.split_off(preflights) {
@@ -143,9 +143,11 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
                     .cloned()
                     .collect()
             };
-            all.extend(alternatives.iter().map(|more| Route {
-                r#match: with_headers(&route, with(more)),
-                ..route.clone()
+            all.extend(alternatives.iter().map(|more| {
+                message!(Route {
+                    r#match: with_headers(&route, with(more)),
+                    ..route.clone()
+                })
             }));
         }
     }
@@ -190,11 +192,11 @@ fn announces(name: &str, is_announced: bool) -> HeaderMatcher {
         "access-control-request-headers",
         &format!("(?i)(.*, *)?{}( *,.*)?", literal(name)),
     );
-    HeaderMatcher {
+    message!(HeaderMatcher {
         invert_match: !is_announced,
         treat_missing_header_as_empty: !is_announced,
         ..named
-    }
+    })
 }
 
 /// The conditions on the preflight of a request. It only announces the request's method, and the
@@ -237,7 +239,7 @@ fn with_filter(mut route: Route, conf: &Cors) -> Route {
         Origin::Wildcard(..) => matching(&expression(&origin)),
     });
     let list = |items: &Option<Vec<String>>| items.as_deref().unwrap_or_default().join(", ");
-    let policy = pack(&CorsPolicy {
+    let policy = pack(&message!(CorsPolicy {
         allow_origin_string_match: origins.collect(),
         allow_methods: list(&conf.allow_methods),
         allow_headers: list(&conf.allow_headers),
@@ -245,8 +247,7 @@ fn with_filter(mut route: Route, conf: &Cors) -> Route {
         max_age: conf.max_age.unwrap_or(MAX_AGE).to_string(),
         allow_credentials: conf.allow_credentials.and_then(boolv),
         forward_not_matching_preflights: boolv(false),
-        ..Default::default()
-    });
+    }));
     budget::bytes(policy.value.len());
     route
         .typed_per_filter_config
@@ -263,7 +264,7 @@ fn with_filter(mut route: Route, conf: &Cors) -> Route {
 pub(super) fn add_filter(hcm: &mut Hcm) {
     hcm.manager
         .http_filters
-        .insert(0, http_filter(FILTER, &envoy_cors::Cors {}));
+        .insert(0, http_filter(FILTER, &message!(envoy_cors::Cors {})));
 }
 
 pub(super) fn needs_filter(route: &Route) -> bool {

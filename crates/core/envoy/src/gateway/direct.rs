@@ -25,6 +25,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::{Locality, TransportSocket},
     endpoint::v3::{ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints},
 };
+use ikada_message::message;
 use ikada_model::{
     BackendRef, Kind, Resource, Tags,
     kinds::{
@@ -187,23 +188,21 @@ pub(super) fn assignment(name: &str, weights: &BTreeMap<SocketAddr, u32>) -> Clu
     let no_tags = Tags::new();
     let endpoints = weights.iter().map(|(address, weight)| {
         let ip = address.ip().to_string();
-        LbEndpoint {
+        message!(LbEndpoint {
             load_balancing_weight: u32v(*weight),
             ..lb_endpoint((&ip, address.port().into()), &no_tags, &no_tags, 1)
-        }
+        })
     });
     // Under a MeshLoadBalancingStrategy, a locality without a weight may get no calls.
-    let locality = LocalityLbEndpoints {
+    let locality = message!(LocalityLbEndpoints {
         locality: Some(Locality::default()),
         load_balancing_weight: u32v(1),
         lb_endpoints: endpoints.collect(),
-        ..Default::default()
-    };
-    ClusterLoadAssignment {
+    });
+    message!(ClusterLoadAssignment {
         cluster_name: name.to_owned(),
         endpoints: vec![locality],
-        ..Default::default()
-    }
+    })
 }
 
 /// All backends of a gateway share the check of its key.

@@ -35,6 +35,7 @@ use envoy_types::pb::{
     },
     google::protobuf::Duration,
 };
+use ikada_message::message;
 use ikada_model::kinds::mesh_gateway::{EscapedSlashesAction, Listener, UnderscoresAction};
 use ikada_policy::gateway::Port;
 
@@ -44,11 +45,10 @@ const MAX_STREAMS: u32 = 100;
 
 /// HTTP/2 with the small windows of the same advice.
 pub(super) fn edge_http2() -> Http2ProtocolOptions {
-    Http2ProtocolOptions {
+    message!(Http2ProtocolOptions {
         initial_stream_window_size: u32v(64 << 10),
         initial_connection_window_size: u32v(1 << 20),
-        ..Default::default()
-    }
+    })
 }
 
 /// A network without clients. Some releases of Envoy take an empty list to mean all private
@@ -94,40 +94,37 @@ pub(super) fn face_the_internet(manager: &mut HttpConnectionManager, listener: &
         EscapedSlashesAction::KeepUnchanged => PathWithEscapedSlashesAction::KeepUnchanged,
         EscapedSlashesAction::RejectRequest => PathWithEscapedSlashesAction::RejectRequest,
     } as i32;
-    manager.request_headers_timeout = Some(Duration {
+    manager.request_headers_timeout = Some(message!(Duration {
         seconds: 0,
         nanos: 500_000_000,
-    });
+    }));
     manager.stream_idle_timeout = seconds(STREAM_IDLE);
     let on_underscores = match listener.headers_with_underscores_action {
         UnderscoresAction::RejectRequest => HeadersWithUnderscoresAction::RejectRequest,
         UnderscoresAction::DropHeader => HeadersWithUnderscoresAction::DropHeader,
         UnderscoresAction::Allow => HeadersWithUnderscoresAction::Allow,
     };
-    manager.common_http_protocol_options = Some(HttpProtocolOptions {
+    manager.common_http_protocol_options = Some(message!(HttpProtocolOptions {
         idle_timeout: seconds(300),
         headers_with_underscores_action: on_underscores as i32,
-        ..Default::default()
-    });
-    manager.http2_protocol_options = Some(Http2ProtocolOptions {
+    }));
+    manager.http2_protocol_options = Some(message!(Http2ProtocolOptions {
         max_concurrent_streams: u32v(MAX_STREAMS),
         allow_connect: true,
         ..edge_http2()
-    });
-    let gzip = Compressor {
-        compressor_library: Some(TypedExtensionConfig {
+    }));
+    let gzip = message!(Compressor {
+        compressor_library: Some(message!(TypedExtensionConfig {
             name: "gzip".to_owned(),
             typed_config: Some(pack(&Gzip::default())),
-        }),
-        response_direction_config: Some(ResponseDirectionConfig {
+        })),
+        response_direction_config: Some(message!(ResponseDirectionConfig {
             disable_on_etag_header: true,
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
+        })),
+    });
     let grpc_web = listener
         .grpc_web
-        .then(|| http_filter("envoy.filters.http.grpc_web", &GrpcWeb {}));
+        .then(|| http_filter("envoy.filters.http.grpc_web", &message!(GrpcWeb {})));
     manager.http_filters.splice(
         ..0,
         [

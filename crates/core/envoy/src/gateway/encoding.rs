@@ -25,6 +25,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
 use foldhash::HashMap;
+use ikada_message::message;
 use ikada_model::{Kind, kinds::mesh_http_route::Match};
 use ikada_policy::{
     Matched, budget,
@@ -240,16 +241,14 @@ impl Encoder<'_> {
             )
         });
         let unrouted: Vec<Piece> = unrouted.map(|host| self.wrap(proxy, host, &[])).collect();
-        let head = Piece::new(encode(&RouteConfiguration {
+        let head = Piece::new(encode(&message!(RouteConfiguration {
             name: name.to_owned(),
-            ..Default::default()
-        }));
-        let mut settings = RouteConfiguration {
+        })));
+        let mut settings = message!(RouteConfiguration {
             validate_clusters: boolv(false),
             ignore_port_in_host_matching: true,
             request_headers_to_remove: vec![SENDER.to_owned()],
-            ..Default::default()
-        };
+        });
         delivery::remove_marks(proxy, &mut settings);
         let tail = Piece::new(encode(&settings));
         let routed = encoded.iter().map(|(_, host)| &host.value.piece);
@@ -269,6 +268,7 @@ impl Encoder<'_> {
         })
     }
 
+    #[expect(deprecated, reason = "the successors of `rate_limits` have no stages")]
     fn host(
         &self,
         proxy: &ProxyView<'_>,
@@ -389,10 +389,7 @@ impl Encoder<'_> {
             }
             delivery::split_by_method(&mut routes);
         });
-        Piece::new(encode(&VirtualHost {
-            routes,
-            ..Default::default()
-        }))
+        Piece::new(encode(&message!(VirtualHost { routes })))
     }
 
     /// Encodes a host as a field of a route configuration. Any `routes` replace its own.
@@ -402,11 +399,10 @@ impl Encoder<'_> {
             .is_empty()
             .then(|| self.routes(proxy, own, &RuleOptions::default()));
         // Only these two fields have lower numbers than the routes.
-        let head = Piece::new(encode(&VirtualHost {
+        let head = Piece::new(encode(&message!(VirtualHost {
             name: take(&mut host.name),
             domains: take(&mut host.domains),
-            ..Default::default()
-        }));
+        })));
         let tail = Piece::new(encode(&host));
         let pieces = [&head]
             .into_iter()

@@ -43,6 +43,7 @@ use envoy_types::pb::{
     envoy::service::runtime::v3::Runtime,
     google::protobuf::{Struct, Value, value},
 };
+use ikada_message::message;
 use ikada_model::{Key, Kind, Labels, Resource, kinds::mesh_gateway::MeshGateway};
 use ikada_policy::{ListenerKey, Matched, budget, select::selected_gateway};
 use routing::{Outline, ports_of};
@@ -197,8 +198,10 @@ fn front(
             let limit = port
                 .connection_limit()
                 .or_else(|| tls?.port.connection_limit());
-            let limit = limit.map(|limit| Value {
-                kind: Some(value::Kind::NumberValue(limit.into())),
+            let limit = limit.map(|limit| {
+                message!(Value {
+                    kind: Some(value::Kind::NumberValue(limit.into())),
+                })
             });
             limits.fields.extend(limit.map(|limit| {
                 (
@@ -218,10 +221,10 @@ fn front(
     resources.push(encoded(
         type_urls::RUNTIME,
         RUNTIME_LAYER,
-        &Runtime {
+        &message!(Runtime {
             name: RUNTIME_LAYER.to_owned(),
             layer: Some(limits),
-        },
+        }),
     ));
     Ok(Front {
         resources,

@@ -39,6 +39,7 @@ use envoy_types::pb::envoy::config::{
         weighted_cluster::ClusterWeight,
     },
 };
+use ikada_message::message;
 use ikada_model::{
     GoDuration, Kind,
     envoy_rules::{MAX_HEADERS, is_host_header, removable_header},
@@ -71,12 +72,11 @@ pub(super) fn virtual_host(
     behaviour: MeshBehaviour,
 ) -> VirtualHost {
     budget::bytes(size_of::<VirtualHost>() + size_of::<Route>() + 2 * name.len());
-    let mut host = VirtualHost {
+    let mut host = message!(VirtualHost {
         name: name.to_owned(),
         domains: vec![name.to_owned()],
         routes: vec![answer_all(404, NO_ROUTES)],
-        ..Default::default()
-    };
+    });
     if port.protocol == Protocol::Https || port.is_cross_mesh() {
         host.require_tls = TlsRequirementType::All as i32;
         host.response_headers_to_add
@@ -103,15 +103,13 @@ fn hsts_header(chosen: Option<Hsts>, behaviour: MeshBehaviour) -> Option<HeaderV
 }
 
 pub(super) fn answer_all(status: u32, text: &str) -> Route {
-    let everything = RouteMatch {
+    let everything = message!(RouteMatch {
         path_specifier: Some(PathSpecifier::Prefix("/".to_owned())),
-        ..Default::default()
-    };
-    Route {
+    });
+    message!(Route {
         r#match: Some(everything),
         action: Some(direct_response(status, Some(inline_text(text)))),
-        ..Default::default()
-    }
+    })
 }
 
 /// Builds routes, and collects their backends.
@@ -212,12 +210,11 @@ impl<'p, 'a> Routes<'p, 'a> {
             None if shares.is_empty() => direct_response(500, Some(inline_text(NO_BACKENDS))),
             None => Action::Route(self.forward(&shares)),
         };
-        let mut route = Route {
+        let mut route = message!(Route {
             name: rule.name.clone(),
             r#match: Some(matcher(entry)),
             action: Some(action),
-            ..Default::default()
-        };
+        });
         self.backends.legacy.edit_route(
             listener,
             &mut route,
@@ -276,23 +273,21 @@ impl<'p, 'a> Routes<'p, 'a> {
                     };
                     let default_value =
                         Some(fraction(decimal(conf.percentage.as_ref()).unwrap_or(100.0)));
-                    let runtime_fraction = Some(RuntimeFractionalPercent {
-                        default_value,
-                        ..Default::default()
-                    });
-                    action.request_mirror_policies.push(RequestMirrorPolicy {
-                        cluster: mirror.cluster,
-                        runtime_fraction,
-                        ..Default::default()
-                    });
+                    let runtime_fraction =
+                        Some(message!(RuntimeFractionalPercent { default_value }));
+                    action
+                        .request_mirror_policies
+                        .push(message!(RequestMirrorPolicy {
+                            cluster: mirror.cluster,
+                            runtime_fraction,
+                        }));
                 }
                 (FilterType::WebSocket, Some(action)) => {
                     let enabled = boolv(filter.web_socket.is_some_and(|conf| conf.enabled));
-                    action.upgrade_configs = vec![UpgradeConfig {
+                    action.upgrade_configs = vec![message!(UpgradeConfig {
                         upgrade_type: "websocket".to_owned(),
                         enabled,
-                        ..Default::default()
-                    }];
+                    })];
                 }
                 (FilterType::RequestRedirect | FilterType::Cors, _) | (_, None) => {}
             }
@@ -308,26 +303,23 @@ impl<'p, 'a> Routes<'p, 'a> {
                 .filter(|_| !share.leaves_mesh)
                 .cloned()
                 .collect();
-            let cluster = ClusterWeight {
+            let cluster = message!(ClusterWeight {
                 name: share.cluster.clone(),
                 weight: u32v(share.weight),
                 request_headers_to_add,
-                ..Default::default()
-            };
+            });
             crate::budget::copy_packed(&cluster);
             cluster
         };
-        let clusters = WeightedCluster {
+        let clusters = message!(WeightedCluster {
             clusters: shares.iter().map(cluster).collect(),
-            ..Default::default()
-        };
-        RouteAction {
+        });
+        message!(RouteAction {
             cluster_specifier: Some(ClusterSpecifier::WeightedClusters(clusters)),
             cluster_not_found_response_code: ClusterNotFoundResponseCode::InternalServerError
                 as i32,
             idle_timeout: seconds(STREAM_IDLE),
-            ..Default::default()
-        }
+        })
     }
 }
 
@@ -346,10 +338,10 @@ pub(super) fn compact(route: &mut Route) {
             action.cluster_specifier = Some(ClusterSpecifier::Cluster(only.name.clone()));
         }
     }
-    let of_envoy = RetryBackOff {
+    let of_envoy = message!(RetryBackOff {
         base_interval: duration(Some(GoDuration::from_millis(25))),
         max_interval: duration(Some(GoDuration::from_millis(250))),
-    };
+    });
     if let Some(policy) = &mut action.retry_policy {
         policy.retry_back_off.take_if(|given| *given == of_envoy);
     }
@@ -364,12 +356,11 @@ fn matcher(entry: &Entry<'_>) -> RouteMatch {
         PathMatchType::PathPrefix => PathSpecifier::Prefix(entry.path.clone()),
         PathMatchType::RegularExpression => PathSpecifier::SafeRegex(safe_regex(&entry.path)),
     });
-    let found = RouteMatch {
+    let found = message!(RouteMatch {
         path_specifier,
         headers: header_matchers(entry),
         query_parameters: query_matchers(entry),
-        ..Default::default()
-    };
+    });
     crate::budget::copy(&found);
     found
 }
@@ -392,10 +383,10 @@ fn header_matchers(entry: &Entry<'_>) -> Vec<HeaderMatcher> {
             .position(|kind| *kind == h.match_type())
     });
     let matcher = |h: &HeaderMatch| match h.match_type() {
-        Prefix if !h.value.is_empty() => HeaderMatcher {
+        Prefix if !h.value.is_empty() => message!(HeaderMatcher {
             header_match_specifier: Some(HeaderMatchSpecifier::PrefixMatch(h.value.clone())),
             ..header(h)
-        },
+        }),
         _ => header(h),
     };
     all.iter().map(matcher).collect()
@@ -425,9 +416,11 @@ fn query_matchers(entry: &Entry<'_>) -> Vec<QueryParameterMatcher> {
             .chain(&expressions)
             .map(|p| (p, matching(&p.value))),
     );
-    all.map(|(parameter, value)| QueryParameterMatcher {
-        name: parameter.name.clone(),
-        query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(value)),
+    all.map(|(parameter, value)| {
+        message!(QueryParameterMatcher {
+            name: parameter.name.clone(),
+            query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(value)),
+        })
     })
     .collect()
 }
@@ -544,7 +537,7 @@ fn redirect_action(
         Some(scheme) if scheme.eq_ignore_ascii_case("http") => 80,
         Some(_) => listener.spec.port,
     };
-    RedirectAction {
+    message!(RedirectAction {
         scheme_rewrite_specifier: conf
             .scheme
             .clone()
@@ -554,5 +547,5 @@ fn redirect_action(
         path_rewrite_specifier: conf.path.as_ref().map(|path| new_path(path, entry)),
         response_code: redirect_code(conf.status_code) as i32,
         strip_query: !conf.keep_query.unwrap_or(behaviour.is_ikada()),
-    }
+    })
 }

@@ -34,6 +34,7 @@ use envoy_types::pb::{
         },
     },
 };
+use ikada_message::message;
 use ikada_model::kinds::mesh_gateway::{UdpBackend, UdpListener};
 use std::{
     collections::BTreeMap,
@@ -81,50 +82,46 @@ fn weights(backends: &[UdpBackend]) -> BTreeMap<SocketAddr, u32> {
 }
 
 fn listener(name: &str, ip: &str, port: u32) -> Listener {
-    let sockets = || UdpSocketConfig {
-        max_rx_datagram_size: Some(UInt64Value {
-            value: MAX_DATAGRAM_BYTES,
-        }),
-        ..Default::default()
+    let sockets = || {
+        message!(UdpSocketConfig {
+            max_rx_datagram_size: Some(message!(UInt64Value {
+                value: MAX_DATAGRAM_BYTES,
+            })),
+        })
     };
-    let route = TypedExtensionConfig {
+    let route = message!(TypedExtensionConfig {
         name: "route".to_owned(),
-        typed_config: Some(pack(&Route {
+        typed_config: Some(pack(&message!(Route {
             cluster: name.to_owned(),
-        })),
-    };
-    let always = OnMatch {
+        }))),
+    });
+    let always = message!(OnMatch {
         on_match: Some(on_match::OnMatch::Action(route)),
-        ..Default::default()
-    };
-    let proxy = UdpProxyConfig {
+    });
+    let proxy = message!(UdpProxyConfig {
         stat_prefix: sanitize(name),
         upstream_socket_config: Some(sockets()),
-        route_specifier: Some(RouteSpecifier::Matcher(Matcher {
+        route_specifier: Some(RouteSpecifier::Matcher(message!(Matcher {
             on_no_match: Some(Box::new(always)),
-            ..Default::default()
-        })),
-        ..Default::default()
-    };
+        }))),
+    });
     let mut at = socket_address(ip, port);
     at.protocol = Protocol::Udp as i32;
-    Listener {
+    message!(Listener {
         name: name.to_owned(),
-        address: Some(Address {
+        address: Some(message!(Address {
             address: Some(address::Address::SocketAddress(at)),
-        }),
+        })),
         traffic_direction: TrafficDirection::Inbound as i32,
         enable_reuse_port: boolv(true),
-        udp_listener_config: Some(UdpListenerConfig {
+        udp_listener_config: Some(message!(UdpListenerConfig {
             downstream_socket_config: Some(sockets()),
-            ..Default::default()
-        }),
+        })),
         listener_filters: vec![listener_filter(
             "envoy.filters.udp_listener.udp_proxy",
             &proxy,
         )],
-        ..Default::default()
-    }
+    })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use super::{
 };
 use envoy_types::pb::envoy::config::route::v3::VirtualHost;
 use foldhash::HashSet;
+use ikada_message::message;
 use ikada_model::mesh::MeshBehaviour;
 use ikada_policy::{
     budget,
@@ -95,12 +96,11 @@ impl<'p> Unrouted<'p> {
                         .sum::<usize>(),
             );
             let domains = self.misdirected.into_iter().map(str::to_owned).collect();
-            all.push(VirtualHost {
+            all.push(message!(VirtualHost {
                 name: "misdirected".to_owned(),
                 domains,
                 routes: vec![answer_all(421, MISDIRECTED)],
-                ..Default::default()
-            });
+            }));
         }
         all
     }

@@ -23,6 +23,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
+use ikada_message::message;
 use ikada_model::{Kind, Tags, kinds::zone_ingress::ZoneIngress, labels::TAG_SERVICE};
 use ikada_topology::is_from_global;
 use serde_json::json;
@@ -32,9 +33,9 @@ use std::sync::Arc;
 fn direct_response(text: &str) -> Chain {
     let filter = network_filter(
         "envoy.filters.network.direct_response",
-        &DirectResponse {
+        &message!(DirectResponse {
             response: inline(text),
-        },
+        }),
     );
 
     Chain {

@@ -23,6 +23,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
 use ikada_first_use::listed::{CallTemplate, FEATURE, NAME, TEMPLATE_TYPE};
+use ikada_message::message;
 use ikada_model::{Kind, Tags};
 use ikada_policy::Matched;
 use ikada_topology::{ServiceInstance, local_ips, source_ips};
@@ -56,15 +57,14 @@ pub(crate) fn add(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     let mut tcp = tcp_proxy(NAME, NAME);
     tcp.max_connect_attempts = u32v(CONNECT_ATTEMPTS);
     set.add_listener(ListenerItem {
-        listener: Listener {
+        listener: message!(Listener {
             name: NAME.to_owned(),
             metadata: Some(tags_metadata(&Tags::new())),
             traffic_direction: TrafficDirection::Outbound as i32,
             bind_to_port: boolv(false),
             listener_filters: own_source.into_iter().collect(),
             drain_type: Resilience::of(proxy).drain_type(),
-            ..Default::default()
-        },
+        }),
         chains: vec![Chain {
             filters: vec![NetworkFilter::TcpProxy(Box::new(tcp))],
             ..Default::default()

@@ -16,6 +16,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::TrafficDirection,
     listener::v3::{Filter, FilterChainMatch, Listener},
 };
+use ikada_message::message;
 
 /// The feature with which `ikada-dp` says that it makes calls for `ikadactl why --send`.
 pub const SEND_FEATURE: &str = "feature-send-via-ikada-dp";
@@ -197,20 +198,18 @@ pub(crate) fn generate(
         filters: vec![NetworkFilter::Other(filter)],
         ..Default::default()
     });
-    secured.filter_chain_match = Some(FilterChainMatch {
+    secured.filter_chain_match = Some(message!(FilterChainMatch {
         transport_protocol: "tls".into(),
-        ..Default::default()
-    });
+    }));
     secured.transport_socket = Some(tls::admin(&server.0, &server.1, ca));
     let mut item = ListenerItem {
-        listener: Listener {
+        listener: message!(Listener {
             name: naming.admin(),
             address: socket(address, meta.admin_port),
             traffic_direction: TrafficDirection::Inbound as i32,
             bypass_overload_manager: meta.sheds_load,
             enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),
-            ..Default::default()
-        },
+        }),
         chains: vec![plain, secured],
         part: ProxyPart::System,
     };

@@ -19,6 +19,7 @@ use envoy_types::pb::envoy::{
     },
     extensions::filters::listener::{original_dst::v3::OriginalDst, original_src::v3::OriginalSrc},
 };
+use ikada_message::message;
 use ikada_model::{
     dataplane::{Inbound, addresses::AddressRecord},
     forwarding::{SOURCE_V4, SOURCE_V6},
@@ -93,12 +94,14 @@ pub(crate) fn keep(proxy: &ProxyView<'_>, listener: &mut Listener, is_ipv6: bool
     };
 
     // Envoy's own filter for `use_original_dst` comes last, too late for a condition on the port.
-    let restore_destination =
-        listener_filter("envoy.filters.listener.original_dst", &OriginalDst {});
-    let keep_source = ListenerFilter {
+    let restore_destination = listener_filter(
+        "envoy.filters.listener.original_dst",
+        &message!(OriginalDst {}),
+    );
+    let keep_source = message!(ListenerFilter {
         filter_disabled: Some(inspectors::not(on_ports)),
         ..filter()
-    };
+    });
     listener.listener_filters = vec![restore_destination, keep_source];
 }
 
@@ -121,15 +124,16 @@ pub(crate) fn own_source(keeps_clients: bool, families: &[bool]) -> BindConfig {
         };
         socket_address(&address.to_string(), 0)
     });
-    let mut binding = BindConfig {
+    let mut binding = message!(BindConfig {
         source_address: sources.next(),
-        ..Default::default()
-    };
+    });
     binding
         .extra_source_addresses
-        .extend(sources.map(|address| ExtraSourceAddress {
-            address: Some(address),
-            socket_options: None,
+        .extend(sources.map(|address| {
+            message!(ExtraSourceAddress {
+                address: Some(address),
+                socket_options: None,
+            })
         }));
 
     if keeps_clients {
@@ -140,10 +144,9 @@ pub(crate) fn own_source(keeps_clients: bool, families: &[bool]) -> BindConfig {
 
 /// Linux also applies these options of IPv4 to an IPv6 socket.
 fn enabled(name: i64) -> SocketOption {
-    SocketOption {
+    message!(SocketOption {
         level: IPPROTO_IP,
         name,
         value: Some(socket_option::Value::IntValue(1)),
-        ..Default::default()
-    }
+    })
 }

@@ -38,6 +38,7 @@ use envoy_types::pb::envoy::{
         },
     },
 };
+use ikada_message::message;
 
 /// The header of a reply to a request that the application never got.
 pub(crate) const UNDELIVERED: &str = "x-ikada-undelivered";
@@ -67,17 +68,16 @@ pub(crate) fn mark_undelivered(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
         return;
     }
 
-    let flags = ResponseFlagFilter {
+    let flags = message!(ResponseFlagFilter {
         flags: UNDELIVERED_FLAGS.map(str::to_owned).to_vec(),
-    };
-    let replies = hcm.manager.local_reply_config.get_or_insert_default();
-    replies.mappers.push(ResponseMapper {
-        filter: Some(AccessLogFilter {
-            filter_specifier: Some(FilterSpecifier::ResponseFlagFilter(flags)),
-        }),
-        headers_to_add: Vec::from_iter(headers::option(UNDELIVERED, "true", Default::default())),
-        ..Default::default()
     });
+    let replies = hcm.manager.local_reply_config.get_or_insert_default();
+    replies.mappers.push(message!(ResponseMapper {
+        filter: Some(message!(AccessLogFilter {
+            filter_specifier: Some(FilterSpecifier::ResponseFlagFilter(flags)),
+        })),
+        headers_to_add: Vec::from_iter(headers::option(UNDELIVERED, "true", Default::default())),
+    }));
 
     // Envoy removes headers before it runs the mappers.
     let removed = &mut hcm.routes.response_headers_to_remove;
@@ -96,33 +96,33 @@ pub(crate) fn add_attempt_filters(item: &mut ClusterItem) {
         return;
     };
 
-    let header = HeaderValueOption {
-        header: Some(HeaderValue {
+    let header = message!(HeaderValueOption {
+        header: Some(message!(HeaderValue {
             key: ATTEMPT.to_owned(),
             value: ATTEMPT_FORMAT.to_owned(),
-            ..Default::default()
-        }),
+        })),
         append_action: HeaderAppendAction::OverwriteIfExistsOrAdd as i32,
-        ..Default::default()
-    };
-    let mutation = HeaderMutation {
-        mutations: Some(Mutations {
-            response_mutations: vec![mutation_rules::HeaderMutation {
+    });
+    let mutation = message!(HeaderMutation {
+        mutations: Some(message!(Mutations {
+            response_mutations: vec![message!(mutation_rules::HeaderMutation {
                 action: Some(Action::Append(header)),
-            }],
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
+            })],
+        })),
+    });
 
-    let filter = |name: &str, config| HttpFilter {
-        name: name.to_owned(),
-        config_type: Some(ConfigType::TypedConfig(config)),
-        ..Default::default()
+    let filter = |name: &str, config| {
+        message!(HttpFilter {
+            name: name.to_owned(),
+            config_type: Some(ConfigType::TypedConfig(config)),
+        })
     };
     http.http_filters = vec![
         filter("ikada.attempt", pack(&mutation)),
-        filter("envoy.filters.http.upstream_codec", pack(&UpstreamCodec {})),
+        filter(
+            "envoy.filters.http.upstream_codec",
+            pack(&message!(UpstreamCodec {})),
+        ),
     ];
 }
 
@@ -137,10 +137,9 @@ pub(crate) fn remove_marks(mesh_view: &MeshView<'_>, routes: &mut RouteConfigura
 /// Sets the conditions that [`split_by_method`] later narrows.
 pub(crate) fn set_default_conditions(policy: &mut RetryPolicy) {
     policy.retry_on = RETRY_ON_FAILURE.to_owned();
-    policy.retriable_headers = vec![HeaderMatcher {
+    policy.retriable_headers = vec![message!(HeaderMatcher {
         name: UNDELIVERED.to_owned(),
-        ..Default::default()
-    }];
+    })];
 }
 
 /// Sets the default conditions under which an application's own error is retried only once.
@@ -200,9 +199,9 @@ fn copy_for_methods(route: &Route) -> Route {
     retry_only_undelivered(&mut copy);
 
     let conditions = copy.r#match.get_or_insert_default();
-    conditions.headers.push(HeaderMatcher {
+    conditions.headers.push(message!(HeaderMatcher {
         invert_match: true,
         ..header_with(":method", matching(IDEMPOTENT_METHODS))
-    });
+    }));
     copy
 }

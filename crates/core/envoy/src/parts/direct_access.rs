@@ -12,6 +12,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
+use ikada_message::message;
 use ikada_model::{Dataplane, Kind, Resource, url::join_host_port};
 use ikada_policy::budget;
 use std::{collections::BTreeSet, sync::Arc};
@@ -119,13 +120,12 @@ fn listener(address: &str, port: u32) -> ListenerItem {
             filters: vec![NetworkFilter::TcpProxy(Box::new(tcp_proxy(&name, CLUSTER)))],
             ..Default::default()
         }],
-        listener: Listener {
+        listener: message!(Listener {
             name,
             address: socket(address, port),
             traffic_direction: TrafficDirection::Outbound as i32,
             bind_to_port: boolv(false),
-            ..Default::default()
-        },
+        }),
         part: ProxyPart::System,
     }
 }

@@ -27,6 +27,7 @@ use envoy_types::pb::envoy::{
         dns_filter_config::{ServerContextConfig, server_context_config},
     },
 };
+use ikada_message::message;
 use ikada_model::labels;
 use serde::Serialize;
 use std::{
@@ -183,40 +184,39 @@ impl Remembered for DnsKey {
 fn dns_listener(name: &str, ipv6: bool, port: u32, domains: &Domains) -> Listener {
     let virtual_domains = domains
         .iter()
-        .map(|(name, ips)| DnsVirtualDomain {
-            name: name.clone(),
-            endpoint: Some(DnsEndpoint {
-                endpoint_config: Some(dns_endpoint::EndpointConfig::AddressList(AddressList {
-                    address: answers(ips, ipv6),
+        .map(|(name, ips)| {
+            message!(DnsVirtualDomain {
+                name: name.clone(),
+                endpoint: Some(message!(DnsEndpoint {
+                    endpoint_config: Some(dns_endpoint::EndpointConfig::AddressList(message!(
+                        AddressList {
+                            address: answers(ips, ipv6),
+                        }
+                    ))),
                 })),
-            }),
-            answer_ttl: seconds(DNS_TTL),
+                answer_ttl: seconds(DNS_TTL),
+            })
         })
         .collect();
-    let table = DnsTable {
-        virtual_domains,
-        ..Default::default()
-    };
-    let config = DnsFilterConfig {
+    let table = message!(DnsTable { virtual_domains });
+    let config = message!(DnsFilterConfig {
         stat_prefix: "kuma_dns".to_owned(),
-        server_config: Some(ServerContextConfig {
+        server_config: Some(message!(ServerContextConfig {
             config_source: Some(server_context_config::ConfigSource::InlineDnsTable(table)),
-        }),
-        ..Default::default()
-    };
+        })),
+    });
     let mut at = socket_address("127.0.0.1", port);
     at.protocol = Transport::Udp as i32;
-    Listener {
+    message!(Listener {
         name: name.to_owned(),
-        address: Some(Address {
+        address: Some(message!(Address {
             address: Some(address::Address::SocketAddress(at)),
-        }),
+        })),
         listener_filters: vec![listener_filter("envoy.filters.udp.dns_filter", &config)],
         traffic_direction: TrafficDirection::Inbound as i32,
         // UDP needs one socket per worker.
         enable_reuse_port: boolv(true),
-        ..Default::default()
-    }
+    })
 }
 
 #[cfg(test)]

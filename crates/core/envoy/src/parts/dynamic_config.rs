@@ -17,6 +17,7 @@ use envoy_types::pb::envoy::config::{
     listener::v3::Listener,
     route::v3::{HeaderMatcher, Route, RouteMatch, route_match::PathSpecifier},
 };
+use ikada_message::message;
 use ikada_pki::sha256;
 use ikada_policy::budget;
 use std::collections::BTreeMap;
@@ -125,13 +126,12 @@ fn listener(mesh_view: &MeshView<'_>, key: &ListenerKey) -> Generated {
         u32v(u32::try_from(longest).unwrap_or(u32::MAX));
     let address = pipe(&key.socket);
     let item = ListenerItem {
-        listener: Listener {
+        listener: message!(Listener {
             stat_prefix: mesh_view.naming.stat_prefix(&name),
             name: name.clone(),
             address,
             bypass_overload_manager: key.sheds_load,
-            ..Default::default()
-        },
+        }),
         chains: vec![Chain {
             filters: vec![http(hcm)],
             ..Default::default()
@@ -144,11 +144,10 @@ fn listener(mesh_view: &MeshView<'_>, key: &ListenerKey) -> Generated {
 fn routes(mesh_view: &MeshView<'_>, listener: &str, path: &str, body: &str) -> [Route; 2] {
     let etag = hex::encode(sha256(body.as_bytes()));
     let at = |headers: Vec<HeaderMatcher>| {
-        Some(RouteMatch {
+        Some(message!(RouteMatch {
             path_specifier: Some(PathSpecifier::Path(path.to_owned())),
             headers,
-            ..Default::default()
-        })
+        }))
     };
 
     let unified = format!("{listener}_{}", path.trim_start_matches('/'));
@@ -157,27 +156,23 @@ fn routes(mesh_view: &MeshView<'_>, listener: &str, path: &str, body: &str) -> [
         false => (String::new(), format!("{listener}:{path}")),
     };
     let known = header_with("If-None-Match", exact(&etag));
-    let header = HeaderValue {
+    let header = message!(HeaderValue {
         key: "Etag".to_owned(),
         value: etag,
-        ..Default::default()
-    };
+    });
     [
-        Route {
+        message!(Route {
             name: unchanged,
             r#match: at(vec![known]),
             action: Some(direct_response(304, None)),
-            ..Default::default()
-        },
-        Route {
+        }),
+        message!(Route {
             name: changed,
             r#match: at(Vec::new()),
             action: Some(direct_response(200, Some(inline_text(body)))),
-            response_headers_to_add: vec![HeaderValueOption {
+            response_headers_to_add: vec![message!(HeaderValueOption {
                 header: Some(header),
-                ..Default::default()
-            }],
-            ..Default::default()
-        },
+            })],
+        }),
     ]
 }

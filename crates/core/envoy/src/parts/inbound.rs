@@ -44,6 +44,7 @@ use envoy_types::pb::envoy::{
     },
 };
 use envoy_types::pb::google::protobuf::Duration;
+use ikada_message::message;
 use ikada_model::{
     dataplane::{Inbound, addresses::second_addresses},
     forwarding::LOOPBACK_ADDRESSES,
@@ -63,10 +64,7 @@ const IDLE: i64 = 7200;
 const STREAM_IDLE: i64 = 3600;
 /// How long a permissive TCP inbound with the scope `mesh` waits for a proxy's ClientHello. A client
 /// in plain text waits that long for a server that speaks first. A proxy that is later tries again.
-const HELLO_TIMEOUT: Duration = Duration {
-    seconds: 0,
-    nanos: 250_000_000,
-};
+const HELLO_TIMEOUT_NANOS: i32 = 250_000_000;
 
 /// The TLS of inbounds before policies.
 #[derive(PartialEq, Eq, Hash)]
@@ -250,7 +248,7 @@ fn add_loopback_cluster(set: &mut ResourceSet, i: &Inb<'_>, name: &str) {
     let dialled = transparent::original_dst(name).cluster;
 
     let mut copy = ClusterItem::clone(original);
-    copy.cluster = Cluster {
+    copy.cluster = message!(Cluster {
         name: dialled.name,
         alt_stat_name: sanitize(&i.cluster),
         cluster_discovery_type: dialled.cluster_discovery_type,
@@ -258,7 +256,7 @@ fn add_loopback_cluster(set: &mut ResourceSet, i: &Inb<'_>, name: &str) {
         load_assignment: None,
         upstream_bind_config: None,
         ..copy.cluster
-    };
+    });
     set.add_cluster(copy);
 }
 
@@ -280,10 +278,11 @@ fn set_cluster(inbound: &mut ListenerItem, name: &str) {
 fn dialled_cluster(i: &Inb<'_>, part: ProxyPart) -> ClusterItem {
     let mut item = transparent::original_dst(&i.cluster);
     item.part = part;
-    item.cluster.lb_config = Some(LbConfig::OriginalDstLbConfig(OriginalDstLbConfig {
-        upstream_port_override: u32v(i.inbound.workload_port()),
-        ..Default::default()
-    }));
+    item.cluster.lb_config = Some(LbConfig::OriginalDstLbConfig(message!(
+        OriginalDstLbConfig {
+            upstream_port_override: u32v(i.inbound.workload_port()),
+        }
+    )));
     item
 }
 
@@ -329,10 +328,9 @@ fn add_cluster(
     if i.protocol.is_http() {
         item.http
             .get_or_insert_default()
-            .common_http_protocol_options = Some(HttpProtocolOptions {
+            .common_http_protocol_options = Some(message!(HttpProtocolOptions {
             idle_timeout: seconds(IDLE),
-            ..Default::default()
-        });
+        }));
         item.speak(if i.protocol == Protocol::Http {
             HttpVersion::One
         } else {
@@ -401,16 +399,12 @@ fn filters(proxy: &ProxyView<'_>, i: &Inb<'_>) -> Vec<NetworkFilter> {
     super::resilience::drain_after_failure(proxy, &mut hcm);
     hcm.routes.request_headers_to_remove = vec![SENDER.to_owned()];
     let m = &mut hcm.manager;
-    m.common_http_protocol_options = Some(HttpProtocolOptions {
+    m.common_http_protocol_options = Some(message!(HttpProtocolOptions {
         idle_timeout: seconds(IDLE),
-        ..Default::default()
-    });
+    }));
     m.stream_idle_timeout = seconds(STREAM_IDLE);
     m.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet as i32;
-    m.set_current_client_cert_details = Some(SetCurrentClientCertDetails {
-        uri: true,
-        ..Default::default()
-    });
+    m.set_current_client_cert_details = Some(message!(SetCurrentClientCertDetails { uri: true }));
     if i.protocol == Protocol::Grpc {
         m.http_filters.insert(0, grpc_stats());
     }
@@ -423,10 +417,9 @@ pub(crate) fn grpc_stats()
 -> envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter {
     http_filter(
         "envoy.filters.http.grpc_stats",
-        &GrpcStats {
+        &message!(GrpcStats {
             emit_filter_state: true,
-            ..Default::default()
-        },
+        }),
     )
 }
 
@@ -439,11 +432,10 @@ fn add_listener(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, trans
     if mode.is_some() {
         set.uses_mesh_secrets = true;
         // With mTLS and nothing that allows, everything is denied.
-        let rbac = Rbac {
+        let rbac = message!(Rbac {
             rules: Some(Rules::default()),
             stat_prefix: format!("{}.", sanitize(&i.listener)),
-            ..Default::default()
-        };
+        });
         chain.filters.insert(
             0,
             NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &rbac))),
@@ -459,7 +451,7 @@ fn add_listener(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, trans
         tags_metadata(&i.inbound.tags)
     };
     let mut item = ListenerItem {
-        listener: Listener {
+        listener: message!(Listener {
             name: i.listener.clone(),
             address: socket(&i.address, i.inbound.port),
             metadata: Some(metadata),
@@ -470,8 +462,7 @@ fn add_listener(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, trans
             // A redirected connection has the socket options of the passthrough listener.
             tcp_keepalive: super::resilience::client_probes(proxy).filter(|_| !transparent),
             bind_to_port: if transparent { boolv(false) } else { None },
-            ..Default::default()
-        },
+        }),
         chains: vec![chain],
         part: ProxyPart::Inbound(i.key(proxy), i.protocol),
     };
@@ -479,7 +470,9 @@ fn add_listener(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, trans
         accept_plain(&mut item);
     }
     if mode.is_some() && !i.protocol.is_http() && proxy.context.metadata.has_mesh_scope() {
-        item.listener.listener_filters_timeout = Some(HELLO_TIMEOUT);
+        item.listener.listener_filters_timeout = Some(message!(Duration {
+            nanos: HELLO_TIMEOUT_NANOS
+        }));
     }
     set.add_listener(item);
 }
@@ -494,11 +487,10 @@ pub(crate) fn accept_plain(inbound: &mut ListenerItem) {
         return;
     }
     let transport = |protocol: &str, alpn: &[&str]| {
-        Some(FilterChainMatch {
+        Some(message!(FilterChainMatch {
             transport_protocol: protocol.to_owned(),
             application_protocols: alpn.iter().map(|a| (*a).to_owned()).collect(),
-            ..Default::default()
-        })
+        }))
     };
     let mut plain = Chain {
         transport_socket: None,

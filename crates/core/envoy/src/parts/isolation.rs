@@ -26,6 +26,7 @@ use envoy_types::pb::envoy::{
         http::set_filter_state::v3::Config as SetFilterState,
     },
 };
+use ikada_message::message;
 use std::sync::LazyLock;
 
 /// The feature with which `ikada-dp` asks for this. It does so when it starts, because a sidecar of
@@ -125,24 +126,20 @@ fn separate_clients(hcm: &mut Hcm) {
 
 /// Envoy has a pool of connections for each value of a hashable state that it shares with them.
 fn client_pools() -> SetFilterState {
-    let text = DataSource {
+    let text = message!(DataSource {
         specifier: Some(Specifier::InlineString(CLIENT_FORMAT.to_owned())),
-        ..Default::default()
-    };
-    let client = FilterStateValue {
+    });
+    let client = message!(FilterStateValue {
         key: Some(Key::ObjectKey("ikada.client".to_owned())),
         factory_key: "envoy.hashable_string".to_owned(),
-        value: Some(Value::FormatString(SubstitutionFormatString {
+        value: Some(Value::FormatString(message!(SubstitutionFormatString {
             format: Some(Format::TextFormatSource(text)),
-            ..Default::default()
-        })),
+        }))),
         shared_with_upstream: SharedWithUpstream::Once as i32,
-        ..Default::default()
-    };
-    SetFilterState {
+    });
+    message!(SetFilterState {
         on_request_headers: vec![client],
-        ..Default::default()
-    }
+    })
 }
 
 /// Whether this encoded configuration of the HTTP filter `set_filter_state` only gives each client

@@ -8,6 +8,7 @@ use crate::{
     wire::proto::{boolv, socket, tags_metadata, unified_name_metadata},
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
+use ikada_message::message;
 use ikada_model::{Kri, Tags};
 use std::{
     hash::{Hash, Hasher},
@@ -106,7 +107,7 @@ pub(crate) fn listener(mesh_view: &MeshView<'_>, outbound: &Outbound) -> Listene
             tags_metadata(&tags)
         }
     };
-    Listener {
+    message!(Listener {
         name: outbound.listener_name(mesh_view),
         stat_prefix: kri
             .filter(|_| mesh_view.naming.unified)
@@ -116,6 +117,5 @@ pub(crate) fn listener(mesh_view: &MeshView<'_>, outbound: &Outbound) -> Listene
         metadata: Some(metadata),
         traffic_direction: TrafficDirection::Outbound as i32,
         bind_to_port: if outbound.bind { None } else { boolv(false) },
-        ..Default::default()
-    }
+    })
 }

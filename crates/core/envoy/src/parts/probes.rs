@@ -21,6 +21,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::matcher::v3::RegexMatchAndSubstitute,
 };
+use ikada_message::message;
 use ikada_model::dataplane::ProbeEndpoint;
 
 pub(crate) const LISTENER: &str = "probe:listener";
@@ -69,14 +70,13 @@ pub(crate) fn generate(
         "probe",
         routes,
     );
-    let listener = Listener {
+    let listener = message!(Listener {
         name: LISTENER.to_owned(),
         address: socket(ip, probes.port),
         traffic_direction: TrafficDirection::Inbound as i32,
         enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
         bind_to_port: if transparent { boolv(false) } else { None },
-        ..Default::default()
-    };
+    });
     set.add_listener(ListenerItem {
         listener,
         chains: vec![Chain {
@@ -102,30 +102,25 @@ fn route(endpoint: &ProbeEndpoint, inbounds: &[Inb<'_>]) -> Route {
         .find(|i| i.inbound.workload_port() == endpoint.inbound_port)
     {
         Some(inbound) => {
-            let regex_rewrite = Some(RegexMatchAndSubstitute {
+            let regex_rewrite = Some(message!(RegexMatchAndSubstitute {
                 pattern: Some(safe_regex(".*")),
                 substitution: target.replace('\\', r"\\"),
-            });
-            Action::Route(RouteAction {
+            }));
+            Action::Route(message!(RouteAction {
                 regex_rewrite,
                 ..to_cluster(&inbound.cluster)
-            })
+            }))
         }
-        None => Action::Redirect(RedirectAction {
+        None => Action::Redirect(message!(RedirectAction {
             port_redirect: endpoint.inbound_port,
             path_rewrite_specifier: Some(PathRewriteSpecifier::PathRedirect(target.to_owned())),
-            ..Default::default()
-        }),
+        })),
     };
     let path_specifier = Some(PathSpecifier::Path(
         without_query(&endpoint.path).to_owned(),
     ));
-    Route {
-        r#match: Some(RouteMatch {
-            path_specifier,
-            ..Default::default()
-        }),
+    message!(Route {
+        r#match: Some(message!(RouteMatch { path_specifier })),
         action: Some(action),
-        ..Default::default()
-    }
+    })
 }

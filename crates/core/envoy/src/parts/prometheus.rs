@@ -14,6 +14,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::{CidrRange, TrafficDirection},
     listener::v3::{FilterChainMatch, Listener},
 };
+use ikada_message::message;
 use ikada_model::{Dataplane, Resource, labels::METRICS_PORT};
 use ikada_world::World;
 use serde_json::{Value, json};
@@ -242,14 +243,13 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
         None if proxy.inbound_tls().is_some() => {
             set.uses_mesh_secrets = true;
             // A Prometheus beside the proxy does not go through the mesh.
-            let own = CidrRange {
+            let own = message!(CidrRange {
                 address_prefix: address.to_owned(),
                 prefix_len: u32v(if address.contains(':') { 128 } else { 32 }),
-            };
-            let filter_chain_match = Some(FilterChainMatch {
-                source_prefix_ranges: vec![own],
-                ..Default::default()
             });
+            let filter_chain_match = Some(message!(FilterChainMatch {
+                source_prefix_ranges: vec![own],
+            }));
             vec![
                 Chain {
                     filter_chain_match,
@@ -263,14 +263,13 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
         }
         _ => vec![plain],
     };
-    let listener = Listener {
+    let listener = message!(Listener {
         name: LISTENER.to_owned(),
         address: socket(address, port),
         traffic_direction: TrafficDirection::Inbound as i32,
         bypass_overload_manager: meta.sheds_load,
         enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),
-        ..Default::default()
-    };
+    });
     set.add_listener(ListenerItem {
         listener,
         chains,

@@ -33,6 +33,7 @@ use envoy_types::pb::envoy::{
     extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
 };
 use envoy_types::pb::google::protobuf::Duration;
+use ikada_message::message;
 use ikada_model::{Kind, labels};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -121,30 +122,28 @@ pub(crate) fn drain_after_failure(proxy: &ProxyView<'_>, hcm: &mut Hcm) {
 /// Lets every waiting request be retried. All requests to a dead endpoint fail at once, so they
 /// overflow `maxRetries` as well as any share of the requests that are still active.
 pub(crate) fn failover_budget() -> RetryBudget {
-    RetryBudget {
+    message!(RetryBudget {
         min_retry_concurrency: u32v(u32::MAX),
-        ..Default::default()
-    }
+    })
 }
 
 /// Makes a request move on to the next priority after this many attempts.
 pub(crate) fn omit_previous_priorities(update_frequency: i32) -> RetryPriority {
-    let config = PreviousPrioritiesConfig { update_frequency };
-    RetryPriority {
+    let config = message!(PreviousPrioritiesConfig { update_frequency });
+    message!(RetryPriority {
         name: "envoy.retry_priorities.previous_priorities".to_owned(),
         config_type: Some(retry_priority::ConfigType::TypedConfig(pack(&config))),
-    }
+    })
 }
 
 /// Only a failed connection is retried, so no server sees a request twice.
 pub(crate) fn connect_retries() -> RetryPolicy {
-    RetryPolicy {
+    message!(RetryPolicy {
         retry_on: "connect-failure".to_owned(),
         num_retries: u32v(ATTEMPTS - 1),
         retry_host_predicate: vec![failover::omit_previous_hosts()],
         host_selection_retry_max_attempts: SELECTIONS,
-        ..Default::default()
-    }
+    })
 }
 
 /// Makes an outbound try another instance, unless a legacy Retry has set retries. A MeshRetry
@@ -169,13 +168,13 @@ pub(crate) fn retry_connections(chain: &mut Chain) {
 /// has just tried, so it would otherwise use them all up before Envoy has ejected that.
 pub(crate) fn pause_between_connections(chain: &mut Chain) {
     for tcp in chain.tcp_proxies_mut() {
-        tcp.backoff_options = Some(BackoffStrategy {
-            base_interval: Some(Duration {
+        tcp.backoff_options = Some(message!(BackoffStrategy {
+            base_interval: Some(message!(Duration {
                 seconds: 0,
                 nanos: RETRY_PAUSE_NANOS,
-            }),
+            })),
             max_interval: None,
-        });
+        }));
     }
 }
 

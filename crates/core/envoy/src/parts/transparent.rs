@@ -24,6 +24,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::TrafficDirection,
     listener::v3::{FilterChainMatch, Listener},
 };
+use ikada_message::message;
 use ikada_model::{
     Kind,
     dataplane::{Tags, TransparentProxying},
@@ -211,15 +212,14 @@ pub(crate) fn passthrough(
     chains: Vec<Chain>,
 ) -> ListenerItem {
     ListenerItem {
-        listener: Listener {
+        listener: message!(Listener {
             name: name.to_owned(),
             stat_prefix: proxy.naming.stat_prefix(name),
             address: socket(address, port),
             use_original_dst: boolv(true),
             max_connections_to_accept_per_socket_event: crate::parts::limits::accept_batch(proxy),
             traffic_direction: direction as i32,
-            ..Default::default()
-        },
+        }),
         chains,
         part: ProxyPart::System,
     }
@@ -318,10 +318,9 @@ pub(crate) fn inbound_chains(
                 } else {
                     to(name)
                 };
-            chain.filter_chain_match = Some(FilterChainMatch {
+            chain.filter_chain_match = Some(message!(FilterChainMatch {
                 destination_port: u32v(port),
-                ..Default::default()
-            });
+            }));
             chain
         })
         .collect()

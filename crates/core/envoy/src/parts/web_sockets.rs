@@ -3,6 +3,7 @@
 //! Proxies speak HTTP/2 to each other, so Envoy carries an upgrade between them as an extended
 //! CONNECT (RFC 8441). Both ends must allow that.
 
+use ikada_message::message;
 use crate::{
     view::MeshView,
     wire::resources::{ClusterItem, Hcm},
@@ -19,10 +20,9 @@ fn are_enabled(mesh_view: &MeshView<'_>) -> bool {
 /// including RBAC.
 pub(crate) fn accept(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
     if are_enabled(mesh_view) {
-        hcm.manager.upgrade_configs = vec![UpgradeConfig {
+        hcm.manager.upgrade_configs = vec![message!(UpgradeConfig {
             upgrade_type: "websocket".to_owned(),
-            ..Default::default()
-        }];
+        })];
         hcm.manager
             .http2_protocol_options
             .get_or_insert_default()

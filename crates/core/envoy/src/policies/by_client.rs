@@ -19,6 +19,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::matcher::v3::{FilterStateMatcher, StringMatcher, filter_state_matcher},
 };
+use ikada_message::message;
 use ikada_model::{Match, MatchType, ValueMatch};
 use ikada_policy::{InboundRule, budget, merge};
 use serde::de::DeserializeOwned;
@@ -103,8 +104,8 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
             .iter()
             .filter_map(|r| {
                 let m = r.r#match.as_ref()?;
-                Some((m.spiffe_id.as_ref()?, m, r))
-                    .filter(|_| (self.speaks)(&conf::read(&r.conf.tree())))
+                let id = m.spiffe_id.as_ref()?;
+                (self.speaks)(&conf::read(&r.conf.tree())).then_some((id, m, r))
             })
             .collect();
         // By specificity as all inbound rules; where that is equal, the longer prefix is the more
@@ -201,10 +202,9 @@ pub(super) fn remember(chain: &mut Chain, values: &[FilterStateValue]) {
         _ => None,
     });
     let Some(filter) = known else {
-        let config = Config {
+        let config = message!(Config {
             on_downstream_tls_handshake: values.to_vec(),
-            ..Default::default()
-        };
+        });
         return chain.filters.insert(
             0,
             NetworkFilter::Other(Box::new(network_filter(SET_FILTER_STATE, &config))),
@@ -239,25 +239,23 @@ fn subsumes(wide: &Match, narrow: &Match) -> bool {
 #[expect(deprecated)]
 pub(super) fn state_value(key: &str, format: &str) -> FilterStateValue {
     let source = inline_text(format);
-    let format = SubstitutionFormatString {
+    let format = message!(SubstitutionFormatString {
         format: Some(substitution_format_string::Format::TextFormatSource(source)),
-        ..Default::default()
-    };
-    FilterStateValue {
+    });
+    message!(FilterStateValue {
         key: Some(filter_state_value::Key::ObjectKey(key.to_owned())),
         value: Some(filter_state_value::Value::FormatString(format)),
         factory_key: "envoy.string".to_owned(),
         read_only: true,
         skip_if_empty: true,
-        ..Default::default()
-    }
+    })
 }
 
 fn matcher(key: &str, value: StringMatcher) -> FilterStateMatcher {
-    FilterStateMatcher {
+    message!(FilterStateMatcher {
         key: key.to_owned(),
         matcher: Some(filter_state_matcher::Matcher::StringMatch(value)),
-    }
+    })
 }
 
 fn leads_somewhere(r: &Route) -> bool {

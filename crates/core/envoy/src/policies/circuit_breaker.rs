@@ -18,6 +18,7 @@ use envoy_types::pb::envoy::{
     config::cluster::v3::{OutlierDetection, circuit_breakers::thresholds::RetryBudget},
     r#type::v3::Percent,
 };
+use ikada_message::message;
 use ikada_model::kinds::mesh_circuit_breaker::{self, Conf, ConnectionLimits, Consecutive};
 use ikada_policy::{ToRules, TypedMatch, no_effect::is_default_policy, provenance::Source};
 use serde::Deserialize;
@@ -159,14 +160,15 @@ pub(super) fn configure(item: &mut ClusterItem, conf: &Conf) {
                 .take_if(|budget| *budget == resilience::failover_budget());
         }
         if let Some(budget) = &limits.retry_budget {
-            let budget_percent = budget.percent.map(|percent| Percent {
-                value: percent.min(100).into(),
+            let budget_percent = budget.percent.map(|percent| {
+                message!(Percent {
+                    value: percent.min(100).into(),
+                })
             });
-            t.retry_budget = Some(RetryBudget {
+            t.retry_budget = Some(message!(RetryBudget {
                 budget_percent,
                 min_retry_concurrency: wrapped(budget.min_concurrency),
-                ..Default::default()
-            });
+            }));
         }
     }
     let Some(outliers) = &conf.outlier_detection else {
@@ -182,7 +184,7 @@ pub(super) fn configure(item: &mut ClusterItem, conf: &Conf) {
         item.cluster
             .common_lb_config
             .get_or_insert_default()
-            .healthy_panic_threshold = Some(Percent { value });
+            .healthy_panic_threshold = Some(message!(Percent { value }));
     }
     item.cluster.outlier_detection = Some(outlier_detection(outliers));
 }
@@ -195,7 +197,7 @@ fn outlier_detection(conf: &mesh_circuit_breaker::OutlierDetection) -> OutlierDe
     let total = consecutive(&detectors.total_failures);
     let gateway = consecutive(&detectors.gateway_failures);
     let local = consecutive(&detectors.local_origin_failures);
-    let mut out = OutlierDetection {
+    let mut out = message!(OutlierDetection {
         interval: duration(conf.interval),
         base_ejection_time: duration(conf.base_ejection_time),
         max_ejection_percent: wrapped(conf.max_ejection_percent),
@@ -206,8 +208,7 @@ fn outlier_detection(conf: &mesh_circuit_breaker::OutlierDetection) -> OutlierDe
         enforcing_consecutive_gateway_failure: enforce(gateway.is_some()),
         consecutive_local_origin_failure: local,
         enforcing_consecutive_local_origin_failure: enforce(local.is_some()),
-        ..Default::default()
-    };
+    });
     if conf.detectors.is_none() {
         return out;
     }

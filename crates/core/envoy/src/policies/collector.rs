@@ -15,6 +15,7 @@ use envoy_types::pb::envoy::config::{
     cluster::v3::cluster::{ClusterDiscoveryType, DiscoveryType, DnsLookupFamily},
     core::v3::{GrpcService, HttpService, HttpUri, grpc_service, http_uri::HttpUpstreamType},
 };
+use ikada_message::message;
 use ikada_model::{
     Kind,
     kinds::mesh_open_telemetry_backend::{MeshOpenTelemetryBackend, Protocol},
@@ -193,17 +194,15 @@ impl Target {
                 .as_ref()
                 .map_or("", |relay| &relay.authority)
                 .to_owned();
-            let envoy = grpc_service::EnvoyGrpc {
+            let envoy = message!(grpc_service::EnvoyGrpc {
                 cluster_name: cluster.to_owned(),
                 authority,
-                ..Default::default()
-            };
+            });
             let target = Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy));
             return (
-                Some(GrpcService {
+                Some(message!(GrpcService {
                     target_specifier: target,
-                    ..Default::default()
-                }),
+                })),
                 None,
             );
         }
@@ -213,17 +212,16 @@ impl Target {
             join_host_port(&self.host, self.port),
             self.path.trim_end_matches('/')
         );
-        let uri = HttpUri {
+        let uri = message!(HttpUri {
             uri,
             timeout: seconds(10),
             http_upstream_type: Some(HttpUpstreamType::Cluster(cluster.to_owned())),
-        };
+        });
         (
             None,
-            Some(HttpService {
+            Some(message!(HttpService {
                 http_uri: Some(uri),
-                ..Default::default()
-            }),
+            })),
         )
     }
 }

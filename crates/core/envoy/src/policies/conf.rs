@@ -10,6 +10,7 @@ use envoy_types::pb::{
     envoy::r#type::v3::{FractionalPercent, fractional_percent::DenominatorType},
     google::protobuf::UInt32Value,
 };
+use ikada_message::message;
 use ikada_model::policy::common::IntOrString;
 use ikada_policy::{InboundRule, budget};
 use serde::de::DeserializeOwned;
@@ -119,7 +120,7 @@ fn remove(conf: &mut Value, path: &Path) -> bool {
 
 /// A number that differs from one that is not set.
 pub(crate) fn wrapped(n: Option<u32>) -> Option<UInt32Value> {
-    n.map(|value| UInt32Value { value })
+    n.map(|value| message!(UInt32Value { value }))
 }
 
 /// A number that may be written as text.
@@ -145,10 +146,10 @@ pub(crate) fn fraction(p: f64) -> FractionalPercent {
     } else {
         (10_000.0, DenominatorType::Million)
     };
-    FractionalPercent {
+    message!(FractionalPercent {
         numerator: (p * factor).round() as u32,
         denominator: denominator as i32,
-    }
+    })
 }
 
 #[cfg(test)]

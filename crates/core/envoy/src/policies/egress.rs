@@ -17,6 +17,7 @@ use envoy_types::pb::envoy::config::{
     cluster::v3::cluster::common_lb_config::LocalityConfigSpecifier,
     endpoint::v3::ClusterLoadAssignment, listener::v3::Listener,
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Tags,
     kind::EgressRole::{Client, Server},
@@ -80,10 +81,9 @@ pub(crate) fn edit_chains(
         return Vec::new();
     }
     let mut set = ResourceSet::default();
-    let listener = Listener {
+    let listener = message!(Listener {
         name: service.service().to_owned(),
-        ..Default::default()
-    };
+    });
     set.add_listener(ListenerItem {
         listener,
         chains,

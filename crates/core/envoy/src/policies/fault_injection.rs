@@ -47,6 +47,7 @@ use envoy_types::pb::{
         },
     },
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Kri, Match,
     envoy_rules::kbps,
@@ -130,34 +131,32 @@ fn faults(conf: &serde_json::Value) -> Vec<HttpFault> {
 /// and no bandwidth of nothing, and would refuse the listener.
 pub(super) fn fault(conf: &Fault) -> Option<HttpFault> {
     let percentage = |p| Some(fraction(decimal(Some(p)).unwrap_or_default()));
-    let fault = HttpFault {
+    let fault = message!(HttpFault {
         abort: conf.abort.as_ref().and_then(|a| {
             let status = u32::try_from(a.http_status)
                 .ok()
                 .filter(|s| STATUSES.contains(s))?;
-            Some(FaultAbort {
+            Some(message!(FaultAbort {
                 percentage: percentage(&a.percentage),
                 error_type: Some(ErrorType::HttpStatus(status)),
-                ..Default::default()
-            })
+            }))
         }),
         delay: conf
             .delay
             .as_ref()
             .filter(|d| d.value.nanos() > 0)
-            .map(|d| FaultDelay {
+            .map(|d| message!(FaultDelay {
                 percentage: percentage(&d.percentage),
                 fault_delay_secifier: duration(Some(d.value)).map(FaultDelaySecifier::FixedDelay),
-            }),
+            })),
         response_rate_limit: conf.response_bandwidth.as_ref().and_then(|b| {
             let limit_kbps = kbps(&b.limit)?;
-            Some(FaultRateLimit {
+            Some(message!(FaultRateLimit {
                 percentage: percentage(&b.percentage),
-                limit_type: Some(LimitType::FixedLimit(FixedLimit { limit_kbps })),
-            })
+                limit_type: Some(LimitType::FixedLimit(message!(FixedLimit { limit_kbps }))),
+            }))
         }),
-        ..Default::default()
-    };
+    });
     (fault != HttpFault::default()).then_some(fault)
 }
 
@@ -170,15 +169,14 @@ fn of_rules<'r>(mesh: &str, rules: impl Iterator<Item = &'r InboundRule>) -> Vec
         };
         let name = Kri::of(&rule.origin.policy).to_string();
         out.extend(faults(&rule.conf.tree()).iter().map(|fault| {
-            let extension = TypedExtensionConfig {
+            let extension = message!(TypedExtensionConfig {
                 name: FILTER.to_owned(),
                 typed_config: Some(pack(fault)),
-            };
-            let config = ExtensionWithMatcher {
+            });
+            let config = message!(ExtensionWithMatcher {
                 xds_matcher: Some(matcher.clone()),
                 extension_config: Some(extension),
-                ..Default::default()
-            };
+            });
             http_filter(&name, &config)
         }));
     }
@@ -191,25 +189,23 @@ fn others_skip(mesh: &str, r#match: Option<&Match>) -> Option<Matcher> {
         return Some(Matcher::default());
     };
     let meant = client_matches(mesh, r#match)?;
-    let skip = MatchedAction {
+    let skip = message!(MatchedAction {
         name: "skip".to_owned(),
-        typed_config: Some(pack(&SkipFilter {})),
-    };
-    let others = FieldMatcher {
-        predicate: Some(Predicate {
+        typed_config: Some(pack(&message!(SkipFilter {}))),
+    });
+    let others = message!(FieldMatcher {
+        predicate: Some(message!(Predicate {
             match_type: Some(MatchType::NotMatcher(Box::new(meant))),
-        }),
-        on_match: Some(OnMatch {
-            on_match: Some(on_match::OnMatch::Action(skip)),
-            ..Default::default()
-        }),
-    };
-    Some(Matcher {
-        matcher_type: Some(MatcherType::MatcherList(MatcherList {
-            matchers: vec![others],
         })),
-        ..Default::default()
-    })
+        on_match: Some(message!(OnMatch {
+            on_match: Some(on_match::OnMatch::Action(skip)),
+        })),
+    });
+    Some(message!(Matcher {
+        matcher_type: Some(MatcherType::MatcherList(message!(MatcherList {
+            matchers: vec![others],
+        }))),
+    }))
 }
 
 fn by_tags(from: &ClientRules) -> Vec<HttpFilter> {
@@ -218,10 +214,10 @@ fn by_tags(from: &ClientRules) -> Vec<HttpFilter> {
         faults(&rule.conf).into_iter().map(move |fault| {
             http_filter(
                 FILTER,
-                &HttpFault {
+                &message!(HttpFault {
                     headers: headers.clone(),
                     ..fault
-                },
+                }),
             )
         })
     };
@@ -233,9 +229,11 @@ fn by_tags(from: &ClientRules) -> Vec<HttpFilter> {
 fn headers(subset: &[SubsetTag]) -> Vec<HeaderMatcher> {
     let mut has: Vec<&SubsetTag> = subset.iter().filter(|t| !t.not).collect();
     has.sort_by_key(|t| &t.key);
-    let header = |tags: &[&SubsetTag], invert_match| HeaderMatcher {
-        invert_match,
-        ..header_with(SENDER, matching(&regex(tags)))
+    let header = |tags: &[&SubsetTag], invert_match| {
+        message!(HeaderMatcher {
+            invert_match,
+            ..header_with(SENDER, matching(&regex(tags)))
+        })
     };
     let positive = (!has.is_empty()).then(|| header(&has, false));
     positive

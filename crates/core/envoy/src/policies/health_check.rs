@@ -30,6 +30,7 @@ use envoy_types::pb::envoy::{
     extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink,
     r#type::v3::{CodecClientType, Int64Range, Percent},
 };
+use ikada_message::message;
 use ikada_model::{
     envoy_rules::MAX_HEADERS,
     kinds::{
@@ -89,17 +90,16 @@ pub(super) fn set_panic_mode(item: &mut ClusterItem, conf: &Conf) {
         item.cluster
             .common_lb_config
             .get_or_insert_default()
-            .healthy_panic_threshold = Some(Percent { value });
+            .healthy_panic_threshold = Some(message!(Percent { value }));
     }
     if let Some(fail_traffic_on_panic) = conf.fail_traffic_on_panic {
         item.cluster
             .common_lb_config
             .get_or_insert_default()
             .locality_config_specifier = Some(LocalityConfigSpecifier::ZoneAwareLbConfig(
-            ZoneAwareLbConfig {
+            message!(ZoneAwareLbConfig {
                 fail_traffic_on_panic,
-                ..Default::default()
-            },
+            }),
         ));
     }
 }
@@ -202,7 +202,7 @@ pub(super) fn of_http(conf: &Http, protocol: Protocol, client: &str) -> HealthCh
             .last()
             .or(host);
     }
-    HealthChecker::HttpHealthCheck(HttpHealthCheck {
+    HealthChecker::HttpHealthCheck(message!(HttpHealthCheck {
         host: host.map(|header| header.value).unwrap_or_default(),
         path: conf.path.clone().unwrap_or_else(|| "/".to_owned()),
         request_headers_to_add: headers(Some(&others), client),
@@ -211,14 +211,13 @@ pub(super) fn of_http(conf: &Http, protocol: Protocol, client: &str) -> HealthCh
             .iter()
             .flatten()
             .filter(|status| **status >= 0)
-            .map(|status| Int64Range {
+            .map(|status| message!(Int64Range {
                 start: i64::from(*status),
                 end: i64::from(*status) + 1,
-            })
+            }))
             .collect(),
         codec_client_type: codec as i32,
-        ..Default::default()
-    })
+    }))
 }
 
 /// Who asks, as in requests, and what the conf adds.
@@ -252,41 +251,38 @@ fn headers(conf: Option<&HeaderModifier>, client: &str) -> Vec<HeaderValueOption
 /// Bytes to send or expect, as the hexadecimal digits that Envoy reads.
 pub(super) fn payload(bytes: &[u8]) -> Option<Payload> {
     let digits = hex::encode(bytes);
-    (!bytes.is_empty()).then_some(Payload {
+    (!bytes.is_empty()).then_some(message!(Payload {
         payload: Some(payload::Payload::Text(digits)),
-    })
+    }))
 }
 
 fn of_tcp(conf: &Tcp) -> HealthChecker {
     // The text is sent as it is written: Kuma's manual says base64, but nothing decodes it.
     let payload = |text: &String| payload(text.as_bytes());
-    HealthChecker::TcpHealthCheck(TcpHealthCheck {
+    HealthChecker::TcpHealthCheck(message!(TcpHealthCheck {
         send: conf.send.as_ref().and_then(payload),
         receive: conf.receive.iter().flatten().filter_map(payload).collect(),
-        ..Default::default()
-    })
+    }))
 }
 
 fn of_grpc(conf: &Grpc) -> HealthChecker {
-    HealthChecker::GrpcHealthCheck(GrpcHealthCheck {
+    HealthChecker::GrpcHealthCheck(message!(GrpcHealthCheck {
         service_name: conf.service_name.clone().unwrap_or_default(),
         authority: conf.authority.clone().unwrap_or_default(),
-        ..Default::default()
-    })
+    }))
 }
 
 pub(super) fn health_check(conf: &Conf, checker: HealthChecker) -> HealthCheck {
     let count = |n: Option<i32>| wrapped(n.and_then(|n| u32::try_from(n).ok()));
-    let log = conf
-        .event_log_path
-        .as_ref()
-        .map(|path| TypedExtensionConfig {
+    let log = conf.event_log_path.as_ref().map(|path| {
+        message!(TypedExtensionConfig {
             name: "envoy.health_check.event_sinks.file".to_owned(),
-            typed_config: Some(pack(&HealthCheckEventFileSink {
+            typed_config: Some(pack(&message!(HealthCheckEventFileSink {
                 event_log_path: path.clone(),
-            })),
-        });
-    HealthCheck {
+            }))),
+        })
+    });
+    message!(HealthCheck {
         interval: duration(conf.interval).or(seconds(INTERVAL)),
         timeout: duration(conf.timeout).or(seconds(TIMEOUT)),
         unhealthy_threshold: count(conf.unhealthy_threshold).or(u32v(UNHEALTHY)),
@@ -302,6 +298,5 @@ pub(super) fn health_check(conf: &Conf, checker: HealthChecker) -> HealthCheck {
         no_traffic_interval: duration(conf.no_traffic_interval),
         reuse_connection: conf.reuse_connection.and_then(crate::wire::proto::boolv),
         health_checker: Some(checker),
-        ..Default::default()
-    }
+    })
 }

@@ -38,6 +38,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::matcher::v3::RegexMatchAndSubstitute,
 };
+use ikada_message::message;
 use ikada_model::{
     BackendRef, JsonExt, Kind, Kri, Resource,
     kinds::mesh_http_route::{
@@ -352,17 +353,15 @@ fn entry_routes(
     let action = action(mesh_view, entry, own, needed)?;
     let mut out = Vec::with_capacity(forms.len());
     for (form, specifier) in forms {
-        let mut r = Route {
+        let mut r = message!(Route {
             name: entry.name.clone(),
-            r#match: Some(RouteMatch {
+            r#match: Some(message!(RouteMatch {
                 path_specifier: Some(specifier),
                 headers: headers(&entry.matcher),
                 query_parameters: query_parameters(&entry.matcher),
-                ..Default::default()
-            }),
+            })),
             action: Some(action.clone()),
-            ..Default::default()
-        };
+        });
         for filter in &entry.filters {
             apply_filter(mesh_view, entry, own, filter, form, &mut r, needed)?;
         }
@@ -396,23 +395,20 @@ fn action(
     }
     let cluster_specifier = match split.clusters().as_slice() {
         [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
-        many => ClusterSpecifier::WeightedClusters(WeightedCluster {
+        many => ClusterSpecifier::WeightedClusters(message!(WeightedCluster {
             clusters: many
                 .iter()
-                .map(|(name, w)| ClusterWeight {
+                .map(|(name, w)| message!(ClusterWeight {
                     name: name.clone(),
                     weight: u32v(*w),
-                    ..Default::default()
-                })
+                }))
                 .collect(),
-            ..Default::default()
-        }),
+        })),
     };
-    let mut action = RouteAction {
+    let mut action = message!(RouteAction {
         timeout: seconds(0),
         cluster_specifier: Some(cluster_specifier),
-        ..Default::default()
-    };
+    });
     if split
         .found
         .iter()
@@ -438,11 +434,10 @@ pub(crate) fn header(h: &HeaderMatch) -> HeaderMatcher {
         HeaderMatchType::RegularExpression => HeaderMatchSpecifier::StringMatch(matching(&h.value)),
         HeaderMatchType::Exact => HeaderMatchSpecifier::StringMatch(exact(&h.value)),
     };
-    HeaderMatcher {
+    message!(HeaderMatcher {
         name: h.name.clone(),
         header_match_specifier: Some(specifier),
-        ..Default::default()
-    }
+    })
 }
 
 /// Only the first condition on a header counts.
@@ -478,12 +473,12 @@ fn query_parameters(m: &Match) -> Vec<QueryParameterMatcher> {
                 QueryParamMatchType::RegularExpression => matching(&q.value),
                 QueryParamMatchType::Exact => exact(&q.value),
             };
-            QueryParameterMatcher {
+            message!(QueryParameterMatcher {
                 name: q.name.clone(),
                 query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(
                     value,
                 )),
-            }
+            })
         })
         .collect()
 }
@@ -529,10 +524,10 @@ fn absolute(path: &str) -> String {
 
 /// Replaces the whole path. In a substitution, a backslash would start a reference to a group.
 pub(crate) fn replace_path(by: &str) -> RegexMatchAndSubstitute {
-    RegexMatchAndSubstitute {
+    message!(RegexMatchAndSubstitute {
         pattern: Some(safe_regex(".*")),
         substitution: absolute(by).replace('\\', "\\\\"),
-    }
+    })
 }
 
 /// Replaces whole segments, as the Gateway API defines it: with `/old` replaced by `/v2`,
@@ -621,16 +616,16 @@ fn apply_filter(
             let mirror =
                 Destination::of_backend_ref(mesh_view, origin, &conf.backend_ref, Some(own))?;
             if let (Some(route::Action::Route(action)), Some(d)) = (&mut r.action, mirror) {
-                action.request_mirror_policies.push(RequestMirrorPolicy {
-                    cluster: d.cluster.clone(),
-                    runtime_fraction: decimal(conf.percentage.as_ref()).map(|p| {
-                        RuntimeFractionalPercent {
-                            default_value: Some(fraction(p)),
-                            ..Default::default()
-                        }
-                    }),
-                    ..Default::default()
-                });
+                action
+                    .request_mirror_policies
+                    .push(message!(RequestMirrorPolicy {
+                        cluster: d.cluster.clone(),
+                        runtime_fraction: decimal(conf.percentage.as_ref()).map(|p| {
+                            message!(RuntimeFractionalPercent {
+                                default_value: Some(fraction(p)),
+                            })
+                        }),
+                    }));
                 needed.push(d);
             }
         }
@@ -651,7 +646,7 @@ pub(crate) fn redirect_code(status: Option<u32>) -> RedirectResponseCode {
 }
 
 fn redirect(conf: &RequestRedirect, form: Form) -> RedirectAction {
-    RedirectAction {
+    message!(RedirectAction {
         host_redirect: conf.hostname.clone().unwrap_or_default(),
         port_redirect: conf.port.unwrap_or(0),
         response_code: redirect_code(conf.status_code) as i32,
@@ -664,6 +659,5 @@ fn redirect(conf: &RequestRedirect, form: Form) -> RedirectAction {
             Rewrite::Prefix(p) => Some(PathRewriteSpecifier::PrefixRewrite(p)),
             Rewrite::Whole(w) => Some(PathRewriteSpecifier::RegexRewrite(w)),
         },
-        ..Default::default()
-    }
+    })
 }

@@ -31,6 +31,7 @@ use envoy_types::pb::{
     },
     google::protobuf::UInt64Value,
 };
+use ikada_message::message;
 use ikada_model::kinds::mesh_load_balancing_strategy::{
     self as model, Conf, HashFunction, HashPolicyType, LoadBalancer, LoadBalancerType,
 };
@@ -79,7 +80,7 @@ fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
             .common_lb_config
             .get_or_insert_default()
             .locality_config_specifier = Some(LocalityConfigSpecifier::LocalityWeightedLbConfig(
-            LocalityWeightedLbConfig {},
+            message!(LocalityWeightedLbConfig {}),
         ));
     }
     if let Some(balancer) = &conf.load_balancer {
@@ -105,42 +106,44 @@ fn balance(balancer: &LoadBalancer) -> (LbPolicy, Option<LbConfig>) {
         LoadBalancerType::RoundRobin => (LbPolicy::RoundRobin, None),
         LoadBalancerType::Random => (LbPolicy::Random, None),
         LoadBalancerType::LeastRequest => {
-            let config = balancer
-                .least_request
-                .as_ref()
-                .map(|c| LeastRequestLbConfig {
+            let config = balancer.least_request.as_ref().map(|c| {
+                message!(LeastRequestLbConfig {
                     choice_count: wrapped(c.choice_count),
                     active_request_bias: decimal(c.active_request_bias.as_ref()).map(
-                        |default_value| RuntimeDouble {
+                        |default_value| message!(RuntimeDouble {
                             default_value,
                             runtime_key: "mesh_load_balancing_active_request_bias".to_owned(),
-                        },
+                        }),
                     ),
-                    ..Default::default()
-                });
+                })
+            });
             (
                 LbPolicy::LeastRequest,
                 config.map(LbConfig::LeastRequestLbConfig),
             )
         }
         LoadBalancerType::RingHash => {
-            let config = balancer.ring_hash.as_ref().map(|c| RingHashLbConfig {
-                minimum_ring_size: size(smallest_ring(c)),
-                maximum_ring_size: size(c.max_ring_size.map(|n| n.min(MAX_RING))),
-                hash_function: match c.hash_function {
-                    Some(HashFunction::MurmurHash2) => {
-                        ring_hash_lb_config::HashFunction::MurmurHash2 as i32
-                    }
-                    Some(HashFunction::XXHash) | None => {
-                        ring_hash_lb_config::HashFunction::XxHash as i32
-                    }
-                },
+            let config = balancer.ring_hash.as_ref().map(|c| {
+                message!(RingHashLbConfig {
+                    minimum_ring_size: size(smallest_ring(c)),
+                    maximum_ring_size: size(c.max_ring_size.map(|n| n.min(MAX_RING))),
+                    hash_function: match c.hash_function {
+                        Some(HashFunction::MurmurHash2) => {
+                            ring_hash_lb_config::HashFunction::MurmurHash2 as i32
+                        }
+                        Some(HashFunction::XXHash) | None => {
+                            ring_hash_lb_config::HashFunction::XxHash as i32
+                        }
+                    },
+                })
             });
             (LbPolicy::RingHash, config.map(LbConfig::RingHashLbConfig))
         }
         LoadBalancerType::Maglev => {
-            let config = balancer.maglev.as_ref().map(|c| MaglevLbConfig {
-                table_size: size(c.table_size.map(prime)),
+            let config = balancer.maglev.as_ref().map(|c| {
+                message!(MaglevLbConfig {
+                    table_size: size(c.table_size.map(prime)),
+                })
             });
             (LbPolicy::Maglev, config.map(LbConfig::MaglevLbConfig))
         }
@@ -148,7 +151,7 @@ fn balance(balancer: &LoadBalancer) -> (LbPolicy, Option<LbConfig>) {
 }
 
 fn size(n: Option<u32>) -> Option<UInt64Value> {
-    n.map(|n| UInt64Value { value: n.into() })
+    n.map(|n| message!(UInt64Value { value: n.into() }))
 }
 
 /// Envoy refuses a cluster whose smallest ring is larger than its largest.
@@ -193,19 +196,17 @@ fn hash_policies(conf: &Conf) -> &[model::HashPolicy] {
 /// `None` when the object of its type is missing: Envoy refuses a route with a hash of nothing.
 fn hash_policy(conf: &model::HashPolicy) -> Option<HashPolicy> {
     let of = match conf.policy_type {
-        HashPolicyType::Header => PolicySpecifier::Header(Header {
+        HashPolicyType::Header => PolicySpecifier::Header(message!(Header {
             header_name: conf.header.as_ref()?.name.clone(),
-            ..Default::default()
-        }),
+        })),
         HashPolicyType::Cookie => {
             let cookie = conf.cookie.as_ref()?;
             let path = cookie.path.clone().unwrap_or_default();
-            PolicySpecifier::Cookie(Cookie {
+            PolicySpecifier::Cookie(message!(Cookie {
                 name: cookie.name.clone(),
                 ttl: duration(cookie.ttl),
                 path,
-                ..Default::default()
-            })
+            }))
         }
         HashPolicyType::Connection | HashPolicyType::SourceIP => {
             let source_ip = conf
@@ -213,19 +214,21 @@ fn hash_policy(conf: &model::HashPolicy) -> Option<HashPolicy> {
                 .as_ref()
                 .and_then(|c| c.source_ip)
                 .unwrap_or(conf.policy_type == HashPolicyType::SourceIP);
-            PolicySpecifier::ConnectionProperties(ConnectionProperties { source_ip })
+            PolicySpecifier::ConnectionProperties(message!(ConnectionProperties { source_ip }))
         }
-        HashPolicyType::QueryParameter => PolicySpecifier::QueryParameter(QueryParameter {
-            name: conf.query_parameter.as_ref()?.name.clone(),
-        }),
-        HashPolicyType::FilterState => PolicySpecifier::FilterState(FilterState {
+        HashPolicyType::QueryParameter => {
+            PolicySpecifier::QueryParameter(message!(QueryParameter {
+                name: conf.query_parameter.as_ref()?.name.clone(),
+            }))
+        }
+        HashPolicyType::FilterState => PolicySpecifier::FilterState(message!(FilterState {
             key: conf.filter_state.as_ref()?.key.clone(),
-        }),
+        })),
     };
-    Some(HashPolicy {
+    Some(message!(HashPolicy {
         terminal: conf.terminal.unwrap_or_default(),
         policy_specifier: Some(of),
-    })
+    }))
 }
 
 /// The routes of a gateway. As in Kuma, they get hash policies only from a conf that also has a

@@ -17,6 +17,7 @@ use envoy_types::pb::envoy::{
     config::{core::v3::TrafficDirection, listener::v3::Listener},
     extensions::filters::http::grpc_stats::v3::FilterConfig as GrpcStats,
 };
+use ikada_message::message;
 use ikada_model::{
     GoDuration,
     kinds::mesh_metric::{BackendType, Conf, OpenTelemetry, Prometheus, Sidecar, TlsMode},
@@ -195,15 +196,14 @@ fn add_prometheus(proxy: &ProxyView<'_>, to: &mut Added<'_>, given: &Prometheus,
     };
     let address = &proxy.dataplane.networking.address;
     to.set.add_listener(ListenerItem {
-        listener: Listener {
+        listener: message!(Listener {
             stat_prefix: proxy.naming.stat_prefix(&listener),
             name: listener,
             address: socket(proxy.world.resolve(address).unwrap_or(address), port),
             traffic_direction: TrafficDirection::Inbound as i32,
             bypass_overload_manager: meta.sheds_load,
             enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),
-            ..Default::default()
-        },
+        }),
         chains: vec![Chain {
             filters: vec![http(hcm)],
             transport_socket,
@@ -245,10 +245,9 @@ fn add_collector(
         &name,
         vec![prefix_route("/", to_cluster(&name))],
     );
-    let stats = GrpcStats {
+    let stats = message!(GrpcStats {
         emit_filter_state: true,
-        ..Default::default()
-    };
+    });
     hcm.manager
         .http_filters
         .insert(0, http_filter("envoy.filters.http.grpc_stats", &stats));
@@ -257,12 +256,11 @@ fn add_collector(
     collector.cluster.circuit_breakers = None;
     to.set.add_cluster(collector);
     to.set.add_listener(ListenerItem {
-        listener: Listener {
+        listener: message!(Listener {
             name,
             address: pipe(&endpoint),
             bypass_overload_manager: proxy.context.metadata.sheds_load,
-            ..Default::default()
-        },
+        }),
         chains: vec![Chain {
             filters: vec![http(hcm)],
             ..Default::default()

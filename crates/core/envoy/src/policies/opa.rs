@@ -31,6 +31,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::HttpStatus,
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Resource, hidden,
     kinds::mesh_opa::{
@@ -90,48 +91,51 @@ fn filter(proxy: &ProxyView<'_>, combined: &Policies) -> Option<ExtAuthz> {
         .max_size
         .filter(|size| *size > 0)
         .map(|size| size.min(MAX_BODY_BYTES));
-    let max_body_header = max_body.map(|size| HeaderValue {
-        key: MAX_BODY_HEADER.to_owned(),
-        value: size.to_string(),
-        ..Default::default()
+    let max_body_header = max_body.map(|size| {
+        message!(HeaderValue {
+            key: MAX_BODY_HEADER.to_owned(),
+            value: size.to_string(),
+        })
     });
-    let target = EnvoyGrpc {
+    let target = message!(EnvoyGrpc {
         cluster_name: CLUSTER.to_owned(),
-        ..Default::default()
-    };
+    });
     let timeout = duration(
         auth.timeout
             .filter(|timeout| timeout.nanos() > 0)
             .or(Some(DEFAULT_TIMEOUT)),
     );
-    (has_evaluator || combined.enforces()).then(|| ExtAuthz {
-        services: Some(Services::GrpcService(GrpcService {
-            target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
-            timeout,
-            initial_metadata: max_body_header.into_iter().collect(),
-            ..Default::default()
-        })),
-        transport_api_version: ApiVersion::V3 as i32,
-        failure_mode_allow: has_evaluator && (auth.fails_open() || !combined.enforces()),
-        status_on_error: auth
-            .status_on_error
-            .filter(|status| is_known_status(*status))
-            .map(|status| HttpStatus {
-                code: status as i32,
-            }),
-        with_request_body: max_body.map(|size| BufferSettings {
-            max_request_bytes: size,
-            allow_partial_message: true,
-            pack_as_bytes: body.send_raw_body == Some(true),
-        }),
-        ..Default::default()
+    (has_evaluator || combined.enforces()).then(|| {
+        message!(ExtAuthz {
+            services: Some(Services::GrpcService(message!(GrpcService {
+                target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
+                timeout,
+                initial_metadata: max_body_header.into_iter().collect(),
+            }))),
+            transport_api_version: ApiVersion::V3 as i32,
+            failure_mode_allow: has_evaluator && (auth.fails_open() || !combined.enforces()),
+            status_on_error: auth
+                .status_on_error
+                .filter(|status| is_known_status(*status))
+                .map(|status| message!(HttpStatus {
+                    code: status as i32,
+                })),
+            with_request_body: max_body.map(|size| message!(BufferSettings {
+                max_request_bytes: size,
+                allow_partial_message: true,
+                pack_as_bytes: body.send_raw_body == Some(true),
+            })),
+        })
     })
 }
 
 /// Returns the metadata that says whether a client's certificate is verified, if the chain accepts
 /// one that is not. Envoy passes the name in any certificate as the principal.
 fn report_verification(chain: &mut Chain) -> Option<HeaderValue> {
-    let ConfigType::TypedConfig(config) = chain.transport_socket.as_ref()?.config_type.as_ref()?;
+    let ConfigType::TypedConfig(config) = chain.transport_socket.as_ref()?.config_type.as_ref()?
+    else {
+        return None;
+    };
     let mut tls = DownstreamTlsContext::decode(&config.value[..]).ok()?;
     let asks_for_certificate = tls
         .common_tls_context
@@ -152,12 +156,11 @@ fn report_verification(chain: &mut Chain) -> Option<HeaderValue> {
     // CEL in the metadata itself aborts Envoy, which parses that on a worker thread.
     let is_verified = "%CEL(connection.peer_certificate_valid)%";
     remember(chain, &[state_value(VERIFIED_KEY, is_verified)]);
-    Some(HeaderValue {
+    Some(message!(HeaderValue {
         key: VERIFIED_HEADER.to_owned(),
         // The prefix keeps Envoy from leaving out an empty value.
         value: format!("is-%FILTER_STATE({VERIFIED_KEY}:PLAIN)%"),
-        ..Default::default()
-    })
+    }))
 }
 
 fn with_metadata(mut filter: ExtAuthz, header: HeaderValue) -> ExtAuthz {

@@ -29,6 +29,7 @@ use envoy_types::pb::envoy::{
         tls_inspector::v3::TlsInspector,
     },
 };
+use ikada_message::message;
 use ikada_model::kinds::mesh_passthrough::{Conf, Match, MatchType, Mode, Protocol};
 use ikada_policy::{TypedMatch, budget};
 use prost::{Message, Name};
@@ -314,17 +315,16 @@ impl Allowed {
         let filters = &mut item.listener.listener_filters;
         *filters = vec![listener_filter(
             "envoy.filters.listener.original_dst",
-            &OriginalDst {},
+            &message!(OriginalDst {}),
             None,
         )];
         filters
             .extend(disabled(&tls).map(|disabled| {
                 listener_filter(TLS_INSPECTOR, &TlsInspector::default(), disabled)
             }));
-        filters.extend(
-            disabled(&http)
-                .map(|disabled| listener_filter(HTTP_INSPECTOR, &HttpInspector {}, disabled)),
-        );
+        filters.extend(disabled(&http).map(|disabled| {
+            listener_filter(HTTP_INSPECTOR, &message!(HttpInspector {}), disabled)
+        }));
     }
 }
 
@@ -474,12 +474,11 @@ fn chain(name: String, matcher: FilterChainMatch, filter: NetworkFilter) -> Chai
 }
 
 fn matcher(port: u32, place: Option<&Place>, transport: &str, alpn: &[&str]) -> FilterChainMatch {
-    let mut matcher = FilterChainMatch {
+    let mut matcher = message!(FilterChainMatch {
         destination_port: u32v(port).filter(|_| port != EVERY),
         transport_protocol: transport.to_owned(),
         application_protocols: alpn.iter().map(|a| (*a).to_owned()).collect(),
-        ..Default::default()
-    };
+    });
     match place {
         Some(Place::Range { .. } | Place::Address(_)) => {
             matcher.prefix_ranges = place.map(|p| cidr(&p.to_string())).into_iter().collect()
@@ -515,23 +514,21 @@ fn virtual_host(name: &str, domains: Vec<String>, cluster: &str) -> VirtualHost 
         let header = header_with(":authority", matching("[^:]+(:[0-9]{1,5})?"));
         route.r#match.get_or_insert_default().headers.push(header);
     }
-    VirtualHost {
+    message!(VirtualHost {
         name: name.to_owned(),
         domains,
         routes: vec![route],
-        ..Default::default()
-    }
+    })
 }
 
 fn no_match() -> VirtualHost {
     let mut route = prefix_route("/", Default::default());
     route.action = Some(direct_response(503, Some(inline_text(NOT_ALLOWED))));
-    VirtualHost {
+    message!(VirtualHost {
         name: "no_match".to_owned(),
         domains: vec!["*".to_owned()],
         routes: vec![route],
-        ..Default::default()
-    }
+    })
 }
 
 fn listener_filter<M: Message + Name>(
@@ -540,9 +537,9 @@ fn listener_filter<M: Message + Name>(
     disabled: Option<ListenerFilterChainMatchPredicate>,
 ) -> ListenerFilter {
     let config_type = Some(listener_filter::ConfigType::TypedConfig(pack(config)));
-    ListenerFilter {
+    message!(ListenerFilter {
         name: name.to_owned(),
         config_type,
         filter_disabled: disabled,
-    }
+    })
 }

@@ -28,6 +28,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::{FractionalPercent, HttpStatus, StatusCode, TokenBucket},
 };
+use ikada_message::message;
 use ikada_model::{
     Kind,
     kinds::mesh_rate_limit::{Conf, OnRateLimit, Rate},
@@ -99,10 +100,9 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
 pub(crate) fn request_counter() -> HttpFilter {
     http_filter(
         HTTP_FILTER,
-        &HttpLimit {
+        &message!(HttpLimit {
             stat_prefix: STAT_PREFIX.to_owned(),
-            ..Default::default()
-        },
+        }),
     )
 }
 
@@ -132,22 +132,24 @@ fn limit_connections(chain: &mut Chain, limit: &TcpLimit) {
 /// `None` for what Envoy would refuse, which is stored only where nobody checked it.
 fn bucket(rate: &Rate) -> Option<TokenBucket> {
     let fits = rate.num > 0 && rate.interval.nanos() >= MIN_INTERVAL;
-    fits.then(|| TokenBucket {
-        max_tokens: rate.num,
-        tokens_per_fill: u32v(rate.num),
-        fill_interval: duration(Some(rate.interval)),
+    fits.then(|| {
+        message!(TokenBucket {
+            max_tokens: rate.num,
+            tokens_per_fill: u32v(rate.num),
+            fill_interval: duration(Some(rate.interval)),
+        })
     })
 }
 
 fn always(runtime_key: &str) -> Option<RuntimeFractionalPercent> {
-    let default_value = Some(FractionalPercent {
+    let default_value = Some(message!(FractionalPercent {
         numerator: 100,
         denominator: 0,
-    });
-    Some(RuntimeFractionalPercent {
+    }));
+    Some(message!(RuntimeFractionalPercent {
         default_value,
         runtime_key: runtime_key.to_owned(),
-    })
+    }))
 }
 
 /// The status and the headers of the response to a request over a limit.
@@ -173,7 +175,7 @@ pub(super) fn answer(given: Option<&OnRateLimit>) -> (Option<HttpStatus>, Vec<He
     (
         status
             .filter(|code| *code != StatusCode::Empty)
-            .map(|code| HttpStatus { code: code as i32 }),
+            .map(|code| message!(HttpStatus { code: code as i32 })),
         headers,
     )
 }
@@ -188,15 +190,14 @@ pub(super) fn http_limit(conf: &Conf) -> Option<HttpLimit> {
         .filter(|http| http.disabled != Some(true))?;
     let token_bucket = bucket(http.request_rate.as_ref()?)?;
     let (status, headers) = answer(http.on_rate_limit.as_ref());
-    Some(HttpLimit {
+    Some(message!(HttpLimit {
         stat_prefix: STAT_PREFIX.to_owned(),
         status,
         token_bucket: Some(token_bucket),
         filter_enabled: always("local_rate_limit_enabled"),
         filter_enforced: always("local_rate_limit_enforced"),
         response_headers_to_add: headers,
-        ..Default::default()
-    })
+    }))
 }
 
 /// What a conf says about connections; `None` when it limits none.
@@ -208,11 +209,10 @@ fn tcp_limit(conf: &Conf) -> Option<TcpLimit> {
         .as_ref()
         .filter(|tcp| tcp.disabled != Some(true))?;
     let token_bucket = bucket(tcp.connection_rate.as_ref()?)?;
-    Some(TcpLimit {
+    Some(message!(TcpLimit {
         stat_prefix: "tcp_rate_limit".to_owned(),
         token_bucket: Some(token_bucket),
-        ..Default::default()
-    })
+    }))
 }
 
 /// Each route of a gateway counts its own requests.

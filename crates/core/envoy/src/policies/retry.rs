@@ -30,6 +30,7 @@ use envoy_types::pb::envoy::{
     },
     extensions::retry::host::omit_host_metadata::v3::OmitHostMetadataConfig,
 };
+use ikada_message::message;
 use ikada_model::{
     GoDuration,
     kinds::mesh_retry::{
@@ -242,10 +243,10 @@ fn retry_back_off(conf: &BackOff) -> RetryBackOff {
     let base = conf
         .base_interval
         .unwrap_or_else(|| conf.max_interval.map_or(usual, |max| max.min(usual)));
-    RetryBackOff {
+    message!(RetryBackOff {
         base_interval: duration(Some(base)),
         max_interval: duration(conf.max_interval.map(|max| max.max(base))),
-    }
+    })
 }
 
 /// What both protocols say in the same words.
@@ -255,16 +256,15 @@ fn common(
     back_off: Option<&BackOff>,
     limited: Option<&RateLimitedBackOff>,
 ) -> RetryPolicy {
-    RetryPolicy {
+    message!(RetryPolicy {
         num_retries: wrapped(num_retries),
         per_try_timeout: duration(per_try_timeout),
         retry_back_off: back_off.map(retry_back_off),
-        rate_limited_retry_back_off: limited.map(|l| RateLimitedRetryBackOff {
+        rate_limited_retry_back_off: limited.map(|l| message!(RateLimitedRetryBackOff {
             reset_headers: l.reset_headers.iter().flatten().map(reset_header).collect(),
             max_interval: duration(l.max_interval),
-        }),
-        ..Default::default()
-    }
+        })),
+    })
 }
 
 fn reset_header(h: &ResetHeader) -> retry_policy::ResetHeader {
@@ -272,10 +272,10 @@ fn reset_header(h: &ResetHeader) -> retry_policy::ResetHeader {
         ResetHeaderFormat::Seconds => retry_policy::ResetHeaderFormat::Seconds,
         ResetHeaderFormat::UnixTimestamp => retry_policy::ResetHeaderFormat::UnixTimestamp,
     };
-    retry_policy::ResetHeader {
+    message!(retry_policy::ResetHeader {
         name: h.name.clone(),
         format: format as i32,
-    }
+    })
 }
 
 fn grpc_policy(conf: &Grpc) -> RetryPolicy {
@@ -365,9 +365,11 @@ fn http_policy(conf: &Http) -> RetryPolicy {
 }
 
 fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
-    let predicate = |name: &str, config| RetryHostPredicate {
-        name: name.to_owned(),
-        config_type: Some(retry_host_predicate::ConfigType::TypedConfig(config)),
+    let predicate = |name: &str, config| {
+        message!(RetryHostPredicate {
+            name: name.to_owned(),
+            config_type: Some(retry_host_predicate::ConfigType::TypedConfig(config)),
+        })
     };
     match conf.predicate {
         PredicateType::OmitPreviousHosts => {
@@ -377,13 +379,12 @@ fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
         PredicateType::OmitHostsWithTags => {
             let mut tags = conf.tags.clone().unwrap_or_default();
             tags.remove(TAG_SERVICE);
-            let metadata = Metadata {
+            let metadata = message!(Metadata {
                 filter_metadata: [("envoy.lb".to_owned(), string_struct(&tags))].into(),
-                ..Default::default()
-            };
-            let config = OmitHostMetadataConfig {
+            });
+            let config = message!(OmitHostMetadataConfig {
                 metadata_match: Some(metadata),
-            };
+            });
             out.retry_host_predicate.push(predicate(
                 "envoy.retry_host_predicates.omit_host_metadata",
                 pack(&config),

@@ -14,6 +14,7 @@ use envoy_types::pb::{
     },
     google::protobuf::Duration,
 };
+use ikada_message::message;
 use ikada_model::{GoDuration, kinds::mesh_http_route::Retry};
 use ikada_policy::route_options::{Branch, RuleOptions};
 
@@ -33,12 +34,13 @@ const LONGEST: GoDuration = GoDuration::from_secs(365 * 24 * 3600);
 /// Limits a route to the share of its branch. Envoy draws one number for a request, and compares it
 /// with the threshold of each route in turn.
 pub(crate) fn limit_to_branch(route: &mut Route, branch: &Branch) {
-    let fraction = branch.threshold.map(|numerator| RuntimeFractionalPercent {
-        default_value: Some(FractionalPercent {
-            numerator,
-            denominator: DenominatorType::Million as i32,
-        }),
-        ..Default::default()
+    let fraction = branch.threshold.map(|numerator| {
+        message!(RuntimeFractionalPercent {
+            default_value: Some(message!(FractionalPercent {
+                numerator,
+                denominator: DenominatorType::Million as i32,
+            })),
+        })
     });
     route.r#match.get_or_insert_default().runtime_fraction = fraction;
 }
@@ -100,15 +102,17 @@ fn retry_policy(retry: &Retry) -> Option<RetryPolicy> {
     if !codes.is_empty() {
         retry_on.push_str(",retriable-status-codes");
     }
-    (attempts(retry) > 0).then(|| RetryPolicy {
-        retry_on,
-        retriable_status_codes: codes,
-        num_retries: u32v(attempts(retry)),
-        retry_back_off: Some(RetryBackOff {
-            base_interval: duration(Some(backoff(retry))),
-            max_interval: None,
-        }),
-        ..resilience::connect_retries()
+    (attempts(retry) > 0).then(|| {
+        message!(RetryPolicy {
+            retry_on,
+            retriable_status_codes: codes,
+            num_retries: u32v(attempts(retry)),
+            retry_back_off: Some(message!(RetryBackOff {
+                base_interval: duration(Some(backoff(retry))),
+                max_interval: None,
+            })),
+            ..resilience::connect_retries()
+        })
     })
 }
 
@@ -121,6 +125,6 @@ fn extend_idle_timeout(action: &mut RouteAction, total: GoDuration) {
     };
     let is_enough = |idle: Duration| idle == Duration::default() || idle.seconds >= seconds;
     if !action.idle_timeout.is_some_and(is_enough) {
-        action.idle_timeout = Some(Duration { seconds, nanos: 0 });
+        action.idle_timeout = Some(message!(Duration { seconds, nanos: 0 }));
     }
 }

@@ -31,6 +31,7 @@ use envoy_types::pb::{
     },
     google::protobuf::Any,
 };
+use ikada_message::message;
 use ikada_model::{
     kinds::mesh_trace::{Backend, BackendType, Conf, ZipkinVersion},
     labels::WORKLOAD,
@@ -227,7 +228,8 @@ fn tracing_of(reporter: &Reporter, split: impl Fn(&str) -> String) -> Option<Tra
         zipkin.shared_span_context.get_or_insert(true);
     }
     let backend = conf.backends.as_ref()?.first()?;
-    let percent = |value: Option<&IntOrString>| decimal(value).map(|value| Percent { value });
+    let percent =
+        |value: Option<&IntOrString>| decimal(value).map(|value| message!(Percent { value }));
     let sampling = conf.sampling.as_ref();
     let mut tags: Vec<CustomTag> = conf
         .tags
@@ -235,17 +237,19 @@ fn tracing_of(reporter: &Reporter, split: impl Fn(&str) -> String) -> Option<Tra
         .flatten()
         .filter_map(|tag| {
             let value = match (&tag.header, &tag.literal) {
-                (Some(header), _) => custom_tag::Type::RequestHeader(custom_tag::Header {
-                    name: header.name.clone(),
-                    default_value: header.default.clone().unwrap_or_default(),
-                }),
+                (Some(header), _) => {
+                    custom_tag::Type::RequestHeader(message!(custom_tag::Header {
+                        name: header.name.clone(),
+                        default_value: header.default.clone().unwrap_or_default(),
+                    }))
+                }
                 (None, Some(text)) => literal(text),
                 (None, None) => return None,
             };
-            Some(CustomTag {
+            Some(message!(CustomTag {
                 tag: tag.name.clone(),
                 r#type: Some(value),
-            })
+            }))
         })
         .collect();
     for (name, value) in [
@@ -254,13 +258,13 @@ fn tracing_of(reporter: &Reporter, split: impl Fn(&str) -> String) -> Option<Tra
         ("kuma.workload", &reporter.workload),
     ] {
         if !value.is_empty() && tags.iter().all(|t| t.tag != name) {
-            tags.push(CustomTag {
+            tags.push(message!(CustomTag {
                 tag: name.to_owned(),
                 r#type: Some(literal(value)),
-            });
+            }));
         }
     }
-    Some(Tracing {
+    Some(message!(Tracing {
         overall_sampling: percent(sampling.and_then(|s| s.overall.as_ref())),
         client_sampling: percent(sampling.and_then(|s| s.client.as_ref())),
         random_sampling: percent(sampling.and_then(|s| s.random.as_ref())),
@@ -269,14 +273,13 @@ fn tracing_of(reporter: &Reporter, split: impl Fn(&str) -> String) -> Option<Tra
             provider(backend, &tracer.cluster, target, &reporter.service, split)
         }),
         spawn_upstream_span: boolv(false),
-        ..Default::default()
-    })
+    }))
 }
 
 fn literal(value: &str) -> custom_tag::Type {
-    custom_tag::Type::Literal(custom_tag::Literal {
+    custom_tag::Type::Literal(message!(custom_tag::Literal {
         value: value.to_owned(),
-    })
+    }))
 }
 
 pub(super) fn provider(
@@ -286,9 +289,11 @@ pub(super) fn provider(
     service: &str,
     split: impl Fn(&str) -> String,
 ) -> Option<tracing::Http> {
-    let of = |name: &str, config: Any| tracing::Http {
-        name: name.to_owned(),
-        config_type: Some(tracing::http::ConfigType::TypedConfig(config)),
+    let of = |name: &str, config: Any| {
+        message!(tracing::Http {
+            name: name.to_owned(),
+            config_type: Some(tracing::http::ConfigType::TypedConfig(config)),
+        })
     };
     Some(match backend.backend_type {
         BackendType::Zipkin => {
@@ -304,7 +309,7 @@ pub(super) fn provider(
                     format!("{}:{}", uri.host, uri.port)
                 }
             });
-            let config = ZipkinConfig {
+            let config = message!(ZipkinConfig {
                 collector_cluster: cluster.to_owned(),
                 collector_endpoint: if target.path.is_empty() {
                     ZIPKIN_PATH
@@ -316,8 +321,7 @@ pub(super) fn provider(
                 shared_span_context: zipkin.shared_span_context.and_then(boolv),
                 collector_endpoint_version: version as i32,
                 collector_hostname: host.unwrap_or_default(),
-                ..Default::default()
-            };
+            });
             of("envoy.tracers.zipkin", pack(&config))
         }
         BackendType::Datadog => {
@@ -329,21 +333,19 @@ pub(super) fn provider(
             };
             of(
                 "envoy.tracers.datadog",
-                pack(&DatadogConfig {
+                pack(&message!(DatadogConfig {
                     collector_cluster: cluster.to_owned(),
                     service_name,
-                    ..Default::default()
-                }),
+                })),
             )
         }
         BackendType::OpenTelemetry => {
             let (grpc_service, http_service) = target.otlp(cluster, "traces");
-            let config = OpenTelemetryConfig {
+            let config = message!(OpenTelemetryConfig {
                 grpc_service,
                 http_service,
                 service_name: service.to_owned(),
-                ..Default::default()
-            };
+            });
             of("envoy.tracers.opentelemetry", pack(&config))
         }
     })
@@ -366,10 +368,10 @@ pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
         && let Some(zipkin) = unpack::<ZipkinConfig>(config)
     {
         #[expect(deprecated, reason = "the field that Kuma writes")]
-        let split = ZipkinConfig {
+        let split = message!(ZipkinConfig {
             split_spans_for_request: true,
             ..zipkin
-        };
+        });
         *config = pack(&split);
     }
     item.chains

@@ -26,6 +26,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::listener::v3::Listener;
+use ikada_message::message;
 use ikada_model::{Kind, dataplane::Tags};
 use ikada_policy::budget;
 use std::{collections::BTreeSet, sync::Arc};
@@ -153,11 +154,11 @@ pub(super) fn closed(
     outbound: &Outbound,
 ) -> Generated {
     budget::temporary(|| {
-        let listener = Listener {
+        let listener = message!(Listener {
             drain_type: said.client.resilience.drain_type(),
             filter_chains: vec![Chain::default().finish()],
             ..listener(mesh_view, outbound)
-        };
+        });
         encoded(type_urls::LISTENER, &listener.name, &listener)
     })
 }
@@ -200,10 +201,10 @@ fn ready(
     let (made, effort) = measure(|| {
         let (way, trace) = mesh_view.traced(key.way.clone(), make)?;
         let listener = way.chains.as_ref().map(|chains| {
-            let listener = Listener {
+            let listener = message!(Listener {
                 drain_type: said.client.resilience.drain_type(),
                 ..listener(mesh_view, outbound)
-            };
+            });
             of_bytes(
                 type_urls::LISTENER,
                 &listener.name,
@@ -315,10 +316,9 @@ fn make_way(
                 delivery::split_by_method(&mut host.routes);
             }
         }
-        encode(&Listener {
+        encode(&message!(Listener {
             filter_chains: vec![chain.finish()],
-            ..Default::default()
-        })
+        }))
     });
     let mut seen = BTreeSet::new();
     needed.retain(|destination| seen.insert(Arc::as_ptr(destination)));

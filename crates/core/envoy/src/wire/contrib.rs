@@ -4,6 +4,7 @@ use envoy_types::pb::{
     envoy::config::listener::v3::{Filter, filter},
     google::protobuf::Any,
 };
+use ikada_message::message;
 use prost::{Message, Name};
 use prost_reflect::prost_types::{
     DescriptorProto, FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto,
@@ -27,14 +28,14 @@ pub(crate) fn kafka_broker(stat_prefix: &str) -> Filter {
     let config = KafkaBroker {
         stat_prefix: stat_prefix.to_owned(),
     };
-    let any = Any {
+    let any = message!(Any {
         type_url: format!("type.googleapis.com/{}", KafkaBroker::full_name()),
         value: config.encode_to_vec(),
-    };
-    Filter {
+    });
+    message!(Filter {
         name: "envoy.filters.network.kafka_broker".to_owned(),
         config_type: Some(filter::ConfigType::TypedConfig(any)),
-    }
+    })
 }
 
 /// Descriptors of the messages above.

@@ -11,6 +11,7 @@
 //! gateway hashes a large route configuration piece by piece.
 
 use envoy_types::pb::google::protobuf::Any;
+use ikada_message::message;
 use ikada_pki::sha256;
 use ikada_policy::budget;
 use prost::{Message, Name};
@@ -214,10 +215,10 @@ pub fn encode<M: Message + Name>(message: &M) -> Vec<u8> {
 /// A message as `Any` with the type URL `type.googleapis.com/…` and a canonical value.
 pub fn pack<M: Message + Name>(message: &M) -> Any {
     let name = M::full_name();
-    Any {
+    message!(Any {
         type_url: [TYPE_PREFIX, &name].concat(),
         value: canonical(&name, message.encode_to_vec()),
-    }
+    })
 }
 
 /// The message inside an `Any`, if it is of this type and can be read.

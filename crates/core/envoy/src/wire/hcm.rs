@@ -24,6 +24,7 @@ use envoy_types::pb::envoy::{
         },
     },
 };
+use ikada_message::message;
 use ikada_policy::budget;
 
 /// A connection manager with the router, one virtual host for every domain, and these routes.
@@ -43,57 +44,46 @@ pub(crate) fn manager(
             + virtual_host.len(),
     );
     Hcm {
-        manager: HttpConnectionManager {
+        manager: message!(HttpConnectionManager {
             stat_prefix: sanitize(stat_prefix),
             http_filters: vec![router()],
-            internal_address_config: Some(InternalAddressConfig {
+            internal_address_config: Some(message!(InternalAddressConfig {
                 cidr_ranges: internal.iter().map(|c| cidr(c)).collect(),
-                ..Default::default()
-            }),
-            ..Default::default()
-        },
-        routes: RouteConfiguration {
+            })),
+        }),
+        routes: message!(RouteConfiguration {
             name: route_config.to_owned(),
             validate_clusters: boolv(false),
-            virtual_hosts: vec![VirtualHost {
+            virtual_hosts: vec![message!(VirtualHost {
                 name: virtual_host.to_owned(),
                 domains: vec!["*".to_owned()],
                 routes,
-                ..Default::default()
-            }],
-            ..Default::default()
-        },
+            })],
+        }),
     }
 }
 
 /// `prefix` → cluster.
 pub(crate) fn prefix_route(prefix: &str, action: RouteAction) -> Route {
     budget::bytes(size_of::<Route>() + prefix.len());
-    Route {
-        r#match: Some(RouteMatch {
+    message!(Route {
+        r#match: Some(message!(RouteMatch {
             path_specifier: Some(route_match::PathSpecifier::Prefix(prefix.to_owned())),
-            ..Default::default()
-        }),
+        })),
         action: Some(route::Action::Route(action)),
-        ..Default::default()
-    }
+    })
 }
 
 /// To one cluster.
 pub(crate) fn to_cluster(cluster: &str) -> RouteAction {
-    RouteAction {
+    message!(RouteAction {
         cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
-        ..Default::default()
-    }
+    })
 }
 
 /// An answer from Envoy itself.
 pub(crate) fn direct_response(status: u32, body: Option<DataSource>) -> route::Action {
-    route::Action::DirectResponse(DirectResponseAction {
-        status,
-        body,
-        ..Default::default()
-    })
+    route::Action::DirectResponse(message!(DirectResponseAction { status, body }))
 }
 
 /// Where a TCP proxy sends its connections: to one cluster, or to several by their weights.
@@ -101,24 +91,24 @@ pub(crate) fn tcp_clusters(clusters: &[(String, u32)]) -> tcp_proxy::ClusterSpec
     if let [(name, _)] = clusters {
         return tcp_proxy::ClusterSpecifier::Cluster(name.clone());
     }
-    let weighted = clusters.iter().map(|(name, weight)| ClusterWeight {
-        name: name.clone(),
-        weight: *weight,
-        ..Default::default()
+    let weighted = clusters.iter().map(|(name, weight)| {
+        message!(ClusterWeight {
+            name: name.clone(),
+            weight: *weight,
+        })
     });
-    tcp_proxy::ClusterSpecifier::WeightedClusters(tcp_proxy::WeightedCluster {
+    tcp_proxy::ClusterSpecifier::WeightedClusters(message!(tcp_proxy::WeightedCluster {
         clusters: weighted.collect(),
-    })
+    }))
 }
 
 /// A TCP proxy to one cluster.
 pub(crate) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> TcpProxy {
     budget::bytes(size_of::<Chain>() + size_of::<TcpProxy>() + stat_prefix.len() + cluster.len());
-    TcpProxy {
+    message!(TcpProxy {
         stat_prefix: sanitize(stat_prefix),
         cluster_specifier: Some(tcp_proxy::ClusterSpecifier::Cluster(cluster.to_owned())),
-        ..Default::default()
-    }
+    })
 }
 
 /// A connection manager as a network filter.
@@ -130,13 +120,11 @@ pub(crate) fn http(hcm: Hcm) -> NetworkFilter {
 pub(crate) fn static_cluster(name: &str, address: Option<Address>, part: ProxyPart) -> ClusterItem {
     let mut item = ClusterItem::new(name, DiscoveryType::Static, part);
 
-    item.cluster.load_assignment = Some(ClusterLoadAssignment {
+    item.cluster.load_assignment = Some(message!(ClusterLoadAssignment {
         cluster_name: name.to_owned(),
-        endpoints: vec![LocalityLbEndpoints {
+        endpoints: vec![message!(LocalityLbEndpoints {
             lb_endpoints: vec![endpoint_at(address)],
-            ..Default::default()
-        }],
-        ..Default::default()
-    });
+        })],
+    }));
     item
 }

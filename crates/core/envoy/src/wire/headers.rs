@@ -3,6 +3,7 @@
 use envoy_types::pb::envoy::config::core::v3::{
     HeaderValue, HeaderValueOption, header_value_option::HeaderAppendAction,
 };
+use ikada_message::message;
 use ikada_model::envoy_rules;
 use ikada_policy::budget;
 
@@ -15,14 +16,12 @@ pub(crate) fn option(
 ) -> Option<HeaderValueOption> {
     budget::bytes(size_of::<HeaderValueOption>() + name.len() + value.len());
     envoy_rules::header_name(name).ok()?;
-    let header = HeaderValue {
+    let header = message!(HeaderValue {
         key: name.to_owned(),
         value: envoy_rules::header_value(value).ok()?.into_owned(),
-        ..Default::default()
-    };
-    Some(HeaderValueOption {
+    });
+    Some(message!(HeaderValueOption {
         header: Some(header),
         append_action: action as i32,
-        ..Default::default()
-    })
+    }))
 }

@@ -16,6 +16,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::Int32Range,
 };
+use ikada_message::message;
 
 pub(crate) const HTTP_INSPECTOR: &str = "envoy.filters.listener.http_inspector";
 /// Seconds after which a silent client is treated as plain TCP, unless the listener has a timeout.
@@ -102,17 +103,19 @@ fn holds(predicate: &Predicate, port: u32) -> bool {
         Some(Rule::DestinationPortRange(range)) => {
             i32::try_from(port).is_ok_and(|port| (range.start..range.end).contains(&port))
         }
-        None => false,
+        _ => false,
     }
 }
 
 /// Holds for connections to these ports. `None` if there are no ports.
 pub(crate) fn on_ports(ports: impl Iterator<Item = u32>) -> Option<Predicate> {
-    let on_port = |start: i32| Predicate {
-        rule: Some(Rule::DestinationPortRange(Int32Range {
-            start,
-            end: start.saturating_add(1),
-        })),
+    let on_port = |start: i32| {
+        message!(Predicate {
+            rule: Some(Rule::DestinationPortRange(message!(Int32Range {
+                start,
+                end: start.saturating_add(1),
+            }))),
+        })
     };
     let mut rules: Vec<Predicate> = ports
         .filter_map(|port| i32::try_from(port).ok())
@@ -122,15 +125,15 @@ pub(crate) fn on_ports(ports: impl Iterator<Item = u32>) -> Option<Predicate> {
     if rules.len() < 2 {
         rules.pop()
     } else {
-        Some(Predicate {
-            rule: Some(Rule::OrMatch(MatchSet { rules })),
-        })
+        Some(message!(Predicate {
+            rule: Some(Rule::OrMatch(message!(MatchSet { rules }))),
+        }))
     }
 }
 
 /// Holds for the connections for which `predicate` does not.
 pub(crate) fn not(predicate: Predicate) -> Predicate {
-    Predicate {
+    message!(Predicate {
         rule: Some(Rule::NotMatch(Box::new(predicate))),
-    }
+    })
 }

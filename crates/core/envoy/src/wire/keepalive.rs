@@ -10,6 +10,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::{SocketOption, TcpKeepalive, address::Address, socket_option},
     endpoint::v3::{LbEndpoint, lb_endpoint::HostIdentifier},
 };
+use ikada_message::message;
 use std::net::IpAddr;
 
 const IPPROTO_TCP: i64 = 6;
@@ -18,11 +19,11 @@ const USER_TIMEOUT_MILLIS: i64 = 20_000;
 
 /// These probes close a connection 30 seconds after the last packet of its peer.
 pub(crate) fn probes() -> TcpKeepalive {
-    TcpKeepalive {
+    message!(TcpKeepalive {
         keepalive_time: u32v(10),
         keepalive_interval: u32v(5),
         keepalive_probes: u32v(4),
-    }
+    })
 }
 
 /// Makes a cluster probe its connections, unless it does so already or they stay on the machine.
@@ -39,12 +40,11 @@ pub(crate) fn probe_servers(cluster: &mut Cluster) {
 /// Linux also applies this to a live peer that does not read, so it suits only HTTP/2.
 pub(crate) fn limit_retransmissions(cluster: &mut Cluster) {
     let binding = cluster.upstream_bind_config.get_or_insert_default();
-    binding.socket_options.push(SocketOption {
+    binding.socket_options.push(message!(SocketOption {
         level: IPPROTO_TCP,
         name: TCP_USER_TIMEOUT,
         value: Some(socket_option::Value::IntValue(USER_TIMEOUT_MILLIS)),
-        ..Default::default()
-    });
+    }));
 }
 
 fn is_local(cluster: &Cluster) -> bool {

@@ -18,6 +18,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{self, BoolValue, Duration, Struct, UInt32Value},
 };
+use ikada_message::message;
 use ikada_policy::budget;
 use prost::{Message, Name};
 use std::collections::BTreeMap;
@@ -27,166 +28,149 @@ const MAX_SECONDS: i64 = 9_223_372_035;
 
 /// A duration of a policy.
 pub(crate) fn duration(d: Option<ikada_model::GoDuration>) -> Option<Duration> {
-    d.map(|d| Duration {
-        seconds: d.secs().min(MAX_SECONDS),
-        nanos: d.subsec_nanos(),
+    d.map(|d| {
+        message!(Duration {
+            seconds: d.secs().min(MAX_SECONDS),
+            nanos: d.subsec_nanos(),
+        })
     })
 }
 
 /// `google.protobuf.UInt32Value`.
 pub(crate) fn u32v(value: u32) -> Option<UInt32Value> {
-    Some(UInt32Value { value })
+    Some(message!(UInt32Value { value }))
 }
 /// `google.protobuf.BoolValue`.
 pub(crate) fn boolv(value: bool) -> Option<BoolValue> {
-    Some(BoolValue { value })
+    Some(message!(BoolValue { value }))
 }
 /// A duration of whole seconds.
 pub(crate) fn seconds(seconds: i64) -> Option<Duration> {
-    Some(Duration { seconds, nanos: 0 })
+    Some(message!(Duration { seconds, nanos: 0 }))
 }
 /// TCP address.
 pub(crate) fn socket(address: &str, port: u32) -> Option<Address> {
-    Some(Address {
+    Some(message!(Address {
         address: Some(address::Address::SocketAddress(socket_address(
             address, port,
         ))),
-    })
+    }))
 }
 /// TCP socket address.
 pub(crate) fn socket_address(address: &str, port: u32) -> SocketAddress {
-    SocketAddress {
+    message!(SocketAddress {
         address: address.to_owned(),
         port_specifier: Some(socket_address::PortSpecifier::PortValue(port)),
-        ..Default::default()
-    }
+    })
 }
 /// Unix socket.
 pub(crate) fn pipe(path: &str) -> Option<Address> {
-    Some(Address {
-        address: Some(address::Address::Pipe(Pipe {
+    Some(message!(Address {
+        address: Some(address::Address::Pipe(message!(Pipe {
             path: path.to_owned(),
             mode: 0,
-        })),
-    })
+        }))),
+    }))
 }
 /// Inline bytes.
 pub(crate) fn inline(text: &str) -> Option<DataSource> {
-    Some(DataSource {
+    Some(message!(DataSource {
         specifier: Some(data_source::Specifier::InlineBytes(
             text.as_bytes().to_vec(),
         )),
-        ..Default::default()
-    })
+    }))
 }
 /// Inline text.
 pub(crate) fn inline_text(text: impl Into<String>) -> DataSource {
-    DataSource {
+    message!(DataSource {
         specifier: Some(data_source::Specifier::InlineString(text.into())),
-        ..Default::default()
-    }
+    })
 }
 /// A file beside the proxy.
 pub(crate) fn local_file(path: &str) -> DataSource {
-    DataSource {
+    message!(DataSource {
         specifier: Some(data_source::Specifier::Filename(path.to_owned())),
-        ..Default::default()
-    }
+    })
 }
 /// An endpoint that has only its address.
 pub(crate) fn endpoint_at(address: Option<Address>) -> LbEndpoint {
-    LbEndpoint {
-        host_identifier: Some(HostIdentifier::Endpoint(Endpoint {
-            address,
-            ..Default::default()
-        })),
-        ..Default::default()
-    }
+    message!(LbEndpoint {
+        host_identifier: Some(HostIdentifier::Endpoint(message!(Endpoint { address }))),
+    })
 }
 /// "Over the same ADS stream".
 pub(crate) fn ads() -> ConfigSource {
-    ConfigSource {
+    message!(ConfigSource {
         resource_api_version: ApiVersion::V3 as i32,
         config_source_specifier: Some(
             config_source::ConfigSourceSpecifier::Ads(Default::default()),
         ),
-        ..Default::default()
-    }
+    })
 }
 /// "From a discovery service of its own behind this cluster".
 pub(crate) fn grpc(cluster: &str) -> ConfigSource {
-    let envoy = grpc_service::EnvoyGrpc {
+    let envoy = message!(grpc_service::EnvoyGrpc {
         cluster_name: cluster.to_owned(),
-        ..Default::default()
-    };
-    let service = GrpcService {
+    });
+    let service = message!(GrpcService {
         target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)),
-        ..Default::default()
-    };
-    let source = ApiConfigSource {
+    });
+    let source = message!(ApiConfigSource {
         api_type: api_config_source::ApiType::Grpc as i32,
         transport_api_version: ApiVersion::V3 as i32,
         grpc_services: vec![service],
-        ..Default::default()
-    };
-    ConfigSource {
+    });
+    message!(ConfigSource {
         resource_api_version: ApiVersion::V3 as i32,
         config_source_specifier: Some(config_source::ConfigSourceSpecifier::ApiConfigSource(
             source,
         )),
-        ..Default::default()
-    }
+    })
 }
 /// A transport socket with its typed config.
 pub(crate) fn transport_socket<M: Message + Name>(name: &str, config: &M) -> TransportSocket {
-    TransportSocket {
+    message!(TransportSocket {
         name: name.to_owned(),
         config_type: Some(transport_socket::ConfigType::TypedConfig(pack(config))),
-    }
+    })
 }
 /// A listener filter with its typed config.
 pub(crate) fn listener_filter<M: Message + Name>(name: &str, config: &M) -> ListenerFilter {
-    ListenerFilter {
+    message!(ListenerFilter {
         name: name.to_owned(),
         config_type: Some(ConfigType::TypedConfig(pack(config))),
-        ..Default::default()
-    }
+    })
 }
 /// A regular expression.
 pub(crate) fn safe_regex(text: &str) -> RegexMatcher {
-    RegexMatcher {
+    message!(RegexMatcher {
         regex: text.to_owned(),
-        ..Default::default()
-    }
+    })
 }
 /// A string that matches a regular expression.
 pub(crate) fn matching(regex: &str) -> StringMatcher {
-    StringMatcher {
+    message!(StringMatcher {
         match_pattern: Some(MatchPattern::SafeRegex(safe_regex(regex))),
-        ..Default::default()
-    }
+    })
 }
 /// The condition that a header has such a value.
 pub(crate) fn header_with(name: &str, value: StringMatcher) -> HeaderMatcher {
-    HeaderMatcher {
+    message!(HeaderMatcher {
         name: name.to_owned(),
         header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(value)),
-        ..Default::default()
-    }
+    })
 }
 /// Exact string.
 pub(crate) fn exact(value: &str) -> StringMatcher {
-    StringMatcher {
+    message!(StringMatcher {
         match_pattern: Some(MatchPattern::Exact(value.to_owned())),
-        ..Default::default()
-    }
+    })
 }
 /// String prefix.
 pub(crate) fn prefix(value: &str) -> StringMatcher {
-    StringMatcher {
+    message!(StringMatcher {
         match_pattern: Some(MatchPattern::Prefix(value.to_owned())),
-        ..Default::default()
-    }
+    })
 }
 /// Flat struct of strings.
 pub(crate) fn string_struct(tags: &BTreeMap<String, String>) -> Struct {
@@ -195,19 +179,20 @@ pub(crate) fn string_struct(tags: &BTreeMap<String, String>) -> Struct {
             .map(|(key, value)| 128 + key.len() + value.len())
             .sum(),
     );
-    let value = |v: &String| protobuf::Value {
-        kind: Some(protobuf::value::Kind::StringValue(v.clone())),
+    let value = |v: &String| {
+        message!(protobuf::Value {
+            kind: Some(protobuf::value::Kind::StringValue(v.clone())),
+        })
     };
-    Struct {
+    message!(Struct {
         fields: tags.iter().map(|(k, v)| (k.clone(), value(v))).collect(),
-    }
+    })
 }
 /// Metadata `io.kuma.tags`.
 pub(crate) fn tags_metadata(tags: &BTreeMap<String, String>) -> Metadata {
-    Metadata {
+    message!(Metadata {
         filter_metadata: [("io.kuma.tags".to_owned(), string_struct(tags))].into(),
-        ..Default::default()
-    }
+    })
 }
 /// Metadata `io.kuma.tags` of resources that have no tags of their own.
 pub(crate) fn unified_name_metadata(name: &str) -> Metadata {
@@ -220,10 +205,10 @@ pub(crate) fn unified_name_metadata(name: &str) -> Metadata {
 pub(crate) fn cidr(text: &str) -> CidrRange {
     let (address, len) = text.rsplit_once('/').unwrap_or((text, ""));
     let full = if address.contains(':') { 128 } else { 32 };
-    CidrRange {
+    message!(CidrRange {
         address_prefix: address.to_owned(),
         prefix_len: u32v(len.parse().unwrap_or(full)),
-    }
+    })
 }
 
 /// A name as stat prefix: every character outside of `[A-Za-z0-9_-]` becomes `_`.

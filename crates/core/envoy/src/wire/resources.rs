@@ -38,6 +38,7 @@ use envoy_types::pb::envoy::{
         },
     },
 };
+use ikada_message::message;
 use ikada_model::Kind;
 use ikada_policy::{InboundKey, budget};
 use prost::{Message, Name};
@@ -157,13 +158,12 @@ impl ClusterItem {
     pub(crate) fn new(name: &str, kind: cluster::DiscoveryType, part: ProxyPart) -> Self {
         budget::bytes(size_of::<ClusterItem>() + 3 * name.len());
         let alt = sanitize(name);
-        let cluster = Cluster {
+        let cluster = message!(Cluster {
             name: name.to_owned(),
             alt_stat_name: if alt == name { String::new() } else { alt },
             connect_timeout: seconds(5),
             cluster_discovery_type: Some(cluster::ClusterDiscoveryType::Type(kind as i32)),
-            ..Default::default()
-        };
+        });
         ClusterItem {
             cluster,
             http: None,
@@ -211,9 +211,9 @@ impl ClusterItem {
             HttpVersion::Two => ProtocolConfig::Http2ProtocolOptions(Default::default()),
         };
         self.http.get_or_insert_default().upstream_protocol_options = Some(
-            UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
+            UpstreamProtocolOptions::ExplicitHttpConfig(message!(ExplicitHttpConfig {
                 protocol_config: Some(config),
-            }),
+            })),
         );
     }
 
@@ -234,9 +234,9 @@ impl ClusterItem {
         if let Some(mut http) = self.http {
             // Envoy refuses options without a protocol choice.
             http.upstream_protocol_options.get_or_insert_with(|| {
-                UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
+                UpstreamProtocolOptions::ExplicitHttpConfig(message!(ExplicitHttpConfig {
                     protocol_config: Some(ProtocolConfig::HttpProtocolOptions(Default::default())),
-                })
+                }))
             });
             self.cluster
                 .typed_extension_protocol_options
@@ -288,19 +288,18 @@ impl NetworkFilter {
 
 /// A network filter from its name and typed config.
 pub(crate) fn network_filter<M: Message + Name>(name: &str, config: &M) -> Filter {
-    Filter {
+    message!(Filter {
         name: name.to_owned(),
         config_type: Some(filter::ConfigType::TypedConfig(pack(config))),
-    }
+    })
 }
 
 /// An HTTP filter from its name and typed config.
 pub(crate) fn http_filter<M: Message + Name>(name: &str, config: &M) -> HttpFilter {
-    HttpFilter {
+    message!(HttpFilter {
         name: name.to_owned(),
         config_type: Some(http_filter::ConfigType::TypedConfig(pack(config))),
-        ..Default::default()
-    }
+    })
 }
 
 /// `envoy.filters.http.router`, always the last HTTP filter.
@@ -340,7 +339,7 @@ impl Chain {
         })
     }
     pub(crate) fn finish(self) -> FilterChain {
-        FilterChain {
+        message!(FilterChain {
             name: self.name,
             filter_chain_match: self.filter_chain_match,
             filters: self
@@ -349,8 +348,7 @@ impl Chain {
                 .map(NetworkFilter::finish)
                 .collect(),
             transport_socket: self.transport_socket,
-            ..Default::default()
-        }
+        })
     }
 }
 
@@ -376,10 +374,10 @@ impl ListenerItem {
         }
     }
     pub(crate) fn finish(self) -> Listener {
-        let mut listener = Listener {
+        let mut listener = message!(Listener {
             filter_chains: self.chains.into_iter().map(Chain::finish).collect(),
             ..self.listener
-        };
+        });
         inspectors::limit_wait(&mut listener);
         listener
     }

@@ -29,6 +29,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::matcher::v3::StringMatcher,
 };
+use ikada_message::message;
 use ikada_model::{Kri, labels::ZONE};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -194,39 +195,35 @@ impl Membership {
             .map(|domain| uri(prefix(&format!("spiffe://{domain}/"))))
     }
     fn sds(&self, name: &str) -> SdsSecretConfig {
-        SdsSecretConfig {
+        message!(SdsSecretConfig {
             name: name.to_owned(),
             sds_config: Some(if self.issuer == Issuer::Agent {
                 grpc(SPIRE_AGENT)
             } else {
                 ads()
             }),
-        }
+        })
     }
     fn context(&self, sans: Vec<SubjectAltNameMatcher>) -> CommonTlsContext {
-        CommonTlsContext {
+        message!(CommonTlsContext {
             tls_certificate_sds_secret_configs: vec![self.sds(&self.certificate)],
             validation_context_type: Some(ValidationContextType::CombinedValidationContext(
-                CombinedCertificateValidationContext {
-                    default_validation_context: Some(CertificateValidationContext {
+                message!(CombinedCertificateValidationContext {
+                    default_validation_context: Some(message!(CertificateValidationContext {
                         match_typed_subject_alt_names: sans,
-                        ..Default::default()
-                    }),
+                    })),
                     validation_context_sds_secret_config: Some(self.sds(&self.authorities)),
-                    ..Default::default()
-                },
+                }),
             )),
-            ..Default::default()
-        }
+        })
     }
 }
 
 fn uri(matcher: StringMatcher) -> SubjectAltNameMatcher {
-    SubjectAltNameMatcher {
+    message!(SubjectAltNameMatcher {
         san_type: SanType::Uri as i32,
         matcher: Some(matcher),
-        ..Default::default()
-    }
+    })
 }
 
 /// What an inbound presents and demands.
@@ -251,11 +248,10 @@ pub(crate) fn downstream_of_all_meshes(membership: &Membership) -> TransportSock
 }
 
 fn server(membership: &Membership, sans: Vec<SubjectAltNameMatcher>) -> TransportSocket {
-    let context = DownstreamTlsContext {
+    let context = message!(DownstreamTlsContext {
         common_tls_context: Some(membership.context(sans)),
         require_client_certificate: boolv(true),
-        ..Default::default()
-    };
+    });
     transport_socket(TLS, &context)
 }
 
@@ -281,11 +277,10 @@ pub(crate) fn upstream(membership: &Membership, servers: &Servers, sni: &str) ->
     };
     let mut common_context = membership.context(sans);
     common_context.alpn_protocols = vec![ALPN.to_owned()];
-    let context = UpstreamTlsContext {
+    let context = message!(UpstreamTlsContext {
         common_tls_context: Some(common_context),
         sni: sni.to_owned(),
-        ..Default::default()
-    };
+    });
     transport_socket(TLS, &context)
 }
 
@@ -293,7 +288,9 @@ pub(crate) fn upstream(membership: &Membership, servers: &Servers, sni: &str) ->
 /// with which Envoy would accept everybody.
 pub(crate) fn accept_only(socket: &mut TransportSocket, ids: &BTreeSet<&String>) -> Option<()> {
     ids.first()?;
-    let ConfigType::TypedConfig(any) = socket.config_type.as_mut()?;
+    let ConfigType::TypedConfig(any) = socket.config_type.as_mut()? else {
+        return None;
+    };
     let mut client = unpack::<UpstreamTlsContext>(any)?;
 
     let common = client.common_tls_context.as_mut()?;
@@ -312,11 +309,11 @@ pub(crate) fn accept_only(socket: &mut TransportSocket, ids: &BTreeSet<&String>)
 /// Has a cluster speak so to its endpoints in one zone.
 pub(crate) fn for_zone(zone: String, socket: TransportSocket) -> TransportSocketMatch {
     let tags = BTreeMap::from([(ZONE.to_owned(), zone.clone())]);
-    TransportSocketMatch {
+    message!(TransportSocketMatch {
         name: zone,
         r#match: Some(string_struct(&tags)),
         transport_socket: Some(socket),
-    }
+    })
 }
 
 /// TLS versions and ciphers; what is not said is Envoy's to choose.
@@ -337,12 +334,11 @@ impl Limits {
         let (lowest, highest) = self.versions.unwrap_or_default();
         let limit = |context: Option<&mut CommonTlsContext>| {
             if let Some(context) = context {
-                context.tls_params = Some(TlsParameters {
+                context.tls_params = Some(message!(TlsParameters {
                     tls_minimum_protocol_version: lowest,
                     tls_maximum_protocol_version: highest,
                     cipher_suites: self.ciphers.clone(),
-                    ..Default::default()
-                });
+                }));
             }
         };
         let Some(ConfigType::TypedConfig(any)) = &mut socket.config_type else {
@@ -360,21 +356,18 @@ impl Limits {
 
 /// Server side with a certificate from files beside the proxy; anybody may connect.
 pub(crate) fn from_files(certificate: &str, key: &str) -> TransportSocket {
-    let own = TlsCertificate {
+    let own = message!(TlsCertificate {
         certificate_chain: Some(local_file(certificate)),
         private_key: Some(local_file(key)),
-        ..Default::default()
-    };
-    let common = CommonTlsContext {
+    });
+    let common = message!(CommonTlsContext {
         tls_certificates: vec![own],
-        ..Default::default()
-    };
+    });
     transport_socket(
         TLS,
-        &DownstreamTlsContext {
+        &message!(DownstreamTlsContext {
             common_tls_context: Some(common),
-            ..Default::default()
-        },
+        }),
     )
 }
 
@@ -388,30 +381,25 @@ pub(crate) fn external(host: &str, ca: &str) -> TransportSocket {
     } else {
         SanType::Dns
     };
-    let name = SubjectAltNameMatcher {
+    let name = message!(SubjectAltNameMatcher {
         san_type: san_type as i32,
         matcher: Some(exact(host)),
-        ..Default::default()
-    };
-    let validation = CertificateValidationContext {
-        trusted_ca: Some(DataSource {
-            specifier: Some(file),
-            ..Default::default()
-        }),
-        match_typed_subject_alt_names: vec![name],
-        ..Default::default()
-    };
-    // By default, Envoy's clients offer nothing above TLS 1.2.
-    let tls_params = Some(TlsParameters {
-        tls_maximum_protocol_version: TlsProtocol::TlSv13 as i32,
-        ..Default::default()
     });
+    let validation = message!(CertificateValidationContext {
+        trusted_ca: Some(message!(DataSource {
+            specifier: Some(file),
+        })),
+        match_typed_subject_alt_names: vec![name],
+    });
+    // By default, Envoy's clients offer nothing above TLS 1.2.
+    let tls_params = Some(message!(TlsParameters {
+        tls_maximum_protocol_version: TlsProtocol::TlSv13 as i32,
+    }));
     let validation_context_type = Some(ValidationContextType::ValidationContext(validation));
-    let common = CommonTlsContext {
+    let common = message!(CommonTlsContext {
         tls_params,
         validation_context_type,
-        ..Default::default()
-    };
+    });
     let sni = if san_type == SanType::Dns {
         host.to_owned()
     } else {
@@ -419,46 +407,40 @@ pub(crate) fn external(host: &str, ca: &str) -> TransportSocket {
     };
     transport_socket(
         TLS,
-        &UpstreamTlsContext {
+        &message!(UpstreamTlsContext {
             common_tls_context: Some(common),
             sni,
             allow_renegotiation: true,
-            ..Default::default()
-        },
+        }),
     )
 }
 
 /// Server side of the admin listener: only the control plane gets in.
 pub(crate) fn admin(certificate: &str, key: &str, ca: &str) -> TransportSocket {
-    let cp = SubjectAltNameMatcher {
+    let cp = message!(SubjectAltNameMatcher {
         san_type: SanType::Dns as i32,
         matcher: Some(exact("kuma-cp")),
-        ..Default::default()
-    };
-    let context = DownstreamTlsContext {
-        common_tls_context: Some(CommonTlsContext {
+    });
+    let context = message!(DownstreamTlsContext {
+        common_tls_context: Some(message!(CommonTlsContext {
             tls_certificates: vec![certificate_of(certificate, key)],
-            validation_context_type: Some(ValidationContextType::ValidationContext(
+            validation_context_type: Some(ValidationContextType::ValidationContext(message!(
                 CertificateValidationContext {
                     trusted_ca: inline(ca),
                     match_typed_subject_alt_names: vec![cp],
-                    ..Default::default()
-                },
-            )),
-            ..Default::default()
-        }),
+                }
+            ),)),
+        })),
         require_client_certificate: boolv(true),
-        ..Default::default()
-    };
+    });
     transport_socket(TLS, &context)
 }
 
 fn certificate_of(chain: &str, key: &str) -> TlsCertificate {
-    TlsCertificate {
+    message!(TlsCertificate {
         certificate_chain: inline(chain),
         private_key: inline(key),
-        ..Default::default()
-    }
+    })
 }
 
 /// Adds the secrets that the contexts refer to, when something has such a context. `trusted`: CAs
@@ -478,36 +460,32 @@ pub(crate) fn add_secrets(
         .as_ref()
         .ok_or_else(|| missing(&membership.certificate))?;
     let context = if membership.has_bundle() {
-        let domain = |(name, pem): (String, String)| TrustDomain {
-            name,
-            trust_bundle: inline(&pem),
-            ..Default::default()
+        let domain = |(name, pem): (String, String)| {
+            message!(TrustDomain {
+                name,
+                trust_bundle: inline(&pem),
+            })
         };
         let trust_domains: Vec<TrustDomain> = trusted().into_iter().map(domain).collect();
         if trust_domains.is_empty() {
             return Err(missing(&membership.authorities));
         }
-        let config = pack(&SpiffeCertValidatorConfig {
-            trust_domains,
-            ..Default::default()
-        });
-        let validator = TypedExtensionConfig {
+        let config = pack(&message!(SpiffeCertValidatorConfig { trust_domains }));
+        let validator = message!(TypedExtensionConfig {
             name: "envoy.tls.cert_validator.spiffe".to_owned(),
             typed_config: Some(config),
-        };
-        CertificateValidationContext {
+        });
+        message!(CertificateValidationContext {
             custom_validator_config: Some(validator),
-            ..Default::default()
-        }
+        })
     } else {
         let root = secrets
             .mesh_ca
             .as_ref()
             .ok_or_else(|| missing(&membership.authorities))?;
-        CertificateValidationContext {
+        message!(CertificateValidationContext {
             trusted_ca: inline(root),
-            ..Default::default()
-        }
+        })
     };
     for (name, secret) in [
         (
@@ -524,10 +502,10 @@ pub(crate) fn add_secrets(
             encoded(
                 type_urls::SECRET,
                 name,
-                &Secret {
+                &message!(Secret {
                     name: name.clone(),
                     r#type: Some(secret),
-                },
+                }),
             ),
         );
     }
@@ -536,16 +514,15 @@ pub(crate) fn add_secrets(
 
 /// Adds a secret with CAs.
 pub(crate) fn add_authority(set: &mut ResourceSet, name: &str, pem: &str) {
-    let context = secret::Type::ValidationContext(CertificateValidationContext {
+    let context = secret::Type::ValidationContext(message!(CertificateValidationContext {
         trusted_ca: inline(pem),
-        ..Default::default()
-    });
+    }));
     set.add_ready(encoded(
         type_urls::SECRET,
         name,
-        &Secret {
+        &message!(Secret {
             name: name.to_owned(),
             r#type: Some(context),
-        },
+        }),
     ));
 }

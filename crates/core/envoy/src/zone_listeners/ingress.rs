@@ -12,6 +12,7 @@ use crate::{
     zone_proxy::{eds_cluster, pass},
 };
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
+use ikada_message::message;
 use ikada_model::{Kind, Tags};
 use ikada_policy::budget;
 use ikada_topology::is_from_global;
@@ -34,10 +35,10 @@ fn instances(mesh_view: &MeshView<'_>, way: &ServedPort<'_>) -> [Generated; 2] {
     cluster.track();
     failover::protect_ingress(mesh_view, &mut cluster);
     crate::parts::limits::raise_cluster(mesh_view, &mut cluster);
-    let endpoints = ClusterLoadAssignment {
+    let endpoints = message!(ClusterLoadAssignment {
         cluster_name: way.cluster.clone(),
         ..way.destination.local_endpoints(mesh_view)
-    };
+    });
     [
         encoded(type_urls::CLUSTER, &way.cluster, &cluster.finish()),
         encoded(type_urls::ENDPOINT, &way.cluster, &endpoints),

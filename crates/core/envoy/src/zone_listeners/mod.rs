@@ -21,6 +21,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
+use ikada_message::message;
 use ikada_model::{Kind, Kri, Resource, Tags, dataplane::ZoneListener, mesh::MeshServicesMode};
 use ikada_policy::{InboundKey, Matched};
 use std::{collections::BTreeSet, sync::Arc};
@@ -104,7 +105,7 @@ fn listen(
         ))
     };
     let name = name(spec);
-    let listener = Listener {
+    let listener = message!(Listener {
         address: socket(proxy.world.resolve(address).ok_or_else(unknown)?, spec.port),
         stat_prefix: name.clone(),
         name,
@@ -112,8 +113,7 @@ fn listen(
         tcp_keepalive: crate::parts::resilience::client_probes(proxy),
         max_connections_to_accept_per_socket_event: crate::parts::limits::accept_batch(proxy),
         enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
-        ..Default::default()
-    };
+    });
     let mut item = ListenerItem {
         listener,
         chains,

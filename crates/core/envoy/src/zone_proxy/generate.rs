@@ -19,6 +19,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::TrafficDirection,
     listener::v3::{FilterChain, Listener},
 };
+use ikada_message::message;
 use ikada_model::{Dataplane, Kind, Mesh, url::join_host_port};
 use ikada_policy::identity::{has_identities, trust_bundles};
 use std::{collections::HashSet, sync::Arc};
@@ -118,10 +119,10 @@ pub(crate) fn generate(
         chains.extend(probes.filter(has_new_names));
     }
     if !chains.is_empty() {
-        let mut listener = Listener {
+        let mut listener = message!(Listener {
             filter_chains: chains,
             ..listener(&proxy, role)?
-        };
+        });
         inspectors::limit_wait(&mut listener);
         set.add_ready_listener(encoded(type_urls::LISTENER, &listener.name, &listener));
     }
@@ -181,7 +182,7 @@ fn listener(proxy: &ProxyView<'_>, role: &Role<'_>) -> Result<Listener, Generate
             role.port
         )
     });
-    let listener = Listener {
+    let listener = message!(Listener {
         name: unified
             .clone()
             .unwrap_or_else(|| format!("inbound:{}", join_host_port(address, role.port))),
@@ -191,8 +192,7 @@ fn listener(proxy: &ProxyView<'_>, role: &Role<'_>) -> Result<Listener, Generate
         tcp_keepalive: crate::parts::resilience::client_probes(proxy),
         max_connections_to_accept_per_socket_event: crate::parts::limits::accept_batch(proxy),
         enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
-        ..Default::default()
-    };
+    });
     let mut item = ListenerItem {
         listener,
         chains: Vec::new(),

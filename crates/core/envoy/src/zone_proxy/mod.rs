@@ -26,6 +26,7 @@ use envoy_types::pb::envoy::config::{
     endpoint::v3::ClusterLoadAssignment,
     listener::v3::{FilterChain, FilterChainMatch},
 };
+use ikada_message::message;
 use ikada_model::{Kind, Tags};
 use ikada_policy::{budget, writer::Writer};
 use prost::Message;
@@ -188,11 +189,10 @@ fn passage(proxy: &ProxyView<'_>, planned: &Planned<'_>) -> Arc<Passage> {
 
 /// Takes TLS connections with this SNI.
 pub(crate) fn by_sni(sni: String) -> Option<FilterChainMatch> {
-    Some(FilterChainMatch {
+    Some(message!(FilterChainMatch {
         transport_protocol: "tls".to_owned(),
         server_names: vec![sni],
-        ..Default::default()
-    })
+    }))
 }
 
 /// Hands connections with this SNI, unread, to the endpoints of a cluster that have the tags of
@@ -212,8 +212,9 @@ pub(crate) fn pass(zone_proxy: &ProxyView<'_>, sni: String, cluster: &str, subse
 
 /// Chooses the endpoints with these tags.
 pub(crate) fn subset_match(subset: &Tags) -> Option<Metadata> {
-    (!subset.is_empty()).then(|| Metadata {
-        filter_metadata: [("envoy.lb".to_owned(), string_struct(subset))].into(),
-        ..Default::default()
+    (!subset.is_empty()).then(|| {
+        message!(Metadata {
+            filter_metadata: [("envoy.lb".to_owned(), string_struct(subset))].into(),
+        })
     })
 }

@@ -17,6 +17,7 @@ use envoy_types::pb::envoy::config::{
     },
     endpoint::v3::{ClusterLoadAssignment, LbEndpoint},
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Resource, Tags,
     kinds::virtual_outbound::VirtualOutbound,
@@ -235,15 +236,17 @@ pub(crate) fn divide(
         .filter(|(_, tags)| !tags.is_empty())
         .map(|(_, tags)| tags.keys().cloned().collect())
         .collect();
-    let selector = |keys| LbSubsetSelector {
-        keys,
-        fallback_policy: LbSubsetSelectorFallbackPolicy::NoFallback as i32,
-        ..Default::default()
+    let selector = |keys| {
+        message!(LbSubsetSelector {
+            keys,
+            fallback_policy: LbSubsetSelectorFallbackPolicy::NoFallback as i32,
+        })
     };
-    cluster.cluster.lb_subset_config = (!keys.is_empty()).then(|| LbSubsetConfig {
-        fallback_policy: LbSubsetFallbackPolicy::AnyEndpoint as i32,
-        subset_selectors: keys.into_iter().map(selector).collect(),
-        ..Default::default()
+    cluster.cluster.lb_subset_config = (!keys.is_empty()).then(|| {
+        message!(LbSubsetConfig {
+            fallback_policy: LbSubsetFallbackPolicy::AnyEndpoint as i32,
+            subset_selectors: keys.into_iter().map(selector).collect(),
+        })
     });
     subsets
 }

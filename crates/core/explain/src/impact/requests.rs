@@ -69,7 +69,7 @@ pub(super) fn samples(
 
     let of_connection = |name: &String| Sample {
         request: to_domain(name, Request::default()),
-        description: Some(format!("TLS for {name}")).filter(|_| name != "*"),
+        description: (name != "*").then_some(format!("TLS for {name}")),
     };
     let mut all: Vec<Sample> = server_names.iter().map(of_connection).collect();
     let hosts = old

@@ -238,6 +238,7 @@ pub(super) fn local(
     Ok(all)
 }
 
+#[expect(deprecated, reason = "global rate limits still use `rate_limits`")]
 pub(super) fn global(
     inspection: &Inspection<'_, '_>,
     subject: &Applied<'_>,

@@ -85,7 +85,7 @@ impl TextMatcher {
             XdsPattern::Suffix(text) => Self::new(TextComparison::Suffix, text),
             XdsPattern::Contains(text) => Self::new(TextComparison::Contains, text),
             XdsPattern::SafeRegex(it) => Self::new(TextComparison::Regex, &it.regex),
-            XdsPattern::Custom(_) => return None,
+            _ => return None,
         };
         read.ignores_case = matcher.ignore_case;
         Some(read)
@@ -107,7 +107,7 @@ impl TextMatcher {
     pub(crate) fn of_parameter(matcher: &QueryParameterMatcher) -> Option<TextMatcher> {
         match matcher.query_parameter_match_specifier.as_ref()? {
             QueryParameterMatchSpecifier::StringMatch(matcher) => Some(Self::read(matcher)),
-            QueryParameterMatchSpecifier::PresentMatch(_) => None,
+            _ => None,
         }
     }
 }
@@ -146,7 +146,7 @@ impl CallCondition {
     fn of_path(matcher: &PathMatcher) -> Self {
         match &matcher.rule {
             Some(path_matcher::Rule::Path(path)) => Self::Path(TextMatcher::read(path)),
-            None => Self::unknown(matcher),
+            _ => Self::unknown(matcher),
         }
     }
 
@@ -208,7 +208,7 @@ impl CallCondition {
             Some(MatchType::SinglePredicate(single)) => {
                 Self::of_single(single).unwrap_or_else(|| Self::unknown(predicate))
             }
-            None => Self::unknown(predicate),
+            _ => Self::unknown(predicate),
         }
     }
 
@@ -246,8 +246,8 @@ pub(crate) enum RbacAction {
 impl RbacAction {
     fn new(action: Action, name: Option<String>) -> RbacAction {
         match action {
-            Action::Allow | Action::Log => Self::Allow(name),
             Action::Deny => Self::Deny(name),
+            _ => Self::Allow(name),
         }
     }
 
@@ -262,7 +262,7 @@ impl RbacAction {
                     None => Self::Nested(Box::new(RbacRules::unknown(action))),
                 }
             }
-            None => Self::Deny(None),
+            _ => Self::Deny(None),
         }
     }
 }
@@ -301,7 +301,7 @@ impl RbacRules {
             entries: entries.collect(),
             otherwise: match rules.action() {
                 Action::Allow => RbacAction::Deny(None),
-                Action::Deny | Action::Log => RbacAction::Allow(None),
+                _ => RbacAction::Allow(None),
             },
         }
     }
@@ -309,7 +309,7 @@ impl RbacRules {
     fn of_matcher(matcher: &Matcher) -> RbacRules {
         let list = match &matcher.matcher_type {
             Some(MatcherType::MatcherList(list)) => list.matchers.as_slice(),
-            Some(MatcherType::MatcherTree(_)) => return Self::unknown(matcher),
+            Some(_) => return Self::unknown(matcher),
             None => &[],
         };
         let entries = list.iter().map(|entry| {

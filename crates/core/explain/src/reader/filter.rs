@@ -48,6 +48,7 @@ use envoy_types::pb::{
     xds::r#type::matcher::v3::matcher::{MatcherType, on_match::OnMatch},
 };
 use ikada_envoy::{OPA_CLUSTER, ROUTE_LOG_SCRIPT, encode::unpack, only_separates_clients};
+use ikada_message::message;
 use prost::Name;
 
 /// The most filters that may be packed into each other. Prost's own limit ends at each `Any`.
@@ -89,10 +90,10 @@ impl FilterView {
             name: name.to_owned(),
             is_disabled: false,
             config: FilterConfig::Unknown,
-            packed: Any {
+            packed: message!(Any {
                 type_url: String::new(),
                 value: fingerprint(filter).into_bytes(),
-            },
+            }),
         }
     }
 }
@@ -187,8 +188,12 @@ impl FilterConfig {
 }
 
 fn stored_input(state: FilterStateValue) -> Option<(String, CallInput)> {
-    let filter_state_value::Key::ObjectKey(key) = state.key?;
-    let filter_state_value::Value::FormatString(value) = state.value?;
+    let filter_state_value::Key::ObjectKey(key) = state.key? else {
+        return None;
+    };
+    let filter_state_value::Value::FormatString(value) = state.value? else {
+        return None;
+    };
     let Format::TextFormatSource(source) = value.format? else {
         return None;
     };
@@ -293,7 +298,7 @@ impl TcpFilter {
                 Some(ClusterSpecifier::WeightedClusters(all)) => {
                     Vec::from_iter(all.clusters.into_iter().map(|it| (it.name, it.weight)))
                 }
-                None => Vec::new(),
+                _ => Vec::new(),
             },
             subset: tags_in(&proxy.metadata_match, "envoy.lb").unwrap_or_default(),
             idle_timeout: proxy.idle_timeout.map(duration_text),
@@ -382,7 +387,7 @@ impl ConditionalFilter {
                     }
                 }))
             }
-            Some(MatcherType::MatcherTree(tree)) => vec![CallCondition::unknown(tree)],
+            Some(_) => vec![CallCondition::unknown(&matcher)],
             None => Vec::new(),
         };
 

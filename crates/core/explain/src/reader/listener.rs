@@ -134,6 +134,7 @@ impl ChainView {
     /// A field of the chain's match that is not about the TLS handshake.
     pub(crate) fn other_match(&self) -> Option<&'static str> {
         // The pattern names every field, so that a new one cannot be overlooked.
+        #[warn(clippy::rest_pattern_accessible_field)]
         let FilterChainMatch {
             address_suffix,
             destination_port,
@@ -146,6 +147,7 @@ impl ChainView {
             server_names: _,
             transport_protocol: _,
             application_protocols: _,
+            ..
         } = &self.matcher;
 
         let fields = [

@@ -63,7 +63,7 @@ pub(super) fn socket_of(address: Option<&Address>) -> (&str, u32) {
 }
 
 /// A duration as protobuf's JSON has it, with 0, 3, 6 or 9 decimals.
-pub(crate) fn duration_text(Duration { seconds, nanos }: Duration) -> String {
+pub(crate) fn duration_text(Duration { seconds, nanos, .. }: Duration) -> String {
     let decimals = format!(".{:09}", nanos.unsigned_abs());
     let decimals = decimals.trim_end_matches("000").trim_end_matches('.');
     format!("{seconds}{decimals}s")
@@ -73,9 +73,9 @@ pub(crate) fn duration_text(Duration { seconds, nanos }: Duration) -> String {
 pub(crate) fn share_of(percentage: Option<FractionalPercent>) -> f64 {
     let percentage = percentage.unwrap_or_default();
     let denominator = match percentage.denominator() {
-        DenominatorType::Hundred => 1e2,
         DenominatorType::TenThousand => 1e4,
         DenominatorType::Million => 1e6,
+        _ => 1e2,
     };
     f64::from(percentage.numerator) / denominator
 }

@@ -706,7 +706,7 @@ fn upstreams(
             status_if_missing: match action.cluster_not_found_response_code() {
                 ClusterNotFoundResponseCode::NotFound => 404,
                 ClusterNotFoundResponseCode::InternalServerError => 500,
-                ClusterNotFoundResponseCode::ServiceUnavailable => 503,
+                _ => 503,
             },
         });
     }

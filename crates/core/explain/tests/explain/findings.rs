@@ -11,7 +11,7 @@ use ikada_policy::{
     selection,
 };
 use ikada_world::{Command, EntryMeta, Expect, Op, World};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
 

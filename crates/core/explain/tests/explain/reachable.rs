@@ -12,7 +12,7 @@ use ikada_envoy::{
 use ikada_explain::{Explainer, Question, Request, Scope, Settings};
 use ikada_model::{Kind, Kri, decode};
 use ikada_world::World;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -6,7 +6,7 @@ use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_explain::{Explainer, Question};
 use ikada_world::World;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 
 const SEEDS: u64 = 12;

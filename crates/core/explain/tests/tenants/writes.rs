@@ -6,7 +6,7 @@ use crate::{
     zone::{Write, kind_of},
 };
 use ikada_model::JsonExt;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::LazyLock;

@@ -8,7 +8,7 @@ use super::{
 use crate::{Id, Type, id::OWNER};
 use ikada_model::Timestamp;
 use ikada_world::{Capabilities, Capability};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::json;
 
 const HOUR: i64 = 3_600_000_000_000;

@@ -10,7 +10,7 @@ use crate::{Id, Input, Objects, Plan, Planner, TakeoverMode, Type};
 use ikada_k8s_resources::{Zone, read, webhooks::with_objects};
 use ikada_model::{Timestamp, yaml};
 use ikada_world::{Capabilities, World};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

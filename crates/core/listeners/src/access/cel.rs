@@ -26,6 +26,7 @@ use envoy_types::pb::envoy::{
         formatter::cel::v3::Cel,
     },
 };
+use ikada_message::message;
 use std::fmt::Write;
 
 /// Envoy parses 100,000 characters and 32 levels. A larger expression is divided, and each part
@@ -70,26 +71,25 @@ impl Permissions {
 
         // An empty result leaves the cluster alone. After an error it is "-", which no cluster has.
         let allows = of_term(&expressions, self.allows).text;
-        translation.values.push(FilterStateValue {
+        translation.values.push(message!(FilterStateValue {
             skip_if_empty: true,
             ..state_value(
                 "envoy.tcp_proxy.cluster",
                 format!("%CEL({allows}?'':'{DENIED_CLUSTER}')%"),
             )
-        });
-        Some(Config {
+        }));
+        Some(message!(Config {
             on_downstream_tls_handshake: translation.values,
-            ..Config::default()
-        })
+        }))
     }
 }
 
 impl Translation {
     fn set(&mut self, key: &str, format: String) {
-        self.values.push(FilterStateValue {
+        self.values.push(message!(FilterStateValue {
             factory_key: "envoy.string".to_owned(),
             ..state_value(key, format)
-        });
+        }));
     }
 
     fn all(&mut self, terms: impl Iterator<Item = Expression>) -> Option<Expression> {
@@ -189,26 +189,22 @@ fn quote(text: &str) -> String {
 
 fn state_value(key: &str, format: String) -> FilterStateValue {
     // The filter state has bytes, which only a string can be searched in.
-    let cel = Cel {
-        cel_config: Some(CelExpressionConfig {
+    let cel = message!(Cel {
+        cel_config: Some(message!(CelExpressionConfig {
             enable_string_conversion: true,
-            ..CelExpressionConfig::default()
-        }),
-    };
-    let format = SubstitutionFormatString {
-        format: Some(Format::TextFormatSource(DataSource {
-            specifier: Some(Specifier::InlineString(format)),
-            ..DataSource::default()
         })),
-        formatters: vec![TypedExtensionConfig {
+    });
+    let format = message!(SubstitutionFormatString {
+        format: Some(Format::TextFormatSource(message!(DataSource {
+            specifier: Some(Specifier::InlineString(format)),
+        }))),
+        formatters: vec![message!(TypedExtensionConfig {
             name: "envoy.formatter.cel".to_owned(),
             typed_config: Some(pack(&cel)),
-        }],
-        ..SubstitutionFormatString::default()
-    };
-    FilterStateValue {
+        })],
+    });
+    message!(FilterStateValue {
         key: Some(Key::ObjectKey(key.to_owned())),
         value: Some(Value::FormatString(format)),
-        ..FilterStateValue::default()
-    }
+    })
 }

@@ -54,10 +54,10 @@ impl Analysis<'_> {
             }
         }
 
-        for node in 0..directory.nodes.len() {
+        for (node, known) in directory.nodes.iter().enumerate() {
             let has_stopped = !self.instances.contains_key(&node)
-                && evidence.focus.covers(&directory.nodes[node].zone)
-                && !directory.nodes[node].remote
+                && evidence.focus.covers(&known.zone)
+                && !known.remote
                 && evidence
                     .resource(node)
                     .is_some_and(|it| it.label(GRACE_PERIOD).is_some());

@@ -8,7 +8,7 @@ use crate::{
     zones::zone_proxies,
 };
 use ikada_world::Op;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use std::{collections::BTreeMap, env};
 
 /// Seeds of `make test`, and of `make soak FULL=1`, which are enough for every kind of policy to

@@ -4,7 +4,7 @@ use crate::node::{delete, identity, labelled, trust};
 use ikada_envoy::ProxyMetadata;
 use ikada_model::{Json, Key, Kind};
 use ikada_world::{Expect, Op, Put, World};
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Map, Value, json};
 
 pub const MESHES: [&str; 2] = ["default", "other"];

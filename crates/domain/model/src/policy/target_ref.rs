@@ -385,13 +385,13 @@ pub fn validate_top(
     out: &mut Violations,
 ) {
     let Some(r) = r else { return };
-    let mut kinds = SmallVec::<[TargetRefKind; 16]>::from_slice(top.always);
+    let mut kinds = SmallVec::<TargetRefKind, 16>::from(top.always);
     if ctx
         .labels
         .and_then(|l| l.get(labels::POLICY_ROLE))
         .is_none_or(|role| role == "system")
     {
-        kinds.extend_from_slice(top.system);
+        kinds.extend(top.system);
     }
     let allowed = Allowed {
         kinds: &kinds,

@@ -116,7 +116,7 @@ impl Case {
         let mut modules = Vec::from_iter(self.modules.iter().map(String::as_str));
         // As a rule, a query for all of `data` would depend on itself.
         let is_whole = self.query == "data = x";
-        modules.extend(Some(query.as_str()).filter(|_| !is_whole));
+        modules.extend((!is_whole).then_some(query.as_str()));
         let mentions = |name: &&str| modules.iter().any(|module| module.contains(name));
         let rules = match Rules::compile(&modules, OtherPackages::Missing) {
             Ok(rules) => rules,

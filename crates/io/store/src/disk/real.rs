@@ -83,9 +83,9 @@ impl Disk for RealDisk {
             .truncate(false)
             .mode(0o600)
             .open(path)?;
-        match uninterrupted(|| fs4::fs_std::FileExt::try_lock_exclusive(&file)) {
-            Ok(true) => Ok(Some(Box::new(FileLock(file)))),
-            Ok(false) => Ok(None),
+        match uninterrupted(|| Ok(file.try_lock()?)) {
+            Ok(()) => Ok(Some(Box::new(FileLock(file)))),
+            Err(err) if err.kind() == io::ErrorKind::WouldBlock => Ok(None),
             Err(err) => Err(err),
         }
     }
@@ -118,7 +118,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        match uninterrupted(|| fs4::fs_std::FileExt::allocate(&self.0, len)) {
+        match uninterrupted(|| fs4::FileExt::allocate(&self.0, len)) {
             // A file system without fallocate still gets the length; space is then not reserved.
             Err(err) if err.kind() == io::ErrorKind::Unsupported => self.0.set_len(len),
             other => other,

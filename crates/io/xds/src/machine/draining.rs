@@ -22,6 +22,7 @@ use envoy_types::pb::{
     envoy::{config::cluster::v3::Cluster, service::discovery::v3 as discovery},
     google::protobuf::Any,
 };
+use ikada_message::message;
 use prost::Message;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,18 +60,16 @@ enum InheritedClusters {
 /// the clusters in them. It adds the empty cluster in this wrapper, which no route uses, and
 /// removes it with the next response.
 fn placeholder(name: Arc<str>) -> Arc<Encoded> {
-    let empty = Cluster {
+    let empty = message!(Cluster {
         name: format!("ikada_keeps_{name}"),
-        ..Cluster::default()
-    };
-    let wrapper = discovery::Resource {
+    });
+    let wrapper = message!(discovery::Resource {
         name: name.to_string(),
-        resource: Some(Any {
+        resource: Some(message!(Any {
             type_url: CLUSTER.to_owned(),
             value: empty.encode_to_vec(),
-        }),
-        ..discovery::Resource::default()
-    };
+        })),
+    });
     let resource = Resource {
         name,
         type_url: WRAPPER_TYPE,

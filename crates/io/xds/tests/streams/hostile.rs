@@ -8,7 +8,6 @@ use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_xds::type_url::CLUSTER;
 use prost::Message;
-use std::convert::Infallible;
 
 /// Numbers that look random and are the same in every run.
 struct Numbers(u64);
@@ -100,7 +99,7 @@ async fn nonsense_is_answered_with_a_status_and_disturbs_nobody() {
         let size = 1 + n.below(500);
         let pieces: Vec<_> = bytes
             .chunks(size)
-            .map(|c| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(c))))
+            .map(|c| Ok::<_, !>(Frame::data(Bytes::copy_from_slice(c))))
             .collect();
         let method = if n.below(2) == 0 {
             "DeltaAggregatedResources"

@@ -365,7 +365,7 @@ impl LocalEnvoys {
 
     /// A proxy that has rejected the node's certificate gives only its clock, if that is wrong.
     async fn page_with_report(&self, proxy: &Resource, asked: &ReportRequest) -> Result<Vec<u8>> {
-        let asked = Some(asked).filter(|_| report::has_sidecar_report(&self.store.world(), proxy));
+        let asked = report::has_sidecar_report(&self.store.world(), proxy).then_some(asked);
         let mut page = self.page(proxy, EnvoyQuestion::TRAFFIC, asked).await;
         if let Err(error) = &mut page
             && let Some(OnlyReport(sidecar)) = error.downcast_mut()

@@ -29,7 +29,6 @@ use ikada_proxies::Proxies;
 use silence::Watched;
 use small_frames::SmallFrames;
 use std::{
-    convert::Infallible,
     future::poll_fn,
     io,
     net::{IpAddr, SocketAddr},
@@ -302,7 +301,7 @@ async fn connection(
                 if several {
                     add_unindexed_date(reply.headers_mut());
                 }
-                Ok::<_, Infallible>(reply.map(|body| Answer {
+                Ok::<_, !>(reply.map(|body| Answer {
                     body,
                     permit,
                     _open: open,
@@ -454,7 +453,7 @@ async fn handshake(
 pub(crate) async fn http1<I, S>(io: I, service: S, idle: Duration, stop: CancellationToken)
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
-    S: hyper::service::HttpService<Incoming, Error = Infallible, ResBody: 'static>,
+    S: hyper::service::HttpService<Incoming, Error = !, ResBody: 'static>,
     <S::ResBody as hyper::body::Body>::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let mut connection = std::pin::pin!(
@@ -477,7 +476,7 @@ where
     S: hyper::service::Service<
             Request<Incoming>,
             Response = Response<Answer<ReplyBody>>,
-            Error = Infallible,
+            Error = !,
         > + Clone,
     S::Future: Send + 'static,
 {

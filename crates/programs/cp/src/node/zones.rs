@@ -148,9 +148,11 @@ impl Node {
             flush_interval: c.multizone.flush_interval,
             subscription_limit: c.multizone.subscription_limit,
             observer,
-            tracer: Some(self.telemetry.tracer.clone())
-                .filter(|_| c.mode != Mode::Global || c.telemetry.traces_kds)
-                .unwrap_or_default(),
+            tracer: if c.mode != Mode::Global || c.telemetry.traces_kds {
+                self.telemetry.tracer.clone()
+            } else {
+                Default::default()
+            },
             admin,
         }
     }

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
     use ikada_config::{Config, Flags};
     use ikada_model::{JsonExt, mesh::installed};
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     fn manifests(set: &str) -> Result<String> {
         ControlPlane {

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header::CONTENT_TYPE};
 use http_body_util::{BodyExt, Empty, Full, combinators::BoxBody};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 use tokio::net::UnixListener;
 
 pub const MEDIA_TYPE: &str = "application/grpc";
@@ -76,7 +76,7 @@ impl Server {
 
     /// Not generic, so that hyper's server is compiled once for all services.
     fn serve_boxed(self, listener: &UnixListener, handler: Arc<Handler>) -> BoxFuture<'_, ()> {
-        let service = service_fn(move |request| handler(request).map(Ok::<_, Infallible>));
+        let service = service_fn(move |request| handler(request).map(Ok::<_, !>));
         let serve = move |stream| {
             self.0
                 .serve_connection(TokioIo::new(stream), service.clone())

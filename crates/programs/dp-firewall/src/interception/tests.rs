@@ -50,7 +50,7 @@ proptest! {
             };
             let before = guarded.clone();
 
-            let change = guarded.apply(next.update_from(Some(&before).filter(|_| !is_whole)));
+            let change = guarded.apply(next.update_from((!is_whole).then_some(&before)));
             store.save_change(&guarded, &change).unwrap();
 
             prop_assert_eq!(&guarded, &next);

@@ -12,7 +12,6 @@ use ikada_dp_common::logging::ThrottledWarning;
 use ikada_net::reconnect::{Dialer, Offer, Reconnect, poll_interval};
 use ikada_pki::tls::{Trust, client_config};
 use std::{
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -208,11 +207,7 @@ impl ControlPlaneLink {
     }
 
     /// Follows the node's verdict and its revision.
-    async fn poll_node(
-        &self,
-        connection: &NodeConnection,
-        is_fit: &watch::Sender<bool>,
-    ) -> Infallible {
+    async fn poll_node(&self, connection: &NodeConnection, is_fit: &watch::Sender<bool>) -> ! {
         loop {
             let received = timeout(poll_interval(), connection.policies_received.notified()).await;
             let has_served = connection.has_served.load(Ordering::Relaxed);
@@ -271,7 +266,7 @@ impl ControlPlaneLink {
 
 /// Logs a connection. After one that did not work, it must last first, because a node that rejects
 /// every stream still accepts every connection.
-async fn announce(connection: &NodeConnection, has_previous_worked: bool) -> Infallible {
+async fn announce(connection: &NodeConnection, has_previous_worked: bool) -> ! {
     if !has_previous_worked {
         sleep(STABLE_AFTER).await;
     }

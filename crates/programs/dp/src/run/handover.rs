@@ -235,7 +235,7 @@ impl Handover {
         envoy: Pid,
         serving: &Plan,
         driver: &RelayDriver,
-    ) -> anyhow::Result<std::convert::Infallible> {
+    ) -> anyhow::Result<!> {
         if let Some(certificate) = &self.metrics_certificate {
             certificate.check_file()?;
         }

@@ -24,7 +24,7 @@ use ikada_dp_common::{
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 use sd_notify::NotifyState;
-use std::{convert::Infallible, os::unix::process::ExitStatusExt, path::Path, time::Duration};
+use std::{os::unix::process::ExitStatusExt, path::Path, time::Duration};
 
 /// Longest wait for Envoy's admin to take an order.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,7 +110,7 @@ impl Supervision<'_> {
     }
 
     /// Never ends. In a Pod, the kubelet watches the application.
-    async fn watch_application(&self) -> Infallible {
+    async fn watch_application(&self) -> ! {
         let prepared = self.prepared;
         let is_watched = self.settings.watch_application && self.settings.pod.is_none();
         if let Some(admin) = prepared.admin().filter(|_| is_watched) {

@@ -336,7 +336,7 @@ mod tests {
     use http_body_util::StreamBody;
     use hyper::body::{Frame, Incoming};
     use ikada_dp_common::admin::{AdminAddress, fetch};
-    use std::{convert::Infallible, net::Ipv4Addr};
+    use std::net::Ipv4Addr;
 
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -349,8 +349,7 @@ mod tests {
     /// Answers HTTP by the path, and gRPC's health checks by the name of the service.
     async fn application(
         request: Request<Incoming>,
-    ) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible>>, Infallible>
-    {
+    ) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = !>>, !> {
         let (head, body) = request.into_parts();
         let mut response = Response::builder();
         let mut frames = Vec::new();

@@ -20,6 +20,7 @@ use ikada_dp_common::{
     net::within,
 };
 use ikada_first_use::{HOLD_CLUSTER, HOLD_TIMEOUT, NAME, RETURN_CLUSTER};
+use ikada_message::message;
 use serde_json::json;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::net::UnixListener;
@@ -104,8 +105,7 @@ async fn answer(request: grpc::Request, driver: Arc<RelayDriver>) -> grpc::Respo
         .await
         .inspect_err(|e| tracing::debug!(target: LOG_TARGET, "a held connection is closed: {e:#}"))
         .map_or(Code::OverLimit, |()| Code::Ok);
-    grpc::unary(Ok(RateLimitResponse {
+    grpc::unary(Ok(message!(RateLimitResponse {
         overall_code: code.into(),
-        ..Default::default()
-    }))
+    })))
 }

@@ -13,7 +13,7 @@ use ikada_dp_firewall::{
 use ikada_net::backoff::Backoff;
 use ikada_relay::{EnvoyRole, FirewallEvent, FirewallList, SessionEvent};
 use ipnet::IpNet;
-use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -163,7 +163,7 @@ impl Interceptor {
     }
 
     /// Serves one connection to the guard, which begins with the whole list.
-    async fn follow(&self, backoff: &mut Backoff) -> Result<Infallible, GuardError> {
+    async fn follow(&self, backoff: &mut Backoff) -> Result<!, GuardError> {
         let mut guard = GuardClient::connect(Path::new(GUARD_SOCKET), &self.workload).await?;
         tracing::info!("connected to `ikada-dp firewall`");
         self.state.send_modify(|state| state.fault = None);

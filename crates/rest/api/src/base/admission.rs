@@ -80,7 +80,7 @@ pub fn shown_to(caller: &Caller, warnings: Vec<Warning>) -> Vec<Warning> {
     let hidden: Vec<_> = sources
         .into_iter()
         .filter(|(kind, mesh)| {
-            !caller.reads_all(*kind, Some(mesh.as_str()).filter(|_| kind.is_mesh_scoped()))
+            !caller.reads_all(*kind, kind.is_mesh_scoped().then_some(mesh.as_str()))
         })
         .collect();
     let reads = |kind: Kind, mesh: &str| {

@@ -188,8 +188,10 @@ impl Redactor {
             }
             _ => {}
         }
-        let position =
-            Some(self.next_position()).filter(|_| !self.shows_keys || !self.has_shown_key)?;
+        let position = self.next_position();
+        if self.shows_keys && self.has_shown_key {
+            return None;
+        }
         let form = position.secret_form(&text)?;
         // A message may name the label of a PEM block without quoting the block.
         if !text.contains("BEGIN") && !text.contains("END") && text.contains(PEM_LABEL) {

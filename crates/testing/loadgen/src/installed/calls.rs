@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, request::Builder};
 use ikada_enroll::check_in::{self, NodeState};
 use ikada_net::reconnect::{Dialer, Offer, PING, poll_interval};
-use std::{convert::Infallible, net::SocketAddr, sync::atomic::Ordering, time::Duration};
+use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
 const CHECK_IN: Duration = Duration::from_secs(60);
@@ -87,7 +87,7 @@ impl Dialer for SidecarDialer<'_> {
 }
 
 /// Asks for the list of nodes now and once a minute. A failure does not end the stream.
-pub async fn check_in(channel: &Channel, authority: &str, token: Option<&str>) -> Infallible {
+pub async fn check_in(channel: &Channel, authority: &str, token: Option<&str>) -> ! {
     loop {
         Box::pin(async {
             let request = Request::post(format!("https://{authority}{}", check_in::PATH))

@@ -107,13 +107,13 @@ impl<'a> Reader<'a> {
         loop {
             match self.parser.next_event()?.ok()? {
                 (
-                    Event::StreamStart
-                    | Event::DocumentStart(..)
-                    | Event::Comment(..)
-                    | Event::Anchor(..),
+                    Event::StreamStart { .. }
+                    | Event::DocumentStart { .. }
+                    | Event::Comment { .. }
+                    | Event::Anchor { .. },
                     _,
                 ) => {}
-                (Event::StreamEnd, _) => return None,
+                (Event::StreamEnd { .. }, _) => return None,
                 (event, span) => return Some((event, self.before + span.start.line())),
             }
         }
@@ -124,8 +124,8 @@ impl<'a> Reader<'a> {
             line,
             ..Lines::default()
         };
-        let is_map = matches!(event, Event::MappingStart(..));
-        if !is_map && !matches!(event, Event::SequenceStart(..)) {
+        let is_map = matches!(event, Event::MappingStart { .. });
+        if !is_map && !matches!(event, Event::SequenceStart { .. }) {
             return Some(lines);
         }
         if depth > MAX_DEPTH {
@@ -133,12 +133,12 @@ impl<'a> Reader<'a> {
         }
         loop {
             let (event, line) = self.next()?;
-            if matches!(event, Event::MappingEnd | Event::SequenceEnd) {
+            if matches!(event, Event::MappingEnd { .. } | Event::SequenceEnd { .. }) {
                 return Some(lines);
             }
             let first = self.node(&event, line, depth + 1)?;
             if is_map {
-                let key = if let Event::Scalar(text, ..) = &event {
+                let key = if let Event::Scalar { value: text, .. } = &event {
                     text.to_string()
                 } else {
                     String::new()

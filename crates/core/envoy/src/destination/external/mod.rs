@@ -26,6 +26,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::Locality,
     endpoint::v3::{ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints},
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Resource, Tags,
     kinds::{
@@ -339,11 +340,11 @@ fn cluster<'a>(
             tags.insert(TLS_TAG.to_owned(), id.to_owned());
             sockets.insert(
                 id,
-                TransportSocketMatch {
+                message!(TransportSocketMatch {
                     name: host.to_owned(),
                     r#match: Some(string_struct(&tags)),
                     transport_socket: Some(socket),
-                },
+                }),
             );
         }
         by_name |= host.parse::<IpAddr>().is_err();
@@ -356,18 +357,13 @@ fn cluster<'a>(
     let endpoints = places
         .into_iter()
         .map(|((zone, sub_zone, priority), lb_endpoints)| {
-            let locality = Some(Locality {
-                zone,
-                sub_zone,
-                ..Default::default()
-            })
-            .filter(|l| *l != Locality::default());
-            LocalityLbEndpoints {
+            let locality =
+                Some(message!(Locality { zone, sub_zone })).filter(|l| *l != Locality::default());
+            message!(LocalityLbEndpoints {
                 locality,
                 lb_endpoints,
                 priority,
-                ..Default::default()
-            }
+            })
         });
     let mut item = ClusterItem::new(
         name,
@@ -389,10 +385,9 @@ fn cluster<'a>(
             .insert(DIRECT_BACKEND_METADATA.to_owned(), string_struct(&notes));
     }
     item.cluster.transport_socket_matches = sockets.into_values().collect();
-    item.cluster.load_assignment = Some(ClusterLoadAssignment {
+    item.cluster.load_assignment = Some(message!(ClusterLoadAssignment {
         cluster_name: name.to_owned(),
         endpoints: endpoints.collect(),
-        ..Default::default()
-    });
+    }));
     item
 }

@@ -13,6 +13,7 @@ use envoy_types::pb::envoy::{
         subject_alt_name_matcher::SanType, tls_parameters::TlsProtocol,
     },
 };
+use ikada_message::message;
 use ikada_model::{
     Resource,
     kinds::{
@@ -89,20 +90,18 @@ pub(crate) fn upstream(
 ) -> Result<TransportSocket, NoSystemCas> {
     let verification = tls.verification.clone().unwrap_or_default();
     let name = verification.server_name.as_deref().unwrap_or(host);
-    let mut common = CommonTlsContext {
+    let mut common = message!(CommonTlsContext {
         tls_params: (style == Style::Egress)
             .then(|| parameters(&tls.version.clone().unwrap_or_default())),
-        ..Default::default()
-    };
+    });
     let source = |pem: &str| source(caller, style, pem);
     if let Some(client) = &credentials.client {
         let certificate_chain = source(&client.cert_pem);
         let private_key = source(&client.key_pem);
-        common.tls_certificates.push(TlsCertificate {
+        common.tls_certificates.push(message!(TlsCertificate {
             certificate_chain,
             private_key,
-            ..Default::default()
-        });
+        }));
     }
     // Envoy refuses to check names that no CA vouches for: anybody can write them.
     if matches!(
@@ -119,11 +118,10 @@ pub(crate) fn upstream(
         } else {
             Vec::new()
         };
-        let context = CertificateValidationContext {
+        let context = message!(CertificateValidationContext {
             trusted_ca,
             match_typed_subject_alt_names,
-            ..Default::default()
-        };
+        });
         common.validation_context_type = Some(ValidationContextType::ValidationContext(context));
     }
     let sni = if name.parse::<IpAddr>().is_ok() {
@@ -132,12 +130,11 @@ pub(crate) fn upstream(
         name.to_owned()
     };
     let common_tls_context = Some(common).filter(|common| *common != CommonTlsContext::default());
-    let context = UpstreamTlsContext {
+    let context = message!(UpstreamTlsContext {
         common_tls_context,
         sni,
         allow_renegotiation: tls.allow_renegotiation,
-        ..Default::default()
-    };
+    });
     Ok(transport_socket(TLS, &context))
 }
 
@@ -164,10 +161,11 @@ fn names(verification: &Verification, server: &str) -> Vec<SubjectAltNameMatcher
         } else {
             &[SanType::Dns, SanType::IpAddress]
         };
-        all.extend(types.iter().map(|t| SubjectAltNameMatcher {
-            san_type: *t as i32,
-            matcher: matcher.clone(),
-            ..Default::default()
+        all.extend(types.iter().map(|t| {
+            message!(SubjectAltNameMatcher {
+                san_type: *t as i32,
+                matcher: matcher.clone(),
+            })
         }));
     }
     all
@@ -192,11 +190,10 @@ fn parameters(versions: &TlsVersions) -> TlsParameters {
     } else {
         versions.min
     };
-    TlsParameters {
+    message!(TlsParameters {
         tls_minimum_protocol_version: protocol(min) as i32,
         tls_maximum_protocol_version: protocol(max) as i32,
-        ..Default::default()
-    }
+    })
 }
 
 fn system_ca(caller: &Caller) -> core::DataSource {

@@ -18,6 +18,7 @@ use envoy_types::pb::{
     google::protobuf::{Any, Struct, Value as ProtoValue, value},
     opentelemetry::proto::common::v1::{AnyValue, ArrayValue, KeyValue, KeyValueList, any_value},
 };
+use ikada_message::message;
 use ikada_model::{
     envoy_rules::format,
     kinds::mesh_access_log::{Backend, BackendType, Format, FormatType, OpenTelemetry},
@@ -99,25 +100,25 @@ impl Traffic<'_> {
 }
 
 fn string(text: String) -> ProtoValue {
-    ProtoValue {
+    message!(ProtoValue {
         kind: Some(value::Kind::StringValue(text)),
-    }
+    })
 }
 
 fn object(fields: impl IntoIterator<Item = (String, ProtoValue)>) -> ProtoValue {
-    ProtoValue {
-        kind: Some(value::Kind::StructValue(Struct {
+    message!(ProtoValue {
+        kind: Some(value::Kind::StructValue(message!(Struct {
             fields: fields.into_iter().collect(),
-        })),
-    }
+        }))),
+    })
 }
 
 fn logger(name: &str, config: Any) -> AccessLog {
-    AccessLog {
+    message!(AccessLog {
         name: name.to_owned(),
         filter: None,
         config_type: Some(access_log::ConfigType::TypedConfig(config)),
-    }
+    })
 }
 
 fn file(path: &str, message: ProtoValue, format: Option<&Format>) -> AccessLog {
@@ -127,15 +128,14 @@ fn file(path: &str, message: ProtoValue, format: Option<&Format>) -> AccessLog {
         _ => Form::JsonFormat(Struct::default()),
     };
     let omit_empty_values = format.and_then(|f| f.omit_empty_values).unwrap_or(false);
-    let format = SubstitutionFormatString {
+    let format = message!(SubstitutionFormatString {
         omit_empty_values,
         format: Some(form),
-        ..Default::default()
-    };
-    let config = FileAccessLog {
+    });
+    let config = message!(FileAccessLog {
         path: path.to_owned(),
         access_log_format: Some(file_access_log::AccessLogFormat::LogFormat(format)),
-    };
+    });
     logger("envoy.access_loggers.file", pack(&config))
 }
 
@@ -187,15 +187,14 @@ pub(super) fn line(backend: &Backend, traffic: &Traffic<'_>) -> Option<AccessLog
 }
 
 fn any(value: any_value::Value) -> AnyValue {
-    AnyValue { value: Some(value) }
+    message!(AnyValue { value: Some(value) })
 }
 
 fn attribute(key: &str, value: String) -> KeyValue {
-    KeyValue {
+    message!(KeyValue {
         key: key.to_owned(),
         value: Some(any(any_value::Value::StringValue(value))),
-        ..Default::default()
-    }
+    })
 }
 
 fn open_telemetry(given: &OpenTelemetry, traffic: &Traffic<'_>) -> Option<AccessLog> {
@@ -224,15 +223,14 @@ fn open_telemetry(given: &OpenTelemetry, traffic: &Traffic<'_>) -> Option<Access
         .filter(|(_, value)| !value.is_empty())
         .map(|(key, value)| attribute(key, value.clone()))
         .collect();
-    let config = OpenTelemetryAccessLogConfig {
+    let config = message!(OpenTelemetryAccessLogConfig {
         log_name: "MeshAccessLog".to_owned(),
         grpc_service,
         http_service,
         body: Some(body),
-        attributes: Some(KeyValueList { values: attributes }),
-        resource_attributes: Some(KeyValueList { values: resource }),
-        ..Default::default()
-    };
+        attributes: Some(message!(KeyValueList { values: attributes })),
+        resource_attributes: Some(message!(KeyValueList { values: resource })),
+    });
     Some(logger("envoy.access_loggers.open_telemetry", pack(&config)))
 }
 
@@ -252,25 +250,24 @@ fn any_value_of(json: &Value, traffic: &Traffic<'_>) -> Option<AnyValue> {
                 .iter()
                 .map(|v| any_value_of(v, traffic))
                 .collect::<Option<_>>()?;
-            any_value::Value::ArrayValue(ArrayValue { values })
+            any_value::Value::ArrayValue(message!(ArrayValue { values }))
         }
         "kvlistValue" => {
             let pair = |v: &Value| {
                 let value = any_value_of(v.get("value")?, traffic)?;
-                Some(KeyValue {
+                Some(message!(KeyValue {
                     key: traffic.fill(v.get("key")?.as_str()?),
                     value: Some(value),
-                    ..Default::default()
-                })
+                }))
             };
-            any_value::Value::KvlistValue(KeyValueList {
+            any_value::Value::KvlistValue(message!(KeyValueList {
                 values: value
                     .get("values")?
                     .as_array()?
                     .iter()
                     .map(pair)
                     .collect::<Option<_>>()?,
-            })
+            }))
         }
         _ => return None,
     }))

@@ -32,6 +32,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{Struct, Value, value},
 };
+use ikada_message::message;
 use ikada_model::{
     Kri, Match, MatchType,
     kinds::mesh_access_log::{Backend, Conf},
@@ -216,9 +217,11 @@ fn entries(
         .iter()
         .flatten()
         .filter_map(|backend| entry(backend, traffic));
-    all.map(|log| AccessLog {
-        filter: filter(),
-        ..log
+    all.map(|log| {
+        message!(AccessLog {
+            filter: filter(),
+            ..log
+        })
     })
     .collect()
 }
@@ -252,45 +255,43 @@ fn of_client(m: &Match) -> Option<AccessLogFilter> {
         .as_ref()
         .map(|sni| format!("connection.requested_server_name == {}", quoted(&sni.value)));
     let all: Vec<String> = id.into_iter().chain(sni).collect();
-    let config = extension_filter::ConfigType::TypedConfig(pack(&ExpressionFilter {
+    let config = extension_filter::ConfigType::TypedConfig(pack(&message!(ExpressionFilter {
         expression: all.join(" && "),
-        ..Default::default()
-    }));
-    let filter = ExtensionFilter {
+    })));
+    let filter = message!(ExtensionFilter {
         name: "envoy.access_loggers.extension_filters.cel".to_owned(),
         config_type: Some(config),
-    };
-    (!all.is_empty()).then_some(AccessLogFilter {
+    });
+    (!all.is_empty()).then_some(message!(AccessLogFilter {
         filter_specifier: Some(FilterSpecifier::ExtensionFilter(filter)),
-    })
+    }))
 }
 
 /// Requests of one route, or those of none that has a conf of its own.
 fn of_route(route: Option<&str>) -> AccessLogFilter {
     let pattern = match route {
         Some(kri) => ValuePattern::StringMatch(exact(kri)),
-        None => ValuePattern::NullMatch(NullMatch {}),
+        None => ValuePattern::NullMatch(message!(NullMatch {})),
     };
-    let key = metadata_matcher::PathSegment {
+    let key = message!(metadata_matcher::PathSegment {
         segment: Some(metadata_matcher::path_segment::Segment::Key(
             ROUTE.to_owned(),
         )),
-    };
-    let matcher = MetadataMatcher {
+    });
+    let matcher = message!(MetadataMatcher {
         filter: ROUTES.to_owned(),
         path: vec![key],
-        value: Some(ValueMatcher {
+        value: Some(message!(ValueMatcher {
             match_pattern: Some(pattern),
-        }),
-        ..Default::default()
-    };
-    let filter = MetadataFilter {
+        })),
+    });
+    let filter = message!(MetadataFilter {
         matcher: Some(matcher),
         match_if_key_not_found: boolv(route.is_none()),
-    };
-    AccessLogFilter {
+    });
+    message!(AccessLogFilter {
         filter_specifier: Some(FilterSpecifier::MetadataFilter(filter)),
-    }
+    })
 }
 
 fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
@@ -359,12 +360,12 @@ fn tell_routes(chain: &mut Chain, confs: &BTreeMap<String, Conf>) {
     }
     for hcm in chain.hcms_mut() {
         for route in hcm.routes_mut().filter(|r| confs.contains_key(&r.name)) {
-            let kri = Value {
+            let kri = message!(Value {
                 kind: Some(value::Kind::StringValue(route.name.clone())),
-            };
-            let fields = Struct {
+            });
+            let fields = message!(Struct {
                 fields: [(ROUTE.to_owned(), kri)].into(),
-            };
+            });
             route
                 .metadata
                 .get_or_insert_default()
@@ -376,10 +377,9 @@ fn tell_routes(chain: &mut Chain, confs: &BTreeMap<String, Conf>) {
             0,
             http_filter(
                 LUA,
-                &Lua {
+                &message!(Lua {
                     default_source_code: Some(script),
-                    ..Default::default()
-                },
+                }),
             ),
         );
     }

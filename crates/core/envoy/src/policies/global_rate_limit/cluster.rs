@@ -27,6 +27,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::Percent,
 };
+use ikada_message::message;
 use ikada_model::{
     GoDuration, Kind, Tags, kinds::mesh_global_rate_limit::Server, labels::TAG_SERVICE,
 };
@@ -90,7 +91,7 @@ pub(crate) fn add_clusters(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched
 /// `ikadactl check` reads the result. Proxies notice a returning instance soon after each other,
 /// because until then two instances count.
 fn watch(item: &mut ClusterItem, checker: HealthChecker) {
-    item.cluster.health_checks = vec![HealthCheck {
+    item.cluster.health_checks = vec![message!(HealthCheck {
         timeout: seconds(1),
         interval: seconds(2),
         no_traffic_interval: seconds(5),
@@ -99,8 +100,7 @@ fn watch(item: &mut ClusterItem, checker: HealthChecker) {
         unhealthy_threshold: u32v(2),
         healthy_threshold: u32v(1),
         health_checker: Some(checker),
-        ..Default::default()
-    }];
+    })];
 }
 
 fn in_mesh(
@@ -111,10 +111,9 @@ fn in_mesh(
     service: String,
 ) -> ClusterItem {
     proxy.world.reader.service(&service);
-    let check = GrpcHealthCheck {
+    let check = message!(GrpcHealthCheck {
         authority: service.clone(),
-        ..Default::default()
-    };
+    });
     let destination = Destination::legacy(
         proxy,
         Arc::new(Tags::from([(TAG_SERVICE.to_owned(), service)])),
@@ -133,31 +132,30 @@ fn in_mesh(
         ikada_pki::sha256(&[name.as_bytes(), &instance.encode_to_vec()].concat())
     });
     instances.dedup();
-    let group = |(priority, instance)| LocalityLbEndpoints {
-        priority,
-        lb_endpoints: vec![instance],
-        ..Default::default()
+    let group = |(priority, instance)| {
+        message!(LocalityLbEndpoints {
+            priority,
+            lb_endpoints: vec![instance],
+        })
     };
     let endpoints = (0..).zip(instances).take(CANDIDATES).map(group).collect();
     set.add_endpoints(encoded(
         type_urls::ENDPOINT,
         name,
-        &ClusterLoadAssignment {
+        &message!(ClusterLoadAssignment {
             cluster_name: name.to_owned(),
             endpoints,
-            ..Default::default()
-        },
+        }),
     ));
 
     let mut item = clusters::eds(name);
     watch(&mut item, HealthChecker::GrpcHealthCheck(check));
     item.cluster.ignore_health_on_host_removal = true;
     // Without a healthy instance, a request must not wait for its timeout.
-    item.cluster.common_lb_config = Some(CommonLbConfig {
-        healthy_panic_threshold: Some(Percent { value: 0.0 }),
+    item.cluster.common_lb_config = Some(message!(CommonLbConfig {
+        healthy_panic_threshold: Some(message!(Percent { value: 0.0 })),
         update_merge_window: seconds(0),
-        ..Default::default()
-    });
+    }));
     if proxy.inbound_tls().is_some() {
         clusters::secure(
             proxy,

@@ -34,6 +34,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{Struct, Value, value::Kind},
 };
+use ikada_message::message;
 use ikada_model::{
     kinds::{
         mesh_global_rate_limit::{
@@ -85,23 +86,22 @@ fn literal(value: &str) -> String {
 }
 
 fn constant(key: &str, value: &str) -> ActionSpecifier {
-    ActionSpecifier::GenericKey(GenericKey {
+    ActionSpecifier::GenericKey(message!(GenericKey {
         descriptor_key: key.to_owned(),
         descriptor_value: literal(value),
-        ..Default::default()
-    })
+    }))
 }
 
 fn expression(text: String, skip_if_error: bool) -> ActionSpecifier {
-    let descriptor = Descriptor {
+    let descriptor = message!(Descriptor {
         descriptor_key: CLIENT_ENTRY.to_owned(),
         skip_if_error,
         expr_specifier: Some(ExprSpecifier::Text(text)),
-    };
-    ActionSpecifier::Extension(TypedExtensionConfig {
+    });
+    ActionSpecifier::Extension(message!(TypedExtensionConfig {
         name: "envoy.rate_limit_descriptors.expr".to_owned(),
         typed_config: Some(pack(&descriptor)),
-    })
+    }))
 }
 
 /// Envoy drops a descriptor that lacks an entry, so all clients without a usable key get the same
@@ -126,10 +126,10 @@ fn client(key: &Key) -> Option<ActionSpecifier> {
             expression(text, false)
         }
         // One IPv6 client has a whole /64.
-        KeyKind::Address => ActionSpecifier::MaskedRemoteAddress(MaskedRemoteAddress {
+        KeyKind::Address => ActionSpecifier::MaskedRemoteAddress(message!(MaskedRemoteAddress {
             v4_prefix_mask_len: u32v(32),
             v6_prefix_mask_len: u32v(64),
-        }),
+        })),
     })
 }
 
@@ -160,12 +160,11 @@ fn has_value(name: &str, value: &str) -> ActionSpecifier {
     let header = header_with(name, matching(&regex));
     let descriptor_key = format!("header:{name}");
     let descriptor_value = literal(value);
-    ActionSpecifier::HeaderValueMatch(HeaderValueMatch {
+    ActionSpecifier::HeaderValueMatch(message!(HeaderValueMatch {
         descriptor_key,
         descriptor_value,
         headers: vec![header],
-        ..Default::default()
-    })
+    }))
 }
 
 fn metadata_name(rate: &Rate) -> String {
@@ -197,29 +196,30 @@ pub(super) fn all(limited: &Limited) -> Vec<RateLimit> {
             ));
             actions.extend(limited.is_shadow.then(|| constant(SHADOW_ENTRY, "true")));
         } else {
-            let key = MetadataKey {
+            let key = message!(MetadataKey {
                 key: METADATA.to_owned(),
-                path: vec![PathSegment {
+                path: vec![message!(PathSegment {
                     segment: Some(Segment::Key(metadata_name(rate))),
-                }],
-            };
-            limit = Some(Override {
-                override_specifier: Some(OverrideSpecifier::DynamicMetadata(DynamicMetadata {
-                    metadata_key: Some(key),
-                })),
+                })],
             });
+            limit = Some(message!(Override {
+                override_specifier: Some(OverrideSpecifier::DynamicMetadata(message!(
+                    DynamicMetadata {
+                        metadata_key: Some(key),
+                    }
+                ))),
+            }));
         }
-        let made = RateLimit {
+        let made = message!(RateLimit {
             actions: actions
                 .into_iter()
-                .map(|action| Action {
+                .map(|action| message!(Action {
                     action_specifier: Some(action),
-                })
+                }))
                 .collect(),
             limit,
             stage: u32v(limited.stage).filter(|stage| stage.value > 0),
-            ..Default::default()
-        };
+        });
         budget::bytes(
             size_of::<RateLimit>() + made.actions.len() * size_of::<Action>() + made.encoded_len(),
         );
@@ -248,7 +248,7 @@ pub(super) fn overrides<'l>(all: impl IntoIterator<Item = &'l Limited>) -> Optio
     let is_external = |limited: &&Limited| !matches!(limited.server, Server::Mesh(_));
     let mut external = all.into_iter().filter(is_external).peekable();
     external.peek()?;
-    let value = |kind| Value { kind: Some(kind) };
+    let value = |kind| message!(Value { kind: Some(kind) });
     let mut seen = BTreeSet::new();
     let fields = external
         .flat_map(limits)
@@ -265,21 +265,19 @@ pub(super) fn overrides<'l>(all: impl IntoIterator<Item = &'l Limited>) -> Optio
                 .collect();
             (
                 metadata_name(rate),
-                value(Kind::StructValue(Struct { fields })),
+                value(Kind::StructValue(message!(Struct { fields }))),
             )
         });
-    let metadata = set_metadata::Metadata {
+    let metadata = message!(set_metadata::Metadata {
         metadata_namespace: METADATA.to_owned(),
-        value: Some(Struct {
+        value: Some(message!(Struct {
             fields: fields.collect(),
-        }),
-        ..Default::default()
-    };
+        })),
+    });
     Some(http_filter(
         "envoy.filters.http.set_metadata",
-        &set_metadata::Config {
+        &message!(set_metadata::Config {
             metadata: vec![metadata],
-            ..Default::default()
-        },
+        }),
     ))
 }

@@ -8,6 +8,7 @@ use crate::{policies::gateway::Listening, view::ProxyView, wire::resources::List
 use envoy_types::pb::envoy::{
     config::route::v3::RateLimit as Rate, extensions::filters::http::ratelimit::v3::RateLimit,
 };
+use ikada_message::message;
 use ikada_model::{Resource, Tags};
 use ikada_policy::{InboundKey, ListenerKey, PolicySpec, TypedMatch};
 use std::{collections::BTreeMap, sync::Arc};
@@ -77,11 +78,14 @@ impl PortLimits {
 }
 
 /// Adds the filters to the listener of a port.
+#[expect(deprecated, reason = "the successors of `rate_limits` have no stages")]
 pub(in crate::policies) fn edit_listener(item: &mut ListenerItem, port: &Listening<'_>) {
     let limits = PortLimits::of(port.proxy, port.rules, port.key);
-    let filters = limits.stages.iter().map(|(filter, first)| RateLimit {
-        stage: first.stage,
-        ..filter.clone()
+    let filters = limits.stages.iter().map(|(filter, first)| {
+        message!(RateLimit {
+            stage: first.stage,
+            ..filter.clone()
+        })
     });
     add_filters(item, limits.by_hostname.values(), filters);
 }

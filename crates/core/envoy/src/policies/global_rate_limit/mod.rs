@@ -33,6 +33,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::FractionalPercent,
 };
+use ikada_message::message;
 use ikada_model::{
     GoDuration,
     kinds::mesh_global_rate_limit::{CLUSTER, Conf, FEATURE, Http, Mode, Server, Service},
@@ -139,52 +140,49 @@ impl Limited {
         );
         // A question that finds its instance gone goes to the next one, before a health check has
         // noticed.
-        let next = retry_policy::retry_priority::ConfigType::TypedConfig(pack(
-            &PreviousPrioritiesConfig {
+        let next = retry_policy::retry_priority::ConfigType::TypedConfig(pack(&message!(
+            PreviousPrioritiesConfig {
                 update_frequency: 1,
-            },
-        ));
-        let retries = RetryPolicy {
+            }
+        )));
+        let retries = message!(RetryPolicy {
             retry_on: "reset,connect-failure,refused-stream,unavailable".to_owned(),
             num_retries: u32v(1),
-            retry_back_off: Some(BackoffStrategy {
+            retry_back_off: Some(message!(BackoffStrategy {
                 base_interval: duration(Some(GoDuration::from_millis(1))),
                 max_interval: timeout,
-            }),
-            retry_priority: Some(retry_policy::RetryPriority {
+            })),
+            retry_priority: Some(message!(retry_policy::RetryPriority {
                 name: "envoy.retry_priorities.previous_priorities".to_owned(),
                 config_type: Some(next),
-            }),
-            ..Default::default()
-        };
+            })),
+        });
         let authority = match &self.server {
             Server::Mesh(name) => name.clone(),
             Server::External { host, port, .. } => ikada_model::url::join_host_port(host, port),
         };
-        let envoy = grpc_service::EnvoyGrpc {
+        let envoy = message!(grpc_service::EnvoyGrpc {
             cluster_name: self.cluster(),
             authority,
-            ..Default::default()
-        };
-        let service = GrpcService {
+        });
+        let service = message!(GrpcService {
             target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)),
             retry_policy: Some(retries),
-            ..Default::default()
-        };
+        });
         let (status, headers) = answer(self.http.on_rate_limit.as_ref());
-        let never = RuntimeFractionalPercent {
+        let never = message!(RuntimeFractionalPercent {
             default_value: Some(FractionalPercent::default()),
             runtime_key: "global_rate_limit_shadow".to_owned(),
-        };
+        });
         let shows_limits = self.http.rate_limit_headers == Some(true) && !self.is_shadow;
-        RateLimit {
+        message!(RateLimit {
             domain: mesh.to_owned(),
             timeout,
             failure_mode_deny: self.backend.limit_on_service_fail == Some(true) && !self.is_shadow,
-            rate_limit_service: Some(RateLimitServiceConfig {
+            rate_limit_service: Some(message!(RateLimitServiceConfig {
                 grpc_service: Some(service),
                 transport_api_version: ApiVersion::V3 as i32,
-            }),
+            })),
             enable_x_ratelimit_headers: if shows_limits {
                 XRateLimitHeadersRfcVersion::DraftVersion03 as i32
             } else {
@@ -193,10 +191,10 @@ impl Limited {
             rate_limited_status: status.filter(|status| status.code >= 400),
             response_headers_to_add: if self.is_shadow { Vec::new() } else { headers },
             filter_enforced: self.is_shadow.then_some(never),
-            ..Default::default()
-        }
+        })
     }
 
+    #[expect(deprecated, reason = "the successors of `rate_limits` have no stages")]
     fn apply(&self, mesh: &str, item: &mut ListenerItem) {
         add_filters(item, [self], [self.filter(mesh)]);
         for hcm in item.chains.iter_mut().flat_map(|chain| chain.hcms_mut()) {

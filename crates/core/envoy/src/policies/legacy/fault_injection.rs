@@ -6,6 +6,7 @@ use crate::{
     wire::resources::{ListenerItem, http_filter},
 };
 use envoy_types::pb::envoy::extensions::filters::http::fault::v3::HttpFault;
+use ikada_message::message;
 use ikada_model::{Kind, Resource, kinds::fault_injection::FaultInjection};
 
 pub(in crate::policies) const LEGACY: Legacy = Legacy {
@@ -22,10 +23,10 @@ fn inbound(item: &mut ListenerItem, policy: &Resource) {
             item,
             &[http_filter(
                 successor::FILTER,
-                &HttpFault {
+                &message!(HttpFault {
                     headers: sent_by(policy),
                     ..fault
-                },
+                }),
             )],
         );
     }

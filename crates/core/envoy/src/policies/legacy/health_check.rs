@@ -6,6 +6,7 @@ use crate::{
     wire::resources::{ClusterItem, Protocol},
 };
 use envoy_types::pb::envoy::config::core::v3::health_check::{HealthChecker, TcpHealthCheck};
+use ikada_message::message;
 use ikada_model::{
     Kind, Resource,
     envoy_rules::MAX_HEADERS,
@@ -40,11 +41,7 @@ pub(crate) fn cluster(item: &mut ClusterItem, policy: Option<&Resource>, protoco
             let payload = |text: &String| successor::payload(&Tcp::bytes(text));
             let send = tcp.send.as_ref().and_then(payload);
             let receive = tcp.receive.iter().filter_map(payload).collect();
-            HealthChecker::TcpHealthCheck(TcpHealthCheck {
-                send,
-                receive,
-                ..Default::default()
-            })
+            HealthChecker::TcpHealthCheck(message!(TcpHealthCheck { send, receive }))
         }
     };
     if let (HealthChecker::HttpHealthCheck(check), Some(http)) = (&mut checker, &conf.http) {

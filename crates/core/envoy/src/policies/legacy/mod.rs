@@ -31,6 +31,7 @@ use envoy_types::pb::envoy::config::{
     core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction},
     route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
 };
+use ikada_message::message;
 use ikada_model::{Kind, Mesh, Resource, Tags};
 use ikada_policy::{
     InboundKey, SubsetTag, budget,
@@ -180,11 +181,10 @@ fn sent_by(policy: &Resource) -> Vec<HeaderMatcher> {
         format!("({})", each.join("|"))
     };
     let specifier = HeaderMatchSpecifier::SafeRegexMatch(safe_regex(&regex));
-    vec![HeaderMatcher {
+    vec![message!(HeaderMatcher {
         name: SENDER.to_owned(),
         header_match_specifier: Some(specifier),
-        ..Default::default()
-    }]
+    })]
 }
 
 /// Headers to add, in the order in which they are written. Each has a name, a value, and whether it

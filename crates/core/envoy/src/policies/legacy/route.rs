@@ -21,6 +21,7 @@ use envoy_types::pb::envoy::{
     extensions::filters::network::tcp_proxy::v3::tcp_proxy as tcp,
     r#type::matcher::v3::RegexMatchAndSubstitute,
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Resource,
     envoy_rules::{MAX_HEADERS, removable_header},
@@ -65,16 +66,15 @@ pub(super) fn connections(service: &str, protocol: Protocol, rules: &[Rule<'_>])
         [] => return Chain::default(),
         [(one, _)] => tcp::ClusterSpecifier::Cluster(one.clone()),
         many => {
-            let clusters = many
-                .iter()
-                .map(|(name, weight)| tcp::weighted_cluster::ClusterWeight {
+            let clusters = many.iter().map(|(name, weight)| {
+                message!(tcp::weighted_cluster::ClusterWeight {
                     name: name.clone(),
                     weight: *weight,
-                    ..Default::default()
-                });
-            tcp::ClusterSpecifier::WeightedClusters(tcp::WeightedCluster {
+                })
+            });
+            tcp::ClusterSpecifier::WeightedClusters(message!(tcp::WeightedCluster {
                 clusters: clusters.collect(),
-            })
+            }))
         }
     });
     let kafka = (protocol == Protocol::Kafka).then(|| {
@@ -95,26 +95,23 @@ pub(super) fn connections(service: &str, protocol: Protocol, rules: &[Rule<'_>])
 pub(super) fn of_rule(rule: &Rule<'_>) -> Route {
     let cluster_specifier = Some(match rule.split.clusters().as_slice() {
         [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
-        many => ClusterSpecifier::WeightedClusters(WeightedCluster {
+        many => ClusterSpecifier::WeightedClusters(message!(WeightedCluster {
             clusters: many
                 .iter()
-                .map(|(name, weight)| ClusterWeight {
+                .map(|(name, weight)| message!(ClusterWeight {
                     name: name.clone(),
                     weight: u32v(*weight),
-                    ..Default::default()
-                })
+                }))
                 .collect(),
-            ..Default::default()
-        }),
+        })),
     });
     let host_rewrite_specifier = boolv(true)
         .filter(|_| rule.is_external)
         .map(HostRewriteSpecifier::AutoHostRewrite);
-    let mut action = RouteAction {
+    let mut action = message!(RouteAction {
         cluster_specifier,
         host_rewrite_specifier,
-        ..Default::default()
-    };
+    });
     let Some(Http {
         matching, modify, ..
     }) = rule.http
@@ -145,21 +142,21 @@ pub(super) fn of_rule(rule: &Rule<'_>) -> Route {
             .filter(|name| removable_header(name).is_ok())
             .collect()
     };
-    Route {
+    message!(Route {
         r#match: Some(conditions(matching)),
         request_headers_to_add: added(modify.request_headers.added(), MAX_HEADERS),
         request_headers_to_remove: removed(&modify.request_headers),
         response_headers_to_add: added(modify.response_headers.added(), MAX_HEADERS),
         response_headers_to_remove: removed(&modify.response_headers),
         ..prefix_route("/", action)
-    }
+    })
 }
 
 fn replacement(given: &RegexReplace) -> RegexMatchAndSubstitute {
-    RegexMatchAndSubstitute {
+    message!(RegexMatchAndSubstitute {
         pattern: Some(safe_regex(&given.pattern)),
         substitution: given.substitution.clone(),
-    }
+    })
 }
 
 fn conditions(given: &Match) -> RouteMatch {
@@ -185,11 +182,10 @@ fn conditions(given: &Match) -> RouteMatch {
         .chain(given.method.iter().map(|matcher| (":method", matcher)))
         .map(|(name, matcher)| header(name, matcher))
         .collect();
-    RouteMatch {
+    message!(RouteMatch {
         path_specifier: Some(path),
         headers,
-        ..Default::default()
-    }
+    })
 }
 
 #[expect(deprecated, reason = "the fields that Kuma writes")]
@@ -207,9 +203,8 @@ fn header(name: &str, matcher: &StringMatcher) -> HeaderMatcher {
             HeaderMatchSpecifier::StringMatch(exact(value.as_deref().unwrap_or_default()))
         }
     };
-    HeaderMatcher {
+    message!(HeaderMatcher {
         name: name.to_owned(),
         header_match_specifier: Some(specifier),
-        ..Default::default()
-    }
+    })
 }

@@ -17,6 +17,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::Percent,
 };
+use ikada_message::message;
 use ikada_model::{
     Kind, Mesh, Resource,
     kinds::{mesh_trace::Backend, traffic_trace::TrafficTrace},
@@ -69,8 +70,8 @@ impl Collector {
     /// `suffix` follows the name of the service where Datadog tells directions apart.
     fn trace(&self, chain: &mut Chain, service: &str, suffix: &str, spawns_upstream_span: bool) {
         for hcm in chain.hcms_mut() {
-            hcm.manager.tracing = Some(Tracing {
-                overall_sampling: self.sampling.map(|value| Percent { value }),
+            hcm.manager.tracing = Some(message!(Tracing {
+                overall_sampling: self.sampling.map(|value| message!(Percent { value })),
                 provider: successor::provider(
                     &self.backend,
                     &self.cluster,
@@ -79,8 +80,7 @@ impl Collector {
                     |service| format!("{service}_{suffix}"),
                 ),
                 spawn_upstream_span: boolv(spawns_upstream_span),
-                ..Default::default()
-            });
+            }));
         }
     }
 }
@@ -171,17 +171,16 @@ pub(crate) fn add_cluster(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
         };
         let socket = transport_socket(
             TLS,
-            &UpstreamTlsContext {
+            &message!(UpstreamTlsContext {
                 sni,
                 allow_renegotiation: true,
-                ..Default::default()
-            },
+            }),
         );
-        item.cluster.transport_socket_matches = vec![TransportSocketMatch {
+        item.cluster.transport_socket_matches = vec![message!(TransportSocketMatch {
             name: target.host,
             r#match: Some(Default::default()),
             transport_socket: Some(socket),
-        }];
+        })];
     }
     set.add_cluster(item);
 }

@@ -32,6 +32,7 @@ use envoy_types::pb::envoy::{
         },
     },
 };
+use ikada_message::message;
 
 /// Resolves names for one proxy.
 #[derive(Clone, Copy)]
@@ -52,11 +53,10 @@ impl Resolver {
     /// Envoy shares the cache between filters and clusters by its name, and requires equal settings
     /// in all of them.
     fn cache(self) -> DnsCacheConfig {
-        DnsCacheConfig {
+        message!(DnsCacheConfig {
             name: "meshpassthrough".to_owned(),
             dns_lookup_family: self.family(),
-            ..Default::default()
-        }
+        })
     }
 
     /// A cluster that leads to one port of one host.
@@ -79,15 +79,14 @@ impl Resolver {
         let cache = ClusterImplementationSpecifier::DnsCacheConfig(self.cache());
         // These clusters originate no TLS. Without the flag, Envoy rejects one that has HTTP
         // options but no SAN validation.
-        let config = ClusterConfig {
+        let config = message!(ClusterConfig {
             cluster_implementation_specifier: Some(cache),
             allow_insecure_cluster_options: true,
-            ..Default::default()
-        };
-        let kind = CustomClusterType {
+        });
+        let kind = message!(CustomClusterType {
             name: "envoy.clusters.dynamic_forward_proxy".to_owned(),
             typed_config: Some(pack(&config)),
-        };
+        });
         let mut item = ClusterItem::new(name, DiscoveryType::Static, ProxyPart::System);
         item.cluster.cluster_discovery_type = Some(ClusterDiscoveryType::ClusterType(kind));
         item.cluster.lb_policy = LbPolicy::ClusterProvided as i32;
@@ -99,10 +98,9 @@ impl Resolver {
         let cache = by_host::filter_config::ImplementationSpecifier::DnsCacheConfig(self.cache());
         http_filter(
             "envoy.filters.http.dynamic_forward_proxy",
-            &by_host::FilterConfig {
+            &message!(by_host::FilterConfig {
                 implementation_specifier: Some(cache),
-                ..Default::default()
-            },
+            }),
         )
     }
 
@@ -110,11 +108,10 @@ impl Resolver {
     pub(super) fn sni_filter(self) -> NetworkFilter {
         // Envoy requires a port here. The one from `keep_port` takes precedence.
         let port_specifier = Some(by_sni::filter_config::PortSpecifier::PortValue(443));
-        let config = by_sni::FilterConfig {
+        let config = message!(by_sni::FilterConfig {
             dns_cache_config: Some(self.cache()),
             port_specifier,
-            ..Default::default()
-        };
+        });
         NetworkFilter::Other(Box::new(network_filter(
             "envoy.filters.network.sni_dynamic_forward_proxy",
             &config,
@@ -125,14 +122,13 @@ impl Resolver {
 /// Makes a cluster on demand use the port that the client dialled, unless the `Host` header has a
 /// port.
 pub(super) fn keep_port() -> NetworkFilter {
-    let port = FilterStateValue {
+    let port = message!(FilterStateValue {
         factory_key: String::new(),
         ..state_value("envoy.upstream.dynamic_port", "%DOWNSTREAM_LOCAL_PORT%")
-    };
-    let config = set_filter_state::Config {
+    });
+    let config = message!(set_filter_state::Config {
         on_new_connection: vec![port],
-        ..Default::default()
-    };
+    });
     NetworkFilter::Other(Box::new(network_filter(
         "envoy.filters.network.set_filter_state",
         &config,

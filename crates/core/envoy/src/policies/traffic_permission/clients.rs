@@ -6,6 +6,7 @@ use crate::wire::proto::{exact, prefix};
 use envoy_types::pb::envoy::config::rbac::v3::{
     Permission, Policy, Principal, Rbac as Rules, permission, principal, rbac::Action,
 };
+use ikada_message::message;
 use ikada_model::labels::TAG_SERVICE;
 use ikada_policy::{ClientRules, SubsetTag, budget, permission::denies};
 use serde_json::Value;
@@ -28,19 +29,17 @@ pub(super) struct Clients {
 }
 
 fn rules(action: Action, name: &str, principals: Vec<Principal>) -> Rules {
-    let any = Permission {
+    let any = message!(Permission {
         rule: Some(permission::Rule::Any(true)),
-    };
-    let policy = Policy {
+    });
+    let policy = message!(Policy {
         permissions: vec![any],
         principals,
-        ..Default::default()
-    };
-    Rules {
+    });
+    message!(Rules {
         action: action as i32,
         policies: [(name.to_owned(), policy)].into(),
-        ..Default::default()
-    }
+    })
 }
 
 /// Whom a TrafficPermission lets in.
@@ -138,14 +137,16 @@ pub(super) fn with_tags(mesh: &str, shared: bool, mut rules: Rules) -> Rules {
     } else {
         prefix(&format!("spiffe://{mesh}/"))
     });
-    let member = identified(principal::Identifier::Authenticated(
+    let member = identified(principal::Identifier::Authenticated(message!(
         principal::Authenticated {
             principal_name: name,
-        },
-    ));
+        }
+    )));
     for client in rules.policies.values_mut().flat_map(|p| &mut p.principals) {
         let ids = vec![member.clone(), std::mem::take(client)];
-        *client = identified(principal::Identifier::AndIds(principal::Set { ids }));
+        *client = identified(principal::Identifier::AndIds(message!(principal::Set {
+            ids
+        })));
     }
     rules
 }
@@ -247,9 +248,9 @@ fn size(client: &Principal) -> usize {
 }
 
 fn identified(identifier: principal::Identifier) -> Principal {
-    Principal {
+    message!(Principal {
         identifier: Some(identifier),
-    }
+    })
 }
 
 fn any_of(mut ids: Vec<Principal>) -> Principal {
@@ -257,7 +258,9 @@ fn any_of(mut ids: Vec<Principal>) -> Principal {
         (1, Some(one)) => one,
         (_, last) => {
             ids.extend(last);
-            identified(principal::Identifier::OrIds(principal::Set { ids }))
+            identified(principal::Identifier::OrIds(message!(principal::Set {
+                ids
+            })))
         }
     }
 }
@@ -267,9 +270,9 @@ fn but_not(clients: Principal, others: Principal) -> Principal {
     if clients.identifier == Some(principal::Identifier::Any(true)) {
         return not;
     }
-    identified(principal::Identifier::AndIds(principal::Set {
+    identified(principal::Identifier::AndIds(message!(principal::Set {
         ids: vec![clients, not],
-    }))
+    })))
 }
 
 fn client(mesh: &str, subset: &[SubsetTag]) -> Principal {
@@ -287,11 +290,11 @@ fn client(mesh: &str, subset: &[SubsetTag]) -> Principal {
             } else {
                 format!("kuma://{}/{}", t.key, t.value)
             };
-            let is = identified(principal::Identifier::Authenticated(
+            let is = identified(principal::Identifier::Authenticated(message!(
                 principal::Authenticated {
                     principal_name: Some(exact(&name)),
-                },
-            ));
+                }
+            )));
             if t.not {
                 identified(principal::Identifier::NotId(Box::new(is)))
             } else {
@@ -303,7 +306,9 @@ fn client(mesh: &str, subset: &[SubsetTag]) -> Principal {
         (1, Some(one)) => one,
         (_, Some(last)) => {
             ids.push(last);
-            identified(principal::Identifier::AndIds(principal::Set { ids }))
+            identified(principal::Identifier::AndIds(message!(principal::Set {
+                ids
+            })))
         }
         (_, None) => identified(principal::Identifier::Any(true)),
     }

@@ -28,6 +28,7 @@ use envoy_types::pb::{
         },
     },
 };
+use ikada_message::message;
 use ikada_model::{
     Kri, Match, ValueMatch, kinds::mesh_traffic_permission::AmbiguousSlashes, mesh::MeshBehaviour,
 };
@@ -78,20 +79,22 @@ pub(super) fn by_matches(
             .filter_map(|(r, conf)| {
                 let matches: Vec<Conf<'_>> =
                     fields.iter().flat_map(|f| conf.at(f).items()).collect();
-                Some(FieldMatcher {
+                Some(message!(FieldMatcher {
                     predicate: Some(or(matches
                         .iter()
                         .filter_map(|m| of_item(mesh, *m, fields == ["deny"], is_http, behaviour))
                         .collect())?),
                     on_match: Some(on_match(&Kri::of(&r.origin.policy).to_string(), action)),
-                })
+                }))
             })
             .collect()
     };
-    let matcher = |matchers: Vec<FieldMatcher>| Matcher {
-        matcher_type: (!matchers.is_empty())
-            .then_some(MatcherType::MatcherList(MatcherList { matchers })),
-        on_no_match: Some(Box::new(on_match("default", Action::Deny))),
+    let matcher = |matchers: Vec<FieldMatcher>| {
+        message!(Matcher {
+            matcher_type: (!matchers.is_empty())
+                .then_some(MatcherType::MatcherList(message!(MatcherList { matchers }))),
+            on_no_match: Some(Box::new(on_match("default", Action::Deny))),
+        })
     };
     let mut all = Vec::new();
     // A denial of everyone leaves nothing to tell apart.
@@ -127,47 +130,47 @@ pub(super) fn by_matches(
 }
 
 pub(super) fn extension(name: &str, config: Any) -> TypedExtensionConfig {
-    TypedExtensionConfig {
+    message!(TypedExtensionConfig {
         name: name.to_owned(),
         typed_config: Some(config),
-    }
+    })
 }
 
 fn on_match(name: &str, action: Action) -> OnMatch {
-    let named = NamedAction {
+    let named = message!(NamedAction {
         name: name.to_owned(),
         action: action as i32,
-    };
-    OnMatch {
+    });
+    message!(OnMatch {
         on_match: Some(on_match::OnMatch::Action(extension(
             "envoy.filters.rbac.action",
             pack(&named),
         ))),
-        ..Default::default()
-    }
+    })
 }
 
 pub(super) fn single(input: TypedExtensionConfig, pattern: MatchPattern) -> Predicate {
-    let value = StringMatcher {
+    let value = message!(StringMatcher {
         match_pattern: Some(pattern),
-        ..Default::default()
-    };
+    });
     budget::bytes(size_of::<Predicate>() + 128 + prost::Message::encoded_len(&value));
-    let single = SinglePredicate {
+    let single = message!(SinglePredicate {
         input: Some(input),
         matcher: Some(single_predicate::Matcher::ValueMatch(value)),
-    };
-    Predicate {
+    });
+    message!(Predicate {
         match_type: Some(MatchType::SinglePredicate(single)),
-    }
+    })
 }
 
 pub(super) fn or(mut all: Vec<Predicate>) -> Option<Predicate> {
     match all.len() {
         0 | 1 => all.pop(),
-        _ => Some(Predicate {
-            match_type: Some(MatchType::OrMatcher(PredicateList { predicate: all })),
-        }),
+        _ => Some(message!(Predicate {
+            match_type: Some(MatchType::OrMatcher(message!(PredicateList {
+                predicate: all
+            }))),
+        })),
     }
 }
 
@@ -184,11 +187,11 @@ fn of_item(
     let client = all_of(mesh, bounded.as_ref().map_or(m, Conf))?;
     match requests::predicates(m.0, denies, behaviour) {
         Some(none) if none.is_empty() => Some(client),
-        Some(more) if is_http => Some(Predicate {
-            match_type: Some(MatchType::AndMatcher(PredicateList {
+        Some(more) if is_http => Some(message!(Predicate {
+            match_type: Some(MatchType::AndMatcher(message!(PredicateList {
                 predicate: [vec![client], more].concat(),
-            })),
-        }),
+            }))),
+        })),
         _ => denies.then_some(client),
     }
 }
@@ -233,7 +236,10 @@ fn conditions(
 ) -> Option<Predicate> {
     let mut all = Vec::new();
     if let Some(id) = id {
-        let input = extension("envoy.matching.inputs.uri_san", pack(&UriSanInput {}));
+        let input = extension(
+            "envoy.matching.inputs.uri_san",
+            pack(&message!(UriSanInput {})),
+        );
         all.extend(or(one_of_names(mesh, id)
             .into_iter()
             .map(|p| single(input.clone(), p))
@@ -243,16 +249,18 @@ fn conditions(
         all.push(single(
             extension(
                 "envoy.matching.inputs.server_name",
-                pack(&ServerNameInput {}),
+                pack(&message!(ServerNameInput {})),
             ),
             sni,
         ));
     }
     match all.len() {
         0 | 1 => all.pop(),
-        _ => Some(Predicate {
-            match_type: Some(MatchType::AndMatcher(PredicateList { predicate: all })),
-        }),
+        _ => Some(message!(Predicate {
+            match_type: Some(MatchType::AndMatcher(message!(PredicateList {
+                predicate: all
+            }))),
+        })),
     }
 }
 

@@ -24,6 +24,7 @@ use envoy_types::pb::{
     },
     xds::r#type::matcher::v3::Matcher,
 };
+use ikada_message::message;
 use ikada_model::{Kind, kinds::mesh_traffic_permission::AmbiguousSlashes};
 use ikada_policy::{ClientRules, InboundRule, SubsetTag, TypedMatch, budget};
 
@@ -75,11 +76,10 @@ pub(super) fn allow_only(
     sources: impl Iterator<Item = Vec<SubsetTag>>,
 ) {
     let stat_prefix = format!("{}.", sanitize(&item.listener.name));
-    let rbac = NetworkRbac {
+    let rbac = message!(NetworkRbac {
         rules: Some(clients::of_sources(mesh, name, sources)),
         stat_prefix,
-        ..Default::default()
-    };
+    });
     for filter in item
         .chains
         .iter_mut()
@@ -147,17 +147,16 @@ fn control(item: &mut ListenerItem, access: &Access) {
 }
 
 fn control_chain(chain: &mut Chain, access: &Access, stat_prefix: &str) {
-    let filter = HttpRbac {
+    let filter = message!(HttpRbac {
         rules: access.rules.clone(),
         shadow_rules: access.shadow_rules.clone(),
         matcher: access.matcher.clone(),
         shadow_matcher: access.shadow_matcher.clone(),
-        ..Default::default()
-    };
-    let denied = access.denied.clone().map(|rules| HttpRbac {
-        rules: Some(rules),
-        ..Default::default()
     });
+    let denied = access
+        .denied
+        .clone()
+        .map(|rules| message!(HttpRbac { rules: Some(rules) }));
     // The last one that is put in front is the first that is asked.
     for http in std::iter::once(filter).chain(denied) {
         let mut is_http = false;
@@ -171,14 +170,13 @@ fn control_chain(chain: &mut Chain, access: &Access, stat_prefix: &str) {
             is_http = true;
         }
         if !is_http {
-            let network = NetworkRbac {
+            let network = message!(NetworkRbac {
                 rules: http.rules,
                 shadow_rules: http.shadow_rules,
                 matcher: http.matcher,
                 shadow_matcher: http.shadow_matcher,
                 stat_prefix: stat_prefix.to_owned(),
-                ..Default::default()
-            };
+            });
             chain.filters.insert(
                 0,
                 NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &network))),

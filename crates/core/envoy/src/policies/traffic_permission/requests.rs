@@ -17,6 +17,7 @@ use envoy_types::pb::{
         string_matcher::MatchPattern,
     },
 };
+use ikada_message::message;
 use ikada_model::{
     kinds::mesh_traffic_permission::{AmbiguousSlashes, PathMatch, PathMatchType, RequestMatch},
     mesh::MeshBehaviour,
@@ -79,11 +80,11 @@ pub(super) fn predicates(
             pattern(&path, true)
         ))),
         Some(path) => {
-            let is_unambiguous = Predicate {
+            let is_unambiguous = message!(Predicate {
                 match_type: Some(MatchType::NotMatcher(Box::new(path_matches(
                     AMBIGUOUS.to_owned(),
                 )))),
-            };
+            });
             all.extend([path_matches(pattern(&path, false)), is_unambiguous]);
         }
         None => {}
@@ -95,9 +96,9 @@ fn header(name: &str, pattern: MatchPattern) -> Predicate {
     single(
         extension(
             "envoy.matching.inputs.request_headers",
-            pack(&HttpRequestHeaderMatchInput {
+            pack(&message!(HttpRequestHeaderMatchInput {
                 header_name: name.to_owned(),
-            }),
+            })),
         ),
         pattern,
     )
@@ -108,10 +109,10 @@ fn path_matches(regex: String) -> Predicate {
 }
 
 fn regex_pattern(regex: String) -> MatchPattern {
-    MatchPattern::SafeRegex(RegexMatcher {
+    MatchPattern::SafeRegex(message!(RegexMatcher {
         regex,
-        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
-    })
+        engine_type: Some(EngineType::GoogleRe2(message!(GoogleRe2 {}))),
+    }))
 }
 
 /// The regular expression for a path. That of a denial also covers a trailing slash, and parameters

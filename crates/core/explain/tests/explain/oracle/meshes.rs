@@ -6,7 +6,7 @@
 use super::{machines, policies::Policies};
 use ikada_model::{Labels, mesh::installed};
 use ikada_testkit::free_port;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use std::{fmt, net::SocketAddr};
 

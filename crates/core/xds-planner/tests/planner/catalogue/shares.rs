@@ -12,7 +12,7 @@ use ikada_envoy::catalogue::{Builder, Catalogue};
 use ikada_first_use::catalogue::{Page, Replica};
 use ikada_model::{Kind, labels};
 use ikada_world::{Op, Put};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
 

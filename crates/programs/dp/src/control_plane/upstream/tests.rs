@@ -83,7 +83,7 @@ async fn balance(listener: TcpListener, tls: TlsAcceptor, cluster: Arc<Mutex<Clu
         let cluster = cluster.clone();
         let service = service_fn(move |request| {
             let state = cluster.lock().states[node];
-            std::future::ready(Ok::<_, Infallible>(answer(node, state, &request)))
+            std::future::ready(Ok::<_, !>(answer(node, state, &request)))
         });
         let server = http2::Builder::new(TokioExecutor::new());
         tokio::spawn(server.serve_connection(TokioIo::new(stream), service));

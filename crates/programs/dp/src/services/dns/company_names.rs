@@ -47,14 +47,13 @@ pub struct CompanyNames {
 
 /// Returns `None` unless the name servers have said what the name has.
 fn decode(answer: Option<&[u8]>) -> Option<Message> {
-    let is_certain = |it: &Message| {
-        [ResponseCode::NoError, ResponseCode::NXDomain].contains(&it.response_code())
-    };
+    let is_certain =
+        |it: &Message| [ResponseCode::NoError, ResponseCode::NXDomain].contains(&it.response_code);
     Message::from_vec(answer?).ok().filter(is_certain)
 }
 
 fn address_in(record: &Record) -> Option<IpAddr> {
-    record.data().ip_addr()
+    record.data.ip_addr()
 }
 
 /// The same question for the other address family.
@@ -64,7 +63,7 @@ fn other_question(question: &Message, query: &Query) -> Option<Vec<u8>> {
         _ => RecordType::A,
     };
     let mut other = question.clone();
-    *other.queries_mut() = vec![Query::query(query.name().clone(), kind)];
+    other.queries = vec![Query::query(query.name().clone(), kind)];
     other.to_vec().ok()
 }
 
@@ -79,7 +78,7 @@ impl CompanyNames {
         is_instance: impl Fn(IpAddr) -> bool,
         is_vacant: impl Fn() -> bool,
     ) -> Option<Vec<u8>> {
-        let query = question.query()?;
+        let query = question.queries.first()?;
         let is_due = |addresses: &BTreeSet<IpAddr>| {
             addresses.iter().copied().any(&is_instance) || (!addresses.is_empty() && is_vacant())
         };
@@ -99,7 +98,7 @@ impl CompanyNames {
 
         let decoded = decode(answer.as_deref());
         let other = decode(other.as_deref());
-        let records = decoded.iter().chain(&other).flat_map(Message::answers);
+        let records = decoded.iter().chain(&other).flat_map(|it| &it.answers);
         let addresses = BTreeSet::from_iter(records.filter_map(address_in));
 
         // The client gets the failure that it would get without a mesh.
@@ -126,7 +125,7 @@ impl CompanyNames {
         }
 
         // Some name servers fail a question for a type that the name lacks.
-        let asked = decoded.iter().flat_map(Message::answers);
+        let asked = decoded.iter().flat_map(|it| &it.answers);
         let asked = Vec::from_iter(asked.filter_map(address_in));
         let has_only_other_family =
             !asked.iter().copied().any(&is_instance) && addresses.into_iter().any(&is_instance);
@@ -178,7 +177,7 @@ mod tests {
         fn respond(&self, bytes: &[u8]) -> Option<Vec<u8>> {
             self.questions.set(self.questions.get() + 1);
             let question = Message::from_vec(bytes).unwrap();
-            let query = question.query().unwrap();
+            let query = question.queries.first().unwrap();
 
             let mut answer = reply(&question, ResponseCode::NoError);
             for data in self.addresses.iter().map(|ip| RData::from(*ip)) {
@@ -192,7 +191,7 @@ mod tests {
         /// The addresses that a client gets, each with its TTL, or the error.
         async fn ask(&self, kind: RecordType) -> Option<Vec<String>> {
             let name = Name::from_ascii("db.corp.example.").unwrap();
-            let mut question = Message::new();
+            let mut question = Message::query();
             question.add_query(Query::query(name, kind));
             let bytes = question.to_vec().unwrap();
             let forward = |bytes: Vec<u8>| std::future::ready(self.respond(&bytes));
@@ -202,12 +201,12 @@ mod tests {
                 .names
                 .answer(&question, &bytes, forward, is_instance, || self.is_vacant);
             let answer = Message::from_vec(&answer.await?).unwrap();
-            if answer.response_code() != ResponseCode::NoError {
-                return Some(vec![format!("{:?}", answer.response_code())]);
+            if answer.response_code != ResponseCode::NoError {
+                return Some(vec![format!("{:?}", answer.response_code)]);
             }
-            let records = answer.answers().iter();
+            let records = answer.answers.iter();
             Some(Vec::from_iter(
-                records.map(|it| format!("{} {}", it.data(), it.ttl())),
+                records.map(|it| format!("{} {}", it.data, it.ttl)),
             ))
         }
     }

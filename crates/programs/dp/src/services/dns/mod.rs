@@ -227,7 +227,7 @@ impl Server {
         counter.fetch_add(1, Ordering::Relaxed);
         self.record_lookup(&question, &answer, addresses.as_deref().unwrap_or_default());
 
-        if let Some(query) = question.query().filter(|_| self.logs_questions) {
+        if let Some(query) = question.queries.first().filter(|_| self.logs_questions) {
             tracing::info!(
                 name = query.name().to_ascii(),
                 kind = %query.query_type(),
@@ -247,7 +247,7 @@ impl Server {
     ) -> Option<Vec<u8>> {
         let names = self.company_names.as_ref()?;
         let driver = &self.driver;
-        if records::is_in_mesh_domain(question.query()?)
+        if records::is_in_mesh_domain(question.queries.first()?)
             || !driver.is(|relay| relay.accepting().any(|it| it.state().has_listed()))
         {
             return None;

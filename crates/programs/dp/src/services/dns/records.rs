@@ -1,7 +1,7 @@
 //! The names of the mesh, and what a question gets. Pure.
 
 use hickory_proto::{
-    op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
+    op::{Edns, Message, OpCode, Query, ResponseCode},
     rr::{DNSClass, Name, RData, Record, RecordType, rdata::SOA},
 };
 use serde::Deserialize;
@@ -62,15 +62,13 @@ pub fn is_question(bytes: &[u8]) -> bool {
 /// A response without records. It copies the query's RD and CD bits (RFC 4035) and its DO bit (RFC
 /// 3225).
 pub fn reply(question: &Message, code: ResponseCode) -> Message {
-    let mut answer = Message::error_msg(question.id(), question.op_code(), code);
-    answer
-        .set_message_type(MessageType::Response)
-        .set_recursion_desired(question.recursion_desired())
-        .set_recursion_available(true);
-    answer
-        .set_checking_disabled(question.checking_disabled())
-        .add_queries(question.query().cloned());
-    if let Some(theirs) = question.extensions() {
+    let mut answer = Message::error_msg(question.id, question.op_code, code);
+    answer.metadata.recursion_desired = question.recursion_desired;
+    answer.metadata.recursion_available = true;
+    answer.metadata.checking_disabled = question.checking_disabled;
+    answer.add_queries(question.queries.first().cloned());
+
+    if let Some(theirs) = &question.edns {
         let mut edns = Edns::new();
         edns.set_max_payload(PAYLOAD)
             .set_dnssec_ok(theirs.flags().dnssec_ok);
@@ -99,17 +97,14 @@ pub fn format_error(query: &[u8]) -> Option<Vec<u8>> {
 
 /// BADVERS for a query with an EDNS version other than 0 (RFC 6891).
 pub fn unsupported_version(question: &Message) -> Option<Vec<u8>> {
-    question
-        .extensions()
-        .as_ref()
-        .filter(|edns| edns.version() != 0)?;
+    question.edns.as_ref().filter(|edns| edns.version() != 0)?;
     reply(question, ResponseCode::BADVERS).to_vec().ok()
 }
 
 /// SERVFAIL for the usual names of a mesh, while there are no records: clients would remember the
 /// NXDOMAIN of another server.
 pub fn not_yet(question: &Message) -> Option<Vec<u8>> {
-    is_in_mesh_domain(question.query()?)
+    is_in_mesh_domain(question.queries.first()?)
         .then(|| reply(question, ResponseCode::ServFail).to_vec().ok())?
 }
 
@@ -122,7 +117,7 @@ pub fn is_in_mesh_domain(query: &Query) -> bool {
 /// Whether the mesh owns the records that are asked for, if it has addresses for the name. Outside
 /// its own domains it replaces only the addresses, so a real domain keeps its MX and TXT records.
 pub fn is_owned(question: &Message) -> bool {
-    question.query().is_some_and(|query| {
+    question.queries.first().is_some_and(|query| {
         matches!(
             query.query_type(),
             RecordType::A | RecordType::AAAA | RecordType::ANY
@@ -133,7 +128,8 @@ pub fn is_owned(question: &Message) -> bool {
 /// The name of an A query. A lookup has one of those, and may have an AAAA query beside it.
 pub fn name_of_lookup(question: &Message) -> Option<String> {
     let query = question
-        .query()
+        .queries
+        .first()
         .filter(|it| it.query_type() == RecordType::A)?;
     Some(key(&query.name().to_ascii())).filter(|name| name.len() <= usize::from(u8::MAX))
 }
@@ -165,10 +161,10 @@ impl Records {
         question: &Message,
         in_catalogue: impl Fn(&str) -> Vec<IpAddr>,
     ) -> Option<Vec<IpAddr>> {
-        let [query] = question.queries() else {
+        let [query] = &question.queries[..] else {
             return None;
         };
-        if question.op_code() != OpCode::Query || query.query_class() != DNSClass::IN {
+        if question.op_code != OpCode::Query || query.query_class() != DNSClass::IN {
             return None;
         }
         let name = key(&query.name().to_ascii());
@@ -193,7 +189,7 @@ impl Records {
 
     /// The answer with these addresses, in at most `room` bytes.
     pub fn answer(&self, question: &Message, addresses: &[IpAddr], room: u16) -> Option<Vec<u8>> {
-        let query = question.query()?;
+        let query = question.queries.first()?;
         let data = addresses
             .iter()
             .filter_map(|ip| match (*ip, query.query_type()) {
@@ -204,14 +200,14 @@ impl Records {
                 _ => None,
             });
         let mut answer = reply(question, ResponseCode::NoError);
+        answer.metadata.authoritative = true;
         answer
-            .set_authoritative(true)
             .add_answers(data.map(|data| Record::from_rdata(query.name().clone(), self.ttl, data)));
         if query.query_type() == RecordType::SOA {
             answer.add_answer(self.soa(query.name()));
-        } else if answer.answers().is_empty() {
+        } else if answer.answers.is_empty() {
             // Without an SOA record, resolvers do not cache a NODATA answer (RFC 2308).
-            answer.add_name_server(self.soa(query.name()));
+            answer.add_authority(self.soa(query.name()));
         }
         answer
             .to_vec()

@@ -1,7 +1,7 @@
 use super::*;
 use hickory_proto::{
-    op::{Edns, Query},
-    rr::{Name, RecordType},
+    op::{Edns, MessageType, OpCode, Query},
+    rr::{Name, RData, RecordType},
 };
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -33,8 +33,7 @@ async fn start(records: Value, upstream: &[SocketAddr]) -> SocketAddr {
 }
 
 fn question(name: &str, kind: RecordType) -> Vec<u8> {
-    Message::new()
-        .set_id(7)
+    Message::new(7, MessageType::Query, OpCode::Query)
         .add_query(Query::query(Name::from_ascii(name).unwrap(), kind))
         .to_vec()
         .unwrap()
@@ -52,11 +51,11 @@ async fn ask(server: SocketAddr, name: &str, kind: RecordType, transport: Transp
 }
 
 fn addresses(answer: &Message) -> Vec<String> {
-    assert_eq!(answer.response_code(), ResponseCode::NoError);
+    assert_eq!(answer.response_code, ResponseCode::NoError);
     answer
-        .answers()
+        .answers
         .iter()
-        .map(|record| record.data().to_string())
+        .map(|record| record.data.to_string())
         .collect()
 }
 
@@ -103,9 +102,9 @@ async fn names_of_the_mesh_are_answered_and_others_handed_on() {
         let answer = ask(own, "WeB.mesh.", RecordType::A, transport).await;
         assert_eq!(addresses(&answer), ["241.0.0.1"]);
         assert!(
-            answer.authoritative()
-                && answer.answers()[0].ttl() == 30
-                && answer.queries()[0].name().to_ascii() == "WeB.mesh."
+            answer.authoritative
+                && answer.answers[0].ttl == 30
+                && answer.queries[0].name().to_ascii() == "WeB.mesh."
         );
         assert_eq!(
             addresses(&ask(own, "web.mesh.", RecordType::AAAA, transport).await),
@@ -119,7 +118,7 @@ async fn names_of_the_mesh_are_answered_and_others_handed_on() {
         assert_eq!(
             ask(own, "nobody.", RecordType::A, transport)
                 .await
-                .response_code(),
+                .response_code,
             ResponseCode::ServFail
         );
     }
@@ -164,8 +163,8 @@ async fn the_mesh_owns_only_the_addresses_of_a_real_domain() {
             ("web.svc.mesh.local.", true),
         ] {
             let answer = ask(own, name, kind, Transport::Udp).await;
-            assert_eq!(answer.response_code(), ResponseCode::NoError);
-            assert_eq!(answer.authoritative(), is_local, "{name} {kind}");
+            assert_eq!(answer.response_code, ResponseCode::NoError);
+            assert_eq!(answer.authoritative, is_local, "{name} {kind}");
         }
     }
 }
@@ -181,7 +180,7 @@ async fn another_server_can_fail_but_cannot_deny_a_name_of_the_mesh() {
         let records = json!([{"name": "web.corp", "ips": ["241.0.0.1"]}]);
         let own = start(records, &[answering_with(upstream).await]).await;
         let answer = ask(own, name, RecordType::MX, Transport::Udp).await;
-        assert_eq!(answer.response_code(), expected, "{name}");
+        assert_eq!(answer.response_code, expected, "{name}");
     }
 }
 
@@ -192,7 +191,7 @@ async fn a_long_answer_needs_tcp() {
     assert!(
         ask(own, "many.mesh.", RecordType::A, Transport::Udp)
             .await
-            .truncated()
+            .truncation
     );
     assert_eq!(
         addresses(&ask(own, "many.mesh.", RecordType::A, Transport::Tcp).await),
@@ -220,7 +219,7 @@ async fn names_of_the_mesh_are_not_handed_on_before_there_are_records() {
             .answer(&question(name, RecordType::A), Transport::Udp)
             .await
             .unwrap();
-        assert_eq!(Message::from_vec(&answer).unwrap().response_code(), code);
+        assert_eq!(Message::from_vec(&answer).unwrap().response_code, code);
     }
 }
 
@@ -232,12 +231,9 @@ async fn answer_to(query: &[u8]) -> Message {
 fn with_edns(name: &str, version: u8, bits: bool) -> Vec<u8> {
     let mut edns = Edns::new();
     edns.set_version(version).set_dnssec_ok(bits);
-    Message::from_vec(&question(name, RecordType::A))
-        .unwrap()
-        .set_checking_disabled(bits)
-        .set_edns(edns)
-        .to_vec()
-        .unwrap()
+    let mut message = Message::from_vec(&question(name, RecordType::A)).unwrap();
+    message.metadata.checking_disabled = bits;
+    message.set_edns(edns).to_vec().unwrap()
 }
 
 #[tokio::test]
@@ -248,12 +244,12 @@ async fn answers_and_errors_copy_the_do_and_cd_bits() {
     ] {
         for bits in [false, true] {
             let answer = answer_to(&with_edns(name, 0, bits)).await;
-            let dnssec_ok = answer.extensions().as_ref().unwrap().flags().dnssec_ok;
+            let dnssec_ok = answer.edns.as_ref().unwrap().flags().dnssec_ok;
             assert_eq!(
                 (
-                    answer.response_code(),
+                    answer.response_code,
                     dnssec_ok,
-                    answer.checking_disabled(),
+                    answer.checking_disabled,
                     answer.authentic_data()
                 ),
                 (code, bits, bits, false)
@@ -262,7 +258,7 @@ async fn answers_and_errors_copy_the_do_and_cd_bits() {
     }
     let cut = answer_to(&with_edns("web.mesh.", 0, true)[..15]).await;
     assert_eq!(
-        (cut.id(), cut.response_code(), cut.checking_disabled()),
+        (cut.id, cut.response_code, cut.checking_disabled),
         (7, ResponseCode::FormErr, true)
     );
 }
@@ -272,9 +268,9 @@ async fn an_unknown_edns_version_gets_badvers() {
     let answer = answer_to(&with_edns("web.mesh.", 1, false)).await;
     assert_eq!(
         (
-            u16::from(answer.response_code()),
-            answer.extensions().as_ref().unwrap().version(),
-            answer.answers().len()
+            u16::from(answer.response_code),
+            answer.edns.as_ref().unwrap().version(),
+            answer.answers.len()
         ),
         (16, 0, 0)
     );
@@ -284,27 +280,25 @@ async fn an_unknown_edns_version_gets_badvers() {
 async fn nodata_has_an_soa_record_with_the_ttl() {
     let soa = answer_to(&question("web.mesh.", RecordType::SOA))
         .await
-        .answers()
-        .to_vec();
+        .answers;
+    let RData::SOA(data) = &soa[0].data else {
+        panic!("{soa:?}");
+    };
     assert_eq!(
-        (
-            soa[0].name().to_ascii().as_str(),
-            soa[0].ttl(),
-            soa[0].data().as_soa().unwrap().minimum()
-        ),
+        (soa[0].name.to_ascii().as_str(), soa[0].ttl, data.minimum),
         ("web.mesh.", 30, 30)
     );
     for kind in [RecordType::AAAA, RecordType::HTTPS] {
         let answer = answer_to(&question("web.mesh.", kind)).await;
         assert_eq!(
-            (addresses(&answer).len(), answer.name_servers()),
+            (addresses(&answer).len(), &answer.authorities[..]),
             (0, &soa[..])
         );
     }
     assert!(
         answer_to(&question("web.mesh.", RecordType::A))
             .await
-            .name_servers()
+            .authorities
             .is_empty()
     );
 }

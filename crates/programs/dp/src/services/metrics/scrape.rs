@@ -117,7 +117,7 @@ impl Budget {
     fn charge(&self, bytes: usize) -> anyhow::Result<()> {
         let left = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                 left.checked_sub(bytes)
             });
         left.map(drop).map_err(|_| {

@@ -27,7 +27,7 @@ use ikada_traffic::insights::is_exclusive;
 use ikada_world::World;
 use serde::Serialize;
 use serde_json::{Map, Value, json, value::RawValue};
-use std::{collections::HashMap, convert::Infallible, io};
+use std::{collections::HashMap, io};
 
 fn origins(all: &[RuleOrigin]) -> Vec<Value> {
     all.iter()
@@ -365,7 +365,7 @@ pub fn answer(
         exclusive,
     )
     .map_err(|e| ApiError::internal(title::GET, e))?;
-    let pieces = tokio_stream::iter(pieces.into_iter().map(Ok::<Bytes, Infallible>));
+    let pieces = tokio_stream::iter(pieces.into_iter().map(Ok::<Bytes, !>));
     let text = Body::from_stream(pieces);
     Ok(body::with_type(StatusCode::OK, "application/json", text).into())
 }

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use ikada_model::{Key, Kind, Resource};
 use ikada_world::{Happened, Replicator, World};
 use serde::Serialize;
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 
@@ -191,7 +191,7 @@ pub async fn answer(call: Call) -> Result<Prepared<Events>, ApiError> {
         }
         drop(slot);
     });
-    let events = ReceiverStream::new(pieces).map(Ok::<Bytes, Infallible>);
+    let events = ReceiverStream::new(pieces).map(Ok::<Bytes, !>);
     let mut response = body::event_stream(Body::from_stream(events));
     reading.label(state, index, &mut response);
     Ok(response.into())

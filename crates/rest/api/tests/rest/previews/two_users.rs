@@ -6,7 +6,7 @@ use crate::common::App;
 use ikada_api::ApiOptions;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_world::{Command, Op, Put, Replicator};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

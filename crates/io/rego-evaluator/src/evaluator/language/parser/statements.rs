@@ -33,7 +33,7 @@ impl Parser<'_> {
     pub(super) fn other_than_set(&mut self) -> Result<Option<Statement>, Fault> {
         let statement = self.statement()?;
         let is_set = matches!(statement.kind, Kind::Test(Term::Set(_)));
-        Ok(Some(statement).filter(|_| !is_set))
+        Ok((!is_set).then_some(statement))
     }
 
     pub(super) fn statement(&mut self) -> Result<Statement, Fault> {
@@ -118,7 +118,7 @@ impl Parser<'_> {
         if self.is_imported("and") || self.is_imported("or") {
             let body = self.attempt(|parser| {
                 let operand = parser.operand()?;
-                Ok(Some(operand).filter(|_| parser.is_at_connective()))
+                Ok(parser.is_at_connective().then_some(operand))
             });
             if let Some(body) = body {
                 return Ok(body);
@@ -203,7 +203,7 @@ impl Parser<'_> {
         self.scanner.expect(")")?;
         let is_logical = matches!(statement.kind, Kind::And(_) | Kind::Or(_) | Kind::Not(_));
         let is_group = is_logical || statement.is_negated || !statement.with.is_empty();
-        Ok(Some(statement).filter(|_| is_group))
+        Ok(is_group.then_some(statement))
     }
 
     fn simple(&mut self) -> Result<Statement, Fault> {

@@ -46,7 +46,7 @@ impl Parser<'_> {
                     return Ok(None);
                 }
                 let value = parser.operations(0)?;
-                Ok(Some(value).filter(|_| parser.scanner.take("in")))
+                Ok(parser.scanner.take("in").then_some(value))
             });
             if let Some(value) = with_key {
                 let arguments = vec![left, value, parser.operations(0)?];

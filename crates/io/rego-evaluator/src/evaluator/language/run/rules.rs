@@ -207,7 +207,7 @@ impl Evaluation<'_> {
         partial: &mut Partial,
     ) -> Result<(), Fault> {
         let mut frame = Frame::new(rule.module, branch.variables.len());
-        let member = Some(&branch.value).filter(|_| rule.is_set);
+        let member = rule.is_set.then_some(&branch.value);
         let head = branch.keys.iter().chain(member);
         let mut known = head.zip(wanted.iter().skip(path.len()));
         if !known.all(|(term, key)| !term.is_pattern() || frame.matches(term, key)) {

@@ -9,6 +9,7 @@ use crate::{
     base::{call::Call, caller::Caller, endpoint::Param, error::ApiError},
     handlers::writes::protection::{Examination, add_to_items},
 };
+use digest_io::IoWrapper;
 use http::StatusCode;
 use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId};
 use ikada_model::{Key, Kind, Labels, Resource};
@@ -28,10 +29,10 @@ const MAX_COMPANIONS: usize = 10_000;
 
 /// A digest of all that the outcome of a write depends on.
 pub fn preview_id(outcome: &impl Serialize) -> String {
-    let mut digest = Sha256::new();
+    let mut digest = IoWrapper(Sha256::new());
     // The hasher takes any bytes, and an outcome has no map whose keys are not text.
     serde_json::to_writer(&mut digest, outcome).ok();
-    hex::encode(&digest.finalize()[..16])
+    hex::encode(&digest.0.finalize()[..16])
 }
 
 /// One side of a change, as the digest has it.

@@ -31,7 +31,7 @@ use ikada_shares::Pool;
 use ikada_traffic::MIN_CALLS;
 use ikada_world::World;
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until},
@@ -614,7 +614,7 @@ fn events(receiver: watch::Receiver<WatchedWrite>) -> axum::response::Response {
         receiver.changed().await.ok()?;
         let data = serde_json::to_string(&*receiver.borrow_and_update()).ok()?;
         Some((
-            Ok::<_, Infallible>(Bytes::from(format!("event: state\ndata: {data}\n\n"))),
+            Ok::<_, !>(Bytes::from(format!("event: state\ndata: {data}\n\n"))),
             receiver,
         ))
     };
