@@ -16,6 +16,7 @@ import {
 const EMPTY: Top = {
   ...{ time: 0, windowSeconds: 14.6, pending: 0, omitted: 0, incidents: [], history: [] },
   ...{ services: [], clients: [], instances: [], zones: [], endpoints: [], silent: [] },
+  omittedMachines: 0,
   provisional: false,
 };
 

@@ -33,7 +33,7 @@ test("the label of an IPv6 address has no colon", () => {
 
 test("the report of a sidecar is bounded, and may have any form", () => {
   const reporting = (dynamicMetadata: unknown) =>
-    processesOf({ ...proxy({}), dataplaneInsight: { metadata: { dynamicMetadata } } });
+    processesOf(Object.assign(proxy({}), { dataplaneInsight: { metadata: { dynamicMetadata } } }));
 
   expect(reporting({ "ikada.processes": "user batch" })).toBe("user batch");
   expect(reporting({ "ikada.processes": "x".repeat(5000) })).toHaveLength(201);
