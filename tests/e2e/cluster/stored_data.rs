@@ -39,7 +39,9 @@ impl ReleaseFixture {
         let dir = tempfile::tempdir()?;
         let archive = workspace().join(format!("tests/fixtures/releases/{version}.tar.xz"));
         let mut python = Command::new("python3");
-        python.args(["-m", "tarfile", "--extract"]).arg(archive);
+        // The default filter drops the modes of directories.
+        python.args(["-m", "tarfile", "--filter=tar", "--extract"]);
+        python.arg(archive);
 
         let status = python.arg(dir.path()).status()?;
         ensure!(status.success(), "release {version} has no fixture");
