@@ -31,7 +31,7 @@ test("a short timeout is found from the map, with its policy, and a real request
   await shop.api("PUT", policy, { type: "MeshTimeout", mesh: "default", name, labels, spec });
   try {
     await gui.open(`${MESH}/map`);
-    await expect(page.getByRole("button", { name: /^Ingress of west/ })).toBeVisible();
+    await expect(page.getByRole("button", { name: /^Ingress.*, in west$/ })).toBeVisible();
     await page.getByRole("button", { name: /^checkout to inventory, .*% errors/ }).click();
     const panel = page.getByRole("region", { name: "checkout → inventory" });
     await expect(reasons(page)).toContainText(`MeshTimeout ${name}`);
@@ -139,7 +139,7 @@ test("a service's proxies have rates, and an ingress has its calls", async ({ gu
   await gui.check("service-rates");
 
   await gui.open(`${MESH}/map`);
-  await page.getByRole("button", { name: /^Ingress of west, .*\/s/ }).click();
+  await page.getByRole("button", { name: /^Ingress.*\/s, in west$/ }).click();
   await expect(page.getByRole("region", { name: "Ingress of west" })).toContainText(
     "checkout → payments",
   );

@@ -20,21 +20,21 @@ test("the map shows the shop's calls from real Envoys, and explains them", async
       shop.call("catalog", "inventory"),
       ...[1, 2, 3].map(() => shop.call("checkout", "payments")),
     ]);
-    return button(page, /^Service payments in west, .*% errors/).isVisible();
+    return button(page, /^Service payments, .*% errors.*, in west$/).isVisible();
   };
   await expect.poll(showsErrors).toBe(true);
   for (const name of [
-    /^Gateway edge in east, .* req\/s/,
+    /^gateway edge, .* req\/s.*, in east$/,
     /^edge to frontend, .* req\/s/,
     /^checkout to payments, /,
     /^payments to postgres, .*B\/s/,
     /^payments to card-network, .* req\/s/,
     /^catalog to inventory, .* req\/s/,
-    /^Multi-zone service inventory/,
+    /^multi-zone inventory/,
   ]) {
     await expect(button(page, name)).toBeVisible();
   }
-  await expect(button(page, /^Multi-zone service/)).toHaveCount(1);
+  await expect(button(page, /^multi-zone /)).toHaveCount(1);
   await gui.check("map");
 
   await button(page, /^recommendations to catalog, denied/).click();
@@ -105,7 +105,7 @@ test("beside a panel on a small screen, the selected card is whole and legible",
 }) => {
   await page.setViewportSize({ width: 1280, height: 800 });
   await gui.open(MAP);
-  for (const name of [/^Service payments in west/, /^Gateway edge/]) {
+  for (const name of [/^Service payments, .*in west$/, /^gateway edge/]) {
     const card = button(page, name);
     await card.click();
     await expect(card).toHaveAttribute("aria-pressed", "true");
@@ -167,8 +167,8 @@ test.describe("on a node without traffic", () => {
     await admin(port, "POST", "/_batch", { resources });
     await expect(button(page, /^Group /)).toHaveCount(4);
     await gui.check("map-groups");
-    await button(page, /^Group search-\* in default, 30 of 30 unhealthy/).click();
-    await button(page, /^Service search-5 in default, offline/).click();
+    await button(page, /^Group search-\*, 30 of 30 unhealthy, in default$/).click();
+    await button(page, /^Service search-5, offline.*, in default$/).click();
     await page.getByRole("link", { name: "Focus" }).click();
     await expect(button(page, /^search-5 to shop-6, declared/)).toBeVisible();
     await expect(button(page, /^Service /)).toHaveCount(5);

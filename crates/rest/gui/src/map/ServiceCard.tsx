@@ -60,7 +60,11 @@ export function ServiceCard({
   const { name, Icon, tone, figure, detail } = only
     ? ofService(index, only)
     : ofGroup(index, card.services);
-  const label = [`${name} ${card.title}${card.zone && ` in ${card.zone}`}`, figure, detail]
+  const tag = only && TAGS[only.kind];
+  const showsFigure = (figure + detail).length <= MAX_FIGURES;
+  // Voice control finds a button by its visible words, so the label has them in one piece.
+  const figures = showsFigure ? [figure, detail] : [detail, figure];
+  const label = [`${tag ?? name} ${card.title}`, ...figures, card.zone && `in ${card.zone}`]
     .filter(Boolean)
     .join(", ");
   return (
@@ -71,14 +75,14 @@ export function ServiceCard({
       title={label}
       {...button}
     >
-      {only && TAGS[only.kind] && <span className="map-kind">{TAGS[only.kind]}</span>}
+      {tag && <span className="map-kind">{tag}</span>}
       <span className="map-icon">
         <Icon />
       </span>
       <span className="map-card-text">
         <strong>{card.title}</strong>
         <span className="map-card-figures">
-          {(figure + detail).length <= MAX_FIGURES && [figure, figure && detail && " · "]}
+          {showsFigure && [figure, figure && detail && " · "]}
           <span className="map-toned">{detail}</span>
         </span>
       </span>

@@ -30,7 +30,8 @@ export function ZoneProxyCard({
   const health = zoneProxyHealth(index.map, group);
   const traffic = forwarded(group);
   const detail = isBusy(traffic) && !isProblem(health) ? amount(traffic) : health.text;
-  const label = `${titleOf(group)}, ${detail}`;
+  const heading = `${ROLES[group.role]}${group.total > 1 ? ` × ${group.total}` : ""}`;
+  const label = `${heading}, ${detail}, in ${group.zone}`;
   return (
     <button
       type="button"
@@ -41,10 +42,7 @@ export function ZoneProxyCard({
     >
       <span className="map-icon">{group.role === "ingress" ? <LogIn /> : <LogOut />}</span>
       <span className="map-card-text">
-        <strong>
-          {ROLES[group.role]}
-          {group.total > 1 && ` × ${group.total}`}
-        </strong>
+        <strong>{heading}</strong>
         <span className="map-card-figures">
           <span className="map-toned">{detail}</span>
         </span>
