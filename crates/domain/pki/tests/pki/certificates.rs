@@ -24,7 +24,10 @@ use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant, SystemTime},
 };
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::{
+    oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
+    prelude::{FromDer, X509Certificate},
+};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -464,6 +467,12 @@ fn who_trusts_the_earlier_certificate_or_the_ca_of_the_servers_accepts_both_chai
         pump(&mut client, &mut ServerConnection::new(server).unwrap())
     };
     let both = format!("{}{vouched}", leaf.cert_pem);
+    // Clients that verify strictly, as Python does, need this in each certificate below the root.
+    for der in certificates_der(&both).unwrap() {
+        let (_, certificate) = X509Certificate::from_der(&der).unwrap();
+        let issuer_key = certificate.get_extension_unique(&OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER);
+        assert!(issuer_key.unwrap().is_some());
+    }
     connect(both.clone(), &earlier).unwrap();
     connect(both.clone(), &ca).unwrap();
     connect(leaf.cert_pem.clone(), &ca).unwrap();
