@@ -34,7 +34,7 @@ fn open(address: SocketAddr, kind: SockType, shares_port: bool) -> io::Result<Ow
         setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
     }
     if address.ip().is_unspecified() {
-        keep_local(&fd, address)?;
+        keep_local(&fd, address, kind)?;
     }
     socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;
     if kind == SockType::Stream {
@@ -45,13 +45,15 @@ fn open(address: SocketAddr, kind: SockType, shares_port: bool) -> io::Result<Ow
 
 /// Other machines must not get an open resolver. The rules lead a container's query to 127.0.0.1,
 /// but it arrives by a bridge. So with IPv4 the destination decides, and not the interface.
-fn keep_local(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {
+///
+/// That works only for UDP, because newer kernels let only `CAP_NET_ADMIN` filter a TCP socket.
+fn keep_local(fd: &OwnedFd, address: SocketAddr, kind: SockType) -> io::Result<()> {
     const LOAD_WORD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const KEEP_BYTES: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
     const DESTINATION: u32 = (libc::SKF_NET_OFF + 16).cast_unsigned();
 
-    if address.is_ipv6() {
+    if address.is_ipv6() || kind == SockType::Stream {
         return Ok(setsockopt(fd, sockopt::BindToDevice, &"lo".into())?);
     }
     SockRef::from(fd).attach_filter(&[
