@@ -43,7 +43,7 @@ use ikada_enroll::{Invitation, Machine, ProxyInvitation, check_in::original_name
 use install::{Activation, Installation};
 use instance::{Instance, instances};
 use plan::{ExistingProxies, JoinPlan};
-use redirection::{EarlierRules, Redirection};
+use redirection::EarlierRules;
 use std::time::{Duration, Instant};
 
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
@@ -77,7 +77,7 @@ pub async fn join(mut args: Join) -> anyhow::Result<()> {
 
     // A machine that has joined must be able to get a new token.
     let exposure = plan.exposure(&instance)?;
-    let is_newly_redirected = plan.redirection.as_ref().is_some_and(Redirection::is_new);
+    let is_newly_redirected = plan.redirection.as_ref().is_some_and(|it| it.is_new);
     if is_newly_redirected || plan.redirects_more(&existing) {
         exposure.refuse_conflicts(&plan.definition, args)?;
     }

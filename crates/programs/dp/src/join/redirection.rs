@@ -181,6 +181,8 @@ pub struct Redirection {
     pub file: RedirectFile,
     pub workload: Workload,
     pub earlier: EarlierRules,
+    /// The rules get this workload with this join. The operator may have listed it before.
+    pub is_new: bool,
     pub inbound_ports: BTreeSet<u16>,
     /// The workload before this join.
     earlier_entry: Option<Workload>,
@@ -270,7 +272,8 @@ impl Redirection {
         inputs.claims.check(&file.newly_excluded(&present), false)?;
 
         let all = &file.config.workloads;
-        if earlier != EarlierRules::Own || earlier_entry != Some(&workload) {
+        let is_new = earlier != EarlierRules::Own || !inputs.joined.this;
+        if is_new || earlier_entry != Some(&workload) {
             selection::check_kernel(&workload, all.len() == 1)?;
         }
         Ok(Redirection {
@@ -279,14 +282,10 @@ impl Redirection {
             file,
             workload,
             earlier,
+            is_new,
             inbound_ports,
             metrics_port,
         })
-    }
-
-    /// Whether the rules get this workload with this join.
-    pub fn is_new(&self) -> bool {
-        self.earlier != EarlierRules::Own
     }
 
     /// The files that the sidecar depends on too.
