@@ -1,5 +1,7 @@
 """The sidecar reaches its application from the client's address."""
 
+import os
+import shutil
 import socket
 import time
 
@@ -11,6 +13,14 @@ from .host import PORT, V4, Addresses, Host
 from .network import REFUSED, accept_all
 
 pytestmark = pytest.mark.sandbox
+
+# It fails as `nft` does on a kernel without CONFIG_NF_CONNTRACK_TIMEOUT.
+NFT_WITHOUT_TIMEOUTS = """#!/bin/sh
+case "$*" in *"-f -") ;; *) exec {nft} "$@" ;; esac
+script=$(cat)
+case "$script" in *"ct timeout"*) echo "Error: No such file or directory" >&2; exit 1 ;; esac
+printf '%s\\n' "$script" | {nft} "$@"
+"""
 
 
 @pytest.mark.short
@@ -99,6 +109,20 @@ def test_direct_calls_do_not_meet_the_sidecars_closed_connections(host: Host) ->
     host.run(f"{PROGRAMS}/ikada-dp uninstall transparent-proxy")
 
     assert [call(port) for port in range(20500, 21001)] == list(range(20500, 21001))
+
+
+def test_a_kernel_without_timeout_policies_gets_the_other_rules(host: Host) -> None:
+    nft = host.guard.home / "nft"
+    nft.write_text(NFT_WITHOUT_TIMEOUTS.format(nft=shutil.which("nft")))
+    nft.chmod(0o755)
+    host.guard.env["PATH"] = f"{nft.parent}:{os.environ['PATH']}"
+    host.serve(PORT)
+
+    host.join()
+
+    assert host.neighbour.outcome((V4.host, PORT)) == V4.peer
+    assert host.intercepted == [(V4.host, PORT)]
+    assert "ct timeout" not in host.run("nft list ruleset")
 
 
 def test_marks_routing_rules_and_masquerading_of_others_change_nothing(

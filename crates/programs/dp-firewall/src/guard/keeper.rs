@@ -254,6 +254,9 @@ impl RuleKeeper {
         self.machine.open_connections = connections::accepted(&self.machine);
         if self.config.scope == Scope::Mesh {
             self.machine.called = nftables::read_called();
+            if !self.machine.has_timeout_policies {
+                self.machine.has_timeout_policies = nftables::has_timeout_policies();
+            }
         }
         let steps = crate::installation(&self.config, &self.machine, self.firewall)?;
 

@@ -12,7 +12,7 @@ pub use syntax::nat_priority;
 use crate::{
     config::{Config, Workload},
     firewall::Step,
-    rules::{self, Cgroup, Element, Machine, Ruleset, Set, WorkloadKey},
+    rules::{self, Action, Cgroup, Element, Machine, Ruleset, Set, WorkloadKey},
 };
 use ikada_dp_common::host::Family;
 use std::{collections::BTreeMap, net::SocketAddr};
@@ -61,14 +61,19 @@ pub fn held(family: Family, present: &str, rules: &Ruleset) -> String {
         + &bridge_table(HELD, family, present, rules)
 }
 
-/// Only the scope `mesh` has sets and timeouts, and only there the order of the two tables matters.
+/// Only the scope `mesh` has sets, and only there the order of the two tables matters.
 fn body(family: Family, rules: &Ruleset, order: NatOrder) -> String {
-    let (mut text, order) = if rules.sets.is_empty() {
-        (String::new(), NatOrder::Any)
+    let order = if rules.sets.is_empty() {
+        NatOrder::Any
     } else {
-        (syntax::brief_timeouts(family), order)
+        order
     };
+    let mut text = String::new();
 
+    let mut all_rules = rules.chains.iter().flat_map(|chain| &chain.rules);
+    if all_rules.any(|rule| rule.1 == Action::ExpireOnClose) {
+        text += &syntax::brief_timeouts(family);
+    }
     for set in &rules.sets {
         text += &sets::definition(family, set);
     }
@@ -177,6 +182,21 @@ pub fn cgroup_trial(cgroup: &Cgroup, udp_port: u16) -> String {
          udp dport {udp_port} socket cgroupv2 level {level} vmap @members\n    \
          udp dport {udp_port} drop\n  }}\n}}\n"
     )
+}
+
+/// Returns true if the kernel accepts a timeout policy for connections. It installs nothing.
+pub fn has_timeout_policies() -> bool {
+    let policy = syntax::brief_timeouts(Family::V4);
+    let check = Step {
+        input: format!("table ip {TABLE}_trial {{\n{policy}}}\n"),
+        ..Step::new("nft --check -f -")
+    };
+
+    let result = check.run();
+    if let Err(error) = &result {
+        tracing::debug!(%error, "the kernel has no timeout policies for connections");
+    }
+    result.is_ok()
 }
 
 /// Returns what the installed rules have put into their sets `called`. A socket that was closed with

@@ -44,7 +44,7 @@ pub(super) fn chains(config: &Config, machine: &Machine, mut zone_rules: Vec<Rul
         Chain::called(FIRST_CALL, Stage::Raw, first_call.into()),
         Chain::called(FOREIGN_SOURCE, Stage::Raw, zoning_rules(machine)),
         Chain::base("zones", Stage::Raw, "output", zone_rules),
-        Chain::base("source", Stage::Nat, "postrouting", source_rules()),
+        Chain::base("source", Stage::Nat, "postrouting", source_rules(machine)),
     ];
     // If NAT has changed the proxy's port, it sets the client's address again when a reply returns
     // by the loopback interface. It would discard the route if that were a change.
@@ -90,13 +90,17 @@ fn zoning_rules(machine: &Machine) -> Vec<Rule> {
     ]
 }
 
-fn source_rules() -> Vec<Rule> {
+fn source_rules(machine: &Machine) -> Vec<Rule> {
     let rule = |tests: &[Test], action| Rule([&[IN_CLIENT_ZONE, TCP], tests].concat(), action);
 
-    vec![
-        // While the entry of a closed connection lasts, the kernel changes the source port of a
-        // direct one that has the same reply direction, as after a leave.
-        rule(&[], Action::ExpireOnClose),
+    let mut rules = Vec::new();
+    // While the entry of a closed connection lasts, the kernel changes the source port of a direct
+    // one that has the same reply direction, as after a leave.
+    if machine.has_timeout_policies {
+        rules.push(rule(&[], Action::ExpireOnClose));
+    }
+
+    rules.extend([
         // Another machine's reply to the address of a guest or a container may not pass this one.
         rule(
             &[Test::NotRedirected, Test::GoesElsewhere],
@@ -110,7 +114,8 @@ fn source_rules() -> Vec<Rule> {
         ),
         // A rule of the host that masquerades the client's network would make the client look local.
         rule(&[Test::Original], Action::KeepSource),
-    ]
+    ]);
+    rules
 }
 
 /// Keeps the replies of containers and other machines from being forwarded to the client.

@@ -56,6 +56,8 @@ pub struct Machine {
     pub open_connections: Vec<OpenConnection>,
     /// What the earlier rules have put into [`Set::Called`].
     pub called: Vec<SocketAddr>,
+    /// The kernel has `CONFIG_NF_CONNTRACK_TIMEOUT`, which [`Action::ExpireOnClose`] needs.
+    pub has_timeout_policies: bool,
 }
 
 fn user(id: u32) -> Test {
