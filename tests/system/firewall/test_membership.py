@@ -162,6 +162,41 @@ def test_a_reload_removes_one_workload_and_keeps_the_connections_of_another(shar
     assert not (STATE / "workload-db").exists()
 
 
+def test_a_machine_starts_with_100_workloads_and_rejects_one_more(shared: SharedHost):
+    shared.serve(8099)
+    caller = shared.process("w99.service")
+    entries = []
+    for number in range(99):
+        ports = {"inbound": 16000 + number, "outbound": 16200 + number, "dns": 16400 + number}
+        entries.append({"name": f"w{number}", "units": [f"w{number}.service"], "ports": ports})
+        for unit in (f"w{number}", f"ikada-dp@w{number}"):
+            shared.cgroups.create(f"system.slice/{unit}.service")
+        stored = STATE / f"workload-w{number}"
+        stored.mkdir(parents=True)
+        for file in ("destinations", f"inbound-{8000 + number}"):
+            (stored / file).touch()
+    last = Workload(shared, "w99", {"units": ["w99.service"]})
+    shared.more_config["workloads"] = [*entries, last.entry]
+    shared.start_guard()
+    last.start_sidecar()
+    last.intercept(SERVER, ports=[8099])
+
+    ports = {"inbound": 1, "outbound": 2, "dns": 3}
+    shared.more_config["workloads"] = [
+        *entries,
+        last.entry,
+        {"name": "more", "users": [1000], "ports": ports},
+    ]
+    shared.configure()
+    with pytest.raises(Failure, match="can have 100 workloads, but this one would have 101"):
+        shared.run(f"{IKADA_DP} reload-firewall")
+
+    assert "protected=true lists=100" in shared.guard.last_lines()
+    assert identity(shared, caller) == "w99"
+    assert shared.path(shared.neighbour, (V4.host, 8099)) == ["w99 in", V4.peer]
+    assert shared.path(shared.neighbour, (V4.host, 8000)) == [REFUSED]
+
+
 def test_a_damaged_file_changes_no_identity_and_opens_no_port(shared: SharedHost):
     shared.serve(8081)
     db = shared.process("db.service")

@@ -1,5 +1,6 @@
 """`ikada-dp survey` on a machine with real listeners and callers, each in its own cgroup."""
 
+import itertools
 import json
 import shlex
 import sys
@@ -39,6 +40,7 @@ for _ in range(own_calls):
 print("ready", flush=True)
 signal.pause()
 """
+_numbers = itertools.count()
 
 
 class SurveyedMachine(Namespace):
@@ -46,7 +48,6 @@ class SurveyedMachine(Namespace):
         super().__init__()
         self.folder = folder
         self.cgroups = Cgroups("survey")
-        self.started = 0
 
         self.neighbour = Namespace()
         self.plug("eth0", self.neighbour)
@@ -57,8 +58,7 @@ class SurveyedMachine(Namespace):
     def start(self, unit, name, user=DAEMON, ports=(), calls=(), own_calls=0, children=0):
         settings = json.dumps([name, user, ports, calls, own_calls, children])
         entering = self.cgroups.entering(f"system.slice/{unit}")
-        self.started += 1
-        process = Process(self.folder, f"application-{self.started}", *entering, sys.executable)
+        process = Process(self.folder, f"application-{next(_numbers)}", *entering, sys.executable)
         process.command += ["-ISc", APPLICATION, settings]
 
         with self.entered():

@@ -210,19 +210,28 @@ def connects(caller: SocketMaker, server: Address, source: str = V4.host) -> boo
 
 
 def test_the_port_of_a_reset_connection_does_not_pass_on_its_path(shared: SharedHost):
-    """The kernel keeps the NAT of such a connection for 10 s."""
+    """The kernel keeps the NAT of such a connection for 10 s. The next caller is refused, or gets
+    its own path.
+    """
     web, in_web = add_unit(shared, "web", has_sidecar=False)
     redis, in_redis = add_unit(shared, "redis")
     web.intercept((V4.peer, PORT), ports=[WEB])
     redis.intercept()
+    accepted_by_web: list[socket.socket] = []
 
-    accept_all(web.sidecar.listen(("0.0.0.0", web.outbound)), reset)
-    accept_all(in_web.listen(("0.0.0.0", WEB)), reset)
+    def note_and_reset(stream: socket.socket) -> None:
+        accepted_by_web.append(stream)
+        reset(stream)
+
+    accept_all(web.sidecar.listen(("0.0.0.0", web.outbound)), note_and_reset)
+    accept_all(in_web.listen(("0.0.0.0", WEB)), note_and_reset)
 
     for server in [(V4.peer, PORT), (V4.host, WEB)]:
+        accepted_by_web.clear()
         assert connects(in_web, server)
         assert connects(in_web, server)
-        assert not connects(in_redis, server)
+        connects(in_redis, server)
+        assert len(accepted_by_web) == 2
 
 
 def test_a_query_from_the_port_of_an_earlier_one_has_its_own_answer(shared: SharedHost):
