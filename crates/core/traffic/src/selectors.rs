@@ -191,6 +191,9 @@ impl<'d> SelectorBuilder<'d> {
     }
 
     /// Labels that exactly the instances of the service have.
+    ///
+    /// Later instances are sure to have a label only if it names the service, or if the MeshService
+    /// selects by it. A workload of another name may be one version, or a shared service account.
     fn labels_of_service(
         &mut self,
         proxy: &Resource,
@@ -198,14 +201,23 @@ impl<'d> SelectorBuilder<'d> {
         node: usize,
     ) -> Option<Labels> {
         let instances = *self.instances.get(service)?;
-        let usual = SERVICE_LABELS.into_iter().filter_map(|name| {
-            Some(Labels::from([(
-                name.to_owned(),
-                proxy.label(name)?.to_owned(),
-            )]))
-        });
-        let candidates = usual.chain(self.labels_of_mesh_service(proxy, node));
+        let of_mesh_service = self.labels_of_mesh_service(proxy, node);
 
+        let mut lasting = Vec::new();
+        let mut likely = Vec::new();
+        for name in SERVICE_LABELS {
+            let Some(value) = proxy.label(name) else {
+                continue;
+            };
+            let label = Labels::from([(name.to_owned(), value.to_owned())]);
+            if value == service || of_mesh_service.iter().any(|it| it.contains_key(name)) {
+                lasting.push(label);
+            } else if name != WORKLOAD {
+                likely.push(label);
+            }
+        }
+
+        let candidates = lasting.into_iter().chain(of_mesh_service).chain(likely);
         candidates
             .map(|labels| in_namespace_of(proxy, labels))
             .find(|labels| self.group(labels).matches_service(service, instances))

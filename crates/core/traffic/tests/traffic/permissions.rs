@@ -160,6 +160,26 @@ fn a_selector_takes_the_labels_of_the_mesh_service() {
 }
 
 #[test]
+fn a_selector_also_selects_the_next_version_of_a_service() {
+    let blue = |service: &str, label: &str, value: &str| {
+        let labels = json!({"kuma.io/workload": format!("{service}-blue"), label: value});
+        proxy(service, labels, tagged(&[(service, 8080)]))
+    };
+    let selector = json!({"dataplaneLabels": {"matchLabels": {"component": "backend"}}});
+    let selectors = selectors([
+        blue("api", "component", "backend"),
+        blue("db", "app", "db"),
+        blue("queue", "team", "shop"),
+        mesh_service("api", selector),
+    ]);
+
+    let labels = |proxy: usize| &selectors.of((proxy, 0)).target["labels"];
+    assert_eq!(*labels(0), json!({"component": "backend"}));
+    assert_eq!(*labels(1), json!({"app": "db"}));
+    assert!(selectors.of((2, 0)).is_by_tag());
+}
+
+#[test]
 fn any_service_gets_valid_and_distinct_names() {
     for service in ["web", "web_shop_svc_80", "Wéb.", &"x".repeat(300)] {
         let all: std::collections::BTreeSet<String> =
