@@ -6,7 +6,7 @@ use ikada_api_types::{
 };
 use ikada_envoy::SEND_FEATURE;
 use ikada_model::{
-    Kind, Resource, Timestamp,
+    Dataplane, Kind, Resource, Timestamp,
     dataplane::{
         JoinStage,
         addresses::{REPORTS_ADDRESSES_FEATURE, is_of_pod, second_addresses},
@@ -121,8 +121,12 @@ fn redirects_everything(world: &World, proxy: &Arc<Resource>) -> bool {
 
 /// A machine that reaches the nodes only over IPv4 cannot prove its IPv6 addresses.
 fn has_unproven_ipv6(world: &World, proxy: &Arc<Resource>) -> bool {
+    let dataplane = proxy.view::<Dataplane>();
+    let has_port = dataplane.is_some_and(|it| it.networking.ports().next().is_some());
     let mut addresses = second_addresses(proxy).into_iter();
-    addresses.any(|(address, is_proven)| address.is_ipv6() && !is_proven)
+
+    has_port
+        && addresses.any(|(address, is_proven)| address.is_ipv6() && !is_proven)
         && ikada_envoy::listed::is_enabled(world, proxy.mesh())
 }
 

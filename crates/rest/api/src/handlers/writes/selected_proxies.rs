@@ -95,7 +95,7 @@ fn is_permission(kind: Kind) -> bool {
 /// Whether the proxy has a listener at which a permission decides.
 fn takes_calls(proxy: &Resource) -> bool {
     let networking = proxy.view::<Dataplane>().map(|it| &it.networking);
-    networking.is_some_and(|it| !it.inbound.is_empty() || it.gateway.is_some())
+    networking.is_some_and(|it| it.ports().next().is_some() || it.gateway.is_some())
 }
 
 /// The proxies at which a revision may take access away.
