@@ -61,9 +61,14 @@ def test_two_zones_take_few_commands() -> None:
 def test_the_unit_runs_and_is_valid_and_confined(site: Site, mesh: Mesh, file: Path) -> None:
     machine = machine_with(mesh, file)
     unit = file.name.replace("@", "@web")
-    if file.name not in UNITS_FOR_CONTAINERS:
+    if file.name in UNITS_FOR_CONTAINERS:
+        # A unit is valid only if those that it needs exist, and these machines have no Docker.
+        machine.write("/run/systemd/system/docker.service", "[Service]\nExecStart=/bin/true")
+    else:
         machine.run(f"systemctl is-active {unit}", f"systemctl is-enabled {unit}")
-    assert machine.run(f"systemctl cat {unit} | tail -n +2") == file.read_text().strip()
+
+    installed = machine.run(f"cat $(systemctl show --property FragmentPath --value {unit})")
+    assert installed == file.read_text().strip()
     assert not machine.run(f"systemd-analyze verify --man=no {unit} 2>&1")
     rating = machine.run(f"systemd-analyze security {unit}")
     [exposure] = re.findall(r"Overall exposure level for \S+ ([\d.]+)", rating)

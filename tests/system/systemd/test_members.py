@@ -191,10 +191,8 @@ def test_a_container_that_cannot_be_told_apart_is_rejected(
         assert error in engine.machine.attempt(command).stderr
 
 
+@pytest.mark.parametrize("engine", ["docker"], indirect=True)
 def test_the_follower_stops_and_starts_with_docker(engine: Engine) -> None:
-    if engine.name != "docker":
-        pytest.skip("Podman has no daemon.")
-
     engine.machine.run("systemctl stop docker.service")
     # A follower that was restarted would have started the daemon by now.
     time.sleep(3)
