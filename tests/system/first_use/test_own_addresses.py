@@ -155,9 +155,18 @@ def test_calls_follow_a_floating_address(node: Node, client: Machine) -> None:
     wait_for_answer(client, floating, standby)
     wait_for_answer(first, floating, standby)
 
+    def calls_by_address() -> str:
+        return first.admin("/stats?filter=^listener.by_address.*downstream_cx_total$")
+
     # The claim of a machine that hangs stays in the record.
     with paused(standby.pid):
-        move(standby, first)
+        # Until it learns of its new address, `first` must not take a call to it for its own.
+        with paused(first.pid):
+            before = calls_by_address()
+            move(standby, first)
+
+            assert answer(client, floating) == ""
+            assert calls_by_address() == before != ""
         wait_for_answer(client, floating, first)
     first.stop()
     standby.stop()
@@ -168,6 +177,9 @@ def test_a_token_cannot_break_the_calls_to_a_stranger(node: Node, client: Machin
     impostor = Machine(node, "impostor")
     impostor.dataplane["networking"] |= {"address": HUB, "inbound": [inbound("db", port, "tcp")]}
     impostor.dataplane["labels"] = {PREFIX + HUB: "proven", "ikada.io/instances": "by-address"}
+    # Envoy binds its admin port to the Dataplane's address.
+    with impostor.network():
+        Path("/proc/sys/net/ipv4/ip_nonlocal_bind").write_text("1")
 
     impostor.start()
 

@@ -79,9 +79,27 @@ pub unsafe extern "C" fn accept4(
     };
     let connection = match listeners::queue_of(listener) {
         Some(queue) => next_connection(listener, || Fd::receive(queue).filter(has_peer), accept),
-        None => accept(),
+        None => accept().and_then(|connection| check_incoming(listener, connection)),
     };
     connection.map_or_else(Errno::report, Fd::into_raw)
+}
+
+/// Closes an incoming connection that Envoy would hand to the listener of a call by address.
+///
+/// Such a listener lasts a moment longer than a floating address takes to move to this machine.
+/// Envoy would lend the client its identity, and would connect to itself until it crashes.
+fn check_incoming(listener: c_int, connection: Fd) -> Result<Fd, Errno> {
+    let is_in = |list, address: Option<SocketAddr>| {
+        address.is_some_and(|address| Snapshot::of(list).contains(address) == Some(true))
+    };
+
+    // An outbound listener gets here if it could not watch its queue.
+    if is_in(List::Called, connection.original_destination())
+        && !is_in(List::Passthrough, sys::local_address(listener))
+    {
+        return Err(Errno::EAGAIN);
+    }
+    Ok(connection)
 }
 
 /// `EAGAIN` ends the worker's turn. A listener is level-triggered, so the worker comes back for the

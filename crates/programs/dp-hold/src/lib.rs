@@ -11,7 +11,8 @@
 //! turn of its event loop. So a worker relies on a list of loaded services only if it has seen that
 //! list in an earlier turn.
 //!
-//! It also lets `ikada-dp` end single connections, which `closing` describes.
+//! It also lets `ikada-dp` end single connections, which `closing` describes. And it keeps incoming
+//! connections from the listeners of calls by address, because Envoy's handoff knows no direction.
 //!
 //! The library has no thread, lock or heap, and never waits for `ikada-dp`.
 //!

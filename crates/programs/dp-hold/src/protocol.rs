@@ -59,10 +59,12 @@ pub enum List {
     Known,
     /// The addresses of the listeners that Envoy has.
     Loaded,
+    /// The addresses at which Envoy may have the listener of a call by address.
+    Called,
 }
 
 impl List {
-    pub const ALL: [List; 3] = [List::Passthrough, List::Known, List::Loaded];
+    pub const ALL: [List; 4] = [List::Passthrough, List::Known, List::Loaded, List::Called];
 
     /// The variable with the path of the file.
     pub fn variable(self) -> &'static CStr {
@@ -70,6 +72,7 @@ impl List {
             List::Passthrough => c"IKADA_HOLD_PASSTHROUGH",
             List::Known => c"IKADA_HOLD_KNOWN",
             List::Loaded => c"IKADA_HOLD_LOADED",
+            List::Called => c"IKADA_HOLD_CALLED",
         }
     }
 }

@@ -371,6 +371,19 @@ fn a_listener_of_the_node_takes_the_address_and_gives_it_back() {
 }
 
 #[test]
+fn an_address_counts_as_called_for_as_long_as_envoy_has_its_listener() {
+    let mut caller = TestCaller::calling();
+    let called = |caller: &TestCaller| BTreeSet::from_iter(caller.state().called_addresses());
+
+    caller.set_owner(at("10.0.0.3:80"), "db", true);
+    caller.set_owner(server(), "web", false);
+    assert_eq!(called(&caller), [server()].into());
+
+    caller.send(LISTENER, vec![listener_at("inbound", server())], Vec::new());
+    assert!(called(&caller).is_empty());
+}
+
+#[test]
 fn the_end_of_mtls_ends_all_calls_by_address() {
     let mut caller = TestCaller::calling();
 

@@ -5,8 +5,12 @@ use super::{
     held::{Held, Name},
 };
 use crate::holding::chains::has_detour;
-use ikada_first_use::listed::is_call;
+use ikada_first_use::listed::{NAME, is_call};
 use std::net::SocketAddr;
+
+fn call_address(name: &str) -> Option<SocketAddr> {
+    name.strip_prefix(NAME)?.strip_prefix(':')?.parse().ok()
+}
 
 impl RelayState {
     /// An Envoy without a stream keeps its listeners, but the relay does not know them.
@@ -35,6 +39,14 @@ impl RelayState {
             .iter()
             .filter(|(_, name)| self.listeners.slot(name).is_some_and(|slot| slot.is_active))
             .map(|(address, _)| *address)
+    }
+
+    /// The addresses of the calls whose listeners Envoy may have, from before they are sent until
+    /// it has ACKed their removal. Some are repeated.
+    pub fn called_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        let in_envoy = self.listeners.envoy.iter().flat_map(|it| it.slot_names());
+        let names = self.by_address.values().chain(in_envoy);
+        names.filter_map(|name| call_address(name))
     }
 
     fn passthrough(&self) -> impl Iterator<Item = (&Name, &Held)> {

@@ -78,6 +78,10 @@ impl Downstream {
         self.slots.get(name)
     }
 
+    pub fn slot_names(&self) -> impl Iterator<Item = &Name> {
+        self.slots.keys()
+    }
+
     pub fn is_quiet(&self) -> bool {
         self.due.is_empty() && self.unanswered.is_empty()
     }

@@ -30,6 +30,7 @@ impl Lists {
             List::Passthrough => "passthrough",
             List::Known => "known",
             List::Loaded => "loaded",
+            List::Called => "called",
         };
         work_dir.join(format!("hold-{epoch}.{name}"))
     }
@@ -106,6 +107,7 @@ impl Lists {
         // A list that cannot be written must not keep the other one out of date.
         let known = self.update_known(state);
         if self.revision != Some(state.revision()) {
+            self.write(List::Called, state.called_addresses())?;
             self.write(List::Loaded, state.loaded_addresses())?;
             self.revision = Some(state.revision());
         }
