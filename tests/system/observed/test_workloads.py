@@ -45,6 +45,8 @@ class Mesh:
             self.cache.member.serve("cache", apps.answer_briefly, port)
         for sidecar in (self.cache, self.batch, self.reports):
             sidecar.dataplane["labels"]["kuma.io/workload"] = sidecar.name
+            claims = {"mesh": "default", "workload": sidecar.name, "validFor": "24h"}
+            sidecar.token.write_text(self.cp.fetch("/tokens/dataplane", "POST", claims))
             sidecar.start()
 
         wait_until_equal(lambda: call(self.batch, MEMCACHED), OK, "batch reaches its port")
@@ -112,6 +114,7 @@ def test_top_the_map_and_why_know_a_service_that_only_calls(mesh: Mesh) -> None:
     assert "batch (user 2001), cache (unit cache.service), reports (user 2002)" in top
     assert "49151" not in top
     assert "ALLOWED" in mesh.cp.ctl_exiting(0, "why", "batch", f"cache:{MEMCACHED}")
+    assert "has no port" in mesh.cp.ctl("why", "reports", "batch", check=False)
 
 
 def test_tune_permissions_opens_only_the_ports_that_were_called(mesh: Mesh) -> None:

@@ -57,6 +57,11 @@ impl ClientQuestion<'_> {
                 Verdict::Unreachable,
                 format!("The client has no listener on port {port} that leads to the service."),
             )
+        } else if self.only_calls() {
+            permissions.clear();
+            let reason = "The service has no port, so it only calls. If it listens on one, enroll \
+                          it with --port, or give its Pods a Service.";
+            (Verdict::Unreachable, reason.to_owned())
         } else if self.is_left_out_by_permissions() {
             let denial = permissions
                 .first()
@@ -91,6 +96,20 @@ impl ClientQuestion<'_> {
             permissions,
             ..unreachable(service.clone(), &reason)
         })
+    }
+
+    /// Whether the name is only that of proxies without a port.
+    fn only_calls(&self) -> bool {
+        let world = self.hop.inquiry.world;
+        let Question { mesh, service, .. } = self.question;
+        let proxies = world.dataplanes_of_service(mesh, service);
+        let mut has_no_port = proxies
+            .filter_map(|proxy| proxy.view::<Dataplane>())
+            .map(|it| it.networking.gateway.is_none() && it.networking.ports().next().is_none());
+
+        has_no_port.next() == Some(true)
+            && has_no_port.all(|it| it)
+            && resources_named(world, mesh, service).is_empty()
     }
 
     /// Whether the mesh has the service with the port that was asked about.
