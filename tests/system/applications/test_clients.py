@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import http.server
+import select
 import socket
 import socketserver
 import ssl
@@ -226,7 +227,11 @@ def test_a_server_that_calls_its_own_service_sees_its_own_address(mesh: Mesh):
 def test_a_strict_port_takes_plain_text_on_no_address(mesh: Mesh):
     for server in mesh.servers:
         for address in (server.address, server.ipv6_address):
-            assert greeting(partial(from_outside, address, TCP_PORT)) == ""
+            with from_outside(address, TCP_PORT) as stream, contextlib.suppress(ConnectionError):
+                # Envoy waits for a handshake, well after a permissive port would have greeted.
+                assert select.select([stream], [], [], 1)[0] == []
+                stream.sendall(b"plain text\n")
+                assert b"calls" not in stream.makefile("rb").read()
 
 
 def test_a_permissive_port_sees_a_client_in_plain_text_on_each_address(

@@ -13,7 +13,6 @@ from tests.system.harness import (
     HubSidecar,
     Process,
     dataplane,
-    fetch_json,
     inbound,
     resource,
     run,
@@ -113,21 +112,21 @@ class TwoClients:
         self.shop = shop
 
     def run_health_checks(self) -> str:
-        """Returns the policy's warnings, when MariaDB has seen too many checks of `checker`."""
+        """Returns what `apply` has said, when MariaDB has seen too many checks of `checker`."""
         check = {"interval": "0.05s", "noTrafficInterval": "0.05s", "timeout": "5s", "tcp": {}}
         spec = {
             "targetRef": {"kind": "Dataplane", "name": "checker"},
             "to": [{"targetRef": {"kind": "MeshService", "name": "db"}, "default": check}],
         }
-        url = f"{self.node.api}/meshes/default/meshhealthchecks/db"
-        answer = fetch_json(url, "PUT", resource("MeshHealthCheck", "db", spec))
+        file = self.node.write_resources(resource("MeshHealthCheck", "db", spec))
+        answer = self.node.ctl("apply", "-f", file, with_stderr=True)
 
         def aborted() -> int:
             row = query("SHOW GLOBAL STATUS LIKE 'Aborted_connects'", self.own_socket)
             return int(row.split()[1])
 
         wait_until(lambda: aborted() >= ATTEMPTS, "the checks have reached MariaDB")
-        return str(answer["warnings"])
+        return answer
 
 
 def test_the_port_checks_of_one_client_block_only_that_client(hub: None, folder: Path) -> None:

@@ -286,7 +286,7 @@ def test_an_inbound_that_leads_to_a_neighbours_port_does_not_bypass_its_sidecar(
         machine,
         "detour",
         inbound("detour", 7001, "tcp", servicePort=DB),
-        inbound("detour", 7002, "tcp", servicePort=DB, serviceAddress="127.0.0.1"),
+        inbound("detour", 7002, "tcp", servicePort=DB, serviceAddress="::1"),
         inbound("detour", 7003, "tcp"),
     )
     detour.member.serve("detour", tell_client_address, 7003)
@@ -300,11 +300,18 @@ def test_an_inbound_that_leads_to_a_neighbours_port_does_not_bypass_its_sidecar(
     machine.remove_workload(detour)
 
 
+@pytest.mark.parametrize(
+    ("name", "claim"),
+    [
+        ("rival", inbound("rival", DB, "tcp")),
+        ("relay", inbound("relay", 7004, "tcp", servicePort=DB, serviceAddress="127.0.0.1")),
+    ],
+)
 def test_a_sidecar_cannot_take_a_neighbours_port_even_while_that_one_is_down(
-    node: Node, machine: GuardedMachine, db: WorkloadSidecar, shop: WorkloadSidecar
+    machine: GuardedMachine, db: WorkloadSidecar, shop: WorkloadSidecar, name: str, claim: Json
 ) -> None:
     db.stop()
-    rival = add(machine, "rival", inbound("rival", DB, "tcp"))
+    rival = add(machine, name, claim)
     rival.launch()
     wait_until(lambda: "belongs to db" in rival.log.read_text(), "the guard rejects the port")
 
@@ -314,7 +321,7 @@ def test_a_sidecar_cannot_take_a_neighbours_port_even_while_that_one_is_down(
     wait_until(lambda: seen_as(shop.member, "127.0.0.1"), "shop calls db")
     assert seen_as(rival.member, "127.0.0.1") == ""
     machine.remove_workload(rival)
-    node.ctl("delete", "dataplane", "rival", "--wait", check=False)
+    machine.node.ctl("delete", "dataplane", name, "--wait", check=False)
 
 
 def test_no_loopback_call_fails_while_its_server_joins_and_leaves(
@@ -344,6 +351,8 @@ def test_no_loopback_call_fails_while_its_server_joins_and_leaves(
         queue.start()
         wait_until_equal(lambda: give_order(queue, "join"), "joined", "the step of queue")
         assert seen_as(nobody, "127.0.0.1", 5672) == ""
+        assert seen_as(shop.member, "127.0.0.1", 5672) == "127.0.0.1"
+        assert counter(shop, "by_address_queue_5672.ssl.handshake$") > 0
 
         wait_until_equal(lambda: give_order(queue, "leave"), "left", "the step of queue")
         machine.remove_workload(queue)
@@ -353,7 +362,6 @@ def test_no_loopback_call_fails_while_its_server_joins_and_leaves(
         thread.join()
 
     assert set(seen) == {"127.0.0.1"}
-    assert counter(shop, "by_address_queue_5672.ssl.handshake$") > 0
 
 
 def test_a_denial_closes_an_open_loopback_connection(node: Node, shop: WorkloadSidecar) -> None:

@@ -136,7 +136,7 @@ def test_a_denial_is_predicted_and_then_named(mesh: Mesh) -> None:
     assert [policy["name"] for policy in rates["failures"][0]["policies"]] == ["block"]
     assert "MeshTrafficPermission block denies the client" in predicted
     assert "status 403" in sent
-    assert "sidecar of server" in sent
+    assert f"sidecar server of zone default at {WEB} denied the call" in sent
     wait_until_equal(mesh.call_web, "200 ok", "the call is allowed again")
 
 
