@@ -27,6 +27,8 @@ from tests.system.harness import (
     wait_until_equal,
 )
 from tests.system.harness.hub import LOAD_ON_FIRST_USE, create_hub, start_mtls_node
+from tests.system.harness.machine import DEFAULT_PORTS
+from tests.system.harness.process import children
 
 from . import bare_envoys
 from .envoy import BATCH, CONNECTIONS, DEADLINE, anonymous_mib, progress
@@ -34,6 +36,8 @@ from .request_cost import Route, cpu_by_round, cpu_cells, print_cpu_in_bursts
 
 # A round makes this many calls, each on a new connection.
 NEW_CONNECTIONS = 100
+# A call that arrives before the server's firewall has the port gets no answer.
+ATTEMPT_SECONDS = 0.3
 STATEFUL_FIREWALL = """
 table inet filter {
   chain input { type filter hook input priority filter; ct state established,related accept; }
@@ -92,11 +96,13 @@ class Bench:
 
     def call_by_address(self) -> bool:
         with self.client.connect(self.server.address, self.port) as stream:
+            stream.settimeout(ATTEMPT_SECONDS)
             return apps.call(stream) == "200 ok"
 
     def measure_calls_by_address(self) -> None:
         progress("calling by address")
-        near, far = PlainMachine(self.node, "near"), PlainMachine(self.node, "far")
+        near = PlainMachine(self.node, "near")
+        far = PlainMachine(self.node, "far")
         pair = bare_envoys.start(near, serve_on(far), 2, far, is_http=False)
         sidecars = [
             pid
@@ -172,7 +178,7 @@ class Bench:
 
     def intercepted(self) -> str:
         with self.client.network():
-            return run("nft", "list", "table", "ip", "ikada")
+            return run("nft", f"list set ip ikada destinations_{DEFAULT_PORTS.outbound}")
 
     def memory_after_a_start(self, instances: int) -> list[float]:
         self.client.start_cold(DEADLINE)
@@ -186,8 +192,9 @@ class Bench:
         wait_until(self.call_by_address, "a call by address gets through")
         # Envoy's first flush of statistics allocates too.
         time.sleep(6)
-        pids = (self.client.envoy_pid(), self.client.pid, self.client.guard.pid)
-        return [anonymous_mib(pid) for pid in pids]
+        guard = self.client.guard.pid
+        programs = ([self.client.envoy_pid()], [self.client.pid], [guard, *children(guard)])
+        return [sum(map(anonymous_mib, pids)) for pids in programs]
 
     def seconds_until_a_new_address_works(self, number: int) -> float:
         """Gives the server another port, and calls that until the strict mesh lets it through."""
@@ -198,14 +205,13 @@ class Bench:
 
         began = time.perf_counter()
         self.node.apply_batch(self.server.dataplane)
-        wait_until(
-            lambda: listed in self.intercepted() and self.call_by_address(), "the port has mTLS"
-        )
+        wait_until(lambda: listed in self.intercepted(), "the port is listed", interval=0.1)
+        wait_until(self.call_by_address, "the port has mTLS", interval=0.05)
         return time.perf_counter() - began
 
     def measure_growth(self, services: int) -> None:
         print(
-            "| Other services | Envoy, MiB | `ikada-dp`, MiB | The firewall's guard, MiB "
+            "| Other services | Envoy, MiB | `ikada-dp`, MiB | The guard and its `nft`, MiB "
             "| Until a new address works, median and longest of 5, s |\n|---|---|---|---|---|"
         )
         size = 0

@@ -278,7 +278,8 @@ def test_no_plain_text_travels_to_a_sidecar_that_returns_after_a_stop(
 
     queue.stop()
     wait_until(
-        lambda: "stays listed" in node.log.read_text(), "the delay of a deregistration is over"
+        lambda: "stays listed proxy=default.queue" in node.log.read_text(),
+        "the delay of a deregistration is over",
     )
     assert state() == "NotReady"
     with pytest.raises(ConnectionRefusedError):
