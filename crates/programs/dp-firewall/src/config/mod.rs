@@ -190,9 +190,13 @@ impl Config {
                 "virtualIPs": "240.0.0.0/6",
             },
         });
-        layers
-            .into_iter()
-            .for_each(|layer| overlay(&mut all, layer));
+        for mut layer in layers {
+            // YAML reads a list without entries as null, and no key would mean the whole machine.
+            if let Some(workloads @ Value::Null) = layer.get_mut("workloads") {
+                *workloads = json!([]);
+            }
+            overlay(&mut all, layer);
+        }
         for key in WITHOUT_EFFECT {
             let parent = if key == "namePrefix" { "/redirect" } else { "" };
             if all

@@ -217,6 +217,13 @@ mod tests {
     }
 
     #[test]
+    fn a_list_whose_entries_were_deleted_gives_no_sidecar_the_whole_machine() {
+        let layer = crate::config::layer("scope: mesh\nworkloads:\n# - name: shop\n").unwrap();
+
+        assert_eq!(Config::of(vec![layer]).unwrap().workload("shop"), None);
+    }
+
+    #[test]
     fn the_scope_all_has_no_list() {
         let error = Config::of(vec![json!({"workloads": []})]).unwrap_err();
 
