@@ -136,9 +136,13 @@ const ELSEWHERE: &str = "127.0.0.9";
 
 /// The first bytes of a TLS client that asks for this server name.
 fn client_hello(name: &str) -> Vec<u8> {
-    let config = rustls::ClientConfig::builder()
-        .with_root_certificates(rustls::RootCertStore::empty())
-        .with_no_client_auth();
+    let config = rustls::ClientConfig::builder_with_provider(
+        rustls::crypto::aws_lc_rs::default_provider().into(),
+    )
+    .with_safe_default_protocol_versions()
+    .unwrap()
+    .with_root_certificates(rustls::RootCertStore::empty())
+    .with_no_client_auth();
     let mut bytes = Vec::new();
     rustls::ClientConnection::new(config.into(), name.to_owned().try_into().unwrap())
         .unwrap()

@@ -64,7 +64,11 @@ fn secret(pair: &PemPair) -> Value {
 fn client(ca: &str, own: Option<&PemPair>) -> Result<Arc<ClientConfig>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.as_bytes())?)?;
-    let builder = ClientConfig::builder().with_root_certificates(roots);
+    let builder =
+        ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots);
     Ok(Arc::new(match own {
         Some(own) => builder.with_client_auth_cert(
             vec![CertificateDer::from_pem_slice(own.cert_pem.as_bytes())?],

@@ -116,7 +116,11 @@ pub async fn certificate_for(
     versions: &[&'static rustls::SupportedProtocolVersion],
 ) -> Option<ikada_pki::CertInfo> {
     let remember = Arc::new(Remember::default());
-    let builder = rustls::ClientConfig::builder_with_protocol_versions(versions);
+    let builder = rustls::ClientConfig::builder_with_provider(
+        rustls::crypto::aws_lc_rs::default_provider().into(),
+    )
+    .with_protocol_versions(versions)
+    .unwrap();
     let mut config = builder
         .dangerous()
         .with_custom_certificate_verifier(remember.clone())

@@ -13,6 +13,7 @@ use envoy_types::pb::{
 };
 use hyper_util::rt::TokioIo;
 use ikada_harness::init;
+use ikada_message::message;
 use prost::Message;
 use rustls::{
     DigitallySignedStruct, SignatureScheme,
@@ -73,10 +74,14 @@ impl ServerCertVerifier for AnyServer {
 /// on and nothing said yet.
 pub async fn tls(port: u16, protocol: &str) -> Result<TlsStream<TcpStream>> {
     init();
-    let mut config = rustls::ClientConfig::builder()
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyServer))
-        .with_no_client_auth();
+    let mut config = rustls::ClientConfig::builder_with_provider(
+        rustls::crypto::aws_lc_rs::default_provider().into(),
+    )
+    .with_safe_default_protocol_versions()
+    .unwrap()
+    .dangerous()
+    .with_custom_certificate_verifier(Arc::new(AnyServer))
+    .with_no_client_auth();
     config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
     let tcp = TcpStream::connect(("127.0.0.1", port)).await?;
     Ok(tokio_rustls::TlsConnector::from(Arc::new(config))
@@ -111,8 +116,10 @@ impl AdsStream {
         dataplane: &Value,
         token: Option<&str>,
     ) -> Result<AdsStream, Status> {
-        let text = |t: &str| Pb {
-            kind: Some(Kind::StringValue(t.to_owned())),
+        let text = |t: &str| {
+            message!(Pb {
+                kind: Some(Kind::StringValue(t.to_owned())),
+            })
         };
         let fields = [
             ("dataplane.type".to_owned(), text("dataplane")),
@@ -122,20 +129,18 @@ impl AdsStream {
             ),
         ];
         let part = |k: &str| dataplane.get(k).and_then(Value::as_str).unwrap_or("");
-        let node = Node {
+        let node = message!(Node {
             id: format!("{}.{}", part("mesh"), part("name")),
-            metadata: Some(Struct {
+            metadata: Some(message!(Struct {
                 fields: fields.into(),
-            }),
-            ..Node::default()
-        };
+            })),
+        });
         let (requests, rx) = mpsc::channel(4);
-        let first = DeltaDiscoveryRequest {
+        let first = message!(DeltaDiscoveryRequest {
             node: Some(node),
             type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster".to_owned(),
             resource_names_subscribe: vec!["*".to_owned()],
-            ..DeltaDiscoveryRequest::default()
-        };
+        });
         requests
             .send(first)
             .await
@@ -160,11 +165,10 @@ impl AdsStream {
     pub async fn next(&mut self) -> Result<Option<DeltaDiscoveryResponse>, Status> {
         let response = self.responses.message().await?;
         if let Some(r) = &response {
-            let ack = DeltaDiscoveryRequest {
+            let ack = message!(DeltaDiscoveryRequest {
                 type_url: r.type_url.clone(),
                 response_nonce: r.nonce.clone(),
-                ..DeltaDiscoveryRequest::default()
-            };
+            });
             self.requests.send(ack).await.ok();
         }
         Ok(response)
@@ -223,8 +227,10 @@ impl Received {
 impl Proxy {
     /// One that has nothing yet. `metadata` is beside what tells the dataplane.
     pub fn new(dataplane: &Value, metadata: &[(&str, &str)], secrets: &[&str]) -> Proxy {
-        let text = |t: &str| Pb {
-            kind: Some(Kind::StringValue(t.to_owned())),
+        let text = |t: &str| {
+            message!(Pb {
+                kind: Some(Kind::StringValue(t.to_owned())),
+            })
         };
         let mut fields = vec![
             ("dataplane.type".to_owned(), text("dataplane")),
@@ -235,14 +241,13 @@ impl Proxy {
         ];
         fields.extend(metadata.iter().map(|(k, v)| ((*k).to_owned(), text(v))));
         let part = |k: &str| dataplane.get(k).and_then(Value::as_str).unwrap_or("");
-        let metadata = Some(Struct {
+        let metadata = Some(message!(Struct {
             fields: fields.into_iter().collect(),
-        });
-        let node = Node {
+        }));
+        let node = message!(Node {
             id: format!("{}.{}", part("mesh"), part("name")),
             metadata,
-            ..Node::default()
-        };
+        });
         Proxy {
             node,
             secrets: secrets.iter().map(|s| (*s).to_owned()).collect(),
@@ -270,13 +275,12 @@ impl Proxy {
                 3 => self.secrets.clone(),
                 _ => vec![],
             };
-            let request = DeltaDiscoveryRequest {
+            let request = message!(DeltaDiscoveryRequest {
                 node: (at == 0).then_some(self.node.clone()),
                 type_url: (*url).to_owned(),
                 resource_names_subscribe: subscribe,
                 initial_resource_versions: self.has[at].clone().into_iter().collect(),
-                ..DeltaDiscoveryRequest::default()
-            };
+            });
             requests
                 .send(request)
                 .await
@@ -330,18 +334,16 @@ impl Proxy {
                 received.resources[at].push(resource.name.clone());
                 self.has[at].insert(resource.name, resource.version);
             }
-            let ack = DeltaDiscoveryRequest {
+            let ack = message!(DeltaDiscoveryRequest {
                 type_url: r.type_url,
                 response_nonce: r.nonce,
-                ..DeltaDiscoveryRequest::default()
-            };
+            });
             stream.requests.send(ack).await.ok();
             if !subscribe.is_empty() {
-                let more = DeltaDiscoveryRequest {
+                let more = message!(DeltaDiscoveryRequest {
                     type_url: TYPES[1].to_owned(),
                     resource_names_subscribe: subscribe,
-                    ..DeltaDiscoveryRequest::default()
-                };
+                });
                 stream.requests.send(more).await.ok();
             }
         }

@@ -146,7 +146,9 @@ class Estate:
         return found
 
     def calls(self) -> list[Call]:
-        desk, guest, app = self.desk, self.guest, self.app
+        desk = self.desk
+        guest = self.guest
+        app = self.app
         status = "curl -s -o /dev/null -w '%{http_code}'"
         nginx = f"{status} web-1.example.org/{MARKER}"
         apache = f"{status} {app.address}:8080/server-status"

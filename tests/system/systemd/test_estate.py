@@ -85,7 +85,8 @@ class Traffic:
 
         wrong = []
         for repeated in self.calls:
-            call, lines = repeated.call, repeated.new_lines()
+            call = repeated.call
+            lines = repeated.new_lines()
             wrong += [f"{call.name}: {it}" for it in lines if it.partition(" ")[2] != call.expected]
             self.site.counts.requests += len(lines)
         self.site.counts.failed += len(wrong)

@@ -49,40 +49,41 @@ fn number(n: f64) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_message::message;
 
     #[test]
     fn nested_and_numbers() {
-        let of = |kind| Pb { kind: Some(kind) };
-        let list = envoy_types::pb::google::protobuf::ListValue {
+        let of = |kind| message!(Pb { kind: Some(kind) });
+        let list = message!(envoy_types::pb::google::protobuf::ListValue {
             values: vec![
                 of(Kind::NumberValue(1.0)),
                 of(Kind::NumberValue(0.5)),
-                Pb { kind: None },
+                message!(Pb { kind: None }),
             ],
-        };
-        let inner = Struct {
+        });
+        let inner = message!(Struct {
             fields: [("l".to_owned(), of(Kind::ListValue(list)))].into(),
-        };
-        let s = Struct {
+        });
+        let s = message!(Struct {
             fields: [
                 ("s".to_owned(), of(Kind::StructValue(inner))),
                 ("b".to_owned(), of(Kind::BoolValue(true))),
             ]
             .into(),
-        };
+        });
         assert_eq!(
             struct_to_json(&s),
             serde_json::json!({"b": true, "s": {"l": [1, 0.5, null]}})
         );
         let mut deep = of(Kind::BoolValue(true));
         for _ in 0..200 {
-            deep = of(Kind::StructValue(Struct {
+            deep = of(Kind::StructValue(message!(Struct {
                 fields: [("x".to_owned(), deep)].into(),
-            }));
+            })));
         }
-        let s = Struct {
+        let s = message!(Struct {
             fields: [("d".to_owned(), deep)].into(),
-        };
+        });
         assert!(struct_to_json(&s).to_string().len() < 1000, "bounded");
     }
 }

@@ -26,6 +26,7 @@ mod storm;
 
 use super::{connect::session, *};
 use ikada_fake_store::FakeStore;
+use ikada_message::message;
 use ikada_model::{Json, Key, Kind, Labels, Resource};
 use ikada_world::{Change, Command, Expect, Op, Put};
 use ikada_xds::{CloseReason, Session, Source, StreamOpen, type_url};
@@ -177,18 +178,17 @@ impl Bench {
         let fields = metadata.as_object().unwrap().iter().map(|(k, v)| {
             (
                 k.clone(),
-                Pb {
+                message!(Pb {
                     kind: Some(Kind::StringValue(v.as_str().unwrap().into())),
-                },
+                }),
             )
         });
-        let node = envoy_types::pb::envoy::config::core::v3::Node {
+        let node = message!(envoy_types::pb::envoy::config::core::v3::Node {
             id: format!("default.{name}"),
-            metadata: Some(Struct {
+            metadata: Some(message!(Struct {
                 fields: fields.collect(),
-            }),
-            ..Default::default()
-        };
+            })),
+        });
         let stream_id = self.streams.fetch_add(1, Ordering::Relaxed) as u64 + 1;
         StreamOpen {
             stream_id,

@@ -89,7 +89,12 @@ async fn a_collector_with_tls_is_checked() {
         || self_signed_server(&[], &[[127, 0, 0, 1].into()], std::time::SystemTime::now()).unwrap();
     let own = pair();
     let other = pair();
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = rustls::ServerConfig::builder_with_provider(
+        rustls::crypto::aws_lc_rs::default_provider().into(),
+    )
+    .with_safe_default_protocol_versions()
+    .unwrap()
+    .with_no_client_auth();
     let config = config
         .with_single_cert(
             certificates_der(&own.cert_pem).unwrap(),

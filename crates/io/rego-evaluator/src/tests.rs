@@ -233,7 +233,7 @@ fn a_token_must_meet_every_constraint() {
         jsonwebtoken::encode(
             &Header::default(),
             &claims,
-            &EncodingKey::from_secret(b"key"),
+            &EncodingKey::from_secret(b"key").unwrap(),
         )
         .unwrap()
     };
@@ -311,7 +311,7 @@ fn public_keys_come_from_pem_and_jwks_and_are_no_secrets() {
                 let forged = jsonwebtoken::encode(
                     &Header::default(),
                     &json!({}),
-                    &EncodingKey::from_secret(cert.as_bytes()),
+                    &EncodingKey::from_secret(cert.as_bytes()).unwrap(),
                 )
                 .unwrap();
                 let cert = json!({"cert": cert});

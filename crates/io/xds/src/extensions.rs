@@ -66,29 +66,26 @@ mod tests {
         config::core::v3::{Extension, Node},
         service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest},
     };
+    use ikada_message::message;
     use prost::Message;
 
     #[test]
     fn both_variants_list_their_types_and_a_cut_request_lists_none() {
-        let extension = |types: &[&str]| Extension {
-            name: "name".into(),
-            type_urls: types.iter().copied().map(str::to_owned).collect(),
-            ..Extension::default()
+        let extension = |types: &[&str]| {
+            message!(Extension {
+                name: "name".into(),
+                type_urls: types.iter().copied().map(str::to_owned).collect(),
+            })
         };
-        let node = Some(Node {
+        let node = Some(message!(Node {
             id: "id".into(),
             extensions: vec![extension(&["a", "b"]), extension(&[]), extension(&["c"])],
-            ..Node::default()
-        });
-        let delta = DeltaDiscoveryRequest {
-            node: node.clone(),
-            ..Default::default()
-        };
-        let full = DiscoveryRequest {
+        }));
+        let delta = message!(DeltaDiscoveryRequest { node: node.clone() });
+        let full = message!(DiscoveryRequest {
             node,
             version_info: "1".into(),
-            ..Default::default()
-        };
+        });
         for (request, is_delta) in [(delta.encode_to_vec(), true), (full.encode_to_vec(), false)] {
             let request = Bytes::from(request);
             let whole = Extensions::of_request(request.clone(), is_delta);

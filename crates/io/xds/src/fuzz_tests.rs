@@ -21,6 +21,7 @@ use envoy_types::pb::{
 };
 use http_body::Frame;
 use http_body_util::StreamBody;
+use ikada_message::message;
 use proptest::prelude::*;
 use prost::Message;
 use std::{sync::Arc, time::Duration};
@@ -52,28 +53,29 @@ fn url() -> impl Strategy<Value = String> {
 
 fn node() -> impl Strategy<Value = Option<Node>> {
     prop::option::of((text(), text()).prop_map(|(id, value)| {
-        Node {
+        message!(Node {
             id,
-            metadata: Some(Struct {
+            metadata: Some(message!(Struct {
                 fields: [(
                     "a".to_owned(),
-                    Value {
+                    message!(Value {
                         kind: Some(Kind::StringValue(value)),
-                    },
+                    }),
                 )]
                 .into(),
-            }),
-            ..Default::default()
-        }
+            })),
+        })
     }))
 }
 
 fn detail() -> impl Strategy<Value = Option<rpc::Status>> {
     prop::option::weighted(0.3, text()).prop_map(|m| {
-        m.map(|message| rpc::Status {
-            code: 3,
-            message,
-            details: vec![Any::default()],
+        m.map(|message| {
+            message!(rpc::Status {
+                code: 3,
+                message,
+                details: vec![Any::default()],
+            })
         })
     })
 }
@@ -95,7 +97,7 @@ fn delta() -> impl Strategy<Value = Vec<u8>> {
     )
         .prop_map(
             |(node, type_url, subscribe, unsubscribe, initial, nonce, error_detail)| {
-                DeltaDiscoveryRequest {
+                message!(DeltaDiscoveryRequest {
                     node,
                     type_url,
                     resource_names_subscribe: subscribe,
@@ -103,8 +105,7 @@ fn delta() -> impl Strategy<Value = Vec<u8>> {
                     initial_resource_versions: initial,
                     response_nonce: if nonce.is_empty() { "1".into() } else { nonce },
                     error_detail,
-                    ..Default::default()
-                }
+                })
                 .encode_to_vec()
             },
         )
@@ -114,15 +115,14 @@ fn delta() -> impl Strategy<Value = Vec<u8>> {
 fn full() -> impl Strategy<Value = Vec<u8>> {
     (node(), url(), texts(), text(), text(), detail()).prop_map(
         |(node, type_url, resource_names, version_info, response_nonce, error_detail)| {
-            DiscoveryRequest {
+            message!(DiscoveryRequest {
                 node,
                 type_url,
                 resource_names,
                 version_info,
                 response_nonce,
                 error_detail,
-                ..Default::default()
-            }
+            })
             .encode_to_vec()
         },
     )

@@ -459,6 +459,7 @@ mod tests {
         },
         google::protobuf::Any,
     };
+    use ikada_message::message;
     use proptest::prelude::*;
 
     fn resource(name: &str, version: u64, body: &[u8]) -> Resource {
@@ -474,11 +475,11 @@ mod tests {
         #[test]
         fn frames_are_what_prost_writes(name in ".{0,200}", version in any::<u64>(), body in prop::collection::vec(any::<u8>(), 0..20_000)) {
             let e = Encoded::new(&resource(&name, version, &body), version, &version_text(version));
-            let any = Any { type_url: type_url::LISTENER.into(), value: body.clone() };
-            let wire = Wire { name, version: version_text(version), resource: Some(any.clone()), ..Default::default() };
-            let delta = DeltaDiscoveryResponse { resources: vec![wire], ..Default::default() };
+            let any = message!(Any { type_url: type_url::LISTENER.into(), value: body.clone() });
+            let wire = message!(Wire { name, version: version_text(version), resource: Some(any.clone()), });
+            let delta = message!(DeltaDiscoveryResponse { resources: vec![wire], });
             prop_assert_eq!(e.delta_field().concat(), delta.encode_to_vec());
-            let full = DiscoveryResponse { resources: vec![any], ..Default::default() };
+            let full = message!(DiscoveryResponse { resources: vec![any], });
             prop_assert_eq!(e.full_field().concat(), full.encode_to_vec());
             prop_assert_eq!(e.body(), body);
             prop_assert_eq!(e.version_text(), version_text(version));

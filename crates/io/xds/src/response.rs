@@ -156,6 +156,7 @@ mod tests {
         },
         google::protobuf::Any,
     };
+    use ikada_message::message;
     use proptest::prelude::*;
     use prost::Message;
 
@@ -221,29 +222,27 @@ mod tests {
                 resources: resources.clone(),
                 removed: removed.iter().map(|n| n.as_str().into()).collect(),
             };
-            let any = |e: &Encoded| Any { type_url: e.type_url().into(), value: e.body().to_vec() };
-            let control_plane = Some(ControlPlane { identifier: identifier.clone() });
-            let delta = DeltaDiscoveryResponse {
+            let any = |e: &Encoded| message!(Any { type_url: e.type_url().into(), value: e.body().to_vec() });
+            let control_plane = Some(message!(ControlPlane { identifier: identifier.clone() }));
+            let delta = message!(DeltaDiscoveryResponse {
                 system_version_info: version_text(version),
                 resources: resources
                     .iter()
-                    .map(|e| Wire { name: e.name().to_string(), version: version_text(e.version()), resource: Some(any(e)), ..Default::default() })
+                    .map(|e| message!(Wire { name: e.name().to_string(), version: version_text(e.version()), resource: Some(any(e)), }))
                     .collect(),
                 type_url: type_url::CLUSTER.into(),
                 removed_resources: removed,
                 nonce: nonce.to_string(),
                 control_plane: control_plane.clone(),
-                ..Default::default()
-            };
+                });
             prop_assert_eq!(bytes(Response::new(Variant::Delta, out.clone(), &identifier).unwrap()), delta.encode_to_vec());
-            let full = DiscoveryResponse {
+            let full = message!(DiscoveryResponse {
                 version_info: version_text(version),
                 resources: resources.iter().map(|e| any(e)).collect(),
                 type_url: type_url::CLUSTER.into(),
                 nonce: nonce.to_string(),
                 control_plane,
-                ..Default::default()
-            };
+                });
             prop_assert_eq!(bytes(Response::new(Variant::StateOfTheWorld, out, &identifier).unwrap()), full.encode_to_vec());
         }
     }

@@ -441,6 +441,7 @@ mod tests {
     use crate::resource::content_hash;
     use crate::type_url::LISTENER;
     use envoy_types::pb::envoy::config::cluster::v3::{Cluster, cluster::EdsClusterConfig};
+    use ikada_message::message;
     use prost::Message;
 
     fn resource(url: &'static str, name: &str, body: Vec<u8>) -> Resource {
@@ -456,11 +457,10 @@ mod tests {
         resource(
             CLUSTER,
             name,
-            Cluster {
+            message!(Cluster {
                 alt_stat_name: stat.into(),
                 eds_cluster_config: eds,
-                ..Default::default()
-            }
+            })
             .encode_to_vec(),
         )
     }

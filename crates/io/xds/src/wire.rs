@@ -91,6 +91,7 @@ mod tests {
             rpc,
         },
     };
+    use ikada_message::message;
     use proptest::prelude::*;
 
     proptest! {
@@ -100,14 +101,14 @@ mod tests {
             [names, dropped] in prop::array::uniform2(prop::collection::vec(".{0,20}", 0..4)),
             versions in prop::collection::hash_map(".{0,20}", ".{0,20}", 0..4),
         ) {
-            let metadata = Some(Struct { fields: [("key".to_owned(), Value { kind: Some(Kind::StringValue(cluster.clone())) })].into() });
-            let extensions = vec![envoy_core::Extension { name: cluster.clone(), ..Default::default() }; 3];
-            let sent_node = Some(envoy_core::Node { id: id.clone(), cluster, metadata: metadata.clone(), extensions, ..Default::default() });
-            let sent_error = Some(rpc::Status { code: 3, message: error.clone(), ..Default::default() });
+            let metadata = Some(message!(Struct { fields: [("key".to_owned(), message!(Value { kind: Some(Kind::StringValue(cluster.clone())) }))].into() }));
+            let extensions = vec![message!(envoy_core::Extension { name: cluster.clone(), }); 3];
+            let sent_node = Some(message!(envoy_core::Node { id: id.clone(), cluster, metadata: metadata.clone(), extensions, }));
+            let sent_error = Some(message!(rpc::Status { code: 3, message: error.clone(), }));
             let node = Some(Node { id, metadata });
             let error_detail = Some(ErrorDetail { message: error });
 
-            let delta = DeltaDiscoveryRequest {
+            let delta = message!(DeltaDiscoveryRequest {
                 node: sent_node.clone(),
                 type_url: type_url.clone(),
                 resource_names_subscribe: names.clone(),
@@ -115,8 +116,7 @@ mod tests {
                 initial_resource_versions: versions.clone(),
                 response_nonce: nonce.clone(),
                 error_detail: sent_error.clone(),
-                ..Default::default()
-            };
+                });
             let expected = DeltaRequest {
                 node: node.clone(),
                 type_url: type_url.clone(),
@@ -128,15 +128,14 @@ mod tests {
             };
             prop_assert_eq!(decode::<DeltaRequest>(delta.encode_to_vec().into()).unwrap(), expected);
 
-            let full = DiscoveryRequest {
+            let full = message!(DiscoveryRequest {
                 version_info: version.clone(),
                 node: sent_node,
                 resource_names: names.clone(),
                 type_url: type_url.clone(),
                 response_nonce: nonce.clone(),
                 error_detail: sent_error,
-                ..Default::default()
-            };
+                });
             let expected = FullRequest { version_info: version, node, resource_names: names, type_url, response_nonce: nonce, error_detail };
             prop_assert_eq!(decode::<FullRequest>(full.encode_to_vec().into()).unwrap(), expected);
         }

@@ -9,6 +9,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_dp_common::{dynamic::Source, grpc};
 use ikada_dp_opa::Authorizer;
+use ikada_message::message;
 use ikada_model::kinds::mesh_opa::VERIFIED_HEADER;
 use ikada_rego_evaluator as _;
 use prost::Message;
@@ -77,24 +78,21 @@ impl Service {
 }
 
 fn check_request(principal: &str) -> CheckRequest {
-    let http = HttpRequest {
+    let http = message!(HttpRequest {
         path: "/".to_owned(),
-        ..HttpRequest::default()
-    };
-    let attributes = AttributeContext {
-        source: Some(Peer {
+    });
+    let attributes = message!(AttributeContext {
+        source: Some(message!(Peer {
             principal: principal.to_owned(),
-            ..Peer::default()
-        }),
-        request: Some(Request {
+        })),
+        request: Some(message!(Request {
             http: Some(http),
             time: None,
-        }),
-        ..AttributeContext::default()
-    };
-    CheckRequest {
+        })),
+    });
+    message!(CheckRequest {
         attributes: Some(attributes),
-    }
+    })
 }
 
 async fn skip_time(seconds: u64) {

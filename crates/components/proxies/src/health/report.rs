@@ -276,25 +276,23 @@ mod tests {
     use envoy_types::pb::envoy::service::health::v3::{
         ClusterEndpointsHealth, EndpointHealth, LocalityEndpointsHealth,
     };
+    use ikada_message::message;
 
     fn report(clusters: &[(&str, &[i32])]) -> Report {
-        let cluster = |(name, states): &(&str, &[i32])| ClusterEndpointsHealth {
-            cluster_name: (*name).to_owned(),
-            locality_endpoints_health: vec![LocalityEndpointsHealth {
-                endpoints_health: states
-                    .iter()
-                    .map(|s| EndpointHealth {
-                        health_status: *s,
-                        ..Default::default()
-                    })
-                    .collect(),
-                ..Default::default()
-            }],
+        let cluster = |(name, states): &(&str, &[i32])| {
+            message!(ClusterEndpointsHealth {
+                cluster_name: (*name).to_owned(),
+                locality_endpoints_health: vec![message!(LocalityEndpointsHealth {
+                    endpoints_health: states
+                        .iter()
+                        .map(|s| message!(EndpointHealth { health_status: *s }))
+                        .collect(),
+                })],
+            })
         };
-        Report::read(&EndpointHealthResponse {
+        Report::read(&message!(EndpointHealthResponse {
             cluster_endpoints_health: clusters.iter().map(cluster).collect(),
-            ..Default::default()
-        })
+        }))
     }
     fn applied(report: &Report, inbounds: Value) -> Option<Value> {
         let spec = json!({"networking": {"address": "10.0.0.1", "inbound": inbounds}});

@@ -5,6 +5,7 @@ use super::{
     *,
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit};
+use ikada_message::message;
 use ikada_model::{
     dataplane::{addresses::REPORTS_ADDRESSES_FEATURE, exclusions::EXCLUSIONS_KEY},
     labels::{BY_ADDRESS, DEFAULTS, INSTANCES},
@@ -72,25 +73,25 @@ impl Machine {
         open.credential = Some(self.token.clone());
         open.peer = peer(from);
         if self.reports_addresses {
-            let values = vec![Pb {
+            let values = vec![message!(Pb {
                 kind: Some(Kind::StringValue(REPORTS_ADDRESSES_FEATURE.to_owned())),
-            }];
-            let features = Pb {
-                kind: Some(Kind::ListValue(ListValue { values })),
-            };
+            })];
+            let features = message!(Pb {
+                kind: Some(Kind::ListValue(message!(ListValue { values }))),
+            });
             let fields = &mut open.node.metadata.as_mut().unwrap().fields;
             fields.insert("features".to_owned(), features);
         }
 
         if let Some(text) = self.exclusions {
-            let value = |kind| Pb { kind: Some(kind) };
+            let value = |kind| message!(Pb { kind: Some(kind) });
             let entry = (
                 EXCLUSIONS_KEY.to_owned(),
                 value(Kind::StringValue(text.to_owned())),
             );
-            let dynamic = Kind::StructValue(Struct {
+            let dynamic = Kind::StructValue(message!(Struct {
                 fields: [entry].into(),
-            });
+            }));
             let fields = &mut open.node.metadata.as_mut().unwrap().fields;
             fields.insert("dynamicMetadata".to_owned(), value(dynamic));
         }

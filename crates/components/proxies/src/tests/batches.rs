@@ -4,6 +4,7 @@ use super::*;
 use envoy_types::pb::google::protobuf::{ListValue, Value as Pb, value::Kind as PbKind};
 use ikada_api_types::batch::ProxyState;
 use ikada_first_use::{FEATURE, Report};
+use ikada_message::message;
 use session::ProxySession;
 use tokio_util::sync::DropGuard;
 
@@ -132,16 +133,18 @@ impl Bench {
             false,
         );
         let values = loaded
-            .map(|_| Pb {
-                kind: Some(PbKind::StringValue(FEATURE.into())),
+            .map(|_| {
+                message!(Pb {
+                    kind: Some(PbKind::StringValue(FEATURE.into())),
+                })
             })
             .into_iter()
             .collect();
         open.node.metadata.as_mut().unwrap().fields.insert(
             "features".into(),
-            Pb {
-                kind: Some(PbKind::ListValue(ListValue { values })),
-            },
+            message!(Pb {
+                kind: Some(PbKind::ListValue(message!(ListValue { values }))),
+            }),
         );
         let session = ProxySource(self.proxies.clone()).open(open).await.unwrap();
         // The report of a proxy without the feature is ignored.

@@ -11,6 +11,7 @@ use ikada_first_use::{
     FEATURE, Report,
     catalogue::{Page, Table, Update},
 };
+use ikada_message::message;
 use prost::Message;
 use session::ProxySession;
 
@@ -79,12 +80,12 @@ impl Bench {
             json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
         let metadata = json!({"dataplane.resource": dataplane.to_string()});
         let mut open = self.opening(name, &metadata, false);
-        let values = vec![Pb {
+        let values = vec![message!(Pb {
             kind: Some(PbKind::StringValue(FEATURE.into())),
-        }];
-        let features = Pb {
-            kind: Some(PbKind::ListValue(ListValue { values })),
-        };
+        })];
+        let features = message!(Pb {
+            kind: Some(PbKind::ListValue(message!(ListValue { values }))),
+        });
         open.node
             .metadata
             .as_mut()

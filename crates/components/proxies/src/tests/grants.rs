@@ -5,6 +5,7 @@ use envoy_types::pb::{
     envoy::config::core::v3::Node,
     google::protobuf::{Struct, Value as Pb, value},
 };
+use ikada_message::message;
 use ikada_pki::token::{DataplaneClaims, KeyScope, SigningKey, issue, unverified_claims};
 use ikada_world::secrets;
 use tonic::Code;
@@ -50,17 +51,16 @@ pub(super) async fn connect(
 ) -> Result<session::ProxySession, Status> {
     let fields = [(
         "dataplane.resource".to_owned(),
-        Pb {
+        message!(Pb {
             kind: Some(value::Kind::StringValue(dataplane.to_string())),
-        },
-    )];
-    let node = Node {
-        id: format!("default.{}", dataplane["name"].as_str().unwrap()),
-        metadata: Some(Struct {
-            fields: fields.into(),
         }),
-        ..Node::default()
-    };
+    )];
+    let node = message!(Node {
+        id: format!("default.{}", dataplane["name"].as_str().unwrap()),
+        metadata: Some(message!(Struct {
+            fields: fields.into(),
+        })),
+    });
     let stream_id = b.streams.fetch_add(1, Ordering::Relaxed) as u64 + 1;
     let credential = Some(token.to_owned());
     let open = StreamOpen {

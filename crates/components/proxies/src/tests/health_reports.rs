@@ -10,6 +10,7 @@ use envoy_types::pb::envoy::{
         health_discovery_service_client::HealthDiscoveryServiceClient,
     },
 };
+use ikada_message::message;
 use ikada_model::{
     Dataplane,
     dataplane::InboundAvailability::{self, LastResort, Ready, TakenOut},
@@ -28,17 +29,13 @@ const CALLS_FAIL: CheckResult = ("system_probe_answers", HealthStatus::Unhealthy
 const PROBE_FAILS: CheckResult = ("localhost:80", HealthStatus::Unhealthy);
 
 fn cluster_health(&(cluster, status): &CheckResult) -> ClusterEndpointsHealth {
-    let endpoints_health = vec![EndpointHealth {
+    let endpoints_health = vec![message!(EndpointHealth {
         health_status: status as i32,
-        ..Default::default()
-    }];
-    ClusterEndpointsHealth {
+    })];
+    message!(ClusterEndpointsHealth {
         cluster_name: cluster.to_owned(),
-        locality_endpoints_health: vec![LocalityEndpointsHealth {
-            endpoints_health,
-            ..Default::default()
-        }],
-    }
+        locality_endpoints_health: vec![message!(LocalityEndpointsHealth { endpoints_health })],
+    })
 }
 
 struct ReportingProxy {
@@ -54,19 +51,17 @@ impl ReportingProxy {
     async fn connect_from(bench: &Bench, name: &str, peer: &str) -> ReportingProxy {
         let session = bench.connect(name).await;
         let (requests, receiver) = mpsc::channel(8);
-        let first = RequestType::HealthCheckRequest(HealthCheckRequest {
-            node: Some(Node {
+        let first = RequestType::HealthCheckRequest(message!(HealthCheckRequest {
+            node: Some(message!(Node {
                 id: format!("default.{name}"),
-                ..Default::default()
-            }),
-            ..Default::default()
-        });
+            })),
+        }));
         requests.send(first).await.unwrap();
 
         let stream = ReceiverStream::new(receiver).map(|request| {
-            HealthCheckRequestOrEndpointHealthResponse {
+            message!(HealthCheckRequestOrEndpointHealthResponse {
                 request_type: Some(request),
-            }
+            })
         });
         let mut request = tonic::Request::new(stream);
         request
@@ -89,10 +84,9 @@ impl ReportingProxy {
     /// Sends this report every second.
     async fn report(&self, seconds: u32, checks: &[CheckResult]) {
         for _ in 0..seconds {
-            let report = RequestType::EndpointHealthResponse(EndpointHealthResponse {
+            let report = RequestType::EndpointHealthResponse(message!(EndpointHealthResponse {
                 cluster_endpoints_health: checks.iter().map(cluster_health).collect(),
-                ..Default::default()
-            });
+            }));
             self.requests.send(report).await.unwrap();
             sleep(Duration::from_secs(1)).await;
         }

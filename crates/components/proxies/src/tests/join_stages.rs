@@ -1,6 +1,7 @@
 //! A node records the stage of a sidecar, and nobody else can change it.
 
 use super::*;
+use ikada_message::message;
 use ikada_model::{dataplane::JoinStage, labels::JOIN_STAGE};
 use std::net::SocketAddr;
 
@@ -28,10 +29,10 @@ fn mesh_scope_features() -> envoy_types::pb::google::protobuf::Value {
     use envoy_types::pb::google::protobuf::{ListValue, Value, value::Kind};
 
     let name = Kind::StringValue(ikada_model::forwarding::MESH_SCOPE_FEATURE.to_owned());
-    let values = vec![Value { kind: Some(name) }];
-    Value {
-        kind: Some(Kind::ListValue(ListValue { values })),
-    }
+    let values = vec![message!(Value { kind: Some(name) })];
+    message!(Value {
+        kind: Some(Kind::ListValue(message!(ListValue { values }))),
+    })
 }
 
 fn stored(b: &Bench) -> Option<JoinStage> {

@@ -2,6 +2,7 @@
 //! is over.
 
 use super::*;
+use ikada_message::message;
 use ikada_xds::{Nack, Unacknowledged};
 
 #[tokio::test]
@@ -100,8 +101,10 @@ async fn the_insight_warns_while_a_policy_needs_a_newer_envoy() {
     b.mesh(json!({})).await;
     let stop = CancellationToken::new();
     tokio::spawn(b.proxies.clone().run_reconcile(stop.clone()));
-    let object = |key: &str, kind| Struct {
-        fields: [(key.to_owned(), Field { kind: Some(kind) })].into(),
+    let object = |key: &str, kind| {
+        message!(Struct {
+            fields: [(key.to_owned(), message!(Field { kind: Some(kind) }))].into(),
+        })
     };
     let envoy = object(
         "envoy",
@@ -115,11 +118,10 @@ async fn the_insight_warns_while_a_policy_needs_a_newer_envoy() {
         )
         .fields,
     );
-    let node = Node {
+    let node = message!(Node {
         id: "default.web".into(),
         metadata: Some(metadata),
-        ..Default::default()
-    };
+    });
     let handle = StreamHandle::default();
     let open = StreamOpen {
         stream_id: 1,

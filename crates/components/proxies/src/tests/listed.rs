@@ -9,6 +9,7 @@ use ikada_first_use::{
     catalogue::Update,
     listed::{FEATURE, ListedPages, TEMPLATE_TYPE},
 };
+use ikada_message::message;
 use ikada_model::{dataplane::addresses::AddressRecord, labels::DEFAULTS};
 use ikada_xds::ListedFeed;
 use prost::Message;
@@ -39,12 +40,12 @@ impl Bench {
         });
         let metadata = json!({"dataplane.resource": dataplane.to_string()});
         let mut open = self.opening(name, &metadata, false);
-        let values = vec![Pb {
+        let values = vec![message!(Pb {
             kind: Some(PbKind::StringValue(feature.into())),
-        }];
-        let features = Pb {
-            kind: Some(PbKind::ListValue(ListValue { values })),
-        };
+        })];
+        let features = message!(Pb {
+            kind: Some(PbKind::ListValue(message!(ListValue { values }))),
+        });
         let fields = &mut open.node.metadata.as_mut().unwrap().fields;
         fields.insert("features".into(), features);
 

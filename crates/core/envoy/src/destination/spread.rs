@@ -424,17 +424,12 @@ mod tests {
             (LABELS.to_owned(), string_struct(&labels)),
         ]
         .into();
-        LbEndpoint {
-            metadata: Some(Metadata {
-                filter_metadata,
-                ..Default::default()
-            }),
-            host_identifier: Some(HostIdentifier::Endpoint(Endpoint {
+        message!(LbEndpoint {
+            metadata: Some(message!(Metadata { filter_metadata })),
+            host_identifier: Some(HostIdentifier::Endpoint(message!(Endpoint {
                 address: socket("10.0.0.1", n),
-                ..Default::default()
-            })),
-            ..Default::default()
-        }
+            }))),
+        })
     }
 
     /// Zone, sub-zone, priority, weight and number of endpoints.

@@ -62,8 +62,9 @@ use std::{
 const CONNECT: i64 = 10;
 const IDLE: i64 = 7200;
 const STREAM_IDLE: i64 = 3600;
-/// How long a permissive TCP inbound with the scope `mesh` waits for a proxy's ClientHello. A client
-/// in plain text waits that long for a server that speaks first. A proxy that is later tries again.
+/// How long a permissive TCP inbound with the scope `mesh` waits for a proxy's ClientHello. A
+/// client in plain text waits that long for a server that speaks first. A proxy that is later tries
+/// again.
 const HELLO_TIMEOUT_NANOS: i32 = 250_000_000;
 
 /// The TLS of inbounds before policies.

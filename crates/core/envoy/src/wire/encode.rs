@@ -246,9 +246,9 @@ mod tests {
     };
 
     fn text(s: &str) -> Value {
-        Value {
+        message!(Value {
             kind: Some(V::StringValue(s.into())),
-        }
+        })
     }
 
     #[test]
@@ -288,7 +288,8 @@ mod tests {
             let mut m = Metadata::default();
             for outer in &keys {
                 let fields = keys.iter().map(|k| (k.clone(), text(k))).collect();
-                m.filter_metadata.insert(outer.clone(), Struct { fields });
+                m.filter_metadata
+                    .insert(outer.clone(), message!(Struct { fields }));
             }
             m
         };
@@ -303,27 +304,19 @@ mod tests {
     #[test]
     fn parts_come_to_the_bytes_of_the_whole() {
         use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener};
-        let part = Listener {
-            filter_chains: vec![
-                FilterChain {
-                    name: "c".into(),
-                    ..Default::default()
-                };
-                2
-            ],
-            ..Default::default()
-        };
-        let rest = Listener {
+        let part = message!(Listener {
+            filter_chains: vec![message!(FilterChain { name: "c".into() }); 2],
+        });
+        let rest = message!(Listener {
             name: "l".into(),
             stat_prefix: "s".into(),
-            ..Default::default()
-        };
+        });
         assert_eq!(
             joined(&encode(&rest), &encode(&part)),
-            encode(&Listener {
+            encode(&message!(Listener {
                 filter_chains: part.filter_chains,
                 ..rest
-            })
+            }))
         );
     }
 

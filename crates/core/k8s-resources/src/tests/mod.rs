@@ -15,7 +15,7 @@ use ikada_model::{Json, Key, Labels, Resource, labels, yaml};
 use ikada_rego_evaluator as _;
 use ikada_world::{Op, World};
 use rand::{
-    Rng, SeedableRng,
+    RngExt, SeedableRng,
     rngs::StdRng,
     seq::{IndexedRandom, IteratorRandom},
 };

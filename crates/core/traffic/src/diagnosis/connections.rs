@@ -30,13 +30,14 @@ pub(super) fn symptom(has_timed_out: bool) -> &'static str {
 
 fn fix_of_closed_port(server: &Resource, address: &str) -> String {
     let advice = "Check that the proxy and its machine run, and open its ports.";
+    let (_, port) = address.rsplit_once(':').unwrap_or_default();
+
     // With the scope `mesh`, the host's firewall sees the original port.
     if JoinStage::reported(&server.labels).is_some() {
-        return advice.to_owned();
+        return format!("{advice} A host firewall must accept port {port}.");
     }
 
     // Any other Dataplane does not say whether its sidecar is transparent.
-    let (_, port) = address.rsplit_once(':').unwrap_or_default();
     format!(
         "{advice} With a transparent proxy, a host firewall must match the original port: `meta \
          l4proto tcp ct original proto-dst {port} accept` in nftables, or `-p tcp -m conntrack \

@@ -334,7 +334,7 @@ fn algorithms_and_key_ids() {
             ("other-key-1", b"x".as_slice()),
         ],
     );
-    let hmac = EncodingKey::from_secret(legacy);
+    let hmac = EncodingKey::from_secret(legacy).unwrap();
     let read = validate::<DataplaneClaims>(
         &foreign(&Header::new(Algorithm::HS256), &hmac),
         &keys,
@@ -356,7 +356,7 @@ fn algorithms_and_key_ids() {
     );
     assert!(
         refused::<DataplaneClaims>(
-            &foreign(&header, &EncodingKey::from_secret(b"guess")),
+            &foreign(&header, &EncodingKey::from_secret(b"guess").unwrap()),
             &keys,
             now()
         )
@@ -372,7 +372,8 @@ fn algorithms_and_key_ids() {
         VerificationKeys::from_secrets(scope.clone(), [(scope.prefix().as_str(), [].as_slice())]);
     let anybody = foreign(
         &Header::new(Algorithm::HS256),
-        &EncodingKey::from_secret(b""),
+        // HMAC pads a key with zeros, so this signs like the empty one.
+        &EncodingKey::from_secret(&[0]).unwrap(),
     );
     assert!(
         refused::<DataplaneClaims>(&anybody, &nothing, now()).contains("no signing key with KID 0")

@@ -68,7 +68,7 @@ fn token(rng: &mut Rng) -> Value {
     } else {
         SECRET
     };
-    let key = EncodingKey::from_secret(secret.as_bytes());
+    let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
     jsonwebtoken::encode(&Header::default(), &claims, &key)
         .unwrap()
         .into()

@@ -8,6 +8,7 @@ use crate::{
     type_url::SECRET,
 };
 use envoy_types::pb::envoy::config::cluster::v3::{Cluster, cluster::EdsClusterConfig};
+use ikada_message::message;
 use proptest::prelude::*;
 use prost::Message;
 use std::collections::{HashMap, VecDeque};
@@ -61,11 +62,10 @@ impl World {
                 put(
                     CLUSTER,
                     name,
-                    Cluster {
+                    message!(Cluster {
                         alt_stat_name: format!("v{c}"),
                         eds_cluster_config: eds,
-                        ..Default::default()
-                    }
+                    })
                     .encode_to_vec(),
                 );
                 put(ENDPOINTS, name, b"endpoints".to_vec());

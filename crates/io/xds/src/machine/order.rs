@@ -161,6 +161,7 @@ mod tests {
     use envoy_types::pb::{
         envoy::extensions::filters::network::tcp_proxy::v3::TcpProxy, google::protobuf::Any,
     };
+    use ikada_message::message;
     use prost::Message;
 
     #[test]
@@ -168,15 +169,14 @@ mod tests {
         let long = "l".repeat(300);
         let cold = ClusterNames::new(["db", &long].into_iter());
         let nested = |name: &str| {
-            let value = TcpProxy {
+            let value = message!(TcpProxy {
                 stat_prefix: name.to_owned(),
-                ..Default::default()
-            }
+            })
             .encode_to_vec();
-            Any {
+            message!(Any {
                 type_url: "t".into(),
                 value,
-            }
+            })
             .encode_to_vec()
         };
         assert!(cold.is_named_in(&nested("db")) && cold.is_named_in(&nested(&long)));

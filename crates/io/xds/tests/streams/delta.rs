@@ -3,6 +3,7 @@
 use crate::support::*;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use ikada_first_use::REPORT_TYPE;
+use ikada_message::message;
 use ikada_xds::{
     Options,
     type_url::{CLUSTER, ENDPOINTS, LISTENER, ROUTE, RUNTIME, SECRET},
@@ -408,11 +409,10 @@ async fn refusals() {
     let mut c = DeltaClient::new(address, "m.a").await;
     c.subscribe(CLUSTER, &[]).await;
     c.expect(CLUSTER).await;
-    let other = DeltaDiscoveryRequest {
+    let other = message!(DeltaDiscoveryRequest {
         node: node("m.b"),
         type_url: CLUSTER.to_owned(),
-        ..Default::default()
-    };
+    });
     c.requests.send(other).await.unwrap();
     assert_eq!(
         c.end().await.message(),
@@ -457,11 +457,10 @@ async fn credentials() {
             .await
             .unwrap()
             .into_inner();
-        tx.send(DeltaDiscoveryRequest {
+        tx.send(message!(DeltaDiscoveryRequest {
             node: node("m.dp"),
             type_url: CLUSTER.to_owned(),
-            ..Default::default()
-        })
+        }))
         .await
         .unwrap();
         responses
@@ -548,10 +547,11 @@ async fn a_report_is_answered_after_the_current_endpoints() {
     fake.publish(snapshot(base()));
     let mut c = DeltaClient::new(address, "m.dp").await;
     converge(&mut c).await;
-    let report = |nonce: &str| DeltaDiscoveryRequest {
-        type_url: REPORT_TYPE.into(),
-        response_nonce: nonce.into(),
-        ..Default::default()
+    let report = |nonce: &str| {
+        message!(DeltaDiscoveryRequest {
+            type_url: REPORT_TYPE.into(),
+            response_nonce: nonce.into(),
+        })
     };
     c.send(report("")).await;
     c.send(report("7")).await;

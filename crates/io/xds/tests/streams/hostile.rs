@@ -6,6 +6,7 @@ use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_message::message;
 use ikada_xds::type_url::CLUSTER;
 use prost::Message;
 
@@ -40,17 +41,15 @@ fn framed(m: &impl Message) -> Vec<u8> {
 /// The bytes of a stream: good messages, of which some bytes are changed or missing, or nothing but
 /// noise.
 fn nonsense(n: &mut Numbers, case: usize) -> Vec<u8> {
-    let first = DeltaDiscoveryRequest {
+    let first = message!(DeltaDiscoveryRequest {
         node: node("m.bad"),
         type_url: CLUSTER.into(),
-        ..Default::default()
-    };
-    let more = DeltaDiscoveryRequest {
+    });
+    let more = message!(DeltaDiscoveryRequest {
         type_url: CLUSTER.into(),
         response_nonce: "1".into(),
         resource_names_subscribe: vec!["x".into()],
-        ..Default::default()
-    };
+    });
     let mut bytes = framed(&first);
     (0..n.below(4)).for_each(|_| bytes.extend(framed(&more)));
     match case % 4 {

@@ -18,6 +18,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
 };
+use ikada_message::message;
 use ikada_xds::{
     CloseReason, Encoded, Interner, Nack, Options, PeerAddr, Resource, Sent, Session, Snapshot,
     SnapshotBuilder, Source, StreamHandle, StreamOpen, Unacknowledged, content_hash, service,
@@ -188,12 +189,11 @@ pub fn resource(type_url: &'static str, name: &str, content: &str) -> Resource {
 
 /// A cluster with endpoints from EDS, and its assignment.
 pub fn eds_cluster(name: &str, content: &str, endpoints: &str) -> [Resource; 2] {
-    let cluster = Cluster {
+    let cluster = message!(Cluster {
         name: name.to_owned(),
         alt_stat_name: content.to_owned(),
         eds_cluster_config: Some(EdsClusterConfig::default()),
-        ..Default::default()
-    };
+    });
     let body = cluster.encode_to_vec();
     [
         Resource {
@@ -282,19 +282,18 @@ pub async fn connect(
 }
 
 pub fn node(id: &str) -> Option<Node> {
-    Some(Node {
+    Some(message!(Node {
         id: id.to_owned(),
         extensions: vec![Default::default()],
-        ..Default::default()
-    })
+    }))
 }
 
 fn detail(message: &str) -> Option<rpc::Status> {
-    Some(rpc::Status {
+    Some(message!(rpc::Status {
         code: 3,
         message: message.to_owned(),
         details: Vec::new(),
-    })
+    }))
 }
 
 async fn receive<T>(stream: &mut Streaming<T>) -> T {
@@ -338,45 +337,41 @@ impl DeltaClient {
         self.resume(type_url, names, &[]).await;
     }
     pub async fn resume(&mut self, type_url: &str, names: &[&str], initial: &[(&str, &str)]) {
-        self.send(DeltaDiscoveryRequest {
+        self.send(message!(DeltaDiscoveryRequest {
             type_url: type_url.to_owned(),
             resource_names_subscribe: names.iter().map(|s| s.to_string()).collect(),
             initial_resource_versions: initial
                 .iter()
                 .map(|(n, v)| (n.to_string(), v.to_string()))
                 .collect(),
-            ..Default::default()
-        })
+        }))
         .await;
     }
     pub async fn unsubscribe(&mut self, type_url: &str, names: &[&str]) {
         let resource_names_unsubscribe = names.iter().map(|s| s.to_string()).collect();
-        self.send(DeltaDiscoveryRequest {
+        self.send(message!(DeltaDiscoveryRequest {
             type_url: type_url.to_owned(),
             resource_names_unsubscribe,
-            ..Default::default()
-        })
+        }))
         .await;
     }
     pub async fn next(&mut self) -> DeltaDiscoveryResponse {
         receive(&mut self.responses).await
     }
     pub async fn ack(&mut self, r: &DeltaDiscoveryResponse) {
-        self.send(DeltaDiscoveryRequest {
+        self.send(message!(DeltaDiscoveryRequest {
             type_url: r.type_url.clone(),
             response_nonce: r.nonce.clone(),
-            ..Default::default()
-        })
+        }))
         .await;
     }
     pub async fn nack(&mut self, r: &DeltaDiscoveryResponse, message: &str) {
         let error_detail = detail(message);
-        self.send(DeltaDiscoveryRequest {
+        self.send(message!(DeltaDiscoveryRequest {
             type_url: r.type_url.clone(),
             response_nonce: r.nonce.clone(),
             error_detail,
-            ..Default::default()
-        })
+        }))
         .await;
     }
     /// The next response must be of this type; it is acknowledged.
@@ -451,15 +446,14 @@ impl FullClient {
         nonce: &str,
         error: Option<&str>,
     ) {
-        let r = DiscoveryRequest {
+        let r = message!(DiscoveryRequest {
             node: self.node.take(),
             type_url: type_url.to_owned(),
             resource_names: names.iter().map(|s| s.to_string()).collect(),
             version_info: version.to_owned(),
             response_nonce: nonce.to_owned(),
             error_detail: error.and_then(detail),
-            ..Default::default()
-        };
+        });
         self.requests.send(r).await.unwrap();
     }
     pub async fn next(&mut self) -> DiscoveryResponse {

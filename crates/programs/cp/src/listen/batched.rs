@@ -130,10 +130,14 @@ mod tests {
             .unwrap();
         let certificate = CertificateDer::from_pem_slice(pair.cert_pem.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes()).unwrap();
-        let mut config = ServerConfig::builder()
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate], key)
-            .unwrap();
+        let mut config = ServerConfig::builder_with_provider(
+            rustls::crypto::aws_lc_rs::default_provider().into(),
+        )
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate], key)
+        .unwrap();
         config.send_tls13_tickets = 0;
         let (near, far) = tokio::io::duplex(socket_buffer);
         let connecting = TlsConnector::from(Arc::new(client_config(Trust::Anything).unwrap()))

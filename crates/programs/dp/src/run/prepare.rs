@@ -258,8 +258,8 @@ async fn read_proxy(
     Ok((proxy, last_good))
 }
 
-/// With the scope `mesh`, Envoy needs a part of `CAP_NET_RAW`. A process cannot gain it in a reload, which
-/// must not fail for that.
+/// With the scope `mesh`, Envoy needs a part of `CAP_NET_RAW`. A process cannot gain it in a
+/// reload, which must not fail for that.
 fn use_capability(proxy: &Proxy, is_reload: bool) -> anyhow::Result<()> {
     if !proxy.has_mesh_scope() {
         return Ok(());

@@ -29,142 +29,130 @@ use envoy_types::pb::{
     },
     google::protobuf::Any,
 };
+use ikada_message::message;
 
 fn any(t: &str, m: &impl prost::Message) -> Any {
-    Any {
+    message!(Any {
         type_url: format!("type.googleapis.com/{t}"),
         value: m.encode_to_vec(),
-    }
-}
-
-fn sds(name: &str) -> SdsSecretConfig {
-    SdsSecretConfig {
-        name: name.into(),
-        sds_config: Some(Default::default()),
-    }
-}
-
-fn context() -> CommonTlsContext {
-    let combined = CombinedCertificateValidationContext {
-        validation_context_sds_secret_config: Some(sds("ca")),
-        ..Default::default()
-    };
-    CommonTlsContext {
-        tls_certificate_sds_secret_configs: vec![sds("identity")],
-        validation_context_type: Some(ValidationContextType::CombinedValidationContext(combined)),
-        ..Default::default()
-    }
-}
-
-fn socket(context: Any) -> Option<TransportSocket> {
-    Some(TransportSocket {
-        name: "tls".into(),
-        config_type: Some(transport_socket::ConfigType::TypedConfig(context)),
     })
 }
 
+fn sds(name: &str) -> SdsSecretConfig {
+    message!(SdsSecretConfig {
+        name: name.into(),
+        sds_config: Some(Default::default()),
+    })
+}
+
+fn context() -> CommonTlsContext {
+    let combined = message!(CombinedCertificateValidationContext {
+        validation_context_sds_secret_config: Some(sds("ca")),
+    });
+    message!(CommonTlsContext {
+        tls_certificate_sds_secret_configs: vec![sds("identity")],
+        validation_context_type: Some(ValidationContextType::CombinedValidationContext(combined)),
+    })
+}
+
+fn socket(context: Any) -> Option<TransportSocket> {
+    Some(message!(TransportSocket {
+        name: "tls".into(),
+        config_type: Some(transport_socket::ConfigType::TypedConfig(context)),
+    }))
+}
+
 fn cluster(name: &str, service: &str) -> Vec<u8> {
-    let upstream = UpstreamTlsContext {
+    let upstream = message!(UpstreamTlsContext {
         common_tls_context: Some(context()),
-        ..Default::default()
-    };
-    Cluster {
+    });
+    message!(Cluster {
         name: name.into(),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
-        eds_cluster_config: Some(EdsClusterConfig {
+        eds_cluster_config: Some(message!(EdsClusterConfig {
             service_name: service.into(),
-            ..Default::default()
-        }),
+        })),
         transport_socket: socket(any(
             "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
             &upstream,
         )),
-        ..Default::default()
-    }
+    })
     .encode_to_vec()
 }
 
 fn assignment(name: &str, endpoints: usize) -> Vec<u8> {
     let lb_endpoints = vec![LbEndpoint::default(); endpoints];
-    ClusterLoadAssignment {
+    message!(ClusterLoadAssignment {
         cluster_name: name.into(),
-        endpoints: vec![LocalityLbEndpoints {
-            lb_endpoints,
-            ..Default::default()
-        }],
-        ..Default::default()
-    }
+        endpoints: vec![message!(LocalityLbEndpoints { lb_endpoints })],
+    })
     .encode_to_vec()
 }
 
 fn listener() -> Vec<u8> {
-    let rds = Rds {
+    let rds = message!(Rds {
         route_config_name: "routes".into(),
-        ..Default::default()
-    };
-    let hcm = HttpConnectionManager {
+    });
+    let hcm = message!(HttpConnectionManager {
         route_specifier: Some(RouteSpecifier::Rds(rds)),
-        ..Default::default()
-    };
+    });
     let config = any(
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
         &hcm,
     );
-    let downstream = DownstreamTlsContext {
+    let downstream = message!(DownstreamTlsContext {
         common_tls_context: Some(context()),
-        ..Default::default()
-    };
-    let chain = FilterChain {
-        filters: vec![Filter {
+    });
+    let chain = message!(FilterChain {
+        filters: vec![message!(Filter {
             name: "hcm".into(),
             config_type: Some(filter::ConfigType::TypedConfig(config)),
-        }],
+        })],
         transport_socket: socket(any(
             "envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
             &downstream,
         )),
-        ..Default::default()
-    };
-    Listener {
+    });
+    message!(Listener {
         name: "inbound".into(),
         filter_chains: vec![chain],
-        ..Default::default()
-    }
+    })
     .encode_to_vec()
 }
 
 fn delta(t: Type, nonce: &str, resources: &[(&str, &str, Vec<u8>)], removed: &[&str]) -> Vec<u8> {
-    let resources = resources.iter().map(|(name, version, value)| Resource {
-        name: (*name).into(),
-        version: (*version).into(),
-        resource: Some(Any {
-            type_url: t.url().into(),
-            value: value.clone(),
-        }),
-        ..Default::default()
+    let resources = resources.iter().map(|(name, version, value)| {
+        message!(Resource {
+            name: (*name).into(),
+            version: (*version).into(),
+            resource: Some(message!(Any {
+                type_url: t.url().into(),
+                value: value.clone(),
+            })),
+        })
     });
-    DeltaDiscoveryResponse {
+    message!(DeltaDiscoveryResponse {
         type_url: t.url().into(),
         nonce: nonce.into(),
         resources: resources.collect(),
         removed_resources: removed.iter().map(|r| (*r).into()).collect(),
-        ..Default::default()
-    }
+    })
     .encode_to_vec()
 }
 
 fn sotw(t: Type, nonce: &str, resources: &[Vec<u8>]) -> Vec<u8> {
-    let resources = resources.iter().map(|value| Any {
-        type_url: t.url().into(),
-        value: value.clone(),
+    let resources = resources.iter().map(|value| {
+        message!(Any {
+            type_url: t.url().into(),
+            value: value.clone(),
+        })
     });
-    DiscoveryResponse {
+    message!(DiscoveryResponse {
         version_info: format!("v{nonce}"),
         type_url: t.url().into(),
         nonce: nonce.into(),
         resources: resources.collect(),
-        ..Default::default()
-    }
+    })
     .encode_to_vec()
 }
 
@@ -210,11 +198,8 @@ fn expect(said: &[(Type, String, String)], expected: &[(Type, &str, &str)]) {
 /// A new delta client that has taken everything.
 fn configured() -> Client {
     let mut c = Client::new(Variant::Delta, true);
-    let node = envoy_types::pb::envoy::config::core::v3::Node {
-        id: "m.n".into(),
-        ..Default::default()
-    }
-    .encode_to_vec();
+    let node = message!(envoy_types::pb::envoy::config::core::v3::Node { id: "m.n".into() })
+        .encode_to_vec();
     let first = DeltaDiscoveryRequest::decode(&*c.start(&node, false)[0]).unwrap();
     assert_eq!(
         (first.node.unwrap().id.as_str(), first.type_url.as_str()),

@@ -250,7 +250,7 @@ async fn answers_and_errors_copy_the_do_and_cd_bits() {
                     answer.response_code,
                     dnssec_ok,
                     answer.checking_disabled,
-                    answer.authentic_data()
+                    answer.authentic_data
                 ),
                 (code, bits, bits, false)
             );
