@@ -4,11 +4,13 @@ import contextlib
 import socket
 import struct
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.system.harness import TIMEOUT
+from tests.system.harness import PROGRAMS, TIMEOUT
 from tests.system.harness.hub import PROXY_USER
 
 from .host import PORT, V4, V6, Addresses
@@ -210,28 +212,51 @@ def connects(caller: SocketMaker, server: Address, source: str = V4.host) -> boo
 
 
 def test_the_port_of_a_reset_connection_does_not_pass_on_its_path(shared: SharedHost):
-    """The kernel keeps the NAT of such a connection for 10 s. The next caller is refused, or gets
-    its own path.
+    """The kernel keeps the NAT of such a connection for a while. The next caller waits for its own
+    path.
     """
+    # The other machine has a port of the same number as redis.
+    remote = (V4.peer, 7000)
+    local = (V4.host, WEB)
     web, in_web = add_unit(shared, "web", has_sidecar=False)
-    redis, in_redis = add_unit(shared, "redis")
-    web.intercept((V4.peer, PORT), ports=[WEB])
-    redis.intercept()
-    accepted_by_web: list[socket.socket] = []
+    redis, in_redis = add_unit(shared, "redis", has_sidecar=False)
+    web.intercept(remote, ports=[WEB])
+    redis.intercept(remote, local, ports=[7000])
+    reached: list[str] = []
 
-    def note_and_reset(stream: socket.socket) -> None:
-        accepted_by_web.append(stream)
+    def note_and_reset(name: str, stream: socket.socket) -> None:
+        reached.append(name)
         reset(stream)
 
-    accept_all(web.sidecar.listen(("0.0.0.0", web.outbound)), note_and_reset)
-    accept_all(in_web.listen(("0.0.0.0", WEB)), note_and_reset)
+    for name, listener in {
+        "web out": web.sidecar.listen(("0.0.0.0", web.outbound)),
+        "web in": web.sidecar.listen(("0.0.0.0", web.inbound)),
+        "redis out": redis.sidecar.listen(("0.0.0.0", redis.outbound)),
+        "web": in_web.listen(("0.0.0.0", WEB)),
+        "remote": shared.neighbour.listen(remote),
+    }.items():
+        accept_all(listener, partial(note_and_reset, name))
+    shell = shared.process()
 
-    for server in [(V4.peer, PORT), (V4.host, WEB)]:
-        accepted_by_web.clear()
-        assert connects(in_web, server)
-        assert connects(in_web, server)
-        connects(in_redis, server)
-        assert len(accepted_by_web) == 2
+    for caller, server, path in [
+        (in_web, remote, "web out"),
+        (in_web, remote, "web out"),
+        (in_redis, remote, "redis out"),
+        (shell, remote, "remote"),
+        (in_web, remote, "web out"),
+        (in_web, local, "web"),
+        (shell, local, "web in"),
+        (in_redis, local, "redis out"),
+        (shell, local, "web in"),
+        (in_web, local, "web"),
+    ]:
+        assert connects(caller, server)
+        assert reached.pop() == path
+
+    # The sidecar calls its application from the address of a local client.
+    for caller, path in [(shell, "web in"), (web.sidecar, "web")]:
+        assert connects(caller, (V4.loopback, WEB), V4.loopback)
+        assert reached.pop() == path
 
 
 def test_a_query_from_the_port_of_an_earlier_one_has_its_own_answer(shared: SharedHost):
@@ -258,16 +283,37 @@ def test_a_started_unit_changes_no_other_element_and_closes_no_call(shared: Shar
     web.intercept(server, ports=[WEB])
     calls = [in_web.call(server), shared.neighbour.call((V4.host, WEB))]
     shared.add_workload("job", units=["job@a.service"]).intercept(server)
-    handle = shared.run("nft --handle --terse list table ip ikada").splitlines()[0]
+    handle = shared.run("nft --handle list chain ip ikada inbound")
 
     job = shared.process("system-job.slice/job@a.service")
     shared.refresh()
 
     assert shared.path(job, server) == ["job out", V4.host]
-    assert shared.run("nft --handle --terse list table ip ikada").splitlines()[0] == handle
+    assert shared.run("nft --handle list chain ip ikada inbound") == handle
     assert all(call.works() for call in calls)
     shared.nft("flush ruleset")
     assert shared.path(job, server) == ["job out", V4.host]
+
+
+def test_no_new_call_misses_its_workload_during_a_reload(shared: SharedHost):
+    """A sidecar that the rules do not recognize is refused at its application's port."""
+    web, _ = add_unit(shared, "web", has_sidecar=False)
+    redis, _ = add_unit(shared, "redis", has_sidecar=False)
+    web.intercept(ports=[WEB])
+    redis.intercept()
+    application = shared.listen(("0.0.0.0", WEB))
+
+    def reload_often() -> None:
+        for _ in range(30):
+            shared.run(f"{PROGRAMS}/ikada-dp reload-firewall")
+
+    with ThreadPoolExecutor() as pool:
+        reloads = pool.submit(reload_often)
+        while not reloads.done():
+            with web.sidecar.new_socket(V4.loopback) as stream:
+                stream.connect((V4.loopback, WEB))
+                application.accept()[0].close()
+        reloads.result()
 
 
 def test_a_closed_sidecar_socket_sends_its_rest_after_a_reload(shared: SharedHost):
@@ -329,7 +375,8 @@ def test_a_container_is_known_by_its_link(shared: SharedHost, at: Addresses, bri
     shop = shared.add_workload("shop", containers=["shop"])
     shop.intercept((at.host, WEB), (at.host, PORT), ports=[9000], takes_outside=True)
     shared.announce_container("shop", container)
-    own, other = at.containers[1], at.containers[0]
+    own = at.containers[1]
+    other = at.containers[0]
 
     assert shared.path(container, server) == ["shop out", at.host]
     assert shared.path(container, (at.host, WEB)) == ["shop out", "web in", own]

@@ -79,12 +79,13 @@ fn check_container_rules() -> anyhow::Result<()> {
 /// Has the kernel validate the rules of the scope `mesh`, without installing them.
 fn check_mesh_rules(config: &Config) -> anyhow::Result<()> {
     firewall::find("nft").context(MESH_NEEDS_NFTABLES)?;
-    let present = Firewall::Nftables.present(Family::V4)?;
+    // It has the better error for a process without the privileges.
+    Firewall::Nftables.present(Family::V4)?;
 
     let mut check = Step::new("nft --check -f -");
     for family in families(config) {
         let rules = rules::ruleset(config, &Machine::default(), family);
-        check.input += &nftables::script(family, &present, &rules);
+        check.input += &nftables::trial(family, &rules);
     }
     check.run().map(drop).context(
         "the kernel rejects the rules of transparent proxying, as it does if it lacks a module of \

@@ -1,8 +1,8 @@
 //! The rules as `nft -f` reads them: one table for each address family.
 //!
 //! The IP hooks see only the bridge by which a container's packet arrives, and not its link. So a
-//! machine with such workloads also has a table of the family `bridge`, which goes with that of IPv4.
-//! It tags packets in their priority, which the kernel clears when they leave a container.
+//! machine with such workloads also has a table of the family `bridge`, which goes with that of
+//! IPv4. It tags packets in their priority, which the kernel clears when they leave a container.
 
 mod sets;
 mod syntax;
@@ -41,7 +41,7 @@ pub fn has_table(present: &str, family: Family) -> bool {
 pub fn script(family: Family, present: &str, rules: &Ruleset) -> String {
     let table = format!("table {} {TABLE}", word(family));
     let mut text = if has_table(present, family) {
-        format!("delete {table}\n")
+        clearing(TABLE, family, present, rules)
     } else {
         String::new()
     };
@@ -57,8 +57,67 @@ pub fn held(family: Family, present: &str, rules: &Ruleset) -> String {
     let table = format!("table {} {HELD}", word(family));
     let body = body(family, rules, NatOrder::Second);
 
-    format!("add {table} {{ flags owner; }}\ndelete {table}\n{table} {{\n{OWNER_FLAG}{body}}}\n")
+    let clearing = clearing(HELD, family, present, rules);
+
+    format!("add {table} {{ flags owner; }}\n{clearing}{table} {{\n{OWNER_FLAG}{body}}}\n")
         + &bridge_table(HELD, family, present, rules)
+}
+
+/// Creates a table with these rules, for `nft --check`. It does not touch the installed ones.
+pub fn trial(family: Family, rules: &Ruleset) -> String {
+    let name = format!("{TABLE}_trial");
+    let body = body(family, rules, NatOrder::First);
+
+    format!("table {} {name} {{\n{body}}}\n", word(family))
+        + &bridge_table(&name, family, "", rules)
+}
+
+/// Removes all that a table has, so that the same transaction can give it these rules.
+///
+/// The sets that they need stay, and are only flushed. Linux 7.3 empties a deleted map before the
+/// transaction ends, so for a millisecond the old rules would find no caller's workload. Therefore
+/// a set that gets another type also needs another name.
+fn clearing(table: &str, family: Family, present: &str, rules: &Ruleset) -> String {
+    let place = format!("{} {table}", word(family));
+    if rules.sets.is_empty() {
+        return format!("delete table {place}\n");
+    }
+
+    let chains = chains_of(present, &place);
+    let needed = Vec::from_iter(rules.sets.iter().map(|it| it.set));
+    let of_workloads = chains
+        .iter()
+        .filter_map(|chain| rules::sets_of_workload(chain));
+    let former = Vec::from_iter(of_workloads.flatten().filter(|it| !needed.contains(it)));
+
+    // Only a set that exists can be flushed or deleted.
+    let flags = if table == HELD { OWNER_FLAG } else { "" };
+    let mut text = format!("table {place} {{\n{flags}");
+    for set in needed.iter().chain(&former) {
+        text += &sets::definition(family, *set, &[]);
+    }
+    text += &format!("}}\nflush table {place}\n");
+
+    for (verb, all) in [("flush", needed), ("delete", former)] {
+        for set in all {
+            let kind = sets::kind(family, set);
+            text += &format!("{verb} {kind} {place} {}\n", sets::name(set));
+        }
+    }
+    for chain in chains {
+        text += &format!("delete chain {place} {chain}\n");
+    }
+    text
+}
+
+/// Returns the names of a table's chains. `place` is its family and its name.
+fn chains_of<'a>(present: &'a str, place: &str) -> Vec<&'a str> {
+    let start = format!("table {place} {{");
+    let table = present.lines().skip_while(|it| !it.starts_with(&start));
+    let table = table.take_while(|it| !it.starts_with('}'));
+
+    let heads = table.filter_map(|line| line.trim_start().strip_prefix("chain "));
+    Vec::from_iter(heads.filter_map(|head| head.split(' ').next()))
 }
 
 /// Only the scope `mesh` has sets, and only there the order of the two tables matters.
@@ -75,7 +134,7 @@ fn body(family: Family, rules: &Ruleset, order: NatOrder) -> String {
         text += &syntax::brief_timeouts(family);
     }
     for set in &rules.sets {
-        text += &sets::definition(family, set);
+        text += &sets::definition(family, set.set, &set.elements);
     }
     for chain in &rules.chains {
         text += &syntax::chain(family, chain, order);
@@ -199,8 +258,8 @@ pub fn has_timeout_policies() -> bool {
     result.is_ok()
 }
 
-/// Returns what the installed rules have put into their sets `called`. A socket that was closed with
-/// unsent data needs its element in the next table too.
+/// Returns what the installed rules have put into their sets `called`. A socket that was closed
+/// with unsent data needs its element in the next table too.
 pub fn read_called() -> Vec<SocketAddr> {
     let mut called = Vec::new();
     for family in [Family::V4, Family::V6] {

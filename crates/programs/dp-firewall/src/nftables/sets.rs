@@ -1,7 +1,7 @@
 //! The names, types and elements of sets and maps.
 
 use super::syntax::{link_tag, word};
-use crate::rules::{Element, FilledSet, PortSet, Set};
+use crate::rules::{Element, PortSet, Set};
 use ikada_dp_common::host::Family;
 
 pub(super) fn name(set: Set) -> String {
@@ -83,14 +83,18 @@ pub(super) fn list(elements: impl Iterator<Item = String>) -> Option<String> {
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }
 
-pub(super) fn definition(family: Family, FilledSet { set, elements }: &FilledSet) -> String {
-    let data_type = data_type(family, *set);
-    let kind = if data_type.contains(':') {
+pub(super) fn kind(family: Family, set: Set) -> &'static str {
+    if data_type(family, set).contains(':') {
         "map"
     } else {
         "set"
-    };
-    let mut text = format!("  {kind} {} {{ type {data_type};", name(*set));
+    }
+}
+
+pub(super) fn definition(family: Family, set: Set, elements: &[Element]) -> String {
+    let kind = kind(family, set);
+    let data_type = data_type(family, set);
+    let mut text = format!("  {kind} {} {{ type {data_type};", name(set));
 
     if let Set::Called | Set::Containers | Set::Ports(PortSet::Transparent) = set {
         text += " flags dynamic; size 65535;";

@@ -13,6 +13,7 @@ const DESTINATION_NAT_PRIORITY: i32 = -100;
 /// The upper half of the packet priority that tags a container's link.
 const LINK_TAG: &str = "1cad";
 const BRIEF_TIMEOUTS: &str = "brief";
+const RESET_TIMEOUTS: &str = "brief_after_reset";
 pub(super) const SYN: &str = "tcp flags & (fin|syn|rst|ack) == syn";
 
 pub(super) fn word(family: Family) -> &'static str {
@@ -26,13 +27,17 @@ pub(super) fn link_tag(workload: WorkloadKey) -> String {
     format!("\"{LINK_TAG}:{:x}\"", workload.0)
 }
 
-/// Defines the timeouts of [`Action::ExpireOnClose`], in seconds.
+/// Defines the timeouts of [`Action::ExpireOnClose`] and [`Action::ExpireOnReset`], in seconds.
 pub(super) fn brief_timeouts(family: Family) -> String {
-    format!(
-        "  ct timeout {BRIEF_TIMEOUTS} {{ protocol tcp; l3proto {}; \
-         policy = {{ time_wait: 1, close: 1, last_ack: 2 }}; }}\n",
-        word(family)
-    )
+    let ip = word(family);
+    let policies = [
+        (BRIEF_TIMEOUTS, "time_wait: 1, close: 1, last_ack: 2"),
+        (RESET_TIMEOUTS, "close: 1"),
+    ];
+    let definitions = policies.map(|(name, policy)| {
+        format!("  ct timeout {name} {{ protocol tcp; l3proto {ip}; policy = {{ {policy} }}; }}\n")
+    });
+    definitions.concat()
 }
 
 /// The first NAT rule that matches decides. The kernel allows no priority below -199.
@@ -140,6 +145,7 @@ fn test(family: Family, test: &Test) -> String {
         Test::Original => "ct direction original".to_owned(),
         Test::Reply => "ct direction reply".to_owned(),
         Test::WasTracked => "ct status confirmed".to_owned(),
+        Test::WasAnswered => "ct status seen-reply".to_owned(),
         Test::CalledAt(network) => format!("ct original {ip} daddr {network}"),
         Test::FinalPort(port) => format!("{} {port}", port_field(PortField::Final)),
     }
@@ -181,6 +187,7 @@ fn statement(family: Family, action: &Action) -> String {
         }
         Action::ToLocalhost(port) => format!("dnat to 127.0.0.1:{port}"),
         Action::ExpireOnClose => format!("ct timeout set \"{BRIEF_TIMEOUTS}\""),
+        Action::ExpireOnReset => format!("ct timeout set \"{RESET_TIMEOUTS}\""),
         Action::KeepSource => format!("snat to ct original {ip} saddr"),
         Action::ChangeSourcePort(ports) => format!("snat to :{} fully-random", ports.text('-')),
         // A container's call arrives by the bridge by which the proxy's call for it leaves.

@@ -6,7 +6,7 @@
 //! That takes no mark and no routing rule, so those of other programs cannot interfere.
 
 use super::{
-    Action, Chain, Field, FieldValue, Machine, Rule, Set, Stage, Test, user,
+    Action, Chain, Field, FieldValue, Machine, Rule, Set, Stage, Test, sidecar_ports, user,
     workloads::has_containers,
 };
 use crate::{
@@ -97,6 +97,7 @@ fn source_rules(machine: &Machine) -> Vec<Rule> {
     // While the entry of a closed connection lasts, the kernel changes the source port of a direct
     // one that has the same reply direction, as after a leave.
     if machine.has_timeout_policies {
+        rules.extend(sidecar_ports::expiry_rules());
         rules.push(rule(&[], Action::ExpireOnClose));
     }
 
@@ -112,7 +113,8 @@ fn source_rules(machine: &Machine) -> Vec<Rule> {
             &[Test::Listed(Set::OpenConnections)],
             Action::ChangeSourcePort(SPARE_PORTS),
         ),
-        // A rule of the host that masquerades the client's network would make the client look local.
+        // A rule of the host that masquerades the client's network would make the client look
+        // local.
         rule(&[Test::Original], Action::KeepSource),
     ]);
     rules

@@ -60,6 +60,8 @@ pub enum Test {
     Reply,
     /// Connection tracking had its connection before it.
     WasTracked,
+    /// Connection tracking has seen a reply on its connection.
+    WasAnswered,
     /// The destination address of its connection before NAT.
     CalledAt(IpNet),
     /// Its connection ends at this port after NAT. This must follow a test of the protocol.
@@ -118,6 +120,8 @@ pub enum Action {
     ChangeSourcePort(Span<u16>),
     /// Ends the tracking of its TCP connection a moment after that is closed.
     ExpireOnClose,
+    /// Ends the tracking of its TCP connection a moment after that is reset.
+    ExpireOnReset,
     AddTo(Set),
     RemoveFrom(Set),
     /// Changes this packet alone.

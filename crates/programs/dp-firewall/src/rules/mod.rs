@@ -16,7 +16,7 @@ mod workloads;
 pub use bypass::TAG_BITS;
 pub use language::{Action, Chain, Field, FieldValue, PortField, Rule, Ruleset, Stage, Test};
 pub use sets::{Element, FilledSet, PortSet, Set, WorkloadKey};
-pub use workloads::{Cgroup, Members, membership};
+pub use workloads::{Cgroup, Members, membership, sets_of_workload};
 
 use crate::{
     config::{Config, Scope},

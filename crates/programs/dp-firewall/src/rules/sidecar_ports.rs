@@ -8,7 +8,7 @@ use super::{
     workloads::{ActiveWorkload, NO_OWNER, OWNERS, has_containers},
 };
 use crate::{config::Config, values::Protocol};
-use PortSet::{Enrolled, SidecarDns, SidecarInbound, SidecarOutbound};
+use PortSet::{Enrolled, Sidecar, SidecarDns, SidecarInbound, SidecarOutbound};
 use Protocol::{Tcp, Udp};
 use ikada_dp_common::host::Family;
 
@@ -22,6 +22,8 @@ pub(super) const ANSWERING: &str = "answering";
 pub(super) const REOPENING: &str = "reopening";
 /// The same for a redirected SYN that arrives.
 const REARRIVING: &str = "rearriving";
+/// Takes a reopened connection whose path is not its own.
+const FOREIGN_PATH: &str = "foreign_path";
 const TO_LOCALHOST: &str = "to_localhost";
 
 const TCP: Test = Test::Carries(Tcp);
@@ -41,6 +43,7 @@ pub(super) fn chains(
         chain(ANSWERING, answering_rules(machine)),
         chain(REOPENING, reopening_rules(machine)),
         chain(REARRIVING, rearriving_rules(config)),
+        chain(FOREIGN_PATH, foreign_path_rules()),
         chain(NO_OWNER, no_owner_rules(config)),
     ];
 
@@ -131,23 +134,49 @@ fn answering_rules(machine: &Machine) -> Vec<Rule> {
     ]
 }
 
-/// If a server has reset a connection or never answered it, the kernel for a while gives its path to
-/// a new one with the same addresses and ports, and evaluates no NAT chain. That may be the path of
-/// another workload. A repeated SYN looks the same, and passes as its owner's.
+/// If a server has reset a connection or never answered it, the kernel for a while gives its path
+/// to a new one with the same addresses and ports, and evaluates no NAT chain. That may be the path
+/// of another workload. A repeated SYN looks the same, and passes as its owner's.
 fn reopening_rules(machine: &Machine) -> Vec<Rule> {
     let proxy = user(machine.proxy_user);
-    let to_itself = vec![
-        proxy.clone(),
-        Test::Redirected,
-        TCP,
-        ends_at(SidecarOutbound),
-    ];
+    let of_proxy = |Rule(tests, action)| Rule([vec![proxy.clone()], tests].concat(), action);
 
     vec![
-        Rule(to_itself, Action::Reset),
-        Rule(vec![proxy], Action::Leave),
+        of_proxy(Rule(
+            redirected_to(SidecarOutbound),
+            Action::goto(FOREIGN_PATH),
+        )),
+        // A sidecar's call to its application would come back to its own inbound.
+        of_proxy(wait_for_expiry(redirected_to(SidecarInbound))),
+        of_proxy(Rule::always(Action::Leave)),
         Rule::always(Action::goto(OWNERS)),
     ]
+}
+
+fn redirected_to(ports: PortSet) -> Vec<Test> {
+    vec![TCP, Test::Redirected, ends_at(ports)]
+}
+
+/// Drops a SYN that has met the entry of a reset connection. That does not renew the entry, so the
+/// kernel's next try, or a later one, gets a path of its own.
+fn wait_for_expiry(mut tests: Vec<Test>) -> Rule {
+    tests.push(Test::WasAnswered);
+    Rule(tests, Action::Drop)
+}
+
+/// The entry of an unanswered connection lasts two minutes, which no caller would wait.
+fn foreign_path_rules() -> Vec<Rule> {
+    vec![wait_for_expiry(Vec::new()), Rule(vec![TCP], Action::Reset)]
+}
+
+/// Shortens that wait from 10 s to 1 s for the connections within this machine. Those from a
+/// client's address have a policy already, and kernels differ in which of two applies.
+pub(super) fn expiry_rules() -> [Rule; 2] {
+    let enrolled = vec![TCP, Test::PortIn(PortField::Original, Enrolled)];
+    [redirected_to(Sidecar), enrolled].map(|tests| {
+        let tests = [vec![Test::StaysHere, Test::InZone(0)], tests].concat();
+        Rule(tests, Action::ExpireOnReset)
+    })
 }
 
 /// The next container may have the address of one whose connection is still tracked.
@@ -172,10 +201,13 @@ fn rearriving_rules(config: &Config) -> Vec<Rule> {
 /// because a query would get the path of an earlier one from the same port.
 fn owner_chain(workload: &ActiveWorkload<'_>) -> Chain {
     let ports = workload.config.ports;
-    let own_paths = [
-        Test::FinalPort(ports.outbound),
-        Test::FinalPort(ports.dns),
-        Test::PortIn(PortField::Original, PortSet::EnrolledBy(workload.key())),
+    let own_paths = [ports.outbound, ports.dns].map(Test::FinalPort);
+    let own_port = Test::PortIn(PortField::Original, PortSet::EnrolledBy(workload.key()));
+    let past_its_sidecar = vec![
+        TCP,
+        Test::NotRedirected,
+        Test::GoesElsewhere,
+        Test::Listed(Set::Destinations(workload.key())),
     ];
 
     let zones = [ports.outbound, ports.inbound, ports.dns];
@@ -184,22 +216,30 @@ fn owner_chain(workload: &ActiveWorkload<'_>) -> Chain {
 
     let mut rules = Vec::from_iter(zone.map(|zone| Rule(query, Action::Zone(zone))));
     rules.extend(own_paths.map(|test| Rule(vec![TCP, test], Action::Leave)));
-    rules.push(Rule::always(Action::goto(NO_OWNER)));
+    rules.extend([
+        wait_for_expiry(redirected_to(SidecarInbound)),
+        wait_for_expiry(past_its_sidecar),
+        // Another workload may have called a port of the same number.
+        Rule(redirected_to(Sidecar), Action::goto(NO_OWNER)),
+        Rule(vec![TCP, own_port], Action::Leave),
+        Rule::always(Action::goto(NO_OWNER)),
+    ]);
     Chain::called(workload.chain(OWNERS), Stage::BeforeFilters, rules)
 }
 
-/// Resets a reopened connection that would enter a sidecar as a member's, or bypass an inbound.
+/// Stops a reopened connection that would enter a sidecar as a member's, or bypass an inbound.
 fn no_owner_rules(config: &Config) -> Vec<Rule> {
-    let redirected = |set, action| Rule(vec![TCP, Test::Redirected, ends_at(set)], action);
+    let redirected = |ports, action| Rule(redirected_to(ports), action);
     let excluded = config.redirect.inbound.exclude_networks.0.iter();
     let enrolled = Test::PortIn(PortField::Original, Enrolled);
 
     let mut rules = vec![
-        redirected(SidecarOutbound, Action::Reset),
-        redirected(SidecarDns, Action::Reset),
+        redirected(SidecarOutbound, Action::goto(FOREIGN_PATH)),
+        redirected(SidecarDns, Action::goto(FOREIGN_PATH)),
         redirected(SidecarInbound, Action::Leave),
     ];
     rules.extend(excluded.map(|network| Rule(vec![Test::From(*network)], Action::Leave)));
-    rules.push(Rule(vec![TCP, Test::StaysHere, enrolled], Action::Reset));
+    let past_the_inbound = vec![TCP, Test::StaysHere, enrolled];
+    rules.push(Rule(past_the_inbound, Action::goto(FOREIGN_PATH)));
     rules
 }

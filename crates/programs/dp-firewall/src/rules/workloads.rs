@@ -97,6 +97,13 @@ impl<'a> ActiveWorkload<'a> {
     }
 }
 
+/// Returns the sets of the workload that has this chain, for one chain of each workload.
+pub fn sets_of_workload(chain: &str) -> Option<[Set; 2]> {
+    let number = chain.strip_prefix(OWNERS)?.strip_prefix('_')?;
+    let key = WorkloadKey(number.parse().ok()?);
+    Some([Set::Ports(PortSet::EnrolledBy(key)), Set::Destinations(key)])
+}
+
 /// Returns the chains and maps that change with the members. They lead to the chains that
 /// [`ActiveWorkload::chain`] names after [`CALLERS`], [`OWNERS`] and [`SIDECARS`].
 pub fn membership(config: &Config, machine: &Machine) -> Ruleset {
@@ -139,18 +146,20 @@ fn add_sidecars(
     workloads: &[ActiveWorkload<'_>],
     rules: &mut Ruleset,
 ) {
+    let (by_cgroup, cgroups) = dispatch_by_cgroup(
+        SIDECARS,
+        workloads,
+        |members| members.sidecar.iter().collect(),
+        &user(machine.proxy_user),
+    );
+    // An earlier ruleset may have filled the map, which must be flushed before its chains go.
+    rules.sets.push(cgroups);
+
     let mut chain = Chain::called(SIDECARS, Stage::Nat, Vec::new());
     let last = if let ([_], [only]) = (&config.workloads[..], workloads) {
         only.chain(SIDECARS)
     } else {
-        let (by_cgroup, cgroups) = dispatch_by_cgroup(
-            SIDECARS,
-            workloads,
-            |members| members.sidecar.iter().collect(),
-            &user(machine.proxy_user),
-        );
         chain.rules = by_cgroup;
-        rules.sets.push(cgroups);
         UNKNOWN_SIDECAR.to_owned()
     };
 
