@@ -31,6 +31,7 @@ os.setuid(user)
 while request := test.recv(2):
     with socket.socket(*request) as made:
         socket.send_fds(test, [b"."], [made.fileno()])
+    test.send(b".")
 """
 _numbers = itertools.count()
 
@@ -84,6 +85,8 @@ class Member(Process):
         with self.lock:
             self.channel.sendall(bytes([family, kind]))
             descriptors = socket.recv_fds(self.channel, 1, 1)[1]
+            # The second byte says that its own descriptor is closed, which would keep a port bound.
+            self.channel.recv(1)
         if not descriptors:
             raise Failure(f"{self.name} has exited:\n{self.last_lines()}")
 
