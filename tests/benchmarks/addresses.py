@@ -10,6 +10,7 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import median
 
@@ -36,8 +37,6 @@ from .request_cost import Route, cpu_by_round, cpu_cells, print_cpu_in_bursts
 
 # A round makes this many calls, each on a new connection.
 NEW_CONNECTIONS = 100
-# A call that arrives before the server's firewall has the port gets no answer.
-ATTEMPT_SECONDS = 0.3
 STATEFUL_FIREWALL = """
 table inet filter {
   chain input { type filter hook input priority filter; ct state established,related accept; }
@@ -52,9 +51,17 @@ class PlainMachine(Machine):
         pass
 
 
+def answer_only_http(service: str, stream: socket.socket) -> None:
+    """A handshake can arrive before the server's firewall has a new port. Without an answer, it
+    would delay the next calls until Envoy's connect timeout.
+    """
+    if stream.recv(1, socket.MSG_PEEK).isalpha():
+        apps.answer_briefly(service, stream)
+
+
 def serve_on(machine: Machine) -> int:
     with machine.network():
-        return apps.serve(machine.name, apps.answer_briefly)
+        return apps.serve(machine.name, answer_only_http)
 
 
 def call_anew(machine: Machine, address: str, port: int) -> int:
@@ -96,7 +103,6 @@ class Bench:
 
     def call_by_address(self) -> bool:
         with self.client.connect(self.server.address, self.port) as stream:
-            stream.settimeout(ATTEMPT_SECONDS)
             return apps.call(stream) == "200 ok"
 
     def measure_calls_by_address(self) -> None:
@@ -203,11 +209,15 @@ class Bench:
         inbounds.append(inbound(f"new-{number}", self.port, "tcp"))
         listed = f"{self.server.address} . {self.port}"
 
-        began = time.perf_counter()
-        self.node.apply_batch(self.server.dataplane)
-        wait_until(lambda: listed in self.intercepted(), "the port is listed", interval=0.1)
-        wait_until(self.call_by_address, "the port has mTLS", interval=0.05)
-        return time.perf_counter() - began
+        # The node answers a write only when it has its warnings, which the proxies do not wait for.
+        with ThreadPoolExecutor() as background:
+            began = time.perf_counter()
+            write = background.submit(self.node.apply_batch, self.server.dataplane)
+            wait_until(lambda: listed in self.intercepted(), "the port is listed", interval=0.1)
+            wait_until(self.call_by_address, "the port has mTLS", interval=0.05)
+            seconds = time.perf_counter() - began
+        write.result()
+        return seconds
 
     def measure_growth(self, services: int) -> None:
         print(
