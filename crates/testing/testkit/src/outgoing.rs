@@ -29,6 +29,7 @@ const BYPASSES: [(&str, &[&str]); 13] = [
             "programs/ctl/src/base/client.rs",
             "programs/dp/src/control_plane/call.rs",
             "programs/dp/src/control_plane/login/mod.rs",
+            "programs/dp/src/join/exchange.rs",
             "programs/dp/src/plan/bootstrap.rs",
             "programs/installer/src/local_api.rs",
             // The next scrape is the retry.

@@ -13,9 +13,9 @@ use serde_json::Value;
 use std::sync::OnceLock;
 
 /// Version of envoy-types that the descriptor set comes from.
-pub const ENVOY_TYPES_VERSION: &str = "0.7.7";
+pub const ENVOY_TYPES_VERSION: &str = "0.8.0";
 
-static COMPRESSED: &[u8] = include_bytes!("../../assets/envoy-types-0.7.7.bin.zst");
+static COMPRESSED: &[u8] = include_bytes!("../../assets/envoy-types-0.8.0.bin.zst");
 
 /// Uncompressed size bound of the descriptor set, bytes.
 const MAX_DESCRIPTORS: usize = 64 << 20;
