@@ -35,11 +35,16 @@ User=app
 [Install]
 WantedBy=multi-user.target
 """
+# Without udev, a bridge takes the lowest MAC address of its ports. When that changes, the other
+# containers lose their gateway for half a minute.
+KEEP_BRIDGE_MAC = "xargs ip link set podman0 address < /sys/class/net/podman0/address"
 # With `--restart always`, Podman would restart them throughout a shutdown.
-START_CONTAINERS = """
+START_CONTAINERS = f"""
 [Service]
 Type=oneshot
 RemainAfterExit=yes
+ExecStart=/usr/bin/podman start search
+ExecStart=/bin/sh -c '{KEEP_BRIDGE_MAC}'
 ExecStart=/usr/bin/podman start --all
 [Install]
 WantedBy=multi-user.target
@@ -132,6 +137,7 @@ class SharedMachines:
             "systemctl enable containers",
         )
         self.run_container("search", f"--ip {SEARCH_ADDRESS} -p 8082:80", "--port 80")
+        self.apps.run(KEEP_BRIDGE_MAC)
         self.run_container("metrics", "--network host")
         self.run_container("neighbour", "--ip 10.88.0.11")
 
