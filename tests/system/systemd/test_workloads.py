@@ -62,7 +62,8 @@ def listening_sidecars(machine: SystemdMachine) -> list[ListeningSidecar]:
 
     found = []
     for workload in config["workloads"]:
-        name, ports = workload["name"], workload["ports"]
+        name = workload["name"]
+        ports = workload["ports"]
         own = re.findall(rf":(\d+) .*/ikada-dp@{name}\.service", sockets)
         listening = set(map(int, own))
         redirected = (ports["inbound"], ports["outbound"])
@@ -254,7 +255,7 @@ class TestWorkloads:
         machines.cache.run("nft flush ruleset")
         # Podman loses its own rules too.
         machines.apps.run("iptables-save > rules", "nft flush ruleset", "iptables-restore < rules")
-        pairs.check(callers=["search"], servers=["search"])
+        pairs.check(callers=("search", "neighbour"), servers=["search"])
 
     def test_the_identities_outlast_a_reboot(self, machines: SharedMachines, pairs: Pairs) -> None:
         # Only units are ordered after their sidecars, so they lose no call to the other machine.
