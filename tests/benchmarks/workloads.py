@@ -91,7 +91,8 @@ class Bench:
         return workload
 
     def calls(self, workload: WorkloadSidecar) -> dict[str, Call]:
-        own, peer = workload.member, self.peer
+        own = workload.member
+        peer = self.peer
         virtual_ip = wait_until(lambda: own.resolve(f"{peer.name}.svc.mesh.local"), "a name")
         return {
             "To a service's name": Call(own, virtual_ip, port_of(peer)),

@@ -1,8 +1,8 @@
 //! Deletes the proxy's entries from the kernel's table of connections.
 //!
 //! Only the original direction of such an entry has a zone. Its reply direction can equal that of a
-//! client's later direct connection, whose SYN the kernel drops unless a NAT chain exists. That also
-//! happens with an expired entry, until a listing of the table removes it.
+//! client's later direct connection, whose SYN the kernel drops unless a NAT chain exists. That
+//! also happens with an expired entry, until a listing of the table removes it.
 //!
 //! Entries are deleted one by one, because Linux before 6.8 ignores the zone of a flush.
 

@@ -150,8 +150,15 @@ fn bridge_table(name: &str, family: Family, present: &str, rules: &Ruleset) -> S
         return text;
     }
 
-    // The held table may have ended with its process since it was listed.
-    if is_held && (rules.links.is_some() || is_present(present, BRIDGE, name)) {
+    let flags = if is_held { OWNER_FLAG } else { "" };
+    let map = "map links { type iface_index : classid; }";
+
+    if rules.links.is_some() {
+        // The map stays, for the reason that `clearing` gives.
+        text += &format!("{table} {{\n{flags}  {map}\n}}\nflush {table}\n");
+        text += &format!("flush map {BRIDGE} {name} links\n");
+    } else if is_held && is_present(present, BRIDGE, name) {
+        // The held table may have ended with its process since it was listed.
         text += &format!("add {table} {{ flags owner; }}\ndelete {table}\n");
     } else if is_present(present, BRIDGE, name) {
         text += &format!("delete {table}\n");
@@ -160,10 +167,9 @@ fn bridge_table(name: &str, family: Family, present: &str, rules: &Ruleset) -> S
         return text;
     };
 
-    let flags = if is_held { OWNER_FLAG } else { "" };
     let tag = "meta priority set iif map @links";
     text += &format!(
-        "{table} {{\n{flags}  map links {{ type iface_index : classid; }}\n  chain tagging {{\n    \
+        "{table} {{\n{flags}  {map}\n  chain tagging {{\n    \
          type filter hook prerouting priority -301;\n    {SYN} {tag}\n    udp dport 53 {tag}\n  \
          }}\n}}\n"
     );

@@ -1,5 +1,5 @@
-//! The sets and maps of the scope `mesh`. With them a packet meets the same number of rules, however
-//! many workloads a machine has.
+//! The sets and maps of the scope `mesh`. With them a packet meets the same number of rules,
+//! however many workloads a machine has.
 
 use super::{Cgroup, Machine, workloads::ActiveWorkload};
 use crate::{
