@@ -255,7 +255,8 @@ class TestWorkloads:
         machines.cache.run("nft flush ruleset")
         # Podman loses its own rules too.
         machines.apps.run("iptables-save > rules", "nft flush ruleset", "iptables-restore < rules")
-        pairs.check(callers=("search", "neighbour"), servers=["search"])
+        # Linux 7.3 empties the maps before it removes the rules, which can reset a call.
+        pairs.check(callers=("search", "neighbour"), servers=[it.name for it in SERVERS])
 
     def test_the_identities_outlast_a_reboot(self, machines: SharedMachines, pairs: Pairs) -> None:
         # Only units are ordered after their sidecars, so they lose no call to the other machine.

@@ -105,7 +105,8 @@ fn clearing(table: &str, family: Family, present: &str, rules: &Ruleset) -> Stri
         }
     }
     for chain in chains {
-        text += &format!("delete chain {place} {chain}\n");
+        // The held table may have ended with its process since it was listed.
+        text += &format!("add chain {place} {chain}\ndelete chain {place} {chain}\n");
     }
     text
 }

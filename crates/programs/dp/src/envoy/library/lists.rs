@@ -107,8 +107,9 @@ impl Lists {
         // A list that cannot be written must not keep the other one out of date.
         let known = self.update_known(state);
         if self.revision != Some(state.revision()) {
-            self.write(List::Called, state.called_addresses())?;
-            self.write(List::Loaded, state.loaded_addresses())?;
+            let called = self.write(List::Called, state.called_addresses());
+            let loaded = self.write(List::Loaded, state.loaded_addresses());
+            called.and(loaded)?;
             self.revision = Some(state.revision());
         }
         known
