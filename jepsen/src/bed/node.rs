@@ -178,6 +178,8 @@ impl Node {
             config = config
                 .env("FAKETIME_TIMESTAMP_FILE", &self.clock)
                 .env("FAKETIME_CACHE_DURATION", "1")
+                // That fix ends each wait of jemalloc's threads at once, so they would spin.
+                .env("FAKETIME_FORCE_MONOTONIC_FIX", "0")
                 .env("DONT_FAKE_MONOTONIC", "1");
         }
         if !libraries.is_empty() {

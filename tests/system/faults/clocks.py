@@ -19,7 +19,12 @@ from tests.system.harness import (
 
 def faketime() -> dict[str, str]:
     library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-    return {"LD_PRELOAD": str(library), "DONT_FAKE_MONOTONIC": "1"}
+    # Its monotonic fix ends each wait of jemalloc's threads at once, so they would spin.
+    return {
+        "LD_PRELOAD": str(library),
+        "DONT_FAKE_MONOTONIC": "1",
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
+    }
 
 
 def shifted(offset: str) -> dict[str, str]:
