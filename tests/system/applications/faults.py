@@ -57,6 +57,7 @@ def slow_health_checks(group: Group) -> Iterator[None]:
 @contextmanager
 def new_passthrough_rules(group: Group) -> Iterator[None]:
     group.mesh.change([passthrough(group.random.randrange(400, 500))])
+    group.redirects_outside = True
     for call, way in group.open_ways():
         if call.service.place is Place.PASSTHROUGH:
             call.abandon(way, Difference.DRAIN)
@@ -81,7 +82,8 @@ def hanging_control_plane(group: Group) -> Iterator[None]:
 def _restart_clients(group: Group, restart: Callable[[Machine], None]) -> None:
     concurrently(restart, group.mesh.clients)
     for call, way in group.open_ways():
-        call.expect_closed(way, Difference.RESTART)
+        if call.service.place is not Place.PASSTHROUGH or group.redirects_outside:
+            call.expect_closed(way, Difference.RESTART)
 
 
 @contextmanager

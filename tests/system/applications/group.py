@@ -14,6 +14,8 @@ from .servers import NameServer
 class Group:
     def __init__(self, folder: Path, numbers: list[int], rounds: int, random: Random) -> None:
         self.random = random
+        # Calls to the outside pass a sidecar only once a policy restricts them.
+        self.redirects_outside = False
         self.name_server = NameServer()
         self.mesh = Mesh(folder, "blue", "green")
         self.seeds = [Seed(number, self.mesh, rounds) for number in numbers]
