@@ -56,7 +56,7 @@ def test_nothing_is_sent_beyond_what_the_client_may_send(mesh):
         (["near", "-H", "content-length:5"], "steers Envoy"),
         (["near", "--method=CONNECT"], "the method must be one of"),
         (["near", "--send-timeout=31"], "from 1 to 30 seconds"),
-        (["127.0.0.7"], "has no service named"),
+        (["127.0.0.7"], "a call by address needs a port"),
         (["client"], "nothing was sent: The client has no listener"),
     ]:
         assert error in mesh.east.ctl_exiting(1, "why", "client", *arguments, "--send")
