@@ -15,6 +15,7 @@ from tests.system.harness import (
     HUB,
     HubSidecar,
     Machine,
+    apps,
     dataplane,
     fetch,
     free_port,
@@ -189,7 +190,10 @@ def test_machines_reboot_without_the_control_plane(mesh: Mesh, folder: Path) -> 
             assert mesh.call("web", "/forbidden") == "403"
             assert mesh.call("cart") == "200", "a first use fails"
             assert mesh.call_outside() == "200"
-            assert mesh.request(HUB, PORTS["web"]) == CLOSED, "the inbound accepts plain text"
+            assert mesh.request(HUB, PORTS["web"]) == "200", "a call by address has no mTLS"
+            without_sidecar = socket.create_connection((HUB, PORTS["web"]))
+            with without_sidecar, pytest.raises(ConnectionError):
+                apps.call(without_sidecar)
             wait_until_equal(stale_metric, ["1"])
         assert "STATUS=" in notifications
     assert stale_metric() == ["0"]
