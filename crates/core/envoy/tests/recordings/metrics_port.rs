@@ -25,7 +25,10 @@ fn ports(resources: &[Value], label: Option<&str>) -> Vec<u64> {
     let context = ProxyContext {
         world: &world,
         dataplane: world.find(Kind::Dataplane, "default", "web").unwrap(),
-        metadata: &ProxyMetadata::from_json(&json!({"dataplane.admin.port": "9901"})),
+        metadata: &ProxyMetadata::from_json(&json!({
+            "dataplane.admin.port": "9901",
+            "dataplane.readinessReporter.port": "9902",
+        })),
         settings: &Settings::default(),
         secrets: &ProxySecrets::dummy(),
         include_shadow: false,
