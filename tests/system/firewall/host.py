@@ -134,11 +134,13 @@ class Host(Namespace):
         takes_outside: bool = False,
         inbound_ports: Iterable[int] = (PORT,),
         workload: str = "app",
+        strict_ports: Iterable[int] = (),
     ) -> None:
         """Enrolls the ports, and lists the destinations."""
         listed = [f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port in destinations]
         update = {
             "inboundPorts": list(inbound_ports),
+            "strictPorts": list(strict_ports),
             "loopbackPorts": list(loopback_ports),
             "takesOutside": takes_outside,
             "isWhole": True,

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.system.harness import PROGRAMS, Cgroups, Member
 from tests.system.harness.hub import PROXY_USER
 
-from .host import V4, V6, Host, original_destination
+from .host import PORT, V4, V6, Host, original_destination
 from .network import Address, Namespace, SocketMaker, accept_all, copy, family_of, in_background
 
 CONTAINERS = Path("/run/ikada-containers")
@@ -68,8 +68,9 @@ class Workload:
         *destinations: Address,
         ports: Iterable[int] = (),
         takes_outside: bool = False,
+        strict_ports: Iterable[int] = (),
     ) -> None:
-        self.host.intercept(destinations, (), takes_outside, ports, self.name)
+        self.host.intercept(destinations, (), takes_outside, ports, self.name, strict_ports)
 
 
 class SharedHost(Host):
@@ -103,8 +104,11 @@ class SharedHost(Host):
     def refresh(self) -> None:
         self.run(f"{PROGRAMS}/ikada-dp refresh-firewall")
 
-    def announce_container(self, name: str, network: Namespace) -> None:
-        """Tells the guard of a container on a bridge, as the follower of an engine does."""
+    def announce_container(self, name: str, network: Namespace, address: str = "") -> None:
+        """Tells the guard of a container on a bridge, as the follower of an engine does.
+
+        With an address, it publishes its port 80 as `PORT`.
+        """
         path = f"machine.slice/libpod-{network.name}.scope"
         cgroup = self.cgroups.create(path)
         with network.entered():
@@ -112,9 +116,16 @@ class SharedHost(Host):
         # It answers once it is in its cgroup.
         first.socket().close()
 
-        found = {"cgroup": path, "cgroupId": cgroup.stat().st_ino, "pid": first.pid}
+        record = {
+            "cgroup": path,
+            "cgroupId": cgroup.stat().st_ino,
+            "pid": first.pid,
+            "network": "own",
+            "addresses": [address] if address else [],
+            "publishedPorts": [{"onMachine": PORT, "inContainer": 80}] if address else [],
+        }
         CONTAINERS.mkdir(exist_ok=True)
-        (CONTAINERS / f"podman-{name}").write_text(json.dumps(found | {"network": "own"}))
+        (CONTAINERS / f"podman-{name}").write_text(json.dumps(record))
         self.refresh()
 
     def path(self, caller: SocketMaker, server: Address, source: str = "") -> list[str]:

@@ -230,7 +230,7 @@ def test_a_sidecar_cannot_take_the_port_of_another(shared: SharedHost):
     add(shared, "web")
     add(shared, "db", port=8081)
     update = {"inboundPorts": [8081], "loopbackPorts": [], "takesOutside": False}
-    update |= {"isWhole": True, "added": [], "removed": []}
+    update |= {"strictPorts": [], "isWhole": True, "added": [], "removed": []}
 
     with socket.socket(socket.AF_UNIX) as stream, stream.makefile() as answers:
         stream.connect(str(GUARD_SOCKET))

@@ -316,6 +316,36 @@ def test_no_new_call_misses_its_workload_during_a_reload(shared: SharedHost):
         reloads.result()
 
 
+def test_no_call_gets_a_wider_identity_during_a_flush(shared: SharedHost):
+    server = (V4.peer, PORT)
+    in_unit = shared.process("web.service", BATCH_USER)
+    of_user = shared.process(user=BATCH_USER)
+    web = shared.add_workload("web", False, units=["web.service"])
+    batch = shared.add_workload("batch", False, users=[BATCH_USER])
+    rest = shared.add_workload("rest", False, wholeMachine=True)
+    # A long list lengthens the flush. A call that goes to the sidecar of `rest` is refused.
+    rest.intercept(server, *((f"10.1.{n // 250}.{n % 250}", PORT) for n in range(20_000)))
+    sidecars = {}
+    for workload, caller in ((web, in_unit), (batch, of_user)):
+        workload.intercept(server)
+        sidecars[caller] = workload.sidecar.listen(("0.0.0.0", workload.outbound))
+        sidecars[caller].settimeout(TIMEOUT)
+
+    def flush_often() -> None:
+        for _ in range(15):
+            shared.nft("flush ruleset")
+            shared.run(f"{PROGRAMS}/ikada-dp reload-firewall")
+
+    with ThreadPoolExecutor() as pool:
+        flushes = pool.submit(flush_often)
+        while not flushes.done():
+            for caller, sidecar in sidecars.items():
+                with caller.new_socket(V4.peer) as stream:
+                    stream.connect(server)
+                    sidecar.accept()[0].close()
+        flushes.result()
+
+
 def test_a_closed_sidecar_socket_sends_its_rest_after_a_reload(shared: SharedHost):
     web, _ = add_unit(shared, "web")
     web.intercept(ports=[WEB])
@@ -388,6 +418,41 @@ def test_a_container_is_known_by_its_link(shared: SharedHost, at: Addresses, bri
     assert shared.path(sibling, (at.host, 9000)) == ["shop in", other]
     assert shared.path(sibling, (at.virtual_ip, 80)) == [REFUSED]
     assert shared.path(sibling, (at.gateway, shop.outbound)) == [REFUSED]
+
+
+@pytest.mark.short
+@pytest.mark.parametrize("bridge_netfilter", [0, 1])
+def test_a_strict_port_is_closed_at_its_containers_own_address(
+    shared: SharedHost, at: Addresses, bridge_netfilter
+):
+    container, sibling = shared.add_containers(at)
+    shared.run(f"sysctl -q net.bridge.bridge-nf-call-{at.iptables}={bridge_netfilter}")
+    shared.neighbour.ip(f"route add {at.containers[0]} via {at.host}")
+    container.serve(81)
+    own = (at.containers[0], 80)
+    web, in_web = add_unit(shared, "web")
+    web.intercept(takes_outside=True)
+    in_shop = shared.process("shop.service")
+    shop = shared.add_workload("shop", units=["shop.service"], containers=["shop", "helper"])
+    shared.announce_container("shop", container, at.containers[0])
+    strangers = [in_web, shared.process(), shared.neighbour, sibling]
+
+    def reaches(caller: SocketMaker, server: Address = own) -> bool:
+        return caller.outcome(server, may_hang=caller is sibling) not in (REFUSED, DROPPED)
+
+    shop.intercept(ports=[PORT])
+    assert all(map(reaches, strangers))
+
+    shop.intercept(ports=[PORT], strict_ports=[PORT])
+    assert not any(map(reaches, strangers))
+    assert all(reaches(it, (at.containers[0], 81)) for it in strangers)
+    assert shared.path(shared.neighbour, (at.host, PORT)) == ["shop in", at.peer]
+    assert reaches(in_shop)
+    # Docker's proxy calls as root.
+    assert reaches(shared)
+
+    shared.announce_container("helper", sibling)
+    assert reaches(sibling)
 
 
 def test_the_next_container_at_an_address_has_no_identity(shared: SharedHost):

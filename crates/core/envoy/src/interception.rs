@@ -35,6 +35,8 @@ const VALUE: &str = "value";
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListenerInterception {
     pub inbound_ports: Vec<u16>,
+    /// The inbound ports that accept no plain text.
+    pub strict_ports: Vec<u16>,
     pub loopback_ports: Vec<u16>,
     pub destinations: Vec<SocketAddr>,
     /// The connections that no other listener takes need not pass Envoy.
@@ -59,6 +61,28 @@ pub(crate) struct ListenerHead {
 struct ListenerMetadata {
     #[prost(message, optional, tag = "6")]
     metadata: Option<Metadata>,
+}
+
+/// The filter chains of a `Listener`.
+#[derive(Clone, PartialEq, Message)]
+struct ListenerChains {
+    #[prost(message, repeated, tag = "3")]
+    filter_chains: Vec<ChainTransport>,
+    #[prost(message, optional, tag = "25")]
+    default_filter_chain: Option<ChainTransport>,
+}
+
+/// Whether a `FilterChain` has a transport socket.
+#[derive(Clone, PartialEq, Message)]
+struct ChainTransport {
+    #[prost(message, optional, tag = "6")]
+    transport_socket: Option<()>,
+}
+
+fn accepts_plain_text(listener: &[u8]) -> bool {
+    let listener = ListenerChains::decode(listener).unwrap_or_default();
+    let mut chains = (listener.filter_chains.iter()).chain(&listener.default_filter_chain);
+    chains.any(|chain| chain.transport_socket.is_none())
 }
 
 pub(crate) fn socket_of(address: &Address) -> Option<SocketAddr> {
@@ -107,6 +131,9 @@ impl ListenerInterception {
         let sockets = head.sockets();
         if head.traffic_direction == TrafficDirection::Inbound as i32 {
             needs.inbound_ports.extend(sockets.map(|it| it.port()));
+            if !accepts_plain_text(listener) {
+                needs.strict_ports.clone_from(&needs.inbound_ports);
+            }
         } else {
             let canonical = sockets.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
             needs.destinations.extend(canonical);

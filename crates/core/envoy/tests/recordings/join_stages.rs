@@ -2,8 +2,8 @@
 
 use crate::{common::Filler, routes::dataplane};
 use ikada_envoy::{
-    JOINING_CHAIN, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate,
-    type_urls,
+    Generated, JOINING_CHAIN, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view,
+    generate, interception::ListenerInterception, type_urls,
 };
 use ikada_model::{
     Kind,
@@ -23,7 +23,12 @@ const STRICT: [Modes; 2] = [("STRICT", None), ("PERMISSIVE", Some("Strict"))];
 const PERMISSIVE: [Modes; 2] = [("PERMISSIVE", None), ("STRICT", Some("Permissive"))];
 
 /// The configuration of `web`, which is in this stage, or of its client `cli`.
-fn config(proxy: &str, features: &[&str], (of_mesh, of_policy): Modes, stage: &str) -> Value {
+fn config(proxy: &str, features: &[&str], modes: Modes, stage: &str) -> Value {
+    config_view(&resources(proxy, features, modes, stage)).unwrap()["xds"].take()
+}
+
+fn resources(proxy: &str, features: &[&str], modes: Modes, stage: &str) -> Vec<Generated> {
+    let (of_mesh, of_policy) = modes;
     let inbound = |port: u32, protocol: &str| json!({"port": port, "tags": {"kuma.io/service": "web", "kuma.io/protocol": protocol}});
     let networking = json!({
         "address": "10.0.0.2",
@@ -67,7 +72,22 @@ fn config(proxy: &str, features: &[&str], (of_mesh, of_policy): Modes, stage: &s
         secrets: &ProxySecrets::dummy(),
         include_shadow: false,
     };
-    config_view(&generate(&context).unwrap()).unwrap()["xds"].take()
+    generate(&context).unwrap()
+}
+
+#[test]
+fn the_firewall_learns_that_a_port_is_strict_only_when_its_machine_has_joined() {
+    for modes in STRICT.into_iter().chain(PERMISSIVE) {
+        for stage in STAGES {
+            let all = resources("web", &[MESH_SCOPE_FEATURE], modes, stage);
+            let listeners = all.iter().filter(|it| it.type_url == type_urls::LISTENER);
+            let ports = listeners.flat_map(|it| ListenerInterception::of(&it.bytes).strict_ports);
+
+            let is_strict = STRICT.contains(&modes) && stage == "joined";
+            let expected = if is_strict { 2 } else { 0 };
+            assert_eq!(ports.count(), expected, "{modes:?} {stage}");
+        }
+    }
 }
 
 struct Inbound {

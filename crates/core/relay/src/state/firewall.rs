@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FirewallRules {
     pub inbound_ports: BTreeSet<u16>,
+    pub strict_ports: BTreeSet<u16>,
     pub loopback_ports: BTreeSet<u16>,
     pub takes_outside: bool,
 }
@@ -41,6 +42,7 @@ impl FirewallState {
             wanted, in_kernel, ..
         } = self;
         in_kernel.inbound_ports = &in_kernel.inbound_ports & &wanted.inbound_ports;
+        in_kernel.strict_ports = &in_kernel.strict_ports & &wanted.strict_ports;
         in_kernel.loopback_ports = &in_kernel.loopback_ports & &wanted.loopback_ports;
         in_kernel.takes_outside &= wanted.takes_outside;
     }
@@ -80,6 +82,7 @@ impl RelayState {
         for listener in listeners.filter(|held| held.needs.is_none()) {
             let needs = ListenerInterception::of(&listener.body);
             wanted.inbound_ports.extend(needs.inbound_ports);
+            wanted.strict_ports.extend(needs.strict_ports);
             wanted.loopback_ports.extend(needs.loopback_ports);
             wanted.takes_outside &= !needs.leaves_outside_alone;
             firewall.destinations.extend(needs.destinations);

@@ -80,6 +80,8 @@ pub fn apply_update(
         }
     }
 
+    update.strict_ports = &update.strict_ports & &update.inbound_ports;
+
     let is_first = !lists.contains_key(name);
     let mut change = lists.entry(name.to_owned()).or_default().apply(update);
     change.changes_rules |= is_first;
@@ -106,6 +108,7 @@ mod tests {
         let config = Config::of(vec![json!({"scope": "mesh", "workloads": workloads})])?;
         let update = InterceptionUpdate {
             inbound_ports: inbound.into_iter().collect(),
+            strict_ports: [].into(),
             loopback_ports: loopback.iter().copied().collect(),
             takes_outside: true,
             is_whole: true,

@@ -32,6 +32,8 @@ pub const MAX_DESTINATIONS: usize = 200_000;
 pub struct Interception {
     /// The TCP ports of this machine, on all of its addresses.
     pub inbound_ports: BTreeSet<u16>,
+    /// The inbound ports that accept no plain text.
+    pub strict_ports: BTreeSet<u16>,
     /// The ports on which the sidecar calls its application at an address of 127.0.0.0/8.
     pub loopback_ports: BTreeSet<u16>,
     pub destinations: BTreeSet<SocketAddr>,
@@ -58,6 +60,7 @@ impl Interception {
         let before = earlier.map_or(&none, |it| &it.destinations);
         InterceptionUpdate {
             inbound_ports: self.inbound_ports.clone(),
+            strict_ports: self.strict_ports.clone(),
             loopback_ports: self.loopback_ports.clone(),
             takes_outside: self.takes_outside,
             is_whole: earlier.is_none(),
@@ -68,9 +71,11 @@ impl Interception {
 
     pub(crate) fn apply(&mut self, update: InterceptionUpdate) -> InterceptionChange {
         let changes_rules = self.inbound_ports != update.inbound_ports
+            || self.strict_ports != update.strict_ports
             || self.loopback_ports != update.loopback_ports
             || self.takes_outside != update.takes_outside;
         self.inbound_ports = update.inbound_ports;
+        self.strict_ports = update.strict_ports;
         self.loopback_ports = update.loopback_ports;
         self.takes_outside = update.takes_outside;
 

@@ -36,6 +36,7 @@ pub enum GuardRequest {
 #[serde(rename_all = "camelCase")]
 pub struct InterceptionUpdate {
     pub inbound_ports: BTreeSet<u16>,
+    pub strict_ports: BTreeSet<u16>,
     pub loopback_ports: BTreeSet<u16>,
     pub takes_outside: bool,
     /// All destinations but the `added` ones are removed.

@@ -2,8 +2,8 @@
 //! such as `workload-shop`.
 //!
 //! What protects the machine is stored in the names of empty files: `intercepting`, `outside`, and
-//! one such as `inbound-5432` or `loopback-5432` for each port. So it has no content that could be
-//! damaged, and a full disk usually still takes it.
+//! one such as `inbound-5432`, `strict-5432` or `loopback-5432` for each port. So it has no content
+//! that could be damaged, and a full disk usually still takes it.
 //!
 //! The file `destinations` has a line such as `+10.0.0.2:5432` or `-10.0.0.2:5432` for each change,
 //! and is rewritten when most lines are outdated. The sidecar restores what a crash or damage takes
@@ -26,6 +26,7 @@ const WORKLOAD: &str = "workload-";
 const INTERCEPTING: &str = "intercepting";
 const OUTSIDE: &str = "outside";
 const INBOUND: &str = "inbound-";
+const STRICT: &str = "strict-";
 const LOOPBACK: &str = "loopback-";
 const DESTINATIONS: &str = "destinations";
 
@@ -47,7 +48,7 @@ fn port_after(prefix: &str, name: &str) -> Option<u16> {
 
 fn is_mark(name: &str) -> bool {
     let has_port = |prefix| port_after(prefix, name).is_some();
-    [INTERCEPTING, OUTSIDE].contains(&name) || has_port(INBOUND) || has_port(LOOPBACK)
+    [INTERCEPTING, OUTSIDE].contains(&name) || [INBOUND, STRICT, LOOPBACK].into_iter().any(has_port)
 }
 
 /// The names of the empty files of a list.
@@ -56,6 +57,7 @@ fn marks_of(list: &Interception) -> BTreeSet<String> {
     marks.extend(list.takes_outside.then(|| OUTSIDE.to_owned()));
     for (prefix, ports) in [
         (INBOUND, &list.inbound_ports),
+        (STRICT, &list.strict_ports),
         (LOOPBACK, &list.loopback_ports),
     ] {
         marks.extend(ports.iter().map(|port| format!("{prefix}{port}")));
@@ -115,6 +117,7 @@ impl InterceptionStore {
         let ports = |prefix| marks.iter().filter_map(move |it| port_after(prefix, it));
         let mut list = Interception {
             inbound_ports: ports(INBOUND).collect(),
+            strict_ports: ports(STRICT).collect(),
             loopback_ports: ports(LOOPBACK).collect(),
             destinations: BTreeSet::new(),
             takes_outside: marks.contains(OUTSIDE),

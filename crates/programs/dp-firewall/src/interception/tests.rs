@@ -22,6 +22,7 @@ fn address(number: u32) -> SocketAddr {
 fn list_of(numbers: impl IntoIterator<Item = u32>) -> Interception {
     Interception {
         inbound_ports: [80, 5432].into(),
+        strict_ports: [5432].into(),
         loopback_ports: [8080].into(),
         destinations: numbers.into_iter().map(address).collect(),
         takes_outside: false,

@@ -2,13 +2,19 @@
 
 use super::{
     cgroups::{CgroupTree, cgroup_of},
+    endpoints::NetworkSettings,
     output_of,
 };
-use crate::firewall;
+use crate::{firewall, rules::PublishedPort};
 use anyhow::Context;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    net::IpAddr,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
 
 /// It has a file for each running container. Only root may write there.
 pub const RECORD_DIRECTORY: &str = "/run/ikada-containers";
@@ -27,6 +33,7 @@ pub struct InspectedContainer {
     name: String,
     state: ContainerState,
     host_config: HostConfig,
+    network_settings: NetworkSettings,
 }
 
 #[derive(Deserialize)]
@@ -57,6 +64,8 @@ pub struct ContainerRecord {
     pub cgroup_id: u64,
     pub pid: u32,
     pub network: ContainerNetwork,
+    pub addresses: Vec<IpAddr>,
+    pub published_ports: Vec<PublishedPort>,
 }
 
 impl ContainerEngine {
@@ -143,6 +152,12 @@ impl InspectedContainer {
         self.state.pid != 0
     }
 
+    /// The user of its first process, while it runs.
+    pub fn user(&self) -> Option<u32> {
+        let process = fs::metadata(format!("/proc/{}", self.state.pid));
+        process.ok().map(|it| it.uid())
+    }
+
     pub fn network(&self) -> ContainerNetwork {
         match self.host_config.network_mode.as_str() {
             "host" => ContainerNetwork::Host,
@@ -168,6 +183,8 @@ impl InspectedContainer {
             cgroup,
             pid: self.state.pid,
             network: self.network(),
+            addresses: self.network_settings.addresses(),
+            published_ports: self.network_settings.published_ports(),
         })
     }
 }

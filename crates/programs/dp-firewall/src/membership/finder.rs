@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     config::Workload,
-    rules::{Cgroup, Members},
+    rules::{BridgedContainer, Cgroup, Members},
 };
 use ikada_dp_common::logging::ThrottledWarning;
 use std::{
@@ -215,7 +215,11 @@ fn add_links(
         // This comes last, because another process may have got the PID at any time before.
         if cgroup_of(record.pid).is_some_and(|it| it.starts_with(&record.cgroup)) {
             let found = members.entry(workload.to_string()).or_default();
-            found.links.extend(links);
+            found.containers.push(BridgedContainer {
+                links,
+                addresses: record.addresses.clone(),
+                published_ports: record.published_ports.clone(),
+            });
         }
     }
     Ok(())
@@ -272,6 +276,8 @@ mod tests {
                 cgroup_id: top.path().join(name).metadata().unwrap().ino() + error,
                 pid: 1,
                 network: ContainerNetwork::Host,
+                addresses: Vec::new(),
+                published_ports: Vec::new(),
             };
             let file = ContainerEngine::Podman.record_file(top.path(), name);
             fs::write(file, serde_json::to_vec(&record).unwrap()).unwrap();

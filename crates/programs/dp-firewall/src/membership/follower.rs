@@ -55,7 +55,8 @@ pub async fn follow_containers(args: &FollowContainers) -> anyhow::Result<()> {
     }
 }
 
-/// Starts a client that prints a line of JSON whenever a name may have got another process.
+/// Starts a client that prints a line of JSON whenever a name may have got another process, or
+/// another address.
 fn report_events(engine: ContainerEngine) -> anyhow::Result<Child> {
     let [program, option] = engine.command();
     let mut command = Command::new(program);
@@ -64,6 +65,8 @@ fn report_events(engine: ContainerEngine) -> anyhow::Result<Child> {
         "--filter=type=container",
         "--filter=event=start",
         "--filter=event=rename",
+        "--filter=type=network",
+        "--filter=event=connect",
     ]);
     if engine == ContainerEngine::Podman {
         command.arg("--filter=event=restore");
@@ -75,12 +78,12 @@ fn report_events(engine: ContainerEngine) -> anyhow::Result<Child> {
 }
 
 /// The fields of an event differ between engines and versions, and an inspection too many does no
-/// harm. Podman's event of a renaming lacks the former name.
+/// harm. Podman's event of a renaming lacks the former name, and that of a network has only an id.
 fn concerned_by<'a>(event: &str, containers: &[&'a str]) -> Vec<&'a str> {
     let mentions = |word: &str| event.contains(&format!("\"{word}\""));
 
     let mut concerned = containers.to_vec();
-    concerned.retain(|name| mentions(name) || mentions("rename"));
+    concerned.retain(|name| mentions(name) || mentions("rename") || mentions("connect"));
     concerned
 }
 

@@ -10,6 +10,7 @@
 
 mod cgroups;
 mod checks;
+mod endpoints;
 mod engines;
 mod finder;
 mod follower;

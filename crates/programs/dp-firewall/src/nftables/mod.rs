@@ -1,9 +1,6 @@
 //! The rules as `nft -f` reads them: one table for each address family.
-//!
-//! The IP hooks see only the bridge by which a container's packet arrives, and not its link. So a
-//! machine with such workloads also has a table of the family `bridge`, which goes with that of
-//! IPv4. It tags packets in their priority, which the kernel clears when they leave a container.
 
+mod bridge;
 mod sets;
 mod syntax;
 
@@ -12,17 +9,16 @@ pub use syntax::nat_priority;
 use crate::{
     config::{Config, Workload},
     firewall::Step,
-    rules::{self, Action, Cgroup, Element, Machine, Ruleset, Set, WorkloadKey},
+    rules::{self, Action, Cgroup, Element, Machine, Ruleset, Set},
 };
 use ikada_dp_common::host::Family;
-use std::{collections::BTreeMap, net::SocketAddr};
-use syntax::{NatOrder, SYN, link_tag, word};
+use std::net::SocketAddr;
+use syntax::{NatOrder, word};
 
 /// The name of the ordinary table. Every table of ours begins with it.
 pub const TABLE: &str = "ikada";
 /// The name of the table that belongs to a process.
 pub const HELD: &str = "ikada_held";
-const BRIDGE: &str = "bridge";
 const OWNER_FLAG: &str = "  flags owner\n";
 /// A set `called` with more elements is mostly out of date, and starts empty in a new table.
 const MAX_KEPT_CALLS: usize = 4096;
@@ -48,7 +44,7 @@ pub fn script(family: Family, present: &str, rules: &Ruleset) -> String {
     if !rules.chains.is_empty() {
         text += &format!("{table} {{\n{}}}\n", body(family, rules, NatOrder::First));
     }
-    text + &bridge_table(TABLE, family, present, rules)
+    text + &bridge::table(TABLE, family, present, rules)
 }
 
 /// Creates or replaces the held table. Only the process that runs this script can change or flush
@@ -60,7 +56,7 @@ pub fn held(family: Family, present: &str, rules: &Ruleset) -> String {
     let clearing = clearing(HELD, family, present, rules);
 
     format!("add {table} {{ flags owner; }}\n{clearing}{table} {{\n{OWNER_FLAG}{body}}}\n")
-        + &bridge_table(HELD, family, present, rules)
+        + &bridge::table(HELD, family, present, rules)
 }
 
 /// Creates a table with these rules, for `nft --check`. It does not touch the installed ones.
@@ -69,7 +65,7 @@ pub fn trial(family: Family, rules: &Ruleset) -> String {
     let body = body(family, rules, NatOrder::First);
 
     format!("table {} {name} {{\n{body}}}\n", word(family))
-        + &bridge_table(&name, family, "", rules)
+        + &bridge::table(&name, family, "", rules)
 }
 
 /// Removes all that a table has, so that the same transaction can give it these rules.
@@ -143,47 +139,6 @@ fn body(family: Family, rules: &Ruleset, order: NatOrder) -> String {
     text
 }
 
-fn bridge_table(name: &str, family: Family, present: &str, rules: &Ruleset) -> String {
-    let table = format!("table {BRIDGE} {name}");
-    let is_held = name == HELD;
-    let mut text = String::new();
-    if family != Family::V4 {
-        return text;
-    }
-
-    let flags = if is_held { OWNER_FLAG } else { "" };
-    let map = "map links { type iface_index : classid; }";
-
-    if rules.links.is_some() {
-        // The map stays, for the reason that `clearing` gives.
-        text += &format!("{table} {{\n{flags}  {map}\n}}\nflush {table}\n");
-        text += &format!("flush map {BRIDGE} {name} links\n");
-    } else if is_held && is_present(present, BRIDGE, name) {
-        // The held table may have ended with its process since it was listed.
-        text += &format!("add {table} {{ flags owner; }}\ndelete {table}\n");
-    } else if is_present(present, BRIDGE, name) {
-        text += &format!("delete {table}\n");
-    }
-    let Some(links) = &rules.links else {
-        return text;
-    };
-
-    let tag = "meta priority set iif map @links";
-    text += &format!(
-        "{table} {{\n{flags}  {map}\n  chain tagging {{\n    \
-         type filter hook prerouting priority -301;\n    {SYN} {tag}\n    udp dport 53 {tag}\n  \
-         }}\n}}\n"
-    );
-    text + &link_elements(name, links)
-}
-
-fn link_elements(table: &str, links: &BTreeMap<u32, WorkloadKey>) -> String {
-    let elements = links
-        .iter()
-        .map(|(link, workload)| format!("{link} : {}", link_tag(*workload)));
-    element_command("add", &format!("{BRIDGE} {table} links"), elements)
-}
-
 fn element_command(verb: &str, set: &str, elements: impl Iterator<Item = String>) -> String {
     sets::list(elements).map_or(String::new(), |list| {
         format!("{verb} element {set} {list}\n")
@@ -211,17 +166,17 @@ pub fn destination_changes(
     text
 }
 
-/// Replaces all cgroups and links in a table that was installed for the same configuration, and for
+/// Replaces all members in a table that was installed for the same configuration, and for
 /// lists of the same workloads.
 pub fn member_changes(table: &str, family: Family, config: &Config, machine: &Machine) -> String {
-    let rules = rules::membership(config, machine);
+    let rules = rules::membership(config, machine, family);
     let place = format!("{} {table}", word(family));
     let mut text = String::new();
 
-    for map in &rules.sets {
-        let name = format!("{place} {}", sets::name(map.set));
-        text += &format!("flush map {name}\n");
-        text += &element_command("add", &name, map.elements.iter().map(sets::element));
+    for filled in &rules.sets {
+        let name = format!("{place} {}", sets::name(filled.set));
+        text += &format!("flush {} {name}\n", sets::kind(family, filled.set));
+        text += &element_command("add", &name, filled.elements.iter().map(sets::element));
     }
     for chain in &rules.chains {
         let name = format!("{place} {}", chain.name);
@@ -230,9 +185,8 @@ pub fn member_changes(table: &str, family: Family, config: &Config, machine: &Ma
             text += &format!("add rule {name} {}\n", syntax::rule(family, rule));
         }
     }
-    if let (Family::V4, Some(links)) = (family, &rules.links) {
-        text += &format!("flush map {BRIDGE} {table} links\n");
-        text += &link_elements(table, links);
+    if family == Family::V4 {
+        text += &bridge::member_changes(table, &rules);
     }
     text
 }

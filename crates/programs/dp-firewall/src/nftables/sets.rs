@@ -10,6 +10,10 @@ pub(super) fn name(set: Set) -> String {
         Set::Destinations(workload) => return format!("destinations_{}", workload.0),
         Set::Cgroups(chain) => return format!("{chain}_by_cgroup"),
         Set::Users(chain) => return format!("{chain}_by_user"),
+        Set::CgroupKeys(chain) => return format!("{chain}_cgroups"),
+        Set::UserKeys(chain) => return format!("{chain}_users"),
+        Set::ContainerPortsOf(workload) => return format!("container_ports_{}", workload.0),
+        Set::ContainerPorts => "container_ports",
         Set::Ports(PortSet::Enrolled) => "inbound_ports",
         Set::Ports(PortSet::SidecarInbound) => "sidecar_inbound",
         Set::Ports(PortSet::SidecarOutbound) => "sidecar_outbound",
@@ -31,13 +35,15 @@ pub(super) fn key(family: Family, set: Set) -> String {
     let ip = word(family);
     match set {
         Set::Ports(_) | Set::Inbounds => "tcp dport".to_owned(),
-        Set::Destinations(_) | Set::Called => format!("{ip} daddr . tcp dport"),
+        Set::Destinations(_) | Set::Called | Set::ContainerPorts | Set::ContainerPortsOf(_) => {
+            format!("{ip} daddr . tcp dport")
+        }
         Set::OpenConnections => {
             format!("ct original {ip} saddr . ct original proto-src . ct original proto-dst")
         }
         Set::Containers => format!("{ip} saddr . oifname"),
-        Set::Cgroups(_) => "socket cgroupv2".to_owned(),
-        Set::Users(_) => "meta skuid".to_owned(),
+        Set::Cgroups(_) | Set::CgroupKeys(_) => "socket cgroupv2".to_owned(),
+        Set::Users(_) | Set::UserKeys(_) => "meta skuid".to_owned(),
         Set::LinkTags => "meta priority".to_owned(),
         Set::TaggedPorts => "meta priority . tcp dport".to_owned(),
     }
@@ -51,18 +57,22 @@ fn data_type(family: Family, set: Set) -> String {
     match set {
         Set::Ports(_) => "inet_service".to_owned(),
         Set::Inbounds => "inet_service : inet_service".to_owned(),
-        Set::Destinations(_) | Set::Called => format!("{address} . inet_service"),
+        Set::Destinations(_) | Set::Called | Set::ContainerPorts | Set::ContainerPortsOf(_) => {
+            format!("{address} . inet_service")
+        }
         Set::OpenConnections => format!("{address} . inet_service . inet_service"),
         Set::Containers => format!("{address} . ifname"),
         Set::Cgroups(_) => "cgroupsv2 : verdict".to_owned(),
         Set::Users(_) => "uid : verdict".to_owned(),
+        Set::CgroupKeys(_) => "cgroupsv2".to_owned(),
+        Set::UserKeys(_) => "uid".to_owned(),
         Set::LinkTags => "classid : verdict".to_owned(),
         Set::TaggedPorts => "classid . inet_service".to_owned(),
     }
 }
 
-pub(super) fn element(element: &Element) -> String {
-    match element {
+pub(super) fn element(item: &Element) -> String {
+    match item {
         Element::Port(port) => port.to_string(),
         Element::Inbound { enrolled, sidecar } => format!("{enrolled} : {sidecar}"),
         Element::Address(address) => format!("{} . {}", address.ip(), address.port()),
@@ -70,10 +80,11 @@ pub(super) fn element(element: &Element) -> String {
             let client = open.client;
             format!("{} . {} . {}", client.ip(), client.port(), open.local_port)
         }
-        Element::Cgroup(cgroup, chain) => format!("\"{}\" : goto {chain}", cgroup.path),
+        Element::Cgroup(cgroup) => format!("\"{}\"", cgroup.path),
         Element::TaggedPort(workload, port) => format!("{} . {port}", link_tag(*workload)),
-        Element::User(id, chain) => format!("{id} : goto {chain}"),
-        Element::LinkTag(workload, chain) => format!("{} : goto {chain}", link_tag(*workload)),
+        Element::User(id) => id.to_string(),
+        Element::LinkTag(workload) => link_tag(*workload),
+        Element::Goto(key, chain) => format!("{} : goto {chain}", element(key)),
     }
 }
 

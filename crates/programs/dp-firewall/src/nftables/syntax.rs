@@ -130,6 +130,14 @@ fn test(family: Family, test: &Test) -> String {
         Test::PortIn(port, set) => {
             format!("{} @{}", port_field(*port), sets::name(Set::Ports(*set)))
         }
+        Test::CgroupListed { set, level } => {
+            let set = Set::CgroupKeys(set);
+            format!(
+                "{} level {level} @{}",
+                sets::key(family, set),
+                sets::name(set)
+            )
+        }
         Test::NotUser(id) => format!("meta skuid != {id}"),
         Test::FromElsewhere => "fib saddr type != local".to_owned(),
         Test::GoesElsewhere => "oifname != \"lo\"".to_owned(),

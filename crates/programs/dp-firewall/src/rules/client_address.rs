@@ -6,8 +6,8 @@
 //! That takes no mark and no routing rule, so those of other programs cannot interfere.
 
 use super::{
-    Action, Chain, Field, FieldValue, Machine, Rule, Set, Stage, Test, sidecar_ports, user,
-    workloads::has_containers,
+    Action, Chain, Field, FieldValue, Machine, PortSet, Rule, Set, Stage, Test, sidecar_ports,
+    user, workloads::has_containers,
 };
 use crate::{
     config::Config,
@@ -117,6 +117,13 @@ fn source_rules(machine: &Machine) -> Vec<Rule> {
         // local.
         rule(&[Test::Original], Action::KeepSource),
     ]);
+
+    // It would also give a local caller the address ::1, from which the proxy reaches nobody else.
+    let to_proxy = sidecar_ports::redirected_to(PortSet::Sidecar);
+    rules.push(Rule(
+        [vec![Test::StaysHere], to_proxy].concat(),
+        Action::KeepSource,
+    ));
     rules
 }
 

@@ -1,6 +1,6 @@
 //! Chains and rules, in no firewall's language.
 
-use super::{FilledSet, PortSet, Set, WorkloadKey};
+use super::{ClosedLinkPort, FilledSet, PortSet, Set, WorkloadKey};
 use crate::values::{Protocol, Span};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -36,6 +36,11 @@ pub enum Test {
     Listed(Set),
     NotListed(Set),
     PortIn(PortField, PortSet),
+    /// Its socket's cgroup, or an ancestor of that, is in the set [`Set::CgroupKeys`].
+    CgroupListed {
+        set: &'static str,
+        level: u32,
+    },
     /// Its socket has a user, and that is another one.
     NotUser(u32),
     /// Its source address is not one of this machine's.
@@ -206,6 +211,7 @@ pub struct Ruleset {
     /// The workload of each container's link, by its interface index. It is `None` unless a
     /// workload has containers.
     pub links: Option<BTreeMap<u32, WorkloadKey>>,
+    pub closed_link_ports: Vec<ClosedLinkPort>,
 }
 
 impl Chain {

@@ -9,13 +9,14 @@
 //! | Any other, also root and every other sidecar | To the inbound of the port's sidecar |
 
 use super::{
-    Action, Chain, DNS, Element, FilledSet, Machine, PortField, PortSet, Rule, Ruleset, Set, Stage,
-    Test,
+    Action, Chain, DNS, Element, FilledSet, Machine, PortField, PortSet, ROOT, Rule, Ruleset, Set,
+    Stage, Test,
+    container_ports::{self, ExemptCallers},
     redirection::{
         INBOUND, dns_rules, excluded_users, port_rules, probe_rule, redirect_new_connections_only,
     },
     reject_virtual_ips, user,
-    workloads::{ActiveWorkload, CALLERS, NO_WORKLOAD, SIDECARS, UNKNOWN_SIDECAR},
+    workloads::{ActiveWorkload, CALLERS, NO_WORKLOAD, SIDECARS, UNKNOWN_SIDECAR, has_containers},
 };
 use crate::{
     config::Config,
@@ -30,7 +31,6 @@ const FROM_SIDECAR: &str = "from_sidecar";
 /// Takes the connections to this machine that no sidecar makes for their caller.
 const LOCAL_CALL: &str = "local_call";
 const ENROLLED: Test = Test::PortIn(PortField::Destination(Tcp), PortSet::Enrolled);
-const ROOT: u32 = 0;
 
 /// A kind of caller that belongs to a workload.
 #[derive(Clone, Copy)]
@@ -91,10 +91,7 @@ pub(super) fn add(
         if !workload.config.containers.is_empty() {
             let kind = MemberKind::Container;
             chains.extend(nat.member_chains(workload, kind));
-            tags.push(Element::LinkTag(
-                workload.key(),
-                workload.chain(kind.chain()),
-            ));
+            tags.push(Element::LinkTag(workload.key()).leading_to(workload.chain(kind.chain())));
         }
         if workload.config.whole_machine && !config.redirect.vnet.networks.0.is_empty() {
             chains.extend(nat.member_chains(workload, MemberKind::Guest));
@@ -156,6 +153,14 @@ impl NatRules<'_> {
             rules.push(Rule(tests, Action::AddTo(Set::Containers)));
         }
         rules.push(Rule::always(Action::Dispatch(Set::LinkTags)));
+        // The map lacks a tag only during a flush, which `workloads` describes.
+        if has_containers(self.config) {
+            rules.push(Rule(vec![Test::HasLinkTag], Action::Accept));
+        }
+        rules.extend(container_ports::refusal(
+            self.config,
+            ExemptCallers::default(),
+        ));
 
         if let Some(workload) = self.workloads.iter().find(|it| it.config.whole_machine) {
             let chain = workload.chain(MemberKind::Guest.chain());
@@ -193,7 +198,13 @@ impl NatRules<'_> {
     }
 
     fn no_workload_rules(&self) -> Vec<Rule> {
+        let exempt = ExemptCallers {
+            root: true,
+            ..ExemptCallers::default()
+        };
         let mut rules = vec![Rule(vec![Test::StaysHere], Action::goto(LOCAL_CALL))];
+
+        rules.extend(container_ports::refusal(self.config, exempt));
         if !self.workloads.is_empty() {
             rules.extend(reject_virtual_ips(self.config));
         }
@@ -247,10 +258,16 @@ impl NatRules<'_> {
         let name = workload.chain(kind.chain());
         let outbound = format!("{name}_outbound");
 
-        let mut rules = vec![
+        let has_root = workload.config.whole_machine || workload.config.users.contains(&ROOT);
+        let exempt = ExemptCallers {
+            workload: Some(workload.key()),
+            root: has_root && matches!(kind, MemberKind::Process),
+        };
+        let mut rules = Vec::from_iter(container_ports::refusal(self.config, exempt));
+        rules.extend([
             Rule::always(Action::jump(&outbound)),
             Rule(vec![workload.own_port()], Action::Accept),
-        ];
+        ]);
         if let MemberKind::Process = kind {
             let own_dns = Protocol::BOTH.map(|it| single(it, workload.config.ports.dns));
             rules.extend(own_dns.map(|test| Rule(vec![test], Action::Accept)));

@@ -1,10 +1,12 @@
 //! The rules that redirect a machine's traffic, in no firewall's language. Pure.
 //!
 //! The scope `all` has the NAT chains of `redirection`, and `bypass`. The scope `mesh` has those of
-//! `mesh_redirection` for its `workloads`, and `client_address`, `host_view` and `sidecar_ports`.
+//! `mesh_redirection` for its `workloads`, and `client_address`, `container_ports`, `host_view` and
+//! `sidecar_ports`.
 
 mod bypass;
 mod client_address;
+mod container_ports;
 mod host_view;
 mod language;
 mod mesh_redirection;
@@ -14,6 +16,7 @@ mod sidecar_ports;
 mod workloads;
 
 pub use bypass::TAG_BITS;
+pub use container_ports::{BridgedContainer, ClosedLinkPort, PublishedPort};
 pub use language::{Action, Chain, Field, FieldValue, PortField, Rule, Ruleset, Stage, Test};
 pub use sets::{Element, FilledSet, PortSet, Set, WorkloadKey};
 pub use workloads::{Cgroup, Members, membership, sets_of_workload};
@@ -35,6 +38,7 @@ use workloads::{ActiveWorkload, OWNERS};
 const DNS_ZONE: u16 = 15053;
 /// The zones of the connections that a proxy opens.
 pub const PROXY_ZONES: [u16; 2] = [client_address::CLIENT_ZONE, DNS_ZONE];
+const ROOT: u32 = 0;
 const DNS: Span<u16> = Span(53, 53);
 const EVERY_PORT: Span<u16> = Span(1, u16::MAX);
 
@@ -105,7 +109,7 @@ fn scope_all(config: &Config, machine: &Machine, family: Family) -> Ruleset {
 
 fn scope_mesh(config: &Config, machine: &Machine, family: Family) -> Ruleset {
     let active = ActiveWorkload::all(config, machine);
-    let mut rules = membership(config, machine);
+    let mut rules = membership(config, machine, family);
     rules
         .sets
         .extend(sets::sets(config, machine, &active, family));

@@ -47,23 +47,41 @@ pub enum Set {
     Cgroups(&'static str),
     /// The same for a user.
     Users(&'static str),
+    /// The keys of [`Set::Cgroups`].
+    CgroupKeys(&'static str),
+    /// The keys of [`Set::Users`].
+    UserKeys(&'static str),
+    /// The own addresses and ports of containers that accept no plain text.
+    ContainerPorts,
+    ContainerPortsOf(WorkloadKey),
     /// Maps the tag of a container's link to a chain.
     LinkTags,
     /// Each such tag with the outbound and the DNS port of its sidecar.
     TaggedPorts,
 }
 
-/// A key of a set, or a key and its value. A `String` is the name of a chain.
+/// A key of a set, or a key and its value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Element {
     Port(u16),
-    Inbound { enrolled: u16, sidecar: u16 },
+    Inbound {
+        enrolled: u16,
+        sidecar: u16,
+    },
     Address(SocketAddr),
     Connection(OpenConnection),
-    Cgroup(Box<Cgroup>, String),
-    User(u32, String),
-    LinkTag(WorkloadKey, String),
+    Cgroup(Box<Cgroup>),
+    User(u32),
+    LinkTag(WorkloadKey),
     TaggedPort(WorkloadKey, u16),
+    /// A key that leads to the chain of this name.
+    Goto(Box<Element>, String),
+}
+
+impl Element {
+    pub(super) fn leading_to(self, chain: String) -> Element {
+        Element::Goto(Box::new(self), chain)
+    }
 }
 
 #[derive(Debug)]
@@ -85,7 +103,7 @@ impl FilledSet {
     }
 }
 
-/// Returns all sets except the maps that lead to chains.
+/// Returns the sets that do not change with the members.
 pub(super) fn sets(
     config: &Config,
     machine: &Machine,

@@ -153,7 +153,7 @@ fn reopening_rules(machine: &Machine) -> Vec<Rule> {
     ]
 }
 
-fn redirected_to(ports: PortSet) -> Vec<Test> {
+pub(super) fn redirected_to(ports: PortSet) -> Vec<Test> {
     vec![TCP, Test::Redirected, ends_at(ports)]
 }
 

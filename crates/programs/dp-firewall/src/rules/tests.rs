@@ -169,7 +169,10 @@ fn shared_machine(count: u16) -> (Config, Machine) {
         };
         let members = Members {
             cgroups: [cgroup("")].into(),
-            links: [n.into()].into(),
+            containers: vec![BridgedContainer {
+                links: vec![n.into()],
+                ..BridgedContainer::default()
+            }],
             sidecar: Some(cgroup("ikada-dp@")),
         };
         let list = Interception {
@@ -225,9 +228,9 @@ fn a_workload_without_a_list_has_no_members() {
     let (config, mut machine) = shared_machine(2);
     machine.interceptions.remove("w1");
 
-    let rules = membership(&config, &machine);
+    let rules = membership(&config, &machine, Family::V4);
 
-    let expected = Element::User(2, "callers_15202".to_owned());
+    let expected = Element::User(2).leading_to("callers_15202".to_owned());
     assert_eq!(elements(&rules, Set::Users("callers")), [expected]);
     assert_eq!(elements(&rules, Set::Cgroups("callers")).len(), 1);
     assert_eq!(rules.links, Some([(2, WorkloadKey(15202))].into()));
@@ -242,7 +245,7 @@ fn the_deepest_cgroup_comes_first() {
     };
     machine.members.get_mut("w2").unwrap().cgroups = [within_unit].into();
 
-    let rules = membership(&config, &machine);
+    let rules = membership(&config, &machine, Family::V4);
 
     let levels = chain(&rules, "callers")
         .iter()

@@ -1,14 +1,19 @@
 //! The workloads that the rules serve, and the chains that find the workload of a socket.
+//!
+//! During an `nft flush ruleset`, Linux 7.3 empties the ordinary table's maps before it removes its
+//! rules. Its sets stay, so each map has a set of its keys. A member that only the set has is left
+//! to the held table, and never counts as one of a wider workload.
 
 use super::{
-    Action, Chain, Element, FilledSet, Machine, PortField, PortSet, Rule, Ruleset, Set, Stage,
-    Test, WorkloadKey, user,
+    Action, BridgedContainer, Chain, Element, FilledSet, Machine, PortField, PortSet, Rule,
+    Ruleset, Set, Stage, Test, WorkloadKey, container_ports, user,
 };
 use crate::{
     config::{Config, Workload},
     interception::Interception,
     values::Protocol,
 };
+use ikada_dp_common::host::Family;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Dispatches a new connection to the NAT chain of its workload.
@@ -36,8 +41,8 @@ pub struct Cgroup {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Members {
     pub cgroups: BTreeSet<Cgroup>,
-    /// The interface index of the host's end of each container's veth pair.
-    pub links: BTreeSet<u32>,
+    /// Those with the host's network are among the cgroups.
+    pub containers: Vec<BridgedContainer>,
     /// It tells the sidecars of several workloads apart, because they all have one user.
     pub sidecar: Option<Cgroup>,
 }
@@ -85,6 +90,10 @@ impl<'a> ActiveWorkload<'a> {
         self.config.key()
     }
 
+    pub fn containers(&self) -> &[BridgedContainer] {
+        self.members.map_or(&[], |it| &it.containers)
+    }
+
     /// Returns the name of this workload's chain of a kind.
     pub fn chain(&self, kind: &str) -> String {
         format!("{kind}_{}", self.key().0)
@@ -98,19 +107,25 @@ impl<'a> ActiveWorkload<'a> {
 }
 
 /// Returns the sets of the workload that has this chain, for one chain of each workload.
-pub fn sets_of_workload(chain: &str) -> Option<[Set; 2]> {
+pub fn sets_of_workload(chain: &str) -> Option<[Set; 3]> {
     let number = chain.strip_prefix(OWNERS)?.strip_prefix('_')?;
     let key = WorkloadKey(number.parse().ok()?);
-    Some([Set::Ports(PortSet::EnrolledBy(key)), Set::Destinations(key)])
+    Some([
+        Set::Ports(PortSet::EnrolledBy(key)),
+        Set::Destinations(key),
+        Set::ContainerPortsOf(key),
+    ])
 }
 
-/// Returns the chains and maps that change with the members. They lead to the chains that
+/// Returns the chains and sets that change with the members. They lead to the chains that
 /// [`ActiveWorkload::chain`] names after [`CALLERS`], [`OWNERS`] and [`SIDECARS`].
-pub fn membership(config: &Config, machine: &Machine) -> Ruleset {
+pub fn membership(config: &Config, machine: &Machine, family: Family) -> Ruleset {
     let workloads = ActiveWorkload::all(config, machine);
     let mut rules = Ruleset {
+        chains: Vec::new(),
+        sets: container_ports::sets(&workloads, family),
         links: links(config, &workloads),
-        ..Ruleset::default()
+        closed_link_ports: container_ports::closed_link_ports(&workloads),
     };
 
     for (name, stage, fallback) in [
@@ -129,10 +144,12 @@ pub fn membership(config: &Config, machine: &Machine) -> Ruleset {
         let mut chain = Chain::called(name, stage, by_cgroup);
         chain.rules.extend([
             Rule::always(Action::Dispatch(Set::Users(name))),
+            Rule(vec![Test::Listed(Set::UserKeys(name))], Action::Accept),
             Rule::always(Action::Goto(last)),
         ]);
         rules.chains.push(chain);
-        rules.sets.extend([cgroups, users(name, &workloads)]);
+        rules.sets.extend(cgroups);
+        rules.sets.extend(users(name, &workloads));
     }
 
     add_sidecars(config, machine, &workloads, &mut rules);
@@ -153,7 +170,7 @@ fn add_sidecars(
         &user(machine.proxy_user),
     );
     // An earlier ruleset may have filled the map, which must be flushed before its chains go.
-    rules.sets.push(cgroups);
+    rules.sets.extend(cgroups);
 
     let mut chain = Chain::called(SIDECARS, Stage::Nat, Vec::new());
     let last = if let ([_], [only]) = (&config.workloads[..], workloads) {
@@ -167,7 +184,7 @@ fn add_sidecars(
     rules.chains.push(chain);
 }
 
-/// Returns a rule for each level and their map. The deepest level comes first, because a container
+/// Returns the rules of each level, and their sets. The deepest level comes first, because a container
 /// may run within a unit.
 ///
 /// `user_test` fails for a packet without a socket. Linux 5.14 can crash if `socket` gets one.
@@ -176,7 +193,7 @@ fn dispatch_by_cgroup(
     workloads: &[ActiveWorkload<'_>],
     cgroups_of: fn(&Members) -> Vec<&Cgroup>,
     user_test: &Test,
-) -> (Vec<Rule>, FilledSet) {
+) -> (Vec<Rule>, [FilledSet; 2]) {
     let mut chains = BTreeMap::new();
     for workload in workloads {
         for cgroup in workload.members.into_iter().flat_map(cgroups_of) {
@@ -185,32 +202,43 @@ fn dispatch_by_cgroup(
     }
 
     let levels: BTreeSet<u32> = chains.keys().map(|it| it.level).collect();
-    let rules = levels.into_iter().rev().map(|level| {
-        let action = Action::DispatchCgroup { map: name, level };
-        Rule(vec![user_test.clone()], action)
+    let rules = levels.into_iter().rev().flat_map(|level| {
+        let dispatch = Action::DispatchCgroup { map: name, level };
+        let is_listed = Test::CgroupListed { set: name, level };
+        [
+            Rule(vec![user_test.clone()], dispatch),
+            Rule(vec![user_test.clone(), is_listed], Action::Accept),
+        ]
     });
-    let elements = chains
-        .into_iter()
-        .map(|(cgroup, chain)| Element::Cgroup(Box::new(cgroup.clone()), chain));
-    (
-        rules.collect(),
-        FilledSet::new(Set::Cgroups(name), elements),
-    )
+
+    let entries = chains.into_iter();
+    let entries = entries.map(|(cgroup, chain)| (Element::Cgroup(Box::new(cgroup.clone())), chain));
+    let sets = map_and_keys(Set::Cgroups(name), Set::CgroupKeys(name), entries.collect());
+    (rules.collect(), sets)
 }
 
-fn users(name: &'static str, workloads: &[ActiveWorkload<'_>]) -> FilledSet {
-    let mut elements = Vec::new();
+fn users(name: &'static str, workloads: &[ActiveWorkload<'_>]) -> [FilledSet; 2] {
+    let mut entries = Vec::new();
     for workload in workloads {
         let users = workload.config.users.iter();
-        elements.extend(users.map(|id| Element::User(*id, workload.chain(name))));
+        entries.extend(users.map(|id| (Element::User(*id), workload.chain(name))));
     }
-    FilledSet::new(Set::Users(name), elements)
+    map_and_keys(Set::Users(name), Set::UserKeys(name), entries)
+}
+
+/// Each entry has a key and the name of its chain.
+fn map_and_keys(map: Set, set: Set, entries: Vec<(Element, String)>) -> [FilledSet; 2] {
+    let keys = FilledSet::new(set, entries.iter().map(|(key, _)| key.clone()));
+    let elements = entries
+        .into_iter()
+        .map(|(key, chain)| key.leading_to(chain));
+    [FilledSet::new(map, elements), keys]
 }
 
 fn links(config: &Config, workloads: &[ActiveWorkload<'_>]) -> Option<BTreeMap<u32, WorkloadKey>> {
     let mut links = BTreeMap::new();
     for workload in workloads {
-        for link in workload.members.into_iter().flat_map(|it| &it.links) {
+        for link in workload.containers().iter().flat_map(|it| &it.links) {
             links.entry(*link).or_insert(workload.key());
         }
     }

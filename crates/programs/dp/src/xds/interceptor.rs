@@ -236,6 +236,7 @@ impl Interceptor {
 
         let interception = Interception {
             inbound_ports: rules.inbound_ports.clone(),
+            strict_ports: rules.strict_ports.clone(),
             loopback_ports: rules.loopback_ports.clone(),
             destinations: destinations.into_iter().collect(),
             takes_outside: rules.takes_outside,
