@@ -40,6 +40,9 @@ WantedBy=multi-user.target
 KEEP_BRIDGE_MAC = "xargs ip link set podman0 address < /sys/class/net/podman0/address"
 # With `--restart always`, Podman would restart them throughout a shutdown.
 START_CONTAINERS = f"""
+[Unit]
+# Like docker.service and podman-restart.service, it waits for the network.
+After=network.target
 [Service]
 Type=oneshot
 RemainAfterExit=yes

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.sandbox
 
 APP = "http://app.svc.mesh.local:8080"
 CALL = f"curl -sf --max-time 20 {APP}"
+FETCH = "/busybox wget -q --spider"
 # Each makes one call at its start, and fails if that does.
 UNITS = {
     "job@": "",
@@ -88,9 +89,11 @@ def test_a_unit_starts_whatever_the_guard_does(units: SystemdMachine) -> None:
     # The hook waits for the restart.
     units.run(f"systemctl kill --signal KILL {guard}", "systemctl start job@3")
 
-    units.run(f"systemctl stop {guard}", "systemctl start hurried")
+    units.run(f"systemctl stop {guard}", "systemctl start job@4")
+
+    units.run(f"systemctl disable --now {guard}", "systemctl start hurried")
     assert "ikada-dp-firewall does not run" in units.run("journalctl --sync; journalctl -u hurried")
-    units.run(f"systemctl start {guard}", "systemctl start job@4")
+    units.run(f"systemctl enable --now {guard}", "systemctl start job@5")
 
 
 def test_a_unit_that_cannot_have_an_identity_is_rejected(site: Site, node: SystemdMachine) -> None:
@@ -172,6 +175,38 @@ def test_containers_keep_it_while_their_follower_is_down(engine: Engine) -> None
 
     engine.machine.run(*map(engine.call, NETWORKS))
     engine.machine.run(f"systemctl start {follower}")
+
+
+def test_a_strict_port_is_closed_at_the_containers_own_addresses(
+    site: Site, node: SystemdMachine, engine: Engine
+) -> None:
+    machine = engine.machine
+    name = f"server-{engine.name}"
+    httpd = "/busybox httpd -f -h / -p 80"
+    engine.run(f"run -d --name {name} --stop-signal KILL -p 8090:80 localhost/box {httpd}")
+    addresses = "{{range .NetworkSettings.Networks}} {{.IPAddress}}{{end}}"
+    [first] = engine.run(f"inspect --format '{addresses}' {name}").split()
+
+    def calls(address: str, container: str) -> list[str]:
+        return [
+            f"runuser -u nobody -- curl -s --max-time 2 {address}",
+            f"{engine.name} exec {container} /busybox nc -w 2 {address} 80 -e /busybox true",
+        ]
+
+    machine.wait_for(*calls(first, "other-bridged"))
+
+    site.command(node, f"ikadactl enroll {name} --port 8090")
+    site.command(machine, f"ikada-dp join TOKEN --transparent-proxy --container {name}")
+
+    machine.wait_for(f"{engine.name} exec bridged {FETCH} http://{machine.address}:8090/busybox")
+    assert not any(map(machine.succeeds, calls(first, "other-bridged")))
+
+    engine.run(f"network connect group {name}")
+    [second] = set(engine.run(f"inspect --format '{addresses}' {name}").split()) - {first}
+    machine.wait_for(*(f"! {call}" for call in calls(second, "other-grouped")))
+
+    site.command(machine, f"ikada-dp leave {name}")
+    machine.run(*calls(first, "other-bridged"), *calls(second, "other-grouped"))
 
 
 def test_a_container_that_cannot_be_told_apart_is_rejected(

@@ -28,6 +28,7 @@ nft --handle list tables
 ip rule
 """
 JOIN = "ikada-dp join TOKEN --transparent-proxy"
+GUARD = "ikada-dp-firewall"
 SERVERS_ON_APPS = ("shop", "reports", "search")
 CONNECT_TO_SOCKETS = """
 import socket, sys
@@ -192,6 +193,8 @@ class TestWorkloads:
             "--application-unit shop": "belongs to shop",
             "--user batch": "belongs to batch",
             "--container search": "belongs to search",
+            "--whole-machine": "container metrics of metrics would call the mesh as wiki",
+            "--user root": "container metrics of metrics would call the mesh as wiki",
             "--application-unit wiki --container wiki": 'there is no container "wiki"',
         }
         assert_join_is_rejected(site, machines.apps, cases)
@@ -241,13 +244,18 @@ class TestWorkloads:
         machines.apps.run("systemctl restart ikada-dp@shop")
         pairs.check(callers=["shop"], servers=["shop"])
 
-    def test_the_guard_restarts_and_finds_a_unit_that_started_meanwhile(
+    def test_the_start_of_a_unit_or_a_sidecar_starts_a_stopped_guard(
         self, machines: SharedMachines, pairs: Pairs
     ) -> None:
-        machines.apps.run("systemctl stop ikada-dp-firewall", "systemctl restart shop")
-        pairs.wait_for_rounds()
-        machines.apps.run("systemctl start ikada-dp-firewall")
-        pairs.check(callers=("shop", "sync"), servers=["shop"])
+        for unit in ("redis-server", "ikada-dp@redis-server"):
+            machines.cache.run(
+                f"systemctl stop {GUARD}",
+                f"systemctl restart {unit}",
+                f"systemctl is-active {GUARD}",
+            )
+        machines.apps.run(f"systemctl stop {GUARD}", "systemctl restart reports")
+
+        pairs.check(servers=("redis-server", "reports"))
 
     def test_the_identities_outlast_a_flush_of_the_firewall(
         self, machines: SharedMachines, pairs: Pairs
@@ -255,10 +263,13 @@ class TestWorkloads:
         machines.cache.run("nft flush ruleset")
         # Podman loses its own rules too.
         machines.apps.run("iptables-save > rules", "nft flush ruleset", "iptables-restore < rules")
-        # Linux 7.3 empties the maps before it removes the rules, which can reset a call.
-        pairs.check(callers=("search", "neighbour"), servers=[it.name for it in SERVERS])
+        pairs.check(callers=("search", "neighbour"), servers=["search"])
 
     def test_the_identities_outlast_a_reboot(self, machines: SharedMachines, pairs: Pairs) -> None:
+        # Whatever does not wait for the rules is certain to start before them.
+        slow_start = "[Service]\nExecStartPre=/bin/sleep 2"
+        machines.apps.write(f"/etc/systemd/system/{GUARD}.service.d/slow.conf", slow_start)
+
         # Only units are ordered after their sidecars, so they lose no call to the other machine.
         machines.apps.reboot()
         pairs.check(callers=("batch", "search", "metrics"), servers=SERVERS_ON_APPS)

@@ -32,7 +32,6 @@ pub struct MemberHooks {
     /// The engines that are known to have a container of the workload.
     pub engines: Vec<ContainerEngine>,
     pub has_bridged_container: bool,
-    pub has_host_container: bool,
     /// The other engines have none of its containers.
     knows_all_engines: bool,
 }
@@ -44,7 +43,6 @@ impl MemberHooks {
             drop_ins: drop_in_removals(machine, all),
             engines: Vec::new(),
             has_bridged_container: false,
-            has_host_container: false,
             knows_all_engines: true,
         };
 
@@ -62,7 +60,6 @@ impl MemberHooks {
             match membership::check_container(container) {
                 Ok(checked) => {
                     hooks.has_bridged_container |= checked.is_on_bridge;
-                    hooks.has_host_container |= !checked.is_on_bridge;
                     if !hooks.engines.contains(&checked.engine) {
                         hooks.engines.push(checked.engine);
                     }

@@ -162,8 +162,7 @@ fn warn_of_losses(machine: &Machine, existing: &ExistingProxies, plan: &JoinPlan
     let Some(redirection) = &plan.redirection else {
         return;
     };
-    let overlaps = overlap::notes(machine, redirection);
-    for line in redirection.losses().into_iter().chain(overlaps) {
+    for line in redirection.losses() {
         machine.say(&line);
     }
     if [EarlierRules::Image, EarlierRules::Unlisted].contains(&redirection.earlier) {

@@ -1,46 +1,44 @@
-//! Finds the members that another workload would have, if the guard did not know them.
+//! Refuses a container that would call as another workload in the first moments of each run.
 //!
-//! The guard learns of a container only after its start, and of no unit while it is stopped. Until
-//! then the kernel gives their processes to the workload of their user, or of the whole machine.
+//! No engine waits for the guard. Until that knows a container, the kernel treats it like any other
+//! process of its user, or like any other guest of its network.
 
-use super::redirection::Redirection;
-use ikada_dp_firewall::{config::Workload, membership};
-use ikada_enroll::Machine;
+use super::redirection::RedirectFile;
+use anyhow::bail;
+use ikada_dp_firewall::{
+    config::Workload,
+    membership::{self, CheckedContainer},
+};
 
-/// Returns `None` for a template, and for a user that no workload can have.
-fn user_of(machine: &Machine, unit: &str) -> Option<u32> {
-    let user = machine.unit_property(unit, "User").ok()?;
-    membership::check_user(if user.is_empty() { "0" } else { &user }).ok()
-}
-
-/// Returns a note for each such pair that includes the workload of this join.
-pub fn notes(machine: &Machine, redirection: &Redirection) -> Vec<String> {
-    let own = &redirection.workload;
-    let others = redirection.file.listed().filter(|it| it.name != own.name);
+/// Checks each pair of the file's workloads that includes `own`.
+pub fn refuse(file: &RedirectFile, own: &Workload) -> anyhow::Result<()> {
+    let has_guests = !file.config.redirect.vnet.networks.0.is_empty();
+    let others = file.listed().filter(|it| it.name != own.name);
     let pairs = others.flat_map(|other| [(own, other), (other, own)]);
 
-    let mut notes = Vec::new();
-    for (narrow, wide) in pairs.filter(|(_, wide)| wide.whole_machine || !wide.users.is_empty()) {
-        if let Some(unit) = narrow.units.iter().find(|it| includes(machine, wide, it)) {
-            notes.push(format!(
-                "Note: if {unit} starts while ikada-dp-firewall is stopped, it calls the mesh as {}.",
-                wide.name
-            ));
-        }
-
-        // The network of another workload's containers is not known here.
-        let may_share_network = narrow.name != own.name || redirection.hooks.has_host_container;
-        if !narrow.containers.is_empty() && may_share_network {
-            notes.push(format!(
-                "Note: in the first moments after its start, a container of {} with the host's \
-                 network may call the mesh as {}.",
-                narrow.name, wide.name
-            ));
+    for (owner, wider) in pairs.filter(|(_, it)| it.whole_machine || !it.users.is_empty()) {
+        for name in &owner.containers {
+            // A container of an earlier join may be gone for now.
+            if let Ok(container) = membership::check_container(name)
+                && includes(wider, &container, has_guests)
+            {
+                bail!(
+                    "after each start, the container {name} of {} would call the mesh as {wider} \
+                     for a moment, because that has its user or the whole machine: join {wider} \
+                     with --application-unit instead, or run the container on a bridge of its own",
+                    owner.name,
+                    wider = wider.name
+                );
+            }
         }
     }
-    notes
+    Ok(())
 }
 
-fn includes(machine: &Machine, wide: &Workload, unit: &str) -> bool {
-    wide.whole_machine || user_of(machine, unit).is_some_and(|uid| wide.users.contains(&uid))
+fn includes(wider: &Workload, container: &CheckedContainer, has_guests: bool) -> bool {
+    if container.is_on_bridge {
+        wider.whole_machine && has_guests
+    } else {
+        wider.whole_machine || wider.users.iter().any(|it| container.users.contains(it))
+    }
 }

@@ -6,6 +6,7 @@ use super::{
     files::FileChange,
     instance::Instance,
     members::MemberHooks,
+    overlap,
     ports::PortClaims,
     selection,
     transparent::{self, FIREWALL},
@@ -275,6 +276,7 @@ impl Redirection {
         let is_new = earlier != EarlierRules::Own || !inputs.joined.this;
         if is_new || earlier_entry != Some(&workload) {
             selection::check_kernel(&workload, all.len() == 1)?;
+            overlap::refuse(&file, &workload)?;
         }
         Ok(Redirection {
             earlier_entry: earlier_entry.cloned(),
@@ -299,10 +301,19 @@ impl Redirection {
         !self.workload.containers.iter().all(is_kept)
     }
 
-    /// Says who loses the identity.
+    /// Says who loses the identity, or a way to the application.
     pub fn losses(&self) -> Vec<String> {
         let has_ports = !self.inbound_ports.is_empty();
-        selection::losses(self.earlier_entry.as_ref(), &self.workload, has_ports)
+        let mut lines = selection::losses(self.earlier_entry.as_ref(), &self.workload, has_ports);
+
+        if has_ports && self.hooks.has_bridged_container && self.adds_container() {
+            lines.push(
+                "Note: calls to a container's own address are plain text. With strict mTLS, other \
+                 containers and this machine's processes must call its published port."
+                    .to_owned(),
+            );
+        }
+        lines
     }
 
     /// Says who has the identity.

@@ -16,7 +16,7 @@ use ikada_dp_firewall::{
     args::Uninstall,
     config::{self, Scope},
     interception::{Interception, InterceptionStore, STATE_DIRECTORY},
-    membership::ContainerEngine,
+    membership::{ContainerEngine, ENABLED_GUARD_UNIT},
 };
 use ikada_enroll::{Machine, to_yaml};
 use serde_json::json;
@@ -50,8 +50,9 @@ pub fn capability_file(instance: &Instance<'_>) -> String {
     )
 }
 
+/// It also starts the guard, without which the rules do not know a sidecar that has restarted.
 pub fn capability(instance: &Instance<'_>) -> FileChange {
-    let text = format!("{OWN_FILE}{CAPABILITY}");
+    let text = format!("{OWN_FILE}[Unit]\nWants={ENABLED_GUARD_UNIT}\n\n{CAPABILITY}");
     FileChange::public(capability_file(instance), &text)
 }
 
