@@ -170,11 +170,8 @@ impl Machine {
     }
 
     /// Durably sets whether systemd starts a unit at boot. Returns whether that has changed.
-    ///
-    /// An enabled unit is enabled again, because an upgrade may have given it another link.
     pub fn set_enabled(&self, unit: &str, is_enabled: bool) -> Result<bool, SetupError> {
-        let was_enabled = self.is_enabled(unit)?;
-        if !self.has_systemd || !(was_enabled || is_enabled) {
+        if !self.has_systemd || self.is_enabled(unit)? == is_enabled {
             return Ok(false);
         }
         systemctl(&[if is_enabled { "enable" } else { "disable" }, unit])?;
@@ -184,7 +181,7 @@ impl Machine {
             let _ = fs::File::open(Path::new("/etc/systemd/system").join(links))
                 .and_then(|directory| directory.sync_all());
         }
-        Ok(was_enabled != is_enabled)
+        Ok(true)
     }
 
     /// Makes systemd start a unit at boot.

@@ -3,7 +3,7 @@
 //! `stages` says when that begins and ends. Until it has said either, the kernel and the stored
 //! list stay as they are. The relay learns of each delivery, because some of its ACKs wait for one.
 
-use super::{PartContext, RelayDriver};
+use super::{PartContext, RelayDriver, memory};
 use anyhow::ensure;
 use ikada_dp_common::logging::ThrottledWarning;
 use ikada_dp_firewall::{
@@ -243,6 +243,7 @@ impl Interceptor {
         };
         let destinations = interception.destinations.len();
         guard.intercept(interception).await?;
+        memory::release_after(destinations);
 
         tracing::debug!(revision, destinations, ?rules, "the kernel has the list");
         self.tell_relay(FirewallEvent::Delivered { revision, rules });

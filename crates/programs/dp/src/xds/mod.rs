@@ -25,6 +25,7 @@ pub mod first_use;
 mod hold;
 mod in_use;
 pub mod interceptor;
+mod memory;
 pub mod relay;
 mod status;
 mod streams;

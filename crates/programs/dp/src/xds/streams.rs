@@ -1,7 +1,7 @@
 //! Turns the delta ADS stream of one Envoy, and its stream to the control plane, into events.
 //! Envoy's stream stays open while the other is down.
 
-use super::RelayDriver;
+use super::{RelayDriver, memory};
 use crate::control_plane::StreamForwarder;
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
@@ -37,8 +37,6 @@ const OUTAGE_INTERVAL: Duration = Duration::from_secs(10);
 const LAST_KNOWN_DELAY: Duration = Duration::from_secs(10);
 /// The shortest time between two reports of what is loaded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// After a response with this many resources and removals, freed memory is given back.
-const LARGE_RESPONSE: usize = 32;
 
 /// The sending half of a stream. Its queue is short, because each peer waits for answers.
 pub(super) struct Outbox(mpsc::UnboundedSender<Result<Frame<Bytes>, hyper::Error>>);
@@ -64,16 +62,6 @@ fn is_rejection(error: &StreamError) -> bool {
     };
     // Kuma has no code for it.
     CODES.contains(&code.as_str()) || message.contains("authentication failed")
-}
-
-/// Returns free pages to the kernel. glibc keeps all that lie below a live allocation.
-fn release_memory() {
-    // SAFETY: the function has no preconditions, and locks the heaps itself.
-    #[cfg(target_env = "gnu")]
-    #[allow(unsafe_code)]
-    unsafe {
-        nix::libc::malloc_trim(0);
-    }
 }
 
 /// Serves an Envoy until dropped. Its session takes its delta ADS stream if it has one, and the
@@ -372,9 +360,7 @@ impl SessionStreams<'_> {
 
             let size = response.resources.len() + response.removed.len();
             self.handle(SessionEvent::NodeResponse(response));
-            if size >= LARGE_RESPONSE {
-                release_memory();
-            }
+            memory::release_after(size);
 
             let driver = self.driver;
             if let Some(error) = driver.with_links(self.role, |it| it.catalogue_error.take()) {
