@@ -193,8 +193,8 @@ class TestWorkloads:
             "--application-unit shop": "belongs to shop",
             "--user batch": "belongs to batch",
             "--container search": "belongs to search",
-            "--whole-machine": "container metrics of metrics would call the mesh as wiki",
-            "--user root": "container metrics of metrics would call the mesh as wiki",
+            "--whole-machine": "container metrics of metrics could call the mesh as wiki",
+            "--user root": "container metrics of metrics could call the mesh as wiki",
             "--application-unit wiki --container wiki": 'there is no container "wiki"',
         }
         assert_join_is_rejected(site, machines.apps, cases)
@@ -253,9 +253,7 @@ class TestWorkloads:
                 f"systemctl restart {unit}",
                 f"systemctl is-active {GUARD}",
             )
-        machines.apps.run(f"systemctl stop {GUARD}", "systemctl restart reports")
-
-        pairs.check(servers=("redis-server", "reports"))
+        pairs.check(servers=["redis-server"])
 
     def test_the_identities_outlast_a_flush_of_the_firewall(
         self, machines: SharedMachines, pairs: Pairs

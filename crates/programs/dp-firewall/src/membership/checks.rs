@@ -40,8 +40,8 @@ pub struct CheckedContainer {
     pub engine: ContainerEngine,
     /// It does not have the host's network, so its calls pass the host's input chains.
     pub is_on_bridge: bool,
-    /// The users that it is likely to run as: root, as most images do at first, and its present one.
-    pub users: Vec<u32>,
+    /// The user of its first process. It is not known while the container does not run.
+    pub user: Option<u32>,
 }
 
 /// The output of `systemctl show`.
@@ -251,7 +251,7 @@ pub fn check_container(name: &str) -> anyhow::Result<CheckedContainer> {
     Ok(CheckedContainer {
         engine: *engine,
         is_on_bridge: container.network() == ContainerNetwork::Own,
-        users: [0].into_iter().chain(container.user()).collect(),
+        user: container.user(),
     })
 }
 

@@ -22,7 +22,7 @@ pub use checks::{CheckedContainer, CheckedUnit, check_container, check_unit, che
 pub use engines::ContainerEngine;
 pub(crate) use finder::{MemberFinder, runs_as_sidecar, sidecar_unit};
 pub use follower::follow_containers;
-pub use hook::{ENABLED_GUARD_UNIT, refresh};
+pub use hook::refresh;
 pub use trial::{check_kernel, try_units};
 
 use anyhow::{Context, bail};

@@ -276,7 +276,7 @@ impl Redirection {
         let is_new = earlier != EarlierRules::Own || !inputs.joined.this;
         if is_new || earlier_entry != Some(&workload) {
             selection::check_kernel(&workload, all.len() == 1)?;
-            overlap::refuse(&file, &workload)?;
+            overlap::refuse(machine, &file, &workload)?;
         }
         Ok(Redirection {
             earlier_entry: earlier_entry.cloned(),

@@ -16,7 +16,7 @@ use ikada_dp_firewall::{
     args::Uninstall,
     config::{self, Scope},
     interception::{Interception, InterceptionStore, STATE_DIRECTORY},
-    membership::{ContainerEngine, ENABLED_GUARD_UNIT},
+    membership::ContainerEngine,
 };
 use ikada_enroll::{Machine, to_yaml};
 use serde_json::json;
@@ -26,6 +26,7 @@ use std::path::Path;
 /// gives up the raw sockets that come with it by `seccomp`, which systemd allows only from 254 on.
 const CAPABILITY: &str = "[Service]\nCapabilityBoundingSet=CAP_NET_RAW\n\
                           AmbientCapabilities=CAP_NET_RAW\nSystemCallFilter=seccomp\n";
+const CAPABILITY_DROP_IN: &str = "ikada-dp-transparent.conf";
 pub const FIREWALL: (&str, &str) = (
     "ikada-dp-firewall.service",
     include_str!("../../../../../deploy/systemd/ikada-dp-firewall.service"),
@@ -44,15 +45,16 @@ pub fn configured_scope(machine: &Machine) -> Option<Scope> {
 }
 
 pub fn capability_file(instance: &Instance<'_>) -> String {
-    format!(
-        "{UNIT_DIRECTORY}/{}.d/ikada-dp-transparent.conf",
-        instance.unit()
-    )
+    capability_file_of(&instance.unit())
+}
+
+fn capability_file_of(unit: &str) -> String {
+    format!("{UNIT_DIRECTORY}/{unit}.d/{CAPABILITY_DROP_IN}")
 }
 
 /// It also starts the guard, without which the rules do not know a sidecar that has restarted.
 pub fn capability(instance: &Instance<'_>) -> FileChange {
-    let text = format!("{OWN_FILE}[Unit]\nWants={ENABLED_GUARD_UNIT}\n\n{CAPABILITY}");
+    let text = format!("{OWN_FILE}[Unit]\nWants={}\n\n{CAPABILITY}", FIREWALL.0);
     FileChange::public(capability_file(instance), &text)
 }
 
@@ -150,6 +152,17 @@ pub fn release_all(machine: &Machine) -> anyhow::Result<()> {
 
 /// Stops both units, and takes the rules out of the kernel.
 pub fn remove_rules(machine: &Machine) -> anyhow::Result<()> {
+    // With these drop-ins, the next start of a unit or a sidecar would bring the guard back.
+    let sidecars = files::units_with_drop_in(machine, CAPABILITY_DROP_IN);
+    let mut removals = members::drop_in_removals(machine, &[]);
+    removals.extend(
+        sidecars
+            .iter()
+            .map(|it| FileChange::removal(capability_file_of(it))),
+    );
+    files::apply_all(machine, &removals)?;
+    machine.reload_units()?;
+
     machine.stop(FIREWALL.0)?;
     if machine.has_systemd() {
         ikada_dp_firewall::uninstall(&Uninstall {
@@ -226,7 +239,7 @@ impl RuleRemoval {
 }
 
 fn remove_shared_units(machine: &Machine) -> anyhow::Result<()> {
-    machine.disable(FIREWALL.0)?;
+    machine.set_enabled(FIREWALL.0, false)?;
     remove_rules(machine)?;
     machine.disable(DNS.0)?;
 
