@@ -59,18 +59,18 @@ def works(stream: socket.socket) -> bool:
         return False
 
 
-def call(caller: GuardedMachine, server: GuardedMachine) -> bool:
-    with contextlib.suppress(OSError), caller.connect(server.address, PORT) as stream:
+def call(caller: GuardedMachine, server: GuardedMachine, port: int = PORT) -> bool:
+    with contextlib.suppress(OSError), caller.connect(server.address, port) as stream:
         return works(stream)
     return False
 
 
-def connect_in_plain_text(server: GuardedMachine) -> socket.socket:
-    return socket.create_connection((server.address, PORT), 10)
+def connect_in_plain_text(server: GuardedMachine, port: int = PORT) -> socket.socket:
+    return socket.create_connection((server.address, port), 10)
 
 
-def accepts_plain_text(server: GuardedMachine) -> bool:
-    with contextlib.suppress(OSError), connect_in_plain_text(server) as stream:
+def accepts_plain_text(server: GuardedMachine, port: int = PORT) -> bool:
+    with contextlib.suppress(OSError), connect_in_plain_text(server, port) as stream:
         return works(stream)
     return False
 
@@ -101,7 +101,7 @@ def no_call_fails(
     return never_fails(partial(call, caller, server))
 
 
-def order(machine: GuardedMachine, name: str) -> Json:
+def order(machine: GuardedMachine, name: str | Json) -> Json:
     with socket.socket(socket.AF_UNIX) as stream:
         stream.connect(str(machine.work_dir / "ikada-stages.sock"))
         stream.sendall(json.dumps(name).encode())
@@ -184,6 +184,38 @@ def test_a_machine_joins_and_leaves_a_strict_mesh_under_traffic(
         assert left["openConnections"] == 1
         db.stop()
         assert accepts_plain_text(db)
+
+
+def test_a_port_is_added_and_removed_under_traffic_and_the_other_stays_strict(
+    node: Node, app: GuardedMachine
+) -> None:
+    second = PORT + 1
+    store = new_machine(node, "store")
+    with store.network():
+        echo(socket.create_server(("", second)))
+    store.start()
+    wait_until(lambda: call(app, store), "app calls store")
+
+    def change_ports(*ports: int) -> None:
+        order(store, {"unlist": [second]})
+        wait_for_step(store, "changing")
+        store.dataplane["networking"]["inbound"] = [inbound("store", it, "tcp") for it in ports]
+        store.write_dataplane()
+        store.reload()
+        order(store, "join")
+        assert wait_for_step(store, "joined")["warnings"] == []
+
+    with (
+        no_call_fails(app, store),
+        never_fails(partial(call, app, store, second)),
+        never_fails(lambda: not accepts_plain_text(store)),
+    ):
+        change_ports(PORT, second)
+        assert not accepts_plain_text(store, second)
+
+        change_ports(PORT)
+        assert accepts_plain_text(store, second)
+    store.stop()
 
 
 def test_a_companys_name_keeps_its_address_through_a_join_and_a_leave(

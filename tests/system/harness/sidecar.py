@@ -56,8 +56,11 @@ class Sidecar(Process):
         claims = {"mesh": self.dataplane["mesh"], "name": self.dataplane["name"], "validFor": "24h"}
         self.token.write_text(self.node.fetch("/tokens/dataplane", "POST", claims))
 
-    def launch(self) -> None:
+    def write_dataplane(self) -> None:
         (self.home / "dataplane.json").write_text(json.dumps(self.dataplane))
+
+    def launch(self) -> None:
+        self.write_dataplane()
         super().launch()
 
     def connect(self, address: str, port: int) -> socket.socket:

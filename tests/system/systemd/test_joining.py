@@ -203,6 +203,35 @@ class TestJoining:
         assert "the machine is as it was" in failed.stderr
         assert (state(web), web.run("pidof envoy")) == before
 
+    def test_a_second_join_adds_and_removes_a_port_and_is_undone_if_it_fails(
+        self, site: Site, web: SystemdMachine
+    ) -> None:
+        node = site.network["cp-1"]
+        web.run("systemd-run --collect --unit second python3 /mnt/guest/app.py 7171")
+        web.wait_for("curl -sf localhost:7171")
+        both = node.run("ikadactl enroll web --port 8080 --port 7171")
+        first = node.run("ikadactl enroll web --port 8080")
+        stage = "ikadactl get dataplane web-1 -o json | grep 'join-stage.*\"joined\"'"
+        is_enrolled = "nft list set ip ikada inbound_ports | grep 7171"
+
+        with site.traffic(site.network["app-1"], f"{web.address}:7171"):
+            web.run(f"ikada-dp join {both}", is_enrolled)
+
+            # The join is killed before its reload, and then after it.
+            for steps in (["unlisting"], ["unlisting", "listing"]):
+                web.run(f"systemd-run --collect --unit joining ikada-dp join {first}")
+                for step in steps:
+                    web.wait_for(f"grep '^{step} 7171' /var/lib/ikada-dp/web/join-stage")
+                web.run("systemctl kill --signal KILL joining")
+                wait_until_undone(web)
+                web.wait_for("test ! -e /var/lib/ikada-dp/web/join-stage")
+                web.run(is_enrolled)
+                node.wait_for(stage)
+
+            web.run(f"ikada-dp join {first}")
+            assert not web.succeeds(is_enrolled)
+            node.run(stage)
+
     def test_a_second_workload_that_fails_or_is_killed_leaves_no_trace(
         self, site: Site, web: SystemdMachine, join_shop: str
     ) -> None:

@@ -110,7 +110,7 @@ impl ServiceInstance<'_> {
             Some(NotListed::ExcludedPort)
         } else if exclusions.is_unknown() {
             Some(NotListed::UnknownExclusions)
-        } else if !JoinStage::of(labels).is_listed() {
+        } else if !JoinStage::of_port(labels, self.inbound.port).is_listed() {
             Some(NotListed::Stage)
         } else {
             None

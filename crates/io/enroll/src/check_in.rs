@@ -1,7 +1,7 @@
 //! The requests that `ikada-dp` sends to the data plane server besides bootstrap and xDS. Kuma
 //! answers them with 404.
 
-use ikada_model::dataplane::JoinStage;
+use ikada_model::dataplane::JoinState;
 use ikada_pki::tls::ServerCas;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -27,9 +27,9 @@ pub const PATH: &str = "/ikada/check-in";
 /// The request header of an xDS stream with the revision that the sidecar's configuration may have.
 /// A sidecar that sends it leaves an unfit node by itself.
 pub const REVISION_HEADER: &str = "ikada-revision";
-/// The request header of an xDS stream with the [`JoinStage`] of a sidecar that has one.
+/// The request header of an xDS stream with the [`JoinState`] of a sidecar that has one.
 pub const STAGE_HEADER: &str = "ikada-join-stage";
-/// A `GET` of [`CA_PATH`] is answered with this header if all nodes know the [`JoinStage`]s. A node
+/// A `GET` of [`CA_PATH`] is answered with this header if all nodes know the stages of a join. A node
 /// of 0.6.0 would have a machine called with mTLS before it redirects anything.
 pub const STAGES_HEADER: &str = "ikada-join-stages";
 /// The longest time for which a node delays its answer to a [`StageReport`].
@@ -82,7 +82,8 @@ pub struct AddressReport {
 #[serde(rename_all = "camelCase")]
 pub struct StageReport {
     pub proxy: ProxyName,
-    pub stage: JoinStage,
+    #[serde(flatten)]
+    pub state: JoinState,
     /// The node answers when these have acknowledged the stage, or after [`STAGE_WAIT`].
     pub awaits: Option<AwaitedProxies>,
 }

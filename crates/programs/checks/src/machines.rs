@@ -8,7 +8,7 @@ use ikada_envoy::SEND_FEATURE;
 use ikada_model::{
     Dataplane, Kind, Resource, Timestamp,
     dataplane::{
-        JoinStage,
+        JoinStage, JoinState,
         addresses::{REPORTS_ADDRESSES_FEATURE, is_of_pod, second_addresses},
     },
 };
@@ -61,19 +61,26 @@ pub(super) fn of_address(
 
 /// The node writes the Dataplane at each new stage.
 pub(super) fn of_stage(proxy: &Resource, now: Timestamp) -> Option<Finding> {
-    let effect = match JoinStage::of(&proxy.labels) {
+    let JoinState { stage, ports } = JoinState::of(&proxy.labels);
+    let effect = match stage {
         JoinStage::Joined => return None,
         JoinStage::Listed => "it accepts plain text whatever the policies say",
         JoinStage::Unlisted => "it accepts plain text, and gets no calls from the mesh",
     };
     let seconds = u64::try_from(now.seconds() - proxy.modification_time.seconds()).ok()?;
+    let ports = Vec::from_iter(ports.iter().map(|port| format!("its port {port}")));
+    let subject = match ports.as_slice() {
+        [] => "it".to_owned(),
+        [port] => port.clone(),
+        _ => format!("each of {}", ports.join(", ")),
+    };
 
     (seconds > MAX_STAGE_SECONDS).then(|| {
         Cause::ProxyJoinUnfinished.finding(
             Warning,
             &proxy.key,
             format!(
-                "it has been joining or leaving for {}, so {effect}",
+                "{subject} has been joining or leaving for {}, so {effect}",
                 span(seconds)
             ),
             "Read the sidecar's log, which says what it waits for. Then run `ikada-dp join` or \

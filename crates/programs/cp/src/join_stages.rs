@@ -51,7 +51,9 @@ impl StageReports {
     ) -> Result<bool, tonic::Status> {
         let id = proxy_id(&report.proxy)?;
         let proxies = &self.proxies;
-        let revision = proxies.record_stage(&id, token, peer, report.stage).await?;
+        let revision = proxies
+            .record_stage(&id, token, peer, &report.state)
+            .await?;
 
         Ok(match report.awaits {
             None => true,

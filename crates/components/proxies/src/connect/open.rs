@@ -20,7 +20,7 @@ use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_envoy::{MISSING_EXTENSIONS_KEY, MissingExtensions, ProxyMetadata};
 use ikada_model::{
     Json, ProxyKind, Resource,
-    dataplane::JoinStage,
+    dataplane::JoinState,
     decode::{self, DecodeError},
     now,
 };
@@ -310,9 +310,9 @@ impl Proxies {
         .map_err(|e| invalid(e.to_string()))?
         .put;
         if id.kind == ProxyKind::Dataplane
-            && let Some(stage) = open.stage.as_deref().and_then(JoinStage::parse)
+            && let Some(stage) = open.stage.as_deref().and_then(JoinState::parse)
         {
-            write_stage(stage, &mut put.labels);
+            write_stage(&stage, &mut put.labels);
         }
         evidence.record_registration(world, sent, &mut put.labels);
         if open.returns

@@ -1,16 +1,16 @@
-//! Records the [`JoinStage`] that a sidecar reports in its Dataplane.
+//! Records the [`JoinState`] that a sidecar reports in its Dataplane.
 //!
 //! Each stream says the stage too, so a registration has it in the same write. Otherwise a machine
 //! that redirects nothing yet would be called with mTLS for a moment.
 
 use crate::{CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, ProxyId};
-use ikada_model::{Labels, ProxyKind, Resource, dataplane::JoinStage, labels::JOIN_STAGE};
+use ikada_model::{Labels, ProxyKind, Resource, dataplane::JoinState, labels::JOIN_STAGE};
 use ikada_world::{ProposeError, Put};
 use std::net::SocketAddr;
 use tonic::Status;
 
-pub(super) fn write_stage(stage: JoinStage, labels: &mut Labels) {
-    labels.insert(JOIN_STAGE.to_owned(), stage.as_str().to_owned());
+pub(super) fn write_stage(stage: &JoinState, labels: &mut Labels) {
+    labels.insert(JOIN_STAGE.to_owned(), stage.to_string());
 }
 
 impl Proxies {
@@ -25,10 +25,14 @@ impl Proxies {
         id: &ProxyId,
         token: Option<&str>,
         peer: Option<SocketAddr>,
-        stage: JoinStage,
+        stage: &JoinState,
     ) -> Result<u64, Status> {
         let principal = self.authenticate(id, token).await?;
         self.authorize(id, &principal, None)?;
+
+        if stage.ports.len() > JoinState::MAX_PORTS {
+            return Err(Status::invalid_argument("the stage names too many ports"));
+        }
 
         // A clone of the machine has the same token.
         let proxy = self

@@ -61,7 +61,8 @@ async fn a_report_is_written_once_and_only_from_the_connection_of_the_stream() {
     let b = bench().await;
     let id = b.id("web");
     let _session = connect(&b, &resource("web"), Some("joined")).await;
-    let report = |from| b.proxies.record_stage(&id, None, from, JoinStage::Listed);
+    let listed = JoinStage::Listed.into();
+    let report = |from| b.proxies.record_stage(&id, None, from, &listed);
 
     assert!(report(peer(4001)).await.is_err());
     assert_eq!(stored(&b), Some(JoinStage::Joined));
@@ -77,9 +78,9 @@ async fn a_report_needs_a_valid_token() {
     let b = grants::bench().await;
     let id = b.id("web");
 
-    let answer = b
-        .proxies
-        .record_stage(&id, Some("x"), None, JoinStage::Listed);
+    let listed = JoinStage::Listed.into();
+
+    let answer = b.proxies.record_stage(&id, Some("x"), None, &listed);
 
     assert_eq!(
         answer.await.unwrap_err().code(),
@@ -103,7 +104,8 @@ async fn a_sidecar_has_its_stage_only_when_it_has_acknowledged_the_new_listeners
     let strict = digest();
     web.on_synced(strict.unwrap());
 
-    let report = b.proxies.record_stage(&id, None, None, JoinStage::Listed);
+    let listed = JoinStage::Listed.into();
+    let report = b.proxies.record_stage(&id, None, None, &listed);
     let revision = report.await.unwrap();
     eventually("open listeners", LIMIT, || digest() != strict).await;
     let moment = Duration::from_millis(50);

@@ -3,7 +3,7 @@
 //!
 //! Envoy drains a filter chain if its match or the listener's inspectors change. So the inbounds
 //! of such a sidecar are always generated as permissive ones. At the end, a strict inbound loses
-//! its chains for plain text, unless the machine is joining or leaving.
+//! its chains for plain text, unless the machine or the port is joining or leaving.
 //!
 //! A machine with the scope `all` gets that form only when it leaves, and drains anyway.
 
@@ -31,12 +31,12 @@ pub(crate) fn is_allowed_by_stage(proxy: &ProxyView<'_>) -> bool {
 }
 
 /// Makes an inbound of the permissive form strict, as far as the stage allows.
-pub(crate) fn make_strict(proxy: &ProxyView<'_>, inbound: &mut ListenerItem) {
+pub(crate) fn make_strict(proxy: &ProxyView<'_>, port: u32, inbound: &mut ListenerItem) {
     // How long the inspectors wait follows from the chains, and has to stay.
     inbound.listener = inbound.clone().finish();
     inbound.listener.filter_chains.clear();
 
-    if is_allowed_by_stage(proxy) {
+    if JoinStage::of_port(&proxy.context.dataplane.labels, port).accepts_plain_text() {
         let plain = inbound.chains.iter_mut().filter(|chain| !chain.is_tls());
         plain.for_each(|chain| chain.name = JOINING_CHAIN.to_owned());
     } else {

@@ -27,7 +27,7 @@ use envoy_types::pb::envoy::config::{
 use ikada_message::message;
 use ikada_model::{
     Kind,
-    dataplane::{Tags, TransparentProxying},
+    dataplane::{JoinState, Tags, TransparentProxying},
     labels::TAG_SERVICE,
     mesh::{MeshServicesMode, TlsMode},
 };
@@ -281,13 +281,14 @@ pub(crate) fn inbound_chains(
     name: &str,
     strict: &BTreeSet<u32>,
 ) -> Vec<Chain> {
-    let ports: BTreeSet<u32> = proxy
-        .dataplane
-        .networking
-        .inbound
-        .iter()
-        .map(|i| i.port)
-        .collect();
+    let inbounds = proxy.dataplane.networking.inbound.iter();
+    let mut ports = BTreeSet::from_iter(inbounds.map(|it| it.port));
+    // The firewall redirects a port that is added or removed also to an Envoy without its inbound.
+    if proxy.context.metadata.has_mesh_scope() {
+        let changing = JoinState::of(&proxy.context.dataplane.labels).ports;
+        ports.extend(changing.into_iter().map(u32::from));
+    }
+
     // With the scope `all`, this would open every port of the machine.
     let is_open =
         proxy.context.metadata.has_mesh_scope() && super::plain_text::is_allowed_by_stage(proxy);

@@ -69,8 +69,10 @@ pub(crate) fn finish_inbounds(proxy: &ProxyView<'_>, set: &mut ResourceSet, rule
         return;
     }
     for item in set.listeners.values_mut() {
-        if matches!(&item.part, ProxyPart::Inbound(key, _) if is_strict(proxy, rules, key)) {
-            plain_text::make_strict(proxy, item);
+        if let ProxyPart::Inbound(key, _) = &item.part
+            && is_strict(proxy, rules, key)
+        {
+            plain_text::make_strict(proxy, key.port, item);
         }
     }
 }

@@ -76,6 +76,26 @@ fn resources(proxy: &str, features: &[&str], modes: Modes, stage: &str) -> Vec<G
 }
 
 #[test]
+fn the_stage_of_one_port_leaves_the_others_strict_and_in_the_mesh() {
+    let config_of = |proxy, stage| resources(proxy, &[MESH_SCOPE_FEATURE], STRICT[0], stage);
+    let strict_ports = |stage| {
+        let all = config_of("web", stage);
+        let listeners = all.iter().filter(|it| it.type_url == type_urls::LISTENER);
+        Vec::from_iter(listeners.flat_map(|it| ListenerInterception::of(&it.bytes).strict_ports))
+    };
+    let endpoints = |stage| {
+        let client = config("cli", &[], STRICT[0], stage);
+        client[type_urls::ENDPOINT].to_string()
+    };
+
+    assert_eq!(strict_ports("unlisted.5432"), [80]);
+    assert_eq!(strict_ports("listed.80.7"), [5432]);
+    assert!(endpoints("listed.5432").contains("5432"));
+    assert!(!endpoints("unlisted.5432").contains("5432"));
+    assert!(endpoints("unlisted.5432").contains("10.0.0.2"));
+}
+
+#[test]
 fn the_firewall_learns_that_a_port_is_strict_only_when_its_machine_has_joined() {
     for modes in STRICT.into_iter().chain(PERMISSIVE) {
         for stage in STAGES {

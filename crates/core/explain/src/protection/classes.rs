@@ -4,7 +4,7 @@ use super::{generation::has_mesh_certificate, survey::Survey};
 use ikada_envoy::MISSING_EXTENSIONS_KEY;
 use ikada_model::{
     Dataplane, Kind, Resource, Tags,
-    dataplane::JoinStage,
+    dataplane::JoinState,
     forwarding::MESH_SCOPE_FEATURE,
     kinds::{mesh_global_rate_limit, mesh_opa},
     labels::{DISPLAY_NAME, TAG_INSTANCE},
@@ -189,7 +189,7 @@ impl<'w> Survey<'w> {
         let hasher = &mut HASH_KEY.build_hasher();
         self.add_tags(&proxy.labels, is_compared, hasher);
         proxy.kubernetes_uid().is_some().hash(hasher);
-        JoinStage::of(&proxy.labels).as_str().hash(hasher);
+        JoinState::of(&proxy.labels).to_string().hash(hasher);
         self.words().get(proxy.display_name()).hash(hasher);
         self.words().get(networking.address.as_str()).hash(hasher);
         for inbound in &networking.inbound {

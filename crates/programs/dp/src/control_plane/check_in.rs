@@ -120,9 +120,9 @@ fn stage_report(
     proxy: &ProxyName,
     awaits: Option<AwaitedProxies>,
 ) -> Option<StageReport> {
-    forwarder.stage().map(|stage| StageReport {
+    forwarder.stage().map(|state| StageReport {
         proxy: proxy.clone(),
-        stage,
+        state,
         awaits,
     })
 }

@@ -11,7 +11,7 @@ use ikada_dp_common::{
     logging::ThrottledWarning,
 };
 use ikada_enroll::check_in::{REVISION_HEADER, STAGE_HEADER};
-use ikada_model::dataplane::JoinStage;
+use ikada_model::dataplane::{JoinStage, JoinState};
 use std::{
     sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
@@ -27,7 +27,7 @@ pub fn body(bytes: Vec<u8>) -> Body {
 }
 
 /// The stage that each new stream and each check-in tells the node.
-pub type CurrentStage = Arc<parking_lot::Mutex<JoinStage>>;
+pub type CurrentStage = Arc<parking_lot::Mutex<JoinState>>;
 
 pub struct StreamForwarder {
     pub(super) upstream: ControlPlaneLink,
@@ -95,12 +95,12 @@ impl StreamForwarder {
     }
 
     pub(super) fn set_stage(&self, stage: JoinStage) {
-        *self.stage.get_or_init(CurrentStage::default).lock() = stage;
+        *self.stage.get_or_init(CurrentStage::default).lock() = stage.into();
     }
 
     /// It is `None` unless the proxy is a sidecar with the scope `mesh`, or is leaving.
-    pub(super) fn stage(&self) -> Option<JoinStage> {
-        self.stage.get().map(|stage| *stage.lock())
+    pub(super) fn stage(&self) -> Option<JoinState> {
+        self.stage.get().map(|stage| stage.lock().clone())
     }
 
     /// Makes this the forwarder of the previous Envoy of a hot restart. The control plane would
@@ -144,7 +144,7 @@ impl StreamForwarder {
                 .headers_mut()
                 .insert(REVISION_HEADER, revision.into());
             if let Some(stage) = self.stage() {
-                let value = HeaderValue::from_static(stage.as_str());
+                let value = HeaderValue::try_from(stage.to_string())?;
                 request.headers_mut().insert(STAGE_HEADER, value);
             }
         }

@@ -5,7 +5,7 @@
 //! fails, or that is interrupted before its commit.
 
 use super::{
-    PROGRAM, UNIT, UNIT_DIRECTORY,
+    PROGRAM, UNIT, UNIT_DIRECTORY, definition,
     exchange::Credentials,
     files::{self, FileChange},
     instance::Instance,
@@ -23,7 +23,9 @@ use crate::{
 };
 use anyhow::{Context, anyhow};
 use ikada_enroll::SetupError;
+use ikada_model::dataplane::JoinState;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 const USERS: &str = include_str!("../../../../../deploy/sysusers.d/ikada-dp.conf");
 
@@ -139,6 +141,29 @@ pub struct Installation<'a> {
     ordering_files: Vec<FileChange>,
     /// The sidecar moves the traffic only after the commit.
     is_staged: bool,
+    /// A reload adds or removes these ports, which are out of the mesh meanwhile.
+    changing_ports: BTreeSet<u16>,
+}
+
+/// Returns none if the sidecar cannot move them in stages.
+fn changing_ports(
+    instance: &Instance<'_>,
+    plan: &JoinPlan,
+    existing: &ExistingProxies,
+) -> BTreeSet<u16> {
+    let (Some(redirection), Some(earlier)) = (&plan.redirection, &existing.definition) else {
+        return BTreeSet::new();
+    };
+    let ports = &redirection.inbound_ports ^ &definition::inbound_ports(earlier);
+
+    if ports.is_empty() || (!redirection.is_new && ports.len() <= JoinState::MAX_PORTS) {
+        return ports;
+    }
+    instance.machine.say(
+        "Note: calls to a port that is added or removed can fail for a moment, until their clients \
+         know of that.",
+    );
+    BTreeSet::new()
 }
 
 impl<'a> Installation<'a> {
@@ -194,6 +219,10 @@ impl<'a> Installation<'a> {
             Some(EarlierRules::Image | EarlierRules::Unlisted) | None => false,
         };
         let is_staged = is_open && !is_running;
+        let changing_ports = match activation {
+            Activation::Reload => changing_ports(instance, plan, existing),
+            _ => BTreeSet::new(),
+        };
 
         Ok(Installation {
             instance,
@@ -204,6 +233,7 @@ impl<'a> Installation<'a> {
             member_files,
             ordering_files,
             is_staged,
+            changing_ports,
         })
     }
 
@@ -242,6 +272,7 @@ impl<'a> Installation<'a> {
         let mut journal = JoinJournal::new(instance);
         journal.activation = self.activation;
         journal.firewall = self.firewall_change();
+        journal.changing_ports = self.changing_ports.clone();
         journal.has_ordering = !self.plan.application_units.is_empty();
         for unit in self.units() {
             if machine.has_systemd() && !machine.is_enabled(&unit)? {
@@ -294,6 +325,8 @@ impl<'a> Installation<'a> {
             self.make_lasting()?;
             if self.is_staged {
                 journal.commit(instance)?;
+            }
+            if self.is_staged || !self.changing_ports.is_empty() {
                 progress::join(instance)?;
             }
             anyhow::Ok(())
@@ -334,6 +367,11 @@ impl<'a> Installation<'a> {
             transparent::set_up(instance, redirection, &Vec::from_iter(changes))?;
         }
 
+        if !self.changing_ports.is_empty() {
+            // An earlier command may have left other steps unfinished.
+            progress::join(instance)?;
+            progress::unlist(instance, &self.changing_ports)?;
+        }
         if self.activation == Activation::Restart {
             *has_new_files = true;
             machine.stop(&unit)?;

@@ -29,6 +29,8 @@ pub struct JoinJournal {
     pub enabled_units: Vec<String>,
     /// The join orders an application with the sidecar.
     pub has_ordering: bool,
+    /// The ports that the join adds or removes. They are unlisted while the proxy's files change.
+    pub changing_ports: BTreeSet<u16>,
     /// The sidecar may have been told to move the traffic. Whether it was decides the outcome.
     is_committing: bool,
     had_state: bool,
@@ -199,6 +201,14 @@ impl JoinJournal {
                 "Warning: the sidecar has not moved the traffic back: {e:#}"
             ));
         }
+        if self.activation == Activation::Reload
+            && !self.changing_ports.is_empty()
+            && let Err(e) = progress::unlist(instance, &self.changing_ports)
+        {
+            machine.say(&format!(
+                "Warning: calls to the added or removed ports may fail for a moment: {e:#}"
+            ));
+        }
         match self.activation {
             Activation::Start => instance.abandon(!self.had_state)?,
             Activation::Restart => machine.stop(&instance.unit())?,
@@ -228,13 +238,23 @@ impl JoinJournal {
             ));
         }
         match self.firewall {
-            FirewallChange::None | FirewallChange::Added => Ok(()),
-            FirewallChange::Replaced => transparent::return_to_all(machine),
+            FirewallChange::None | FirewallChange::Added => {}
+            FirewallChange::Replaced => transparent::return_to_all(machine)?,
             FirewallChange::WorkloadAdded | FirewallChange::Reconfigured => {
                 transparent::reload_rules(machine)?;
-                members::start_enabled_followers(instance)
+                members::start_enabled_followers(instance)?;
             }
         }
+
+        // The rest needs a node, without which `leave` must still get past this journal.
+        if !self.changing_ports.is_empty()
+            && let Err(e) = progress::begin_join(instance)
+        {
+            machine.say(&format!(
+                "Warning: run `ikada-dp join` again, because ports may accept plain text: {e:#}"
+            ));
+        }
+        Ok(())
     }
 
     fn restore_files(&self, machine: &Machine) -> anyhow::Result<()> {

@@ -142,12 +142,6 @@ fn warn_of_losses(machine: &Machine, existing: &ExistingProxies, plan: &JoinPlan
     match &existing.definition {
         Some(earlier) => {
             let earlier = definition::inbound_ports(earlier);
-            if plan.redirection.is_some() && earlier != ports {
-                machine.say(
-                    "Note: calls to a port that is added or removed can fail for a moment, until \
-                     their clients know of that.",
-                );
-            }
             for port in earlier.difference(&ports) {
                 machine.say(&format!(
                     "Warning: the token lacks port {port}, so the sidecar no longer protects it."

@@ -4,9 +4,10 @@
 use super::instance::Instance;
 use crate::stages::{self, Order, Progress, Step};
 use ikada_enroll::Wait;
+use std::collections::BTreeSet;
 
 /// Repeats the order until the sidecar answers, which it does not for a moment in a reload.
-fn ask(instance: &Instance<'_>, order: Order, wait: &mut Wait<'_>) -> anyhow::Result<Progress> {
+fn ask(instance: &Instance<'_>, order: &Order, wait: &mut Wait<'_>) -> anyhow::Result<Progress> {
     let work_dir = instance.machine.path(&instance.work_dir());
     loop {
         match stages::ask(&work_dir, order) {
@@ -18,7 +19,7 @@ fn ask(instance: &Instance<'_>, order: Order, wait: &mut Wait<'_>) -> anyhow::Re
 }
 
 /// Gives the order, and waits for its last step.
-fn follow(instance: &Instance<'_>, order: Order, last: Step) -> anyhow::Result<()> {
+fn follow(instance: &Instance<'_>, order: &Order, last: Step) -> anyhow::Result<()> {
     let machine = instance.machine;
     let unit = instance.unit();
     let mut wait = machine.wait(&unit);
@@ -36,13 +37,13 @@ fn follow(instance: &Instance<'_>, order: Order, last: Step) -> anyhow::Result<(
             return Ok(());
         }
         wait.pause(&format!("it is {}", progress.step))?;
-        progress = ask(instance, Order::Status, &mut wait)?;
+        progress = ask(instance, &Order::Status, &mut wait)?;
     }
 }
 
 /// What the sidecar is doing, if it answers.
 pub fn step(instance: &Instance<'_>) -> Option<Step> {
-    let answer = stages::ask(&instance.machine.path(&instance.work_dir()), Order::Status);
+    let answer = stages::ask(&instance.machine.path(&instance.work_dir()), &Order::Status);
     Some(answer.ok()??.step)
 }
 
@@ -50,7 +51,7 @@ pub fn step(instance: &Instance<'_>) -> Option<Step> {
 /// the first order may still be on its way.
 pub fn has_committed(instance: &Instance<'_>) -> bool {
     let machine = instance.machine;
-    let answer = stages::ask(&machine.path(&instance.work_dir()), Order::Join);
+    let answer = stages::ask(&machine.path(&instance.work_dir()), &Order::Join);
     let stored = machine.read(&instance.state_file(stages::FILE));
 
     matches!(answer, Ok(Some(_))) || stored.is_ok_and(|it| it.as_deref() != Some(stages::WAITING))
@@ -59,15 +60,27 @@ pub fn has_committed(instance: &Instance<'_>) -> bool {
 /// Turns an interrupted `leave` around, after whose drain a sidecar would never become ready.
 pub fn cancel_leave(instance: &Instance<'_>) {
     // A sidecar that does not answer gets the order again when it is ready.
-    let _ = stages::ask(&instance.machine.path(&instance.work_dir()), Order::Join);
+    let _ = stages::ask(&instance.machine.path(&instance.work_dir()), &Order::Join);
 }
 
 /// Waits until the machine's traffic is in the mesh.
 pub fn join(instance: &Instance<'_>) -> anyhow::Result<()> {
-    follow(instance, Order::Join, Step::Joined)
+    follow(instance, &Order::Join, Step::Joined)
+}
+
+/// Waits until these ports are out of the mesh, so that a reload can add or remove them. [`join`]
+/// ends that.
+pub fn unlist(instance: &Instance<'_>, ports: &BTreeSet<u16>) -> anyhow::Result<()> {
+    follow(instance, &Order::Unlist(ports.clone()), Step::Changing)
+}
+
+/// Returns when the sidecar has accepted the order to join, which it then carries out by itself.
+pub fn begin_join(instance: &Instance<'_>) -> anyhow::Result<()> {
+    let unit = instance.unit();
+    ask(instance, &Order::Join, &mut instance.machine.wait(&unit)).map(drop)
 }
 
 /// Waits until nothing new is redirected, and the sidecar has drained.
 pub fn leave(instance: &Instance<'_>) -> anyhow::Result<()> {
-    follow(instance, Order::Leave, Step::Left)
+    follow(instance, &Order::Leave, Step::Left)
 }

@@ -19,7 +19,7 @@ use ikada_dp_common::{
 };
 use ikada_enroll::check_in::{AwaitedProxies, ProxyName, STAGE_WAIT};
 use ikada_net::backoff::Backoff;
-use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::pending, path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The wait after the clients have acknowledged a stage, for the connections that they had begun
@@ -65,7 +65,8 @@ impl StageDriver {
         let mut changes = self.state.progress.subscribe();
         let mut has_drained = false;
         loop {
-            let step = self.state.step();
+            let current = changes.borrow().clone();
+            let step = current.step;
             if step.intercepts() {
                 self.interceptor.start();
             }
@@ -75,18 +76,18 @@ impl StageDriver {
                 has_drained = false;
             }
 
-            let ordered = async { drop(changes.wait_for(|it| it.step != step).await) };
+            let ordered = async { drop(changes.wait_for(|it| !it.is_at(&current)).await) };
             tokio::select! {
                 biased;
                 () = ordered => {}
-                () = self.perform(step) => self.state.finish(step),
+                () = self.perform(step, &current.ports) => self.state.finish(&current),
                 () = remind(step) => {}
             }
         }
     }
 
     /// Returns when the step is done.
-    async fn perform(&self, step: Step) {
+    async fn perform(&self, step: Step, ports: &BTreeSet<u16>) {
         match step {
             Step::Waiting | Step::Left => {
                 // The firewall may have a list from an earlier membership.
@@ -105,12 +106,17 @@ impl StageDriver {
             }
             Step::Listing => self.until_clients_have_stage().await,
             Step::Closing => self.until_own_envoy_has_stage().await,
-            Step::Joined => pending().await,
+            Step::Joined | Step::Changing => pending().await,
             Step::Opening => {
                 let warning = "Envoy has not been told to accept plain text, so it may have \
-                               refused calls during the leave";
+                               refused calls meanwhile";
                 self.attempt(self.until_own_envoy_has_stage(), warning)
                     .await;
+            }
+            Step::Unlisting if !ports.is_empty() => {
+                let warning = "the control plane has not learned that ports change, so calls to \
+                               them may fail for a moment";
+                self.attempt(self.until_clients_have_stage(), warning).await;
             }
             Step::Unlisting => {
                 let warning = "the control plane has not learned that this machine leaves, so \

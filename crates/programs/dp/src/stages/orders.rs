@@ -36,15 +36,15 @@ async fn answer(mut stream: UnixStream, state: Arc<StageState>) -> anyhow::Resul
     let mut limited = (&mut stream).take(MAX_MESSAGE_BYTES);
     limited.read_to_end(&mut order).await?;
 
-    let outcome = state.obey(serde_json::from_slice(&order)?);
+    let outcome = state.obey(&serde_json::from_slice(&order)?);
     let answer = serde_json::to_vec(&outcome.map_err(|error| format!("{error:#}")))?;
     Ok(stream.write_all(&answer).await?)
 }
 
-fn exchange(socket: &Path, order: Order) -> std::io::Result<Vec<u8>> {
+fn exchange(socket: &Path, order: &Order) -> std::io::Result<Vec<u8>> {
     let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(&serde_json::to_vec(&order)?)?;
+    stream.write_all(&serde_json::to_vec(order)?)?;
     stream.shutdown(Shutdown::Write)?;
 
     let mut answer = Vec::new();
@@ -54,7 +54,7 @@ fn exchange(socket: &Path, order: Order) -> std::io::Result<Vec<u8>> {
 
 /// Gives an order to the sidecar with this work directory. Returns `None` if none answers: it does
 /// not run, has no steps, or is being reloaded. The order may then have had its effect or not.
-pub fn ask(work_dir: &Path, order: Order) -> anyhow::Result<Option<Progress>> {
+pub fn ask(work_dir: &Path, order: &Order) -> anyhow::Result<Option<Progress>> {
     use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound};
 
     let socket = WorkDir::socket_in(work_dir, SOCKET);
@@ -79,7 +79,7 @@ mod tests {
 
     async fn step_after(dir: &WorkDir, order: Order) -> Option<Step> {
         let path = dir.path().to_owned();
-        let answer = tokio::task::spawn_blocking(move || ask(&path, order)).await;
+        let answer = tokio::task::spawn_blocking(move || ask(&path, &order)).await;
         answer.unwrap().unwrap().map(|progress| progress.step)
     }
 

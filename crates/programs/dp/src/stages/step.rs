@@ -1,16 +1,16 @@
 //! The steps of joining and leaving, and their order.
 //!
-//! Invariants, which the tests check for every sequence of orders:
+//! Invariants, which the tests check for every sequence of orders to join and to leave:
 //! - The machine is listed only while it intercepts, and intercepts before it is listed.
 //! - Its clients change between plain text and mTLS only while its inbounds accept both.
-//! - Only an order to leave opens a machine that has joined.
+//! - Only an order to leave opens all ports of a machine that has joined.
 
 use ikada_model::dataplane::JoinStage;
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 /// What `join` or `leave` asks of a sidecar. Each can be repeated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Order {
     Status,
@@ -18,6 +18,9 @@ pub enum Order {
     Join,
     /// It also turns an unfinished join around.
     Leave,
+    /// Takes these ports of a joined machine out of the mesh, until [`Step::Changing`]. A reload
+    /// can then add or remove them, and [`Order::Join`] takes back those that it has.
+    Unlist(BTreeSet<u16>),
 }
 
 /// What a sidecar is doing or waiting for. The names are saved, so they never change.
@@ -34,6 +37,8 @@ pub enum Step {
     /// Envoy may not accept plain text yet.
     Opening,
     Unlisting,
+    /// It follows `Unlisting` if that concerns only some ports.
+    Changing,
     Releasing,
     Draining,
     Left,
@@ -44,7 +49,9 @@ impl Step {
     pub fn stage(self) -> JoinStage {
         use Step::*;
         match self {
-            Waiting | Intercepting | Unlisting | Releasing | Draining | Left => JoinStage::Unlisted,
+            Waiting | Intercepting | Unlisting | Changing | Releasing | Draining | Left => {
+                JoinStage::Unlisted
+            }
             Listing | Opening => JoinStage::Listed,
             Closing | Joined => JoinStage::Joined,
         }
@@ -52,7 +59,7 @@ impl Step {
 
     /// Whether clients may call the machine with mTLS, so that it has to intercept.
     pub fn intercepts(self) -> bool {
-        self.stage().is_listed() || self == Step::Unlisting
+        self.stage().is_listed() || matches!(self, Step::Unlisting | Step::Changing)
     }
 
     /// Whether no call depends on the sidecar, so that it can stop without a drain.
@@ -70,21 +77,23 @@ impl Step {
             Closing | Joined => Joined,
             Opening => Unlisting,
             Unlisting => Releasing,
+            Changing => Changing,
             Releasing => Draining,
             Draining | Left => Left,
         }
     }
 
     /// The step after an order. A turn begins by undoing what this step may have done.
-    pub fn after(self, order: Order) -> Step {
+    pub fn after(self, order: &Order) -> Step {
         use Step::*;
         match (order, self) {
-            (Order::Join, Waiting | Releasing | Draining | Left) => Intercepting,
+            (Order::Join, Waiting | Changing | Releasing | Draining | Left) => Intercepting,
             (Order::Join, Unlisting) => Listing,
             (Order::Join, Opening) => Closing,
             (Order::Leave, Waiting | Intercepting) => Releasing,
-            (Order::Leave, Listing) => Unlisting,
-            (Order::Leave, Closing | Joined) => Opening,
+            (Order::Leave | Order::Unlist(_), Listing) => Unlisting,
+            (Order::Unlist(_), Intercepting) => Changing,
+            (Order::Leave | Order::Unlist(_), Closing | Joined) => Opening,
             _ => self,
         }
     }
@@ -100,6 +109,7 @@ impl fmt::Display for Step {
             Step::Joined => "in the mesh",
             Step::Opening => "waiting for Envoy to accept plain text",
             Step::Unlisting => "waiting for its clients to stop using mTLS",
+            Step::Changing => "waiting for `ikada-dp join` to change its ports",
             Step::Releasing => "waiting for the firewall to stop redirecting",
             Step::Draining => "waiting for the open connections to end",
             Step::Left => "out of the mesh, and waiting for `ikada-dp leave` to finish",
@@ -178,8 +188,8 @@ mod tests {
             if seen.insert((step as u8, machine)) {
                 all.push((step, machine));
                 todo.push((step.next(), machine.finish(step)));
-                todo.push((step.after(Order::Join), machine));
-                todo.push((step.after(Order::Leave), machine));
+                todo.push((step.after(&Order::Join), machine));
+                todo.push((step.after(&Order::Leave), machine));
             }
         }
         all
@@ -218,12 +228,12 @@ mod tests {
     #[test]
     fn an_order_reaches_its_goal_from_every_step_and_can_be_repeated() {
         for (step, _) in reachable() {
-            assert_eq!(step.after(Order::Status), step);
+            assert_eq!(step.after(&Order::Status), step);
             for (order, goal) in [(Order::Join, Step::Joined), (Order::Leave, Step::Left)] {
-                let ordered = step.after(order);
+                let ordered = step.after(&order);
                 assert_eq!(end_of(ordered), goal);
-                assert_eq!(ordered.after(order), ordered);
-                assert_eq!(ordered.next().after(order), ordered.next());
+                assert_eq!(ordered.after(&order), ordered);
+                assert_eq!(ordered.next().after(&order), ordered.next());
             }
         }
     }
@@ -232,7 +242,7 @@ mod tests {
     fn only_a_leave_opens_a_machine_that_has_joined() {
         for step in [Step::Closing, Step::Joined] {
             assert_eq!(step.next().stage(), JoinStage::Joined);
-            assert_eq!(step.after(Order::Join).stage(), JoinStage::Joined);
+            assert_eq!(step.after(&Order::Join).stage(), JoinStage::Joined);
         }
     }
 }

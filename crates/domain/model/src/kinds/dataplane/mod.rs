@@ -6,7 +6,7 @@ mod join_stage;
 pub mod machine;
 mod rules;
 
-pub use join_stage::JoinStage;
+pub use join_stage::{JoinStage, JoinState};
 pub use rules::prepare_dataplane;
 
 use super::KindSpec;
@@ -509,7 +509,7 @@ impl Inbound {
     /// Which calls it gets, if its Dataplane has these labels.
     pub fn availability(&self, labels: &Labels) -> InboundAvailability {
         match self.state {
-            _ if !JoinStage::of(labels).is_listed() => InboundAvailability::Ignored,
+            _ if !JoinStage::of_port(labels, self.port).is_listed() => InboundAvailability::Ignored,
             _ if self.is_healthy() => InboundAvailability::Ready,
             State::Ignored => InboundAvailability::Ignored,
             State::NotReady
