@@ -104,7 +104,7 @@ def scripts(package: Package) -> dict[str, str]:
     return {
         "postinst": when(configure=package.script("installed") + RELOAD),
         "prerm": when(remove=package.script("removing")),
-        "postrm": when(remove=package.script("removed") + RELOAD, purge=package.script("purged")),
+        "postrm": when(remove=RELOAD, purge=package.script("purged")),
     }
 
 

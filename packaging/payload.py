@@ -35,8 +35,8 @@ class Package:
         return any(path.startswith(UNITS) for path in self.files)
 
     def script(self, event: str) -> str:
-        """Returns the shell commands for an event, which is `installed`, `removing`, `removed` or
-        `purged`. Those for every package come first.
+        """Returns the shell commands for an event, which is `installed`, `removing` or `purged`.
+        Those for every package come first.
         """
         files = (ROOT / "packaging/scripts" / f"{owner}.{event}.sh" for owner in ("all", self.name))
         lines = [

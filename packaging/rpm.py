@@ -57,7 +57,7 @@ def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
         for section, commands in (
             ("%post", package.script("installed") + RELOAD),
             ("%preun", removing),
-            ("%postun", package.script("removed") + RELOAD),
+            ("%postun", RELOAD),
         ):
             lines += [section, commands.replace("%", "%%")]
     date = time.strftime("%a %b %d %Y", time.gmtime(release.time))

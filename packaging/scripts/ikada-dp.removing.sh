@@ -4,9 +4,6 @@ if [ -d /run/systemd/system ]; then
   systemctl stop 'ikada-dp@*' || true
   systemctl stop 'ikada-dp-drain@*' 'ikada-dp-docker@*' 'ikada-dp-podman@*' || true
   systemctl disable ikada-dp@.service ikada-dp-docker@.service ikada-dp-podman@.service || true
-  systemctl disable ikada-dp-firewall.service ikada-dp-dns.service || true
-  # Otherwise the next start of a workload's unit would bring the rules back.
-  systemctl mask --runtime ikada-dp-firewall.service || true
-  systemctl stop ikada-dp-firewall.service ikada-dp-dns.service || true
+  systemctl disable --now ikada-dp-firewall.service ikada-dp-dns.service || true
   ikada-dp uninstall transparent-proxy || true
 fi

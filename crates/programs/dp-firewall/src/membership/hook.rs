@@ -22,9 +22,6 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const PACKAGED_PROGRAM: &str = "/usr/bin/ikada-dp";
 
-/// The unit wants the guard, because it would otherwise count as a process of a wider workload while
-/// that is stopped.
-///
 /// The hook needs no privileges. `as_root` is systemd's only way out of a unit's sandbox.
 pub fn drop_in(as_root: bool, timeout: Duration) -> anyhow::Result<String> {
     let program = if Path::new(PACKAGED_PROGRAM).exists() {
@@ -37,7 +34,7 @@ pub fn drop_in(as_root: bool, timeout: Duration) -> anyhow::Result<String> {
     Ok(format!(
         "# `ikada-dp join` wrote this file, and `ikada-dp leave` removes it.\n\
          # It gives the unit its identity before each start. The unit also starts if that fails.\n\
-         [Unit]\nWants=ikada-dp-firewall.service\nAfter=ikada-dp-firewall.service\n\n\
+         [Unit]\nAfter=ikada-dp-firewall.service\n\n\
          [Service]\nExecCondition={prefix}{} refresh-firewall --timeout-millis {}\n",
         program.display(),
         timeout.as_millis()

@@ -26,7 +26,6 @@ use std::path::Path;
 /// gives up the raw sockets that come with it by `seccomp`, which systemd allows only from 254 on.
 const CAPABILITY: &str = "[Service]\nCapabilityBoundingSet=CAP_NET_RAW\n\
                           AmbientCapabilities=CAP_NET_RAW\nSystemCallFilter=seccomp\n";
-const CAPABILITY_DROP_IN: &str = "ikada-dp-transparent.conf";
 pub const FIREWALL: (&str, &str) = (
     "ikada-dp-firewall.service",
     include_str!("../../../../../deploy/systemd/ikada-dp-firewall.service"),
@@ -45,16 +44,14 @@ pub fn configured_scope(machine: &Machine) -> Option<Scope> {
 }
 
 pub fn capability_file(instance: &Instance<'_>) -> String {
-    capability_file_of(&instance.unit())
+    format!(
+        "{UNIT_DIRECTORY}/{}.d/ikada-dp-transparent.conf",
+        instance.unit()
+    )
 }
 
-fn capability_file_of(unit: &str) -> String {
-    format!("{UNIT_DIRECTORY}/{unit}.d/{CAPABILITY_DROP_IN}")
-}
-
-/// It also starts the guard, without which the rules do not know a sidecar that has restarted.
 pub fn capability(instance: &Instance<'_>) -> FileChange {
-    let text = format!("{OWN_FILE}[Unit]\nWants={}\n\n{CAPABILITY}", FIREWALL.0);
+    let text = format!("{OWN_FILE}{CAPABILITY}");
     FileChange::public(capability_file(instance), &text)
 }
 
@@ -152,17 +149,6 @@ pub fn release_all(machine: &Machine) -> anyhow::Result<()> {
 
 /// Stops both units, and takes the rules out of the kernel.
 pub fn remove_rules(machine: &Machine) -> anyhow::Result<()> {
-    // With these drop-ins, the next start of a unit or a sidecar would bring the guard back.
-    let sidecars = files::units_with_drop_in(machine, CAPABILITY_DROP_IN);
-    let mut removals = members::drop_in_removals(machine, &[]);
-    removals.extend(
-        sidecars
-            .iter()
-            .map(|it| FileChange::removal(capability_file_of(it))),
-    );
-    files::apply_all(machine, &removals)?;
-    machine.reload_units()?;
-
     machine.stop(FIREWALL.0)?;
     if machine.has_systemd() {
         ikada_dp_firewall::uninstall(&Uninstall {
@@ -239,7 +225,7 @@ impl RuleRemoval {
 }
 
 fn remove_shared_units(machine: &Machine) -> anyhow::Result<()> {
-    machine.set_enabled(FIREWALL.0, false)?;
+    machine.disable(FIREWALL.0)?;
     remove_rules(machine)?;
     machine.disable(DNS.0)?;
 
