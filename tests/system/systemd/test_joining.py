@@ -15,6 +15,7 @@ pytestmark = pytest.mark.sandbox
 
 JOIN = "ikada-dp join TOKEN --transparent-proxy --whole-machine --application-unit web"
 DEFINITION = "/etc/ikada/dp/web.yaml"
+STAGE = "/var/lib/ikada-dp/web/join-stage"
 # Root reaches the control plane, and the sidecar's user does not.
 FIREWALL = """
 table inet filter {
@@ -219,12 +220,13 @@ class TestJoining:
 
             # The join is killed before its reload, and then after it.
             for steps in (["unlisting"], ["unlisting", "listing"]):
-                web.run(f"systemd-run --collect --unit joining ikada-dp join {first}")
-                for step in steps:
-                    web.wait_for(f"grep '^{step} 7171' /var/lib/ikada-dp/web/join-stage")
-                web.run("systemctl kill --signal KILL joining")
+                web.run(
+                    f"systemd-run --collect --unit joining ikada-dp join {first}",
+                    *(f"until grep -s '^{it} 7171' {STAGE}; do sleep 0.05; done" for it in steps),
+                    "systemctl kill --signal KILL joining",
+                )
                 wait_until_undone(web)
-                web.wait_for("test ! -e /var/lib/ikada-dp/web/join-stage")
+                web.wait_for(f"test ! -e {STAGE}")
                 web.run(is_enrolled)
                 node.wait_for(stage)
 

@@ -91,9 +91,9 @@ def test_a_unit_starts_whatever_the_guard_does(units: SystemdMachine) -> None:
 
     units.run(f"systemctl stop {guard}", "systemctl start job@4")
 
-    units.run(f"systemctl mask --now {guard}", "systemctl start hurried")
+    units.run(f"systemctl disable --now {guard}", "systemctl start hurried")
     assert "ikada-dp-firewall does not run" in units.run("journalctl --sync; journalctl -u hurried")
-    units.run(f"systemctl unmask {guard}", "systemctl start job@5")
+    units.run(f"systemctl enable --now {guard}", "systemctl start job@5")
 
 
 def test_a_unit_that_cannot_have_an_identity_is_rejected(site: Site, node: SystemdMachine) -> None:

@@ -48,9 +48,9 @@ impl FileChange {
         if let Some(content) = &self.content {
             machine.write(&self.path, content, self.mode)?;
         } else if let Some((drop_ins, _)) = self.path.rsplit_once('/')
-            && drop_ins.ends_with(".d")
+            && (drop_ins.ends_with(".d") || drop_ins.ends_with(".wants"))
         {
-            // It stays if the unit has other drop-ins.
+            // It stays if the unit has other drop-ins or links.
             let _ = std::fs::remove_dir(machine.path(drop_ins));
         }
         Ok(())

@@ -10,7 +10,7 @@ use super::{
     files::{self, FileChange},
     instance::Instance,
     journal::{FirewallChange, JoinJournal},
-    ordering,
+    members, ordering,
     plan::{ExistingProxies, JoinPlan},
     progress,
     redirection::EarlierRules,
@@ -413,6 +413,7 @@ impl<'a> Installation<'a> {
             return Ok(());
         };
         redirection.hooks.remove_idle_followers(self.instance)?;
+        members::link_guard(self.instance, &redirection.workload)?;
         progress::join(self.instance).context("the sidecar has not finished, and goes on by itself")
     }
 }

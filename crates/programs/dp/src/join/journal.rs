@@ -251,7 +251,7 @@ impl JoinJournal {
             && let Err(e) = progress::begin_join(instance)
         {
             machine.say(&format!(
-                "Warning: run `ikada-dp join` again, because ports may accept plain text: {e:#}"
+                "Warning: the changed ports accept plain text for up to a minute: {e:#}"
             ));
         }
         Ok(())

@@ -1,16 +1,19 @@
 //! Sets up what tells the guard that a member of a workload has started: a drop-in for each unit,
-//! and a unit that follows each engine's containers.
+//! and a unit that follows each engine's containers. The units and the sidecar also start the guard.
 
 use super::{
     PROGRAM, UNIT_DIRECTORY,
     files::{self, FileChange},
     instance::Instance,
+    transparent::FIREWALL,
 };
+use anyhow::Context;
 use ikada_dp_firewall::{
     config::Workload,
     membership::{self, ContainerEngine},
 };
 use ikada_enroll::Machine;
+use std::{fs, os::unix::fs::symlink};
 
 /// `packaging/scripts/ikada-dp.purged.sh` has this name too.
 const DROP_IN: &str = "ikada-identity.conf";
@@ -19,11 +22,45 @@ fn drop_in(unit: &str) -> String {
     format!("{UNIT_DIRECTORY}/{unit}.d/{DROP_IN}")
 }
 
-/// The removals of the drop-in from each unit that none of these workloads has.
+/// A unit wants the guard by a link and not in its drop-in, because `systemctl disable` removes that.
+pub fn guard_link(unit: &str) -> String {
+    format!("{UNIT_DIRECTORY}/{unit}.wants/{}", FIREWALL.0)
+}
+
+/// Makes the workload's units and its sidecar start the guard. While that is stopped, the rules would
+/// not know them, and would give a unit to the workload of its user or of the whole machine.
+///
+/// Call this when the guard is enabled, because systemd takes any such link to mean that.
+pub fn link_guard(instance: &Instance<'_>, workload: &Workload) -> anyhow::Result<()> {
+    let machine = instance.machine;
+    let sidecar = instance.unit();
+    let units = workload.units.iter().chain([&sidecar]);
+    let mut missing = Vec::from_iter(units.map(|unit| guard_link(unit)));
+    missing.retain(|link| !machine.path(link).is_symlink());
+    if missing.is_empty() {
+        return Ok(());
+    }
+
+    let guard = machine.unit_property(FIREWALL.0, "FragmentPath")?;
+    for link in missing {
+        let path = machine.path(&link);
+        fs::create_dir_all(path.with_file_name(""))
+            .and_then(|()| symlink(&guard, &path))
+            .with_context(|| format!("cannot create {link}"))?;
+        machine.changed(&format!("Created {link}"));
+    }
+    Ok(machine.reload_units()?)
+}
+
+/// The removals of the drop-in and the link from each unit that none of these workloads has.
 pub fn drop_in_removals(machine: &Machine, workloads: &[Workload]) -> Vec<FileChange> {
     let mut units = files::units_with_drop_in(machine, DROP_IN);
     units.retain(|unit| workloads.iter().all(|it| !it.units.contains(unit)));
-    Vec::from_iter(units.iter().map(|unit| FileChange::removal(drop_in(unit))))
+
+    let paths = units
+        .iter()
+        .flat_map(|unit| [guard_link(unit), drop_in(unit)]);
+    paths.map(FileChange::removal).collect()
 }
 
 /// What the members of one workload need on the machine.

@@ -30,6 +30,7 @@ pub fn refuse(machine: &Machine, file: &RedirectFile, own: &Workload) -> anyhow:
                     wider.name
                 ),
                 Ok(_) => {}
+                Err(e) if wider.name == own.name => bail!("{risk}, so start it for a check: {e:#}"),
                 // A container of an earlier join may be gone for now.
                 Err(e) => machine.say(&format!("Warning: {risk}, and cannot be checked: {e:#}")),
             }

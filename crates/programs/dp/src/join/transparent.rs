@@ -190,7 +190,11 @@ impl RuleRemoval {
     /// Returns when the kernel redirects nothing to the sidecar.
     pub fn remove_rules(&self, machine: &Machine) -> anyhow::Result<()> {
         match self {
-            RuleRemoval::All => remove_rules(machine),
+            RuleRemoval::All => {
+                // Otherwise the start of a unit would bring the guard back.
+                machine.disable(FIREWALL.0)?;
+                remove_rules(machine)
+            }
             RuleRemoval::OnlyOwn(rest) => {
                 rest.change().apply(machine)?;
                 reload_rules(machine)
@@ -215,6 +219,7 @@ impl RuleRemoval {
         };
         files::apply_all(machine, &members::drop_in_removals(machine, remaining))?;
         FileChange::removal(capability_file(instance)).apply(machine)?;
+        FileChange::removal(members::guard_link(&instance.unit())).apply(machine)?;
 
         match (self, machine.read(CONFIG)) {
             (RuleRemoval::OnlyOwn(_), _) => Ok(()),
@@ -225,8 +230,7 @@ impl RuleRemoval {
 }
 
 fn remove_shared_units(machine: &Machine) -> anyhow::Result<()> {
-    machine.disable(FIREWALL.0)?;
-    remove_rules(machine)?;
+    RuleRemoval::All.remove_rules(machine)?;
     machine.disable(DNS.0)?;
 
     for (unit, _) in shared_unit_files() {

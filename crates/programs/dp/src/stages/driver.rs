@@ -27,6 +27,8 @@ use tokio::time::{Instant, sleep, timeout};
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// The time limit of each step of a leave, except the drain.
 const LEAVE_STEP_TIMEOUT: Duration = STAGE_WAIT.saturating_add(Duration::from_secs(5));
+/// Unlisted ports return by themselves after this time, because their `join` may have died.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the log says that a join or a leave is unfinished.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause between two counts of the open connections, and the first one between two attempts.
@@ -106,7 +108,8 @@ impl StageDriver {
             }
             Step::Listing => self.until_clients_have_stage().await,
             Step::Closing => self.until_own_envoy_has_stage().await,
-            Step::Joined | Step::Changing => pending().await,
+            Step::Joined => pending().await,
+            Step::Changing => sleep(CHANGE_TIMEOUT).await,
             Step::Opening => {
                 let warning = "Envoy has not been told to accept plain text, so it may have \
                                refused calls meanwhile";

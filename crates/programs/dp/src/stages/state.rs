@@ -261,7 +261,7 @@ mod tests {
         load().obey(&Order::Unlist([80, 81].into())).unwrap();
         assert_eq!(reported(), "listed.80.81");
 
-        (0..3).for_each(|_| finish(&load()));
+        (0..2).for_each(|_| finish(&load()));
         assert_eq!(after_restart(&dir), Step::Changing);
         assert_eq!(reported(), "unlisted.80.81");
 

@@ -77,7 +77,7 @@ impl Step {
             Closing | Joined => Joined,
             Opening => Unlisting,
             Unlisting => Releasing,
-            Changing => Changing,
+            Changing => Intercepting,
             Releasing => Draining,
             Draining | Left => Left,
         }
