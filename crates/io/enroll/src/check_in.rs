@@ -29,8 +29,8 @@ pub const PATH: &str = "/ikada/check-in";
 pub const REVISION_HEADER: &str = "ikada-revision";
 /// The request header of an xDS stream with the [`JoinState`] of a sidecar that has one.
 pub const STAGE_HEADER: &str = "ikada-join-stage";
-/// A `GET` of [`CA_PATH`] is answered with this header if all nodes know the stages of a join. A node
-/// of 0.6.0 would have a machine called with mTLS before it redirects anything.
+/// A `GET` of [`CA_PATH`] is answered with this header if all nodes know the stages of a join. A
+/// node of 0.6.0 would have a machine called with mTLS before it redirects anything.
 pub const STAGES_HEADER: &str = "ikada-join-stages";
 /// The longest time for which a node delays its answer to a [`StageReport`].
 pub const STAGE_WAIT: std::time::Duration = std::time::Duration::from_secs(10);

@@ -1,9 +1,9 @@
 //! The table of the family `bridge`, which a machine has if a workload has containers. It goes with
 //! that of IPv4.
 //!
-//! The IP hooks see only the bridge by which a container's packet arrives, and not its link. So this
-//! table tags packets in their priority, which the kernel clears when they leave a container. It
-//! also drops the calls to a closed port, because not every kernel can reject them in a bridge.
+//! The IP hooks see only the bridge by which a container's packet arrives, and not its link. So
+//! this table tags packets in their priority, which the kernel clears when they leave a container.
+//! It also drops the calls to a closed port, because not every kernel can reject them in a bridge.
 
 use super::{
     HELD, OWNER_FLAG, element_command, is_present,

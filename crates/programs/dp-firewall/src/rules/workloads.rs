@@ -184,8 +184,8 @@ fn add_sidecars(
     rules.chains.push(chain);
 }
 
-/// Returns the rules of each level, and their sets. The deepest level comes first, because a container
-/// may run within a unit.
+/// Returns the rules of each level, and their sets. The deepest level comes first, because a
+/// container may run within a unit.
 ///
 /// `user_test` fails for a packet without a socket. Linux 5.14 can crash if `socket` gets one.
 fn dispatch_by_cgroup(

@@ -290,6 +290,9 @@ impl<'a> Installation<'a> {
             .chain(self.member_files.iter().copied())
             .map(|change| change.path.clone())
             .collect();
+        if let Some(redirection) = &self.plan.redirection {
+            paths.extend(members::missing_guard_links(instance, redirection));
+        }
         if self.is_staged {
             paths.push(instance.state_file(stages::FILE));
         }
@@ -399,6 +402,9 @@ impl<'a> Installation<'a> {
         for unit in self.units() {
             machine.enable(&unit)?;
         }
+        if let Some(redirection) = &self.plan.redirection {
+            members::link_guard(self.instance, redirection)?;
+        }
         files::apply_all(machine, &self.ordering_files)?;
         if !self.plan.application_units.is_empty() {
             let (unit, text) = ordering::DRAIN_UNIT;
@@ -413,7 +419,6 @@ impl<'a> Installation<'a> {
             return Ok(());
         };
         redirection.hooks.remove_idle_followers(self.instance)?;
-        members::link_guard(self.instance, &redirection.workload)?;
         progress::join(self.instance).context("the sidecar has not finished, and goes on by itself")
     }
 }

@@ -1,10 +1,12 @@
 //! Sets up what tells the guard that a member of a workload has started: a drop-in for each unit,
-//! and a unit that follows each engine's containers. The units and the sidecar also start the guard.
+//! and a unit that follows each engine's containers. The units and the sidecar also start the
+//! guard.
 
 use super::{
     PROGRAM, UNIT_DIRECTORY,
     files::{self, FileChange},
     instance::Instance,
+    redirection::Redirection,
     transparent::FIREWALL,
 };
 use anyhow::Context;
@@ -22,21 +24,30 @@ fn drop_in(unit: &str) -> String {
     format!("{UNIT_DIRECTORY}/{unit}.d/{DROP_IN}")
 }
 
-/// A unit wants the guard by a link and not in its drop-in, because `systemctl disable` removes that.
+/// A unit wants the guard by this link, which `systemctl disable` removes, and not in its drop-in.
 pub fn guard_link(unit: &str) -> String {
     format!("{UNIT_DIRECTORY}/{unit}.wants/{}", FIREWALL.0)
 }
 
-/// Makes the workload's units and its sidecar start the guard. While that is stopped, the rules would
-/// not know them, and would give a unit to the workload of its user or of the whole machine.
+/// The links that a workload's sidecar and its installed units lack.
+pub fn missing_guard_links(instance: &Instance<'_>, redirection: &Redirection) -> Vec<String> {
+    let drop_ins = &redirection.hooks.drop_ins;
+    let is_installed = |unit: &&String| drop_ins.iter().any(|it| it.path == drop_in(unit));
+    let units = redirection.workload.units.iter().filter(is_installed);
+
+    let mut links = Vec::from_iter(units.map(|unit| guard_link(unit)));
+    links.push(guard_link(&instance.unit()));
+    links.retain(|link| !instance.machine.path(link).is_symlink());
+    links
+}
+
+/// Makes the workload's units and its sidecar start the guard. While that is stopped, the rules
+/// would not know them, and would give a unit to the workload of its user or of the whole machine.
 ///
 /// Call this when the guard is enabled, because systemd takes any such link to mean that.
-pub fn link_guard(instance: &Instance<'_>, workload: &Workload) -> anyhow::Result<()> {
+pub fn link_guard(instance: &Instance<'_>, redirection: &Redirection) -> anyhow::Result<()> {
     let machine = instance.machine;
-    let sidecar = instance.unit();
-    let units = workload.units.iter().chain([&sidecar]);
-    let mut missing = Vec::from_iter(units.map(|unit| guard_link(unit)));
-    missing.retain(|link| !machine.path(link).is_symlink());
+    let missing = missing_guard_links(instance, redirection);
     if missing.is_empty() {
         return Ok(());
     }
