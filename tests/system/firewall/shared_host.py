@@ -47,6 +47,7 @@ class Workload:
         for it, anywhere in ((V4, "0.0.0.0"), (V6, "::")):
             for port, side in ((self.inbound, "in"), (self.outbound, "out")):
                 listener = self.sidecar.listen((anywhere, port))
+                listener.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
                 accept_all(listener, functools.partial(self.relay, side))
             self.sidecar.answer_dns((it.loopback, self.dns), self.name.encode())
 

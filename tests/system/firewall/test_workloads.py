@@ -192,6 +192,49 @@ def test_a_transparent_listener_may_send_syn_cookies(shared: SharedHost, at: Add
         assert listener.accept()[1][0] == at.peer
 
 
+def retransmissions(stream: socket.socket) -> int:
+    """Returns `tcpi_total_retrans`."""
+    return int(struct.unpack("100xI", stream.getsockopt(socket.SOL_TCP, socket.TCP_INFO, 104))[0])
+
+
+def calls_from_one_port(caller: SocketMaker, source: str, servers: list[Address]) -> list[Call]:
+    """A kernel gives one source port to several connections if their destinations differ."""
+    calls = []
+    for server in servers:
+        stream = caller.new_socket(source)
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        stream.settimeout(TIMEOUT)
+        stream.bind((source, 40000))
+        stream.connect(server)
+
+        assert retransmissions(stream) == 0
+        calls.append(Call(stream))
+    return calls
+
+
+@pytest.mark.short
+def test_connections_from_one_port_stay_apart(shared: SharedHost, at: Addresses):
+    _, container = shared.add_containers(at)
+    shared.serve(WEB)
+    shared.serve(9000)
+    shared.neighbour.serve(WEB)
+    web, _ = add_unit(shared, "web")
+    web.intercept(ports=[WEB, 9000])
+    shop = shared.add_workload("shop", containers=["shop"])
+    shop.intercept((at.peer, PORT), (at.peer, WEB))
+    shared.announce_container("shop", container)
+    local = [(at.host, WEB), (at.host, 9000)]
+
+    calls = [
+        *calls_from_one_port(shared.neighbour, at.peer, local),
+        *calls_from_one_port(shared.process(), at.host, local),
+        *calls_from_one_port(container, at.containers[1], [(at.peer, PORT), (at.peer, WEB)]),
+    ]
+
+    assert shared.hops == ["web in"] * 4 + ["shop out"] * 2
+    assert all(call.works() for call in calls)
+
+
 def reset(stream: socket.socket) -> None:
     with stream:
         stream.recv(1)

@@ -124,6 +124,7 @@ fn test(family: Family, test: &Test) -> String {
         Test::NotRedirected => "ct status & dnat == 0".to_owned(),
         Test::Redirected => "ct status dnat".to_owned(),
         Test::Carries(protocol) => format!("meta l4proto {}", protocol.name()),
+        Test::SourceChanged => "ct status snat".to_owned(),
         Test::HasSynFlag => "tcp flags & syn == syn".to_owned(),
         Test::Listed(set) => format!("{} @{}", sets::key(family, *set), sets::name(*set)),
         Test::NotListed(set) => format!("{} != @{}", sets::key(family, *set), sets::name(*set)),

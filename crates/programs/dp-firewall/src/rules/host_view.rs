@@ -13,6 +13,7 @@
 use super::{
     Action, Chain, Field, FieldValue, Machine, PortField, PortSet, Rule, Stage, Test,
     client_address::{IN_CLIENT_ZONE, local_reply_rule},
+    port_clash,
     sidecar_ports::{ACCEPTING, ANSWERING, OPENING, REOPENING, ends_at},
     user,
 };
@@ -211,6 +212,8 @@ fn show_input(config: &Config) -> Pass {
         as_loopback(config, &[Test::Reply, by_loopback()], SourcePort(Tcp)),
     ];
     let opening = Rule(vec![Test::Carries(Tcp), Test::Syn], Action::jump(OPENING));
+    let mut redirected = set_arriving(OriginalPort, Localhost);
+    redirected.push(port_clash::restoring_rule());
 
     Pass {
         name: "show_input",
@@ -218,10 +221,7 @@ fn show_input(config: &Config) -> Pass {
         hook: "input",
         first: Vec::new(),
         from_client: ("show_input_from_client", from_client),
-        redirected: (
-            "show_input_redirected",
-            set_arriving(OriginalPort, Localhost),
-        ),
+        redirected: ("show_input_redirected", redirected),
         other: Some(opening),
     }
 }

@@ -31,6 +31,8 @@ pub enum Test {
 
     // Only nftables has the following tests.
     Carries(Protocol),
+    /// NAT has changed the source address or port of its connection.
+    SourceChanged,
     /// It is a SYN or a SYN-ACK.
     HasSynFlag,
     Listed(Set),

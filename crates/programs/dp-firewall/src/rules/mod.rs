@@ -10,6 +10,7 @@ mod container_ports;
 mod host_view;
 mod language;
 mod mesh_redirection;
+mod port_clash;
 mod redirection;
 mod sets;
 mod sidecar_ports;
@@ -130,6 +131,7 @@ fn scope_mesh(config: &Config, machine: &Machine, family: Family) -> Ruleset {
     chains.extend(client_address::chains(config, machine, dns_zones));
     chains.extend(sidecar_ports::chains(config, machine, &active, family));
     chains.extend(host_view::chains(config, machine));
+    chains.extend(port_clash::chains());
     rules
 }
 
