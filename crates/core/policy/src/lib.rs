@@ -23,6 +23,7 @@ pub mod merge;
 pub mod no_effect;
 pub mod order;
 pub mod permission;
+pub mod plain_text;
 pub mod provenance;
 pub mod reachable;
 pub mod resource;

@@ -17,6 +17,11 @@ use std::collections::BTreeSet;
 /// The SPIFFE ID that replaces a client whose permission has conditions. No certificate has it.
 const NOBODY: &str = "spiffe://needs-ikada.invalid/path-or-method";
 
+/// The item of a permission that replaces one with `plainTextFrom`. Without the field, that item
+/// would have no condition.
+const NO_CLIENT: &str =
+    r#"{"spiffeID": {"type": "Exact", "value": "spiffe://needs-ikada.invalid/plain-text"}}"#;
+
 /// The service that a MeshGateway selects if all its ports are closed. No gateway has it.
 const NO_GATEWAY: &str = "needs-ikada.invalid";
 
@@ -141,6 +146,22 @@ pub static ALL: &[OwnField] = &[
         name: "a path template in deny",
         without: "these items deny every path there",
         fallback: Fallback::WidenDenial,
+    },
+    OwnField {
+        kind: Kind::MeshTrafficPermission,
+        id: "allowPlainTextFrom",
+        path: "rules/*/default/allow|allowWithShadowDeny/*/plainTextFrom",
+        name: "plainTextFrom in allow",
+        without: "strict inbounds reject these addresses there",
+        fallback: Fallback::ReplaceItem(NO_CLIENT),
+    },
+    OwnField {
+        kind: Kind::MeshTrafficPermission,
+        id: "denyPlainTextFrom",
+        path: "rules/*/default/deny/*/plainTextFrom",
+        name: "plainTextFrom in deny",
+        without: "only strict inbounds reject these addresses there",
+        fallback: Fallback::ReplaceItem(NO_CLIENT),
     },
     OwnField {
         kind: Kind::MeshTrafficPermission,

@@ -159,6 +159,29 @@ fn sync_as(
 }
 
 #[test]
+fn a_zone_that_lacks_addresses_in_permissions_gets_items_for_no_client() {
+    let both = |item: Value| json!({"allow": [item], "deny": [item]});
+    let mut addresses = permission();
+    addresses["spec"]["rules"][0]["default"] = both(json!({"plainTextFrom": "10.0.0.5"}));
+
+    for protocol in PROTOCOLS {
+        let mut global = Site::global();
+        let mut east = lacking("east", without_fields());
+        global.put([addresses.clone()]);
+
+        let stream = Stream::open(protocol, &mut global, &mut east);
+
+        let nobody = client("needs-ikada.invalid/plain-text", None);
+        assert_eq!(stored_permission(&east), both(nobody));
+        let notes = stream.sender.progress().adapted.1.concat();
+        assert!(
+            notes.contains("does not know plainTextFrom in deny"),
+            "{notes}"
+        );
+    }
+}
+
+#[test]
 fn a_zone_that_lacks_the_external_ca_of_a_mesh_is_named() {
     let field = ikada_model::own_fields::ALL
         .iter()

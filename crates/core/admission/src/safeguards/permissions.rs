@@ -7,6 +7,7 @@ use ikada_model::{
 use ikada_policy::{
     PolicySpec,
     permission::denies,
+    plain_text::is_address_item,
     reachable::{ItemClients, SPIFFE},
     spec::{is_shadow, tags_of},
 };
@@ -32,6 +33,8 @@ pub(super) struct Permission<'w> {
     pub(super) policy: &'w Arc<Resource>,
     pub(super) spec: &'w PolicySpec,
     pub(super) items: Vec<Item<'w>>,
+    /// It denies plain text from some address, which has an effect only with mTLS.
+    denies_addresses: bool,
 }
 
 impl<'w> Permission<'w> {
@@ -54,9 +57,11 @@ impl<'w> Permission<'w> {
             }));
         }
 
+        let mut denies_addresses = false;
         for conf in spec.rules.iter().map(|rule| rule.default.tree()) {
+            denies_addresses |= conf["deny"].items().iter().any(is_address_item);
             for list in ["deny", "allow", "allowWithShadowDeny"] {
-                for item in conf[list].items() {
+                for item in conf[list].items().iter().filter(|it| !is_address_item(it)) {
                     let item = RequestMatch::deserialize(item).unwrap_or_default();
                     items.extend(Item::of_rule(policy, item, list == "deny"));
                 }
@@ -66,11 +71,12 @@ impl<'w> Permission<'w> {
             policy,
             spec,
             items,
+            denies_addresses,
         })
     }
 
     pub(super) fn denies(&self) -> bool {
-        self.items.iter().any(|item| item.denies)
+        self.denies_addresses || self.items.iter().any(|item| item.denies)
     }
 
     /// Whether it allows every call of a whole mesh or trust domain, and denies none.

@@ -173,6 +173,20 @@ fn mtls_is_turned_off_through_the_permissive_mode_and_without_denials() {
 }
 
 #[test]
+fn a_denied_address_keeps_mtls_and_hides_no_escape_of_a_client() {
+    let address = rule("not-legacy", "deny", json!({"plainTextFrom": "10.0.0.5"}));
+
+    let permissive = open().with(&[builtin("PERMISSIVE"), address.clone()]);
+    permissive.rejects(
+        &permissive.with(&[disabled()]),
+        "\"not-legacy\" has a denial",
+    );
+
+    let both = denying().with(&[address]);
+    both.rejects(&both.with(&[identity()]), "\"not-batch\" denies");
+}
+
+#[test]
 fn without_proxies_only_a_restricting_permission_keeps_mtls() {
     let unused = open().without(&["web", "batch"]);
     unused.accepts(&unused.with(&[mesh(None)]));

@@ -307,6 +307,13 @@ spec:
       allow: [{spiffeID: {type: Exact, value: "spiffe://default/a{n}"}, methods: [PUT], path: {type: PathPrefix, value: "/a{n}/{**}"}}]
       allowWithShadowDeny: [{spiffeID: {type: Exact, value: "spiffe://default/s{n}"}, methods: [POST]}]
 ---
+type: MeshTrafficPermission
+spec:
+  rules:
+  - default:
+      deny: [{plainTextFrom: 10.0.0.5}, {plainTextFrom: "fd00::5"}]
+      allow: [{plainTextFrom: 10.0.0.0/24}, {plainTextFrom: "fd00::/120"}]
+---
 type: MeshHealthCheck
 spec:
   to:

@@ -9,7 +9,7 @@ use ikada_model::{
     kinds::mesh_identity::MeshIdentity,
     labels::{TAG_SERVICE, ZONE},
 };
-use ikada_policy::PolicySpec;
+use ikada_policy::{PolicySpec, plain_text::is_address_item};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{
@@ -269,7 +269,7 @@ impl Clients {
         if specs.flat_map(|spec| &spec.rules).all(|rule| {
             rule.default
                 .tree_if_mentions("deny")
-                .is_none_or(|conf| conf["deny"].is_null())
+                .is_none_or(|conf| conf["deny"].items().iter().all(is_address_item))
         }) {
             return;
         }

@@ -8,12 +8,15 @@ use super::{
 };
 use crate::{
     PolicySpec, Proxy, legacy,
+    plain_text::is_address_item,
     select::{labels_match, route_by_display_name, tags_match},
     spec::tags_of,
 };
 use ikada_model::{
-    JsonExt, Kind, Resource, Tags, TargetRef, TargetRefKind, kind::EgressRole,
-    kinds::external_service::ExternalService, mesh::MeshServicesMode,
+    JsonExt, Kind, Resource, Tags, TargetRef, TargetRefKind,
+    kind::EgressRole,
+    kinds::{external_service::ExternalService, mesh_traffic_permission::PLAIN_TEXT_FROM},
+    mesh::MeshServicesMode,
     policy::target_ref::ProxyType,
 };
 use serde::Deserialize;
@@ -46,10 +49,11 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
         }
     }
     if selects_external_service(check, spec) {
-        return;
+        return address_items(check, spec);
     }
     if selected(check, spec, |_, _| true) {
         inbound_items(check, spec);
+        address_items(check, spec);
         if kind == Kind::MeshPassthrough
             && !selected(check, spec, |proxy, _| may_be_transparent(check, proxy))
         {
@@ -264,6 +268,33 @@ fn inbound_items(check: &Check<'_>, spec: &PolicySpec) {
                     &path,
                     "a match without spiffeID applies only to zone proxies, and the policy \
                      selects none",
+                );
+            }
+        }
+    }
+}
+
+/// Gateways, zone proxies and egresses never accept plain text in place of mTLS.
+fn address_items(check: &Check<'_>, spec: &PolicySpec) {
+    if !check.written.text().contains(PLAIN_TEXT_FROM) {
+        return;
+    }
+    let has_inbound =
+        |proxy: &Proxy<'_>, ports: &[u32]| !proxy.dataplane.is_gateway() && !ports.is_empty();
+    if selected(check, spec, has_inbound) {
+        return;
+    }
+
+    for (i, rule) in check.written.value()["rules"].items().iter().enumerate() {
+        for list in ["allow", "deny"] {
+            if let Some(j) = rule["default"][list]
+                .items()
+                .iter()
+                .position(is_address_item)
+            {
+                check.warn(
+                    &format!("spec.rules[{i}].default.{list}[{j}].{PLAIN_TEXT_FROM}"),
+                    "this applies only to the inbounds of sidecars, and the policy selects none",
                 );
             }
         }

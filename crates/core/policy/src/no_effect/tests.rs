@@ -660,3 +660,21 @@ fn a_search_that_is_cut_short_reports_nothing() {
         &[],
     );
 }
+
+#[test]
+fn an_address_needs_the_inbound_of_a_sidecar() {
+    let permission = |service_name| {
+        let rules = json!([{"default": {"allow": [{"plainTextFrom": "10.0.9.1"}]}}]);
+        let spec = json!({"targetRef": service(service_name), "rules": rules});
+        of_east(Kind::MeshTrafficPermission, "new", spec)
+    };
+    let gateway = json!({"type": "DELEGATED", "tags": {"kuma.io/service": "edge"}});
+    let networking = json!({"networking": {"address": "10.0.0.7", "gateway": gateway}});
+    let world = secured().with_resource(of_east(Kind::Dataplane, "edge", networking));
+
+    assert_warns(&warnings(&world, STANDALONE, &permission("db")), &[]);
+    assert_warns(
+        &warnings(&world, STANDALONE, &permission("edge")),
+        &["allow[0].plainTextFrom: this applies only to the inbounds of sidecars"],
+    );
+}

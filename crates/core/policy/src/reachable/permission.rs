@@ -6,6 +6,7 @@
 use crate::{
     legacy::sources,
     permission::denies,
+    plain_text::is_address_item,
     spec::{PolicySpec, tags_of},
 };
 use ikada_model::{Dataplane, JsonExt, Kind, Resource, Tags, labels::TAG_SERVICE};
@@ -117,6 +118,7 @@ impl Permission {
             let list = |field: &'static str| conf[field].items().iter();
             let allowed = list("allow")
                 .chain(list("allowWithShadowDeny"))
+                .filter(|item| !is_address_item(item))
                 .map(|item| by_id(item).unwrap_or(ItemClients::Named(Vec::new())));
             items.extend(allowed.map(|clients| (clients, Effect::Rule { allows: true })));
             items.extend(

@@ -38,6 +38,10 @@ fn only_what_allows_a_whole_trust_domain_of_the_mesh_is_removed() {
             Remainder::Unchanged,
         ),
         (
+            rules(json!({"allow": [prefix("spiffe://m"), {"plainTextFrom": "10.0.0.0/8"}]})),
+            Remainder::Spec(rules(json!({"allow": [{"plainTextFrom": "10.0.0.0/8"}]}))),
+        ),
+        (
             rules(json!({"deny": [prefix("spiffe://m")]})),
             Remainder::Unchanged,
         ),

@@ -13,14 +13,21 @@ use crate::{
     schema::{self, Describe, Schema},
     violation::{Path, Violations},
 };
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::sync::LazyLock;
+use std::{net::IpAddr, sync::LazyLock};
 
 /// A proxy with this feature closes the connections of a denied client, and no others.
 pub const DENIAL_FEATURE: &str = "feature-close-denied-connections";
 /// From this minor version on, Envoy 1 can keep a denied TCP client from the application.
 pub const DECIDES_BEFORE_CONNECTING: u32 = 40;
+
+/// The name of [`RequestMatch::plain_text_from`] in a spec.
+pub const PLAIN_TEXT_FROM: &str = "plainTextFrom";
+/// The most items with `plainTextFrom` in one policy. Each denial can split the ranges that Envoy
+/// is sent into dozens.
+pub const MAX_PLAIN_TEXT_ITEMS: usize = 256;
 
 /// What happens to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
@@ -102,6 +109,60 @@ pub struct RequestMatch {
     /// The path of the request, without its query. Only Ikada has this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<PathMatch>,
+    /// An IP address or a CIDR range. The item is about the calls from there that have no mTLS,
+    /// also at a strict inbound. It excludes every other condition. Only Ikada has this field.
+    #[serde(rename = "plainTextFrom", skip_serializing_if = "Option::is_none")]
+    pub plain_text_from: Option<String>,
+}
+
+/// Why a text is no value of `plainTextFrom`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidNetwork {
+    /// It is neither an address nor a range.
+    #[error("must be an IP address or a CIDR range, such as 10.0.0.5 or 10.0.0.0/24")]
+    Malformed,
+    /// It names a network interface.
+    #[error("must not have a zone (%), because callers are matched by their address alone")]
+    Zoned,
+    /// It is an IPv4 address in the form of IPv6, which no caller has.
+    #[error("must not be an IPv4-mapped address; write it as IPv4")]
+    Mapped,
+    /// It may mean its address or its range.
+    #[error(
+        "has host bits set; write {} for the address, or {} for the range",
+        .0.addr(),
+        .0.trunc()
+    )]
+    HostBits(IpNet),
+    /// It is the wildcard of a server.
+    #[error("is no caller's address; {0}/0 is the range of all addresses")]
+    Unspecified(IpAddr),
+}
+
+/// Reads a value of `plainTextFrom`.
+pub fn parse_network(text: &str) -> Result<IpNet, InvalidNetwork> {
+    let (address, length) = text
+        .split_once('/')
+        .map_or((text, None), |(address, length)| (address, Some(length)));
+    if address.contains('%') {
+        return Err(InvalidNetwork::Zoned);
+    }
+
+    // `IpNet` alone would read `010.0.0.0/8`, which other programs take for octal.
+    let address: IpAddr = address.parse().map_err(|_| InvalidNetwork::Malformed)?;
+    let network = match length {
+        Some(_) => text.parse().map_err(|_| InvalidNetwork::Malformed)?,
+        None if address.is_unspecified() => return Err(InvalidNetwork::Unspecified(address)),
+        None => IpNet::from(address),
+    };
+
+    if address.to_canonical() != address {
+        Err(InvalidNetwork::Mapped)
+    } else if network.trunc() != network {
+        Err(InvalidNetwork::HostBits(network))
+    } else {
+        Ok(network)
+    }
 }
 
 fn method_list() -> Schema {
@@ -188,9 +249,51 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         }
         for (name, list) in lists {
             for (j, m) in list.iter().enumerate() {
-                validate_match(m, &at.field(name).index(j), out);
+                let at = at.field(name).index(j);
+                match &m.plain_text_from {
+                    Some(network) => validate_address_item(m, network, name, &at, out),
+                    None => validate_match(m, &at, out),
+                }
             }
         }
+    }
+
+    let addresses = items(&spec).filter(|(_, item)| item.plain_text_from.is_some());
+    if addresses.count() > MAX_PLAIN_TEXT_ITEMS {
+        out.add(
+            root.field("rules"),
+            format!(
+                "must have at most {MAX_PLAIN_TEXT_ITEMS} items with {PLAIN_TEXT_FROM}; use CIDR \
+                 ranges"
+            ),
+        );
+    }
+}
+
+fn validate_address_item(
+    item: &RequestMatch,
+    network: &str,
+    list: &str,
+    at: &Path,
+    out: &mut Violations,
+) {
+    let at = at.field(PLAIN_TEXT_FROM);
+    if let Err(error) = parse_network(network) {
+        out.add(&at, error.to_string());
+    }
+
+    let alone = RequestMatch {
+        plain_text_from: Some(network.to_owned()),
+        ..RequestMatch::default()
+    };
+    if *item != alone {
+        out.add(
+            &at,
+            "must not be defined together with spiffeID, sni, method, methods or path",
+        );
+    }
+    if list == "allowWithShadowDeny" {
+        out.add(&at, "must be in 'allow' or 'deny'");
     }
 }
 
@@ -229,29 +332,36 @@ fn validate_match(m: &RequestMatch, at: &Path, out: &mut Violations) {
     }
 }
 
+/// Where an item of `rules` stands.
+struct ItemPlace {
+    rule: usize,
+    list: &'static str,
+    index: usize,
+}
+
+impl ItemPlace {
+    fn field(&self, name: &str) -> Path {
+        let list = Path::of("spec.rules").index(self.rule).field(self.list);
+        list.index(self.index).field(name)
+    }
+}
+
+fn items(
+    spec: &PolicySpec<FromConf, RuleConf>,
+) -> impl Iterator<Item = (ItemPlace, &RequestMatch)> {
+    let rules = spec.rules().iter().enumerate();
+    let lists = rules.flat_map(|(rule, it)| it.default.lists().map(|list| (rule, list)));
+    lists.flat_map(|(rule, (list, items))| {
+        let items = items.iter().enumerate();
+        items.map(move |(index, item)| (ItemPlace { rule, list, index }, item))
+    })
+}
+
 /// The path of each item that has one, with the place of its value.
 fn paths(spec: &PolicySpec<FromConf, RuleConf>) -> impl Iterator<Item = (Path, &str)> {
-    let lists = spec
-        .rules()
-        .iter()
-        .enumerate()
-        .flat_map(|(i, rule)| rule.default.lists().map(|(name, list)| (i, name, list)));
-    lists.flat_map(|(i, name, list)| {
-        let paths = list
-            .iter()
-            .enumerate()
-            .filter_map(|(j, item)| Some((j, item.path.as_ref()?.value.as_str())));
-        paths.map(move |(j, value)| {
-            (
-                Path::of("spec.rules")
-                    .index(i)
-                    .field(name)
-                    .index(j)
-                    .field("path")
-                    .field("value"),
-                value,
-            )
-        })
+    items(spec).filter_map(|(place, item)| {
+        let value = item.path.as_ref()?.value.as_str();
+        Some((place.field("path").field("value"), value))
     })
 }
 
@@ -296,6 +406,17 @@ fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
         all.push(format!(
             "{at}: {segment:?} is compared literally; write {{name}} for a variable part"
         ));
+    }
+
+    for (place, item) in items(&spec).filter(|(place, _)| place.list == "allow") {
+        if let Some(Ok(network)) = item.plain_text_from.as_deref().map(parse_network)
+            && network.prefix_len() == 0
+        {
+            all.push(format!(
+                "{}: {network} admits plain text from every address, as a permissive MeshTLS does",
+                place.field(PLAIN_TEXT_FROM)
+            ));
+        }
     }
     all
 }

@@ -153,6 +153,21 @@ fn for_kuma(kind: Kind, mut spec: Value) -> Value {
 }
 
 #[test]
+fn an_address_becomes_an_item_that_matches_no_client() {
+    let web = json!({"spiffeID": {"type": "Exact", "value": "spiffe://default/web"}});
+    let spec =
+        |item: Value| json!({"rules": [{"default": {"allow": [web, item], "deny": [item]}}]});
+
+    assert_eq!(
+        for_kuma(
+            Kind::MeshTrafficPermission,
+            spec(json!({"plainTextFrom": "10.0.0.5"}))
+        ),
+        spec(serde_json::from_str(NO_CLIENT).unwrap())
+    );
+}
+
+#[test]
 fn a_port_that_restricts_its_clients_is_closed() {
     let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "s"}]});
     let wildcard = json!({"port": 443, "protocol": "HTTPS", "tls": tls});

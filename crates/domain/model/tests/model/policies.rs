@@ -169,6 +169,97 @@ fn a_condition_on_requests_works_or_is_rejected() {
     assert!(warnings(&denial(&path("/teams/{id}"))).is_empty());
 }
 
+fn listing(list: &str, items: Value) -> Value {
+    json!({"rules": [{"default": {list: items}}]})
+}
+
+#[test]
+fn plain_text_comes_from_an_address_or_a_range() {
+    let kind = Kind::MeshTrafficPermission;
+    let allowing = |network: &str| listing("allow", json!([{"plainTextFrom": network}]));
+    for good in [
+        "10.0.0.5",
+        "10.0.0.0/24",
+        "fd00::5",
+        "fd00::/8",
+        "0.0.0.0/0",
+    ] {
+        check(kind, allowing(good), &[]);
+    }
+
+    for (bad, said) in [
+        ("", "must be an IP address or a CIDR range"),
+        ("db.example", "must be an IP address"),
+        ("10.0.0.5:80", "must be an IP address"),
+        ("010.0.0.0/8", "must be an IP address"),
+        ("10.0.0.0/33", "must be an IP address"),
+        (
+            "10.0.0.5/24",
+            "write 10.0.0.5 for the address, or 10.0.0.0/24 for the range",
+        ),
+        ("::ffff:10.0.0.5", "IPv4-mapped"),
+        ("fe80::1%eth0", "must not have a zone"),
+        ("0.0.0.0", "0.0.0.0/0 is the range of all addresses"),
+    ] {
+        let message = found(kind, allowing(bad)).concat();
+        assert!(
+            message.starts_with("spec.rules[0].allow[0].plainTextFrom: "),
+            "{bad}"
+        );
+        assert!(message.contains(said), "{message}");
+    }
+}
+
+#[test]
+fn an_address_stands_alone_in_allow_or_deny() {
+    let kind = Kind::MeshTrafficPermission;
+    let address = json!({"plainTextFrom": "10.0.0.5"});
+    let many = |count| listing("deny", json!(vec![&address; count]));
+
+    check(kind, many(256), &[]);
+    check(
+        kind,
+        many(257),
+        &["spec.rules: must have at most 256 items with plainTextFrom; use CIDR ranges"],
+    );
+    check(
+        kind,
+        listing("allowWithShadowDeny", json!([address])),
+        &["spec.rules[0].allowWithShadowDeny[0].plainTextFrom: must be in 'allow' or 'deny'"],
+    );
+    for spec in [
+        denial(&address),
+        listing(
+            "allow",
+            json!([{"plainTextFrom": "10.0.0.5", "method": "GET"}]),
+        ),
+    ] {
+        assert!(
+            found(kind, spec)
+                .concat()
+                .contains("must not be defined together")
+        );
+    }
+}
+
+#[test]
+fn allowing_plain_text_from_every_address_is_warned_of() {
+    let warnings = |list, network: &str| {
+        let spec = listing(list, json!([{"plainTextFrom": network}]));
+        decode::warnings(
+            Kind::MeshTrafficPermission,
+            "default",
+            "x",
+            &Labels::new(),
+            &spec,
+        )
+    };
+
+    assert!(warnings("allow", "::/0")[0].contains("::/0 admits plain text from every address"));
+    assert!(warnings("allow", "10.0.0.0/8").is_empty());
+    assert!(warnings("deny", "0.0.0.0/0").is_empty());
+}
+
 #[test]
 fn rules_for_new_writes_leave_stored_resources_readable() {
     let all = json!([{"match": {"kuma.io/service": "*"}}]);
