@@ -3,6 +3,7 @@
 //! The doc comments of these types are the descriptions in `/openapi.json`. Fields are written in
 //! the order of their declaration.
 
+pub mod adoption;
 pub mod attachments;
 pub mod auth;
 pub mod batch;

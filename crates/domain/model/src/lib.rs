@@ -23,6 +23,7 @@ mod native;
 mod once;
 pub mod own_fields;
 pub mod pem;
+pub mod plain_text;
 pub mod policy;
 pub mod protobuf;
 pub mod protocol;

@@ -4,6 +4,7 @@
 use super::{KindSpec, zone_proxy_insight::ZoneProxyInsight};
 use crate::{
     kind::Kind,
+    plain_text::PlainTextReport,
     protobuf::{Proto, Type, Unread},
     resource::{Resource, View},
 };
@@ -29,6 +30,10 @@ pub struct DataplaneInsight {
     #[serde(rename = "openTelemetry")]
     #[proto(4)]
     pub open_telemetry: Unread<Option<OpenTelemetry>>,
+    /// Its callers without mTLS. Only `ikada-dp` reports them.
+    #[serde(rename = "plainText")]
+    #[proto(json_only)]
+    pub plain_text: Option<Box<PlainTextReport>>,
 }
 
 /// The streams in the insight of a proxy of any type, oldest first.
