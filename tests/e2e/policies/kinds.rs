@@ -135,7 +135,7 @@ const RULES: &str = "nft add table ip nat && nft add chain ip nat out '{ type na
 const ELSEWHERE: &str = "127.0.0.9";
 
 /// The first bytes of a TLS client that asks for this server name.
-fn client_hello(name: &str) -> Vec<u8> {
+pub(super) fn client_hello(name: &str) -> Vec<u8> {
     let config = rustls::ClientConfig::builder_with_provider(
         rustls::crypto::aws_lc_rs::default_provider().into(),
     )

@@ -1,6 +1,7 @@
 //! Routes, retries and external services on real traffic. One client, one server and one egress
 //! serve all cases of a zone.
 
+use super::kinds::client_hello;
 use crate::zones::traffic::{bare, behind_tls, egress, in_mesh, own_token, port};
 use ikada_harness::{
     WAIT_LIMIT, Zone, answers,
@@ -18,7 +19,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::{TcpListener, TcpSocket},
+    net::{TcpListener, TcpSocket, TcpStream},
 };
 
 pub const GREETING: &str = "220 ready";
@@ -228,6 +229,7 @@ async fn policies_do_what_they_say() {
     retries_follow_their_conditions(&setup).await;
     external_services_fail_over_by_priority(&setup).await;
     external_servers_get_tls_13_and_their_own_host(&setup).await;
+    only_admitted_addresses_hear_a_strict_server(&setup).await;
     a_server_that_speaks_first_is_heard_until_its_route_leads_nowhere(&setup).await;
 }
 
@@ -473,6 +475,50 @@ async fn external_servers_get_tls_13_and_their_own_host(setup: &Setup) {
     assert_eq!(hosts.lock().unwrap().len(), 2, "{hosts:?}");
 }
 
+/// Whether a server begins a TLS handshake with a client that has outwaited the TLS inspector.
+async fn takes_late_handshake(port: u16) -> std::io::Result<bool> {
+    const HANDSHAKE_RECORD: u8 = 22;
+
+    let mut stream = TcpStream::connect((ADDRESS, port)).await?;
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+    stream.write_all(&client_hello("mail")).await?;
+    Ok(stream.read_u8().await? == HANDSHAKE_RECORD)
+}
+
+async fn only_admitted_addresses_hear_a_strict_server(setup: &Setup) {
+    let conf = json!({
+        "allow": [
+            {"spiffeID": {"type": "Prefix", "value": "spiffe://default"}},
+            {"plainTextFrom": "127.0.9.0/24"},
+        ],
+        "deny": [{"plainTextFrom": "127.0.9.9"}],
+    });
+    let spec = json!({"rules": [{"default": conf}]});
+    setup.apply("MeshTrafficPermission", "legacy", spec).await;
+
+    let silent = || is_greeted("127.0.9.1", ADDRESS, setup.mail, b"");
+    wait_until("an admitted client is greeted", WAIT_LIMIT, silent)
+        .await
+        .unwrap();
+    let hello = client_hello("mail");
+    for first_bytes in [b"HELO legacy\r\n".as_slice(), hello.as_slice()] {
+        assert!(is_greeted("127.0.9.1", ADDRESS, setup.mail, first_bytes).await);
+        for rejected in ["127.0.9.9", "127.0.8.1"] {
+            assert!(!is_greeted(rejected, ADDRESS, setup.mail, first_bytes).await);
+        }
+    }
+
+    let through_mesh = || is_greeted("127.0.0.1", "127.0.0.1", setup.out("mail"), b"");
+    wait_until("a client of the mesh is greeted", WAIT_LIMIT, through_mesh)
+        .await
+        .unwrap();
+    wait_until("a late handshake begins", WAIT_LIMIT, || async {
+        takes_late_handshake(setup.mail).await.unwrap_or(false)
+    })
+    .await
+    .unwrap();
+}
+
 async fn a_server_that_speaks_first_is_heard_until_its_route_leads_nowhere(setup: &Setup) {
     setup
         .apply(
@@ -488,6 +534,8 @@ async fn a_server_that_speaks_first_is_heard_until_its_route_leads_nowhere(setup
     )
     .await
     .unwrap();
+    let denied = is_greeted("127.0.9.9", ADDRESS, setup.mail, b"HELO legacy\r\n");
+    assert!(!denied.await, "a denial holds on a permissive inbound");
     let through_mesh = || is_greeted("127.0.0.1", "127.0.0.1", setup.out("mail"), b"");
     wait_until("a client of the mesh is greeted", WAIT_LIMIT, through_mesh)
         .await

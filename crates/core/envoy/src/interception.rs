@@ -5,6 +5,7 @@
 //! is certain, so without it all outgoing connections are redirected.
 
 use crate::{
+    ADMITTED_CHAIN,
     context::{Generated, type_urls},
     view::ProxyView,
     wire::{encode::version, json, proto::string_struct, resources::ResourceSet},
@@ -35,7 +36,7 @@ const VALUE: &str = "value";
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListenerInterception {
     pub inbound_ports: Vec<u16>,
-    /// The inbound ports that accept no plain text.
+    /// The inbound ports that accept plain text at most from the addresses that a permission names.
     pub strict_ports: Vec<u16>,
     pub loopback_ports: Vec<u16>,
     pub destinations: Vec<SocketAddr>,
@@ -72,17 +73,19 @@ struct ListenerChains {
     default_filter_chain: Option<ChainTransport>,
 }
 
-/// Whether a `FilterChain` has a transport socket.
+/// The name of a `FilterChain`, and whether it has a transport socket.
 #[derive(Clone, PartialEq, Message)]
 struct ChainTransport {
     #[prost(message, optional, tag = "6")]
     transport_socket: Option<()>,
+    #[prost(string, tag = "7")]
+    name: String,
 }
 
 fn accepts_plain_text(listener: &[u8]) -> bool {
     let listener = ListenerChains::decode(listener).unwrap_or_default();
     let mut chains = (listener.filter_chains.iter()).chain(&listener.default_filter_chain);
-    chains.any(|chain| chain.transport_socket.is_none())
+    chains.any(|chain| chain.transport_socket.is_none() && chain.name != ADMITTED_CHAIN)
 }
 
 pub(crate) fn socket_of(address: &Address) -> Option<SocketAddr> {

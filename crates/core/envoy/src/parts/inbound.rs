@@ -214,7 +214,7 @@ pub(crate) fn generate(
     Ok(())
 }
 
-/// Gives each finished inbound a listener on every second address. One listener for all addresses
+/// Gives each edited inbound a listener on every second address. One listener for all addresses
 /// will not do, because Envoy would also hand it the application's own calls to that port.
 pub(crate) fn copy_to_second_addresses(
     proxy: &ProxyView<'_>,
@@ -505,7 +505,7 @@ pub(crate) fn accept_plain(inbound: &mut ListenerItem) {
         ..chain.clone()
     };
     inbound.chains = vec![
-        of(transport("raw_buffer", &[]), &plain),
+        of(transport(super::plain_text::RAW_BUFFER, &[]), &plain),
         of(transport("tls", &[]), &plain),
         of(transport("tls", &[tls::ALPN]), secured),
     ];

@@ -1,21 +1,45 @@
-//! Lets a sidecar with the scope `mesh` begin and end accepting plain text, without a change of
-//! what serves its mTLS connections.
+//! Limits the sources from which an inbound accepts plain text, without a change of what serves
+//! its mTLS connections.
 //!
 //! Envoy drains a filter chain if its match or the listener's inspectors change. So the inbounds
-//! of such a sidecar are always generated as permissive ones. At the end, a strict inbound loses
-//! its chains for plain text, unless the machine or the port is joining or leaving.
+//! of a sidecar with the scope `mesh` are always generated as permissive ones. At the end, a strict
+//! inbound loses its chains for plain text, unless the machine or the port is joining or leaving,
+//! or a permission admits an address.
 //!
-//! A machine with the scope `all` gets that form only when it leaves, and drains anyway.
+//! Any other sidecar gets that form only for those reasons, and drains anyway.
+//!
+//! The match of a chain decides about an address. An RBAC filter would wait for the client's first
+//! byte, and so let it hear a server that speaks first.
 
 use crate::{
+    interception::socket_of,
     view::ProxyView,
-    wire::resources::{Chain, ListenerItem},
+    wire::{
+        proto::u32v,
+        resources::{Chain, ListenerItem},
+    },
 };
-use ikada_model::dataplane::{JoinStage, addresses::REPORTS_ADDRESSES_FEATURE};
+use envoy_types::pb::envoy::config::core::v3::CidrRange;
+use ikada_message::message;
+use ikada_model::{
+    dataplane::{
+        JoinStage,
+        addresses::{REPORTS_ADDRESSES_FEATURE, second_addresses},
+    },
+    mesh::TlsMode,
+};
+use ikada_policy::{budget, plain_text::AddressRules};
+use ipnet::IpNet;
 
 /// The name of a chain for plain text that only the [`JoinStage`] allows. `ikada-dp` keeps its TCP
 /// connections when it goes, like those from before the join, which never passed the sidecar.
 pub const JOINING_CHAIN: &str = "ikada_joining";
+
+/// The name of a chain for the plain text that permissions admit to a strict inbound.
+pub const ADMITTED_CHAIN: &str = "ikada_admitted";
+
+/// The transport of a connection in which the TLS inspector finds no handshake.
+pub(crate) const RAW_BUFFER: &str = "raw_buffer";
 
 /// Whether the proxy's inbounds have the permissive form under every policy.
 pub(crate) fn has_permissive_form(proxy: &ProxyView<'_>) -> bool {
@@ -30,17 +54,67 @@ pub(crate) fn is_allowed_by_stage(proxy: &ProxyView<'_>) -> bool {
             || (metadata.has_feature(REPORTS_ADDRESSES_FEATURE) && proxy.behaviour().is_ikada()))
 }
 
-/// Makes an inbound of the permissive form strict, as far as the stage allows.
-pub(crate) fn make_strict(proxy: &ProxyView<'_>, port: u32, inbound: &mut ListenerItem) {
+/// A listener gets connections only from the family of its own address.
+fn is_ipv6(inbound: &ListenerItem) -> bool {
+    let own = inbound.listener.address.as_ref().and_then(socket_of);
+    own.is_some_and(|it| it.is_ipv6())
+}
+
+/// Whether permissions admit a caller to a strict inbound, at its own address or at a second one.
+pub(crate) fn admits_callers(
+    proxy: &ProxyView<'_>,
+    inbound: &ListenerItem,
+    rules: &AddressRules,
+) -> bool {
+    let ranges = rules.accepted_ranges(TlsMode::Strict);
+    let has_family = |is_ipv6| ranges.iter().any(|it| it.addr().is_ipv6() == is_ipv6);
+    if ranges.is_empty() {
+        return false;
+    }
+
+    let others = second_addresses(proxy.context.dataplane);
+    has_family(is_ipv6(inbound)) || others.iter().any(|(it, _)| has_family(it.is_ipv6()))
+}
+
+/// Leaves an inbound of the permissive form the plain text that its mode, its stage and its
+/// permissions allow.
+pub(crate) fn limit_sources(
+    proxy: &ProxyView<'_>,
+    inbound: &mut ListenerItem,
+    port: u32,
+    mode: TlsMode,
+    rules: &AddressRules,
+) {
+    let stage = JoinStage::of_port(&proxy.context.dataplane.labels, port);
+    let is_joining = has_permissive_form(proxy) && stage.accepts_plain_text();
+    let (name, mut ranges) = match mode {
+        TlsMode::Permissive => ("", rules.accepted_ranges(mode)),
+        TlsMode::Strict if is_joining => {
+            (JOINING_CHAIN, rules.accepted_ranges(TlsMode::Permissive))
+        }
+        TlsMode::Strict => (ADMITTED_CHAIN, rules.accepted_ranges(mode)),
+    };
+
+    // On a machine without IPv6, Envoy rejects a listener that has a range of that family.
+    let is_ipv6 = is_ipv6(inbound);
+    ranges.retain(|range| range.addr().is_ipv6() == is_ipv6);
+    let is_for_all = ranges.iter().any(|range| range.prefix_len() == 0);
+    if is_for_all && mode == TlsMode::Permissive {
+        return;
+    }
+
     // How long the inspectors wait follows from the chains, and has to stay.
     inbound.listener = inbound.clone().finish();
     inbound.listener.filter_chains.clear();
 
-    if JoinStage::of_port(&proxy.context.dataplane.labels, port).accepts_plain_text() {
-        let plain = inbound.chains.iter_mut().filter(|chain| !chain.is_tls());
-        plain.for_each(|chain| chain.name = JOINING_CHAIN.to_owned());
-    } else {
+    if ranges.is_empty() {
         inbound.chains.retain(Chain::is_tls);
+    }
+    for chain in inbound.chains.iter_mut().filter(|chain| !chain.is_tls()) {
+        name.clone_into(&mut chain.name);
+        if !is_for_all {
+            match_sources(chain, &ranges);
+        }
     }
 
     // A client whose handshake begins after that wait counts as plain text.
@@ -52,4 +126,22 @@ pub(crate) fn make_strict(proxy: &ProxyView<'_>, port: u32, inbound: &mut Listen
             ..secured.clone()
         });
     }
+}
+
+fn match_sources(chain: &mut Chain, ranges: &[IpNet]) {
+    let conditions = chain.filter_chain_match.get_or_insert_default();
+    // Envoy chooses by the transport before the source, and never goes back. So a chain that named
+    // this transport would hide the one for late handshakes from all other sources.
+    if conditions.transport_protocol == RAW_BUFFER {
+        conditions.transport_protocol.clear();
+    }
+
+    budget::bytes(ranges.len() * 2 * size_of::<CidrRange>());
+    let range = |range: &IpNet| {
+        message!(CidrRange {
+            address_prefix: range.addr().to_string(),
+            prefix_len: u32v(range.prefix_len().into()),
+        })
+    };
+    conditions.source_prefix_ranges = ranges.iter().map(range).collect();
 }

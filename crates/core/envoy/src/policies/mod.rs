@@ -383,6 +383,10 @@ pub(crate) fn edit_own(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &M
         if let Some(edit) = policy.own {
             budget::for_kind(policy.kind, || edit(proxy, set, matched.of(policy.kind)));
         }
+        // The later kinds have to edit the chains for admitted addresses too.
+        if policy.kind == Kind::MeshTLS {
+            tls::admit_addresses(proxy, set, matched);
+        }
     }
 }
 

@@ -9,16 +9,21 @@ use crate::{
     },
     view::ProxyView,
     wire::{
-        resources::{ProxyPart, ResourceSet},
+        resources::{Chain, ProxyPart, ResourceSet},
         tls::Limits,
     },
 };
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::tls_parameters::TlsProtocol;
 use ikada_model::{
-    kinds::mesh_tls::{Cipher, Conf, Mode, Version, VersionRange},
+    Kind,
+    kinds::mesh_tls::{Cipher, Conf, Version, VersionRange},
     mesh::TlsMode,
 };
-use ikada_policy::{InboundKey, InboundRule, TypedMatch, inbound::inbound_rules};
+use ikada_policy::{
+    InboundKey, InboundRule, Matched, TypedMatch, budget,
+    inbound::inbound_rules,
+    plain_text::{AddressRules, mode_of_rules},
+};
 use std::collections::BTreeSet;
 
 /// Edits inbounds, what redirected traffic to undeclared ports meets, and clusters that lead into
@@ -42,10 +47,10 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
         let ProxyPart::Inbound(key, _) = &item.part else {
             continue;
         };
-        match mode(rules, key) {
-            Some(Mode::Permissive) => accept_plain(item),
-            Some(Mode::Strict) if !plain_text::has_permissive_form(proxy) => refuse_plain(item),
-            Some(Mode::Strict) | None => {}
+        match chosen_mode(rules, key) {
+            Some(TlsMode::Permissive) => accept_plain(item),
+            Some(TlsMode::Strict) if !plain_text::has_permissive_form(proxy) => refuse_plain(item),
+            Some(TlsMode::Strict) | None => {}
         }
         item.chains
             .iter_mut()
@@ -63,24 +68,47 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
     }
 }
 
-/// Makes the inbounds strict that have kept the permissive form. It follows all other edits.
-pub(crate) fn finish_inbounds(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
-    if !plain_text::has_permissive_form(proxy) {
+/// Gives the permissive form to the strict inbounds to which a permission admits an address.
+pub(super) fn admit_addresses(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matched) {
+    if proxy.inbound_tls().is_none() || plain_text::has_permissive_form(proxy) {
         return;
     }
+    budget::for_kind(Kind::MeshTrafficPermission, || {
+        for item in set.listeners.values_mut() {
+            if let ProxyPart::Inbound(key, _) = &item.part
+                && plain_text::admits_callers(proxy, item, &address_rules(matched, key))
+            {
+                accept_plain(item);
+            }
+        }
+    });
+}
+
+/// Limits the plain text of the inbounds that have the permissive form. It follows all other edits.
+pub(crate) fn finish_inbounds(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matched) {
     for item in set.listeners.values_mut() {
         if let ProxyPart::Inbound(key, _) = &item.part
-            && is_strict(proxy, rules, key)
+            && !item.chains.iter().all(Chain::is_tls)
+            && let Some(mode) = mode(proxy, matched.of(Kind::MeshTLS), key)
         {
-            plain_text::make_strict(proxy, key.port, item);
+            let port = key.port;
+            let rules = address_rules(matched, key);
+            budget::for_kind(Kind::MeshTrafficPermission, || {
+                plain_text::limit_sources(proxy, item, port, mode, &rules);
+            });
         }
     }
 }
 
-fn is_strict(proxy: &ProxyView<'_>, rules: &TypedMatch, inbound: &InboundKey) -> bool {
-    proxy.inbound_tls().is_some_and(|of_mesh| {
-        mode(rules, inbound).map_or(of_mesh == TlsMode::Strict, |mode| mode == Mode::Strict)
-    })
+fn address_rules(matched: &Matched, inbound: &InboundKey) -> AddressRules {
+    let rules = matched.of(Kind::MeshTrafficPermission).inbound.get(inbound);
+    rules.map(|it| AddressRules::of(it)).unwrap_or_default()
+}
+
+/// The mode of an inbound. It is `None` without mTLS.
+fn mode(proxy: &ProxyView<'_>, rules: &TypedMatch, inbound: &InboundKey) -> Option<TlsMode> {
+    let of_mesh = proxy.inbound_tls()?;
+    Some(chosen_mode(rules, inbound).unwrap_or(of_mesh))
 }
 
 fn conf(rules: &[InboundRule]) -> Conf {
@@ -90,9 +118,9 @@ fn conf(rules: &[InboundRule]) -> Conf {
         .unwrap_or_default()
 }
 
-/// What is said about one inbound.
-fn mode(rules: &TypedMatch, inbound: &InboundKey) -> Option<Mode> {
-    conf(rules.inbound.get(inbound)?).mode
+/// The mode that MeshTLS policies set for an inbound.
+fn chosen_mode(rules: &TypedMatch, inbound: &InboundKey) -> Option<TlsMode> {
+    mode_of_rules(rules.inbound.get(inbound)?)
 }
 
 /// The ports of the inbounds that take mTLS alone. Plain text would get around them by way of a
@@ -103,7 +131,7 @@ fn strict_ports(proxy: &ProxyView<'_>, rules: &TypedMatch) -> BTreeSet<u32> {
         address: networking.inbound_address(i).to_owned(),
         port: i.port,
     });
-    keys.filter(|key| is_strict(proxy, rules, key))
+    keys.filter(|key| mode(proxy, rules, key) == Some(TlsMode::Strict))
         .map(|key| key.port)
         .collect()
 }

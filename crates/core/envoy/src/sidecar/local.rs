@@ -163,10 +163,10 @@ fn make(
     policies::edit_own(proxy, &mut set, matched);
     limits::raise_own(proxy, &mut set);
     isolation::edit_own(proxy, &mut set);
-    policies::tls::finish_inbounds(proxy, &mut set, matched.of(Kind::MeshTLS));
     if transparent {
         inbound::copy_to_second_addresses(proxy, &mut set)?;
     }
+    policies::tls::finish_inbounds(proxy, &mut set, matched);
 
     let uses_mesh_secrets = set.uses_mesh_secrets;
     let (clusters, listeners) = set

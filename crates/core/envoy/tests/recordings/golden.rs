@@ -13,6 +13,7 @@ use crate::{
 use ikada_envoy::{
     POLICIES, ProxyMetadata,
     bootstrap::{BootstrapParams, BootstrapRequest, Subject, generate, to_yaml},
+    type_urls,
 };
 use ikada_model::{Kind, ProxyKind, decode, mesh::installed};
 use serde_json::{Map, Value, json};
@@ -142,6 +143,26 @@ fn the_initial_policies_of_the_installed_mesh() {
 fn each_policy_on_a_sidecar() {
     let kinds = POLICIES.iter().map(|policy| policy.kind);
     assert_policies("mesh.yaml", "policies", kinds, "installed-policies");
+}
+
+/// The filters are left out, because they are those of a permissive inbound.
+#[test]
+fn the_chains_of_an_inbound_that_admits_addresses() {
+    let mut zone = zone();
+    for permission in yaml(&input("addresses.yaml")) {
+        zone.put_in_zone(&permission, ZONE);
+    }
+
+    let listeners = &mut generated(&zone, "ledger-1")[type_urls::LISTENER];
+    let mut inbound = listeners["inbound:192.0.2.3:5432"].take();
+    for chain in inbound["filterChains"].as_array_mut().unwrap() {
+        chain["filters"] = "…".into();
+        if let Some(socket) = chain.get_mut("transportSocket") {
+            *socket = "…".into();
+        }
+    }
+
+    assert_golden("admitted-addresses", &inbound);
 }
 
 /// Compares what each kind changes with its own file. The file `installed_name` has the kinds that

@@ -2,6 +2,7 @@
 //! data.
 
 mod additions;
+mod admitted;
 mod bootstrap;
 mod cases;
 mod clients;

@@ -32,7 +32,7 @@ use ikada_message::message;
 use ikada_model::{
     Kri, Match, ValueMatch, kinds::mesh_traffic_permission::AmbiguousSlashes, mesh::MeshBehaviour,
 };
-use ikada_policy::{InboundRule, budget};
+use ikada_policy::{InboundRule, budget, plain_text::is_address_item};
 use serde_json::Value;
 
 /// A conf or a part of it, as it is stored. Not the type of the kind: of a list with one match that
@@ -51,11 +51,13 @@ impl<'a> Conf<'a> {
     fn text(self) -> Option<&'a str> {
         self.0.as_str()
     }
+    /// The items of a list that are about clients with mTLS.
     fn items(self) -> impl Iterator<Item = Conf<'a>> {
         self.0
             .as_array()
             .map_or(&[][..], Vec::as_slice)
             .iter()
+            .filter(|item| !is_address_item(item))
             .map(Conf)
     }
 }
