@@ -330,6 +330,7 @@ impl Zone {
                 ikada_model::kinds::mesh_opa::FEATURE,
                 ikada_listeners::FEATURE,
                 ikada_listeners::DENIAL_FEATURE,
+                ikada_listeners::plain_text::FEATURE,
                 ikada_first_use::listed::FEATURE,
             ];
             metadata.features.extend(features.map(str::to_owned));

@@ -1,6 +1,9 @@
 //! A filter chain as the control plane has sent it, and whether its connections may outlive it.
 
 mod permissions;
+mod sources;
+
+pub use sources::SourceRanges;
 
 use crate::{
     DrainReason, Support,
@@ -10,7 +13,7 @@ use crate::{
     filter::{self, Filter, Kind},
     listener::Role,
     manager::{FilterConfigs, Manager},
-    reports, tcp,
+    plain_text, reports, tcp,
 };
 use bytes::Bytes;
 use envoy_types::pb::{
@@ -27,6 +30,7 @@ use ikada_envoy::JOINING_CHAIN;
 use ikada_message::message;
 use permissions::Abilities;
 use prost::Message;
+use sources::PlainTextAbilities;
 use std::collections::HashSet;
 
 // These are fields of `FilterChain`.
@@ -56,8 +60,7 @@ pub struct Names {
     pub routes: String,
     /// The `stat_prefix` of the gauge of its connections.
     pub gauge: String,
-    /// See [`Chain::report_key`].
-    pub reports: String,
+    pub listener: String,
 }
 
 pub struct Chain {
@@ -69,6 +72,7 @@ pub struct Chain {
     filters: Vec<Filter>,
     pub manager: Option<Manager>,
     abilities: Abilities,
+    plain_text: PlainTextAbilities,
 }
 
 impl Chain {
@@ -93,12 +97,14 @@ impl Chain {
             filters,
             manager,
             abilities: Abilities::default(),
+            plain_text: PlainTextAbilities::default(),
         };
         chain.abilities = chain.abilities_with(support);
+        chain.plain_text = chain.plain_text_abilities_with(support);
         Some(chain)
     }
 
-    /// A chain succeeds the one that has the same key.
+    /// A chain succeeds the one that has the same key. See also [`Chain::is_succeeded_by`].
     pub fn key(&self) -> Vec<u8> {
         self.fields.only(&[FILTER_CHAIN_MATCH])
     }
@@ -122,10 +128,10 @@ impl Chain {
     /// All whose change drains.
     fn fixed_parts(&self) -> Vec<Vec<u8>> {
         let mut harmless = TCP_HARMLESS.to_vec();
-        if self.role != Role::Passthrough {
+        if !self.role.is_passthrough() {
             harmless.extend(TCP_DESTINATIONS);
         }
-        let mut parts = vec![self.fields.without(&[FILTERS, NAME])];
+        let mut parts = vec![self.fields.without(&[FILTER_CHAIN_MATCH, FILTERS, NAME])];
         parts.extend(self.all_filters().filter_map(|filter| match filter.kind {
             Kind::Unknown | Kind::Router => Some(filter.encoded.to_vec()),
             Kind::Manager => self.manager.as_ref().map(Manager::fixed_settings),
@@ -139,7 +145,7 @@ impl Chain {
     fn grants(&self) -> HashSet<&[u8]> {
         let upgrades = self.manager.iter().flat_map(Manager::upgrades);
         let hosts = self.manager.iter().flat_map(Manager::virtual_hosts);
-        let hosts = hosts.filter(|_| self.role == Role::Passthrough);
+        let hosts = hosts.filter(|_| self.role.is_passthrough());
         upgrades.chain(hosts).map(|grant| &grant[..]).collect()
     }
 
@@ -169,7 +175,7 @@ impl Chain {
             Some(DrainReason::Tls)
         } else if self.fixed_parts() != next.fixed_parts() {
             Some(DrainReason::Filters)
-        } else if self.misses_denial(next, budget) {
+        } else if self.misses_exclusion(next) || self.misses_denial(next, budget) {
             Some(DrainReason::Denial)
         } else {
             None
@@ -233,12 +239,12 @@ impl Chain {
     }
 
     fn render_filter(&self, filter: &Filter, names: &Names) -> Bytes {
+        let has_reports = self.abilities.stream_reports.is_some() || self.reports_plain_calls();
         let with_reports = |fields: &reports::LogFields, config: Bytes| {
-            let file = self.abilities.stream_reports.as_ref();
-            file.and_then(|file| fields.add_reports(&config, &names.reports, file))
-                .unwrap_or_else(|| config.into())
+            let changed = has_reports.then(|| fields.add_logs(&config, &self.logs(fields, names)));
+            changed.flatten().unwrap_or_else(|| config.into())
         };
-        let is_changed = self.abilities.has_tcp_slots || self.abilities.stream_reports.is_some();
+        let is_changed = self.abilities.has_tcp_slots || has_reports;
         let config = match (filter.kind, &self.manager) {
             (Kind::Manager, Some(manager)) => {
                 let config = manager.render(&names.routes, self.abilities.has_successor_slots);
@@ -254,6 +260,25 @@ impl Chain {
             _ => return filter.encoded.clone(),
         };
         filter::encode(&filter.name, &config)
+    }
+
+    /// The encoded access logs that `ikada-dp` reads.
+    fn logs(&self, fields: &reports::LogFields, names: &Names) -> Vec<Vec<u8>> {
+        let mut logs = Vec::new();
+        if let Some(file) = &self.abilities.stream_reports {
+            let key = self.report_key(&names.listener);
+            logs.push(fields.report_log(&key, file, self.plain_text.reports_silence));
+        }
+
+        if let Some(file) = &self.plain_text.call_reports {
+            let key = match self.plain_text.closes_excluded {
+                true => self.sources_key(&names.listener),
+                false => String::new(),
+            };
+            logs.push(reports::plain_report_log(&key, &names.chain, file));
+            logs.push(plain_text::call_log(file, self.role));
+        }
+        logs
     }
 
     /// Encodes a chain that no connection reaches, and that has the routes inline. If those are

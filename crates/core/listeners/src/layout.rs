@@ -10,7 +10,7 @@ use crate::{
     chain::{Chain, Names},
     listener::{Listener, Role},
     manager::{self, Manager},
-    selection,
+    plain_text, selection,
 };
 use bytes::Bytes;
 use ikada_envoy::{encode::version, type_urls};
@@ -84,6 +84,9 @@ pub struct Layout {
     /// The retired chains that have no successor. See [`Chain::outlives_removal`].
     #[prost(message, repeated, tag = "6")]
     removed: Vec<Version>,
+    /// The port of an inbound with mTLS that reports all callers in [`plain_text`].
+    #[prost(uint32, optional, tag = "7")]
+    reporting_port: Option<u32>,
 }
 
 /// The versions of one chain. A retired one serves no call that the current one denies, unless
@@ -180,9 +183,9 @@ impl History {
 }
 
 impl Version {
-    fn names(&self, reports: String) -> Names {
+    fn names(&self, listener: &str) -> Names {
         Names {
-            reports,
+            listener: listener.to_owned(),
             chain: self.name.clone(),
             routes: self.routes_name.clone(),
             gauge: self.gauge.clone(),
@@ -241,13 +244,17 @@ impl Update<'_> {
 
     fn new_version(&mut self, chain: &Chain) -> Version {
         let id = self.ids.take();
+        let suffix = match chain.reports_plain_calls() {
+            true => plain_text::CHAIN_SUFFIX,
+            false => "",
+        };
         let mut version = Version {
-            name: format!("{}#{id:x}", chain.name()),
+            name: format!("{}#{id:x}{suffix}", chain.name()),
             routes_name: format!("{ROUTES_PREFIX}_{id:x}"),
             gauge: self.free_gauges.next().unwrap_or_default(),
             ..Version::default()
         };
-        let names = version.names(chain.report_key(self.listener));
+        let names = version.names(self.listener);
         version.rendered = chain.render(&names);
         self.trials.extend(chain.render_trial(&names));
         version
@@ -269,8 +276,7 @@ impl Update<'_> {
 
     /// Makes one of the `versions` current if it fits the chain, and retires the others.
     fn succeed(&mut self, mut versions: Vec<Version>, chain: &Chain) -> History {
-        let reports = chain.report_key(self.listener);
-        let fits = |it: &Version| chain.render(&it.names(reports.clone())) == it.rendered;
+        let fits = |it: &Version| chain.render(&it.names(self.listener)) == it.rendered;
         let current = match versions.iter().rposition(fits) {
             Some(at) => versions.remove(at),
             None => self.new_version(chain),
@@ -287,6 +293,25 @@ impl Update<'_> {
             retired: versions,
         }
     }
+}
+
+/// The current chains of a layout with their histories, by their keys.
+type PreviousChains<'a> = BTreeMap<Vec<u8>, (&'a History, Chain)>;
+
+/// Takes the predecessor of each chain out of the `previous` ones. The same key counts first.
+fn take_predecessors<'a>(
+    previous: &mut PreviousChains<'a>,
+    chains: &[Chain],
+) -> Vec<Option<(&'a History, Chain)>> {
+    let mut all = Vec::from_iter(chains.iter().map(|chain| previous.remove(&chain.key())));
+
+    for (predecessor, chain) in all.iter_mut().zip(chains) {
+        if predecessor.is_none() && chain.is_for_plain_text() {
+            let mut similar = previous.extract_if(.., |_, (_, old)| old.is_succeeded_by(chain));
+            *predecessor = similar.next().map(|(_, found)| found);
+        }
+    }
+    all
 }
 
 impl Layout {
@@ -335,7 +360,9 @@ impl Layout {
             }
         };
         let of_settings = (!has_same_settings).then_some(DrainReason::ListenerSettings);
-        let reason = of_settings.or(reason);
+        // The access log is one of the listener's settings too.
+        let of_log = (layout.reporting_port != self.reporting_port).then_some(DrainReason::Filters);
+        let reason = of_settings.or(reason).or(of_log);
         (layout, reason.filter(|_| new.serves_applications()))
     }
 
@@ -369,9 +396,10 @@ impl Layout {
             trials: Vec::new(),
             drains: BTreeSet::new(),
         };
-        let mut histories: Vec<History> = chains
-            .iter()
-            .map(|chain| update.history(previous.remove(&chain.key()), chain))
+        let mut histories: Vec<History> = take_predecessors(&mut previous, &chains)
+            .into_iter()
+            .zip(&chains)
+            .map(|(predecessor, chain)| update.history(predecessor, chain))
             .collect();
 
         let mut removed = self.removed.clone();
@@ -400,7 +428,13 @@ impl Layout {
                 update.drains.insert(DrainReason::Filters);
             }
         }
+
+        let is_observed = role == Role::Inbound
+            && !support.plain_text_reports.is_empty()
+            && chains.iter().any(Chain::requires_client_certificate)
+            && chains.iter().all(Chain::is_observed);
         let layout = Layout {
+            reporting_port: listener.port().filter(|_| is_observed),
             source: source.clone(),
             histories,
             matcher,
@@ -427,7 +461,19 @@ impl Layout {
             return self.source.clone();
         };
         let chains = self.versions().map(|version| &version.rendered);
-        source.with_chains(chains.chain(&self.trials), self.matcher.as_ref())
+        let file = &self.support.plain_text_reports;
+        let log = self.reporting_port.map(|_| plain_text::attempt_log(file));
+        source.with_chains(chains.chain(&self.trials), self.matcher.as_ref(), log)
+    }
+
+    /// The port whose callers in plain text Envoy reports, if it does.
+    pub fn observed_port(&self) -> Option<u16> {
+        self.reporting_port?.try_into().ok()
+    }
+
+    /// The names of the chains that keep the connections of a join, from whatever address.
+    pub fn removed_chains(&self) -> impl Iterator<Item = &str> {
+        self.removed.iter().map(|version| &*version.name)
     }
 
     /// The routes for Envoy. A retired chain gets those of its successor, because the clusters of

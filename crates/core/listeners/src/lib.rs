@@ -18,6 +18,8 @@
 //! - Envoy `reports` each stream that stays open, and `ikada-dp` closes its connection if the
 //!   newest [`Permissions`] deny it.
 //!
+//! A sidecar's inbound with mTLS also reports its callers in [`plain_text`].
+//!
 //! Messages are edited in their encoded form, so fields of a newer Envoy survive.
 
 mod access;
@@ -29,6 +31,7 @@ mod layout;
 mod listener;
 mod manager;
 mod paths;
+pub mod plain_text;
 mod reports;
 mod selection;
 mod support;
@@ -37,6 +40,7 @@ mod tcp;
 mod tests;
 
 pub use access::Permissions;
+pub use chain::SourceRanges;
 pub use ikada_model::kinds::mesh_traffic_permission::{DECIDES_BEFORE_CONNECTING, DENIAL_FEATURE};
 pub use layout::{Ids, Layout, RetiredChain, Routes, with_permissions_of};
 pub use reports::{Call, REPORT_INTERVAL, StreamReport};

@@ -2,15 +2,20 @@
 
 use crate::fields::{Fields, put};
 use bytes::Bytes;
-use envoy_types::pb::envoy::config::core::v3::TrafficDirection;
+use envoy_types::pb::envoy::config::core::v3::{
+    Address, TrafficDirection, address, socket_address::PortSpecifier,
+};
+use prost::Message;
 use std::collections::HashSet;
 
 // These are fields of `Listener`.
 const NAME: u32 = 1;
+const ADDRESS: u32 = 2;
 const FILTER_CHAINS: u32 = 3;
 const USE_ORIGINAL_DST: u32 = 4;
 const TRAFFIC_DIRECTION: u32 = 16;
 const UDP_LISTENER_CONFIG: u32 = 18;
+const ACCESS_LOG: u32 = 22;
 const DEFAULT_FILTER_CHAIN: u32 = 25;
 const FILTER_CHAIN_MATCHER: u32 = 32;
 const FCDS_CONFIG: u32 = 36;
@@ -23,7 +28,15 @@ pub enum Role {
     Inbound,
     Outbound,
     /// Its clusters and virtual hosts are the destinations that are allowed.
-    Passthrough,
+    OutboundPassthrough,
+    /// It takes the incoming connections to an address or a port that has no inbound.
+    InboundPassthrough,
+}
+
+impl Role {
+    pub fn is_passthrough(self) -> bool {
+        matches!(self, Role::OutboundPassthrough | Role::InboundPassthrough)
+    }
 }
 
 #[derive(Default)]
@@ -36,6 +49,17 @@ impl Listener {
 
     pub fn name(&self) -> &str {
         self.0.text(NAME)
+    }
+
+    pub fn port(&self) -> Option<u32> {
+        let address = Address::decode(&self.0.one(ADDRESS)?[..]).ok()?;
+        let Some(address::Address::SocketAddress(socket)) = address.address else {
+            return None;
+        };
+        match socket.port_specifier? {
+            PortSpecifier::PortValue(port) => Some(port),
+            _ => None,
+        }
     }
 
     pub fn serves_applications(&self) -> bool {
@@ -55,14 +79,16 @@ impl Listener {
         ]);
         let direction = self.0.one(TRAFFIC_DIRECTION)?;
         if is_unusual || !self.serves_applications() {
-            None
-        } else if self.0.has_any(&[USE_ORIGINAL_DST]) {
-            Some(Role::Passthrough)
-        } else if direction[..] == [TrafficDirection::Inbound as u8] {
-            Some(Role::Inbound)
-        } else {
-            Some(Role::Outbound)
+            return None;
         }
+
+        let is_inbound = direction[..] == [TrafficDirection::Inbound as u8];
+        Some(match (is_inbound, self.0.has_any(&[USE_ORIGINAL_DST])) {
+            (true, false) => Role::Inbound,
+            (false, false) => Role::Outbound,
+            (true, true) => Role::InboundPassthrough,
+            (false, true) => Role::OutboundPassthrough,
+        })
     }
 
     pub fn chains(&self) -> impl Iterator<Item = &Bytes> {
@@ -82,13 +108,17 @@ impl Listener {
         self.settings() != next.settings() || self.chains().any(|chain| !kept.contains(&chain[..]))
     }
 
-    /// Encodes the listener with other chains.
+    /// Encodes the listener with other chains, and with one more access log.
     pub fn with_chains<'a>(
         &self,
         chains: impl Iterator<Item = &'a Bytes>,
         matcher: Option<&Bytes>,
+        access_log: Option<Vec<u8>>,
     ) -> Bytes {
         let mut listener = self.settings();
+        if let Some(log) = access_log {
+            put(&mut listener, ACCESS_LOG, log);
+        }
         for chain in chains {
             put(&mut listener, FILTER_CHAINS, chain);
         }

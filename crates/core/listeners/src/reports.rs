@@ -40,17 +40,30 @@ const JSON_FORMAT: u32 = 2;
 /// This is the first field of the access log options of both filters.
 const FLUSH_INTERVAL: u32 = 1;
 
+// These are entries of several logs.
+pub(crate) const PEER: (&str, &str) = ("peer", "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS%");
+pub(crate) const DIALLED: (&str, &str) = ("dialled", "%DOWNSTREAM_LOCAL_ADDRESS%");
+pub(crate) const AGE: (&str, &str) = ("age_millis", "%DURATION%");
+pub(crate) const CIPHER: (&str, &str) = ("cipher", "%DOWNSTREAM_TLS_CIPHER%");
+
 /// One line of JSON.
 #[derive(Debug, Deserialize)]
 pub struct StreamReport {
-    /// The key of the chain's [`crate::Permissions`].
+    /// The key of the chain's [`crate::Permissions`]. On a chain for plain text it is that of the
+    /// [`crate::SourceRanges`], and empty if the connection cannot be closed.
     pub chain: String,
+    /// The name of the chain, if that is for plain text.
+    pub plain_chain: Option<String>,
     pub peer: SocketAddr,
     /// The socket's own address, which a firewall may have changed from the one that was dialled.
     pub local: SocketAddr,
     /// The ends of the connection to the application. That may be a Unix socket.
     upstream_peer: Option<String>,
     upstream_local: Option<String>,
+    /// The address before any redirection. It is there if the client may be one without mTLS.
+    pub dialled: Option<SocketAddr>,
+    pub age_millis: Option<u64>,
+    cipher: Option<String>,
     #[serde(flatten)]
     pub call: Call,
 }
@@ -59,6 +72,13 @@ impl StreamReport {
     /// Whether Envoy has connected the stream to the application.
     pub fn has_upstream(&self) -> bool {
         self.upstream_local.is_some()
+    }
+
+    /// Whether the client of a chain for mTLS has not begun a handshake, because it waits for a
+    /// server that speaks first.
+    pub fn is_silent(&self) -> bool {
+        let has_begun = self.cipher.is_some() || self.has_upstream();
+        self.dialled.is_some() && self.plain_chain.is_none() && !has_begun
     }
 
     /// The application's address and Envoy's own, if they are connected by TCP.
@@ -126,14 +146,16 @@ impl LogFields {
         !config.has_any(&[self.options]) && !config.has_any(&self.deprecated_options)
     }
 
-    /// Returns the filter's configuration with reports. Its other logs get no periodic entries.
-    pub fn add_reports(&self, config: &Bytes, chain: &str, file: &str) -> Option<Vec<u8>> {
+    /// Returns the filter's configuration with these logs. Its others get no periodic entries.
+    pub fn add_logs(&self, config: &Bytes, logs: &[Vec<u8>]) -> Option<Vec<u8>> {
         let fields = Fields::parse(config)?;
         let mut config = fields.without(&[self.logs]);
         for log in fields.all(self.logs) {
             put(&mut config, self.logs, without_periodic_entries(log)?);
         }
-        put(&mut config, self.logs, self.report_log(chain, file));
+        for log in logs {
+            put(&mut config, self.logs, log);
+        }
 
         let interval = message!(protobuf::Duration {
             seconds: REPORT_INTERVAL.as_secs().cast_signed(),
@@ -145,45 +167,71 @@ impl LogFields {
         Some(config)
     }
 
-    fn report_log(&self, chain: &str, file: &str) -> Vec<u8> {
+    /// Encodes the `AccessLog` for the permissions of a chain.
+    pub fn report_log(&self, chain: &str, file: &str, reports_silence: bool) -> Vec<u8> {
         let path = format!("%PATH(NQ:PATH):{MAX_PATH_BYTES}%");
         let method = format!("%REQ(:METHOD):{MAX_METHOD_BYTES}%");
-        let mut entries = vec![
-            ("chain", chain),
-            ("peer", "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS%"),
-            ("local", "%DOWNSTREAM_DIRECT_LOCAL_ADDRESS%"),
-            ("upstream_peer", "%UPSTREAM_REMOTE_ADDRESS%"),
-            ("upstream_local", "%UPSTREAM_LOCAL_ADDRESS%"),
+        let mut entries = connection_entries(chain);
+        entries.extend([
             ("names", "%DOWNSTREAM_PEER_URI_SAN%"),
             ("sni", "%REQUESTED_SERVER_NAME%"),
-        ];
+        ]);
         if self.is_http {
             entries.extend([("method", &*method), ("path", &*path)]);
         }
-
-        // A map with several entries would be encoded in a random order.
-        let mut json = Vec::new();
-        for (key, text) in entries {
-            let kind = Some(Kind::StringValue(text.to_owned()));
-            let fields = [(key.to_owned(), message!(Value { kind }))].into();
-            json.extend(message!(Struct { fields }).encode_to_vec());
+        if reports_silence {
+            entries.extend([DIALLED, CIPHER]);
         }
-        let mut format = Vec::new();
-        put(&mut format, JSON_FORMAT, json);
-        let mut logger = Vec::new();
-        put(&mut logger, PATH, file);
-        put(&mut logger, LOG_FORMAT, format);
-
-        let mut log = Vec::new();
-        put(&mut log, NAME, "ikada.report_streams");
-        put(&mut log, FILTER, periodic_filter(false));
-        let logger = pack_as::<FileAccessLog>(logger);
-        put(&mut log, TYPED_CONFIG, logger.encode_to_vec());
-        log
+        let filter = periodic_filter(false);
+        file_log("ikada.report_streams", &filter, file, &entries)
     }
 }
 
-fn periodic_filter(exclude: bool) -> Vec<u8> {
+/// Encodes the `AccessLog` for the open streams of a chain for plain text.
+pub(crate) fn plain_report_log(sources_key: &str, name: &str, file: &str) -> Vec<u8> {
+    let mut entries = connection_entries(sources_key);
+    // Envoy would take a percent sign in a patched chain's name for an operator.
+    let name = name.replace('%', "%%");
+    entries.extend([("plain_chain", &*name), DIALLED, AGE]);
+
+    let filter = periodic_filter(false);
+    file_log("ikada.report_plain_streams", &filter, file, &entries)
+}
+
+fn connection_entries(chain: &str) -> Vec<(&str, &str)> {
+    vec![
+        ("chain", chain),
+        PEER,
+        ("local", "%DOWNSTREAM_DIRECT_LOCAL_ADDRESS%"),
+        ("upstream_peer", "%UPSTREAM_REMOTE_ADDRESS%"),
+        ("upstream_local", "%UPSTREAM_LOCAL_ADDRESS%"),
+    ]
+}
+
+/// Encodes an `AccessLog` that writes lines of JSON with these keys and formats.
+pub(crate) fn file_log(name: &str, filter: &[u8], file: &str, entries: &[(&str, &str)]) -> Vec<u8> {
+    // A map with several entries would be encoded in a random order.
+    let mut json = Vec::new();
+    for &(key, text) in entries {
+        let kind = Some(Kind::StringValue(text.to_owned()));
+        let fields = [(key.to_owned(), message!(Value { kind }))].into();
+        json.extend(message!(Struct { fields }).encode_to_vec());
+    }
+    let mut format = Vec::new();
+    put(&mut format, JSON_FORMAT, json);
+    let mut logger = Vec::new();
+    put(&mut logger, PATH, file);
+    put(&mut logger, LOG_FORMAT, format);
+
+    let mut log = Vec::new();
+    put(&mut log, NAME, name);
+    put(&mut log, FILTER, filter);
+    let logger = pack_as::<FileAccessLog>(logger);
+    put(&mut log, TYPED_CONFIG, logger.encode_to_vec());
+    log
+}
+
+pub(crate) fn periodic_filter(exclude: bool) -> Vec<u8> {
     let types = [
         AccessLogType::TcpPeriodic,
         AccessLogType::DownstreamPeriodic,

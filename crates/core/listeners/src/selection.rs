@@ -8,10 +8,10 @@ use crate::{chain::Chain, fields::pack};
 use bytes::Bytes;
 use envoy_types::pb::{
     envoy::{
-        config::listener::v3::FilterChainMatch,
+        config::{core::v3 as core, listener::v3::FilterChainMatch},
         extensions::matching::common_inputs::network::v3::{
             ApplicationProtocolInput, DestinationIpInput, DestinationPortInput, ServerNameInput,
-            TransportProtocolInput,
+            SourceIpInput, TransportProtocolInput,
         },
     },
     google::protobuf::{Any, StringValue, UInt32Value},
@@ -49,14 +49,16 @@ enum Criterion {
     ServerName,
     Transport,
     Application,
+    Source,
 }
 
-const ORDER: [Criterion; 5] = [
+const ORDER: [Criterion; 6] = [
     Criterion::Port,
     Criterion::Address,
     Criterion::ServerName,
     Criterion::Transport,
     Criterion::Application,
+    Criterion::Source,
 ];
 
 /// The more specific value of a criterion is the lesser.
@@ -71,7 +73,7 @@ enum Value {
 struct Candidate<'a> {
     name: &'a str,
     /// They are in the [`ORDER`] of the criteria.
-    values: [Vec<Value>; 5],
+    values: [Vec<Value>; 6],
 }
 
 /// `xds.type.matcher.v3.IPMatcher`, which `envoy-types` lacks.
@@ -108,15 +110,19 @@ pub fn matcher<'a>(chains: impl Iterator<Item = (&'a Chain, &'a str)>) -> Option
     Some(matcher.encode_to_vec().into())
 }
 
-fn values(mut conditions: FilterChainMatch) -> Option<[Vec<Value>; 5]> {
+pub fn network(range: &core::CidrRange) -> Option<IpNet> {
+    let length = range.prefix_len.unwrap_or_default().value.try_into().ok()?;
+    let network = IpNet::new(range.address_prefix.parse().ok()?, length).ok()?;
+    Some(network.trunc())
+}
+
+fn ranges(list: &[core::CidrRange]) -> Option<Vec<Value>> {
+    let values = list.iter().map(|range| network(range).map(Value::Range));
+    values.collect()
+}
+
+fn values(mut conditions: FilterChainMatch) -> Option<[Vec<Value>; 6]> {
     let port = take(&mut conditions.destination_port).map(|port| port.value.to_string());
-    let ranges = take(&mut conditions.prefix_ranges)
-        .into_iter()
-        .map(|range| {
-            let length = range.prefix_len.unwrap_or_default().value.try_into().ok()?;
-            let range = IpNet::new(range.address_prefix.parse().ok()?, length).ok()?;
-            Some(Value::Range(range.trunc()))
-        });
     let names = take(&mut conditions.server_names).into_iter().map(|name| {
         let name = name.to_ascii_lowercase();
         match name.strip_prefix("*.") {
@@ -130,10 +136,11 @@ fn values(mut conditions: FilterChainMatch) -> Option<[Vec<Value>; 5]> {
     let protocols = protocols.map(|protocol| Value::Contains(format!("'{protocol}'")));
     let values = [
         Vec::from_iter(port.map(Value::Exact)),
-        ranges.collect::<Option<_>>()?,
+        ranges(&take(&mut conditions.prefix_ranges))?,
         names.collect::<Option<_>>()?,
         Vec::from_iter(transport.map(Value::Exact)),
         protocols.collect(),
+        ranges(&take(&mut conditions.source_prefix_ranges))?,
     ];
     (conditions == FilterChainMatch::default()).then_some(values)
 }
@@ -184,6 +191,7 @@ fn branch(criterion: Criterion, branches: Vec<(&Value, OnMatch)>) -> MatcherType
         Criterion::ServerName => pack(&message!(ServerNameInput {})),
         Criterion::Transport => pack(&message!(TransportProtocolInput {})),
         Criterion::Application => pack(&message!(ApplicationProtocolInput {})),
+        Criterion::Source => pack(&message!(SourceIpInput {})),
     };
     let input = Some(extension("input", input));
     let mut matchers = Vec::new();
@@ -221,7 +229,7 @@ fn branch(criterion: Criterion, branches: Vec<(&Value, OnMatch)>) -> MatcherType
             on_match,
         }));
     }
-    if criterion != Criterion::Address {
+    if !matches!(criterion, Criterion::Address | Criterion::Source) {
         return MatcherType::MatcherList(message!(MatcherList { matchers }));
     }
     let ranges = message!(Any {

@@ -1,6 +1,6 @@
 //! What one Envoy and its `ikada-dp` can do about permissions.
 
-use crate::{DECIDES_BEFORE_CONNECTING, DENIAL_FEATURE, FEATURE};
+use crate::{DECIDES_BEFORE_CONNECTING, DENIAL_FEATURE, FEATURE, plain_text};
 use prost::Message;
 
 /// From this minor version on, Envoy 1 can wait for the TLS handshake before it connects.
@@ -25,16 +25,23 @@ pub struct Support {
     /// A TCP inbound closes connections before the handshake while its port is closed.
     #[prost(bool, tag = "4")]
     pub follows_closed_ports: bool,
+    /// The file to which Envoy reports callers without mTLS. If it is empty, each change of the
+    /// addresses that may call in plain text drains their chains.
+    #[prost(string, tag = "5")]
+    pub plain_text_reports: String,
 }
 
 impl Support {
     /// What the control plane assumes of a proxy with these features. It is `None` if the proxy
     /// does not rewrite its listeners.
     pub fn of_features(has_feature: impl Fn(&str) -> bool) -> Option<Support> {
-        let support = match has_feature(DENIAL_FEATURE) {
+        let mut support = match has_feature(DENIAL_FEATURE) {
             true => Support::of_envoy(WAITS_FOR_HANDSHAKE, "reports".to_owned()),
             false => Support::default(),
         };
+        if has_feature(plain_text::FEATURE) {
+            "reports".clone_into(&mut support.plain_text_reports);
+        }
         has_feature(FEATURE).then_some(support)
     }
 
@@ -48,6 +55,7 @@ impl Support {
             decides_before_connecting: minor_version >= DECIDES_BEFORE_CONNECTING,
             stream_reports,
             follows_closed_ports: minor_version >= HAS_EMPTY_BUCKETS,
+            plain_text_reports: String::new(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The tests of `ikada-explain` try the listeners that real policies give.
 
 mod denials;
+mod plain_text;
 
 use crate::{DrainReason, Ids, Layout, Support, drain_reason, fields::put};
 use bytes::Bytes;

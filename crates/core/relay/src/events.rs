@@ -114,9 +114,10 @@ pub enum SessionEvent {
 pub enum ConnectionClosing {
     /// It is no sidecar, or gets no more listeners.
     Unused,
-    /// It lacks the library, so a denial drains its inbound.
-    Drain,
-    /// It reports its open streams to this FIFO, and its library closes them.
+    /// It lacks the library, so a denial drains its inbound. It reports only its callers in plain
+    /// text to this FIFO.
+    Drain { reports: String },
+    /// It also reports its open streams, and its library closes them.
     Library { reports: String },
 }
 

@@ -12,7 +12,7 @@ use crate::{
     events::Effects,
     features::without_feature,
     holding::ConnectionHolding,
-    listeners::StagedRequest,
+    listeners::{SidecarReports, StagedRequest},
     modules::ModuleAckGate,
     state::{Output, WARMING_LIMIT},
     wire::{LISTENER, Request, Response, SECRET},
@@ -290,11 +290,15 @@ impl EnvoySession {
 
     fn on_envoy_connected(&mut self, closing: ConnectionClosing) {
         self.has_envoy = true;
-        self.lacks_library = matches!(closing, ConnectionClosing::Drain);
+        self.lacks_library = matches!(closing, ConnectionClosing::Drain { .. });
         match closing {
             ConnectionClosing::Unused => {}
-            ConnectionClosing::Drain => self.stage.set_sidecar(String::new()),
-            ConnectionClosing::Library { reports } => self.stage.set_sidecar(reports),
+            ConnectionClosing::Drain { reports } | ConnectionClosing::Library { reports } => {
+                self.stage.set_sidecar(SidecarReports {
+                    file: reports,
+                    can_close: !self.lacks_library,
+                });
+            }
         }
     }
 

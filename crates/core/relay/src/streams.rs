@@ -1,8 +1,8 @@
 //! Decides which of the open streams that Envoy reports are denied by now.
 
-use crate::{ListenerStart, SidecarRelay};
-use ikada_listeners::{Call, Permissions, StreamReport};
-use std::collections::HashMap;
+use crate::{EnvoyRole, ListenerStart, SidecarRelay};
+use ikada_listeners::{Call, Permissions, SourceRanges, StreamReport};
+use std::collections::{HashMap, HashSet};
 
 const MAX_CACHED_DECISIONS: usize = 1024;
 /// The decision about a longer path is not cached.
@@ -38,6 +38,9 @@ pub struct StreamDecisions {
     has_listeners: bool,
     permissions: HashMap<String, Permissions>,
     is_denied: HashMap<(String, Call), bool>,
+    plain_text_sources: HashMap<String, SourceRanges>,
+    /// The names of the chains that keep the connections of a join.
+    joining_chains: HashSet<String>,
 }
 
 impl StreamDecisions {
@@ -49,10 +52,29 @@ impl StreamDecisions {
         if self.revision.replace(revision) != Some(revision) {
             self.permissions = stage.permissions().collect();
             self.is_denied.clear();
+            self.plain_text_sources = stage.plain_text_sources().collect();
+
+            let sessions = relay.accepting().chain(relay.session(EnvoyRole::Lingering));
+            let joining = sessions.flat_map(|it| it.stage().removed_chains());
+            self.joining_chains = joining.map(str::to_owned).collect();
+        }
+    }
+
+    /// A chain that has no successor drains, so its streams need no verdict.
+    fn judge_plain_text(&self, report: &StreamReport, chain_name: &str) -> StreamVerdict {
+        let sources = self.plain_text_sources.get(&report.chain);
+        let is_excluded = sources.is_some_and(|it| !it.contains(report.peer.ip()));
+
+        match is_excluded && !self.joining_chains.contains(chain_name) {
+            true => StreamVerdict::Denied,
+            false => StreamVerdict::Kept,
         }
     }
 
     pub fn judge(&mut self, report: &StreamReport) -> StreamVerdict {
+        if let Some(chain_name) = &report.plain_chain {
+            return self.judge_plain_text(report, chain_name);
+        }
         // During a TLS handshake, nothing has reached the application.
         if report.call.names.is_none() && !report.has_upstream() {
             return StreamVerdict::Postponed;

@@ -35,14 +35,7 @@ impl Chain {
             return Abilities::default();
         }
 
-        let tcp_proxy = self.filters.last().filter(|it| it.kind == Kind::TcpProxy);
-        let tcp_proxy = tcp_proxy.and_then(|filter| Fields::parse(&filter.config));
-        let can_report = match (&self.manager, &tcp_proxy) {
-            (Some(manager), _) => manager.can_report(),
-            (None, Some(proxy)) => reports::OF_TCP_PROXY.can_report(proxy),
-            (None, None) => false,
-        };
-        let tcp_proxy = tcp_proxy.filter(|it| {
+        let tcp_proxy = self.tcp_proxy().filter(|it| {
             !it.has_any(&tcp::CONNECT_SETTINGS) && self.fields.has_any(&[TRANSPORT_SOCKET])
         });
         let has_tcp_slots = tcp_proxy.is_some();
@@ -54,7 +47,20 @@ impl Chain {
                 .map(|it| it.text(tcp::CLUSTER).to_owned())
                 .filter(|_| support.follows_closed_ports),
             stream_reports: Some(support.stream_reports.clone())
-                .filter(|file| can_report && !file.is_empty()),
+                .filter(|file| self.can_report() && !file.is_empty()),
+        }
+    }
+
+    fn tcp_proxy(&self) -> Option<Fields> {
+        let filter = self.filters.last().filter(|it| it.kind == Kind::TcpProxy)?;
+        Fields::parse(&filter.config)
+    }
+
+    pub(super) fn can_report(&self) -> bool {
+        match (&self.manager, self.tcp_proxy()) {
+            (Some(manager), _) => manager.can_report(),
+            (None, Some(proxy)) => reports::OF_TCP_PROXY.can_report(&proxy),
+            (None, None) => false,
         }
     }
 

@@ -4,7 +4,7 @@
 use super::{History, Layout, Routes};
 use crate::{
     access::{Budget, Permissions},
-    chain::Chain,
+    chain::{Chain, SourceRanges},
     listener::{Listener, Role},
 };
 use bytes::Bytes;
@@ -26,6 +26,19 @@ impl Layout {
             .iter()
             .map(|chain| (chain.report_key(listener.name()), chain.permissions()))
             .collect()
+    }
+
+    /// The addresses that may call in plain text, by the key that their reports have.
+    pub fn plain_text_sources(&self) -> BTreeMap<String, SourceRanges> {
+        let listener = Listener::parse(&self.source).unwrap_or_default();
+        let chains = self.inbound_chains(&self.source).into_values();
+
+        let mut all = BTreeMap::<_, SourceRanges>::new();
+        for chain in chains.filter(Chain::is_for_plain_text) {
+            let key = chain.sources_key(listener.name());
+            all.entry(key).or_default().add(chain.sources());
+        }
+        all
     }
 
     /// Whether a `newer` listener has other chains, or other filters that decide who may call.
@@ -51,9 +64,14 @@ impl Layout {
         let chains = self.inbound_chains(&self.source);
         let mut chains = chains.iter().filter(|(_, it)| it.takes_connections());
         let mut budget = Budget::default();
-        chains.any(|(key, chain)| match newer.get(key) {
-            Some(next) => !next.takes_connections() || chain.misses_denial(next, &mut budget),
-            None => !chain.matches_server_name(),
+        chains.any(|(key, chain)| {
+            let similar = || newer.values().find(|it| chain.is_succeeded_by(it));
+            let Some(next) = newer.get(key).or_else(similar) else {
+                return !chain.matches_server_name();
+            };
+            !next.takes_connections()
+                || chain.misses_exclusion(next)
+                || chain.misses_denial(next, &mut budget)
         })
     }
 
@@ -101,11 +119,26 @@ pub fn with_permissions_of(old: &Bytes, newer: &Bytes) -> Option<Bytes> {
     let mut chains = Vec::new();
     for encoded in listener.chains() {
         let chain = Chain::parse(encoded, Role::Inbound, &layout.support)?;
+        if chain.is_for_plain_text() && !newer.contains_key(&chain.key()) {
+            match newer.values().find(|it| chain.has_match_like(it)) {
+                Some(newest) if chain.misses_exclusion(newest) => {
+                    is_changed = true;
+                    chains.push(chain.with_sources_of(newest));
+                    continue;
+                }
+                None if chain.names_sources() => {
+                    is_changed = true;
+                    continue;
+                }
+                _ => {}
+            }
+        }
+
         let restricted = counterpart(&newer, &chain)
             .filter(|newest| chain.misses_denial(newest, &mut Budget::default()))
             .and_then(|newest| chain.with_permissions_of(newest));
         is_changed |= restricted.is_some();
         chains.push(restricted.unwrap_or_else(|| encoded.clone()));
     }
-    is_changed.then(|| listener.with_chains(chains.iter(), None))
+    is_changed.then(|| listener.with_chains(chains.iter(), None, None))
 }

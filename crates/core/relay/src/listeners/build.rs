@@ -1,6 +1,6 @@
 //! What an Envoy says about its own build in its first request.
 
-use ikada_listeners::{EXTENSIONS, Support, closed_port};
+use ikada_listeners::{EXTENSIONS, Support, closed_port, plain_text};
 use prost::Message;
 
 /// Without one of these, a TCP inbound decides at the client's first byte.
@@ -39,6 +39,13 @@ pub(super) struct Extension {
     pub disabled: bool,
 }
 
+/// How the Envoy of a sidecar tells `ikada-dp` of its connections.
+pub struct SidecarReports {
+    pub file: String,
+    /// It has the library that closes single connections.
+    pub can_close: bool,
+}
+
 #[derive(Clone, Copy, Default)]
 pub struct Build {
     minor_version: u32,
@@ -47,6 +54,7 @@ pub struct Build {
     can_decide: bool,
     can_report: bool,
     can_refuse: bool,
+    can_filter_logs: bool,
 }
 
 impl Build {
@@ -71,14 +79,20 @@ impl Build {
             can_decide: DECISION_EXTENSIONS.iter().all(has),
             can_report: has(&REPORT_EXTENSION),
             can_refuse: has(&closed_port::EXTENSION),
+            can_filter_logs: has(&plain_text::EXTENSION),
         }
     }
 
-    pub fn support(self, stream_reports: &str) -> Support {
-        let stream_reports = if self.can_report { stream_reports } else { "" };
+    pub fn support(self, reports: &SidecarReports) -> Support {
+        let file = if self.can_report { &*reports.file } else { "" };
+        let stream_reports = if reports.can_close { file } else { "" };
+
         let mut support = Support::of_envoy(self.minor_version, stream_reports.to_owned());
         support.decides_before_connecting &= self.can_decide;
         support.follows_closed_ports &= self.can_refuse;
+        if support.updates_permissions && self.can_filter_logs {
+            file.clone_into(&mut support.plain_text_reports);
+        }
         support
     }
 }

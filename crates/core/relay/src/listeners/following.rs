@@ -8,7 +8,7 @@ use super::{
 };
 use crate::wire::Resource;
 use bytes::Bytes;
-use ikada_listeners::{Layout, Permissions, Routes};
+use ikada_listeners::{Layout, Permissions, Routes, SourceRanges};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether the ACK of new permissions may be passed on.
@@ -130,6 +130,18 @@ impl ListenerStage {
     pub fn permissions(&self) -> impl Iterator<Item = (String, Permissions)> {
         let layouts = self.entries.values().filter_map(Entry::newest);
         layouts.flat_map(Layout::permissions)
+    }
+
+    /// The newest addresses that may call in plain text, by the key that their reports have.
+    pub(crate) fn plain_text_sources(&self) -> impl Iterator<Item = (String, SourceRanges)> {
+        let layouts = self.entries.values().filter_map(Entry::newest);
+        layouts.flat_map(Layout::plain_text_sources)
+    }
+
+    /// See [`Layout::removed_chains`].
+    pub(crate) fn removed_chains(&self) -> impl Iterator<Item = &str> {
+        let layouts = self.entries.values().filter_map(Entry::newest);
+        layouts.flat_map(Layout::removed_chains)
     }
 
     /// The inbounds as the control plane has last sent them.

@@ -12,5 +12,6 @@ mod stage;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use build::SidecarReports;
 pub use request::{Blame, StagedRequest};
 pub use stage::{ListenerStage, ListenerStart, SavedListeners};

@@ -18,7 +18,7 @@
 
 use super::{
     Blame, StagedRequest,
-    build::Build,
+    build::{Build, SidecarReports},
     following::{Confirmations, Successor},
     routes::{Rejection, RouteServer},
 };
@@ -165,8 +165,10 @@ pub struct ListenerStage {
     pub(super) stream: Stream,
     pub(super) confirmations: Confirmations,
     pub(super) successor: Successor,
-    /// See [`ListenerStage::set_sidecar`].
-    stream_reports: Option<String>,
+    /// It is `None` unless Envoy is a sidecar.
+    reports: Option<SidecarReports>,
+    /// Counts the changes of what Envoy has accepted.
+    accepted_revision: u64,
     /// Counts the changes that have left something to sweep.
     revision: u64,
     start: ListenerStart,
@@ -187,15 +189,16 @@ impl ListenerStage {
             stream: Stream::default(),
             confirmations: Confirmations::default(),
             successor: Successor::default(),
-            stream_reports: None,
+            reports: None,
+            accepted_revision: 0,
             revision: 0,
             start: ListenerStart::NothingSent,
         }
     }
 
-    /// Says that Envoy is a sidecar. `stream_reports` is empty if its connections cannot be closed.
-    pub(crate) fn set_sidecar(&mut self, stream_reports: String) {
-        self.stream_reports = Some(stream_reports);
+    /// Says that Envoy is a sidecar.
+    pub(crate) fn set_sidecar(&mut self, reports: SidecarReports) {
+        self.reports = Some(reports);
     }
 
     pub(crate) fn save(&self) -> SavedListeners {
@@ -313,6 +316,7 @@ impl ListenerStage {
             self.start = ListenerStart::Accepted;
         }
         self.revision += 1;
+        self.accepted_revision += 1;
     }
 
     fn on_accepted(&mut self, name: &str, is_sweep: bool) {
@@ -334,6 +338,7 @@ impl ListenerStage {
         self.revision += u64::from(!is_sweep && form.layout.has_leftovers());
         entry.followed.take_if(|it| it == form.layout.source());
         entry.accepted = Some(form);
+        self.accepted_revision += 1;
         entry.is_rejected = false;
         self.stream.failed.remove(name);
         self.serve_routes(name);
@@ -573,7 +578,7 @@ impl ListenerStage {
             return (Layout::unchanged(source), None);
         }
 
-        let support = match &self.stream_reports {
+        let support = match &self.reports {
             Some(reports) => build.support(reports),
             None => Support::default(),
         };
@@ -589,6 +594,7 @@ impl ListenerStage {
 
     fn forget(&mut self, name: &str) {
         self.entries.remove(name);
+        self.accepted_revision += 1;
         self.routes.require(name, Vec::new());
     }
 
@@ -700,6 +706,17 @@ impl ListenerStage {
 
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// It changes whenever [`ListenerStage::observed_ports`] may have.
+    pub fn accepted_revision(&self) -> u64 {
+        self.accepted_revision
+    }
+
+    /// The ports whose callers in plain text Envoy reports.
+    pub fn observed_ports(&self) -> BTreeSet<u16> {
+        let forms = self.entries.values().flat_map(|entry| &entry.accepted);
+        forms.filter_map(|it| it.layout.observed_port()).collect()
     }
 
     pub fn start(&self) -> ListenerStart {

@@ -126,7 +126,14 @@ impl RelayState {
         firewall.all(|it| it.in_kernel == it.wanted)
     }
 
-    /// The same for the whole list.
+    /// Whether a firewall follows, and redirects the ports of all inbounds.
+    pub fn redirects_inbounds(&self) -> bool {
+        self.firewall.as_ref().is_some_and(|it| {
+            it.delivered_revision.is_some() && it.in_kernel.inbound_ports == it.wanted.inbound_ports
+        })
+    }
+
+    /// Whether the kernel has the whole list. It is true if no firewall follows.
     pub fn is_in_firewall(&self) -> bool {
         let mut firewall = self.firewall.iter();
         firewall.all(|it| it.delivered_revision == Some(self.address_revision))
