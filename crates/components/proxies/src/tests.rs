@@ -19,6 +19,7 @@ mod listed;
 mod liveness;
 mod moving;
 mod name_conflicts;
+mod plain_text;
 mod pods;
 mod rejections;
 mod semantics;

@@ -6,6 +6,7 @@ use crate::{
     join_stages::StageReports,
     listen::{Peer, Reply, reply, text_reply},
     login::Logins,
+    plain_text,
     tls::Identity,
 };
 use bytes::Bytes;
@@ -148,6 +149,9 @@ impl DpServer {
                     request,
                 )
                 .await;
+            }
+            ikada_enroll::check_in::PLAIN_TEXT_PATH => {
+                return plain_text::answer(&self.proxies, request).await;
             }
             ikada_enroll::login::PATH => return self.logins.answer(request).await,
             _ => return text_reply(StatusCode::NOT_FOUND, "404 page not found\n"),

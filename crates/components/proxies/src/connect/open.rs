@@ -425,6 +425,7 @@ impl Proxies {
             warnings: Vec::new(),
             omissions: Vec::new(),
             name_conflict: None,
+            plain_text: None,
             permit: open.permit,
         };
         let proxy = Arc::new_cyclic(|me| Proxy {

@@ -3,6 +3,7 @@
 //! Each stream keeps its state in memory, and one command writes the insights of many proxies.
 
 mod finalizer;
+mod plain_text;
 mod queue;
 mod spec;
 mod stored;

@@ -1,7 +1,8 @@
 //! The form in which two control planes compare a spec.
 
-use super::withheld;
-use ikada_model::{JsonExt, Kind, kinds};
+use super::{plain_text, withheld};
+use ikada_model::{JsonExt, Kind, kinds, plain_text::PlainTextReport};
+use serde::Deserialize;
 use serde_json::{Map, Value};
 
 /// Keeps `lastError`, `staleAddress`, `warnings`, `leftOut` and `firstUse` of a proxy's insight,
@@ -54,6 +55,16 @@ fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
     }
 }
 
+/// Keeps a sidecar's callers in plain text. Without them it counts as one that reports none.
+fn keep_callers(insight: &Value, canonical: &mut Map<String, Value>) {
+    const FIELD: &str = "plainText";
+
+    let report = insight.get(FIELD).map(PlainTextReport::deserialize);
+    if let Some(report) = report.and_then(|it| plain_text::normalize(it.ok()?)) {
+        canonical.insert(FIELD.to_owned(), serde_json::json!(report));
+    }
+}
+
 /// Why a synced spec cannot be read as one of its kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
@@ -85,6 +96,7 @@ pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, SpecError> {
     ) = (kind, canonical.as_object_mut())
     {
         keep_problems(spec, fields);
+        keep_callers(spec, fields);
         withheld::keep(spec, fields);
     }
     Ok(canonical)
@@ -94,6 +106,32 @@ pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, SpecError> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn callers_in_plain_text_reach_the_global_within_limits() {
+        let sync = |report: Value| {
+            canonical(Kind::DataplaneInsight, &json!({"plainText": report})).unwrap()
+        };
+        let time = "2027-01-01T00:00:00Z";
+        let caller = |address: &str, port: u16| {
+            json!({
+                "address": address,
+                "port": port,
+                "lastCall": time,
+                "accepted": 1,
+                "rejected": 0,
+            })
+        };
+        let report = |callers| json!({"ports": [{"port": 80, "since": time}], "callers": callers});
+
+        let sent = [("10.0.0.2", 80), ("::ffff:10.0.0.1", 80), ("10.0.0.3", 81)];
+        let synced = sync(report(sent.map(|it| caller(it.0, it.1)).to_vec()));
+        let expected = report(vec![caller("10.0.0.1", 80), caller("10.0.0.2", 80)]);
+
+        assert_eq!(synced["plainText"], expected);
+        assert_eq!(sync(report(vec![caller("10.0.0.1", 80); 257])), json!({}));
+        assert_eq!(sync(json!({"callers": "many"})), json!({}));
+    }
 
     #[test]
     fn the_problems_of_a_proxy_reach_the_global_within_limits() {

@@ -9,6 +9,7 @@ pub mod export;
 pub mod forms;
 pub mod instances;
 pub mod item;
+pub mod plain_text;
 pub mod preview;
 pub mod reader;
 pub mod rules;

@@ -1,6 +1,9 @@
 //! Closes the subscriptions that stopped control planes have left open.
 
-use super::stored::close_subscriptions;
+use super::{
+    plain_text::end_activity,
+    stored::{close_subscriptions, is_closed},
+};
 use crate::{Proxies, ProxyId, subscriptions};
 use ikada_model::{Json, JsonExt, ProxyKind};
 use ikada_world::{Op, ProposeError, Put, World};
@@ -66,6 +69,9 @@ impl Proxies {
             let mut spec = r.spec.parsed();
             if !close_subscriptions(&mut spec, is_abandoned) {
                 continue;
+            }
+            if spec["subscriptions"].items().iter().all(is_closed) {
+                end_activity(&mut spec);
             }
             let op = Op::Put(Put::replacing(r, Json::from_value(&spec)));
             match self.store.propose_ops(vec![op]).await {

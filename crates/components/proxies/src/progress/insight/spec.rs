@@ -1,5 +1,6 @@
 //! Builds the spec of an insight from the stored one and the streams of this node.
 
+use super::plain_text;
 use crate::{
     Proxies, Proxy, ProxyId, State,
     certificates::MtlsInsight,
@@ -117,6 +118,7 @@ impl Proxies {
         if let Some(first_use) = first_use(id, &state) {
             spec["firstUse"] = json!(first_use);
         }
+        plain_text::write_report(&mut spec, &stored, last, &state);
         spec
     }
 

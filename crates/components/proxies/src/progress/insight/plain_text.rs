@@ -1,0 +1,135 @@
+//! Puts the callers in plain text that a sidecar reports into its insight.
+
+use crate::{Proxies, Proxy, ProxyId, SMALL_MESH, State};
+use ikada_model::{
+    DataplaneInsight, ProxyKind, Timestamp, now,
+    plain_text::{PlainTextCaller, PlainTextReport},
+};
+use ikada_zone_state::sync::plain_text::normalize;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use tonic::Status;
+
+const FIELD: &str = "plainText";
+/// A smaller difference between the clocks may be the request's own delay.
+const TOLERATED_OFFSET_NANOS: i64 = 2_000_000_000;
+
+impl Proxies {
+    /// Takes the report of a sidecar whose stream comes from the same `peer`. `sent` is the time of
+    /// the sidecar's clock. The insight is written only if the report is news.
+    ///
+    /// # Errors
+    /// The token could not open a stream of this proxy, the proxy has no such stream, or the report
+    /// is too long.
+    pub async fn record_plain_text(
+        &self,
+        id: &ProxyId,
+        token: Option<&str>,
+        peer: Option<SocketAddr>,
+        report: PlainTextReport,
+        sent: Timestamp,
+    ) -> Result<(), Status> {
+        let principal = self.authenticate(id, token).await?;
+        self.authorize(id, &principal, None)?;
+
+        // A clone of the machine has the same token.
+        let proxy = self
+            .connected(id)
+            .filter(|proxy| peer == proxy.peer.map(|ip| SocketAddr::new(ip, proxy.peer_port)))
+            .ok_or_else(|| Status::unavailable("the proxy has no stream on this connection"))?;
+        if !reports_callers(&proxy) {
+            let message = "the proxy has not announced reports of callers";
+            return Err(Status::failed_precondition(message));
+        }
+
+        let mut report = normalize(report)
+            .ok_or_else(|| Status::invalid_argument("the report has too many callers"))?;
+        correct_times(&mut report, sent, now());
+
+        let previous = proxy.state.lock().plain_text.replace(report.clone().into());
+        let previous = previous.or_else(|| self.stored_report(id));
+        let previous = previous.unwrap_or_default();
+        if *previous == report {
+            return Ok(());
+        }
+
+        // Every sidecar reports its ports at its start, and thousands may start at once.
+        if has_other_callers(&previous, &report) || self.count() <= SMALL_MESH {
+            self.insight_changed(&proxy);
+        } else {
+            self.count_changed(&proxy);
+        }
+        Ok(())
+    }
+
+    fn stored_report(&self, id: &ProxyId) -> Option<Box<PlainTextReport>> {
+        let world = self.store.world();
+        let insight = world.get(&id.insight())?.view::<DataplaneInsight>()?;
+        insight.plain_text.clone()
+    }
+}
+
+fn reports_callers(proxy: &Proxy) -> bool {
+    proxy.id.kind == ProxyKind::Dataplane
+        && proxy
+            .metadata()
+            .has_feature(ikada_listeners::plain_text::FEATURE)
+}
+
+fn correct_times(report: &mut PlainTextReport, sent: Timestamp, now: Timestamp) {
+    let offset = now.0.saturating_sub(sent.0);
+    let is_tolerated = offset.saturating_abs() <= TOLERATED_OFFSET_NANOS;
+    let offset = if is_tolerated { 0 } else { offset };
+    let latest = now.0.saturating_add(TOLERATED_OFFSET_NANOS);
+
+    let times = (report.ports.iter_mut().map(|it| &mut it.since))
+        .chain(report.callers.iter_mut().map(|it| &mut it.last_call))
+        .chain(&mut report.lost_accepted)
+        .chain(&mut report.lost_rejected);
+    for time in times {
+        time.0 = time.0.saturating_add(offset).min(latest).max(1);
+    }
+}
+
+/// Whether more has changed than ports, times and the number of accepted calls.
+fn has_other_callers(before: &PlainTextReport, after: &PlainTextReport) -> bool {
+    let essence = |caller: &PlainTextCaller| PlainTextCaller {
+        last_call: Timestamp::ZERO,
+        accepted: caller.accepted.min(1),
+        ..caller.clone()
+    };
+    let callers_before = before.callers.iter().map(essence);
+    callers_before.ne(after.callers.iter().map(essence))
+        || before.lost_accepted.is_some() != after.lost_accepted.is_some()
+}
+
+/// Gives a `spec` the report of its newest stream. Until that has one, the `stored` one stays,
+/// unless the proxy now runs a program that makes none.
+pub(super) fn write_report(spec: &mut Value, stored: &Value, proxy: &Proxy, state: &State) {
+    match (&state.plain_text, stored.get(FIELD)) {
+        (Some(report), _) if **report == PlainTextReport::default() => {}
+        (Some(report), _) => spec[FIELD] = json!(report),
+        (None, Some(report)) if reports_callers(proxy) => spec[FIELD] = report.clone(),
+        (None, _) => {}
+    }
+
+    if !state.subscription.is_open() {
+        end_activity(spec);
+    }
+}
+
+/// Dates the active callers of a disconnected proxy. Readers would take them for current forever.
+pub(super) fn end_activity(spec: &mut Value) {
+    let Some(Ok(mut report)) = spec.get(FIELD).map(PlainTextReport::deserialize) else {
+        return;
+    };
+
+    let callers = report.callers.iter_mut();
+    for caller in callers.filter(|it| it.is_active || it.bypasses) {
+        caller.is_active = false;
+        caller.bypasses = false;
+        caller.last_call = now();
+    }
+    spec[FIELD] = json!(report);
+}

@@ -1,0 +1,131 @@
+//! A node stores the callers in plain text that a sidecar reports.
+
+use super::*;
+use envoy_types::pb::google::protobuf::{self, ListValue, value};
+use ikada_model::{
+    DataplaneInsight, Timestamp,
+    plain_text::{MAX_CALLERS, ObservedPort, PlainTextCaller, PlainTextReport},
+};
+use std::net::SocketAddr;
+
+const HOUR_NANOS: i64 = 3600 * 1_000_000_000;
+
+fn peer(port: u16) -> Option<SocketAddr> {
+    Some(SocketAddr::from(([192, 0, 2, 1], port)))
+}
+
+async fn bench() -> Bench {
+    let bench = Bench::new(Duration::from_secs(3600)).await;
+    bench.mesh(rotating("1h")).await;
+    bench
+}
+
+async fn connect(b: &Bench, feature: &str) -> session::ProxySession {
+    let value = |kind| message!(protobuf::Value { kind: Some(kind) });
+    let values = vec![value(value::Kind::StringValue(feature.to_owned()))];
+    let features = value(value::Kind::ListValue(message!(ListValue { values })));
+
+    let metadata = json!({"dataplane.resource": resource("web").to_string()});
+    let mut open = b.opening("web", &metadata, false);
+    open.peer = peer(4000);
+    let fields = &mut open.node.metadata.as_mut().unwrap().fields;
+    fields.insert("features".to_owned(), features);
+    ProxySource(b.proxies.clone()).open(open).await.unwrap()
+}
+
+async fn connect_sidecar(b: &Bench) -> session::ProxySession {
+    connect(b, ikada_listeners::plain_text::FEATURE).await
+}
+
+fn report_at(time: Timestamp) -> PlainTextReport {
+    let caller = PlainTextCaller {
+        address: [10, 0, 0, 5].into(),
+        port: 8080,
+        last_call: time,
+        accepted: 1,
+        rejected: 0,
+        is_rejected: false,
+        is_active: true,
+        bypasses: true,
+    };
+    let port = ObservedPort {
+        port: 8080,
+        since: time,
+    };
+    PlainTextReport {
+        ports: vec![port],
+        callers: vec![caller],
+        ..PlainTextReport::default()
+    }
+}
+
+async fn upload(b: &Bench, from_port: u16, report: &PlainTextReport, sent: Timestamp) -> bool {
+    let id = b.id("web");
+    let recorded = (b.proxies).record_plain_text(&id, None, peer(from_port), report.clone(), sent);
+    recorded.await.is_ok()
+}
+
+async fn stored(b: &Bench) -> Option<PlainTextReport> {
+    b.proxies.flush_insights().await;
+    let world = b.store.world();
+    let insight = world.get(&b.id("web").insight())?;
+    let report = insight.view::<DataplaneInsight>()?.plain_text.as_deref();
+    report.cloned()
+}
+
+#[tokio::test]
+async fn a_report_is_written_once_and_only_from_the_connection_of_the_stream() {
+    let b = bench().await;
+    let _session = connect_sidecar(&b).await;
+    let report = report_at(now());
+
+    assert!(!upload(&b, 4001, &report, now()).await);
+    assert_eq!(stored(&b).await, None);
+
+    assert!(upload(&b, 4000, &report, now()).await);
+    assert_eq!(stored(&b).await.unwrap(), report);
+
+    assert!(upload(&b, 4000, &report, now()).await);
+    assert_eq!(b.proxies.flush_insights().await, 0);
+}
+
+#[tokio::test]
+async fn a_report_with_too_many_callers_is_rejected() {
+    let b = bench().await;
+    let _session = connect_sidecar(&b).await;
+    let mut report = report_at(now());
+    report.callers = vec![report.callers[0].clone(); MAX_CALLERS + 1];
+
+    assert!(!upload(&b, 4000, &report, now()).await);
+}
+
+#[tokio::test]
+async fn a_slow_clock_does_not_lengthen_the_observation() {
+    let b = bench().await;
+    let _session = connect_sidecar(&b).await;
+    let began = now();
+    let slow = Timestamp(began.0 - HOUR_NANOS);
+
+    upload(&b, 4000, &report_at(slow), slow).await;
+
+    assert!(stored(&b).await.unwrap().observed_since(8080) >= Some(began));
+}
+
+#[tokio::test]
+async fn a_report_outlives_its_stream_without_current_callers_until_another_program_connects() {
+    let b = bench().await;
+    let session = connect_sidecar(&b).await;
+    upload(&b, 4000, &report_at(now()), now()).await;
+
+    b.proxies.clone().on_disconnect(b.proxy("web"));
+    drop(session);
+    let ended = stored(&b).await.unwrap();
+    assert!(!ended.callers[0].is_active);
+    assert!(!ended.callers[0].bypasses);
+
+    let _same = connect_sidecar(&b).await;
+    assert_eq!(stored(&b).await, Some(ended));
+
+    let _other = connect(&b, "feature-of-another-program").await;
+    assert_eq!(stored(&b).await, None);
+}
