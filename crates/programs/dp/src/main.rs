@@ -6,7 +6,8 @@
 //! the node are sent, and `ikada-instance-health` whether the application is ready.
 //!
 //! Each folder's `mod.rs` says what it may touch. A folder imports only those after it: `start`,
-//! `join`, `survey`, `run`, `stages`, `plan`, `services`, `xds`, `control_plane`, `envoy`, `host`.
+//! `join`, `survey`, `run`, `plain_text`, `stages`, `plan`, `services`, `xds`, `control_plane`,
+//! `envoy`, `host`.
 //!
 //! The files of a first use log under `ikada_dp::first_use`, which the manual names.
 
@@ -17,6 +18,7 @@ mod control_plane;
 mod envoy;
 mod host;
 mod join;
+mod plain_text;
 mod plan;
 mod run;
 mod services;

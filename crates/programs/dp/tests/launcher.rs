@@ -313,6 +313,7 @@ fn waits_starts_and_stops() {
         json!([
             "feature-delta-grpc",
             "feature-stable-listeners",
+            "feature-report-plain-text",
             "feature-tcp-accesslog-via-named-pipe",
             "feature-strict-inbound-ports",
             "feature-reuse-port",

@@ -258,6 +258,10 @@ fn features(settings: &BootstrapSettings, proxy: &Proxy) -> Vec<&'static str> {
         (settings.is_delta, "feature-delta-grpc"),
         (settings.is_delta, ikada_listeners::FEATURE),
         (
+            settings.is_delta && proxy.kind == ProxyKind::Dataplane,
+            ikada_listeners::plain_text::FEATURE,
+        ),
+        (
             settings.is_delta && settings.allows_library && proxy.kind == ProxyKind::Dataplane,
             ikada_listeners::DENIAL_FEATURE,
         ),

@@ -12,6 +12,7 @@ use crate::{
     },
     envoy::EnvoyBinary,
     host::workdir::WorkDir,
+    plain_text::{PlainTextCallers, PlainTextConfig, Redirection},
     plan::{
         Plan, Proxy,
         outage::{OutageConfig, Reuse},
@@ -190,12 +191,29 @@ impl<'a> PartConfigs<'a> {
         }
     }
 
-    pub fn denials(&self) -> DenialConfig<'a> {
+    pub fn plain_text(&self, stages: Option<Arc<StageState>>) -> PlainTextConfig<'a> {
+        let rules = self.proxy.redirect.as_ref();
+        // The rules of a Pod are older than its application.
+        let is_pod = self.proxy.is_injected || self.settings.pod.is_some();
+
+        PlainTextConfig {
+            proxy: self.proxy_name(),
+            state_dir: self.settings.plan.state_dir().unwrap_or(self.dir.path()),
+            redirection: Redirection {
+                inbound: rules.map(|it| it.redirect.inbound.clone()),
+                stages,
+                may_be_bypassed: self.proxy.is_transparent() && !is_pod,
+            },
+        }
+    }
+
+    pub fn denials(&self, callers: Arc<PlainTextCallers>) -> DenialConfig<'a> {
         let takes_library = self.plan.has_library || self.plan.closes_connections;
         DenialConfig {
             epoch: self.epoch,
             envoy: self.envoy,
             library: takes_library.then_some(&self.settings.plan.library),
+            observer: Arc::new(move |report| callers.on_report(report)),
         }
     }
 

@@ -10,11 +10,10 @@
 //!    program goes on with the old Envoy. Otherwise the new Envoy stops the old one after
 //!    `--hot-restart-linger`. Nobody else may: it aborts if its predecessor does not answer.
 
-use super::metrics_certificate::MetricsCertificate;
+use super::{metrics_certificate::MetricsCertificate, prepare::Prepared};
 use crate::{
     host::{descriptors, workdir::write_secret},
     plan::Plan,
-    xds::RelayDriver,
 };
 use anyhow::{Context, bail, ensure};
 use ikada_dp_common::input::read_file;
@@ -230,12 +229,9 @@ impl Handover {
 
     /// Has the new program try everything that can fail. Then replaces this process, and returns
     /// only if that did not happen.
-    pub async fn reload(
-        &self,
-        envoy: Pid,
-        serving: &Plan,
-        driver: &RelayDriver,
-    ) -> anyhow::Result<!> {
+    pub async fn reload(&self, envoy: Pid, prepared: &Prepared) -> anyhow::Result<!> {
+        let serving = &prepared.plan;
+        let driver = &prepared.driver;
         if let Some(certificate) = &self.metrics_certificate {
             certificate.check_file()?;
         }
@@ -289,7 +285,7 @@ impl Handover {
             Some((on_detour, without_catalogue))
         };
         // The next program replaces the file only after its takeover.
-        driver.flush().await;
+        prepared.flush().await;
         if let Some(saved) = driver.read(SidecarRelay::save_for_reload).flatten() {
             pass_on_configuration(&saved)
                 .context("cannot pass the configuration on to the new program")?;

@@ -14,6 +14,7 @@ use crate::{
     },
     envoy::{EnvoyBinary, bootstrap::EnvoyBootstrap, library::Library},
     host::{privileges, workdir::WorkDir},
+    plain_text::{self, PlainTextCallers},
     plan::{
         Plan, PlanSettings, Proxy,
         outage::{self, LastGood, Reuse},
@@ -57,6 +58,8 @@ pub struct Prepared {
     pub takeover_notice: Option<TakeoverNotice>,
     /// Only a sidecar with the scope `mesh` has it. The `runner` starts it.
     pub stages: Option<Arc<StageDriver>>,
+    /// Only a sidecar with a relay has them.
+    callers: Option<Arc<PlainTextCallers>>,
     name: ProxyName,
 }
 
@@ -68,6 +71,18 @@ impl Prepared {
     fn step(&self) -> Step {
         let stages = self.stages.as_ref();
         stages.map_or(Step::Joined, |stages| stages.state.step())
+    }
+
+    /// Saves what has not been saved, unless the disk takes too long.
+    pub async fn flush(&self) {
+        self.driver.flush().await;
+        self.save_callers().await;
+    }
+
+    pub async fn save_callers(&self) {
+        if let Some(callers) = &self.callers {
+            callers.save().await;
+        }
     }
 
     /// How long a stop has to drain. A machine that redirects nothing needs no drain.
@@ -170,11 +185,18 @@ pub async fn prepare(
     let interceptor = interceptor::start(proxy.redirect.as_ref(), &proxy.workload, &mut context)?;
 
     // 5. Hold connections until their service is loaded, and close those of denied clients. Both
-    //    need the relay, and use the library in Envoy.
+    //    need the relay, and use the library in Envoy. The same reports of Envoy show the
+    //    callers in plain text.
     let mut library = first_use::start(configs.first_use(), &mut bootstrap, &mut context)?;
-    if configs.is_sidecar() && bootstrap.mode().has_relay() {
+    let mut callers = None;
+    if let Some(forwarder) = &forwarder
+        && configs.is_sidecar()
+        && bootstrap.mode().has_relay()
+    {
+        let config = configs.plain_text(stages.clone());
+        let callers = callers.insert(plain_text::start(config, forwarder.clone(), &mut context));
         denials::start(
-            configs.denials(),
+            configs.denials(callers.clone()),
             &mut bootstrap,
             &mut library,
             &mut context,
@@ -228,6 +250,7 @@ pub async fn prepare(
 
     Ok(Prepared {
         stages,
+        callers,
         name: configs.proxy_name(),
         plan,
         bootstrap,

@@ -214,7 +214,7 @@ impl Runner<'_> {
                         .await
                 }
             };
-            driver.flush().await;
+            prepared.flush().await;
             let plan = match (end, start_outcome) {
                 (Ok(End::Stop { is_drained }), _) => {
                     if let Some(admin) = prepared
@@ -291,6 +291,8 @@ impl Runner<'_> {
                 prepared.announce_stop(&self.dir).await;
             }
             envoy.finish_output().await;
+            // Calls go on during the drain.
+            prepared.save_callers().await;
             drop(saving);
             while_serving.shutdown().await;
             prepared.tasks.shutdown().await;

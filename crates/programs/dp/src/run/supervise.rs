@@ -80,9 +80,7 @@ impl Supervision<'_> {
         {
             if !(is_outage && self.is_unreachable) {
                 tracing::info!("checking the installed ikada-dp and Envoy for a hot restart");
-                let Err(error) = handover
-                    .reload(envoy, &self.prepared.plan, &self.prepared.driver)
-                    .await;
+                let Err(error) = handover.reload(envoy, self.prepared).await;
                 if !is_outage {
                     return Err(error);
                 }

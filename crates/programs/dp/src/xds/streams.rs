@@ -2,7 +2,7 @@
 //! Envoy's stream stays open while the other is down.
 
 use super::{RelayDriver, memory};
-use crate::control_plane::StreamForwarder;
+use crate::{control_plane::StreamForwarder, envoy::library::Closer};
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
 use http::{Request, header::CONTENT_TYPE};
@@ -175,17 +175,20 @@ impl SessionStreams<'_> {
             links.envoy = Some(outbox);
             links.closer.clone()
         });
+        let path = |closer: &Closer| closer.reports().to_string_lossy().into_owned();
         let closing = match closer {
             None => ConnectionClosing::Unused,
             Some(closer) if closer.envoy().is_some() => ConnectionClosing::Library {
-                reports: closer.reports().to_string_lossy().into_owned(),
+                reports: path(&closer),
             },
-            Some(_) => {
+            Some(closer) => {
                 tracing::warn!(
                     target: LOG_TARGET,
                     "Envoy lacks the library of ikada-dp, so a denial drains its inbound"
                 );
-                ConnectionClosing::Drain
+                ConnectionClosing::Drain {
+                    reports: path(&closer),
+                }
             }
         };
         self.handle(SessionEvent::EnvoyConnected(closing));

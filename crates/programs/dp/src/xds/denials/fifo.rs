@@ -1,10 +1,10 @@
-//! The FIFO to which one Envoy reports its open streams.
+//! The FIFO to which one Envoy reports its open streams, and its callers in plain text.
 //!
 //! If the FIFO is deleted, the sidecar logs a warning, creates a new one, and has Envoy reopen its
 //! logs.
 
 use crate::host::{descriptors, sockets::open_fifo};
-use ikada_listeners::StreamReport;
+use ikada_listeners::{StreamReport, plain_text::PlainTextEnd};
 use ikada_relay::StreamFault;
 use std::{
     fs::{self, File},
@@ -19,6 +19,20 @@ use tokio::{
 
 /// A longer line is no report.
 const MAX_LINE_BYTES: u64 = 1 << 20;
+
+/// One line of the FIFO.
+#[derive(Debug)]
+pub enum EnvoyReport {
+    Open(StreamReport),
+    Ended(PlainTextEnd),
+}
+
+impl EnvoyReport {
+    fn parse(line: &str) -> serde_json::Result<EnvoyReport> {
+        let ended = serde_json::from_str(line).map(EnvoyReport::Ended);
+        ended.or_else(|_| serde_json::from_str(line).map(EnvoyReport::Open))
+    }
+}
 
 pub struct ReportFifo {
     path: PathBuf,
@@ -56,11 +70,11 @@ impl ReportFifo {
     }
 
     /// It is cancel safe.
-    pub async fn next(&mut self) -> io::Result<Result<StreamReport, StreamFault>> {
+    pub async fn next(&mut self) -> io::Result<Result<EnvoyReport, StreamFault>> {
         loop {
             let mut limited = (&mut self.reader).take(MAX_LINE_BYTES - self.line.len() as u64);
             limited.read_until(b'\n', &mut self.line).await?;
-            let report = serde_json::from_str::<StreamReport>(&String::from_utf8_lossy(&self.line));
+            let report = EnvoyReport::parse(&String::from_utf8_lossy(&self.line));
             self.line.clear();
 
             let may_be_partial = std::mem::take(&mut self.is_first_line);
@@ -89,7 +103,8 @@ mod tests {
 
         let report = r#"{"chain": "a", "peer": "10.0.0.1:1", "local": "10.0.0.2:2"}"#;
         fs::write(&path, format!("rest\n{report}\nother\n")).unwrap();
-        assert_eq!(fifo.next().await.unwrap().unwrap().chain, "a");
+        let report = fifo.next().await.unwrap().unwrap();
+        assert!(matches!(report, EnvoyReport::Open(open) if open.chain == "a"));
         let fault = fifo.next().await.unwrap().unwrap_err();
         assert_eq!(fault, StreamFault::UnreadableReport);
     }

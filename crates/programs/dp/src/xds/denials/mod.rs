@@ -12,6 +12,8 @@ mod fifo;
 mod reports;
 mod sink;
 
+pub use fifo::EnvoyReport;
+
 use super::{PartContext, RelayDriver};
 use crate::{
     envoy::{
@@ -29,11 +31,15 @@ use std::{io, path::Path, sync::Arc};
 
 const SINK_SOCKET: &str = "kuma-denied";
 
+/// It gets each report of both Envoys.
+pub type ReportObserver = Arc<dyn Fn(&EnvoyReport) + Send + Sync>;
+
 pub struct DenialConfig<'a> {
     pub epoch: u32,
     pub envoy: &'a EnvoyBinary<'a>,
     /// It is `None` if this Envoy cannot take the library.
     pub library: Option<&'a LibrarySettings>,
+    pub observer: ReportObserver,
 }
 
 /// Starts the tasks for the Envoy of a sidecar, and for the one before it. Makes the `library`
@@ -46,7 +52,7 @@ pub async fn start(
     context: &mut PartContext<'_>,
 ) -> anyhow::Result<()> {
     let PartContext { dir, driver, tasks } = context;
-    let closer = read_reports(dir.path(), config.epoch, driver, tasks)
+    let closer = read_reports(dir.path(), &config, driver, tasks)
         .context("cannot write to the work directory")?;
 
     let minor_version = config.envoy.version().await?.minor();
@@ -62,18 +68,18 @@ pub async fn start(
 /// Returns the closer of this epoch's Envoy.
 fn read_reports(
     work_dir: &Path,
-    epoch: u32,
+    config: &DenialConfig<'_>,
     driver: &Arc<RelayDriver>,
     tasks: &mut TaskSet,
 ) -> io::Result<Closer> {
-    let own = Closer::open(work_dir, epoch)?;
+    let own = Closer::open(work_dir, config.epoch)?;
     own.release_next_files();
-    tasks.spawn(Reports::open(own.clone())?.run(driver.clone()));
+    tasks.spawn(Reports::open(own.clone(), config.observer.clone())?.run(driver.clone()));
     driver.with_links(EnvoyRole::Own, |links| links.closer = Some(own.clone()));
 
-    if let Some(earlier) = epoch.checked_sub(1) {
+    if let Some(earlier) = config.epoch.checked_sub(1) {
         let closer = Closer::open(work_dir, earlier)?;
-        tasks.spawn(Reports::open(closer.clone())?.run(driver.clone()));
+        tasks.spawn(Reports::open(closer.clone(), config.observer.clone())?.run(driver.clone()));
         driver.with_links(EnvoyRole::Predecessor, |links| links.closer = Some(closer));
     }
     Ok(own)

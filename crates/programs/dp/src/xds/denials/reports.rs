@@ -1,6 +1,9 @@
 //! Closes the denied streams that one Envoy reports, and tells the relay if it may miss one.
 
-use super::fifo::ReportFifo;
+use super::{
+    ReportObserver,
+    fifo::{EnvoyReport, ReportFifo},
+};
 use crate::{
     envoy::library::{CloseOrder, Closer},
     xds::RelayDriver,
@@ -25,6 +28,7 @@ const CLOSE_TIMEOUT: Duration = REPORT_INTERVAL.saturating_add(Duration::from_se
 pub struct Reports {
     closer: Closer,
     fifo: ReportFifo,
+    observer: ReportObserver,
     /// Reading the FIFO has failed.
     is_broken: bool,
     decisions: StreamDecisions,
@@ -41,10 +45,11 @@ pub struct Reports {
 
 impl Reports {
     /// Envoy would wait for a reader when it opens the FIFO, so this comes first.
-    pub fn open(closer: Closer) -> io::Result<Reports> {
+    pub fn open(closer: Closer, observer: ReportObserver) -> io::Result<Reports> {
         Ok(Reports {
             fifo: ReportFifo::open(closer.reports())?,
             closer,
+            observer,
             is_broken: false,
             decisions: StreamDecisions::default(),
             order: CloseOrder::default(),
@@ -79,7 +84,14 @@ impl Reports {
         }
     }
 
-    fn on_report(&mut self, report: &StreamReport, driver: &RelayDriver) {
+    fn on_report(&mut self, report: &EnvoyReport, driver: &RelayDriver) {
+        (self.observer)(report);
+        if let EnvoyReport::Open(stream) = report {
+            self.judge(stream, driver);
+        }
+    }
+
+    fn judge(&mut self, report: &StreamReport, driver: &RelayDriver) {
         driver.read(|relay| self.decisions.follow(relay));
         match self.decisions.judge(report) {
             StreamVerdict::Kept | StreamVerdict::Postponed => {}
