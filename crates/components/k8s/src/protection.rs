@@ -153,6 +153,7 @@ mod tests {
             opened: vec![OpenedCall {
                 mesh: "default".to_owned(),
                 client: String::new(),
+                plain_text_from: None,
                 service: "db_bank_svc".to_owned(),
                 denied_by: None,
             }],

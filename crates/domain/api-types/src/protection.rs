@@ -144,6 +144,9 @@ pub struct OpenedCall {
     pub mesh: String,
     /// The service of the client. It is empty for a client without a certificate.
     pub client: String,
+    /// The address or range of a client without a certificate, unless it may have any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plain_text_from: Option<String>,
     /// The service that is called.
     pub service: String,
     /// The permission that denies the call before the write. It is absent if none allows the call.
@@ -156,6 +159,9 @@ impl fmt::Display for OpenedCall {
         match self.client.as_str() {
             "" => f.write_str("calls without a certificate")?,
             client => write!(f, "calls from {client:?}")?,
+        }
+        if let Some(network) = &self.plain_text_from {
+            write!(f, " from {network}")?;
         }
         write!(f, " to {:?} were denied", self.service)?;
         if let Some(policy) = &self.denied_by {

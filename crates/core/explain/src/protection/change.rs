@@ -2,7 +2,7 @@
 
 use super::{
     flaw::Flaw,
-    intent::{Means, is_wide, means, opa_conf, protects, targets},
+    intent::{Means, is_wide, means, names_addresses, opa_conf, protects, targets},
     opened,
     survey::Survey,
     tally::{self, Findings, Tally},
@@ -42,7 +42,7 @@ struct Extent {
     /// All proxies that one of these selects.
     policies: Vec<Arc<Resource>>,
     dataplanes: BTreeSet<Key>,
-    /// A denied call may become allowed, although no written permission says so.
+    /// A denied call may become allowed in plain text, or although no written permission says so.
     may_open_calls: bool,
 }
 
@@ -256,7 +256,8 @@ impl Extent {
                 self.may_open_calls = self.may_open_calls
                     || match means(kind) {
                         Some(Means::Permission) => {
-                            change.before.is_some() && has_from_or_legacy(survey)
+                            (change.before.is_some() && has_from_or_legacy(survey))
+                                || sides.into_iter().flatten().any(|it| names_addresses(it))
                         }
                         Some(Means::Tls) => change.after.is_none(),
                         Some(Means::Identity) | None => true,

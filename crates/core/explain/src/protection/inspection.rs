@@ -6,7 +6,9 @@ use super::{
     chains::IncomingListeners,
     flaw::{Flaw, Obstacle, Outcome},
     generation::ConfigFailure,
-    intent::{Means, confs, is_wide, means, passes_all, protects, restricts, targets},
+    intent::{
+        Means, confs, denied_networks, is_wide, means, passes_all, protects, restricts, targets,
+    },
     limits, opa, permissions,
     survey::Survey,
     zone_overrides,
@@ -66,10 +68,16 @@ impl Port<'_> {
         self.chains.iter().all(|chain| chain.manager().is_some())
     }
 
-    /// Why a call without a client certificate gets in.
+    /// The chains without those for the addresses that a permission admits on purpose.
+    pub(super) fn common_chains(&self) -> impl Iterator<Item = &ChainView> {
+        let all = self.chains.iter().copied();
+        all.filter(|chain| !chain.is_for_admitted)
+    }
+
+    /// Why a call without a client certificate gets in, although no permission admits it.
     pub(super) fn why_open(&self) -> Option<Flaw> {
-        let open = Vec::from_iter(self.chains.iter().filter(|chain| !chain.has_mtls()));
-        if open.len() == self.chains.len() {
+        let open = Vec::from_iter(self.common_chains().filter(|chain| !chain.has_mtls()));
+        if open.len() == self.common_chains().count() {
             Some(Flaw::NoCertificate)
         } else if open.iter().any(|chain| !chain.is_for_joining) {
             Some(Flaw::AcceptsPlainText)
@@ -133,7 +141,7 @@ pub(super) fn inspect(survey: &Survey<'_>, proxy: &Resource) -> Vec<(Key, Outcom
         }
     }
     let may_have_gaps = !subjects.is_empty() || (!is_gateway && survey.has_patches());
-    if !may_have_gaps && (is_gateway || !zone_overrides::has_tls_of_zone(survey, &applied)) {
+    if !may_have_gaps && (is_gateway || !zone_overrides::may_open_plain_text(survey, &applied)) {
         return all;
     }
 
@@ -311,7 +319,8 @@ impl Inspection<'_, '_> {
                     if port.inbound.is_none()
                         && !is_cross_mesh(self.site, self.proxy, &port.key) =>
                 {
-                    let has_denials = !targets(policy).is_empty();
+                    let has_denials =
+                        !targets(policy).is_empty() || !denied_networks(policy).is_empty();
                     all.extend(has_denials.then(|| unless_wide(policy, Flaw::OnGateway)));
                 }
                 Some(Means::Permission) => all.extend(permissions::examine(self, policy, port)),

@@ -5,15 +5,17 @@ use ikada_model::{
     JsonExt, Kind, MatchType, Resource, Tags, TargetRefKind, ValueMatch,
     kinds::{
         mesh_global_rate_limit, mesh_opa, mesh_passthrough, mesh_rate_limit, mesh_tls,
-        mesh_traffic_permission::{RequestMatch, RuleConf},
+        mesh_traffic_permission::{PLAIN_TEXT_FROM, RequestMatch, RuleConf, parse_network},
     },
     labels::TAG_SERVICE,
 };
 use ikada_policy::{
     PolicySpec, legacy,
     permission::denies,
+    plain_text::is_address_item,
     spec::{is_shadow, tags_of},
 };
+use ipnet::IpNet;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
@@ -127,7 +129,9 @@ pub(super) fn restricts(resource: &Resource) -> bool {
         Some(Means::Tls) => {
             any(|conf| read::<mesh_tls::Conf>(conf).mode != Some(mesh_tls::Mode::Permissive))
         }
-        Some(Means::Permission) => !allows_everyone(resource) || !targets(resource).is_empty(),
+        Some(Means::Permission) => {
+            restricts_clients(resource) || !denied_networks(resource).is_empty()
+        }
         Some(Means::Opa) => {
             let conf = opa_conf(resource);
             conf.enforces() || !conf.items().iter().any(mesh_opa::Item::is_shadow)
@@ -140,6 +144,40 @@ pub(super) fn restricts(resource: &Resource) -> bool {
         }),
         Some(Means::Passthrough) => any(|conf| !passes_all(conf)),
     }
+}
+
+/// Whether a permission is meant to stop some clients that have a certificate.
+pub(super) fn restricts_clients(policy: &Resource) -> bool {
+    let has_only_addresses = |conf: Arc<Value>| {
+        let lists = ["allow", "allowWithShadowDeny", "deny"].map(|list| conf[list].items());
+        lists.into_iter().flatten().all(is_address_item)
+    };
+    if names_addresses(policy) && confs(policy).all(has_only_addresses) {
+        return false;
+    }
+    !allows_everyone(policy) || !targets(policy).is_empty()
+}
+
+/// Whether a permission may have an item with `plainTextFrom`.
+pub(super) fn names_addresses(policy: &Resource) -> bool {
+    policy.spec.text().contains(PLAIN_TEXT_FROM)
+}
+
+/// The networks from which a permission denies plain text.
+pub(super) fn denied_networks(policy: &Resource) -> Vec<IpNet> {
+    networks(policy, "deny")
+}
+
+/// The networks in the list `allow` or `deny` of a permission's rules.
+pub(super) fn networks(policy: &Resource, list: &str) -> Vec<IpNet> {
+    let mut all = Vec::new();
+    if names_addresses(policy) {
+        for conf in confs(policy) {
+            let items = conf[list].items().iter();
+            all.extend(items.flat_map(|item| parse_network(item[PLAIN_TEXT_FROM].text())));
+        }
+    }
+    all
 }
 
 pub(super) fn opa_conf(policy: &Resource) -> mesh_opa::Conf {
@@ -263,7 +301,7 @@ pub(super) struct Target {
     pub(super) request: Option<Request>,
 }
 
-/// The denials of a MeshTrafficPermission, or the clients that a MeshRateLimit limits.
+/// The clients that a MeshTrafficPermission denies, or that a MeshRateLimit limits.
 pub(super) fn targets(policy: &Resource) -> Vec<Target> {
     let mut all = Vec::new();
     let Some(spec) = policy.view::<PolicySpec>() else {
@@ -305,7 +343,8 @@ pub(super) fn targets(policy: &Resource) -> Vec<Target> {
         };
 
         // Each item is read alone, because one that cannot be read denies everyone.
-        for (j, item) in conf["deny"].items().iter().enumerate() {
+        let items = conf["deny"].items().iter().enumerate();
+        for (j, item) in items.filter(|(_, item)| !is_address_item(item)) {
             let item: RequestMatch = read(item);
             let id = item.client.spiffe_id.as_ref();
             let who = id.map_or(Who::Named(Vec::new()), Who::of_id);

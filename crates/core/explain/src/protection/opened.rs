@@ -1,4 +1,5 @@
-//! Finds the denied calls that a write allows, although no written permission says so.
+//! Finds the denied calls that a write allows, although no written permission says so. An
+//! address that may call in plain text counts even if one does, because it proves no identity.
 
 use super::{
     chains::{caller, verdict},
@@ -15,7 +16,11 @@ use crate::{
 };
 use ikada_api_types::{batch::ResourceId, explain::Verdict, protection::OpenedCall};
 use ikada_model::{Dataplane, Key, Resource, dataplane::Inbound};
-use ikada_policy::budget;
+use ikada_policy::{
+    budget,
+    plain_text::{AddressRules, PlainTextPolicies},
+};
+use ipnet::IpNet;
 use std::{
     collections::{BTreeSet, HashSet},
     sync::Arc,
@@ -52,7 +57,9 @@ impl<'a, 'w> Side<'a, 'w> {
                 server,
                 inbound,
                 secured: chains.iter().copied().find(|chain| chain.has_mtls()),
-                accepts_plain_text: chains.iter().any(|chain| !chain.has_mtls()),
+                accepts_plain_text: chains
+                    .iter()
+                    .any(|chain| !chain.has_mtls() && !chain.is_for_admitted),
             }
         };
         dataplane.networking.inbound.iter().map(side).collect()
@@ -63,6 +70,19 @@ impl<'a, 'w> Side<'a, 'w> {
         let client = self.survey.world.get(client)?;
         let names = self.survey.certificate(client).names(client);
         (!names.is_empty()).then_some(names)
+    }
+
+    /// What its permissions say about addresses, and the ranges that may call in plain text.
+    fn plain_text(&self) -> Option<(AddressRules, Vec<IpNet>)> {
+        let site = self.survey.site(self.server);
+        let port = u16::try_from(self.inbound.port).ok()?;
+        let find = || {
+            let policies = PlainTextPolicies::new(&site.zone.world, self.server, site.zone.name())?;
+            let rules = policies.address_rules(port);
+            let ranges = rules.accepted_ranges(policies.mode(port)?);
+            Some((rules, ranges))
+        };
+        budget::run(self.survey.explainer.settings.budget, find).ok()?
     }
 
     /// The stored permission that decides about a client.
@@ -139,6 +159,7 @@ fn compare(before: &Side<'_, '_>, after: &Side<'_, '_>, found: &mut BTreeSet<Ope
     let call = |client: String, denied_by: Option<&Key>| OpenedCall {
         mesh: survey.name().to_owned(),
         client,
+        plain_text_from: None,
         service: after
             .inbound
             .service()
@@ -150,6 +171,13 @@ fn compare(before: &Side<'_, '_>, after: &Side<'_, '_>, found: &mut BTreeSet<Ope
     };
     if after.accepts_plain_text && !before.accepts_plain_text {
         found.insert(call(String::new(), None));
+    } else {
+        for (network, denied_by) in opened_networks(before, after) {
+            found.insert(OpenedCall {
+                plain_text_from: Some(as_written(network)),
+                ..call(String::new(), denied_by.as_ref())
+            });
+        }
     }
     let Some(later) = after.secured else { return };
     let mut clients = BTreeSet::new();
@@ -191,5 +219,49 @@ fn compare(before: &Side<'_, '_>, after: &Side<'_, '_>, found: &mut BTreeSet<Ope
         if !is_meant && let Some(client) = survey.world.get(client) {
             found.insert(call(service_name(client), denied_by.as_ref()));
         }
+    }
+}
+
+/// The networks of permissions from which more addresses may call in plain text, each with the
+/// stored permission that has denied it.
+fn opened_networks(before: &Side<'_, '_>, after: &Side<'_, '_>) -> Vec<(IpNet, Option<Key>)> {
+    let (Some((old_rules, old_ranges)), Some((new_rules, mut gained))) =
+        (before.plain_text(), after.plain_text())
+    else {
+        return Vec::new();
+    };
+    // The ranges are sorted, and as wide as they can be.
+    let was_accepted = |range: &IpNet| {
+        let end = old_ranges.partition_point(|old| old.network() <= range.network());
+        old_ranges[..end]
+            .last()
+            .is_some_and(|it| it.contains(range))
+    };
+    gained.retain(|range| !was_accepted(range));
+
+    let is_opened = |network: &IpNet| {
+        let mut ranges = gained.iter();
+        !was_accepted(network) && ranges.any(|it| it.contains(network) || network.contains(it))
+    };
+    let site = before.survey.site(before.server);
+    let stored = |policy: &Resource| site.zone.stored_key(&policy.key).clone();
+    let no_longer_denied = old_rules.denied.iter().filter(|(it, _)| is_opened(it));
+    let no_longer_denied = no_longer_denied.map(|(it, policy)| (*it, Some(stored(policy))));
+
+    let is_new = |network: &IpNet| old_rules.allowed.iter().all(|(old, _)| old != network);
+    let allowed = new_rules.allowed.iter().map(|(network, _)| *network);
+    let newly_allowed = allowed.filter(|it| is_opened(it) && is_new(it));
+
+    no_longer_denied
+        .chain(newly_allowed.map(|network| (network, None)))
+        .take(MAX_CALLS + 1)
+        .collect()
+}
+
+fn as_written(network: IpNet) -> String {
+    if network.prefix_len() == network.max_prefix_len() {
+        network.addr().to_string()
+    } else {
+        network.to_string()
     }
 }

@@ -7,7 +7,9 @@ use super::{
     clients::Clients,
     flaw::{Flaw, Outcome},
     inspection::{Inspection, Port, unless_wide},
-    intent::{SPIFFE, TAG, Target, Who, allows_everyone, targets},
+    intent::{
+        SPIFFE, TAG, Target, Who, allows_everyone, denied_networks, restricts_clients, targets,
+    },
 };
 use crate::{
     rbac::{self, Caller},
@@ -16,6 +18,8 @@ use crate::{
 use ikada_api_types::explain::Verdict;
 use ikada_model::{Kind, Resource};
 use ikada_policy::{PolicySpec, permission::denies, spec::tags_of};
+use ipnet::IpNet;
+use std::net::IpAddr;
 
 /// A name that no policy can have, because SPIFFE IDs and tags have no spaces.
 const UNNAMED: &str = "any other";
@@ -25,6 +29,47 @@ pub(super) fn examine(
     policy: &Resource,
     port: &Port<'_>,
 ) -> Vec<Outcome> {
+    let mut all = Vec::new();
+    if restricts_clients(policy) {
+        all.extend(of_clients(inspection, policy, port));
+    }
+
+    let networks = denied_networks(policy);
+    if !networks.is_empty() {
+        all.push(of_denied_networks(policy, port, &networks));
+    }
+    all
+}
+
+/// A denial of addresses also holds on a permissive inbound, and while a machine joins.
+fn of_denied_networks(policy: &Resource, port: &Port<'_>, denied: &[IpNet]) -> Outcome {
+    if port.inbound.is_none() {
+        return unless_wide(policy, Flaw::OnGateway);
+    }
+    if port.why_open() == Some(Flaw::NoCertificate) {
+        return Outcome::Fails(Flaw::NoCertificate);
+    }
+
+    // A listener gets calls only from the family of its own address.
+    let own: Option<IpAddr> = port.key.address.parse().ok();
+    let may_call = |it: &IpNet| own.is_some_and(|own| own.is_ipv6() == it.addr().is_ipv6());
+    let is_denied = |range: &IpNet| {
+        let mut all = denied.iter();
+        all.any(|network| network.contains(range) || range.contains(network))
+    };
+    let takes_denied = |chain: &&ChainView| match chain.sources.as_slice() {
+        _ if chain.has_mtls() => false,
+        [] => denied.iter().any(may_call),
+        ranges => ranges.iter().any(is_denied),
+    };
+    if port.chains.iter().any(takes_denied) {
+        Outcome::Fails(Flaw::NoFilter)
+    } else {
+        Outcome::Holds
+    }
+}
+
+fn of_clients(inspection: &Inspection<'_, '_>, policy: &Resource, port: &Port<'_>) -> Vec<Outcome> {
     let denials = targets(policy);
     match port.why_open() {
         Some(Flaw::AcceptsPlainText)
@@ -40,7 +85,7 @@ pub(super) fn examine(
     }
     let mut all = Vec::new();
     for denial in denials.iter().take_while(|_| inspection.survey.has_time()) {
-        let chains = port.chains.iter();
+        let chains = port.common_chains();
         all.extend(chains.map(|chain| of_denial(inspection, policy, port, chain, denial)));
     }
     all
@@ -54,8 +99,7 @@ fn of_allow_list(inspection: &Inspection<'_, '_>, policy: &Resource, port: &Port
     }
     let lets_strangers_in = port.lets_strangers_in.get_or_init(|| {
         let stranger = [format!("{SPIFFE}{UNNAMED}")];
-        port.chains
-            .iter()
+        port.common_chains()
             .any(|chain| verdict(chain, &stranger) == Verdict::Allowed)
             && !newer().into_iter().any(allows_everyone)
     });

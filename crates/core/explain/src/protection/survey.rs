@@ -7,6 +7,7 @@ use super::{
     flaw::Obstacle,
     generation::ZoneSites,
     intent::{protects, restricts},
+    zone_overrides::may_admit_plain_text,
 };
 use crate::Explainer;
 use ikada_api_types::protection::Unexamined;
@@ -121,13 +122,15 @@ impl<'w> Survey<'w> {
         PATCHES.into_iter().any(|kind| self.has(kind))
     }
 
-    /// Whether any resource can have a gap or be weakened. Only a patch or a zone's MeshTLS undoes
+    /// Whether any resource can have a gap or be weakened. Only a patch or a zone's policy undoes
     /// what the Mesh says.
     pub(super) fn may_have_gaps(&self) -> bool {
-        let may_be_of_zone = |policy: &Arc<Resource>| policy.label(ORIGIN) != Some("global");
+        let may_weaken = |policy: &Arc<Resource>| {
+            policy.label(ORIGIN) != Some("global") && may_admit_plain_text(policy)
+        };
         self.has_patches()
             || self.protective().any(|resource| restricts(resource))
-            || (self.has_global() && self.all(Kind::MeshTLS).any(may_be_of_zone))
+            || (self.has_global() && self.protective().any(may_weaken))
     }
 
     /// Whether a global has written the Mesh.

@@ -8,7 +8,7 @@ use super::{
     chains::verdict,
     flaw::{Flaw, Outcome},
     inspection::{Applied, Inspection, Port, for_all_traffic},
-    intent::{Who, read},
+    intent::{Who, networks, read},
     permissions::typical_names,
     survey::Survey,
 };
@@ -43,10 +43,20 @@ fn is_of_global(resource: &Resource) -> bool {
     resource.label(ORIGIN) == Some("global")
 }
 
-/// Whether a zone of a global has a MeshTLS of its own among these policies.
-pub(super) fn has_tls_of_zone(survey: &Survey<'_>, applied: &[Applied<'_>]) -> bool {
-    let mut policies = applied.iter().map(|it| it.policy);
-    survey.has_global() && policies.any(|it| it.kind() == Kind::MeshTLS && !is_of_global(it))
+/// Whether a policy can let plain text in.
+pub(super) fn may_admit_plain_text(policy: &Resource) -> bool {
+    policy.kind() == Kind::MeshTLS || admits_addresses(policy)
+}
+
+fn admits_addresses(policy: &Resource) -> bool {
+    policy.kind() == Kind::MeshTrafficPermission && !networks(policy, "allow").is_empty()
+}
+
+/// Whether a zone of a global has a policy of its own among these that may let plain text in.
+pub(super) fn may_open_plain_text(survey: &Survey<'_>, applied: &[Applied<'_>]) -> bool {
+    let policies = applied.iter().map(|it| it.policy);
+    let mut own = policies.filter(|it| !is_of_global(it));
+    survey.has_global() && own.any(may_admit_plain_text)
 }
 
 /// What the zone's policies weaken on one proxy, by their stored keys.
@@ -58,6 +68,7 @@ pub(super) fn find(inspection: &Inspection<'_, '_>) -> Vec<(Key, Outcome)> {
     let mut pairs = Vec::new();
     for port in inspection.ports.values().filter(|it| it.inbound.is_some()) {
         pairs.extend(of_tls(inspection, port));
+        pairs.extend(of_addresses(inspection, port));
         pairs.extend(of_permissions(inspection, port));
     }
 
@@ -73,26 +84,52 @@ fn of_tls(inspection: &Inspection<'_, '_>, port: &Port<'_>) -> Option<WeakenedPa
         return None;
     }
 
-    let mut strongest_first = Vec::new();
+    let (policy, mode) = *modes(inspection, port).first()?;
+    if is_of_global(policy) || mode != Mode::Permissive {
+        return None;
+    }
+    Some(WeakenedPair {
+        policy: policy.key.clone(),
+        weakened: strict_by_global(inspection, port)?,
+    })
+}
+
+fn of_addresses(inspection: &Inspection<'_, '_>, port: &Port<'_>) -> Vec<WeakenedPair> {
+    let mut policies = inspection.on_port(Kind::MeshTrafficPermission, port);
+    policies.retain(|it| !is_of_global(it) && admits_addresses(it));
+    if policies.is_empty() || port.chains.iter().all(|chain| chain.has_mtls()) {
+        return Vec::new();
+    }
+    let Some(weakened) = strict_by_global(inspection, port) else {
+        return Vec::new();
+    };
+
+    let pair = |policy: &Resource| WeakenedPair {
+        policy: policy.key.clone(),
+        weakened: weakened.clone(),
+    };
+    policies.into_iter().map(pair).collect()
+}
+
+/// The MeshTLS policies that set the mode of a port, the strongest first.
+fn modes<'i>(inspection: &'i Inspection<'_, '_>, port: &Port<'_>) -> Vec<(&'i Resource, Mode)> {
+    let mut all = Vec::new();
     for policy in inspection.on_port(Kind::MeshTLS, port).into_iter().rev() {
         let confs = for_all_traffic(policy, port);
         let mode = confs.iter().rev().find_map(|it| read::<Conf>(it).mode);
-        strongest_first.extend(mode.map(|mode| (policy, mode)));
+        all.extend(mode.map(|mode| (policy, mode)));
     }
-    let (policy, mode) = strongest_first.first()?;
-    if is_of_global(policy) || *mode != Mode::Permissive {
-        return None;
-    }
+    all
+}
 
-    let weakened = match strongest_first.iter().find(|(it, _)| is_of_global(it)) {
-        Some((of_global, Mode::Strict)) => of_global.key.clone(),
-        Some(_) => return None,
-        None => strict_issuer_of_global(inspection)?,
-    };
-    Some(WeakenedPair {
-        policy: policy.key.clone(),
-        weakened,
-    })
+/// The resource of the global that would make a port strict without the zone's policies.
+fn strict_by_global(inspection: &Inspection<'_, '_>, port: &Port<'_>) -> Option<Key> {
+    let mut all = modes(inspection, port).into_iter();
+    match all.find(|(policy, _)| is_of_global(policy)) {
+        Some((policy, Mode::Strict)) => Some(policy.key.clone()),
+        Some(_) => None,
+        None => strict_issuer_of_global(inspection),
+    }
 }
 
 fn strict_issuer_of_global(inspection: &Inspection<'_, '_>) -> Option<Key> {

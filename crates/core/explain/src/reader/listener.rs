@@ -6,12 +6,14 @@ use super::{
     values::{non_empty, socket_of, tags_in},
 };
 use envoy_types::pb::envoy::config::{
-    core::v3::TrafficDirection,
+    core::v3::{CidrRange, TrafficDirection},
     listener::v3::{FilterChain, FilterChainMatch, Listener, filter, listener_filter},
 };
-use ikada_envoy::{Generated, JOINING_CHAIN};
+use ikada_envoy::{ADMITTED_CHAIN, Generated, JOINING_CHAIN};
 use ikada_model::labels::TAG_SERVICE;
 use ikada_model::url::join_host_port;
+use ipnet::IpNet;
+use std::net::IpAddr;
 
 #[derive(Default)]
 pub(crate) struct ListenerView {
@@ -45,6 +47,16 @@ pub(crate) fn listener_at<'c>(
     on_port.min_by_key(|it| it.host != host)
 }
 
+/// Keeps the chains that have the source in their ranges, or else those without ranges.
+pub(crate) fn narrow_by_source(chains: &mut Vec<&ChainView>, source: Option<IpAddr>) {
+    let names_source = |chain: &&ChainView| !chain.sources.is_empty() && chain.takes(source);
+    if chains.iter().any(names_source) {
+        chains.retain(names_source);
+    } else {
+        chains.retain(|chain| chain.sources.is_empty());
+    }
+}
+
 impl ListenerView {
     /// It is `None` if the listener is too large to read.
     pub(crate) fn read(resource: &Generated) -> Option<ListenerView> {
@@ -52,6 +64,8 @@ impl ListenerView {
         let (host, port) = socket_of(listener.address.as_ref());
         let mut tags = tags_in(&listener.metadata, "io.kuma.tags").unwrap_or_default();
         let filters = &listener.listener_filters;
+        let is_of_inbound = is_inbound(&listener.name);
+        let read_chain = |chain| ChainView::read(chain, is_of_inbound);
 
         Some(ListenerView {
             is_outbound: listener.traffic_direction() == TrafficDirection::Outbound,
@@ -70,9 +84,9 @@ impl ListenerView {
             expects_proxy_protocol: filters
                 .iter()
                 .any(|it| it.name == "envoy.filters.listener.proxy_protocol"),
-            chains: Option::from_iter(listener.filter_chains.into_iter().map(ChainView::read))?,
+            chains: Option::from_iter(listener.filter_chains.into_iter().map(read_chain))?,
             default_chain: match listener.default_filter_chain {
-                Some(chain) => Some(ChainView::read(chain)?),
+                Some(chain) => Some(read_chain(chain)?),
                 None => None,
             },
         })
@@ -91,8 +105,15 @@ impl ListenerView {
         self.chains.iter().find(|chain| chain.tls.is_some())
     }
 
+    /// The chain for plain text from an address that no permission names.
     pub(crate) fn plain_chain(&self) -> Option<&ChainView> {
-        self.chains.iter().find(|chain| chain.tls.is_none())
+        self.plain_chain_from(None)
+    }
+
+    /// The chain for plain text from a source, which may be unknown.
+    pub(crate) fn plain_chain_from(&self, source: Option<IpAddr>) -> Option<&ChainView> {
+        let mut plain = self.chains.iter().filter(|chain| chain.tls.is_none());
+        plain.find(|chain| chain.takes(source))
     }
 }
 
@@ -100,13 +121,28 @@ pub(crate) struct ChainView {
     pub(crate) matcher: FilterChainMatch,
     /// It accepts plain text only while its machine joins or leaves.
     pub(crate) is_for_joining: bool,
+    /// It accepts plain text only from the addresses that permissions admit to a strict inbound.
+    pub(crate) is_for_admitted: bool,
+    /// The only ranges from which it accepts plain text for an inbound, if it has any.
+    pub(crate) sources: Vec<IpNet>,
     pub(crate) tls: Option<TlsSettings>,
     /// The network filters.
     pub(crate) filters: Vec<FilterView>,
 }
 
+fn network_of(range: &CidrRange) -> Option<IpNet> {
+    let length = range.prefix_len.map_or(0, |length| length.value);
+    IpNet::new(range.address_prefix.parse().ok()?, length.try_into().ok()?).ok()
+}
+
 impl ChainView {
-    fn read(chain: FilterChain) -> Option<ChainView> {
+    fn read(chain: FilterChain, is_of_inbound: bool) -> Option<ChainView> {
+        let matcher = chain.filter_chain_match.unwrap_or_default();
+        let mut sources = Vec::new();
+        if is_of_inbound && chain.transport_socket.is_none() {
+            sources.extend(matcher.source_prefix_ranges.iter().filter_map(network_of));
+        }
+
         let filters = chain.filters.into_iter().map(|it| match it.config_type {
             Some(filter::ConfigType::TypedConfig(config)) => FilterView::read(it.name, config, 0),
             _ => Some(FilterView::without_config(&it.name, &it)),
@@ -114,10 +150,21 @@ impl ChainView {
 
         Some(ChainView {
             is_for_joining: chain.name == JOINING_CHAIN,
-            matcher: chain.filter_chain_match.unwrap_or_default(),
+            is_for_admitted: chain.name == ADMITTED_CHAIN && !sources.is_empty(),
+            sources,
+            matcher,
             tls: chain.transport_socket.as_ref().map(TlsSettings::read),
             filters: Option::from_iter(filters)?,
         })
+    }
+
+    /// An unknown source is one that permissions neither admit nor deny.
+    fn takes(&self, source: Option<IpAddr>) -> bool {
+        match source.map(|address| address.to_canonical()) {
+            _ if self.sources.is_empty() => true,
+            Some(address) => self.sources.iter().any(|range| range.contains(&address)),
+            None => !self.is_for_admitted,
+        }
     }
 
     pub(crate) fn has_mtls(&self) -> bool {
@@ -131,7 +178,7 @@ impl ChainView {
         self.matcher.server_names.first().map(String::as_str)
     }
 
-    /// A field of the chain's match that is not about the TLS handshake.
+    /// A field of the chain's match that is not about the TLS handshake, nor in `sources`.
     pub(crate) fn other_match(&self) -> Option<&'static str> {
         // The pattern names every field, so that a new one cannot be overlooked.
         #[warn(clippy::rest_pattern_accessible_field)]
@@ -159,7 +206,10 @@ impl ChainView {
             ),
             ("prefixRanges", !prefix_ranges.is_empty()),
             ("sourcePorts", !source_ports.is_empty()),
-            ("sourcePrefixRanges", !source_prefix_ranges.is_empty()),
+            (
+                "sourcePrefixRanges",
+                source_prefix_ranges.len() > self.sources.len(),
+            ),
             ("sourceType", *source_type != 0),
             ("suffixLen", suffix_len.is_some()),
         ];

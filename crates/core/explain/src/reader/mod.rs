@@ -18,7 +18,7 @@ pub(crate) use condition::{
 pub(crate) use filter::{
     FaultFilter, FilterConfig, FilterView, HttpManager, OpaFilter, PathSettings,
 };
-pub(crate) use listener::{ChainView, ListenerView, is_inbound, listener_at};
+pub(crate) use listener::{ChainView, ListenerView, is_inbound, listener_at, narrow_by_source};
 pub(crate) use routes::{
     action_of, direct_body, forwards, is_copy_for_methods, match_of, route_rates, targets_of,
 };

@@ -605,6 +605,20 @@ fn a_zones_permissive_tls_weakens_what_the_global_has_made_strict() {
 }
 
 #[test]
+fn an_address_that_a_zone_admits_weakens_what_the_global_has_made_strict() {
+    let listing = |list: &str| {
+        let conf = json!({list: [{"plainTextFrom": "10.0.9.1"}]});
+        [on_backend(rule("MeshTrafficPermission", list, conf))]
+    };
+
+    let expected = [("allow".to_owned(), "default".to_owned())];
+    assert_eq!(overrides(&[], &listing("allow")), expected);
+
+    assert_eq!(overrides(&listing("deny"), &listing("allow")), []);
+    assert_eq!(overrides(&listing("allow"), &[]), []);
+}
+
+#[test]
 fn a_zones_allow_weakens_a_deny_of_the_global() {
     let closed = [permission("closed", &[("", "Deny")])];
     let web = [permission("web", &[("web", "Allow")])];

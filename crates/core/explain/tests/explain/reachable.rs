@@ -141,6 +141,17 @@ fn route(service: &str, conf: Value) -> Value {
 }
 
 #[test]
+fn an_address_makes_no_client_keep_or_lose_a_service() {
+    let address = json!({"plainTextFrom": "10.0.0.0/24"});
+    let conf = json!({"allow": [address, id("Exact", "/web")], "deny": [address]});
+
+    let world = shop("Exclusive", [rules("db", conf)]);
+
+    assert_eq!(kept(&world, "web-1"), "db");
+    assert_eq!(kept(&world, "cron-1"), "");
+}
+
+#[test]
 fn a_client_keeps_the_services_that_may_allow_it() {
     const ALL: &str = "backend cron db web";
     let everywhere = json!({"kind": "Mesh"});
