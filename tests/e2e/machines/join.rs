@@ -2,6 +2,7 @@
 //! are background processes.
 
 mod keys;
+mod lock_outs;
 mod machine_life;
 mod only_calls;
 mod production;

@@ -19,8 +19,8 @@ mod structs;
 mod tests;
 
 pub use authentication::{
-    Attempt, AuthError, Authenticator, EnrollmentError, Pod, PodAuthenticator, Rejected, Rejection,
-    RejectionObserver, RenewalRejection, Required, SigningError, Verified,
+    Attempt, AuthError, Authenticator, EnrollmentError, OwnDataplane, Pod, PodAuthenticator,
+    Rejected, Rejection, RejectionObserver, RenewalRejection, Required, SigningError, Verified,
 };
 pub use certificates::{ExternalCaState, PlannedCertificate};
 pub use connect::arrivals::ArrivalLimits;
@@ -167,6 +167,8 @@ struct State {
     omissions: Vec<ikada_policy::writer::Omission>,
     /// Another proxy that connects with the same name.
     name_conflict: Option<connect::name_conflict::NameConflict>,
+    /// The last report of its callers in plain text on this stream.
+    plain_text: Option<Box<ikada_model::plain_text::PlainTextReport>>,
     /// It is held until the proxy's first configuration is generated.
     permit: Option<ikada_xds::StreamPermit>,
 }

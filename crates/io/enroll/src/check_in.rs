@@ -1,7 +1,8 @@
 //! The requests that `ikada-dp` sends to the data plane server besides bootstrap and xDS. Kuma
 //! answers them with 404.
 
-use ikada_model::dataplane::JoinState;
+use crate::lock_out::{JoinQuestion, JoinVerdict, LeaveQuestion, LeaveVerdict};
+use ikada_model::{Timestamp, dataplane::JoinState, plain_text::PlainTextReport};
 use ikada_pki::tls::ServerCas;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -24,6 +25,8 @@ pub const FOLLOWS_CA_FEATURE: &str = "ikada-follows-server-ca";
 pub const CA_DIR_FEATURE: &str = "ikada-server-ca-dir";
 /// `POST` takes a [`Request`] and the proxy's token in `authorization`, and returns a [`Response`].
 pub const PATH: &str = "/ikada/check-in";
+/// `POST` takes a [`PlainTextUpload`] and the proxy's token. A node of 0.6.0 answers with 404.
+pub const PLAIN_TEXT_PATH: &str = "/ikada/plain-text";
 /// The request header of an xDS stream with the revision that the sidecar's configuration may have.
 /// A sidecar that sends it leaves an unfit node by itself.
 pub const REVISION_HEADER: &str = "ikada-revision";
@@ -66,6 +69,10 @@ pub struct Request {
     pub stage: Option<StageReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addresses: Option<AddressReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joining: Option<JoinQuestion>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leaving: Option<LeaveQuestion>,
 }
 
 /// Says at which addresses connections reach a sidecar, besides those that its Dataplane declares.
@@ -75,6 +82,16 @@ pub struct Request {
 pub struct AddressReport {
     pub proxy: ProxyName,
     pub addresses: Vec<IpAddr>,
+}
+
+/// Replaces the callers in plain text that a sidecar has reported.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PlainTextUpload {
+    pub proxy: ProxyName,
+    /// The sidecar's clock, by which the node corrects the times of the report.
+    pub now: Timestamp,
+    pub report: PlainTextReport,
 }
 
 /// Says how far a sidecar's machine has joined.
@@ -189,6 +206,10 @@ pub struct Response {
     /// It answers an [`AddressReport`], and includes the addresses that the Dataplane declares.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unproven_addresses: Vec<IpAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joining: Option<JoinVerdict>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leaving: Option<LeaveVerdict>,
 }
 
 /// Stands between the name of a proxy and the eight hexadecimal digits that tell its clones apart.

@@ -5,6 +5,7 @@
 pub mod check_in;
 mod environment;
 mod invitation;
+pub mod lock_out;
 pub mod login;
 mod machine;
 mod service;

@@ -1,10 +1,12 @@
 //! The paths of the data plane server for enrolled proxies: the CA, the node's state, the list of
-//! nodes, token renewal, new CAs of the servers, the stage of a join, and the notice of a stop.
+//! nodes, token renewal, new CAs of the servers, the stage of a join, whom a join or a leave would
+//! lock out, and the notice of a stop.
 
 use crate::{
     cluster::Agreement,
     join_stages::StageReports,
     listen::{Peer, Reply, reply, text_reply},
+    lock_outs,
     tls::Identity,
 };
 use http::{Method, Request, StatusCode, header};
@@ -17,7 +19,8 @@ use ikada_request_budget::read_body;
 use ikada_world::Replicator;
 use std::time::Duration;
 
-const MAX_BODY: usize = 4096;
+/// The largest request has a Dataplane and its callers.
+const MAX_BODY: usize = 128 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers a sidecar that chooses a node with `GET`, or polls its own with `HEAD`.
@@ -163,6 +166,26 @@ async fn report_addresses(
     Ok(reply(StatusCode::OK, "application/json", body))
 }
 
+async fn tell_lock_outs(
+    proxies: &Proxies,
+    request: &check_in::Request,
+    token: Option<&str>,
+    peer: Option<std::net::SocketAddr>,
+) -> Result<Reply, tonic::Status> {
+    let peer = peer.map(|peer| peer.ip());
+
+    let mut response = check_in::Response::default();
+    if let Some(question) = &request.joining {
+        response.joining = Some(lock_outs::answer_join(proxies, question, token, peer).await?);
+    }
+    if let Some(question) = &request.leaving {
+        response.leaving = Some(lock_outs::answer_leave(proxies, question, token, peer).await?);
+    }
+
+    let body = serde_json::json!(response).to_string();
+    Ok(reply(StatusCode::OK, "application/json", body))
+}
+
 async fn holder(
     proxies: &Proxies,
     agreement: &Agreement,
@@ -228,6 +251,13 @@ pub async fn answer(
     {
         let recorded = report_addresses(proxies, report, token, peer).await;
         return recorded.unwrap_or_else(|status| rejection(&status));
+    }
+
+    if let Ok(request) = &request
+        && (request.joining.is_some() || request.leaving.is_some())
+    {
+        let told = tell_lock_outs(proxies, request, token, peer).await;
+        return told.unwrap_or_else(|status| rejection(&status));
     }
 
     let holder = match request
@@ -302,9 +332,9 @@ pub async fn answer(
         has_old_key: has_old_key && token.is_none(),
         token,
         holder,
-        unproven_addresses: Vec::new(),
         stage,
         protocol,
+        ..Default::default()
     };
     reply(
         StatusCode::OK,

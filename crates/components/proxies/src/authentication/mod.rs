@@ -7,6 +7,7 @@
 //!    step registers nothing.
 
 mod audit;
+mod drafts;
 mod enrollment;
 mod error;
 mod grant;
@@ -22,6 +23,7 @@ mod tokens;
 mod zone_proxy_keys;
 
 pub(crate) use audit::AUTHOR;
+pub use drafts::OwnDataplane;
 pub use enrollment::{EnrollmentError, RenewalRejection, SigningError};
 pub(crate) use enrollment::{bound_name, renewable_validity};
 pub use error::AuthError;
