@@ -115,8 +115,11 @@ def test_it_lists_owners_peers_and_callers_and_proposes_commands(machine: Survey
     ]
     join = "ikada-dp join TOKEN --transparent-proxy"
     assert [(it["enroll"], it["join"]) for it in report["proposals"]] == [
-        ("ikadactl enroll db --port 5432", f"{join} --application-unit db.service"),
-        ("ikadactl enroll shop --port 8080 --port 9090", f"{join} --application-unit shop.service"),
+        ("ikadactl enroll db --port 5432 --adopt", f"{join} --application-unit db.service"),
+        (
+            "ikadactl enroll shop --port 8080 --port 9090 --adopt",
+            f"{join} --application-unit shop.service",
+        ),
         ("ikadactl enroll daemon", f"{join} --user daemon"),
     ]
     assert report["proposals"][2]["warnings"] == [

@@ -40,7 +40,8 @@ WRITE_TIMEOUT = 120
 def start_application(machine: SystemdMachine, unit: str = "web") -> None:
     machine.write(f"/etc/systemd/system/{unit}.service", APPLICATION)
     machine.run(f"systemctl enable --now {unit}; sync -f /")
-    machine.wait_for("curl -sf localhost:8080")
+    # A call would be a caller that a strict `join` in the next minutes refuses to lock out.
+    machine.wait_for("ss --listening --tcp --numeric | grep ':8080 '")
 
 
 class Client:

@@ -40,7 +40,11 @@ def hosts(site: Site) -> list[SystemdMachine]:
         )
         publish(machine, "-p 8080:80")
         node.wait_for(f"curl -sf --max-time 5 {machine.address}:8080")
+
+    # The node has called in plain text, and will not do so again.
+    site.command(node, "ikadactl adopt start web")
     join(site, node, "web", *machines)
+    site.command(node, "ikadactl delete meshtls adopt-web --wait --require-all")
     return machines
 
 

@@ -61,6 +61,11 @@ def block_new_sidecars(machine: SystemdMachine) -> None:
     machine.run("sed 's/tcp dport/ct state new &/' firewall.nft | nft -f -")
 
 
+def make_strict(node: SystemdMachine, service: str) -> None:
+    """The policy is called `change`."""
+    apply_policy(node, "MeshTLS", service, {"rules": [{"default": {"mode": "Strict"}}]})
+
+
 def wait_until_undone(machine: SystemdMachine) -> None:
     machine.wait_for(
         "test ! -e /etc/systemd/system/ikada-dp-undo.service",
@@ -158,6 +163,25 @@ class TestJoining:
         web.run("systemctl kill --signal KILL joining")
 
         wait_until_undone(web)
+        assert state(web) == untouched
+
+    def test_a_join_that_would_lock_out_callers_names_them_and_changes_nothing(
+        self, site: Site, web: SystemdMachine, untouched: str
+    ) -> None:
+        node = site.network["cp-1"]
+        local = Client(web, "127.0.0.1:8080")
+        make_strict(node, "web")
+
+        join = f"ikada-dp join {site.token} --transparent-proxy --application-unit web"
+        refused = web.attempt(join)
+
+        local.stop()
+        node.run("ikadactl delete meshtls change")
+        assert refused.returncode == 1
+        assert f"* {node.address} calls port 8080" in refused.stderr
+        assert f"* {local.unit}.service calls port 8080 from 127.0.0.1" in refused.stderr
+        assert site.network["app-1"].address not in refused.stderr.replace(",", " ").split()
+        assert "`ikadactl adopt start web`" in refused.stderr
         assert state(web) == untouched
 
     def test_the_same_command_then_joins(self, site: Site, web: SystemdMachine) -> None:
@@ -282,6 +306,40 @@ class TestJoining:
 
         assert "Port 9090 belongs to the unit shop.service" in printed
 
+    def test_a_caller_whose_connection_has_closed_needs_a_permission(
+        self, site: Site, web: SystemdMachine, join_shop: str
+    ) -> None:
+        node = site.network["cp-1"]
+        call = f"curl -sf {web.address}:9090"
+        before = state(web)
+        make_strict(node, "shop")
+        node.run(call)
+
+        refused = web.attempt(join_shop)
+
+        assert f"* {node.address} calls port 9090" in refused.stderr
+        assert state(web) == before
+
+        site.command(node, f"ikadactl adopt allow shop {node.address} --port 9090")
+        printed = web.run(f"{join_shop} 2>&1")
+
+        assert "port 9090 rejects plain text at once" in printed
+        node.run(call)
+
+    def test_a_leave_after_which_calls_would_fail_names_the_service_and_changes_nothing(
+        self, web: SystemdMachine
+    ) -> None:
+        web.wait_for(f"curl -sf {web.address}:9090")
+        before = state(web), shared_processes(web)
+
+        refused = web.attempt("ikada-dp leave web")
+
+        assert refused.returncode == 1
+        assert "* shop at port 9090\nRun `ikadactl adopt start shop`" in refused.stderr
+        assert (state(web), shared_processes(web)) == before
+        assert not web.succeeds(f"test -e {STAGE}")
+        web.run("ikada-dp leave shop")
+
     def test_a_new_port_is_refused_if_the_firewall_conflicts(
         self, site: Site, web: SystemdMachine
     ) -> None:
@@ -299,10 +357,14 @@ class TestJoining:
     def test_an_interrupted_leave_can_be_run_again(
         self, web: SystemdMachine, untouched: str
     ) -> None:
+        # It goes on although it cannot ask a node whether calls would fail.
+        web.run("sed 's/skuid ikada-dp/skuid root/' firewall.nft | nft -f -")
         web.run("systemd-run --collect --unit leaving ikada-dp leave")
         web.wait_for("journalctl --unit leaving | grep 'Moving the traffic back'")
         web.attempt("systemctl kill --signal KILL leaving")
         web.wait_for("! systemctl is-active leaving")
+        web.run("nft delete table inet filter")
+        assert "Warning: strict services will reject" in web.run("journalctl --unit leaving")
 
         web.run("ikada-dp leave")
 

@@ -149,6 +149,9 @@ class TestWorkloads:
         pairs.check()
 
         set_mtls_mode(site, node, "STRICT")
+        # Their callers without a sidecar are to be locked out, which `adopt strict` would refuse.
+        for adoption in json.loads(node.run("ikadactl get meshtlses -o json"))["items"]:
+            site.command(node, f"ikadactl delete meshtls {adoption['name']}")
         node.write("allowed.yaml", yaml.safe_dump_all(it.permission() for it in SERVERS))
         site.command(node, "ikadactl apply -f allowed.yaml")
         site.command(node, "ikadactl delete meshtrafficpermission allow-mesh --wait --require-all")

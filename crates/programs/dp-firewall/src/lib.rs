@@ -6,7 +6,7 @@
 pub mod args;
 pub mod config;
 mod connections;
-mod conntrack;
+pub mod conntrack;
 mod containers;
 mod firewall;
 mod guard;

@@ -13,12 +13,13 @@ use std::{
     fmt,
     hash::{BuildHasher, RandomState},
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 use tokio::time::{Instant, timeout_at};
 
+const SAVED_FILE: &str = "nodes.json";
 /// More reported nodes are ignored.
 const MAX_NODES: usize = 64;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -105,9 +106,14 @@ impl Nodes {
             .state_dir
             .as_ref()
             .filter(|_| settings.follow_nodes)
-            .map(|dir| dir.join("nodes.json"));
+            .map(|dir| dir.join(SAVED_FILE));
         Nodes::with(addresses(&settings.addresses), settings.follow_nodes, file)
             .remembering(settings)
+    }
+
+    /// The addresses that the proxy with this state directory knows, for another process.
+    pub fn saved(configured: Vec<String>, state_dir: &Path) -> Nodes {
+        Nodes::with(configured, false, Some(state_dir.join(SAVED_FILE)))
     }
 
     /// Exactly these addresses.

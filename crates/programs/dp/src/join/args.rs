@@ -10,6 +10,7 @@ use std::{net::IpAddr, path::PathBuf};
 #[derive(Debug, Args)]
 #[command(
     after_help = "It writes /etc/ikada/dp/SERVICE.{yaml,token,env,ca.pem}, starts the unit ikada-dp@SERVICE, and waits until the proxy is ready.
+It refuses if a port that it would redirect has callers that would be locked out.
 If it fails or is killed, the machine stays as it was. Running it again changes only what the token and the flags say.
 Run it once for each service of a machine. With --transparent-proxy, name the service's processes; `ikada-dp survey` lists them.
 
@@ -88,7 +89,8 @@ pub struct Join {
     /// mTLS and permissions
     #[arg(long, env = "IKADA_DP_ALLOW_BYPASS", switch = false)]
     pub allow_bypass: bool,
-    /// Join although rules of this machine's firewall would fail calls or lose their effect
+    /// Join although callers without mTLS would be locked out, or rules of this machine's firewall
+    /// would fail calls or lose their effect
     #[arg(long)]
     pub force: bool,
     /// Get requests only while the application passes this probe: tcp, or an HTTP path such as
@@ -212,7 +214,7 @@ fn outbound(text: &str) -> Result<Outbound, FlagError> {
 #[derive(Debug, Args)]
 #[command(
     after_help = "It moves the traffic back, drains and stops the proxy, and removes its firewall rules and the files that `join` wrote. The control plane then deletes the Dataplane. The machine's other proxies stay as they are.
-If it is interrupted, run it again.
+It refuses if the workload has called a service that would then reject it. If it is interrupted, run it again.
 
 Examples:
   ikada-dp leave
@@ -221,6 +223,9 @@ Examples:
 pub struct Leave {
     /// The service, or ingress or egress; needed if this machine has several proxies
     pub service: Option<String>,
+    /// Leave although services that the workload has called would reject its plain text
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub machine: MachineArgs,
 }

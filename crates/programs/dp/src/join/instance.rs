@@ -8,12 +8,13 @@ use super::{
 };
 use crate::{
     control_plane::{SERVER_CAS_FILE, check_in::LEAVING_FILE, read_saved_cas, token},
+    plan::clone,
     run::handover,
     survey::PROXY_DIRECTORY,
 };
 use anyhow::{bail, ensure};
 use ikada_dp_common::admin::{self, AdminAddress};
-use ikada_enroll::{Environment, Machine, ProxyRole};
+use ikada_enroll::{Environment, Machine, ProxyRole, check_in::original_name};
 use ikada_model::ident::name_error;
 use serde_json::Value;
 use std::{
@@ -59,6 +60,15 @@ impl<'a> Instance<'a> {
     pub fn definition(&self) -> Option<Value> {
         let text = self.machine.read(&self.file("yaml")).ok()??;
         ikada_cli::parse_yaml(&text).ok().filter(Value::is_object)
+    }
+
+    /// The name that its definition has, unless it has given itself another on a cloned machine.
+    pub fn proxy_name(&self, defined: &str) -> String {
+        let record = self.machine.read(&self.state_file(clone::RECORD_FILE));
+        (record.ok().flatten())
+            .and_then(|text| clone::recorded_name(&text))
+            .filter(|recorded| original_name(recorded) == defined)
+            .unwrap_or_else(|| defined.to_owned())
     }
 
     pub fn has_state(&self) -> bool {

@@ -5,7 +5,7 @@ use super::{
     UNIT,
     args::Leave,
     instance::{Instance, instances},
-    journal, ordering, progress,
+    journal, lock_out, ordering, progress,
     transparent::{self, RuleRemoval},
     variables::REDIRECT,
 };
@@ -136,6 +136,7 @@ pub async fn leave(args: &Leave) -> anyhow::Result<()> {
     if environment.get(REDIRECT).is_some() {
         let has_other_sidecar = all.values().any(|it| it.get(REDIRECT).is_some());
         rules = Some(RuleRemoval::plan(&instance, has_other_sidecar)?);
+        lock_out::check_leave(&instance, &environment, args.force).await?;
     }
     if let Some(rules) = &rules
         && let Err(e) = move_traffic_back(&instance).await

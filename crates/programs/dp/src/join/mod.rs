@@ -15,6 +15,7 @@ mod install;
 mod instance;
 mod journal;
 mod leave;
+mod lock_out;
 mod members;
 mod ordering;
 mod outbounds;
@@ -31,15 +32,12 @@ pub use journal::undo_join;
 pub use leave::leave;
 pub use variables::{default_concurrency, default_envoy_log_level};
 
-use crate::{
-    control_plane::{own_addresses, token},
-    plan::clone,
-};
+use crate::control_plane::{own_addresses, token};
 use anyhow::bail;
 use args::Join;
 use exchange::Credentials;
 use ikada_dp_common::input::read_file;
-use ikada_enroll::{Invitation, Machine, ProxyInvitation, check_in::original_name};
+use ikada_enroll::{Invitation, Machine, ProxyInvitation};
 use install::{Activation, Installation};
 use instance::{Instance, instances};
 use plan::{ExistingProxies, JoinPlan};
@@ -90,6 +88,7 @@ pub async fn join(mut args: Join) -> anyhow::Result<()> {
 
     // The enrollment token can be exchanged until it expires, so a join can be repeated.
     let credentials = get_credentials(&instance, &invitation, &plan, given_ca, args).await?;
+    lock_out::check_join(&instance, &invitation, &plan, &credentials, args.force).await?;
     for warning in exposure.warnings(&plan.definition, args) {
         machine.say(&warning);
     }
@@ -232,16 +231,7 @@ fn report_ready(
         }
     }
 
-    // The proxy of a cloned machine has given itself another name.
-    let record = machine
-        .read(&instance.state_file(clone::RECORD_FILE))
-        .ok()
-        .flatten();
-    let name = record
-        .and_then(|text| clone::recorded_name(&text))
-        .filter(|recorded| original_name(recorded) == plan.name)
-        .unwrap_or_else(|| plan.name.clone());
-
+    let name = instance.proxy_name(&plan.name);
     let id = token::id(&invitation.token).unwrap_or_default();
     machine.finish(&format!(
         "The proxy {name} at {} is ready. Its token has the id {id}.",

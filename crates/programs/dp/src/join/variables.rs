@@ -17,7 +17,7 @@ const CONCURRENCY: &str = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY";
 const DEFAULT_CONCURRENCY: &str = "IKADA_DP_DEFAULT_CONCURRENCY";
 /// Holds Envoy's log level for a proxy whose own is `info`. It is a default for the same reason.
 const DEFAULT_ENVOY_LOG_LEVEL: &str = "IKADA_DP_DEFAULT_ENVOY_LOG_LEVEL";
-const NODES: &str = "KUMA_CONTROL_PLANE_URL";
+pub const NODES: &str = "KUMA_CONTROL_PLANE_URL";
 pub const CA_FILE: &str = "KUMA_CONTROL_PLANE_CA_CERT_FILE";
 pub const FOLLOW_NODES: &str = "IKADA_CONTROL_PLANE_FOLLOW_NODES";
 pub const READINESS_PORT: &str = "KUMA_READINESS_PORT";

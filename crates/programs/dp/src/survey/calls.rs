@@ -26,6 +26,8 @@ pub struct CalledPort {
     pub addresses: BTreeSet<IpAddr>,
     /// The number of connections from each.
     pub sources: HashMap<CallSource, usize>,
+    /// The addresses from which its local sources call.
+    pub local_sources: HashSet<(OwnerId, IpAddr)>,
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +94,7 @@ impl CallCounter<'_> {
                 owner: same[0].owner,
                 addresses: same.iter().map(|it| it.address.ip()).collect(),
                 sources: HashMap::new(),
+                local_sources: HashSet::new(),
             });
         }
     }
@@ -125,12 +128,8 @@ impl CallCounter<'_> {
         self.snapshot.owners[self.calls.ports[index].owner].is_sidecar()
     }
 
-    fn is_machines(&self, ip: IpAddr) -> bool {
-        ip.is_loopback() || self.snapshot.addresses.contains(&ip)
-    }
-
     fn is_remote(&self, ip: IpAddr) -> bool {
-        !self.is_machines(ip) && !self.container_addresses.contains(&ip)
+        !self.snapshot.has_address(ip) && !self.container_addresses.contains(&ip)
     }
 
     /// The port that accepts connections to an address of the machine, chosen as the kernel does.
@@ -197,13 +196,18 @@ impl CallCounter<'_> {
         if self.snapshot.owners[owner].is_engine() {
             return;
         }
-        let called = if self.is_machines(remote.ip()) {
+        let called = if self.snapshot.has_address(remote.ip()) {
             self.serving_at(remote)
         } else {
             self.by_container_address.get(&remote).copied()
         };
 
         self.add_source(called, CallSource::Local(owner));
+        if let Some(index) = called {
+            let source = (owner, connection.local.ip());
+            self.calls.ports[index].local_sources.insert(source);
+        }
+
         let destinations = self.calls.outgoing.entry(owner).or_default();
         *destinations.entry(remote).or_default() += 1;
     }

@@ -7,6 +7,7 @@
 //! name is escaped or quoted on its way out.
 
 mod activation;
+mod callers;
 mod calls;
 mod cgroup;
 mod containers;
@@ -19,6 +20,8 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod text;
+
+pub use callers::{CallerPlace, PortUsage, SeenCaller};
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};

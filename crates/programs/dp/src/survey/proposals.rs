@@ -45,7 +45,7 @@ pub struct EnrollProposal {
 #[derive(Debug, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "camelCase")]
 pub enum ProposalWarning {
-    /// Strict mTLS rejects those of its present peers that have no sidecar.
+    /// Strict mTLS would reject those of its present peers that have no sidecar.
     HasPeers,
     /// Only this machine can reach its ports today, and the mesh could afterwards.
     OpensLoopback,
@@ -258,6 +258,10 @@ impl EnrollProposal {
     ) -> EnrollProposal {
         let mut enroll = format!("ikadactl enroll {service}");
         enroll.extend(ports.iter().map(|port| format!(" --port {port}")));
+        // Software that runs has callers, of which the survey sees only those that call now.
+        if !ports.is_empty() {
+            enroll.push_str(" --adopt");
+        }
 
         let mut join = format!(
             "ikada-dp join TOKEN --transparent-proxy {}",

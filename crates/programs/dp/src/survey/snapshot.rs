@@ -39,6 +39,7 @@ pub struct OwnedConnection {
 /// The network of a container that does not use the machine's.
 #[derive(Debug, Default)]
 pub struct ContainerNetwork {
+    pub owner: OwnerId,
     pub addresses: Vec<IpAddr>,
     pub published: Vec<PublishedPort>,
     pub listening_ports: HashSet<u16>,
@@ -75,6 +76,10 @@ struct SnapshotReader {
 }
 
 impl MachineSnapshot {
+    pub fn has_address(&self, ip: IpAddr) -> bool {
+        ip.is_loopback() || self.addresses.contains(&ip)
+    }
+
     pub fn take(depth: SnapshotDepth) -> anyhow::Result<MachineSnapshot> {
         let mut reader = SnapshotReader {
             snapshot: MachineSnapshot::default(),
@@ -308,6 +313,7 @@ impl SnapshotReader {
         addresses.retain(|address| !address.is_loopback());
 
         let mut network = ContainerNetwork {
+            owner,
             addresses,
             published: container.published.clone(),
             ..ContainerNetwork::default()

@@ -181,7 +181,7 @@ fn commands(proposal: &EnrollProposal) -> String {
 fn describe_warning(warning: &ProposalWarning) -> String {
     match warning {
         ProposalWarning::HasPeers => {
-            "Its peers need a sidecar first, unless its mTLS is permissive.".to_owned()
+            "Its peers need a sidecar or a permission before it becomes strict.".to_owned()
         }
         ProposalWarning::OpensLoopback => {
             "Today only this machine can reach it. Afterwards the mesh can.".to_owned()

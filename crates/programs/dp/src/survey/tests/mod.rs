@@ -1,6 +1,7 @@
 //! Reports of machines that each test describes. `tests/system/firewall/test_survey.py` has real
 //! ones.
 
+mod callers;
 mod proposals;
 
 use super::{
@@ -114,7 +115,7 @@ fn peers(port: &SurveyedPort) -> Vec<String> {
 fn commands(report: &SurveyReport) -> Vec<String> {
     let proposals = report.proposals.iter();
     let both = proposals.map(|it| format!("{}; {}", it.enroll, it.join));
-    both.map(|it| it.replace("ikadactl enroll ", ""))
+    both.map(|it| it.replace("ikadactl enroll ", "").replace(" --adopt", ""))
         .map(|it| it.replace("ikada-dp join TOKEN --transparent-proxy ", ""))
         .collect()
 }
@@ -148,8 +149,8 @@ db         5432    unit db.service
 To enroll a service, run its first command as an administrator, and the second here as root.
 Machines with the same name become replicas of one service, so rename it if they are not.
 
-  # Its peers need a sidecar first, unless its mTLS is permissive.
-  ikadactl enroll web --port 80
+  # Its peers need a sidecar or a permission before it becomes strict.
+  ikadactl enroll web --port 80 --adopt
   ikada-dp join TOKEN --transparent-proxy --application-unit web.service
 
   ikadactl enroll batch
@@ -211,6 +212,7 @@ fn a_published_port_has_the_peers_of_its_container_and_of_docker_proxy() {
     machine.connect(proxy, "172.17.0.1:40001", "172.17.0.2:80");
     machine.snapshot.containers = vec![
         ContainerNetwork {
+            owner: web,
             addresses: vec!["172.17.0.2".parse().unwrap()],
             published: vec![PublishedPort {
                 host: "[::]:8080".parse().unwrap(),
