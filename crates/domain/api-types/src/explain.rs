@@ -1,6 +1,9 @@
 //! What a change would do, and what happens to a call.
 
-use crate::batch::{BatchItem, BatchRequest, ResourceId, RollbackRequest};
+use crate::{
+    adoption::PlainTextCall,
+    batch::{BatchItem, BatchRequest, ResourceId, RollbackRequest},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -19,7 +22,8 @@ pub struct PreviewRequest {
     pub proxy: String,
     /// Compares only the resources, and leaves the impact empty.
     pub skip_impact: bool,
-    /// Finds only the proxies that drain a listener, and stops after a second.
+    /// Finds only the proxies that drain a listener and the callers in plain text, and stops after
+    /// a second.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub drains_only: bool,
 }
@@ -83,6 +87,38 @@ pub struct Impact {
     /// The calls that would fail on their way. It is absent if they were not looked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreachable: Option<crate::unreachable::UnreachableCalls>,
+    /// Up to 1,000 observed callers in plain text that are treated differently, in the order of
+    /// their effects. Those that are locked out are also among the unreachable calls.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub plain_text: Vec<PlainTextChange>,
+    /// The number of further ones.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub omitted_plain_text: usize,
+}
+
+/// An observed caller in plain text that a change treats differently.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PlainTextChange {
+    /// The mesh.
+    pub mesh: String,
+    /// What the change does to it.
+    pub effect: PlainTextEffect,
+    /// The caller, with its outcome after the change.
+    pub call: PlainTextCall,
+}
+
+/// What a change does to a caller in plain text. The most urgent comes first.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum PlainTextEffect {
+    /// Its next connection is rejected, and it still calls.
+    LockedOut,
+    /// It would be rejected too, but its machine has a workload, and it has been silent for long.
+    ProbablyJoined,
+    /// A permission allows its address, and none did before.
+    Allowed,
 }
 
 impl Impact {
@@ -287,8 +323,11 @@ pub struct ChangedRequest {
 // The schema of this name is that of `AboutZones<Why>`.
 #[schemars(inline)]
 pub struct Why {
-    /// The proxy that was taken as the client.
+    /// The proxy that was taken as the client, or the client's address.
     pub client: String,
+    /// The client is an address, and calls in plain text without a sidecar.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub plain_text: bool,
     /// Its zone.
     pub zone: String,
     /// The names in its certificate. They are empty without mTLS.
@@ -296,6 +335,9 @@ pub struct Why {
     /// One entry for each port or destination of that name. A gateway has one for each listener and
     /// host that leads there.
     pub calls: Vec<CallPath>,
+    /// What the service's sidecars have seen in plain text from the client's machine, as sentences.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The path of a call to one destination.

@@ -129,6 +129,7 @@ pub async fn run(root: &Root, args: &Apply) -> Result<ExitCode> {
     };
     let forecast = Forecast::ask(&client, request.clone()).await;
     forecast.warn_of_drains();
+    forecast.warn_of_lockouts();
 
     let mut code = ExitCode::SUCCESS;
     if let Some(duration) = args.watch {

@@ -7,6 +7,7 @@ use crate::{
         batch::{self, WriteFlags},
         client::{Client, item},
         consent::ConsentFlags,
+        drains::{Forecast, decides_about_plain_text},
         effect::split_warnings,
         names::{absence, locate, require_mesh, subject},
         output,
@@ -107,12 +108,26 @@ impl Delete {
         if delete.is_empty() {
             return output::line("Nothing had to change.");
         }
+        warn_of_lockouts(client, &delete).await;
+
         let request = BatchRequest {
             delete,
             message: self.write.message.clone().unwrap_or_default(),
             ..Default::default()
         };
         batch::write(client, "/_batch", &request, self.consent, &self.write).await
+    }
+}
+
+async fn warn_of_lockouts(client: &Client, delete: &[ResourceId]) {
+    // The sidecars of a deleted mesh reject nobody.
+    let mut kinds = delete.iter().filter_map(|id| Kind::by_name(&id.kind));
+    if kinds.any(|kind| kind != Kind::Mesh && decides_about_plain_text(kind)) {
+        let request = BatchRequest {
+            delete: delete.to_vec(),
+            ..BatchRequest::default()
+        };
+        Forecast::ask(client, request).await.warn_of_lockouts();
     }
 }
 
@@ -142,6 +157,8 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     if needs_batch || (shows_contents && batch::is_supported(&client).await?) {
         return args.together(&client, vec![(key, path)]).await;
     }
+    warn_of_lockouts(&client, &[ResourceId::from(&key)]).await;
+
     let answer = client.delete(&path).await?;
     if answer.is_absent() {
         return args.missing(&client, &key, &[]).await;

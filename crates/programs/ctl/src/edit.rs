@@ -7,6 +7,7 @@ use crate::base::{
     client::{Client, kind},
     config::{self, Header},
     consent::ConsentFlags,
+    drains::{Forecast, decides_about_plain_text},
     effect::{split_warnings, warn_if_idle},
     fields::without_read_only_fields,
     names::locate_existing,
@@ -185,6 +186,12 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
                 continue;
             }
         };
+        if decides_about_plain_text(kind)
+            && let Ok(request) = dry_run_batch(edited.clone(), etag.clone())
+        {
+            Forecast::ask(&client, request).await.warn_of_lockouts();
+        }
+
         let sent = if args.consent.dry_run {
             client
                 .post("/_batch", &dry_run_batch(edited, etag.clone())?)

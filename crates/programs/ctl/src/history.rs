@@ -5,6 +5,7 @@ use crate::base::{
     batch::{self, WriteFlags},
     client::{self, Client, encode},
     consent::ConsentFlags,
+    drains::Forecast,
     names, output, table,
 };
 use clap::Args;
@@ -211,12 +212,10 @@ pub async fn rollback(root: &Root, args: &Rollback) -> anyhow::Result<()> {
         message: args.write.message.clone().unwrap_or_default(),
         ..RollbackRequest::default()
     };
-    batch::write(
-        &Client::new(root)?,
-        "/_rollback",
-        &request,
-        args.consent,
-        &args.write,
-    )
-    .await
+
+    let client = Client::new(root)?;
+    let forecast = Forecast::ask_about_rollback(&client, request.clone()).await;
+    forecast.warn_of_lockouts();
+
+    batch::write(&client, "/_rollback", &request, args.consent, &args.write).await
 }

@@ -29,11 +29,13 @@ Examples:
   ikadactl why web MeshMultiZoneService/backend
   ikadactl why web backend.svc.mesh.local
   ikadactl why web 192.0.2.11:8000
+  ikadactl why 192.0.2.50 backend
   ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart
   ikadactl why web backend --send --path /health"
 )]
 pub struct Why {
-    /// Name of a Dataplane, or of a service or workload. On a global it can be ZONE/NAME
+    /// Name of a Dataplane, service or workload, or the IP address of a caller in plain text. On a
+    /// global it can be ZONE/NAME
     pub client: String,
     /// Name, host name or address of the destination. Put KIND/ first to choose among services of
     /// one name
@@ -134,14 +136,7 @@ pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
     let text = match args.output {
         Format::Json => output::pretty_json(&body) + "\n",
         Format::Yaml => output::yaml(&serde_json::to_value(&answer)?)?,
-        Format::Table => output::shown(
-            &answer
-                .calls
-                .iter()
-                .map(|call| call_text(&answer, call))
-                .collect::<Result<Vec<_>, _>>()?
-                .join("\n"),
-        ),
+        Format::Table => output::shown(&answer_text(&answer)?),
     };
     output::write(text.as_bytes())?;
     let all_are = |verdicts: &[Verdict]| {
@@ -162,6 +157,17 @@ pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
     )
 }
 
+fn answer_text(answer: &Answer) -> Result<String, std::fmt::Error> {
+    let calls = answer.calls.iter().map(|call| call_text(answer, call));
+    let notes = answer
+        .notes
+        .iter()
+        .map(|note| Ok(format!("Note: {note}\n")));
+
+    let parts = calls.chain(notes).collect::<Result<Vec<_>, _>>()?;
+    Ok(parts.join("\n"))
+}
+
 fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error> {
     let verdict = format!("{:?}", call.verdict).to_uppercase();
     let mut out = format!(
@@ -177,7 +183,9 @@ fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error
         .collect();
     row(
         "Identity",
-        &if ids.is_empty() {
+        &if answer.plain_text {
+            "none, because it calls in plain text".to_owned()
+        } else if ids.is_empty() {
             "none, because mTLS is off".to_owned()
         } else {
             ids.join(", ")

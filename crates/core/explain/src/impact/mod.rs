@@ -3,7 +3,7 @@
 //!
 //! `groups` finds the proxies that may change, and `plan` chooses the parts to generate for them.
 //! `comparison` generates those in both worlds. `permissions`, `drains` and `unreachable` read the
-//! resources that differ.
+//! resources that differ. `plain_text` adds the observed callers that have no sidecar.
 
 mod changes;
 mod clients;
@@ -14,6 +14,7 @@ mod formula;
 mod groups;
 mod guards;
 mod permissions;
+mod plain_text;
 mod plan;
 mod probes;
 mod requests;
@@ -105,7 +106,8 @@ impl Explainer {
         self.compare_in_time([before, after], scope, Detail::Everything)
     }
 
-    /// Finds only the proxies that drain a listener, which takes much less time.
+    /// Finds only the proxies that drain a listener and the callers in plain text, which takes much
+    /// less time.
     pub fn drains(&self, before: &World, after: &World, scope: &Scope<'_>) -> Impact {
         Impact {
             permissions_outcome: PermissionsOutcome::Unknown,
@@ -157,7 +159,12 @@ impl Explainer {
             detail,
             deadline,
         };
-        preview.impact()
+
+        // It is quick, and must not lose its time to the proxies.
+        let callers = preview.compare_plain_text();
+        let mut impact = preview.impact();
+        callers.add_to(&mut impact);
+        impact
     }
 }
 

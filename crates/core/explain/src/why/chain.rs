@@ -11,7 +11,7 @@ use crate::{
     reader::{
         CallInput, ChainView, FaultFilter, FilterConfig, FilterView, HttpManager, ListenerView,
         MetadataTags, TextMatcher, TlsSettings, action_of, direct_body, is_copy_for_methods,
-        match_of, share_of, targets_of, to_json,
+        match_of, narrow_by_source, share_of, targets_of, to_json,
     },
     route::{self, ChosenRoute, seconds},
     site::ResourceName,
@@ -29,6 +29,7 @@ use envoy_types::pb::envoy::{
 };
 use ikada_api_types::explain::{CallRoute, Verdict};
 use ikada_envoy::type_urls;
+use std::net::IpAddr;
 
 /// The shares of the routes that divide a request add up to this number.
 const MILLION: u64 = 1_000_000;
@@ -159,6 +160,7 @@ fn narrow(
 fn select<'c>(
     listener: &'c ListenerView,
     tls: Option<&ClientTls>,
+    source: Option<IpAddr>,
 ) -> Result<&'c ChainView, CallStop> {
     if let Some(field) = listener.chains.iter().find_map(ChainView::other_match) {
         return Err(CallStop::unknown(&format!(
@@ -188,6 +190,7 @@ fn select<'c>(
         std::slice::from_ref(&it.transport_protocol)
     });
     narrow(&mut chains, protocols, |it| &it.application_protocols);
+    narrow_by_source(&mut chains, source);
 
     let chosen = chains.first().copied().or(listener.default_chain.as_ref());
     chosen.ok_or_else(|| {
@@ -214,10 +217,11 @@ impl<'c> ListenerMatch<'c> {
         };
 
         // A strict inbound closes plain text whether or not its chain matches only TLS.
-        let is_strict = hop.inbound.is_some() && listener.all_chains().all(ChainView::has_mtls);
+        let source = hop.source.address();
+        let is_strict = hop.inbound.is_some() && listener.plain_chain_from(source).is_none();
         let chain = match listener.tls_chain() {
             Some(chain) if is_strict && proxied.tls.is_none() => Ok(chain),
-            _ => select(listener, proxied.tls.as_ref()),
+            _ => select(listener, proxied.tls.as_ref(), source),
         };
 
         let upstreams = chain.and_then(|chain| {

@@ -46,6 +46,18 @@ impl Explainer {
 }
 
 impl CallExplainer<'_> {
+    /// The zone of a question's client. An address is taken to be in the first that fits.
+    pub(super) fn client_zone(&self, question: &Question) -> Result<String, WhyError> {
+        if let Some(client) = self.explainer.client(self.world, question) {
+            return Ok(self.explainer.zone_of(client).to_owned());
+        }
+
+        let mut zones = self.explainer.zone_names(self.world).into_iter();
+        let zone = zones.find(|zone| question.zone.is_empty() || *zone == question.zone);
+        zone.filter(|_| question.client_address().is_some())
+            .ok_or_else(|| self.missing_client(question))
+    }
+
     /// The error for a client without a Dataplane. A sidecar deletes its Dataplane when it stops,
     /// while its MeshService stays for a grace period.
     pub(super) fn missing_client(&self, question: &Question) -> WhyError {

@@ -25,14 +25,45 @@ use ikada_envoy::type_urls;
 use ikada_health::ProxyHealth;
 use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound};
 use ikada_policy::gateway::cross_mesh::is_offered;
-use std::rc::Rc;
+use ikada_topology::source_ips;
+use std::{net::IpAddr, rc::Rc};
 
 /// The most endpoints of a cluster, and proxies of a decision, that an answer lists.
 pub(super) const MAX_LISTED: usize = 100;
 /// The longest way is from a client through an egress and an ingress to another egress.
 const MAX_HOPS: usize = 4;
 const NO_ENDPOINT: &str = "The destination has no healthy endpoint";
-const TOO_LATE: &str = "The time ran out before all endpoints were examined.";
+pub(super) const TOO_LATE: &str = "The time ran out before all endpoints were examined.";
+
+/// Where the connection comes from that a proxy gets.
+#[derive(Clone, Copy)]
+pub(super) enum CallSource {
+    /// The proxy's own application, or somebody whose address is not known.
+    Unknown,
+    /// The machine of the previous proxy.
+    Proxy(IpAddr),
+    /// A client without a sidecar, which the question names.
+    Address(IpAddr),
+}
+
+impl CallSource {
+    pub(super) fn address(self) -> Option<IpAddr> {
+        match self {
+            CallSource::Unknown => None,
+            CallSource::Proxy(address) | CallSource::Address(address) => Some(address),
+        }
+    }
+}
+
+/// The proxy or the client that sends a call to the next proxy. See [`PathProxy`] for the fields.
+pub(super) struct PreviousHop<'a> {
+    pub(super) inquiry: &'a CallExplainer<'a>,
+    /// What the next proxy sees of it.
+    pub(super) source: CallSource,
+    pub(super) number: usize,
+    pub(super) has_identity: bool,
+    pub(super) is_planned: bool,
+}
 
 /// A proxy on the way of a call.
 #[derive(Clone, Copy)]
@@ -42,7 +73,8 @@ pub(super) struct PathProxy<'a> {
     pub(super) proxy: &'a Resource,
     pub(super) config: &'a ProxyConfig,
     pub(super) inbound: Option<&'a Inbound>,
-    /// The number of proxies before it.
+    pub(super) source: CallSource,
+    /// The number of hops before it.
     pub(super) number: usize,
     /// The client has a certificate.
     pub(super) has_identity: bool,
@@ -119,6 +151,52 @@ fn passed_on(
     }
 }
 
+impl PreviousHop<'_> {
+    /// All ways in which a call can end that it sends to a port of a proxy.
+    pub(super) fn enter(
+        &self,
+        site: &Rc<MeshSite>,
+        port: &ProxyPort,
+        proxied: &ProxiedCall,
+    ) -> Vec<PermissionDecision> {
+        let config = match site.own_config(&port.proxy) {
+            Ok(config) => config,
+            Err(e) => {
+                return vec![plain(
+                    &port.proxy,
+                    Verdict::Unknown,
+                    format!("The proxy's configuration cannot be generated: {e}."),
+                )];
+            }
+        };
+        let next = PathProxy {
+            inquiry: self.inquiry,
+            site,
+            proxy: &port.proxy,
+            config: &config,
+            inbound: port.inbound(),
+            source: self.source,
+            number: self.number + 1,
+            has_identity: self.has_identity,
+            is_planned: self.is_planned,
+        };
+
+        let Some(listener) = port.listener(&config) else {
+            let reason = format!("The proxy has no listener on port {}.", port.number);
+            let end = CallEnd {
+                status: proxied.is_http.then_some(503),
+                ..CallEnd::default()
+            };
+            return vec![next.doubt_about_listeners().unwrap_or(PermissionDecision {
+                end,
+                ..plain(&port.proxy, Verdict::Unreachable, reason)
+            })];
+        };
+        let (entered, upstreams) = ListenerMatch::of(&next, listener, proxied);
+        next.leave(proxied, entered, upstreams).1
+    }
+}
+
 impl PathProxy<'_> {
     pub(super) fn is_gateway(&self) -> bool {
         let dataplane = self.proxy.view::<Dataplane>();
@@ -153,11 +231,11 @@ impl PathProxy<'_> {
                 if entered.is_http { Some(403) } else { closed },
                 None,
             ),
-            CallStop::NoCertificate => (
-                plain(self.proxy, Verdict::Denied, NO_CERTIFICATE.to_owned()),
-                closed,
-                None,
-            ),
+            CallStop::NoCertificate => {
+                let usual = || plain(self.proxy, Verdict::Denied, NO_CERTIFICATE.to_owned());
+                let decision = self.about_address(Verdict::Denied).unwrap_or_else(usual);
+                (decision, closed, None)
+            }
             CallStop::Refused { status, reason } => {
                 (plain(self.proxy, Verdict::Denied, reason), status, None)
             }
@@ -498,7 +576,8 @@ impl PathProxy<'_> {
         let decision = if self.number == 0 {
             direct()
         } else {
-            self.permission(received, entered)
+            let usual = || self.permission(received, entered);
+            self.about_address(Verdict::Allowed).unwrap_or_else(usual)
         };
         let limits = self
             .inbound
@@ -592,40 +671,15 @@ impl PathProxy<'_> {
         port: &ProxyPort,
         proxied: &ProxiedCall,
     ) -> Vec<PermissionDecision> {
-        let config = match site.own_config(&port.proxy) {
-            Ok(config) => config,
-            Err(e) => {
-                return vec![plain(
-                    &port.proxy,
-                    Verdict::Unknown,
-                    format!("The proxy's configuration cannot be generated: {e}."),
-                )];
-            }
-        };
-        let next = PathProxy {
+        let address = source_ips(self.proxy).first().copied();
+        let sender = PreviousHop {
             inquiry: self.inquiry,
-            site,
-            proxy: &port.proxy,
-            config: &config,
-            inbound: port.inbound(),
-            number: self.number + 1,
+            source: address.map_or(CallSource::Unknown, CallSource::Proxy),
+            number: self.number,
             has_identity: self.has_identity,
             is_planned: self.is_planned,
         };
-
-        let Some(listener) = port.listener(&config) else {
-            let reason = format!("The proxy has no listener on port {}.", port.number);
-            let end = CallEnd {
-                status: proxied.is_http.then_some(503),
-                ..CallEnd::default()
-            };
-            return vec![next.doubt_about_listeners().unwrap_or(PermissionDecision {
-                end,
-                ..plain(&port.proxy, Verdict::Unreachable, reason)
-            })];
-        };
-        let (entered, upstreams) = ListenerMatch::of(&next, listener, proxied);
-        next.leave(proxied, entered, upstreams).1
+        sender.enter(site, port, proxied)
     }
 
     /// Why a listener or route that was not found may exist all the same, or may be missing only

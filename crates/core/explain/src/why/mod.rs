@@ -6,7 +6,8 @@
 //!
 //! `client` and `reference` find the two ends of a question. `calls` begins at the client's
 //! listeners for the service. If it has none, `search` tries the routes, and `no_outbound` gives
-//! the reason. `address` answers a question that has an address in place of a service.
+//! the reason. `address` answers a question that has an address in place of a service, and
+//! `plain_text` one that has an address in place of a client.
 //!
 //! The client is generated with only the outbounds that `outbound` finds for the question, and each
 //! later proxy with none.
@@ -24,6 +25,7 @@ mod no_outbound;
 pub(crate) mod opa;
 pub(crate) mod outbound;
 pub(crate) mod outcome;
+mod plain_text;
 pub(crate) mod ports;
 mod question;
 mod reference;
@@ -41,7 +43,7 @@ use ikada_health::ProxyHealth;
 use ikada_model::Resource;
 use ikada_topology::Topology;
 use ikada_world::World;
-use journey::PathProxy;
+use journey::{CallSource, PathProxy};
 use outbound::services_named;
 use sources::SettingTracer;
 use std::{
@@ -113,25 +115,32 @@ impl CallExplainer<'_> {
     pub fn why(&self, question: &Question) -> Result<Why, WhyError> {
         self.started.set(Instant::now());
         let explainer = self.explainer;
-        let client = explainer
-            .client(self.world, question)
-            .ok_or_else(|| self.missing_client(question))?;
+        let Some(client) = explainer.client(self.world, question) else {
+            let address = question.client_address();
+            let address = address.ok_or_else(|| self.missing_client(question))?;
+            return self.of_address(address, question);
+        };
         let too_late = || {
             let reason = "The answer reached its limit of time, because autoReachableServices has \
                           too many services and permissions to evaluate.";
             Ok(Why {
                 client: explainer.key_in_zone(client).name.to_string(),
+                plain_text: false,
                 zone: explainer.zone_of(client).to_owned(),
                 identities: Vec::new(),
                 calls: vec![CallPath {
                     verdict: Verdict::Unknown,
                     ..unreachable(question.service.clone(), reason)
                 }],
+                notes: Vec::new(),
             })
         };
         let end = self.started.get() + explainer.time_limit;
-        ikada_policy::deadline::run(end, || self.of_client(client, question))
-            .unwrap_or_else(too_late)
+        let mut why = ikada_policy::deadline::run(end, || self.of_client(client, question))
+            .unwrap_or_else(too_late)?;
+
+        why.notes = self.machine_notes(client, question);
+        Ok(why)
     }
 
     fn of_client(&self, stored: &Resource, question: &Question) -> Result<Why, WhyError> {
@@ -169,6 +178,7 @@ impl CallExplainer<'_> {
             proxy: client,
             config: &config,
             inbound: None,
+            source: CallSource::Unknown,
             number: 0,
             has_identity,
             is_planned,
@@ -183,9 +193,11 @@ impl CallExplainer<'_> {
         .calls()?;
         Ok(Why {
             client: client.name().to_owned(),
+            plain_text: false,
             zone: site.zone.name().to_owned(),
             identities,
             calls,
+            notes: Vec::new(),
         })
     }
 

@@ -4,7 +4,10 @@
 //! at the first endpoint that takes the call.
 
 use super::{
-    CallExplainer, chain::ListenerMatch, journey::PathProxy, outbound::OutboundTarget,
+    CallExplainer,
+    chain::ListenerMatch,
+    journey::{CallSource, PathProxy},
+    outbound::OutboundTarget,
     search::arriving,
 };
 use crate::{
@@ -130,6 +133,7 @@ impl ClientProxy<'_> {
             proxy: &self.proxy,
             config: &self.config,
             inbound: None,
+            source: CallSource::Unknown,
             number: 0,
             has_identity: !self.identities.is_empty(),
             is_planned: true,

@@ -7,7 +7,8 @@ use crate::{
 use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound, url::join_host_port};
 use ikada_policy::gateway::cross_mesh::listeners_of;
 use ikada_topology::{
-    AddressIndex, AddressOwner, PortRole, ZoneHop, ZoneProxy, ZoneRole, gateway_host, local_ips,
+    AddressIndex, AddressOwner, PortRole, ServiceInstance, ZoneHop, ZoneProxy, ZoneRole,
+    gateway_host, local_ips,
 };
 use std::{
     net::{IpAddr, SocketAddr},
@@ -33,6 +34,15 @@ impl ProxyPort {
             proxy: Arc::clone(&owner.proxy),
             number: owner.port,
             role: Some(owner.role),
+        }
+    }
+
+    /// `proxy` is the instance's Dataplane in its own zone.
+    pub(super) fn of_instance(proxy: &Arc<Resource>, instance: &ServiceInstance<'_>) -> ProxyPort {
+        ProxyPort {
+            proxy: Arc::clone(proxy),
+            number: instance.inbound.port,
+            role: Some(PortRole::Inbound(instance.position)),
         }
     }
 

@@ -13,6 +13,7 @@ pub struct Question {
     /// The mesh of the client.
     pub mesh: String,
     /// The name of a Dataplane, or of a service or workload whose first healthy Dataplane is taken.
+    /// An IP address that names none of those is a client without a sidecar.
     pub client: String,
     /// On a global, the zone in which to look for the client. Any zone will do if it is empty.
     pub zone: String,
@@ -67,6 +68,12 @@ impl Question {
     pub fn address(&self) -> Option<SocketAddr> {
         let address: SocketAddr = self.service.parse().ok()?;
         Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
+    }
+
+    /// The client, if it is an address.
+    pub(super) fn client_address(&self) -> Option<IpAddr> {
+        let address: IpAddr = self.client.trim_matches(['[', ']']).parse().ok()?;
+        Some(address.to_canonical())
     }
 
     /// The destination, if it is an address whose port is not in `service`.

@@ -16,9 +16,7 @@ impl CallExplainer<'_> {
     /// Returns a user's question with its `reference`, and with the plain name as its `service`. A
     /// host name has the meaning that it has in the client's zone.
     pub fn resolve(&self, question: Question) -> Result<Question, WhyError> {
-        let client = self.explainer.client(self.world, &question);
-        let client = client.ok_or_else(|| self.missing_client(&question))?;
-        let client_zone = self.explainer.zone_of(client);
+        let client_zone = &self.client_zone(&question)?;
 
         if question.address().is_some() {
             return Ok(question);

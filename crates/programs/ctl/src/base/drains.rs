@@ -1,19 +1,22 @@
-//! Says which proxies close connections because of a change. `diff` and `apply` share it.
+//! Says which proxies close connections because of a change. `diff` and `apply` share it. A
+//! write learns from the same answer which callers in plain text it locks out.
 
 use crate::base::{
     client::Client,
     output::{and_more, first_names, warn},
+    preview::plain_text_line,
 };
 use ikada_api_types::{
-    batch::BatchRequest,
-    explain::{AffectedProxy, Drain, Impact, Preview, PreviewRequest},
+    batch::{BatchRequest, RollbackRequest},
+    explain::{AffectedProxy, Drain, Impact, PlainTextEffect, Preview, PreviewRequest},
 };
+use ikada_model::Kind;
 use reqwest::StatusCode;
 use std::{collections::BTreeMap, time::Duration};
 
 /// A write waits at most this long for its warning.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// A warning names this many proxies.
+/// A warning names this many proxies or callers.
 const NAMED: usize = 10;
 
 /// One line for each reason, with up to `limit` proxies.
@@ -48,6 +51,14 @@ fn name(proxy: &AffectedProxy, drain: &Drain, has_zones: bool) -> String {
     name
 }
 
+/// Whether the edit or the deletion of such a resource can lock out a caller in plain text.
+pub fn decides_about_plain_text(kind: Kind) -> bool {
+    matches!(
+        kind,
+        Kind::Mesh | Kind::MeshIdentity | Kind::MeshTLS | Kind::MeshTrafficPermission
+    )
+}
+
 /// What a write is about to drain. It is `None` if the control plane has not said.
 pub struct Forecast(Option<Impact>);
 
@@ -55,9 +66,21 @@ impl Forecast {
     pub async fn ask(client: &Client, batch: BatchRequest) -> Forecast {
         let request = PreviewRequest {
             batch: Some(batch),
-            drains_only: true,
             ..PreviewRequest::default()
         };
+        Forecast::of(client, request).await
+    }
+
+    pub async fn ask_about_rollback(client: &Client, rollback: RollbackRequest) -> Forecast {
+        let request = PreviewRequest {
+            rollback: Some(rollback),
+            ..PreviewRequest::default()
+        };
+        Forecast::of(client, request).await
+    }
+
+    async fn of(client: &Client, mut request: PreviewRequest) -> Forecast {
+        request.drains_only = true;
         let ask = async {
             let answer = client.post("/_preview", &request).await.ok()?;
             // Kuma does not know the question.
@@ -75,6 +98,21 @@ impl Forecast {
             warn(&format!(
                 "this change drains and then closes connections of {line}"
             ));
+        }
+    }
+
+    /// Call this before the write too.
+    pub fn warn_of_lockouts(&self) {
+        let callers = self.0.iter().flat_map(|impact| &impact.plain_text);
+        let mut callers = callers.filter(|it| it.effect == PlainTextEffect::LockedOut);
+        for caller in callers.by_ref().take(NAMED) {
+            warn(&format!(
+                "this change locks out a caller in plain text: {}",
+                plain_text_line(caller)
+            ));
+        }
+        if callers.next().is_some() {
+            warn("it locks out further callers, which `ikadactl adopt status` lists");
         }
     }
 

@@ -3,10 +3,11 @@
 
 use crate::base::{batch, client::Client, drains, fields::hide_keys, output::first_names};
 use ikada_api_types::explain::{
-    AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, PermissionChange, Preview, PreviewRequest,
-    Verdict,
+    AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, PermissionChange, PlainTextChange,
+    PlainTextEffect, Preview, PreviewRequest, Verdict,
 };
 use ikada_api_types::{findings::PreviewFindings, unreachable::UnreachableCall};
+use ikada_traffic::plain_text::last_seen;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -94,6 +95,7 @@ fn write_affected_calls(out: &mut String, impact: &Impact, limit: usize) -> std:
             write_unknown(out, claim, &calls)?;
         }
     }
+    write_plain_text(out, impact, limit)?;
     match impact.changed_permissions() {
         PreviewFindings::Complete([]) => writeln!(out, "\nNo permission would change.")?,
         PreviewFindings::Skipped => {
@@ -106,6 +108,42 @@ fn write_affected_calls(out: &mut String, impact: &Impact, limit: usize) -> std:
         }
     }
     Ok(())
+}
+
+/// The callers that are locked out are among the unreachable calls.
+fn write_plain_text(out: &mut String, impact: &Impact, limit: usize) -> std::fmt::Result {
+    let claims = [
+        (
+            PlainTextEffect::ProbablyJoined,
+            "callers in plain text would be rejected, but have probably joined since",
+        ),
+        (
+            PlainTextEffect::Allowed,
+            "callers in plain text would be allowed by their addresses",
+        ),
+    ];
+    for (effect, claim) in claims {
+        let callers = impact.plain_text.iter().filter(|it| it.effect == effect);
+        let lines = Vec::from_iter(callers.map(plain_text_line));
+        write_calls(out, claim, lines.into_iter(), limit)?;
+    }
+
+    match impact.omitted_plain_text {
+        0 => Ok(()),
+        more => writeln!(out, "\n{more} more callers in plain text are affected."),
+    }
+}
+
+/// One caller in plain text, its destination, and when it was seen.
+pub fn plain_text_line(PlainTextChange { mesh, call, .. }: &PlainTextChange) -> String {
+    format!(
+        "{} -> {}:{} at {} in mesh {mesh}: it {}",
+        call.caller(),
+        call.service,
+        call.port,
+        call.proxy,
+        last_seen(call)
+    )
 }
 
 fn write_envoy_changes(out: &mut String, impact: &Impact, limit: usize) -> std::fmt::Result {
@@ -322,6 +360,32 @@ fn write_rest(
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn callers_in_plain_text_are_listed_by_their_effect() {
+        let caller = |effect: &str, address: &str, workloads: &[&str]| {
+            let call = json!({"service": "db", "proxy": "db-1", "zone": "east", "port": 5432,
+                "address": address, "workloads": workloads, "outcome": "rejected",
+                "secondsAgo": 180_000, "wasRejected": false, "bypasses": false, "accepted": 1,
+                "rejected": 0});
+            serde_json::from_value(json!({"mesh": "m", "effect": effect, "call": call})).unwrap()
+        };
+        let impact = Impact {
+            plain_text: vec![
+                caller("probablyJoined", "10.0.0.1", &["web"]),
+                caller("allowed", "10.0.0.9", &[]),
+            ],
+            ..Impact::unchanged()
+        };
+
+        let text = impact_text(&impact, false).unwrap();
+
+        assert!(text.contains(
+            "have probably joined since:\n  10.0.0.1 (the machine of web) -> db:5432 at db-1 in \
+             mesh m: it last called 2d ago\n"
+        ));
+        assert!(text.contains("allowed by their addresses:\n  10.0.0.9 -> db:5432"));
+    }
 
     #[test]
     fn a_change_of_a_large_mesh_has_a_short_text() {

@@ -263,6 +263,9 @@ pub async fn answer(
     });
     let (chosen, service, mut prediction) = predicted.await?;
     order.service = service;
+    if prediction.plain_text {
+        return Err(not_sent("the client is an address, which has no sidecar"));
+    }
 
     let client = find_client(&world, mesh, &prediction, is_global)
         .ok_or_else(|| not_sent("the client's Dataplane is gone"))?;
