@@ -21,6 +21,7 @@ NOT_CAUSED = {
     "policies-unknown": "It needs a search that takes ten seconds, which depends on the machine.",
     "proxy-address-unproven": "It needs a transparent proxy behind NAT.",
     "proxy-join-unfinished": "It needs a join that is stuck for three minutes.",
+    "sidecar-bypassed": "It needs a connection that is older than its machine's join.",
     "kubernetes-unreachable": "It needs Kubernetes.",
     "gateway-api-problem": "It needs Kubernetes.",
     "kubernetes-held": "It needs Kubernetes.",

@@ -2,12 +2,14 @@
 
 import signal
 import time
+from http.client import HTTPException
 from pathlib import Path
 
 import pytest
 
 from tests.system.harness import (
     Json,
+    allow_all,
     fetch,
     free_port,
     ip,
@@ -336,6 +338,43 @@ def test_proxies_do_not_trust_the_node(mesh, folder, fault):
     fault.wait_until_reported()
     mesh.node.restart(DP_SERVER_TLS_CERT_FILE="", DP_SERVER_TLS_KEY_FILE="")
     fault.wait_until_cleared()
+
+
+@row("plain-text-rejected", fix="allow its address", may_raise=f"calls-rejected {CALLS}")
+def test_caller_in_plain_text_is_locked_out(mesh, fault):
+    def with_mtls(mode: str) -> Json:
+        backend = {"name": "own", "type": "builtin", "mode": mode}
+        return plain_mesh(mtls={"enabledBackend": "own", "backends": [backend]})
+
+    def is_reported() -> bool:
+        fetch("http://127.0.0.2")
+        report = mesh.node.get("/meshes/default/dataplane-insights/web").get("plainText", {})
+        return bool(report.get("callers"))
+
+    def is_rejected() -> bool:
+        try:
+            fetch("http://127.0.0.2")
+        except OSError, HTTPException:
+            return True
+        return False
+
+    permissive = with_mtls("PERMISSIVE")
+    mesh.node.apply(permissive, allow_all())
+    wait_for_success(lambda: fetch("http://127.0.0.2"), "the port is permissive")
+    wait_until(is_reported, "the sidecar reports its caller")
+
+    mesh.node.apply(with_mtls("STRICT"))
+    wait_until(is_rejected, "the port is strict")
+    fault.wait_until_reported()
+    fault.run_printed_fix(mesh.node)
+    fault.wait_until_cleared()
+    wait_for_success(lambda: fetch("http://127.0.0.2"), "the caller is allowed")
+
+    mesh.node.apply(permissive)
+    mesh.node.ctl("delete", "meshtrafficpermission", "plain-text-to-web-80")
+    mesh.node.apply(plain_mesh(mtls={"backends": permissive["mtls"]["backends"]}))
+    mesh.node.delete(allow_all())
+    mesh.node.apply(plain_mesh())
 
 
 @row(

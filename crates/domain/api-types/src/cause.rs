@@ -122,6 +122,8 @@ causes! {
         CallsFailing = "calls-failing",
         CallsRejected = "calls-rejected",
         CallsUnknown = "calls-unknown",
+        PlainTextRejected = "plain-text-rejected",
+        SidecarBypassed = "sidecar-bypassed",
         RateLimitUnreachable = "rate-limit-unreachable",
         RateLimitFailing = "rate-limit-failing",
         CloudFailing = "cloud-failing",

@@ -18,6 +18,7 @@ mod members;
 mod mesh_defaults;
 mod node;
 mod overload;
+mod plain_text;
 mod policies;
 mod protections;
 mod proxies;
@@ -95,6 +96,20 @@ pub fn of_state(
         protections::findings(world, mode, protection, policies::findings(world, mode)),
     ];
     synced_names::add_to(world, mode, all.concat())
+}
+
+/// The findings and the notes about callers without mTLS. It reads every insight too.
+pub fn of_plain_text(
+    world: &World,
+    mode: Mode,
+    zone: &str,
+    now: Timestamp,
+) -> (Vec<Finding>, Vec<String>) {
+    let own_zone = (mode != Mode::Global).then_some(zone);
+    let check = plain_text::PlainTextCheck::of(world, own_zone, now);
+
+    let notes = check.notes();
+    (synced_names::add_to(world, mode, check.findings), notes)
 }
 
 /// Groups findings by their topic. `is_stale` says that the node has no recent contact with a

@@ -8,7 +8,7 @@ use std::{path::Path, time::Duration};
 
 const ZONE: Mode = Mode::Zone { federated: false };
 
-fn world(resources: &[(Kind, &str, &str, Value)]) -> World {
+pub(crate) fn world(resources: &[(Kind, &str, &str, Value)]) -> World {
     let put = |(kind, mesh, name, spec): &(Kind, &str, &str, Value)| {
         Op::Put(Put::new(
             Key::new(*kind, mesh, name),

@@ -476,16 +476,21 @@ impl ikada_api::Checker for Reporter {
         let of_state = move || {
             let survey = survey?;
             let protection = protections.of(&world);
-            let found = ikada_checks::of_state(
+            let mode = zones::mode(config.mode, &world);
+            let mut found = ikada_checks::of_state(
                 &world,
-                zones::mode(config.mode, &world),
+                mode,
                 &config.zone,
                 &survey,
                 &protection,
                 is_overloaded,
                 now(),
             );
-            Some((found, ikada_checks::notes_on_overrides(&world, &protection)))
+            let (of_callers, mut notes) =
+                ikada_checks::of_plain_text(&world, mode, &config.zone, now());
+            found.extend(of_callers);
+            notes.extend(ikada_checks::notes_on_overrides(&world, &protection));
+            Some((found, notes))
         };
         let failed = || {
             let message = "checking certificates, zones, proxies and policies has failed";
@@ -497,9 +502,9 @@ impl ikada_api::Checker for Reporter {
             )]
         };
         match tokio::task::spawn_blocking(of_state).await {
-            Ok(Some((found, on_overrides))) => {
+            Ok(Some((found, of_state))) => {
                 findings.extend(found);
-                notes.extend(on_overrides);
+                notes.extend(of_state);
             }
             _ => findings.extend(failed()),
         }
