@@ -1,6 +1,7 @@
 //! The services of a mesh, and the calls between them.
 
 use crate::{
+    adoption::PlainTextCall,
     batch::ResourceId,
     explain::Verdict,
     health::HealthStatus,
@@ -158,6 +159,14 @@ pub struct MapNode {
     /// has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<MapProxy>,
+    /// Up to 10 callers that reach its instances without mTLS, one for each address and port. Those
+    /// that are locked out come first. One that has probably joined, or that was only ever
+    /// rejected, is left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub plain_text: Vec<PlainTextCall>,
+    /// The number of further ones.
+    #[serde(default, skip_serializing_if = "crate::batch::is_zero")]
+    pub omitted_plain_text: usize,
 }
 
 /// The proxies of a service.

@@ -1,6 +1,7 @@
 //! `GET /meshes/{mesh}/_top`: live rates of calls, and the causes of their failures.
 
 use crate::{
+    adoption::PlainTextCall,
     batch::ResourceId,
     incident::{Incident, ServiceHistory},
     machines::MachineWorkloads,
@@ -43,6 +44,12 @@ pub struct Top {
     pub machines: Vec<MachineWorkloads>,
     /// The number of such machines beyond the limit.
     pub omitted_machines: usize,
+    /// The callers that have called without mTLS in the last 15 minutes, or bypass a sidecar. Those
+    /// that are locked out come first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub plain_text: Vec<PlainTextCall>,
+    /// The number of such callers beyond the limit.
+    pub omitted_plain_text: usize,
     /// The calls that each zone sends and receives.
     pub zones: Vec<TopZone>,
     /// The addresses to which proxies cannot connect. Finding them needs `VIEW_CLUSTERS`.

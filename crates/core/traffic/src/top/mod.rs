@@ -2,6 +2,7 @@
 
 mod focus;
 mod machines;
+pub mod plain_text;
 pub(crate) mod tally;
 
 pub use focus::{Focus, FocusError};

@@ -3,13 +3,19 @@
 
 use crate::base::table;
 use ikada_api_types::{
+    adoption::{PlainTextCall, PlainTextOutcome},
     batch::ResourceId,
     incident::Incident,
     machines::{MachineWorkload, MachineWorkloads},
     top::{Failure, Rates, ServiceRef, Top, TopZone},
 };
 use ikada_model::escape::escape;
-use ikada_traffic::{diagnosis::explanation, first_names, span};
+use ikada_traffic::{
+    diagnosis::explanation,
+    first_names,
+    plain_text::{allow_command, is_locked_out, last_seen},
+    span,
+};
 
 /// Scripts cut these by their position, so a new one goes last.
 const RATE_COLUMNS: [&str; 6] = ["CALLS/S", "FAILED", "P50", "P99", "CAUSES", "4XX"];
@@ -125,6 +131,49 @@ fn machines(top: &Top) -> Option<String> {
     list("Shared machines:", lines.chain(others))
 }
 
+fn plain_text_line(call: &PlainTextCall) -> String {
+    let outcome = match (call.outcome, &call.permission) {
+        (PlainTextOutcome::Accepted, _) => "accepted".to_owned(),
+        (PlainTextOutcome::Allowed, Some(permission)) => format!("allowed by {permission}"),
+        (PlainTextOutcome::Allowed, None) => "allowed".to_owned(),
+        (PlainTextOutcome::Rejected, Some(permission)) => format!("denied by {permission}"),
+        (PlainTextOutcome::Rejected, None) if call.was_rejected => "rejected".to_owned(),
+        (PlainTextOutcome::Rejected, None) => "would be rejected".to_owned(),
+    };
+    format!(
+        "{} -> {}/{}:{} at {}: {outcome}; it {}",
+        call.caller(),
+        call.zone,
+        call.service,
+        call.port,
+        call.proxy,
+        last_seen(call)
+    )
+}
+
+fn plain_text(top: &Top) -> Option<String> {
+    let others = (top.omitted_plain_text > 0).then(|| {
+        let count = top.omitted_plain_text;
+        format!("and {count} more. Raise --limit.")
+    });
+
+    let lines = top.plain_text.iter().map(plain_text_line);
+    list("Callers in plain text:", lines.chain(others))
+}
+
+fn lockout_lines(call: &PlainTextCall, mesh: &str) -> [String; 2] {
+    let caller = call.caller();
+    let port = format!("{}:{} at {}", call.service, call.port, call.proxy);
+    let summary = if call.bypasses {
+        format!("{caller} bypasses the sidecar of {port}, which will reject its next connection.")
+    } else {
+        format!("{caller} has reached {port} in plain text, and is rejected now.")
+    };
+
+    let command = allow_command(mesh, &call.service, &call.address, call.port);
+    [summary, format!("  Fix: Let it join, or run `{command}`.")]
+}
+
 fn gap(zone: &TopZone) -> Option<String> {
     let coverage = &zone.coverage;
     let why = match () {
@@ -171,8 +220,10 @@ fn headline(top: &Top, mesh: &str) -> String {
     if top.services.is_empty() && top.instances.is_empty() {
         text += if read == 0 && all > 0 {
             "No proxy has given rates, so the calls are unknown.\n"
-        } else {
+        } else if top.plain_text.is_empty() {
             "No call was seen.\n"
+        } else {
+            "No call has a rate.\n"
         };
     }
     text
@@ -198,6 +249,8 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         .incidents
         .iter()
         .flat_map(|it| incident_lines(it, top.time));
+    let lockouts = top.plain_text.iter().filter(|call| is_locked_out(call));
+    let lockouts = lockouts.flat_map(|call| lockout_lines(call, mesh));
     let silent = top.silent.iter().map(|it| {
         let proxy = kind_and_name(&it.proxy);
         format!("{proxy} in zone {}: {}", it.zone, it.reason)
@@ -210,13 +263,42 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         section(&["INSTANCE", "SERVICE", "ADDRESS"], instances),
         section(&["ZONE"], zones),
         machines(top),
+        plain_text(top),
         (top.omitted > 0).then(omitted),
         unseen_outside(top),
-        list("What is wrong:", incidents),
+        list("What is wrong:", incidents.chain(lockouts)),
         list(
             "Not read, or not ready:",
             top.zones.iter().filter_map(gap).chain(silent),
         ),
     ];
     Vec::from_iter(sections.into_iter().flatten()).join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn rejected(address: &str, accepted: u64) -> PlainTextCall {
+        let call = json!({"service": "db", "proxy": "db-1", "zone": "east", "port": 5432,
+            "address": address, "workloads": [], "outcome": "rejected", "secondsAgo": 0,
+            "wasRejected": true, "bypasses": false, "accepted": accepted, "rejected": 3});
+        serde_json::from_value(call).unwrap()
+    }
+
+    #[test]
+    fn only_a_rejected_caller_that_has_reached_its_service_is_wrong() {
+        let top = Top {
+            plain_text: vec![rejected("10.0.0.9", 7), rejected("10.6.6.6", 0)],
+            ..Top::default()
+        };
+
+        let text = render(&top, "shop");
+
+        let (listed, wrong) = text.split_once("What is wrong:").unwrap();
+        assert!(listed.contains("10.6.6.6 -> east/db:5432 at db-1: rejected; it is calling now"));
+        assert!(wrong.contains("`ikadactl adopt allow db 10.0.0.9 --port 5432 --mesh shop`"));
+        assert!(!wrong.contains("10.6.6.6"));
+    }
 }

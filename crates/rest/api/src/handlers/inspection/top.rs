@@ -22,7 +22,7 @@ use ikada_shares::Pool;
 use ikada_traffic::{
     Directory,
     diagnosis::MeshDiagnosis,
-    top::{Focus, name_in_zone, shared_machines},
+    top::{Focus, name_in_zone, plain_text::current_callers, shared_machines},
 };
 use ikada_world::World;
 use std::sync::Arc;
@@ -196,6 +196,8 @@ fn summarize(
     policies::explain(explainer, scope, &mut rows, &mut diagnosis.faults);
 
     let (machines, omitted_machines) = shared_machines(&scope.directory, &scope.focus, limit);
+    let (plain_text, omitted_plain_text) =
+        current_callers(&scope.directory, &scope.world, &scope.focus, limit, now());
 
     let mut pending = 0;
     for coverage in scope.coverage(readings) {
@@ -244,6 +246,8 @@ fn summarize(
         instances: rows.instances.into_iter().map(|(_, row)| row).collect(),
         machines,
         omitted_machines,
+        plain_text,
+        omitted_plain_text,
         zones: rows.zones.into_values().collect(),
         endpoints: diagnosis.endpoints.into_iter().take(limit).collect(),
         silent: silent.into_iter().take(limit).collect(),

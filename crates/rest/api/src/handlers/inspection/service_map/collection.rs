@@ -15,7 +15,10 @@ use ikada_health::Survey;
 use ikada_model::now;
 use ikada_shares::{Holder, Permit, Pool};
 use ikada_topology::ZoneProxy;
-use ikada_traffic::{Directory, Graph, Proxy, sample, top::Focus};
+use ikada_traffic::{
+    Directory, Graph, Proxy, sample,
+    top::{Focus, plain_text},
+};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
@@ -401,6 +404,7 @@ impl Collection {
                 .and_then(|mesh| mesh.service(&node.zone, &node.name))
                 .map(|service| service.health.clone());
         }
+        plain_text::add_callers(&self.directory, &self.world, &mut graph.nodes, now());
 
         let mut edges: Vec<_> = graph.edges.into_iter().map(|(edge, _)| edge).collect();
         let mut found = Vec::new();

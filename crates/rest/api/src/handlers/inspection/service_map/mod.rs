@@ -173,6 +173,8 @@ fn without_statistics(map: ServiceMap) -> ServiceMap {
         fault: None,
         affected_by: None,
         instances: Vec::new(),
+        plain_text: Vec::new(),
+        omitted_plain_text: 0,
         proxies: NodeProxies {
             read: 0,
             ..node.proxies
