@@ -140,6 +140,11 @@ class MeshUser:
         reasons = [it["health"].get("reason", "") for it in health["items"]]
         ensure_complete([reason for reason in reasons if "not checked" in reason])
 
+    def adoption(self) -> None:
+        listed = len(self.ctl_json("adopt", "status")["services"])
+        if listed != self.mesh.services:
+            raise IncompleteAnswer(f"the status lists {listed:,} services")
+
     def convert(self) -> None:
         with tempfile.TemporaryDirectory(dir=self.node.folder) as folder:
             done = self.ctl("convert", "--steps", folder)
@@ -167,6 +172,7 @@ QUESTIONS: dict[str, tuple[str, Callable[[MeshUser], None]]] = {
     "proxy": ("A proxy's page", MeshUser.proxy_page),
     "check": ("`check`", MeshUser.check),
     "policies": ("The GUI's list of policies", MeshUser.policy_list),
+    "adopt": ("`adopt status`", MeshUser.adoption),
     "convert": ("`convert --steps`", MeshUser.convert),
 }
 RESUMABLE = (MeshUser.check, MeshUser.policy_list)

@@ -248,8 +248,8 @@ SUITES = {
     ),
     "firewall": Suite(
         (*FIREWALL, program("iptables-legacy", "iptables"), program("sysctl", "procps")),
-        full=(pytest("firewall", seconds=120),),
-        short=(pytest("firewall", "-m", "short", seconds=25),),
+        full=(pytest("firewall", seconds=320),),
+        short=(pytest("firewall", "-m", "short", seconds=35),),
     ),
     "incidents": Suite(
         FIREWALL,

@@ -145,6 +145,11 @@ async fn dry_runs_change_no_resource_token_or_ca() {
         ("rollback meshtrafficpermission all", "would return"),
         (&revoke, "Would add the id"),
         ("enroll web --port 80", "sidecars of the service \"web\""),
+        (
+            "enroll web --port 80 --adopt",
+            "make the service permissive",
+        ),
+        ("adopt start web", "would change"),
         ("enroll --ingress", "token for ingresses"),
         ("enroll --node", "Would store and print"),
         ("enroll --rotate-key", "Would create a new key"),
@@ -164,6 +169,8 @@ async fn dry_runs_change_no_resource_token_or_ca() {
             "provided.",
         ),
         ("enroll --zone west", "on a global"),
+        ("adopt allow web 192.0.2.9", "--port"),
+        ("adopt strict web", "no sidecar of the service"),
         ("cluster remove 1 --force", "the only voter"),
         ("cluster transfer-leader", "another voter"),
     ];

@@ -5,6 +5,7 @@
 //! every policy and patch without repeating its rules. Policy matching only names the policy that
 //! is responsible.
 
+pub mod adoption;
 mod affected;
 mod cache;
 mod effective;

@@ -4,6 +4,7 @@ use crate::{
     destinations::{Destination, counts_by_address, stat_name},
     directory::Directory,
     graph::inbound_clusters,
+    plain_text::{PlainTextView, is_known},
     stats::ProxyStats,
 };
 use ikada_model::Timestamp;
@@ -66,7 +67,8 @@ pub struct Observed {
     /// The clients of each destination, with the number of their calls.
     pub calls: BTreeMap<Destination, BTreeMap<usize, u64>>,
     /// The inbounds that have passed calls to their application, as a proxy and a position, with
-    /// the number of those.
+    /// the number of those. One that has callers in plain text is missing, because its count has
+    /// their calls too, and they need no permission for an identity.
     pub served: BTreeMap<(usize, usize), u64>,
     /// The proxies that have called an instance whose service is not known: with direct access, or
     /// at an address that is no longer listed.
@@ -89,8 +91,10 @@ impl Observed {
         let inbounds = inbound_clusters(&directory.proxies[proxy]);
         for (name, cluster) in stats.iter().flat_map(|stats| &stats.clusters) {
             if let Some(position) = inbounds.get(&stat_name(name)) {
-                self.served
-                    .insert((proxy, *position), cluster.counters.calls());
+                if !has_plain_text_callers(directory, proxy, *position) {
+                    self.served
+                        .insert((proxy, *position), cluster.counters.calls());
+                }
                 continue;
             }
 
@@ -168,6 +172,16 @@ impl Observed {
             .filter(|(_, clients)| !clients.is_empty())
             .collect()
     }
+}
+
+fn has_plain_text_callers(directory: &Directory, proxy: usize, position: usize) -> bool {
+    let own_zone = directory.own_zone.as_deref();
+    let now = ikada_model::now();
+    let view = PlainTextView::new(&directory.world, &directory.mesh, own_zone, now);
+
+    let proxy = &directory.proxies[proxy];
+    let mut callers = view.callers(&proxy.resource).iter();
+    callers.any(|it| is_known(it) && Some(it.port.into()) == proxy.port(position))
 }
 
 /// A time in its largest whole unit.

@@ -51,15 +51,16 @@ fn extend(list: &mut Value, items: impl Iterator<Item = Value>) {
 
 /// Makes a spec with `rules` allow these SPIFFE IDs too.
 pub fn allow_by_rules(spec: &mut Value, clients: &BTreeSet<String>) {
+    let item = |id| json!({"spiffeID": {"type": "Exact", "value": id}});
+    allow_items(spec, clients.iter().map(item));
+}
+
+/// Adds items to `allow` in a spec with `rules`.
+pub fn allow_items(spec: &mut Value, items: impl Iterator<Item = Value>) {
     if !spec["rules"][0].is_object() {
         spec["rules"] = json!([{}]);
     }
-    extend(
-        &mut spec["rules"][0]["default"]["allow"],
-        clients
-            .iter()
-            .map(|id| json!({"spiffeID": {"type": "Exact", "value": id}})),
-    );
+    extend(&mut spec["rules"][0]["default"]["allow"], items);
 }
 
 /// Makes a spec with `from` allow these SPIFFE IDs too. It can name only the services of the mesh's

@@ -86,6 +86,8 @@ pub enum Command {
     Rollback(crate::history::Rollback),
     /// Print a token with which a proxy, a node or a zone joins in one command
     Enroll(crate::enroll::Enroll),
+    /// Move running services from plain text to strict mTLS, one at a time
+    Adopt(crate::adopt::Adopt),
     /// Print the manifests that install Ikada on Kubernetes
     Install(crate::install::Install),
     /// Generate tokens and keys

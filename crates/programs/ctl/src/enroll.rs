@@ -25,6 +25,7 @@ const PROTOCOLS: [&str; 5] = ["http", "http2", "grpc", "tcp", "kafka"];
 
 Examples:
   ikadactl enroll web --port 8080/http           # then: ikada-dp join TOKEN
+  ikadactl enroll db --port 5432 --adopt         # it runs already, and has callers
   ikadactl enroll db --port 5432 --tag version=v2
   ikadactl enroll shop --port 8080/http --port 9090/grpc
   ikadactl enroll cart --port 8080 --label team=shop --label 'rack=*'
@@ -56,6 +57,15 @@ pub struct Enroll {
     /// calls [default: 10001 for an ingress, 10002 for an egress]
     #[arg(long, value_name = "PORT[/PROTOCOL]", value_parser = service_port)]
     port: Vec<ServicePort>,
+    /// Let the service's present callers go on in plain text, until `ikadactl adopt strict`. It
+    /// writes a permissive MeshTLS for the service, and fails if that has become strict
+    #[arg(
+        long,
+        requires = "service",
+        requires = "port",
+        conflicts_with = "gateway"
+    )]
+    adopt: bool,
     /// Treat the service's traffic as this protocol, on ports that name none [default: the one
     /// that the port has, or tcp for a new one]
     #[arg(long, value_parser = PROTOCOLS)]
@@ -147,8 +157,14 @@ fn describe_effect(args: &Enroll) -> String {
         let mesh = args.mesh.as_deref().unwrap_or("default");
         let only_calls = args.port.is_empty() && !args.gateway;
         let ports = if only_calls { ", without a port" } else { "" };
+        let policy = if args.adopt {
+            ", and make the service permissive"
+        } else {
+            ""
+        };
         format!(
-            "print a token for {proxies} of the service {service:?} in the mesh {mesh:?}{ports}"
+            "print a token for {proxies} of the service {service:?} in the mesh \
+             {mesh:?}{ports}{policy}"
         )
     } else if let Some(zone) = &args.zone {
         format!("print a token for the zone {zone:?}")
@@ -234,7 +250,8 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         renew_for: args.renew_for.clone(),
         addresses: args.cp_address.clone(),
     };
-    let answer = Client::new(root)?.post("/enrollments", &request).await?;
+    let client = Client::new(root)?;
+    let answer = client.post("/enrollments", &request).await?;
     anyhow::ensure!(
         ![404, 405].contains(&answer.status.as_u16()),
         "this control plane cannot enroll: it is Kuma, or an earlier version of Ikada"
@@ -248,6 +265,11 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         .context("the control plane's answer cannot be read")?;
     if let Some(warning) = &warning {
         output::warn(warning);
+    }
+    if args.adopt {
+        let mesh = args.mesh.as_deref().unwrap_or("default");
+        let started = crate::adopt::start_for_enrollment(&client, mesh, &request.name).await;
+        started.context("the service cannot be adopted, so no token is printed")?;
     }
 
     let advice = format!(

@@ -4,6 +4,7 @@
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod adopt;
 mod apply;
 mod auth;
 mod base;
@@ -79,6 +80,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Diff(args) => return diff::run(root, &args).await,
         Command::Why(args) => return why::run(root, &args).await,
         Command::Apply(args) => return apply::run(root, &args).await,
+        Command::Adopt(args) => return adopt::run(root, &args).await,
         Command::Check(args) => return check::run(root, &args).await,
         Command::Top(args) => top::run(root, &args).await,
         Command::Tune(args) => return tune::run(root, &args).await,

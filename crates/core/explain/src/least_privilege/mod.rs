@@ -141,7 +141,7 @@ fn with_spec(permission: &Resource, spec: &serde_json::Value) -> Resource {
         .with_labels(Labels::clone(&permission.labels))
 }
 
-fn edited(world: &World, edits: &Edits) -> World {
+pub(crate) fn edited(world: &World, edits: &Edits) -> World {
     let op = |(key, new): (&Key, &Option<Resource>)| match new {
         Some(new) => Op::Put(Put::new(
             key.clone(),

@@ -26,7 +26,7 @@ pub const GROUPS: &[CommandGroup] = &[
     },
     CommandGroup {
         task: "Setup and operation",
-        commands: &["enroll", "cluster", "zone", "tune", "install"],
+        commands: &["enroll", "adopt", "cluster", "zone", "tune", "install"],
     },
     CommandGroup {
         task: "Security",

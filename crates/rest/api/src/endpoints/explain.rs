@@ -7,10 +7,16 @@ use crate::{
         permission::Permission,
     },
     handlers::{
-        inspection::{effect, explain, permissions, send, service_map, top},
+        inspection::{adoption, effect, explain, permissions, send, service_map, top},
         writes::batch,
     },
 };
+
+const MIN_OBSERVED: Param = Param::number(
+    "minObserved",
+    "For how many seconds a service must have had no caller in plain text before it becomes \
+     strict. The default is 90000, which is 25 hours.",
+);
 
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
@@ -58,7 +64,12 @@ pub(super) fn rows() -> Vec<Endpoint> {
         )
         .watching(Watches::Mesh)
         .query(&[
-            Param::text("client", "The name of a Dataplane, service or workload.").required(),
+            Param::text(
+                "client",
+                "The name of a Dataplane, service or workload, or the IP address of a caller in \
+                 plain text.",
+            )
+            .required(),
             Param::text("service", "The name of the destination.").required(),
             Param::new(
                 "port",
@@ -161,6 +172,64 @@ pub(super) fn rows() -> Vec<Endpoint> {
             "proposeCallPermission",
             "Proposes the MeshTrafficPermission that allows one call. It writes nothing, and \
              returns a batch.",
+        ),
+        Endpoint::get(
+            "/meshes/{mesh}/_adoption",
+            Permission::All(explain::permission),
+            adoption::status,
+        )
+        .dialing_out()
+        .query(&[
+            Param::text("service", "Limits the answer to this service."),
+            MIN_OBSERVED,
+            Param::number("size", "The most services to list. The default is 500."),
+        ])
+        .doc(
+            "getAdoption",
+            "Gets each service's clients with mTLS, its callers in plain text, and its next step \
+             towards strict mTLS. The clients with mTLS need `VIEW_STATS`.",
+        ),
+        Endpoint::get(
+            "/meshes/{mesh}/_adoption-step",
+            Permission::All(explain::permission),
+            adoption::step,
+        )
+        .query(&[
+            Param::text("service", "The name of the service.").required(),
+            Param::new(
+                "step",
+                Values::OneOf(&["start", "allow", "strict"]),
+                "`start` makes it permissive, `allow` admits addresses, and `strict` ends the \
+                 adoption.",
+            )
+            .required(),
+            Param::new(
+                "address",
+                Values::Texts,
+                "For `allow`, an IP address or a CIDR range. The default is the observed callers \
+                 outside the mesh.",
+            ),
+            Param::new(
+                "port",
+                Values::Number(1, 65535),
+                "For `allow`, the port. The default is the service's only one, or those that each \
+                 address has called.",
+            ),
+            Param::new(
+                "ignore",
+                Values::Texts,
+                "For `strict`, an IP address or a CIDR range whose callers may be locked out.",
+            ),
+            MIN_OBSERVED,
+            Param::flag(
+                "acceptRisks",
+                "For `strict`, returns the write even if reports are incomplete or too short.",
+            ),
+        ])
+        .doc(
+            "proposeAdoptionStep",
+            "Proposes the policies of one step of a service's adoption, or says which callers it \
+             would lock out. It writes nothing, and returns a batch.",
         ),
         Endpoint::get(
             "/meshes/{mesh}/_service-map",

@@ -27,7 +27,7 @@ const READS: &str = "
     get{Kind}ConfigDump get{Kind}Stats get{Kind}Clusters
     getMeshHealth getPolicyHealth getZoneProxyHealth getMeshCa listStorage
     getIndex whoAmI getConfig listKinds listPolicyKinds getOpenApi getSchema getLoginMethods
-    getPermissions
+    getPermissions getAdoption
 ";
 
 /// These manage logins, keys, the cluster or its link to a global. They must generate nothing. The
@@ -153,6 +153,7 @@ impl RequestPlan<'_> {
                 .body(json!({"client": "service-1", "service": SUBJECT}))
                 .expecting(|status| status == StatusCode::BAD_GATEWAY),
             ask("proposeCallPermission").query(&format!("client=service-9&service={SUBJECT}")),
+            ask("proposeAdoptionStep").query(&format!("step=start&service={SUBJECT}")),
             ask("getTop").query(&call),
             ask("getProxyPorts").query("direction=inbound"),
             ask("getProxyPorts").query("direction=outbound&size=10"),

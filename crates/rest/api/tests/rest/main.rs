@@ -1,6 +1,7 @@
 //! The API from outside: through its router over a store in memory, and over a socket.
 
 mod access;
+mod adoption;
 mod cluster;
 mod common;
 mod consistency;
@@ -16,6 +17,7 @@ mod membership;
 mod memory;
 mod observed;
 mod openapi;
+mod plain_text;
 mod previews;
 mod protection;
 mod proxy_lists;

@@ -31,7 +31,7 @@ impl Envoys for Proxies {
     }
 }
 
-async fn start(mode: Mode, permissions: Vec<Value>) -> App {
+pub async fn start(mode: Mode, permissions: Vec<Value>) -> App {
     start_with(mode, permissions, |state| {
         state.with_envoys(Arc::new(Proxies))
     })
@@ -108,7 +108,7 @@ pub async fn start_with(
     app
 }
 
-async fn write(app: &App, batch: &Value) -> u16 {
+pub async fn write(app: &App, batch: &Value) -> u16 {
     app.send("POST", "/_batch", Some(batch.to_string().as_bytes()))
         .await
         .status
@@ -153,7 +153,7 @@ pub fn rules(list: &str, kind: &str, id: &str) -> Value {
     json!({"rules": [{"default": {list: [{"spiffeID": {"type": kind, "value": id}}]}}]})
 }
 
-fn from(service: Option<&str>, action: &str) -> Value {
+pub fn from(service: Option<&str>, action: &str) -> Value {
     let target = service.map_or(
         json!({"kind": "Mesh"}),
         |service| json!({"kind": "MeshSubset", "tags": {"kuma.io/service": service}}),

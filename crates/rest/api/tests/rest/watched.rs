@@ -2,6 +2,7 @@
 //! `tests/system/observed`.
 
 use crate::{
+    adoption::{caller, mesh_tls, report},
     common::App,
     observed::{ZONE, permission, rules, start_with},
 };
@@ -12,12 +13,15 @@ use ikada_api_types::{
     batch::{PendingProxy, ProxyState, Rollout, ZoneRollout, ZoneRolloutState},
     watched_write::{WatchState, WatchedWrite},
 };
-use ikada_model::{Key, Kind, Mode, Resource, mesh::installed};
+use ikada_model::{Key, Kind, Mode, Resource, mesh::installed, plain_text::PlainTextCaller};
 use ikada_world::{ProposeError, World};
 use serde_json::{Value, json};
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::SeqCst},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -167,6 +171,63 @@ async fn a_write_passes_only_with_evidence() {
         ),
     ];
     futures::future::join_all(cases.map(check)).await;
+}
+
+/// Makes `db` strict. If it `calls_again`, its caller in plain text is rejected after the write.
+async fn lock_out(calls_again: bool) -> (App, WatchedWrite) {
+    let proxies = Arc::new(Proxies {
+        fault: Fault::None,
+        readings: AtomicU64::new(0),
+        rollouts: AtomicU64::new(0),
+    });
+    let connect = |mut state: ApiState| {
+        state.rollouts = Some(proxies.clone());
+        state.with_envoys(proxies.clone())
+    };
+    let all = permission("all", rules("allow", "Prefix", "spiffe://default"));
+    let app = start_with(ZONE, vec![all, mesh_tls("mode", "Permissive")], connect).await;
+    let known = caller("192.0.2.9", 60);
+    report(&app, "db", 600, std::slice::from_ref(&known));
+
+    let rejection = async {
+        let is_strict = async || {
+            let stored = app.get("/meshes/default/meshtlses/mode").await;
+            stored.text.contains("Strict")
+        };
+        while calls_again && !is_strict().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let rejected = u64::from(calls_again);
+        report(&app, "db", 600, &[PlainTextCaller { rejected, ..known }]);
+    };
+    let request = json!({
+        "batch": {"resources": [mesh_tls("mode", "Strict")]},
+        "seconds": if calls_again { 8 } else { 1 },
+        "rollbackOnError": true,
+    });
+
+    let (end, ()) = tokio::join!(last_event(&app, &request), rejection);
+    (app, end)
+}
+
+#[tokio::test]
+async fn a_write_that_rejects_a_caller_in_plain_text_is_rolled_back() {
+    let (app, end) = lock_out(true).await;
+
+    assert_eq!(end.state, WatchState::RolledBack, "{end:#?}");
+    let reason = "db:8080 rejected the plain-text calls of 192.0.2.9";
+    assert!(end.summary.contains(reason), "{}", end.summary);
+    assert_eq!(end.calls[0].client, "192.0.2.9");
+    let stored = app.get("/meshes/default/meshtlses/mode").await;
+    assert!(stored.text.contains("Permissive"));
+}
+
+#[tokio::test]
+async fn a_write_does_not_pass_while_a_locked_out_caller_is_silent() {
+    let (_, end) = lock_out(false).await;
+
+    assert_eq!(end.state, WatchState::Inconclusive, "{end:#?}");
+    assert!(end.summary.contains("192.0.2.9 has called db:8080"));
 }
 
 #[tokio::test]

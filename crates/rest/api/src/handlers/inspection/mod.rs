@@ -1,6 +1,7 @@
 //! Shows the policies and the configuration of proxies, previews changes, and draws the service
 //! map.
 
+pub mod adoption;
 pub mod attachments;
 pub mod destinations;
 pub mod effect;

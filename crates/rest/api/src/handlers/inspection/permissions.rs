@@ -74,7 +74,12 @@ pub fn directory(state: &ApiState, world: &World, mesh: &str) -> Directory {
 }
 
 /// The write, on the condition that its resources are still as they are in this world.
-fn batch_of(state: &ApiState, world: &World, edits: Edits, message: String) -> BatchRequest {
+pub(super) fn batch_of(
+    state: &ApiState,
+    world: &World,
+    edits: Edits,
+    message: String,
+) -> BatchRequest {
     let mut batch = BatchRequest {
         message,
         ..BatchRequest::default()
@@ -105,7 +110,7 @@ fn batch_of(state: &ApiState, world: &World, edits: Edits, message: String) -> B
     batch
 }
 
-fn seconds(call: &Call, name: &str, default: u64) -> Result<u64, ApiError> {
+pub(super) fn seconds(call: &Call, name: &str, default: u64) -> Result<u64, ApiError> {
     let parse = |text: &str| {
         text.parse().map_err(|_| {
             ApiError::bad_request(format!("bad request: {name} must be a number of seconds"))

@@ -13,10 +13,13 @@ use crate::{
     },
 };
 use futures::StreamExt;
-use ikada_api_types::watched_write::WatchedCall;
+use ikada_api_types::{
+    adoption::PlainTextCall,
+    watched_write::{CallCounts, CallVerdict, WatchedCall},
+};
 use ikada_explain::{Explainer, Scope};
 use ikada_model::{Kind, Mode};
-use ikada_traffic::{Comparison, Proxy, diagnosis::describe, sample};
+use ikada_traffic::{Comparison, LockoutWatch, Lockouts, Proxy, diagnosis::describe, sample};
 use ikada_world::{World, versions::mesh_of};
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -40,6 +43,10 @@ struct Mesh {
     connected: usize,
     /// The proxies of the sample that the last round has read, and whose calls count.
     compared: usize,
+    /// It exists from the write on.
+    lockout_watch: Option<LockoutWatch>,
+    /// What that has last found.
+    lockouts: Lockouts,
 }
 
 /// The affected calls of all meshes.
@@ -48,10 +55,35 @@ pub(super) struct Calls {
     meshes: BTreeMap<String, Mesh>,
     /// The meshes of the written resources. A resource outside of meshes has an empty name.
     written: BTreeSet<String>,
+    /// The world that the preview has found after the write.
+    previewed: Arc<World>,
     /// Whether the preview has examined all proxies, permissions and calls.
     is_preview_complete: bool,
     /// Whether this is a zone, and other zones get what the write changes.
     is_exported: bool,
+}
+
+/// The row of a rejected caller in plain text.
+fn as_watched(mesh: &str, call: &PlainTextCall) -> WatchedCall {
+    WatchedCall {
+        mesh: mesh.to_owned(),
+        client: call.address.clone(),
+        service: call.service.clone(),
+        before: CallCounts {
+            calls: call.accepted,
+            ..CallCounts::default()
+        },
+        after: CallCounts {
+            calls: call.rejected,
+            errors: call.rejected,
+            denials: 0,
+        },
+        verdict: match call.permission {
+            Some(_) => CallVerdict::DeniedAsPredicted,
+            None => CallVerdict::Worse,
+        },
+        vanished: false,
+    }
 }
 
 impl Calls {
@@ -140,6 +172,8 @@ impl Calls {
                         sample,
                         connected,
                         compared: 0,
+                        lockout_watch: None,
+                        lockouts: Lockouts::default(),
                     },
                 )
             };
@@ -150,6 +184,7 @@ impl Calls {
                 written,
                 is_preview_complete: impact.is_complete(),
                 is_exported: exports::affects_other_zones(&state, &before, &after),
+                previewed: Arc::new(after.clone()),
             }
         };
         let calls = explain::queued(call, preview).await?;
@@ -225,10 +260,42 @@ impl Calls {
             .unwrap_or_default()
     }
 
-    pub(super) fn mark_change(&mut self) {
-        self.meshes
-            .values_mut()
-            .for_each(|mesh| mesh.comparison.mark_change());
+    pub(super) fn mark_change(&mut self, state: &ApiState) {
+        let own_zone = (state.options.mode != Mode::Global).then_some(state.options.zone.as_str());
+        for (name, mesh) in &mut self.meshes {
+            mesh.comparison.mark_change();
+            let before = state.replicator.world();
+            let watch = LockoutWatch::new(before, self.previewed.clone(), name, own_zone);
+            mesh.lockout_watch = Some(watch);
+        }
+    }
+
+    /// Looks for callers in plain text that the write has locked out. Returns one that was
+    /// rejected, unless the write denies it by name.
+    pub(super) async fn read_lockouts(&mut self, state: &ApiState) -> Option<PlainTextCall> {
+        for mesh in self.meshes.values_mut() {
+            let Some(watch) = mesh.lockout_watch.clone() else {
+                continue;
+            };
+            let world = state.replicator.world();
+            let found = ikada_shares::spawn_blocking(move || watch.compare(&world)).await;
+            mesh.lockouts = found.unwrap_or_default();
+        }
+
+        let mut rejected = self.meshes.values().flat_map(|it| &it.lockouts.rejected);
+        rejected.find(|call| call.permission.is_none()).cloned()
+    }
+
+    /// Names a known caller that the write has locked out, and that has not called since.
+    pub(super) fn pending_lockout(&self) -> Option<String> {
+        let mut pending = self.meshes.values().flat_map(|it| &it.lockouts.pending);
+        let call = pending.find(|call| call.permission.is_none())?;
+        Some(format!(
+            "{} has called {}:{} in plain text, and its next call will be rejected.",
+            call.caller(),
+            call.service,
+            call.port
+        ))
     }
 
     pub(super) fn mark_acknowledged(&mut self) {
@@ -244,6 +311,9 @@ impl Calls {
             .iter()
             .flat_map(|(name, mesh)| mesh.comparison.calls(name))
             .collect();
+        for (name, mesh) in &self.meshes {
+            all.extend(mesh.lockouts.rejected.iter().map(|it| as_watched(name, it)));
+        }
         all.sort_by_key(|call| call.verdict);
         all
     }

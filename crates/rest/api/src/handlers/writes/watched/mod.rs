@@ -23,6 +23,7 @@ use bytes::Bytes;
 use calls::Calls;
 use http::StatusCode;
 use ikada_api_types::{
+    adoption::PlainTextCall,
     batch::{BatchResult, PendingProxy, ProxyState, ResourceId, Rollout, ZoneRolloutState},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
@@ -73,6 +74,7 @@ impl Describe for States {
 enum Harm {
     Rejected(Box<PendingProxy>),
     Worse(Box<WatchedCall>),
+    LockedOut(Box<PlainTextCall>),
 }
 
 fn percent(failures: u64, counts: CallCounts) -> String {
@@ -95,6 +97,13 @@ impl std::fmt::Display for Harm {
                 f,
                 "the configuration of the proxy {} cannot be generated",
                 proxy.name
+            ),
+            Harm::LockedOut(call) => write!(
+                f,
+                "{}:{} rejected the plain-text calls of {}",
+                call.service,
+                call.port,
+                call.caller()
             ),
             Harm::Worse(call) if call.vanished => write!(
                 f,
@@ -246,7 +255,7 @@ impl Watch {
             self.calls.read().await;
             sleep(duration).await;
             self.calls.read().await;
-            self.calls.mark_change();
+            self.calls.mark_change(&self.call.state);
         }
         let rollout = self
             .rollout(self.call.state.replicator.world().revision())
@@ -321,6 +330,10 @@ impl Watch {
     }
 
     async fn compare(&mut self) -> Result<(), Harm> {
+        if let Some(call) = self.calls.read_lockouts(&self.call.state).await {
+            return Err(Harm::LockedOut(call.into()));
+        }
+
         self.calls.read().await;
         self.calls
             .compared()
@@ -383,6 +396,9 @@ impl Watch {
                 "{} has changed since, so the calls may not show the effect of this write.",
                 ResourceId::from(&key)
             ));
+        }
+        if let Some(lockout) = self.calls.pending_lockout() {
+            return Some(lockout);
         }
         self.calls.gap(&self.call.state).or_else(|| {
             if self.calls.is_empty() {

@@ -1,0 +1,236 @@
+//! The progress of each service, and its next step.
+
+use super::{Adoption, Instance, NAMED, UnknownService, callers, first_callers};
+use ikada_api_types::adoption::{
+    AdoptionAdvice, AdoptionMode, AdoptionStatus, PlainTextCall, PlainTextOutcome, ServiceAdoption,
+};
+use ikada_model::mesh::TlsMode;
+use ikada_traffic::{
+    plain_text::{PlainTextView, is_locked_out, still_calls},
+    span,
+};
+
+/// The callers that are listed for one service.
+const MAX_CALLERS: usize = 50;
+
+/// What the reports and policies say about one service.
+pub(super) struct ServiceProgress {
+    pub mode: AdoptionMode,
+    pub callers: Vec<PlainTextCall>,
+    pub observed_seconds: Option<u64>,
+    pub gaps: Vec<String>,
+}
+
+impl Adoption<'_> {
+    /// Describes all services or the named one, and lists the first `limit`. The caller adds the
+    /// clients with mTLS.
+    ///
+    /// # Errors
+    /// The named service has no sidecar.
+    pub fn status(
+        &self,
+        service: Option<&str>,
+        limit: usize,
+    ) -> Result<AdoptionStatus, UnknownService> {
+        let instances = self.services(service);
+        if let Some(name) = service.filter(|_| instances.is_empty()) {
+            return Err(UnknownService(name.to_owned()));
+        }
+
+        let view = self.view_of(self.world);
+        let mut services = Vec::with_capacity(instances.len());
+        for (name, instances) in instances {
+            let progress = self.progress(&view, &instances);
+            services.push(self.describe(name, progress));
+        }
+        services.sort_by_key(|it| it.advice);
+
+        let count = |advice| services.iter().filter(|it| it.advice == advice).count();
+        let mut status = AdoptionStatus {
+            total: services.len(),
+            done: count(AdoptionAdvice::Done),
+            locking_out: count(AdoptionAdvice::ReadmitCallers),
+            services,
+            notes: Vec::new(),
+        };
+        status.services.truncate(limit);
+        Ok(status)
+    }
+
+    pub(super) fn progress(
+        &self,
+        view: &PlainTextView<'_>,
+        instances: &[Instance<'_>],
+    ) -> ServiceProgress {
+        let mut modes = Vec::new();
+        let mut observed = Vec::new();
+        let mut gaps = Vec::new();
+
+        for Instance { proxy, ports } in instances.iter().filter(|it| !it.ports.is_empty()) {
+            let policies = view.policies(proxy);
+            modes.extend(ports.iter().map(|port| policies.as_ref()?.mode(*port)));
+            observed.extend(ports.iter().map(|port| view.observed_seconds(proxy, *port)));
+
+            let name = proxy.display_name();
+            if !(self.is_connected)(proxy) {
+                gaps.push(format!(
+                    "{name} is not connected, so its latest callers are unknown."
+                ));
+            } else if let Some(gap) = ports.iter().find_map(|port| view.gap(proxy, *port)) {
+                gaps.push(gap.sentence(name));
+            }
+        }
+
+        if gaps.len() > NAMED {
+            let more = gaps.drain(NAMED..).count();
+            gaps.push(format!("The reports of {more} more proxies have gaps."));
+        }
+        ServiceProgress {
+            mode: weakest(&modes),
+            callers: callers(view, instances),
+            observed_seconds: observed.into_iter().min().flatten(),
+            gaps,
+        }
+    }
+
+    /// Whether strict mTLS would lock this caller out.
+    pub(super) fn remains(&self, call: &PlainTextCall) -> bool {
+        call.outcome == PlainTextOutcome::Accepted && still_calls(call, self.min_observed_seconds)
+    }
+
+    fn describe(&self, service: String, mut progress: ServiceProgress) -> ServiceAdoption {
+        let (advice, next_step) = self.advise(&service, &progress);
+
+        let plain_text_total = progress.callers.len();
+        progress.callers.sort_by_key(|call| {
+            let needs_step = is_locked_out(call) || self.remains(call) || call.bypasses;
+            (!needs_step, call.accepted == 0, call.seconds_ago)
+        });
+        progress.callers.truncate(MAX_CALLERS);
+
+        ServiceAdoption {
+            service,
+            mode: progress.mode,
+            mtls_clients: Vec::new(),
+            plain_text: progress.callers,
+            plain_text_total,
+            observed_seconds: progress.observed_seconds,
+            gaps: progress.gaps,
+            advice,
+            next_step,
+        }
+    }
+
+    fn advise(&self, service: &str, progress: &ServiceProgress) -> (AdoptionAdvice, String) {
+        let named = |is_meant: &dyn Fn(&PlainTextCall) -> bool| {
+            let mut calls = progress.callers.iter().filter(|it| is_meant(it)).peekable();
+            calls.peek().is_some().then(|| first_callers(calls))
+        };
+
+        if let Some(callers) = named(&is_locked_out) {
+            let step = format!(
+                "It locks out {callers}. Run {}, or {}.",
+                self.command("start", service),
+                self.command("allow", &format!("{service} ADDRESS"))
+            );
+            return (AdoptionAdvice::ReadmitCallers, step);
+        }
+        if progress.mode == AdoptionMode::NoMtls {
+            let step = "Turn on mTLS for the mesh, in the permissive mode.";
+            return (AdoptionAdvice::EnableMtls, step.to_owned());
+        }
+
+        let must_reconnect = |call: &PlainTextCall| {
+            call.bypasses && !call.workloads.is_empty() && call.outcome != PlainTextOutcome::Allowed
+        };
+        let is_outside = |call: &PlainTextCall| self.remains(call) && call.workloads.is_empty();
+        let is_beside_workload = |call: &PlainTextCall| {
+            self.remains(call) && !call.workloads.is_empty() && call.seconds_ago == 0
+        };
+
+        let will_be_rejected = |call: &PlainTextCall| {
+            call.outcome == PlainTextOutcome::Rejected
+                && call.permission.is_none()
+                && still_calls(call, self.min_observed_seconds)
+        };
+
+        let mut steps = Vec::new();
+        if let Some(callers) = named(&is_outside) {
+            let command = self.command("allow", &format!("{service} ADDRESS"));
+            steps.push(format!("Join {callers}, or run {command}."));
+        }
+        if let Some(callers) = named(&must_reconnect) {
+            steps.push(format!(
+                "Reconnect {callers}, whose connection bypasses the sidecar."
+            ));
+        }
+        if let Some(callers) = named(&|call| is_beside_workload(call) && !call.bypasses) {
+            steps.push(format!(
+                "A process on {callers} calls in plain text. Reconnect it if it has joined, and \
+                 join it if not."
+            ));
+        }
+
+        if !steps.is_empty() {
+            (AdoptionAdvice::MoveCallers, steps.join(" "))
+        } else if progress.mode == AdoptionMode::Permissive {
+            self.advise_without_callers(service, progress)
+        } else if let Some(callers) = named(&will_be_rejected) {
+            let command = self.command("allow", &format!("{service} ADDRESS"));
+            let step = format!("If {callers} still needs it, run {command}. It is rejected now.");
+            (AdoptionAdvice::Done, step)
+        } else {
+            (AdoptionAdvice::Done, "Nothing.".to_owned())
+        }
+    }
+
+    /// Advises a permissive service that nobody calls in plain text now.
+    fn advise_without_callers(
+        &self,
+        service: &str,
+        progress: &ServiceProgress,
+    ) -> (AdoptionAdvice, String) {
+        let command = self.command("strict", service);
+        let Some(observed) = progress
+            .observed_seconds
+            .filter(|_| progress.gaps.is_empty())
+        else {
+            let gap = progress.gaps.first().map_or("", String::as_str);
+            let step = format!("{gap} Repair that before you run {command}.");
+            return (AdoptionAdvice::CompleteReports, step);
+        };
+
+        let remaining = Vec::from_iter(progress.callers.iter().filter(|call| self.remains(call)));
+        let last_calls = remaining.iter().map(|call| call.seconds_ago);
+        let quiet = last_calls.fold(observed, u64::min);
+        if remaining.is_empty() && quiet >= self.min_observed_seconds {
+            return (AdoptionAdvice::MakeStrict, format!("Run {command}."));
+        }
+
+        let mut step = format!(
+            "Wait {} more for rare callers, and then run {command}.",
+            span(self.min_observed_seconds.saturating_sub(quiet).max(1))
+        );
+        if !remaining.is_empty() {
+            step = format!(
+                "A process on {} has called in plain text. Join it, unless it has joined since. \
+                 {step}",
+                first_callers(remaining)
+            );
+        }
+        (AdoptionAdvice::Wait, step)
+    }
+}
+
+/// The mode of a service whose ports have these.
+fn weakest(modes: &[Option<TlsMode>]) -> AdoptionMode {
+    if modes.is_empty() {
+        AdoptionMode::OnlyCalls
+    } else if modes.contains(&None) {
+        AdoptionMode::NoMtls
+    } else if modes.contains(&Some(TlsMode::Permissive)) {
+        AdoptionMode::Permissive
+    } else {
+        AdoptionMode::Strict
+    }
+}
