@@ -6,6 +6,7 @@ import { QueryClientProvider } from "@tanstack/react-query";
 import { createRoot } from "react-dom/client";
 import { createBrowserRouter } from "react-router";
 import { RouterProvider } from "react-router/dom";
+import { routes as adoption } from "./adoption/routes";
 import { basePath } from "./config";
 import { routes as incident } from "./incident/routes";
 import { routes as inventory } from "./inventory/routes";
@@ -24,6 +25,7 @@ const pages = [
   ...policies,
   ...map,
   ...incident,
+  ...adoption,
   { path: "*", Component: NotFound },
 ];
 const router = createBrowserRouter(

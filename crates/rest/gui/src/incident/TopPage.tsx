@@ -3,6 +3,7 @@
 import { SearchX } from "lucide-react";
 import type { SyntheticEvent } from "react";
 import { useSearchParams } from "react-router";
+import { CallerTable } from "../adoption/CallerTable";
 import { ApiError } from "../api/client";
 import { config } from "../config";
 import { plural } from "../format";
@@ -89,6 +90,16 @@ function Tables({ mesh, top, focus }: { mesh: string; top: Top; focus: Focus }) 
       <Card flush>
         <Rows mesh={mesh} top={top} focus={focus} />
       </Card>
+      {top.plainText && (
+        <Card flush title="Callers in plain text">
+          <CallerTable
+            label="Callers in plain text"
+            calls={top.plainText}
+            omitted={top.omittedPlainText}
+            shows="service"
+          />
+        </Card>
+      )}
       {top.pending > 0 && (
         <p className="muted">
           {plural(top.pending, "proxy has", "proxies have")} no rates yet. The others stand for

@@ -17,6 +17,7 @@ const EMPTY: Top = {
   ...{ time: 0, windowSeconds: 14.6, pending: 0, omitted: 0, incidents: [], history: [] },
   ...{ services: [], clients: [], instances: [], zones: [], endpoints: [], silent: [] },
   omittedMachines: 0,
+  omittedPlainText: 0,
   provisional: false,
 };
 

@@ -1,6 +1,8 @@
 import { Crosshair, ShieldCheck } from "lucide-react";
 import { lazy, Suspense, useState } from "react";
 import { Link, useSearchParams } from "react-router";
+import { CallerTable } from "../adoption/CallerTable";
+import { adoptionLink } from "../adoption/callers";
 import { count, plural } from "../format";
 import { CallFailures } from "../incident/CallFailures";
 import { topLink } from "../incident/top";
@@ -49,6 +51,20 @@ function Estimate({ service: { name, proxies } }: { service: Service }) {
       The rates are estimated from{" "}
       {`${count(proxies.read)} of the ${count(proxies.online)} proxies of ${name}.`}
     </p>
+  );
+}
+
+function PlainTextCallers({ mesh, service }: { mesh: string; service: Service }) {
+  const { plainText = [], omittedPlainText } = service;
+  if (!plainText[0]) return null;
+  return (
+    <div className="map-section">
+      <h3>Called in plain text by</h3>
+      <div className="code-frame">
+        <CallerTable label="Callers in plain text" calls={plainText} omitted={omittedPlainText} />
+      </div>
+      <Link to={adoptionLink(mesh, plainText[0].service)}>Show the next step</Link>
+    </div>
   );
 }
 
@@ -122,6 +138,7 @@ function ServicePanel({ mesh, index, service, onClose }: Props & { service: Serv
           <CallList {...list} calls={callers} end="from" />
         </div>
       )}
+      <PlainTextCallers mesh={mesh} service={service} />
       {proxies.total > 0 && (
         <div className="map-section">
           <h3>Calls</h3>

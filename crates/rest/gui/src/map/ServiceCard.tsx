@@ -61,9 +61,10 @@ export function ServiceCard({
     ? ofService(index, only)
     : ofGroup(index, card.services);
   const tag = only && TAGS[only.kind];
+  const mark = card.services.some(({ plainText }) => plainText?.length) && "plain text";
   const showsFigure = (figure + detail).length <= MAX_FIGURES;
   // Voice control finds a button by its visible words, so the label has them in one piece.
-  const figures = showsFigure ? [figure, detail] : [detail, figure];
+  const figures = showsFigure ? [figure, detail, mark] : [detail, mark, figure];
   const label = [`${tag ?? name} ${card.title}`, ...figures, card.zone && `in ${card.zone}`]
     .filter(Boolean)
     .join(", ");
@@ -86,6 +87,7 @@ export function ServiceCard({
           <span className="map-toned">{detail}</span>
         </span>
       </span>
+      {mark && <span className="map-kind map-plain-text">{mark}</span>}
     </button>
   );
 }

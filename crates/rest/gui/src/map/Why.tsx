@@ -11,6 +11,7 @@ import {
   Facts,
   LinkButton,
   Loaded,
+  MarkedText,
   Notice,
   ResourceLink,
   type Tone,
@@ -260,13 +261,18 @@ export function Why({ mesh, question, isFailing, isGateway }: Props) {
               <div key={title} className="stack">
                 {(all.length > 1 || call.request) && <h3>{title}</h3>}
                 <Permission mesh={mesh} why={why} call={call} isFailing={isFailing} />
-                {!isGateway && (
+                {!isGateway && !why.plainText && (
                   <Send key={JSON.stringify(question)} {...{ mesh, question, why, call }} />
                 )}
-                <Path mesh={mesh} why={why} call={call} />
+                {!why.plainText && <Path mesh={mesh} why={why} call={call} />}
               </div>
             ),
           )}
+          {why.notes?.map((note) => (
+            <Notice key={note}>
+              <MarkedText text={note} />
+            </Notice>
+          ))}
         </>
       )}
     </Loaded>

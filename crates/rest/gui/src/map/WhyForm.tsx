@@ -62,7 +62,7 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
             list={clients}
             defaultValue={client}
             required
-            placeholder="A service, workload or Dataplane"
+            placeholder="A service, workload, Dataplane or address"
           />
         </label>
         <label className="field wide">

@@ -10,6 +10,7 @@ import {
   KeyRound,
   Layers,
   LayoutDashboard,
+  ListChecks,
   type LucideIcon,
   Network,
   Route,
@@ -81,6 +82,7 @@ export function useDestinations() {
       ["Proxies", at("data-planes"), Box, reads(here, "Dataplane")],
       ["Gateways", at("gateways"), DoorOpen, reads(here, "MeshGateway")],
       ["Policies", at("policies"), ShieldCheck, reads(here, ...policies)],
+      ["Adoption", at("adoption"), ListChecks, maySeeRates(here)],
       [
         "Permissions",
         at("permissions"),

@@ -20,6 +20,7 @@ test("a match reads as a sentence", () => {
   expect(describeClient({ spiffeID: { type: "Prefix", value: "spiffe://shop" } })).toBe(
     "SPIFFE ID starts with spiffe://shop",
   );
+  expect(describeClient({ plainTextFrom: "10.1.0.0/28" })).toBe("plain text from 10.1.0.0/28");
   // Leaving out a condition would make a permission look wider than it is.
   expect(
     describeClient({ spiffeID: { type: "Exact", value: "spiffe://shop/web" }, method: "GET" }),

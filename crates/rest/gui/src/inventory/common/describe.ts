@@ -46,6 +46,8 @@ export function describeClient(match: unknown): string | undefined {
   if (!isObject(match)) return undefined;
   const subjects: Record<string, string> = { spiffeID: "SPIFFE ID", sni: "server name" };
   const fields = Object.entries(match);
+  if (fields.length === 1 && typeof match.plainTextFrom === "string")
+    return `plain text from ${match.plainTextFrom}`;
   if (!fields.length || !fields.every(([field]) => Object.hasOwn(subjects, field)))
     return undefined;
   return fields

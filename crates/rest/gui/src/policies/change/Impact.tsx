@@ -2,6 +2,7 @@
 
 import { ArrowRight } from "lucide-react";
 import { memo } from "react";
+import { CallerTable } from "../../adoption/CallerTable";
 import type { Schemas } from "../../api/client";
 import { config } from "../../config";
 import { count, plural } from "../../format";
@@ -105,6 +106,40 @@ function Unreachable({ calls }: { calls: readonly Schemas["UnreachableCall"][] }
         </div>
       )}
     </Some>
+  );
+}
+
+/** A caller that is locked out is among the unreachable calls. */
+const PLAIN_TEXT_EFFECTS = [
+  ["probablyJoined", "Rejects plain text from callers that have probably joined"],
+  ["allowed", "Allows plain text from these callers"],
+] as const;
+
+function PlainTextCallers({ impact: { plainText = [], omittedPlainText } }: { impact: Impact }) {
+  const section = ([effect, title]: (typeof PLAIN_TEXT_EFFECTS)[number]) => {
+    const calls = plainText.filter((it) => it.effect === effect).map(({ call }) => call);
+    if (!calls.length) return null;
+    return (
+      <Section key={effect} title={title}>
+        <Some items={calls}>
+          {(shown) => (
+            <div className="code-frame">
+              <CallerTable label={title} calls={shown} shows="service" />
+            </div>
+          )}
+        </Some>
+      </Section>
+    );
+  };
+  return (
+    <>
+      {PLAIN_TEXT_EFFECTS.map(section)}
+      {!!omittedPlainText && (
+        <p className="muted">
+          It also affects {plural(omittedPlainText, "more caller")} in plain text.
+        </p>
+      )}
+    </>
   );
 }
 
@@ -276,6 +311,7 @@ export const ImpactView = memo(function ImpactView({ preview }: { preview: Schem
           <Permissions changes={permissions.found} />
         </Section>
       )}
+      <PlainTextCallers impact={impact} />
       {isKnownEmpty(permissions) && <Section title="No permission changes" />}
       {isKnownEmpty(lost) && <Section title="No call becomes unreachable" />}
       <Section
