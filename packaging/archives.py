@@ -75,5 +75,7 @@ def write_tarball(release: Release, packages: list[Package]) -> list[Path]:
         for path, content in package.files.items()
     }
     files[f"{name}/share/doc/ikadactl/LICENSE"] = ROOT / "LICENSE"
+    # The tarball is unpacked into /usr, so the operator copies this file to /etc.
+    files[f"{name}/share/doc/ikadactl/examples/needrestart.conf"] = payload.NEEDRESTART
     write_tar(release, file := release.work / f"{name}.tar", files)
     return [compress(release, file)]

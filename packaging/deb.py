@@ -112,11 +112,13 @@ def write(release: Release, packages: list[Package]) -> list[Path]:
     written = []
     for package in packages:
         root = release.work / "deb"
-        files = {debian_path(path): content for path, content in package.files.items()} | documents(
-            release, package
-        )
-        payload.stage(release, files, root)
+        files = {debian_path(path): content for path, content in package.files.items()}
+        files |= documents(release, package)
+        payload.stage(release, files | package.config_files, root)
+
         (meta := root / "DEBIAN").mkdir()
+        if package.config_files:
+            (meta / "conffiles").write_text("".join(f"/{path}\n" for path in package.config_files))
         (meta / "control").write_text(
             control(release, package, sum((root / path).stat().st_size for path in files))
         )

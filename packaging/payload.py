@@ -17,6 +17,7 @@ Files = dict[str, Path | bytes]
 UNITS = "usr/lib/systemd/system"
 # ikada-dp looks for it in ../lib/ikada-dp, so the tarball works in any directory.
 ENVOY_LIBRARY = "usr/lib/ikada-dp/libikada_hold.so"
+NEEDRESTART = ROOT / "packaging/needrestart.conf"
 
 
 @dataclass(frozen=True)
@@ -33,6 +34,13 @@ class Package:
     @property
     def has_service(self) -> bool:
         return any(path.startswith(UNITS) for path in self.files)
+
+    @property
+    def config_files(self) -> Files:
+        """The files below /etc, whose edits survive an upgrade. They are not among `files`."""
+        if not self.has_service:
+            return {}
+        return {f"etc/needrestart/conf.d/{self.name}.conf": NEEDRESTART}
 
     def script(self, event: str) -> str:
         """Returns the shell commands for an event, which is `installed`, `removing` or `purged`.

@@ -8,17 +8,16 @@ from payload import Files, Package
 from release import ENVOY, MAINTAINER, ROOT, Release, output
 
 RELOAD = "if [ -d /run/systemd/system ]; then\n  systemctl --system daemon-reload || true\nfi\n"
+MARKS = {
+    "etc/": "%config(noreplace) ",
+    "usr/share/doc/": "%doc ",
+    "usr/share/licenses/": "%license ",
+}
 
 
 def file_list(name: str, files: Files) -> list[str]:
     def marked(path: str) -> str:
-        mark = (
-            "%license "
-            if path.startswith("usr/share/licenses/")
-            else "%doc "
-            if path.startswith("usr/share/doc/")
-            else ""
-        )
+        mark = next((mark for prefix, mark in MARKS.items() if path.startswith(prefix)), "")
         return f"{mark}/{path}"
 
     own_directories = {
@@ -88,7 +87,8 @@ def write(release: Release, packages: list[Package]) -> list[Path]:
         "_build_id_links": "none",
     }
     for package in packages:
-        files = package.files | {f"usr/share/licenses/{package.name}/LICENSE": ROOT / "LICENSE"}
+        files = package.files | package.config_files
+        files[f"usr/share/licenses/{package.name}/LICENSE"] = ROOT / "LICENSE"
         payload.stage(release, files, staged := top / package.name)
         (description := top / f"{package.name}.spec").write_text(
             spec(release, package, files, staged)

@@ -20,6 +20,7 @@ IMAGES = {
     "cloud": f"{PLAIN} iptables docker.io podman netavark busybox-static cloud-init",
     "estate": f"{PLAIN} nginx-light apache2 postgresql redis-server mariadb-server nfs-ganesha "
     "nfs-ganesha-mem libnfs-utils tcpdump",
+    "needrestart": f"{PLAIN} needrestart",
     # Podman's default runtime raises a limit, which these machines may not do.
     "workloads": f"{PLAIN} libpam-systemd cron iptables podman runc netavark redis-server "
     "memcached",

@@ -45,6 +45,9 @@ def package_last_release(current: Path, out: Path) -> None:
                 unit.write_text(unit_of(LAST_RELEASE, unit.name))
             else:
                 unit.unlink()
+        # 0.6.0 has no exemption from needrestart, and no other file below /etc.
+        shutil.rmtree(root / "etc", ignore_errors=True)
+        (root / "DEBIAN/conffiles").unlink(missing_ok=True)
         (root / "DEBIAN/md5sums").unlink()
         control = (root / "DEBIAN/control").read_text()
         [version] = re.findall(r"^Version: (.+)", control, re.MULTILINE)

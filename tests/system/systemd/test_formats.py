@@ -107,6 +107,16 @@ def test_the_deb_has_the_files_of_the_rpm(name: str, deb: Path, rpm: Path) -> No
     assert in_rpm - {Path(line.split()[-1]).name for line in listing} == {"LICENSE"}
 
 
+@pytest.mark.parametrize("name", ["ikada-cp", "ikada-dp"])
+def test_the_exemption_from_needrestart_is_a_configuration_file(
+    name: str, deb: Path, rpm: Path
+) -> None:
+    path = f"/etc/needrestart/conf.d/{name}.conf"
+
+    assert run("dpkg-deb", "--info", deb, "conffiles").split() == [path]
+    assert run("rpm", "--query", "--configfiles", "--package", rpm).split() == [path]
+
+
 @for_each_in_tarball
 def test_the_man_page_renders_without_warnings(name: str, share: Path) -> None:
     file = f"man/man1/{name}.1.gz"
