@@ -23,6 +23,8 @@ for data in /var/lib/ikada-cp /var/lib/private/ikada-cp; do
   done
   rm -rf "$data"/before-recovery-*
 done
+# The Ansible roles keep their records of this cluster here.
+rm -rf /var/lib/ikada-ansible
 rmdir /etc/ikada/cp.d /var/lib/private/ikada-cp /var/log/private/ikada-cp 2> /dev/null || true
 # systemd may have linked these to the private directories.
 for link in /var/lib/ikada-cp /var/log/ikada-cp; do

@@ -7,3 +7,5 @@ if [ -d /run/systemd/system ]; then
   systemctl disable --now ikada-dp-firewall.service ikada-dp-dns.service || true
   ikada-dp uninstall transparent-proxy || true
 fi
+# Only a join links the units to ikada-dp-firewall again. Without this record, the Ansible role runs one.
+rm -f /etc/ikada/ansible-proxy.json

@@ -16,10 +16,12 @@ ikada_zones:
 ikada_proxies:
   hosts:
     web-1:
-      ikada_proxy_enroll: [web, --port, 8080/http]
-      ikada_proxy_join: [--transparent-proxy, --application-unit, web]
+      ikada_proxy_workloads:
+        - {service: web, ports: [8080/http], units: [web]}
     app-1:
-      ikada_proxy_enroll: [app, --port, 8080/http]
-      ikada_proxy_join: [--transparent-proxy, --application-unit, app]
+      ikada_proxy_workloads:
+        - {service: app, ports: [8080/http], units: [app]}
   vars:
     ikada_proxy_zone: main
+    # These services are new and have no callers yet, so they are strict from the start.
+    ikada_proxy_adopt: false

@@ -25,15 +25,17 @@ ikada_proxies:
   hosts:
     east-1:
       ikada_proxy_zone: east
-      ikada_proxy_enroll: [--ingress]
+      ikada_proxy_workloads:
+        - enroll: [--ingress]
     stock-1:
       ikada_proxy_zone: east
-      ikada_proxy_enroll: [stock, --port, 8080/http]
-      ikada_proxy_join: [--transparent-proxy, --application-unit, stock]
+      ikada_proxy_workloads:
+        - {service: stock, ports: [8080/http], units: [stock]}
     shop-1:
       ikada_proxy_zone: west
-      ikada_proxy_services:
-        - enroll: [shop, --port, 8080/http]
-          join: [--transparent-proxy, --application-unit, shop]
-        - enroll: [reports]
-          join: [--transparent-proxy, --user, reports]
+      ikada_proxy_workloads:
+        - {service: shop, ports: [8080/http], units: [shop]}
+        - {service: reports, users: [reports]}
+  vars:
+    # These services are new and have no callers yet, so they are strict from the start.
+    ikada_proxy_adopt: false

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from tests.system.harness import (
     ROOT,
     Failure,
+    Json,
     run,
 )
 from tests.system.harness.releases import LAST_RELEASE
@@ -23,7 +25,9 @@ from .mesh import (
     WEB,
     Mesh,
     apply_policy,
+    shorten_drain,
     wait_until_healthy,
+    wait_until_registered,
 )
 from .releases import follow_upgrade_check, runs_program_of
 from .site import Site
@@ -32,6 +36,21 @@ from .workspace import ANSIBLE_VENV
 pytestmark = pytest.mark.sandbox
 
 ANSIBLE = ROOT / "deploy/ansible"
+CLUSTER = ANSIBLE / "inventories/cluster.yml"
+ZONES = ANSIBLE / "inventories/zones.yml"
+# The machines of cluster.yml, with the variables of 0.6.0.
+RELEASED_PROXIES = {
+    f"{service}-1": {
+        "ikada_proxy_enroll": [service, "--port", "8080/http"],
+        "ikada_proxy_join": ["--transparent-proxy", "--application-unit", service],
+    }
+    for service in ("web", "app")
+}
+API = {"ikada_proxy_workloads": [{"service": "api", "ports": ["8080/http"], "units": ["api"]}]}
+# The tests' clients run as this user.
+JOB = {"ikada_proxy_workloads": [{"service": "job", "users": ["www-data"]}]}
+FLEET_PROXIES = {"api-1": API, "api-2": API, "job-1": JOB, "job-2": JOB}
+DENY_JOB = {"deny": [{"spiffeID": {"type": "Exact", "value": "spiffe://default/job"}}]}
 APPLICATION = {
     "endpoint": {"address": {"socketAddress": {"address": "127.0.0.1", "portValue": 8080}}}
 }
@@ -58,6 +77,7 @@ def run_tool(site: Site, *command: str) -> str:
         "PATH": f"{ANSIBLE_VENV}/bin:{os.environ['PATH']}",
         "ANSIBLE_HOME": str(site.network.home / "ansible"),
         "LC_ALL": "C.UTF-8",
+        "PYTHONDONTWRITEBYTECODE": "1",
     }
     # Ansible's default arguments would also compress the packages, which takes minutes.
     env["ANSIBLE_SSH_ARGS"] = (
@@ -67,23 +87,20 @@ def run_tool(site: Site, *command: str) -> str:
     return run("env", *command, cwd=ANSIBLE, env=env)
 
 
-def play(site: Site, inventory: str, packages: str = "packages") -> int:
+def play(site: Site, inventory: Path, packages: str = "packages", **variables: object) -> int:
     """Runs the playbook, and returns the number of changes."""
     files = site.network.files
-    variables = f"ikada_install_packages={files}/{packages}"
-    if inventory == "cluster.yml":
+    variables = {
+        "ikada_install_packages": f"{files}/{packages}",
+        "ikada_proxy_baseline_seconds": 0,
+        "ikada_proxy_watch_seconds": 5,
+    } | variables
+    if "cp-1" in inventory.read_text():
         # This cluster begins with the last release, whose files have no package of Envoy.
-        variables += f" ikada_install_envoy={files}/envoy"
-    output = run_tool(
-        site,
-        "ansible-playbook",
-        "-vv",
-        "-i",
-        f"inventories/{inventory}",
-        "-e",
-        variables,
-        "site.yml",
-    )
+        variables["ikada_install_envoy"] = f"{files}/envoy"
+
+    options = ["-vv", "-i", str(inventory), "-e", json.dumps(variables)]
+    output = run_tool(site, "ansible-playbook", *options, "site.yml")
     site.counts.commands += 1
     used = {
         Path(path)
@@ -95,12 +112,26 @@ def play(site: Site, inventory: str, packages: str = "packages") -> int:
         file
         for path in used
         if "tasks" in path.parts
-        for pattern in ("defaults/main.yml", "files/*")
+        for pattern in ("defaults/*", "vars/*", "files/*", "library/*.py", "filter_plugins/*.py")
         for file in path.parents[1].glob(pattern)
     }
-    for file in [*used, ANSIBLE / "site.yml", ANSIBLE / "inventories" / inventory]:
-        site.cover(file)
+    for file in [*used, ANSIBLE / "site.yml", inventory]:
+        if file.is_relative_to(ANSIBLE):
+            site.cover(file)
     return sum(map(int, re.findall(r"^\S+ +: ok=\d+ +changed=(\d+)", output, re.MULTILINE)))
+
+
+def write_inventory(site: Site, nodes: list[SystemdMachine], proxies: Json) -> Path:
+    zone = {"hosts": {node.name: {} for node in nodes}, "vars": {"ikada_cluster_group": "main"}}
+    inventory = {
+        "all": {"vars": {"ansible_user": "root"}},
+        "ikada_globals": {},
+        "ikada_zones": {"children": {"main": zone}},
+        "ikada_proxies": {"hosts": proxies, "vars": {"ikada_proxy_zone": "main"}},
+    }
+    file = site.network.home / "inventory.json"
+    file.write_text(json.dumps(inventory))
+    return file
 
 
 def boot(site: Site, *names: str) -> list[SystemdMachine]:
@@ -138,12 +169,12 @@ class TestPlaybook:
     """These steps run in order."""
 
     def test_it_installs_the_last_release(self, site: Site, mesh: Mesh) -> None:
-        play(site, "cluster.yml", "released")
+        play(site, write_inventory(site, mesh.nodes, RELEASED_PROXIES), "released")
         wait_until_healthy(mesh.nodes)
 
     def test_a_new_default_stops_the_upgrade_until_it_is_kept(self, site: Site, mesh: Mesh) -> None:
         with pytest.raises(Failure, match="public-metrics"):
-            play(site, "cluster.yml")
+            play(site, CLUSTER)
 
         for node in mesh.nodes:
             follow_upgrade_check(node)
@@ -158,7 +189,7 @@ class TestPlaybook:
         mesh.nodes[2].run("echo KUMA_DP_SERVER_PORT=none >> /etc/ikada/cp.env")
 
         with pytest.raises(Failure, match="DP_SERVER_PORT"):
-            play(site, "cluster.yml")
+            play(site, CLUSTER)
 
         for machine in (*mesh.nodes, mesh.web):
             assert LAST_RELEASE in machine.run("dpkg-query --show 'ikada*'")
@@ -175,16 +206,16 @@ class TestPlaybook:
             " | grep '^slow::.*::healthy'"
         )
         with site.traffic(mesh.app, WEB), site.writes(mesh.nodes):
-            play(site, "cluster.yml")
+            play(site, CLUSTER)
             assert_running(mesh, "packages")
 
     def test_a_second_run_changes_nothing(self, site: Site, mesh: Mesh) -> None:
         with site.traffic(mesh.app, WEB):
-            assert play(site, "cluster.yml") == 0
+            assert play(site, CLUSTER) == 0
 
     def test_it_goes_back_to_the_last_release(self, site: Site, mesh: Mesh) -> None:
         with site.traffic(mesh.app, WEB), site.writes(mesh.nodes):
-            play(site, "cluster.yml", "released")
+            play(site, CLUSTER, "released")
             assert_running(mesh, "released")
 
 
@@ -196,10 +227,106 @@ def test_the_playbook_installs_a_global_and_two_zones(site: Site) -> None:
     shop.run("useradd reports")
     call = "curl -sf --max-time 10 stock.svc.east.mesh.local:8080"
 
-    play(site, "zones.yml")
+    play(site, ZONES)
 
     shop.wait_for(f"setpriv --reuid reports {call} | grep stock-1")
     assert not shop.succeeds(call)
-    assert play(site, "zones.yml") == 0
+    assert play(site, ZONES) == 0
     assert "ikada-envoy" in stock.run("readlink /proc/$(pidof envoy)/exe")
     assert "rbac" in site.network["west-1"].run("cat /etc/ikada/cp.yaml")
+
+
+@dataclass(frozen=True)
+class Fleet:
+    node: SystemdMachine
+    servers: list[SystemdMachine]
+    clients: list[SystemdMachine]
+
+    @property
+    def targets(self) -> list[str]:
+        return [f"{server.address}:8080" for server in self.servers]
+
+    def mode_of_api(self) -> str:
+        status = json.loads(self.node.attempt("ikadactl adopt status api -o json").stdout)
+        return str(status["services"][0]["mode"])
+
+
+@pytest.fixture(scope="module")
+def fleet(site: Site) -> Fleet:
+    """Running machines that have no mesh."""
+    in_parallel(SystemdMachine.cut_power, site.network.machines.values())
+    node, *machines = boot(site, "node-1", *FLEET_PROXIES)
+    for server in machines[:2]:
+        start_application(server, "api")
+        shorten_drain(server, 2)
+    return Fleet(node, servers=machines[:2], clients=machines[2:])
+
+
+def has_sidecar_package(machine: SystemdMachine) -> bool:
+    return machine.succeeds("test -e /usr/bin/ikada-dp")
+
+
+@pytest.mark.scenario
+class TestFleet:
+    """These steps run in order."""
+
+    def test_it_adopts_a_running_service_in_batches(self, site: Site, fleet: Fleet) -> None:
+        inventory = write_inventory(site, [fleet.node], {"api-1": API, "api-2": API})
+
+        with site.traffic(fleet.clients[0], *fleet.targets):
+            play(site, inventory)
+
+        assert fleet.mode_of_api() == "permissive"
+
+    def test_it_stops_at_a_batch_whose_calls_fail(self, site: Site, fleet: Fleet) -> None:
+        apply_policy(fleet.node, "MeshTrafficPermission", "api", {"rules": [{"default": DENY_JOB}]})
+        inventory = write_inventory(site, [fleet.node], {"job-1": JOB, "job-2": JOB})
+        first, second = fleet.clients
+
+        with (
+            site.traffic(first, *fleet.targets, may_fail=True),
+            site.traffic(second, *fleet.targets),
+        ):
+            # The second run must not take the failures of the first for old ones.
+            for _ in range(2):
+                with pytest.raises(Failure, match=r"batch of job-1: .*Calls[^\"]* to api fail"):
+                    play(site, inventory)
+
+                assert has_sidecar_package(first)
+                assert not has_sidecar_package(second)
+
+    def test_it_goes_on_after_the_repair(self, site: Site, fleet: Fleet) -> None:
+        fleet.node.run("ikadactl delete meshtrafficpermission change --wait")
+        inventory = write_inventory(site, [fleet.node], FLEET_PROXIES)
+        first, second = fleet.clients
+
+        with site.traffic(first, *fleet.targets), site.traffic(second, *fleet.targets):
+            play(site, inventory, ikada_batches=[3, 1])
+
+        assert fleet.clients[1].succeeds("systemctl is-active ikada-dp@job")
+        assert not fleet.node.run("ls /var/lib/ikada-ansible/baselines")
+
+    def test_a_strict_service_stays_so_after_it_had_no_instance(
+        self, site: Site, fleet: Fleet
+    ) -> None:
+        fleet.node.wait_for("ikadactl adopt strict api --min-observed 1s --accept-risks")
+        left, removed = fleet.servers
+        left.run("ikada-dp leave api")
+        removed.run("apt remove -y ikada-dp")
+        fleet.node.run(f"ikadactl delete dataplane {removed.name}")
+        jobs = {client.name: client.address for client in fleet.clients}
+        wait_until_registered(fleet.node, jobs)
+        fleet.node.run("ikadactl delete meshservice api")
+        inventory = write_inventory(site, [fleet.node], FLEET_PROXIES)
+
+        play(site, inventory, ikada_batches="100%", ikada_proxy_check=False)
+
+        assert fleet.mode_of_api() == "strict"
+        for target in fleet.targets:
+            fleet.clients[0].wait_for(f"setpriv --reuid www-data curl -sf --max-time 10 {target}")
+            assert not fleet.node.succeeds(f"curl -sf --max-time 10 {target}")
+
+    def test_a_package_that_was_removed_has_joined_again(self, fleet: Fleet) -> None:
+        for unit in ("api", "ikada-dp@api"):
+            link = f"/etc/systemd/system/{unit}.service.wants/ikada-dp-firewall.service"
+            assert fleet.servers[1].succeeds(f"test -L {link}")

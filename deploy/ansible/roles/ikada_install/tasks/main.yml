@@ -67,6 +67,8 @@
       environment:
         LC_ALL: C
         DEBIAN_FRONTEND: noninteractive
+        # The packages exempt only Ikada's units. needrestart would restart an application whose libraries an earlier upgrade has replaced.
+        NEEDRESTART_SUSPEND: "1"
       register: ikada_install_result
       changed_when: "'Setting up ' in ikada_install_result.stdout or 'Running transaction' in ikada_install_result.stdout"
 

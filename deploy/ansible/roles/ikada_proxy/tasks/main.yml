@@ -1,5 +1,6 @@
 ---
 # The file has a line for each proxy. `ikada-dp leave` deletes a token, and then all proxies join again.
+# A removal of the package deletes the file.
 - name: Read the arguments of the last joins
   ansible.builtin.shell:
     cmd: |
@@ -11,15 +12,36 @@
   register: ikada_proxy_last
   changed_when: false
 
+- name: Find the services that have joined on this machine
+  ansible.builtin.find:
+    paths: /etc/ikada
+    patterns: "*.token"
+    recurse: true
+    depth: 2
+  register: ikada_proxy_tokens
+
 - name: Begin the list of this run's arguments
   ansible.builtin.set_fact:
     ikada_proxy_wanted_lines: []
+    ikada_proxy_has_joined: false
 
 - name: Join the mesh with each proxy
   ansible.builtin.include_tasks: join.yml
-  loop: "{{ ikada_proxy_services }}"
+  loop: "{{ ikada_proxy_list }}"
   loop_control:
-    loop_var: ikada_proxy_service
+    loop_var: ikada_proxy_current
+    label: "{{ ikada_proxy_current.enroll | join(' ') }}"
+
+# Unlike its resources, this record stays when a service has no instance for a while.
+- name: Record on the node that the services have had an instance
+  ansible.builtin.file:
+    path: /var/lib/ikada-ansible/services/{{ item.mesh }}/{{ item.service }}
+    state: directory
+    mode: "0755"
+  delegate_to: "{{ ikada_proxy_node }}"
+  loop: "{{ ikada_proxy_list | selectattr('service', 'ne', '') }}"
+  loop_control:
+    label: "{{ item.service }}"
 
 - name: Record the arguments
   ansible.builtin.copy:
@@ -45,6 +67,5 @@
         echo reloaded
       fi
     executable: /bin/bash
-  throttle: 1
   register: ikada_proxy_reload
   changed_when: ikada_proxy_reload.stdout != ""
