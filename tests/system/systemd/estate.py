@@ -2,9 +2,11 @@
 company's host names, and decides by its client's address.
 
     desk-1, guest-1 ─► web-1 nginx ─► app-1 Apache, Redis
-                    └► db-1 PostgreSQL, MariaDB, NFS, SSH ◄─ db-2 the replica
+                    └► db-1 PostgreSQL, MariaDB, NFS, SSH, an exporter ◄─ db-2 the replica
 
-`desk-1` is admitted everywhere, and `guest-1` nowhere.
+`desk-1` is admitted everywhere, and `guest-1` nowhere. The user `report` of `web-1` has a job that
+rarely calls PostgreSQL. `legacy-1` can have no sidecar. It calls PostgreSQL, scrapes the exporter,
+and checks nginx from a second address, as a load balancer would.
 """
 
 from dataclasses import dataclass
@@ -14,10 +16,13 @@ from tests.system.harness.systemd import Network, SystemdMachine, in_parallel
 # Every call carries this word, so that a packet capture shows whether it can be read.
 MARKER = "unencrypted"
 POSTGRES = "/etc/postgresql/*/main"
+PSQL = "/usr/lib/postgresql/*/bin/psql -U postgres -qAt"
+BALANCER_ADDRESS = "192.0.2.33"
 # The files of all applications, and the rules of the host's firewall.
 CONFIGURATION = (
     "find /etc/nginx /etc/apache2 /etc/postgresql /etc/redis /etc/mysql /etc/ganesha /etc/ssh "
-    "/etc/nftables.conf /etc/hosts /etc/resolv.conf -type f -exec sha256sum {} + | sort; "
+    "/etc/nftables.conf /etc/hosts /etc/resolv.conf /usr/local/lib -type f "
+    "-exec sha256sum {} + | sort; "
     "nft --stateless list table inet filter 2>/dev/null || true"
 )
 
@@ -29,6 +34,7 @@ server {{
   access_log /var/log/nginx/decisions.log decisions;
   keepalive_time 5s;
   allow {desk};
+  allow {balancer};
   deny all;
   location / {{ proxy_pass http://app; }}
 }}
@@ -55,7 +61,8 @@ table inet filter {
     type filter hook input priority filter; policy drop
     ct state established,related accept
     iif lo accept
-    tcp dport { 22, 2049, 3306, 5432 } accept
+    tcp dport { 22, 2049, 3306, 5432, 9100 } accept
+    tcp dport { 9901, 9903 } accept comment "the admin ports of two sidecars"
   }
 }
 """
@@ -69,6 +76,11 @@ EXPORT {{
   FSAL {{ Name = MEM; }}
   CLIENT {{ Clients = {desk}; Access_Type = RW; }}
 }}
+"""
+EXPORTER = """
+[Service]
+ExecStart=/usr/bin/python3 /mnt/guest/app.py 9100
+User=nobody
 """
 
 
@@ -84,14 +96,20 @@ class Call:
 
 class Estate:
     def __init__(self, network: Network) -> None:
-        self.machines = network.add("desk-1", "guest-1", "web-1", "app-1", "db-1", "db-2")
-        self.desk, self.guest, self.web, self.app, self.primary, self.replica = self.machines
+        self.machines = network.add(
+            "desk-1", "guest-1", "web-1", "app-1", "db-1", "db-2", "legacy-1"
+        )
+        *self.adoptable, self.legacy = self.machines
+        self.desk, self.guest, self.web, self.app, self.primary, self.replica = self.adoptable
+
+        self.legacy.run(f"ip address add {BALANCER_ADDRESS}/24 dev eth0")
+        self.web.run("useradd --system report")
 
         starts = [self.start_nginx, self.start_apache_and_redis, self.start_databases]
         in_parallel(lambda start: start(), starts)
 
     def start_nginx(self) -> None:
-        site = NGINX.format(app=self.app.address, desk=self.desk.address)
+        site = NGINX.format(app=self.app.address, desk=self.desk.address, balancer=BALANCER_ADDRESS)
         self.web.write("/etc/nginx/sites-enabled/default", site)
         self.web.run("systemctl enable --now nginx")
 
@@ -107,17 +125,20 @@ class Estate:
 
     def start_databases(self) -> None:
         desk = self.desk.address
+        clients = (desk, self.web.address, self.legacy.address)
+        self.primary.write("/usr/local/lib/systemd/system/exporter.service", EXPORTER)
         self.primary.write("/etc/nftables.conf", DATABASE_FIREWALL)
         self.primary.write("/etc/ganesha/ganesha.conf", GANESHA.format(desk=desk))
         self.primary.write("/etc/mysql/mariadb.conf.d/99-listen.cnf", "[mysqld]\nbind-address=*")
         self.primary.run(
             f"cd {POSTGRES}",
             "printf \"listen_addresses = '*'\\nssl = off\\n\" > conf.d/listen.conf",
-            f"echo host all postgres {desk}/32 trust >> pg_hba.conf",
+            *(f"echo host all postgres {it}/32 trust >> pg_hba.conf" for it in clients),
             f"echo host replication postgres {self.replica.address}/32 trust >> pg_hba.conf",
             "echo skip-name-resolve >> /etc/mysql/mariadb.conf.d/99-listen.cnf",
             f"echo 'DenyUsers *@{self.guest.address}' > /etc/ssh/sshd_config.d/guests.conf",
             "systemctl enable --now nftables postgresql mariadb nfs-ganesha",
+            "systemctl start exporter",
             "systemctl reload ssh",
             f"mariadb -e \"create user shop@'{desk}'\"",
             "cd /; runuser -u postgres -- psql -c 'create table orders (id serial)'",
@@ -132,6 +153,11 @@ class Estate:
             f"--host {self.primary.address} --pgdata $data",
             "systemctl enable --now postgresql",
         )
+
+    def run_job(self) -> None:
+        """Fails unless PostgreSQL answers the job, and sees its machine's address."""
+        query = f"{PSQL} -h db-1 -c 'select inet_client_addr()'"
+        assert self.web.run(f"cd /; runuser -u report -- {query}") == self.web.address
 
     def configuration(self) -> dict[str, str]:
         return {machine.name: machine.run(CONFIGURATION) for machine in self.machines}
@@ -149,6 +175,7 @@ class Estate:
         desk = self.desk
         guest = self.guest
         app = self.app
+        legacy = self.legacy
         status = "curl -s -o /dev/null -w '%{http_code}'"
         nginx = f"{status} web-1.example.org/{MARKER}"
         apache = f"{status} {app.address}:8080/server-status"
@@ -157,15 +184,14 @@ class Estate:
             f"redis-cli -h app-1.example.org <<< $'echo {MARKER}\\nclient info' 2>&1 "
             "| grep -oP ' addr=\\K[0-9.]+' || echo rejected"
         )
-        psql = "/usr/lib/postgresql/*/bin/psql -U postgres -qAt"
-        postgres = f"{psql} -h {self.primary.address} -c 'select inet_client_addr() as {MARKER}'"
+        postgres = f"{PSQL} -h {self.primary.address} -c 'select inet_client_addr() as {MARKER}'"
         mariadb = f"mariadb -h db-1.example.org -u shop -Ne 'select user() as {MARKER}'"
         replicated = (
-            f"id=$({psql} -h db-1 -c 'insert into orders default values returning id') || exit\n"
+            f"id=$({PSQL} -h db-1 -c 'insert into orders default values returning id') || exit\n"
             f'query="select count(*) as {MARKER} from orders where id = $id"\n'
-            f'until found=$({psql} -h db-2 -c "$query") || exit; [ $found = 1 ]\n'
+            f'until found=$({PSQL} -h db-2 -c "$query") || exit; [ $found = 1 ]\n'
             "do sleep 0.2; done\n"
-            f"{psql} -h db-1 -c 'select inet_client_addr()'"
+            f"{PSQL} -h db-1 -c 'select inet_client_addr()'"
         )
         nfs = "nfs-ls 'nfs://db-1/share?version=4' > /dev/null 2>&1 && echo listed || echo rejected"
         ssh = "ssh db-1 'echo ${SSH_CLIENT%% *}' 2> /dev/null || echo rejected"
@@ -195,4 +221,7 @@ class Estate:
             Call("nfs-unlisted", guest, nfs, "rejected"),
             Call("ssh", desk, ssh, desk.address),
             Call("ssh-denied", guest, ssh, "rejected"),
+            Call("legacy", legacy, postgres, legacy.address),
+            Call("scrape", legacy, "curl -sS db-1:9100/client", legacy.address),
+            Call("health-check", legacy, f"{nginx} --interface {BALANCER_ADDRESS}", "200"),
         ]

@@ -8,7 +8,7 @@ from tests.system.harness import (
 )
 
 from . import manual
-from .site import INSTALL, REHEARSE, TRANSPARENT_PROXY, TWO_ZONES, UPGRADE
+from .site import ADOPT, INSTALL, REHEARSE, TRANSPARENT_PROXY, TWO_ZONES, UPGRADE
 
 # The suites for cloud identities and Kubernetes run the files in these folders.
 TESTED_ELSEWHERE = {ROOT / "deploy" / folder for folder in ("ecs", "helm", "kubernetes")}
@@ -38,7 +38,7 @@ SCENARIOS = {
     "test_changes.py": Scenario(),
     "test_chaos.py": Scenario(),
     "test_containers.py": Scenario(image="cloud", all_formats=True),
-    "test_estate.py": Scenario(image="estate"),
+    "test_estate.py": Scenario((f"{ADOPT}#*",), image="estate"),
     "test_examples.py": Scenario(("cluster-configs/*", "deploy/systemd/*.service.d/*")),
     "test_faults.py": Scenario(
         tuple(f"{INSTALL}#{heading}" for heading in ("Install *", "Start *", "Verify", "Undo"))
@@ -52,6 +52,7 @@ SCENARIOS = {
         tuple(f"{TWO_ZONES}#{heading}" for heading in ("Create *", "Add *", "Turn *", "Test *"))
     ),
     "test_members.py": Scenario(image="cloud"),
+    "test_needrestart.py": Scenario(image="needrestart", last_release=True),
     "test_new_machines.py": Scenario(),
     "test_ordering.py": Scenario(),
     "test_ports.py": Scenario(),

@@ -19,6 +19,7 @@ from tests.system.harness.systemd import (
 from . import manual
 from .load import Client, Writer
 
+ADOPT = "docs/start/adopt.md"
 BACKUP = "docs/operate/backup.md"
 INSTALL = "docs/start/install.md"
 REHEARSE = "docs/operate/rehearse.md"
