@@ -163,10 +163,14 @@ def test_callers_are_reported_when_they_are_accepted_and_when_they_are_rejected(
             wait_for_caller(db, LEGACY, port, accepted=1, isRejected=None)
 
         node.apply_batch(mode(db, "Strict"))
+
+        def is_reported_as_rejected(port: int) -> bool:
+            caller = callers(db)[LEGACY, port]
+            return is_rejected(LEGACY, db, port) and bool(caller.get("isRejected"))
+
         for port in (TCP, HTTP):
-            wait_until(partial(is_rejected, LEGACY, db, port), "the port is strict")
-        for port in (TCP, HTTP):
-            wait_for_caller(db, LEGACY, port, rejected=1, isRejected=True)
+            wait_until(partial(is_reported_as_rejected, port), f"port {port} rejects the caller")
+            assert callers(db)[LEGACY, port]["rejected"] > 0
 
 
 @pytest.mark.parametrize("kind", [GuardedMachine, Machine])

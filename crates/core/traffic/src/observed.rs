@@ -67,8 +67,8 @@ pub struct Observed {
     /// The clients of each destination, with the number of their calls.
     pub calls: BTreeMap<Destination, BTreeMap<usize, u64>>,
     /// The inbounds that have passed calls to their application, as a proxy and a position, with
-    /// the number of those. One that has callers in plain text is missing, because its count has
-    /// their calls too, and they need no permission for an identity.
+    /// the number of those. One whose count has calls in plain text is missing, because those need
+    /// no permission for an identity.
     pub served: BTreeMap<(usize, usize), u64>,
     /// The proxies that have called an instance whose service is not known: with direct access, or
     /// at an address that is no longer listed.
@@ -89,9 +89,10 @@ impl Observed {
             other => other,
         };
         let inbounds = inbound_clusters(&directory.proxies[proxy]);
+        let uptime = stats.as_ref().map_or(0, |it| it.uptime_seconds);
         for (name, cluster) in stats.iter().flat_map(|stats| &stats.clusters) {
             if let Some(position) = inbounds.get(&stat_name(name)) {
-                if !has_plain_text_callers(directory, proxy, *position) {
+                if !has_plain_text_callers(directory, (proxy, *position), uptime) {
                     self.served
                         .insert((proxy, *position), cluster.counters.calls());
                 }
@@ -174,14 +175,17 @@ impl Observed {
     }
 }
 
-fn has_plain_text_callers(directory: &Directory, proxy: usize, position: usize) -> bool {
+/// Whether an inbound has passed on plain text within so many seconds.
+fn has_plain_text_callers(directory: &Directory, inbound: (usize, usize), seconds: u64) -> bool {
+    let (proxy, position) = inbound;
     let own_zone = directory.own_zone.as_deref();
     let now = ikada_model::now();
     let view = PlainTextView::new(&directory.world, &directory.mesh, own_zone, now);
 
     let proxy = &directory.proxies[proxy];
-    let mut callers = view.callers(&proxy.resource).iter();
-    callers.any(|it| is_known(it) && Some(it.port.into()) == proxy.port(position))
+    let callers = view.callers(&proxy.resource).iter();
+    let mut own = callers.filter(|it| Some(it.port.into()) == proxy.port(position));
+    own.any(|it| is_known(it) && view.seconds_ago(it) <= seconds)
 }
 
 /// A time in its largest whole unit.

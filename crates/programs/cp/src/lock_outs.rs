@@ -15,6 +15,7 @@ use ikada_model::{
     plain_text::PlainTextCaller,
 };
 use ikada_proxies::{OwnDataplane, Proxies};
+use ikada_shares::{Holder, Pool};
 use ikada_topology::source_ips;
 use ikada_traffic::{
     Destination, Directory,
@@ -27,7 +28,6 @@ use std::{
     collections::{BTreeSet, HashMap},
     net::{IpAddr, Ipv4Addr},
 };
-use tokio::sync::Semaphore;
 use tonic::Status;
 
 /// A verdict names this many workloads of one address.
@@ -38,7 +38,7 @@ const MAX_SIDECARS: usize = 64;
 const MAX_SERVICES: usize = 100;
 
 /// An answer may read every Dataplane of its mesh, so few are worked out at a time.
-static TURNS: Semaphore = Semaphore::const_new(2);
+static TURNS: Pool = Pool::new(2);
 
 pub async fn answer_join(
     proxies: &Proxies,
@@ -55,7 +55,7 @@ pub async fn answer_join(
         settings: proxies.generation_settings(),
         ..Explainer::default()
     };
-    in_turn(move || evaluate_join(&own, &explainer, &callers)).await
+    in_turn(peer, move || evaluate_join(&own, &explainer, &callers)).await
 }
 
 pub async fn answer_leave(
@@ -68,13 +68,15 @@ pub async fn answer_leave(
     let own = proxies.own_dataplane(&id, token, peer, None).await?;
 
     let clusters = question.clusters.iter().take(MAX_ASKED).cloned().collect();
-    in_turn(move || evaluate_leave(&own, &clusters)).await
+    in_turn(peer, move || evaluate_leave(&own, &clusters)).await
 }
 
 async fn in_turn<T: Send + 'static>(
+    peer: Option<IpAddr>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let turn = TURNS.acquire().await;
+    let holder = peer.map_or_else(Holder::current, |it| Holder::Tenant(Holder::name_of(it)));
+    let turn = TURNS.acquire(holder).await;
 
     // The work keeps its turn if the client disconnects.
     let done = ikada_shares::spawn_blocking(move || {

@@ -122,7 +122,8 @@ fn expect(call: &CallPath, verdict: Verdict, parts: &[&str]) {
 fn lost(before: &World, change: Value) -> Vec<String> {
     let impact = Explainer::default().impact(before, &with(before, [change]), &ALL);
     let found = impact.unreachable.unwrap();
-    assert_eq!(found.incomplete, Vec::<String>::new());
+    let mut reasons = found.incomplete.iter();
+    assert!(reasons.all(|it| crate::is_about_reports(it)), "{found:?}");
 
     let calls = found.calls.iter();
     Vec::from_iter(calls.map(|call| format!("{} -> {}", call.client, call.destination)))

@@ -1,6 +1,7 @@
 //! Questions about small meshes. The oracle compares the answers with real Envoys.
 
 mod addresses;
+mod admitted;
 mod classes;
 mod convert;
 mod cross_mesh;
@@ -11,6 +12,7 @@ mod findings;
 mod impact;
 mod opa;
 mod oracle;
+mod plain_text;
 mod protection;
 mod reachable;
 mod steps;
@@ -51,6 +53,11 @@ fn with(world: &World, resources: impl IntoIterator<Item = Value>) -> World {
     );
     outcome.unwrap();
     next
+}
+
+/// Whether a reason for an incomplete answer is only that a proxy has not reported its callers.
+fn is_about_reports(reason: &str) -> bool {
+    reason.starts_with("Unknown callers in plain text")
 }
 
 fn mesh(mtls: bool) -> Value {

@@ -86,12 +86,16 @@ impl Criteria {
 }
 
 impl BypassFinder {
-    pub fn new(ports: BTreeSet<u16>, excluded: Vec<IpNet>, has_mesh_scope: bool) -> BypassFinder {
+    pub fn new(
+        ports: BTreeSet<u16>,
+        excluded: Vec<IpNet>,
+        redirects_local_calls: bool,
+    ) -> BypassFinder {
         let criteria = Criteria {
             ports,
             excluded,
             proxy_user: nix::unistd::geteuid().as_raw(),
-            redirects_local_calls: has_mesh_scope,
+            redirects_local_calls,
         };
         BypassFinder {
             criteria: Arc::new(criteria),

@@ -30,6 +30,8 @@ pub struct Redirection {
     pub stages: Option<Arc<StageState>>,
     /// The application may have accepted connections before the redirection began.
     pub may_be_bypassed: bool,
+    /// The machine's other processes belong to another workload or to none.
+    pub has_local_strangers: bool,
 }
 
 /// It changes whenever the observed ports may have.
@@ -135,7 +137,11 @@ async fn look_for_bypasses(
     let has_mesh_scope = redirection.stages.is_some();
     let excluded = redirection.inbound.iter();
     let excluded = excluded.flat_map(|it| it.exclude_networks.0.clone());
-    let mut finder = BypassFinder::new(ports.clone(), excluded.collect(), has_mesh_scope);
+    let mut finder = BypassFinder::new(
+        ports.clone(),
+        excluded.collect(),
+        redirection.has_local_strangers,
+    );
     let began = Instant::now();
 
     finder.look().await;

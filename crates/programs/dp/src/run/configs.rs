@@ -195,6 +195,8 @@ impl<'a> PartConfigs<'a> {
         let rules = self.proxy.redirect.as_ref();
         // The rules of a Pod are older than its application.
         let is_pod = self.proxy.is_injected || self.settings.pod.is_some();
+        let workload = rules.and_then(|it| it.workload(&self.proxy.workload));
+        let has_local_strangers = stages.is_some() && workload.is_some_and(|it| !it.whole_machine);
 
         PlainTextConfig {
             proxy: self.proxy_name(),
@@ -203,6 +205,7 @@ impl<'a> PartConfigs<'a> {
                 inbound: rules.map(|it| it.redirect.inbound.clone()),
                 stages,
                 may_be_bypassed: self.proxy.is_transparent() && !is_pod,
+                has_local_strangers,
             },
         }
     }

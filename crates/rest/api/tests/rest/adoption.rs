@@ -180,7 +180,8 @@ async fn the_calls_of_an_allowed_address_are_no_risk_for_least_privilege() {
             .to_string()
             .contains("client was not observed")
     };
-    assert!(is_at_risk().await);
+    report(&app, "db", LONG_ENOUGH, &[caller(OUTSIDE, 3 * HOUR)]);
+    assert!(is_at_risk().await, "its Envoy is younger than that call");
 
     report(&app, "db", HOUR, &[caller(OUTSIDE, 10)]);
 

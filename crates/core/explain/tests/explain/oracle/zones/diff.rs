@@ -149,7 +149,8 @@ pub fn check_effect(
     // The manual says that the list leaves out a service that keeps a working instance.
     let has_one_backend = new.answer.as_ref().is_some_and(|it| it.backends.len() == 1);
     let keeps_instance = effect == Effect::PartlyUnreachable && has_one_backend;
-    let has_gaps = !impact.unreachable.as_ref().unwrap().incomplete.is_empty();
+    let reasons = &impact.unreachable.as_ref().unwrap().incomplete;
+    let has_gaps = reasons.iter().any(|it| !crate::is_about_reports(it));
     require!(
         is_listed || has_gaps || keeps_instance,
         "diff misses a call that becomes unreachable",

@@ -178,7 +178,9 @@ impl Oracle {
         pairs: &[[&Trial; 2]],
     ) -> Result<(), Difference> {
         let unreachable = impact.unreachable.as_ref().unwrap();
-        let is_complete = impact.incomplete.is_empty() && unreachable.incomplete.is_empty();
+        let mut reasons = unreachable.incomplete.iter();
+        let has_gaps = reasons.any(|it| !crate::is_about_reports(it));
+        let is_complete = impact.incomplete.is_empty() && !has_gaps;
         self.count(if is_complete {
             "complete diffs"
         } else {
