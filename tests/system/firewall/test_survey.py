@@ -137,7 +137,8 @@ def test_hostile_names_stay_text(machine: SurveyedMachine, tmp_path: Path) -> No
     assert all(line.isprintable() for line in text.split("\n"))
     assert r"\u{1b}[2J\n$(x)'" in text
     enroll, join = text.splitlines()[-2:]
-    assert shlex.split(enroll) == ["ikadactl", "enroll", "it-s-touch-x", "--port", "8080"]
+    expected = ["ikadactl", "enroll", "it-s-touch-x", "--port", "8080", "--adopt"]
+    assert shlex.split(enroll) == expected
     assert run("sh", "-c", f"printf '%s\\n' {join}", cwd=tmp_path).splitlines()[-1] == HOSTILE_UNIT
 
 
