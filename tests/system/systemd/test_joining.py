@@ -33,6 +33,12 @@ table inet untracked {
   }
 }
 """
+# The command seems to start two hours later, so that every process is old to it.
+LATER = """
+awk '{$22 += 720000; print}' /proc/$$/stat > /run/later
+mount --bind /run/later /proc/$$/stat
+exec "$@"
+"""
 STATE = (
     "find /etc /var/lib -path '*ikada*' -not -path '/var/lib/dpkg/*' | sort",
     "find /etc -path '*ikada*' -type f -exec sha256sum {} + | sort",
@@ -59,6 +65,11 @@ def shared_processes(machine: SystemdMachine) -> str:
 def block_new_sidecars(machine: SystemdMachine) -> None:
     """They need a new connection to a node, and the open ones stay."""
     machine.run("sed 's/tcp dport/ct state new &/' firewall.nft | nft -f -")
+
+
+def block_commands(machine: SystemdMachine) -> None:
+    """`join` and `leave` reach no node, and the sidecars do."""
+    machine.run("sed 's/skuid ikada-dp/skuid root/' firewall.nft | nft -f -")
 
 
 def make_strict(node: SystemdMachine, service: str) -> None:
@@ -151,7 +162,8 @@ class TestJoining:
     ) -> None:
         web.run("nft -f firewall.nft")
 
-        failed = web.attempt(f"{JOIN} --timeout 5s".replace("TOKEN", site.token))
+        # Without --force, a slow verdict would end it before it has changed anything.
+        failed = web.attempt(f"{JOIN} --timeout 5s --force".replace("TOKEN", site.token))
 
         assert failed.returncode == 1
         assert "the machine is as it was" in failed.stderr
@@ -306,13 +318,26 @@ class TestJoining:
 
         assert "Port 9090 belongs to the unit shop.service" in printed
 
+    def test_a_port_that_has_been_in_service_does_not_become_strict(
+        self, site: Site, web: SystemdMachine, join_shop: str
+    ) -> None:
+        before = state(web)
+        web.write("later.sh", LATER)
+        make_strict(site.network["cp-1"], "shop")
+
+        refused = web.attempt(f"unshare --mount sh -e later.sh {join_shop}")
+
+        assert refused.returncode == 1
+        assert "* any that calls port 9090 rarely" in refused.stderr
+        assert "`ikadactl adopt start shop`" in refused.stderr
+        assert state(web) == before
+
     def test_a_caller_whose_connection_has_closed_needs_a_permission(
         self, site: Site, web: SystemdMachine, join_shop: str
     ) -> None:
         node = site.network["cp-1"]
         call = f"curl -sf {web.address}:9090"
         before = state(web)
-        make_strict(node, "shop")
         node.run(call)
 
         refused = web.attempt(join_shop)
@@ -321,10 +346,22 @@ class TestJoining:
         assert state(web) == before
 
         site.command(node, f"ikadactl adopt allow shop {node.address} --port 9090")
-        printed = web.run(f"{join_shop} 2>&1")
+        web.run(join_shop)
 
-        assert "port 9090 rejects plain text at once" in printed
         node.run(call)
+
+    def test_a_leave_without_a_verdict_changes_nothing(self, web: SystemdMachine) -> None:
+        web.wait_for(f"curl -sf {web.address}:9090")
+        before = state(web), shared_processes(web)
+        block_commands(web)
+
+        refused = web.attempt("ikada-dp leave web --timeout 2s")
+
+        web.run("nft delete table inet filter")
+        assert refused.returncode == 1
+        assert "it is unknown whether the calls of web would fail" in refused.stderr
+        assert "--force" in refused.stderr
+        assert (state(web), shared_processes(web)) == before
 
     def test_a_leave_after_which_calls_would_fail_names_the_service_and_changes_nothing(
         self, web: SystemdMachine
@@ -357,14 +394,13 @@ class TestJoining:
     def test_an_interrupted_leave_can_be_run_again(
         self, web: SystemdMachine, untouched: str
     ) -> None:
-        # It goes on although it cannot ask a node whether calls would fail.
-        web.run("sed 's/skuid ikada-dp/skuid root/' firewall.nft | nft -f -")
-        web.run("systemd-run --collect --unit leaving ikada-dp leave")
+        block_commands(web)
+        web.run("systemd-run --collect --unit leaving ikada-dp leave --force")
         web.wait_for("journalctl --unit leaving | grep 'Moving the traffic back'")
         web.attempt("systemctl kill --signal KILL leaving")
         web.wait_for("! systemctl is-active leaving")
         web.run("nft delete table inet filter")
-        assert "Warning: strict services will reject" in web.run("journalctl --unit leaving")
+        assert "Warning: it is unknown whether" in web.run("journalctl --unit leaving")
 
         web.run("ikada-dp leave")
 

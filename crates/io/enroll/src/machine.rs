@@ -135,6 +135,11 @@ impl Machine {
         self.has_systemd
     }
 
+    /// The value of `--timeout`.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     /// Where an absolute path really is.
     pub fn path(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))

@@ -10,7 +10,7 @@ use std::{net::IpAddr, path::PathBuf};
 #[derive(Debug, Args)]
 #[command(
     after_help = "It writes /etc/ikada/dp/SERVICE.{yaml,token,env,ca.pem}, starts the unit ikada-dp@SERVICE, and waits until the proxy is ready.
-It refuses if a port that it would redirect has callers that would be locked out.
+It refuses if a port that it would redirect has callers that would be locked out, or has been in service and would become strict.
 If it fails or is killed, the machine stays as it was. Running it again changes only what the token and the flags say.
 Run it once for each service of a machine. With --transparent-proxy, name the service's processes; `ikada-dp survey` lists them.
 
@@ -89,7 +89,7 @@ pub struct Join {
     /// mTLS and permissions
     #[arg(long, env = "IKADA_DP_ALLOW_BYPASS", switch = false)]
     pub allow_bypass: bool,
-    /// Join although callers without mTLS would be locked out, or rules of this machine's firewall
+    /// Join although callers without mTLS may be locked out, or rules of this machine's firewall
     /// would fail calls or lose their effect
     #[arg(long)]
     pub force: bool,
@@ -223,7 +223,7 @@ Examples:
 pub struct Leave {
     /// The service, or ingress or egress; needed if this machine has several proxies
     pub service: Option<String>,
-    /// Leave although services that the workload has called would reject its plain text
+    /// Leave although services that the workload has called may reject its plain text
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

@@ -16,10 +16,13 @@ use std::{
     collections::{BTreeSet, HashSet},
     net::{IpAddr, SocketAddr},
     path::Path,
+    time::Duration,
 };
 
 /// Further connections without an owner are ignored.
 const MAX_RECENT: usize = 100_000;
+/// A process or a machine is new for this long.
+const NEW_FOR: Duration = Duration::from_hours(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CallerPlace {
@@ -42,8 +45,9 @@ pub struct SeenCaller {
 /// How some ports of the machine are used.
 #[derive(Debug, Default)]
 pub struct PortUsage {
-    /// Those on which something listens.
-    pub listening: BTreeSet<u16>,
+    /// Those that have been in service, and so may have more callers than are seen. Either their
+    /// process is not new, or they have a caller and the machine is not new, as after a restart.
+    pub old_ports: BTreeSet<u16>,
     /// The joining workload is not among them.
     pub callers: BTreeSet<SeenCaller>,
 }
@@ -87,8 +91,6 @@ impl PortUsage {
 
         let mut usage = PortUsage::default();
         for called in calls.ports.iter().filter(|it| ports.contains(&it.port)) {
-            usage.listening.insert(called.port);
-
             for source in called.sources.keys() {
                 if let CallSource::Remote(address) = source {
                     usage.add(Some(CallerPlace::Remote), called.port, *address);
@@ -101,7 +103,17 @@ impl PortUsage {
         }
 
         usage.add_recent(recent, snapshot, &enrollment, &joining.name);
+        usage.add_old_ports(ports, snapshot);
         usage
+    }
+
+    fn add_old_ports(&mut self, ports: &BTreeSet<u16>, snapshot: &MachineSnapshot) {
+        let is_old = |port: &u16| snapshot.port_ages.get(port).is_some_and(|it| *it > NEW_FOR);
+        self.old_ports.extend(ports.iter().copied().filter(is_old));
+
+        if snapshot.uptime > NEW_FOR {
+            self.old_ports.extend(self.callers.iter().map(|it| it.port));
+        }
     }
 
     fn add(&mut self, place: Option<CallerPlace>, port: u16, address: IpAddr) {

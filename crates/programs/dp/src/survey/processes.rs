@@ -10,6 +10,8 @@ use std::{
 
 /// Processes that share their descriptors can have many millions in total.
 pub const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The unit of the times in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
 
 pub struct RunningProcess {
     pub pid: u32,
@@ -24,6 +26,8 @@ pub struct RunningProcess {
 #[derive(Default)]
 pub struct SocketHolders<'a> {
     pub by_inode: HashMap<u32, &'a RunningProcess>,
+    /// The age of each socket's oldest holder, because a master outlives its workers.
+    pub ages: HashMap<u32, Duration>,
     /// The processes whose descriptors this user may not see.
     pub hidden: usize,
     pub has_timed_out: bool,
@@ -64,6 +68,22 @@ fn read_process(pid: u32, cgroup_root: &str) -> Option<RunningProcess> {
     })
 }
 
+/// How long before this process it has started. `/proc/uptime` would not do for the present time,
+/// because lxcfs gives it another origin.
+pub fn age(pid: u32) -> Duration {
+    let start = |process: &str| start_ticks(&read_lossy(&format!("/proc/{process}/stat"))?);
+
+    let starts = start("self").zip(start(&pid.to_string()));
+    let ticks = starts.map_or(0, |(own, other)| own.saturating_sub(other));
+    TICK * u32::try_from(ticks).unwrap_or(u32::MAX)
+}
+
+/// Reads field 22 of `/proc/PID/stat`. The second field is the name, which may be any text.
+fn start_ticks(stat: &str) -> Option<u64> {
+    let (_, after_name) = stat.rsplit_once(')')?;
+    after_name.split_whitespace().nth(19)?.parse().ok()
+}
+
 /// The names of its nearest ancestors, beginning with its parent. `all` is sorted by pid.
 pub fn ancestor_names<'a>(process: &RunningProcess, all: &'a [RunningProcess]) -> Vec<&'a str> {
     const MAX_ANCESTORS: usize = 8;
@@ -97,6 +117,7 @@ pub fn find_holders<'a>(
             }
         };
 
+        let process_age = age(process.pid);
         for descriptor in descriptors.map_while(Result::ok) {
             if Instant::now() > deadline {
                 holders.has_timed_out = true;
@@ -109,6 +130,9 @@ pub fn find_holders<'a>(
                 if rank(process) > rank(holder) {
                     *holder = process;
                 }
+
+                let oldest = holders.ages.entry(inode).or_default();
+                *oldest = process_age.max(*oldest);
             }
         }
     }
@@ -127,6 +151,13 @@ mod tests {
     use std::{net::TcpListener, os::fd::AsRawFd};
 
     #[test]
+    fn a_name_cannot_change_the_start_of_a_process() {
+        let stat = "7 (a) 1 2) S 1 7 7 0 -1 4194560 9 0 0 0 3 4 0 0 20 0 1 0 62480 8192 5";
+
+        assert_eq!(start_ticks(stat), Some(62480));
+    }
+
+    #[test]
     fn the_holder_of_a_listener_is_found() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let descriptor = format!("/proc/self/fd/{}", listener.as_raw_fd());
@@ -136,6 +167,7 @@ mod tests {
         let holders = find_holders(&own, &[inode].into());
 
         assert_eq!(holders.by_inode.len(), 1);
+        assert_eq!(holders.ages[&inode], Duration::ZERO);
         assert_eq!(
             holders.by_inode[&inode].uid,
             nix::unistd::geteuid().as_raw()

@@ -15,6 +15,7 @@ use std::{
     collections::{BTreeSet, HashMap, HashSet},
     io,
     net::{IpAddr, SocketAddr},
+    time::Duration,
 };
 
 /// The limit of the machine and its containers together.
@@ -53,6 +54,9 @@ pub struct MachineSnapshot {
     pub addresses: HashSet<IpAddr>,
     /// A published port is one of them, whether or not the engine has a socket for it.
     pub listeners: Vec<OwnedListener>,
+    /// How long the oldest process or the container behind each listening port has run.
+    pub port_ages: HashMap<u16, Duration>,
+    pub uptime: Duration,
     pub connections: Vec<OwnedConnection>,
     pub containers: Vec<ContainerNetwork>,
     /// The service units in which each user has a process, with or without a socket.
@@ -89,6 +93,7 @@ impl MachineSnapshot {
             sockets_seen: 0,
         };
         reader.snapshot.addresses.extend(host::addresses());
+        reader.snapshot.uptime = processes::age(1);
 
         let sockets = read_sockets(depth, &mut reader.sockets_seen)
             .context("cannot list the TCP sockets, which needs a kernel with CONFIG_INET_DIAG")?;
@@ -218,6 +223,11 @@ impl SnapshotReader {
                 self.snapshot
                     .listeners
                     .push(OwnedListener { address, owner });
+
+                // A listener without a holder, such as the kernel's, may be as old as the machine.
+                let age = holders.ages.get(&socket.inode).copied();
+                let oldest = self.snapshot.port_ages.entry(address.port()).or_default();
+                *oldest = age.unwrap_or(self.snapshot.uptime).max(*oldest);
             } else {
                 self.snapshot.connections.push(OwnedConnection {
                     local: socket.local,
@@ -295,8 +305,10 @@ impl SnapshotReader {
             container_id: Some(container.id.clone()),
             ..SocketOwner::default()
         });
+        let age = processes::age(container.pid);
         for port in &container.published {
             let address = port.host;
+            self.snapshot.port_ages.insert(address.port(), age);
             self.snapshot
                 .listeners
                 .push(OwnedListener { address, owner });

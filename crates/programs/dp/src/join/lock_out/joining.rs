@@ -1,14 +1,20 @@
 //! Checks the callers of the ports that a join begins to redirect.
 
-use super::{FailingCalls, NodeAccess, dataplane_name, list, mesh_flag};
+use super::{
+    FailingCalls, dataplane_name, list, mesh_flag,
+    verdict::{AnswerWait, NodeAccess},
+};
 use crate::{
     control_plane::token,
-    join::{definition::inbound_ports, exchange::Credentials, instance::Instance, plan::JoinPlan},
+    join::{
+        definition::inbound_ports, exchange::Credentials, instance::Instance, plan::JoinPlan,
+        redirection::EarlierRules,
+    },
     survey::{CallerPlace, PortUsage, SeenCaller},
 };
 use ikada_dp_firewall::config::{Config, FamilyMode};
 use ikada_enroll::{
-    Machine, ProxyInvitation,
+    ProxyInvitation,
     check_in::Request,
     lock_out::{AffectedCaller, JoinQuestion, JoinVerdict, MAX_ASKED, PortCaller},
 };
@@ -25,9 +31,12 @@ struct CallerReport {
     denied: Vec<String>,
     /// Their machine has a sidecar, but nothing shows whether the calling process belongs to it.
     beside_sidecars: Vec<String>,
+    /// The ports that would become strict, and may have callers that were not seen.
+    old_ports: Vec<u16>,
 }
 
-/// Fails if a port that gets redirected has callers that would be rejected, unless that is forced.
+/// Fails if a port that gets redirected has or may have callers that would be rejected, unless that
+/// is forced.
 pub async fn check_join(
     instance: &Instance<'_>,
     invitation: &ProxyInvitation,
@@ -43,7 +52,7 @@ pub async fn check_join(
             return Ok(());
         }
     };
-    if usage.listening.is_empty() && usage.callers.is_empty() {
+    if usage.old_ports.is_empty() && usage.callers.is_empty() {
         return Ok(());
     }
     let unchecked = usage.callers.len().saturating_sub(MAX_ASKED);
@@ -51,12 +60,18 @@ pub async fn check_join(
 
     let nodes = node_access(instance, invitation, credentials);
     let request = question(plan, &usage);
-    let verdict = match nodes.ask(&request, |it| it.joining).await {
-        Ok(verdict) => verdict,
-        Err(e) => {
-            warn_without_verdict(machine, &usage, &e);
-            return Ok(());
+    let wait = AnswerWait {
+        machine,
+        question: format!("whether {} would lock out callers", instance.name),
+        is_required: !is_forced,
+    };
+    let ask = async |timeout| nodes.ask(&request, |it| it.joining, timeout).await;
+    let Some(verdict) = wait.get(ask).await? else {
+        let callers = usage.callers.iter().map(|caller| describe(caller, &[]));
+        for line in list(&Vec::from_iter(callers)) {
+            machine.say(&line);
         }
+        return Ok(());
     };
 
     let service = format!(
@@ -69,7 +84,7 @@ pub async fn check_join(
         .failing_calls(instance.name, &service)
         .refuse(machine, is_forced)?;
 
-    if !report.beside_sidecars.is_empty() {
+    if report.old_ports.is_empty() && !report.beside_sidecars.is_empty() {
         machine.say(&format!(
             "Note: these callers go on only if their process belongs to a workload that may call \
              {}. For any other process, run `ikadactl adopt start {service}`.",
@@ -78,14 +93,6 @@ pub async fn check_join(
         for line in list(&report.beside_sidecars) {
             machine.say(&line);
         }
-    }
-    let strict = verdict.strict_ports.iter();
-    for port in strict.filter(|port| usage.listening.contains(port)) {
-        machine.say(&format!(
-            "Note: port {port} rejects plain text at once, and `join` cannot see a caller that has \
-             not called in the last minute or two. If there may be one, run `ikadactl adopt start \
-             {service}`."
-        ));
     }
     if unchecked > 0 && !verdict.strict_ports.is_empty() {
         machine.say(&format!(
@@ -111,6 +118,10 @@ fn read_usage(instance: &Instance<'_>, plan: &JoinPlan) -> anyhow::Result<PortUs
 
     let mut usage = PortUsage::read(&ports, &redirection.workload)?;
     usage.callers.retain(|caller| is_redirected(config, caller));
+    // Such rules have taken every port already.
+    if [EarlierRules::Image, EarlierRules::Unlisted].contains(&redirection.earlier) {
+        usage.old_ports.clear();
+    }
     Ok(usage)
 }
 
@@ -168,17 +179,6 @@ fn question(plan: &JoinPlan, usage: &PortUsage) -> Request {
     }
 }
 
-fn warn_without_verdict(machine: &Machine, usage: &PortUsage, error: &anyhow::Error) {
-    machine.say(&format!(
-        "Warning: no node has said whether callers without mTLS are locked out: {error:#}"
-    ));
-
-    let callers = usage.callers.iter().map(|caller| describe(caller, &[]));
-    for line in list(&Vec::from_iter(callers)) {
-        machine.say(&line);
-    }
-}
-
 /// `workloads` are the services on the caller's machine.
 fn describe(caller: &SeenCaller, workloads: &[String]) -> String {
     let SeenCaller { port, address, .. } = caller;
@@ -201,7 +201,13 @@ impl CallerReport {
     fn of(usage: &PortUsage, verdict: &JoinVerdict) -> CallerReport {
         let affected = BTreeMap::from_iter(verdict.affected.iter().map(|it| (it.caller, it)));
 
-        let mut report = CallerReport::default();
+        let strict_ports = verdict.strict_ports.iter().copied();
+        let old_ports = strict_ports.filter(|port| usage.old_ports.contains(port));
+
+        let mut report = CallerReport {
+            old_ports: old_ports.collect(),
+            ..CallerReport::default()
+        };
         for seen in &usage.callers {
             if let Some(caller) = affected.get(&port_caller(seen)) {
                 report.add(seen, caller);
@@ -226,6 +232,24 @@ impl CallerReport {
         }
     }
 
+    /// The calls that may fail. They stop only the join of an old port, because a new machine may
+    /// be called by workloads before it has joined.
+    fn uncertain_calls(&self) -> Vec<String> {
+        if self.old_ports.is_empty() {
+            return Vec::new();
+        }
+
+        let unseen = self.old_ports.iter().map(|port| {
+            format!(
+                "any that calls port {port} rarely, such as a nightly job: the port has been in \
+                 service, and `join` sees only the last minute or two"
+            )
+        });
+        let beside_sidecars = self.beside_sidecars.iter();
+        let beside_sidecars = beside_sidecars.map(|it| format!("{it}, perhaps without mTLS"));
+        unseen.chain(beside_sidecars).collect()
+    }
+
     /// `arguments` name the service in a command of `ikadactl`.
     fn failing_calls(&self, service: &str, arguments: &str) -> FailingCalls {
         let rejected = self.rejected.iter().map(|it| format!("{it} without mTLS"));
@@ -233,11 +257,15 @@ impl CallerReport {
         let denied = denied.map(|it| format!("{it}, and has no permission"));
 
         let mut remedies = String::new();
-        if !self.rejected.is_empty() {
+        if !self.rejected.is_empty() || !self.old_ports.is_empty() {
             remedies += &format!(
                 "To keep all callers without mTLS, run `ikadactl adopt start {arguments}` first, \
-                 or enroll with --adopt. To keep one, run `ikadactl adopt allow {arguments} \
-                 ADDRESS --port PORT`. "
+                 or enroll with --adopt. "
+            );
+        }
+        if !self.rejected.is_empty() {
+            remedies += &format!(
+                "To keep one, run `ikadactl adopt allow {arguments} ADDRESS --port PORT`. "
             );
         }
         if !self.denied.is_empty() {
@@ -248,7 +276,10 @@ impl CallerReport {
 
         FailingCalls {
             heading: format!("{service} would lock out these callers"),
-            calls: rejected.chain(denied).collect(),
+            calls: rejected
+                .chain(denied)
+                .chain(self.uncertain_calls())
+                .collect(),
             remedies: remedies + "To join all the same, give --force",
         }
     }
@@ -325,6 +356,31 @@ mod tests {
             failing(false, &[]),
             ["192.0.2.2 calls port 5432 without mTLS"]
         );
+    }
+
+    #[test]
+    fn an_old_port_that_would_be_strict_is_refused_with_its_uncertain_callers() {
+        let caller = seen(CallerPlace::Remote, "192.0.2.2");
+        let failing = |old_port: u16| {
+            let usage = PortUsage {
+                old_ports: [old_port].into(),
+                callers: [caller.clone()].into(),
+            };
+            let verdict = JoinVerdict {
+                strict_ports: vec![5432],
+                affected: vec![shared_machine(&caller)],
+            };
+            CallerReport::of(&usage, &verdict).failing_calls("db", "db")
+        };
+
+        let refused = failing(5432);
+        assert!(refused.calls[0].starts_with("any that calls port 5432 rarely"));
+        assert_eq!(
+            refused.calls[1..],
+            ["192.0.2.2, the machine of cart and web, calls port 5432, perhaps without mTLS"]
+        );
+        assert!(refused.remedies.contains("`ikadactl adopt start db`"));
+        assert!(failing(9187).calls.is_empty());
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! Checks the services that a leaving workload has called, as its Envoy has counted them.
 
-use super::{FailingCalls, NodeAccess, dataplane_name, mesh_flag};
+use super::{
+    FailingCalls, dataplane_name, mesh_flag,
+    verdict::{AnswerWait, NoAnswer, NodeAccess},
+};
 use crate::{
     control_plane::{Nodes, addresses, token},
     envoy::bootstrap::EnvoyBootstrap,
@@ -8,22 +11,18 @@ use crate::{
     join::{instance::Instance, progress, redirection::RedirectFile, variables::NODES},
     stages::Step,
 };
-use anyhow::{Context, ensure};
-use ikada_dp_common::{
-    admin::{self, AdminAddress},
-    net::within,
-};
+use anyhow::{Context, bail, ensure};
+use ikada_dp_common::admin::{self, AdminAddress};
 use ikada_enroll::{
     Environment, Machine,
     check_in::Request,
     lock_out::{LeaveQuestion, LeaveVerdict, MAX_ASKED},
 };
+use ikada_first_use::listed;
 use ikada_model::JsonExt;
 use ikada_traffic::{ProxyStats, first_names};
 use std::time::Duration;
 
-/// How long Envoy and the nodes together may take.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// The counters by which [`ProxyStats`] tells that a cluster was called.
 const CALL_COUNTERS: &str = "/stats?usedonly&filter=%5Ecluster%5C..*%5C.upstream_\
                              (cx_total%7Ccx_active%7Ccx_none_healthy%7Crq_completed)$";
@@ -44,20 +43,33 @@ pub async fn check_leave(
         return Ok(());
     }
 
+    let mut wait = AnswerWait {
+        machine,
+        question: format!("whether the calls of {} would fail", instance.name),
+        is_required: !is_forced,
+    };
+    let read = async |timeout| called_clusters(instance, timeout).await;
+    let Some(clusters) = wait.get(read).await? else {
+        return Ok(());
+    };
+    // Calls by a name of the mesh get only a warning.
+    wait.is_required &= clusters.iter().any(|it| it.starts_with(listed::NAME));
+
     let definition = instance.definition().unwrap_or_default();
     let mesh = definition["mesh"].as_str().unwrap_or("default");
-    let name = instance.proxy_name(definition["name"].text());
-    let asked = ask_nodes(instance, environment, mesh, &name);
-    let verdict = match within(TIMEOUT, asked).await {
-        Ok(verdict) => verdict,
-        Err(e) => {
-            machine.say(&format!(
-                "Warning: strict services will reject the calls of {}, and it is unknown whether \
-                 it has any: {e:#}",
-                instance.name
-            ));
-            return Ok(());
-        }
+    let request = Request {
+        leaving: Some(LeaveQuestion {
+            proxy: dataplane_name(mesh, &instance.proxy_name(definition["name"].text())),
+            clusters,
+        }),
+        ..Request::default()
+    };
+    let ask = async |timeout| {
+        let nodes = node_access(instance, environment)?;
+        nodes.ask(&request, |it| it.leaving, timeout).await
+    };
+    let Some(verdict) = wait.get(ask).await? else {
+        return Ok(());
     };
 
     failing_calls(instance.name, mesh, &verdict).refuse(machine, is_forced)?;
@@ -104,41 +116,32 @@ fn is_idle(machine: &Machine, unit: &str) -> bool {
     has("ActiveState", &["inactive", "failed"]) && has("TriggeredBy", &[""])
 }
 
-async fn ask_nodes(
-    instance: &Instance<'_>,
-    environment: &Environment,
-    mesh: &str,
-    name: &str,
-) -> anyhow::Result<LeaveVerdict> {
+fn node_access(instance: &Instance<'_>, environment: &Environment) -> anyhow::Result<NodeAccess> {
     let machine = instance.machine;
-    let clusters = called_clusters(instance).await?;
-
     let configured = addresses(environment.get(NODES).unwrap_or_default());
     let state_dir = machine.path(&instance.state_file(""));
     let token = machine.read(&format!("{}/{}", instance.work_dir(), token::COPY))?;
-    let nodes = NodeAccess {
+
+    Ok(NodeAccess {
         urls: Nodes::saved(configured, &state_dir).in_order(0),
         ca_pem: instance.stored().ca_pem.context("the sidecar has no CA")?,
         token: token.context("the sidecar has no token")?,
-    };
-
-    let request = Request {
-        leaving: Some(LeaveQuestion {
-            proxy: dataplane_name(mesh, name),
-            clusters,
-        }),
-        ..Request::default()
-    };
-    nodes.ask(&request, |it| it.leaving).await
+    })
 }
 
-async fn called_clusters(instance: &Instance<'_>) -> anyhow::Result<Vec<String>> {
+async fn called_clusters(
+    instance: &Instance<'_>,
+    timeout: Duration,
+) -> anyhow::Result<Vec<String>> {
+    const STOPPED: NoAnswer = NoAnswer("the sidecar does not run");
+
     let machine = instance.machine;
     let work_dir = instance.work_dir();
     let bootstrap = machine.read(&format!("{work_dir}/bootstrap.yaml"))?;
-    let bootstrap = EnvoyBootstrap::parse(&bootstrap.context("the sidecar does not run")?)?;
+    let bootstrap = EnvoyBootstrap::parse(&bootstrap.ok_or(STOPPED)?)?;
 
-    let admin = match bootstrap.admin().context("its Envoy has no admin API")? {
+    let admin = bootstrap.admin();
+    let admin = match admin.ok_or(NoAnswer("its Envoy has no admin API"))? {
         // The file of a hot restart has the path from which the socket was moved.
         AdminAddress::Pipe(_) => {
             let socket = WorkDir::socket_in(&machine.path(&work_dir), "kuma-envoy-admin");
@@ -146,8 +149,10 @@ async fn called_clusters(instance: &Instance<'_>) -> anyhow::Result<Vec<String>>
         }
         address => address.clone(),
     };
-    let page = admin::fetch(&admin, http::Request::get(CALL_COUNTERS), TIMEOUT).await;
-    let page = page.context("its Envoy does not answer")?;
+    let page = match admin::fetch(&admin, http::Request::get(CALL_COUNTERS), timeout).await {
+        Err(e) if admin::is_closed(&e) => bail!(STOPPED),
+        page => page.context("its Envoy does not answer")?,
+    };
     ensure!(
         page.status().is_success(),
         "/stats returned {}",

@@ -1,61 +1,23 @@
 //! Refuses a join or a leave that would make calls fail, before anything is changed.
 //!
 //! The machine says which calls it has seen, and a node says what the policies would do with them.
-//! Without a node's verdict there is only a warning, so neither command depends on one.
+//! A command that has something to lose fails without that verdict, unless the nodes are too old to
+//! give one.
 
 mod joining;
 mod leaving;
+mod verdict;
 
 pub use joining::check_join;
 pub use leaving::check_leave;
 
-use crate::control_plane::call;
-use anyhow::{Context, bail, ensure};
-use futures::future::select_ok;
-use ikada_cli::ServerTrust;
-use ikada_enroll::{
-    Machine,
-    check_in::{ProxyName, Request, Response},
-};
+use anyhow::bail;
+use ikada_enroll::{Machine, check_in::ProxyName};
 use ikada_model::ProxyKind;
 use ikada_text::escape::escape;
 
-/// This many nodes are asked at once.
-const MAX_NODES: usize = 5;
 /// A message lists this many calls, and counts the others.
 const MAX_LISTED: usize = 20;
-
-/// What it takes to ask the nodes as one sidecar.
-struct NodeAccess {
-    urls: Vec<String>,
-    ca_pem: String,
-    token: String,
-}
-
-impl NodeAccess {
-    /// Returns the first verdict that a node gives.
-    async fn ask<T>(
-        &self,
-        request: &Request,
-        verdict_of: fn(Response) -> Option<T>,
-    ) -> anyhow::Result<T> {
-        ensure!(!self.urls.is_empty(), "no node is known");
-        let trust = &ServerTrust {
-            ca_pem: Some(self.ca_pem.clone()),
-            skip_verify: false,
-        };
-
-        let attempts = self.urls.iter().take(MAX_NODES).map(|url| {
-            Box::pin(async move {
-                let headers = http::HeaderMap::new();
-                let response = call::check_in(url, trust, &self.token, headers, request).await;
-                let response = response.with_context(|| url.clone())?;
-                verdict_of(response).context("the control plane is older than this program")
-            })
-        });
-        Ok(select_ok(attempts).await?.0)
-    }
-}
 
 fn dataplane_name(mesh: &str, name: &str) -> ProxyName {
     ProxyName {

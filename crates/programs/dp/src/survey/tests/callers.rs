@@ -8,6 +8,7 @@ use ikada_dp_firewall::config::{SidecarPorts, Workload};
 use std::{
     io::Read,
     net::{TcpListener, TcpStream},
+    time::Duration,
 };
 
 const DB: &str = "192.0.2.1:5432";
@@ -20,7 +21,7 @@ fn machine_with_db() -> TestMachine {
 }
 
 /// `recent` has the sources of connections to [`DB`] that have no owner.
-fn callers(machine: TestMachine, recent: &[&str], whole_machine: bool) -> Vec<String> {
+fn usage(machine: TestMachine, recent: &[&str], whole_machine: bool) -> PortUsage {
     let joining = EnrolledWorkload {
         name: "db".to_owned(),
         units: vec!["db.service".to_owned()],
@@ -32,15 +33,35 @@ fn callers(machine: TestMachine, recent: &[&str], whole_machine: bool) -> Vec<St
         destination: DB.parse().unwrap(),
     });
 
-    let usage = PortUsage::new(
+    PortUsage::new(
         &[5432].into(),
         &machine.snapshot,
         &recent.collect(),
         machine.enrollment,
         joining,
-    );
-    let callers = usage.callers.iter();
+    )
+}
+
+fn callers(machine: TestMachine, recent: &[&str], whole_machine: bool) -> Vec<String> {
+    let callers = usage(machine, recent, whole_machine).callers.into_iter();
     Vec::from_iter(callers.map(|it| format!("{:?} {}", it.place, it.address)))
+}
+
+#[test]
+fn a_port_is_old_with_an_old_process_or_with_a_caller_on_an_old_machine() {
+    let is_old = |process_minutes, machine_minutes, recent: &[&str]| {
+        let mut machine = machine_with_db();
+        let age = Duration::from_mins(process_minutes);
+        machine.snapshot.port_ages = [(5432, age), (9187, Duration::MAX)].into();
+        machine.snapshot.uptime = Duration::from_mins(machine_minutes);
+
+        !usage(machine, recent, false).old_ports.is_empty()
+    };
+
+    assert!(is_old(61, 600, &[]));
+    assert!(is_old(1, 600, &["192.0.2.8:40000"]));
+    assert!(!is_old(59, 600, &[]));
+    assert!(!is_old(1, 59, &["192.0.2.8:40000"]));
 }
 
 #[test]
@@ -117,6 +138,5 @@ fn a_real_connection_is_seen_after_both_sides_have_closed_it() {
 
     let usage = PortUsage::read(&[port].into(), &joining).unwrap();
 
-    assert_eq!(usage.listening, [port].into());
     assert!(usage.callers.iter().any(|it| it.address.is_loopback()));
 }
