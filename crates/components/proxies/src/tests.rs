@@ -210,6 +210,18 @@ impl Bench {
     fn proxy(&self, name: &str) -> Arc<Proxy> {
         self.proxies.connected(&self.id(name)).unwrap()
     }
+    /// Waits until the planner knows what a proxy with a snapshot depends on. It learns that only
+    /// at the end of the proxy's first round, which precedes the next generation.
+    async fn end_first_round(&self, name: &str) {
+        const UNMEASURED: Option<Duration> = Some(Duration::MAX);
+
+        let proxy = self.proxy(name);
+        proxy.state.lock().took = UNMEASURED;
+        self.proxies.mark([proxy.id.clone()]);
+
+        let is_generated = || proxy.state.lock().took != UNMEASURED;
+        eventually("a second generation", LIMIT, is_generated).await;
+    }
     fn id(&self, name: &str) -> ProxyId {
         ProxyId::dataplane("default", name)
     }

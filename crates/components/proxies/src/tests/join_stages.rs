@@ -103,6 +103,7 @@ async fn a_sidecar_has_its_stage_only_when_it_has_acknowledged_the_new_listeners
     eventually("a configuration", LIMIT, || digest().is_some()).await;
     let strict = digest();
     web.on_synced(strict.unwrap());
+    b.end_first_round("web").await;
 
     let listed = JoinStage::Listed.into();
     let report = b.proxies.record_stage(&id, None, None, &listed);

@@ -58,6 +58,7 @@ impl Bench {
             }
         };
         eventually("its configuration", LIMIT, is_in_sync).await;
+        self.end_first_round(name).await;
         session
     }
 
