@@ -612,11 +612,14 @@ async fn a_failed_join_changes_nothing_and_a_second_one_keeps_what_it_is_not_tol
         app.port
     );
 
+    // A real Envoy could be ready before a stalled `join` looks for the first time.
+    host.install_envoy("exec sleep 600")?;
     host.fails(&format!("{join} --timeout 1ms"), "the machine is as it was")
         .await;
     assert!(!host.root.join("etc").exists());
     assert!(!host.root.join("var/lib/ikada-dp").exists());
 
+    host.install_envoy(":")?;
     host.run(&join).await?;
     let definition = host.read("etc/ikada/dp/web.yaml");
     let process = host.read("run/ikada-dp@web.service.pid");

@@ -13,7 +13,7 @@ const SHOW: &str = "ikadactl get dataplane web-1 -o json";
 impl Host {
     /// Installs an Envoy that runs a shell command first whenever it is to serve. That command
     /// finds the real one in `$envoy`.
-    fn install_envoy(&self, first: &str) -> Result<()> {
+    pub(super) fn install_envoy(&self, first: &str) -> Result<()> {
         let script = format!(
             "#!/bin/sh\nenvoy='{}'\ncase \"$*\" in *--restart-epoch*) {first};; esac\nexec \
              \"$envoy\" \"$@\"\n",
