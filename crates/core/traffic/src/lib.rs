@@ -43,7 +43,7 @@ pub use endpoints::Endpoints;
 pub use graph::{Graph, Route};
 pub use latency::Quantiles;
 pub use listing::first_names;
-pub use lockouts::{LockoutWatch, Lockouts};
+pub use lockouts::{CallerLockouts, LockoutWatch};
 pub use meter::Meter;
 pub use observed::{Coverage, Observed, StatsError, span};
 pub use reference::{ServiceAliases, ServiceKind, ServiceReference};

@@ -12,7 +12,7 @@ use std::{
 
 /// The callers of one mesh whose calls a write has turned from accepted to rejected.
 #[derive(Default)]
-pub struct Lockouts {
+pub struct CallerLockouts {
     /// They have been rejected since. Each has only the count since the write.
     pub rejected: Vec<PlainTextCall>,
     /// They have not called since.
@@ -46,7 +46,7 @@ impl LockoutWatch {
     }
 
     /// Compares the present world with the earlier one.
-    pub fn compare(&self, world: &World) -> Lockouts {
+    pub fn compare(&self, world: &World) -> CallerLockouts {
         let view = |world| {
             let own_zone = self.own_zone.as_deref();
             PlainTextView::new(world, &self.mesh, own_zone, ikada_model::now())
@@ -55,7 +55,7 @@ impl LockoutWatch {
         let written = view(&self.written);
         let after = view(world);
 
-        let mut all = Lockouts::default();
+        let mut all = CallerLockouts::default();
         for proxy in after.proxies() {
             let Some(report) = after.report(proxy).filter(|it| !it.callers.is_empty()) else {
                 continue;

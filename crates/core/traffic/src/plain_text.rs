@@ -21,6 +21,8 @@ use std::{
 pub const CURRENT_SECONDS: u64 = 15 * 60;
 /// The default for [`still_calls`]. It covers a nightly job.
 pub const QUIET_SECONDS: u64 = 25 * 3600;
+/// For this long after a join, plain text may be of the join itself, or of an older connection.
+const JOIN_MARGIN_SECONDS: i64 = 3600;
 
 /// One mesh, in the world of a zone or of a global.
 pub struct PlainTextView<'w> {
@@ -29,8 +31,18 @@ pub struct PlainTextView<'w> {
     /// It is `None` on a global.
     own_zone: Option<&'w str>,
     now: Timestamp,
-    /// The services of the workloads at each address of each zone.
-    workloads: OnceCell<HashMap<(&'w str, IpAddr), BTreeSet<String>>>,
+    /// The workloads at each address of each zone.
+    machines: OnceCell<HashMap<(&'w str, IpAddr), MachineWorkloads>>,
+}
+
+/// The workloads at one address.
+#[derive(Default)]
+struct MachineWorkloads {
+    services: BTreeSet<String>,
+    /// When the newest of their Dataplanes was created. That is later than its join if it has
+    /// registered again after a long absence, or has reached a global late. A second `join` of a
+    /// workload does not change it.
+    last_join: Timestamp,
 }
 
 /// Why the callers of a proxy may be incomplete.
@@ -66,7 +78,7 @@ impl<'w> PlainTextView<'w> {
             mesh,
             own_zone,
             now,
-            workloads: OnceCell::new(),
+            machines: OnceCell::new(),
         }
     }
 
@@ -127,11 +139,18 @@ impl<'w> PlainTextView<'w> {
         if callers.is_empty() {
             return Vec::new();
         }
-        let Some(policies) = self.policies(proxy) else {
-            return Vec::new();
-        };
+        let policies = self.policies(proxy);
+        policies.map_or_else(Vec::new, |it| self.evaluate_with(proxy, &it, callers))
+    }
 
-        let mut calls = Vec::new();
+    /// The same for a caller that has the proxy's [`Self::policies`] already.
+    pub fn evaluate_with(
+        &self,
+        proxy: &Resource,
+        policies: &PlainTextPolicies<'_>,
+        callers: &[PlainTextCaller],
+    ) -> Vec<PlainTextCall> {
+        let mut calls = Vec::with_capacity(callers.len());
         for of_port in callers.chunk_by(|a, b| a.port == b.port) {
             let port = of_port[0].port;
             let Some(service) = service_at(proxy, port) else {
@@ -158,6 +177,7 @@ impl<'w> PlainTextView<'w> {
         verdict: &PlainTextVerdict,
     ) -> PlainTextCall {
         let zone = zone_of(proxy, self.own_zone);
+        let workloads = self.workloads_at(proxy, caller.address);
 
         PlainTextCall {
             service: service.to_owned(),
@@ -165,7 +185,8 @@ impl<'w> PlainTextView<'w> {
             zone: zone.to_owned(),
             port: caller.port,
             address: caller.address.to_string(),
-            workloads: self.workloads_at(proxy, caller.address),
+            called_after_join: !workloads.is_empty() && self.has_called_after_join(proxy, caller),
+            workloads,
             outcome: match verdict {
                 PlainTextVerdict::Accepted => PlainTextOutcome::Accepted,
                 PlainTextVerdict::Allowed(_) => PlainTextOutcome::Allowed,
@@ -182,27 +203,49 @@ impl<'w> PlainTextView<'w> {
         }
     }
 
-    /// The other services on the machine that a proxy sees at this address.
-    pub fn workloads_at(&self, proxy: &Resource, address: IpAddr) -> Vec<String> {
-        let address = machine_of(proxy, address);
-        let workloads = self.workloads.get_or_init(|| self.index_workloads());
-        let key = (zone_of(proxy, self.own_zone), address);
-        let mut services = workloads.get(&key).cloned().unwrap_or_default();
+    /// Whether a caller's last call came long after both ends had joined. The called end counts,
+    /// because even workloads send plain text to a port while it joins.
+    fn has_called_after_join(&self, proxy: &Resource, caller: &PlainTextCaller) -> bool {
+        let report = self.report(proxy);
+        let observed = report.and_then(|it| it.observed_since(caller.port));
+        let Some((observed, machine)) = observed.zip(self.machine_at(proxy, caller.address)) else {
+            return false;
+        };
 
-        // A workload's calls to its own ports pass no sidecar, so the caller is another process.
-        if source_ips(proxy).contains(&address) {
-            services = &services - &services_of(proxy);
-        }
-        Vec::from_iter(services)
+        let joined = machine.last_join.max(proxy.creation_time).max(observed);
+        !caller.bypasses && caller.last_call.seconds() - joined.seconds() > JOIN_MARGIN_SECONDS
     }
 
-    fn index_workloads(&self) -> HashMap<(&'w str, IpAddr), BTreeSet<String>> {
-        let mut all = HashMap::<_, BTreeSet<String>>::new();
+    /// The other services on the machine that a proxy sees at this address.
+    pub fn workloads_at(&self, proxy: &Resource, address: IpAddr) -> Vec<String> {
+        let Some(MachineWorkloads { services, .. }) = self.machine_at(proxy, address) else {
+            return Vec::new();
+        };
+
+        // A workload's calls to its own ports pass no sidecar, so the caller is another process.
+        if source_ips(proxy).contains(&machine_of(proxy, address)) {
+            return services.difference(&services_of(proxy)).cloned().collect();
+        }
+        services.iter().cloned().collect()
+    }
+
+    fn machine_at<'s>(
+        &'s self,
+        proxy: &'s Resource,
+        address: IpAddr,
+    ) -> Option<&'s MachineWorkloads> {
+        let machines = self.machines.get_or_init(|| self.index_machines());
+        machines.get(&(zone_of(proxy, self.own_zone), machine_of(proxy, address)))
+    }
+
+    fn index_machines(&self) -> HashMap<(&'w str, IpAddr), MachineWorkloads> {
+        let mut all = HashMap::<_, MachineWorkloads>::new();
         for proxy in self.proxies() {
             let zone = zone_of(proxy, self.own_zone);
             for address in source_ips(proxy) {
-                let services = all.entry((zone, address)).or_default();
-                services.extend(services_of(proxy));
+                let machine = all.entry((zone, address)).or_default();
+                machine.services.extend(services_of(proxy));
+                machine.last_join = machine.last_join.max(proxy.creation_time);
             }
         }
         all
@@ -256,11 +299,13 @@ pub fn service_at(proxy: &Resource, port: u16) -> Option<String> {
 
 /// Whether a caller still needs plain text, as far as anybody knows.
 ///
-/// A machine outside the mesh does until it is forgotten. On a machine with a workload, the caller
-/// has probably joined if it has been silent for `quiet_seconds`.
+/// A machine outside the mesh does until it is forgotten, and so does a process that has called
+/// after the last join of its machine. Any other caller on a machine with a workload has probably
+/// joined if it has been silent for `quiet_seconds`.
 pub fn still_calls(call: &PlainTextCall, quiet_seconds: u64) -> bool {
     let has_reached_application = call.accepted > 0 || call.bypasses;
-    has_reached_application && (call.workloads.is_empty() || call.seconds_ago <= quiet_seconds)
+    let has_not_joined = call.workloads.is_empty() || call.called_after_join;
+    has_reached_application && (has_not_joined || call.seconds_ago <= quiet_seconds)
 }
 
 /// Whether a caller has ever reached the application. Those of a port scan have not.

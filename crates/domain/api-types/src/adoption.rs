@@ -35,6 +35,10 @@ pub struct PlainTextCall {
     /// The services of the workloads on the caller's machine. The caller may also be another
     /// process there. It is empty for a machine outside the mesh.
     pub workloads: Vec<String>,
+    /// Its last call came more than an hour after the workloads on its machine and the called
+    /// instance had joined. So it is probably a process that belongs to none of those workloads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub called_after_join: bool,
     /// What the policies do with its next call.
     pub outcome: PlainTextOutcome,
     /// The MeshTrafficPermission that allows or denies the address.

@@ -1,7 +1,7 @@
 //! The permissions that allow plain text from single addresses to a service.
 
 use super::{
-    Adoption, Instance, StepPlan, callers,
+    Instance, MeshAdoption, StepPlan, callers,
     policies::{has_no_sidecar, selector_of_joined},
 };
 use crate::{
@@ -33,7 +33,7 @@ pub struct AddressRequest {
     pub port: Option<u16>,
 }
 
-impl Adoption<'_> {
+impl MeshAdoption<'_> {
     /// The write that allows callers without a sidecar. The service need not have an instance yet.
     pub fn allow(
         &self,

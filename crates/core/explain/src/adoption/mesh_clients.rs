@@ -3,14 +3,14 @@
 //! Their calls get mTLS when the service joins, and then need a permission. A permissive service is
 //! open to everybody, so one for the whole mesh exposes nothing.
 
-use super::{Adoption, StepPlan, policies::selector_of_joined};
+use super::{MeshAdoption, StepPlan, policies::selector_of_joined};
 use ikada_model::{DataplaneInsight, Kind, Resource, TargetRefKind};
 use ikada_policy::{PolicySpec, spec::is_shadow};
 use ikada_traffic::permissions::{Remainder, allow_items, trust_domain, without_allow_all};
 use serde_json::json;
 use std::collections::BTreeSet;
 
-impl Adoption<'_> {
+impl MeshAdoption<'_> {
     /// Adds that permission to a plan, if the mesh denies by default. `tune permissions` later
     /// replaces it, like any that allows every client.
     pub(super) fn allow_mesh_clients(&self, service: &str, plan: &mut StepPlan) {

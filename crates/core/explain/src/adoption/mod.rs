@@ -15,7 +15,7 @@ pub use strict::StrictRequest;
 
 use crate::least_privilege::Edits;
 use ikada_api_types::adoption::PlainTextCall;
-use ikada_model::{Dataplane, Resource, Timestamp};
+use ikada_model::{Dataplane, Resource, Timestamp, plain_text::PlainTextCaller};
 use ikada_traffic::plain_text::{PlainTextView, is_known, service_at, services_of};
 use ikada_world::World;
 use std::{collections::BTreeMap, sync::Arc};
@@ -26,7 +26,7 @@ const NAMED: usize = 5;
 const MAX_STRANGERS: usize = 8;
 
 /// The mesh that is being adopted.
-pub struct Adoption<'a> {
+pub struct MeshAdoption<'a> {
     /// The resources.
     pub world: &'a World,
     /// The name of the mesh.
@@ -82,7 +82,7 @@ struct Instance<'a> {
     ports: Vec<u16>,
 }
 
-impl<'a> Adoption<'a> {
+impl<'a> MeshAdoption<'a> {
     fn view_of<'w>(&self, world: &'w World) -> PlainTextView<'w>
     where
         'a: 'w,
@@ -142,18 +142,21 @@ fn ports_by_service(proxy: &Resource) -> BTreeMap<String, Vec<u16>> {
 
 /// The callers of a service's ports.
 fn callers(view: &PlainTextView<'_>, instances: &[Instance<'_>]) -> Vec<PlainTextCall> {
-    let mut all = Vec::new();
-    for Instance { proxy, ports } in instances {
-        let own = view.callers(proxy).iter();
-        let own = own.filter(|it| ports.contains(&it.port));
-        let (mut listed, mut strangers): (Vec<_>, Vec<_>) = own.partition(|it| is_known(it));
+    let of_each = instances.iter();
+    let calls = of_each.flat_map(|it| view.evaluate(it.proxy, &listed_callers(view, it)));
+    calls.collect()
+}
 
-        strangers.sort_by_key(|it| view.seconds_ago(it));
-        listed.extend(strangers.into_iter().take(MAX_STRANGERS));
-        listed.sort_by_key(|it| (it.port, it.address));
-        all.extend(view.evaluate(proxy, &Vec::from_iter(listed.into_iter().cloned())));
-    }
-    all
+/// The reported callers of an instance's ports, without most of a port scan.
+fn listed_callers(view: &PlainTextView<'_>, instance: &Instance<'_>) -> Vec<PlainTextCaller> {
+    let own = view.callers(instance.proxy).iter();
+    let own = own.filter(|it| instance.ports.contains(&it.port)).cloned();
+    let (mut listed, mut strangers): (Vec<_>, Vec<_>) = own.partition(is_known);
+
+    strangers.sort_by_key(|it| view.seconds_ago(it));
+    listed.extend(strangers.into_iter().take(MAX_STRANGERS));
+    listed.sort_by_key(|it| (it.port, it.address));
+    listed
 }
 
 /// Names the first callers, each once.

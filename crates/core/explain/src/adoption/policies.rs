@@ -1,6 +1,6 @@
 //! The MeshTLS policies of a service that is being adopted.
 
-use super::{Adoption, Instance, StepPlan, ports_by_service};
+use super::{Instance, MeshAdoption, StepPlan, ports_by_service};
 use crate::least_privilege::Edits;
 use ikada_model::{Json, Key, Kind, Labels, Resource, kinds::mesh_tls::Mode, labels::WORKLOAD};
 use ikada_traffic::{
@@ -24,7 +24,7 @@ pub(super) fn has_no_sidecar(service: &str) -> String {
     format!("{service} has no sidecar yet. Its policies apply when one joins.")
 }
 
-impl Adoption<'_> {
+impl MeshAdoption<'_> {
     /// The write that lets a service accept plain text. It need not have an instance yet.
     pub fn start(&self, service: &str) -> StepPlan {
         let instances = self.instances(service);

@@ -1,17 +1,24 @@
 //! The progress of each service, and its next step.
 
-use super::{Adoption, Instance, NAMED, UnknownService, callers, first_callers};
+use super::{Instance, MeshAdoption, NAMED, UnknownService, first_callers, listed_callers};
 use ikada_api_types::adoption::{
     AdoptionAdvice, AdoptionMode, AdoptionStatus, PlainTextCall, PlainTextOutcome, ServiceAdoption,
 };
 use ikada_model::mesh::TlsMode;
 use ikada_traffic::{
+    first_names,
     plain_text::{PlainTextView, is_locked_out, still_calls},
     span,
 };
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The callers that are listed for one service.
+/// The callers that are listed for each service of a mesh, and for one that is asked for.
 const MAX_CALLERS: usize = 50;
+const MAX_CALLERS_OF_NAMED: usize = 1000;
+/// A report dates a connection by its end, and a second `join` leaves no time behind.
+pub(super) const UNLESS_JOINED: &str = "If that was the end of an older connection, or a second \
+                                        `join` has added the process since, give `adopt strict` \
+                                        --ignore ADDRESS.";
 
 /// What the reports and policies say about one service.
 pub(super) struct ServiceProgress {
@@ -21,7 +28,7 @@ pub(super) struct ServiceProgress {
     pub gaps: Vec<String>,
 }
 
-impl Adoption<'_> {
+impl MeshAdoption<'_> {
     /// Describes all services or the named one, and lists the first `limit`. The caller adds the
     /// clients with mTLS.
     ///
@@ -38,10 +45,11 @@ impl Adoption<'_> {
         }
 
         let view = self.view_of(self.world);
+        let max_callers = service.map_or(MAX_CALLERS, |_| MAX_CALLERS_OF_NAMED);
         let mut services = Vec::with_capacity(instances.len());
         for (name, instances) in instances {
             let progress = self.progress(&view, &instances);
-            services.push(self.describe(name, progress));
+            services.push(self.describe(name, progress, max_callers));
         }
         services.sort_by_key(|it| it.advice);
 
@@ -65,9 +73,18 @@ impl Adoption<'_> {
         let mut modes = Vec::new();
         let mut observed = Vec::new();
         let mut gaps = Vec::new();
+        let mut callers = Vec::new();
 
-        for Instance { proxy, ports } in instances.iter().filter(|it| !it.ports.is_empty()) {
+        for instance in instances.iter().filter(|it| !it.ports.is_empty()) {
+            let Instance { proxy, ports } = instance;
             let policies = view.policies(proxy);
+            if let Some(policies) = &policies {
+                callers.extend(view.evaluate_with(
+                    proxy,
+                    policies,
+                    &listed_callers(view, instance),
+                ));
+            }
             modes.extend(ports.iter().map(|port| policies.as_ref()?.mode(*port)));
             observed.extend(ports.iter().map(|port| view.observed_seconds(proxy, *port)));
 
@@ -87,7 +104,7 @@ impl Adoption<'_> {
         }
         ServiceProgress {
             mode: weakest(&modes),
-            callers: callers(view, instances),
+            callers,
             observed_seconds: observed.into_iter().min().flatten(),
             gaps,
         }
@@ -98,7 +115,32 @@ impl Adoption<'_> {
         call.outcome == PlainTextOutcome::Accepted && still_calls(call, self.min_observed_seconds)
     }
 
-    fn describe(&self, service: String, mut progress: ServiceProgress) -> ServiceAdoption {
+    /// The callers that are taken to have joined, each with the time since its last call. Nothing
+    /// proves that, so they are named before strict mTLS would reject them.
+    pub(super) fn silent_callers(&self, progress: &ServiceProgress) -> Vec<(String, String)> {
+        let calls = progress.callers.iter();
+        let calls = calls.filter(|it| it.outcome == PlainTextOutcome::Accepted && it.accepted > 0);
+        let (remaining, silent): (Vec<_>, Vec<_>) = calls.partition(|call| self.remains(call));
+        let remaining = BTreeSet::from_iter(remaining.iter().map(|it| (&it.zone, &it.address)));
+
+        let mut latest = BTreeMap::new();
+        for call in silent {
+            if !remaining.contains(&(&call.zone, &call.address)) {
+                let seconds = latest.entry(call.caller()).or_insert(u64::MAX);
+                *seconds = call.seconds_ago.min(*seconds);
+            }
+        }
+        let all = latest.into_iter();
+        all.map(|(caller, seconds)| (caller, span(seconds)))
+            .collect()
+    }
+
+    fn describe(
+        &self,
+        service: String,
+        mut progress: ServiceProgress,
+        max_callers: usize,
+    ) -> ServiceAdoption {
         let (advice, next_step) = self.advise(&service, &progress);
 
         let plain_text_total = progress.callers.len();
@@ -106,7 +148,7 @@ impl Adoption<'_> {
             let needs_step = is_locked_out(call) || self.remains(call) || call.bypasses;
             (!needs_step, call.accepted == 0, call.seconds_ago)
         });
-        progress.callers.truncate(MAX_CALLERS);
+        progress.callers.truncate(max_callers);
 
         ServiceAdoption {
             service,
@@ -140,14 +182,19 @@ impl Adoption<'_> {
             return (AdoptionAdvice::EnableMtls, step.to_owned());
         }
 
+        let escapes_denial = |call: &PlainTextCall| {
+            call.bypasses && call.outcome == PlainTextOutcome::Rejected && call.permission.is_some()
+        };
         let must_reconnect = |call: &PlainTextCall| {
-            call.bypasses && !call.workloads.is_empty() && call.outcome != PlainTextOutcome::Allowed
+            call.bypasses && !call.workloads.is_empty() && call.permission.is_none()
         };
         let is_outside = |call: &PlainTextCall| self.remains(call) && call.workloads.is_empty();
         let is_beside_workload = |call: &PlainTextCall| {
             self.remains(call) && !call.workloads.is_empty() && call.seconds_ago == 0
         };
-
+        let has_not_joined = |call: &PlainTextCall| {
+            self.remains(call) && call.called_after_join && call.seconds_ago > 0
+        };
         let will_be_rejected = |call: &PlainTextCall| {
             call.outcome == PlainTextOutcome::Rejected
                 && call.permission.is_none()
@@ -155,6 +202,11 @@ impl Adoption<'_> {
         };
 
         let mut steps = Vec::new();
+        if let Some(callers) = named(&escapes_denial) {
+            steps.push(format!(
+                "Close the connection from {callers}, which bypasses the sidecar and its denial."
+            ));
+        }
         if let Some(callers) = named(&is_outside) {
             let command = self.command("allow", &format!("{service} ADDRESS"));
             steps.push(format!("Join {callers}, or run {command}."));
@@ -168,6 +220,13 @@ impl Adoption<'_> {
             steps.push(format!(
                 "A process on {callers} calls in plain text. Reconnect it if it has joined, and \
                  join it if not."
+            ));
+        }
+        if let Some(callers) = named(&has_not_joined) {
+            let command = self.command("allow", &format!("{service} ADDRESS"));
+            steps.push(format!(
+                "A process on {callers} has called in plain text after the last join there. Join \
+                 it, or run {command}. {UNLESS_JOINED}"
             ));
         }
 
@@ -204,7 +263,10 @@ impl Adoption<'_> {
         let last_calls = remaining.iter().map(|call| call.seconds_ago);
         let quiet = last_calls.fold(observed, u64::min);
         if remaining.is_empty() && quiet >= self.min_observed_seconds {
-            return (AdoptionAdvice::MakeStrict, format!("Run {command}."));
+            return (
+                AdoptionAdvice::MakeStrict,
+                self.last_step(&command, progress),
+            );
         }
 
         let mut step = format!(
@@ -219,6 +281,19 @@ impl Adoption<'_> {
             );
         }
         (AdoptionAdvice::Wait, step)
+    }
+
+    fn last_step(&self, command: &str, progress: &ServiceProgress) -> String {
+        let silent = self.silent_callers(progress).into_iter();
+        let silent = Vec::from_iter(silent.map(|(caller, age)| format!("{caller} {age} ago")));
+        if silent.is_empty() {
+            return format!("Run {command}.");
+        }
+        format!(
+            "Check that the processes behind these last calls in plain text have joined: {}. Then \
+             run {command}.",
+            first_names(&silent, NAMED)
+        )
     }
 }
 

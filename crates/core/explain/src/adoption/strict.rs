@@ -1,8 +1,11 @@
 //! The write that makes a service strict, unless that would lock somebody out.
 
-use super::{Adoption, Instance, StepPlan, UnknownService, first_callers, status::ServiceProgress};
+use super::{
+    Instance, MeshAdoption, StepPlan, UnknownService, first_callers,
+    status::{ServiceProgress, UNLESS_JOINED},
+};
 use crate::least_privilege::{Edits, edited};
-use ikada_api_types::adoption::{AdoptionMode, PlainTextCall, PlainTextOutcome};
+use ikada_api_types::adoption::{AdoptionMode, PlainTextCall};
 use ikada_model::{Kind, kinds::mesh_tls::Mode, mesh::TlsMode};
 use ikada_traffic::span;
 use ipnet::IpNet;
@@ -24,7 +27,7 @@ impl StrictRequest {
     }
 }
 
-impl Adoption<'_> {
+impl MeshAdoption<'_> {
     /// The write that ends the adoption of a service.
     ///
     /// # Errors
@@ -73,7 +76,16 @@ impl Adoption<'_> {
             first_callers(&callers),
             self.command("allow", &format!("{service} ADDRESS"))
         );
-        if callers.iter().any(|call| !call.workloads.is_empty()) {
+        let (unjoined, others): (Vec<_>, Vec<_>) =
+            callers.iter().partition(|it| it.called_after_join);
+        if !unjoined.is_empty() {
+            refusal += &format!(
+                " A process on {} has called after the last join there, so waiting does not help. \
+                 {UNLESS_JOINED}",
+                first_callers(unjoined)
+            );
+        }
+        if others.iter().any(|call| !call.workloads.is_empty()) {
             refusal += &format!(
                 " A caller on a machine that has joined counts until it has reconnected, and has \
                  made no call in plain text for {} (--min-observed). So does a sidecar whose \
@@ -129,17 +141,14 @@ impl Adoption<'_> {
             ));
         }
 
-        let has_stopped = |call: &&PlainTextCall| {
-            call.outcome == PlainTextOutcome::Accepted && call.accepted > 0 && !self.remains(call)
-        };
-        let stopped = Vec::from_iter(progress.callers.iter().filter(has_stopped));
-        if let Some(seconds) = stopped.iter().map(|call| call.seconds_ago).min() {
-            notes.push(format!(
-                "{} last called in plain text {} ago or earlier. A process there that has not \
-                 joined is rejected under strict mTLS.",
-                first_callers(stopped),
-                span(seconds)
-            ));
+        let silent = self.silent_callers(progress);
+        for (caller, age) in &silent {
+            notes.push(format!("{caller} last called in plain text {age} ago."));
+        }
+        if !silent.is_empty() {
+            let note = "Those callers have probably joined since. Strict mTLS rejects a process \
+                        that has not, such as a rare job.";
+            notes.push(note.to_owned());
         }
         notes
     }

@@ -246,12 +246,19 @@ fn unreachable_call(PlainTextChange { mesh, call, .. }: &PlainTextChange) -> Unr
     let command = allow_command(mesh, &call.service, &call.address, call.port);
     let rejection = match &call.permission {
         Some(permission) => format!("MeshTrafficPermission {permission} would deny its address."),
-        None if call.workloads.is_empty() => {
-            format!("The port would require mTLS. Let it join first, or run `{command}`.")
-        }
+        None if call.workloads.is_empty() => format!(
+            "The port would require mTLS, and no workload has that address. Before this change, \
+             run `ikada-dp join` on the caller's machine, or admit the address with `{command}`."
+        ),
+        None if call.called_after_join && call.seconds_ago > 0 => format!(
+            "The port would require mTLS. That call came after the last join on its machine, so \
+             the process probably belongs to no workload. Before this change, add it to one with \
+             `ikada-dp join`, or admit the address with `{command}`."
+        ),
         None => format!(
-            "The port would require mTLS, which does no harm if that process has joined since. \
-             Otherwise let it join first, or run `{command}`."
+            "The port would require mTLS. If the process belongs to a workload, its next \
+             connection has that. If not, add it to one with `ikada-dp join` before this change, \
+             or admit the address with `{command}`."
         ),
     };
 

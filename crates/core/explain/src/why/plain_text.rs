@@ -335,7 +335,8 @@ impl PathProxy<'_> {
             (false, false) if intended.permission().is_none() => {
                 let service = service_at(self.proxy, port)?;
                 let command = allow_command(&self.site.mesh, &service, &address.to_string(), port);
-                reason += &format!(" Let the client join, or run `{command}`.");
+                reason +=
+                    &format!(" Give the client a sidecar, or admit its address with `{command}`.");
             }
             _ => {}
         }

@@ -132,12 +132,25 @@ fn strict_mtls_makes_the_calls_of_observed_callers_unreachable() {
 fn a_caller_that_has_joined_or_was_only_rejected_is_not_locked_out() {
     let mut scan = caller("10.6.6.6", 5);
     scan["accepted"] = 0.into();
-    let before = adopting(&[caller(WEB, 30 * HOUR), scan]);
+    let mut during_join = report(&[caller(WEB, 30 * HOUR), scan]);
+    during_join["ports"][0]["since"] = during_join["callers"][0]["lastCall"].clone();
+    let before = reported(&adopting(&[]), "backend-1", during_join);
 
     let impact = diff(&before, [tls("Strict")]);
 
     assert_eq!(effects(&impact), [(WEB, PlainTextEffect::ProbablyJoined)]);
     assert!(impact.unreachable.unwrap().is_none());
+}
+
+#[test]
+fn a_silent_process_that_has_called_after_its_machine_joined_is_locked_out() {
+    let before = adopting(&[caller(WEB, 100 * HOUR)]);
+
+    let impact = diff(&before, [tls("Strict")]);
+
+    assert_eq!(effects(&impact), [(WEB, PlainTextEffect::LockedOut)]);
+    let reason = &impact.lost_calls().at_least()[0].reason;
+    assert!(reason.contains("after the last join"), "{reason}");
 }
 
 #[test]

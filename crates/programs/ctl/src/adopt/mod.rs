@@ -6,22 +6,27 @@ mod text;
 use crate::base::{
     args::{Format, Root},
     batch::{self, WriteFlags},
-    client::{Client, encode},
+    client::{Answer, Client, encode},
     consent::{ConsentFlags, report_dry_run},
-    names, output, typed,
+    names, output,
 };
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use ikada_api_types::{
     adoption::{AdoptionMode, AdoptionPlan, AdoptionStatus},
     batch::{BatchRequest, BatchResult},
 };
-use reqwest::StatusCode;
-use serde_json::Value;
+use reqwest::{Method, StatusCode};
+use serde::{Deserialize, de::DeserializeOwned};
 use std::{process::ExitCode, time::Duration};
 
 /// The services that the status asks for.
 const MAX_SERVICES: usize = 100_000;
+/// The default time for reading the clients of all services, and of a named one.
+const OVERVIEW_TIME: Duration = Duration::from_secs(3);
+const SERVICE_TIME: Duration = Duration::from_secs(30);
+/// The control plane reads the proxies for at most this long.
+const MAX_TIME_LIMIT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Args)]
 #[command(
@@ -96,6 +101,10 @@ struct Status {
     service: Option<String>,
     #[command(flatten)]
     observation: ObservationFlag,
+    /// Stop asking Envoys for the clients with mTLS after this time [default: 30s for one service,
+    /// and 3s for all]
+    #[arg(long, value_parser = ikada_cli::duration, value_name = "DURATION")]
+    time_limit: Option<Duration>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -146,6 +155,13 @@ struct Strict {
     write: WriteFlags,
 }
 
+/// What the exit code needs of an [`AdoptionStatus`].
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusSummary {
+    locking_out: usize,
+}
+
 /// Asks about one mesh.
 struct MeshClient<'a> {
     client: &'a Client,
@@ -172,8 +188,13 @@ pub async fn run(root: &Root, args: &Adopt) -> Result<ExitCode> {
 
 /// Takes the first step for `enroll --adopt`, whose standard output is only the token.
 pub async fn start_for_enrollment(client: &Client, mesh: &str, service: &str) -> Result<()> {
+    let arguments = match mesh {
+        "default" => service.to_owned(),
+        _ => format!("{service} --mesh {mesh}"),
+    };
+
     let path = format!(
-        "/meshes/{}/_adoption?service={}",
+        "/meshes/{}/_adoption?service={}&timeLimit=0",
         encode(mesh),
         encode(service)
     );
@@ -185,8 +206,9 @@ pub async fn start_for_enrollment(client: &Client, mesh: &str, service: &str) ->
                 .services
                 .iter()
                 .all(|it| it.mode != AdoptionMode::Strict),
-            "{service} is strict, and --adopt would open all its instances. Enroll without it. If \
-             `join` then names callers, run `ikadactl adopt start {service}`"
+            "{service} is strict, and --adopt would open all its instances. Run this command \
+             without --adopt. If the new instance already has callers, also run `ikadactl adopt \
+             start {arguments}` before it joins"
         );
     }
 
@@ -197,9 +219,14 @@ pub async fn start_for_enrollment(client: &Client, mesh: &str, service: &str) ->
     }
 
     output::note_line(&format!(
-        "{service} accepts plain text from every address until `ikadactl adopt strict {service}`."
+        "{service} accepts plain text from every address until `ikadactl adopt strict {arguments}`."
     ));
     Ok(())
+}
+
+/// It builds no tree of the JSON, which is slow for the status of a large mesh.
+fn decode<T: DeserializeOwned>(answer: &Answer) -> Result<T> {
+    serde_json::from_str(&answer.body).context("the control plane's answer cannot be read")
 }
 
 fn repeated(name: &str, values: &[String]) -> String {
@@ -209,21 +236,36 @@ fn repeated(name: &str, values: &[String]) -> String {
 
 impl MeshClient<'_> {
     async fn status(&self, args: &Status) -> Result<ExitCode> {
+        let default = args
+            .service
+            .as_ref()
+            .map_or(OVERVIEW_TIME, |_| SERVICE_TIME);
+        let time_limit = args.time_limit.unwrap_or(default).min(MAX_TIME_LIMIT);
+        let endpoint = format!("/meshes/{}/_adoption", encode(self.mesh));
         let path = format!(
-            "/meshes/{}/_adoption?service={}&minObserved={}&size={MAX_SERVICES}",
-            encode(self.mesh),
+            "{endpoint}?service={}&minObserved={}&timeLimit={}&size={MAX_SERVICES}",
             encode(args.service.as_deref().unwrap_or_default()),
-            args.observation.min_observed.as_secs()
+            args.observation.min_observed.as_secs(),
+            time_limit.as_millis().div_ceil(1000)
         );
-        let answer: Value = batch::get(self.client, &path).await?;
-        let status: AdoptionStatus = typed::decode(&answer)?;
 
-        let text = |_: &Value| match args.service {
-            Some(_) => text::details(&status),
-            None => text::overview(&status),
+        let client = self.client;
+        let answer = if time_limit <= OVERVIEW_TIME {
+            client.get(&path).await?.ok_from_ikada(client, &endpoint)?
+        } else {
+            // The node may first wait as long for its turn.
+            let slow = client.slow_call(Method::GET, &path, None, 2 * time_limit);
+            client.answer(slow.await?).await?
         };
-        typed::print_report(args.output, &answer, text)?;
-        Ok(match status.locking_out {
+
+        let summary: StatusSummary = decode(&answer)?;
+        match (args.output, &args.service) {
+            (Format::Table, Some(_)) => output::write(text::details(&decode(&answer)?).as_bytes())?,
+            (Format::Table, None) => output::write(text::overview(&decode(&answer)?).as_bytes())?,
+            (Format::Json, _) => output::line(&output::pretty_json(&answer.body))?,
+            (Format::Yaml, _) => output::write(output::yaml(&answer.json()?)?.as_bytes())?,
+        }
+        Ok(match summary.locking_out {
             0 => ExitCode::SUCCESS,
             _ => ExitCode::FAILURE,
         })

@@ -183,6 +183,12 @@ pub(super) fn rows() -> Vec<Endpoint> {
             Param::text("service", "Limits the answer to this service."),
             MIN_OBSERVED,
             Param::number("size", "The most services to list. The default is 500."),
+            Param::new(
+                "timeLimit",
+                Values::Number(0, 600),
+                "The seconds after which no further proxy is read for the clients with mTLS. The \
+                 default is 3.",
+            ),
         ])
         .doc(
             "getAdoption",

@@ -62,6 +62,18 @@ pub fn report(app: &App, proxy: &str, observed_seconds: i64, callers: &[PlainTex
     store_report(app, proxy, &observing(observed_seconds, callers));
 }
 
+/// Stores a sidecar of the service with this name, which has joined so many seconds ago.
+fn join(app: &App, name: &str, address: &str, seconds_ago: i64) {
+    let tags = json!({"kuma.io/service": name, "kuma.io/protocol": "http"});
+    let networking = json!({"address": address, "inbound": [{"port": 8080, "tags": tags}]});
+    let spec = Json::from_value(&json!({"networking": networking}));
+    let key = Key::new(Kind::Dataplane, "default", name);
+    app.store.apply(vec![Op::Put(Put {
+        times: Some((ago(seconds_ago), ago(0))),
+        ..Put::new(key, Labels::new(), spec)
+    })]);
+}
+
 pub fn mesh_tls(name: &str, mode: &str) -> Value {
     let spec = json!({"rules": [{"default": {"mode": mode}}]});
     json!({"type": "MeshTLS", "mesh": "default", "name": name, "spec": spec})
@@ -207,6 +219,70 @@ async fn a_caller_beside_a_workload_remains_until_it_has_been_silent() {
 
     let strict = take(&app, "step=strict&service=db&minObserved=3600").await;
     assert!(strict.notes[1].contains("last called in plain text 2h ago"));
+}
+
+#[tokio::test]
+async fn a_job_that_has_called_after_the_join_of_its_machine_remains_until_it_joins() {
+    let app = adopting(ZONE).await;
+    let strict = "step=strict&service=db";
+    join(&app, "db", "10.0.0.2", 200 * HOUR);
+    join(&app, "shop", "10.0.0.3", 150 * HOUR);
+    report(&app, "db", 200 * HOUR, &[caller("10.0.0.3", 100 * HOUR)]);
+
+    let db = service(&app, "db").await;
+    assert_eq!(db.advice, AdoptionAdvice::MoveCallers);
+    assert!(db.next_step.contains("10.0.0.3 (the machine of shop)"));
+    let refused = refusal(&app, &format!("{strict}&acceptRisks=true&minObserved=0")).await;
+    assert!(refused.contains("waiting does not help"), "{refused}");
+    let ignoring = plan(&app, &format!("{strict}&ignore=10.0.0.3")).await;
+    assert!(ignoring.batch.is_some());
+
+    join(&app, "job", "10.0.0.3", HOUR);
+
+    assert_eq!(service(&app, "db").await.advice, AdoptionAdvice::MakeStrict);
+}
+
+#[tokio::test]
+async fn each_caller_whose_last_call_may_be_of_a_join_is_named_before_the_write() {
+    let app = adopting(ZONE).await;
+    join(&app, "db", "10.0.0.2", 100 * HOUR);
+    join(&app, "early", "10.0.0.3", 200 * HOUR);
+    join(&app, "late", "10.0.0.4", 50 * HOUR);
+    let while_db_joins = caller("10.0.0.3", 100 * HOUR - 60);
+    let old_connection = caller("10.0.0.4", 50 * HOUR - 1800);
+    report(&app, "db", 200 * HOUR, &[while_db_joins, old_connection]);
+
+    let step = service(&app, "db").await.next_step;
+    let strict = take(&app, "step=strict&service=db").await;
+
+    let named = "10.0.0.3 (the machine of early) 4d ago, 10.0.0.4 (the machine of late) 2d ago";
+    assert!(step.contains(named), "{step}");
+    assert_eq!(
+        strict.notes[1..3],
+        [
+            "10.0.0.3 (the machine of early) last called in plain text 4d ago.",
+            "10.0.0.4 (the machine of late) last called in plain text 2d ago.",
+        ]
+    );
+}
+
+#[tokio::test]
+async fn a_large_mesh_shows_the_clients_with_mtls_of_a_named_service() {
+    let app = adopting(ZONE).await;
+    for number in 0..300 {
+        join(&app, &format!("other-{number}"), "10.0.0.5", 0);
+    }
+
+    let all = status(&app, "").await;
+    assert!(all.services.iter().all(|it| it.mtls_clients.is_empty()));
+    assert!(all.notes[0].contains("`ikadactl adopt status SERVICE`"));
+
+    let api = status(&app, "service=api&timeLimit=600").await;
+    assert_eq!(api.services[0].mtls_clients, ["bad", "web"]);
+    assert!(api.notes[0].contains("read from 4 of 304 proxies"));
+
+    let unread = status(&app, "service=api&timeLimit=0").await;
+    assert!(unread.services[0].mtls_clients.is_empty());
 }
 
 #[tokio::test]

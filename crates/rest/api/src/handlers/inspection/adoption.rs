@@ -16,7 +16,7 @@ use crate::{
         writes::batch::is_local,
     },
 };
-use futures::StreamExt;
+use futures::{StreamExt, future::OptionFuture};
 use http::StatusCode;
 use ikada_api_types::{
     adoption::{AdoptionMode, AdoptionPlan, AdoptionStatus},
@@ -24,12 +24,14 @@ use ikada_api_types::{
 };
 use ikada_explain::{
     Explainer, Visibility,
-    adoption::{AddressRequest, Adoption, StrictRequest, UnknownService},
+    adoption::{AddressRequest, MeshAdoption, StrictRequest, UnknownService},
 };
 use ikada_model::{Kind, Mode, Resource, kinds::mesh_traffic_permission::parse_network};
+use ikada_shares::Pool;
 use ikada_traffic::{
-    Directory, Observed,
+    Directory, Observed, Proxy,
     plain_text::{QUIET_SECONDS, service_at, services_of},
+    top::Focus,
 };
 use ikada_world::World;
 use ipnet::IpNet;
@@ -38,15 +40,26 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::time::timeout;
 
 const DEFAULT_SIZE: usize = 500;
-/// The clients with mTLS are read from the proxies of a mesh that has at most so many.
-const MAX_READ_PROXIES: usize = 300;
-const READ_TIME: Duration = Duration::from_secs(3);
+/// In a mesh with more proxies, the clients with mTLS are read only for a named service.
+const SMALL_MESH: usize = 300;
+/// The default and the limit of the time for reading the proxies.
+const READ_SECONDS: u64 = 3;
+const MAX_READ_SECONDS: u64 = 600;
 const MAX_ADDRESSES: usize = 256;
 
-/// The clients of each service.
-type Clients = BTreeMap<String, BTreeSet<String>>;
+/// The requests that read a large mesh. Each holds its directory and its calls meanwhile.
+static READERS: Pool = Pool::with_share(4, 2);
+
+/// The calls with mTLS, which only their clients count.
+struct MtlsCalls {
+    directory: Directory,
+    observed: Observed,
+    /// The time ran out before all connected proxies were asked.
+    is_cut_short: bool,
+}
 
 enum Step {
     Start,
@@ -78,9 +91,9 @@ impl Inputs {
         self.visibility.proxy(&self.world, proxy).is_connected()
     }
 
-    fn with_adoption<T>(&self, call: &Call, answer: impl FnOnce(&Adoption<'_>) -> T) -> T {
+    fn with_adoption<T>(&self, call: &Call, answer: impl FnOnce(&MeshAdoption<'_>) -> T) -> T {
         let options = &call.state.options;
-        answer(&Adoption {
+        answer(&MeshAdoption {
             world: &self.world,
             mesh: call.target.mesh(),
             own_zone: (options.mode != Mode::Global).then_some(options.zone.as_str()),
@@ -119,93 +132,167 @@ fn networks(call: &Call, name: &str) -> Result<Vec<IpNet>, ApiError> {
 /// `GET /meshes/{mesh}/_adoption`
 pub async fn status(call: Call) -> Result<Json<AboutZones<AdoptionStatus>>, ApiError> {
     let size = number(&call, "size")?.unwrap_or(DEFAULT_SIZE);
+    let time_limit = seconds(&call, "timeLimit", READ_SECONDS)?.min(MAX_READ_SECONDS);
     let inputs = Inputs::read(&call).await?;
-    let (mut clients, note) = read_clients(&call, &inputs).await?;
+    let calls = read_calls(&call, &inputs, Duration::from_secs(time_limit)).await?;
 
     let answer = move |call: &Call, _: &Explainer| {
         let service = call.query.non_empty("service");
         let status = inputs.with_adoption(call, |adoption| adoption.status(service, size));
         let mut status = status.map_err(|error| not_found(&error))?;
 
-        for service in &mut status.services {
-            if service.mode != AdoptionMode::NoMtls {
-                let clients = clients.remove(&service.service).unwrap_or_default();
-                service.mtls_clients.extend(clients);
+        match calls {
+            Ok(calls) => calls.add_to(&mut status),
+            Err(reason) => {
+                let note = format!("The clients with mTLS are not shown, because {reason}.");
+                status.notes.push(note);
             }
         }
-        status.notes.extend(note);
         Ok(status)
     };
     explain::compute(call, answer).await
 }
 
-/// Reads the calls with mTLS, which only their clients count. The text says what is missing.
-async fn read_clients(call: &Call, inputs: &Inputs) -> Result<(Clients, Option<String>), ApiError> {
+/// The inner error says why no proxy was read.
+async fn read_calls(
+    call: &Call,
+    inputs: &Inputs,
+    time_limit: Duration,
+) -> Result<Result<MtlsCalls, String>, ApiError> {
     let mesh = call.target.mesh().to_owned();
-    let unread = |reason: &str| {
-        let note = format!("The clients with mTLS are not shown, because {reason}.");
-        Ok((Clients::new(), Some(note)))
-    };
+    let service = call.query.non_empty("service").map(str::to_owned);
+    let is_large = inputs
+        .world
+        .list_in(Kind::Dataplane, &mesh)
+        .nth(SMALL_MESH)
+        .is_some();
 
     let may_read = observing(&mesh).into_iter().all(|it| call.caller.may(it));
     let Some(collector) = call.state.collector.as_ref().filter(|_| may_read) else {
-        return unread("you may not read the statistics of proxies");
+        return Ok(Err("you may not read the statistics of proxies".to_owned()));
     };
-    let mut proxies = inputs.world.list_in(Kind::Dataplane, &mesh);
-    if proxies.nth(MAX_READ_PROXIES).is_some() {
-        return unread(&format!(
-            "the mesh has more than {MAX_READ_PROXIES} proxies. `ikadactl top SERVICE` shows those \
-             of one service, and `ikadactl tune permissions` all"
-        ));
+    if time_limit.is_zero() {
+        return Ok(Err("the time limit is 0".to_owned()));
     }
-    drop(proxies);
+    if is_large && service.is_none() {
+        return Ok(Err(format!(
+            "the mesh has more than {SMALL_MESH} proxies. {} shows those of one service",
+            status_command(&mesh)
+        )));
+    }
+
+    let turn = is_large.then(|| timeout(time_limit, READERS.acquire(call.caller.holder())));
+    let Ok(_turn) = OptionFuture::from(turn).await.transpose() else {
+        return Ok(Err(
+            "this node is reading the proxies for other requests".to_owned()
+        ));
+    };
 
     let state = call.state.clone();
     let world = inputs.world.clone();
-    let directory = explain::queued(call, move |_| directory(&state, &world, &mesh)).await?;
-    let all = directory.proxies.iter().map(|it| it.resource.clone());
-    let connected = Vec::from_iter(all.enumerate().filter(|(_, it)| inputs.is_connected(it)));
+    let (directory, order) = explain::queued(call, move |_| {
+        let directory = directory(&state, &world, &mesh);
+        let order = reading_order(&directory, service.as_deref());
+        (directory, order)
+    })
+    .await?;
+    let all = order
+        .into_iter()
+        .map(|index| (index, directory.proxies[index].resource.clone()));
+    let connected = Vec::from_iter(all.filter(|(_, it)| inputs.is_connected(it)));
+    let count = connected.len();
 
     let mut observed = Observed::default();
-    let mut readings = collector.read_each(connected, READ_TIME);
+    let mut readings = collector.read_each(connected, time_limit);
     while let Some((index, page)) = readings.next().await {
         observed.add(&directory, index, page.map(|page| page.stats));
     }
-
-    let read = observed.proxies.values().filter(|it| it.is_ok()).count();
-    let note = (read < directory.proxies.len()).then(|| {
-        format!(
-            "The clients with mTLS were read from {read} of {} proxies.",
-            directory.proxies.len()
-        )
-    });
-    Ok((clients_by_service(&directory, &observed), note))
+    Ok(Ok(MtlsCalls {
+        is_cut_short: observed.proxies.len() < count,
+        directory,
+        observed,
+    }))
 }
 
-fn clients_by_service(directory: &Directory, observed: &Observed) -> Clients {
-    let service_of = |(proxy, position): &(usize, usize)| {
-        let proxy = &directory.proxies[*proxy];
-        service_at(&proxy.resource, proxy.port(*position)?.try_into().ok()?)
+fn status_command(mesh: &str) -> String {
+    match mesh {
+        "default" => "`ikadactl adopt status SERVICE`".to_owned(),
+        mesh => format!("`ikadactl adopt status SERVICE --mesh {mesh}`"),
+    }
+}
+
+/// Any proxy may be a client. The services take turns, so that the time limit hides few of them.
+/// It is empty for a misspelt service, whose error should not have to wait.
+fn reading_order(directory: &Directory, service: Option<&str>) -> Vec<usize> {
+    let is_named = |proxy: &Proxy| {
+        let ports = (0..proxy.inbound_nodes.len()).filter_map(|position| proxy.port(position));
+        let mut services =
+            ports.filter_map(|port| service_at(&proxy.resource, port.try_into().ok()?));
+        service.is_none_or(|name| services.any(|it| it == name))
     };
+    if !directory.proxies.iter().any(is_named) {
+        return Vec::new();
+    }
 
-    let mut all = Clients::new();
-    for (destination, counts) in &observed.calls {
-        let callers = counts.iter().filter(|(_, count)| **count > 0);
-        let callers =
-            callers.flat_map(|(proxy, _)| services_of(&directory.proxies[*proxy].resource));
-        let callers = BTreeSet::from_iter(callers);
+    let focus = Focus::new(directory, service, None, None);
+    focus.unwrap_or_default().proxies(directory)
+}
 
-        let inbounds = directory
-            .target(destination)
-            .into_iter()
-            .flat_map(|it| &it.inbounds);
-        for service in BTreeSet::from_iter(inbounds.filter_map(service_of)) {
-            all.entry(service)
-                .or_default()
-                .extend(callers.iter().cloned());
+impl MtlsCalls {
+    fn add_to(&self, status: &mut AdoptionStatus) {
+        let services = status.services.iter_mut();
+        let services = services.filter(|it| it.mode != AdoptionMode::NoMtls);
+        let mut lists =
+            BTreeMap::from_iter(services.map(|it| (it.service.as_str(), &mut it.mtls_clients)));
+
+        for (destination, counts) in &self.observed.calls {
+            let target = self.directory.target(destination).into_iter();
+            let called = target
+                .flat_map(|it| &it.inbounds)
+                .filter_map(|it| self.service_of(*it));
+            for service in BTreeSet::from_iter(called) {
+                let Some(clients) = lists.get_mut(service.as_str()) else {
+                    continue;
+                };
+                for (proxy, _) in counts.iter().filter(|(_, count)| **count > 0) {
+                    clients.extend(services_of(&self.directory.proxies[*proxy].resource));
+                }
+            }
+        }
+        for clients in lists.into_values() {
+            clients.sort();
+            clients.dedup();
+        }
+
+        if status
+            .services
+            .iter()
+            .any(|it| it.mode != AdoptionMode::OnlyCalls)
+        {
+            status.notes.extend(self.note());
         }
     }
-    all
+
+    fn service_of(&self, (proxy, position): (usize, usize)) -> Option<String> {
+        let proxy = &self.directory.proxies[proxy];
+        service_at(&proxy.resource, proxy.port(position)?.try_into().ok()?)
+    }
+
+    /// Says so if a client may be missing.
+    fn note(&self) -> Option<String> {
+        let total = self.directory.proxies.len();
+        let read = self
+            .observed
+            .proxies
+            .values()
+            .filter(|it| it.is_ok())
+            .count();
+        let mut note = format!("The clients with mTLS were read from {read} of {total} proxies.");
+        if self.is_cut_short {
+            note += " The time ran out, which `ikadactl adopt status --time-limit` sets.";
+        }
+        (read < total).then_some(note)
+    }
 }
 
 fn requested_step(call: &Call) -> Result<Step, ApiError> {

@@ -19,7 +19,7 @@ use ikada_api_types::{
 };
 use ikada_explain::{Explainer, Scope};
 use ikada_model::{Kind, Mode};
-use ikada_traffic::{Comparison, LockoutWatch, Lockouts, Proxy, diagnosis::describe, sample};
+use ikada_traffic::{CallerLockouts, Comparison, LockoutWatch, Proxy, diagnosis::describe, sample};
 use ikada_world::{World, versions::mesh_of};
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -46,7 +46,7 @@ struct Mesh {
     /// It exists from the write on.
     lockout_watch: Option<LockoutWatch>,
     /// What that has last found.
-    lockouts: Lockouts,
+    lockouts: CallerLockouts,
 }
 
 /// The affected calls of all meshes.
@@ -173,7 +173,7 @@ impl Calls {
                         connected,
                         compared: 0,
                         lockout_watch: None,
-                        lockouts: Lockouts::default(),
+                        lockouts: CallerLockouts::default(),
                     },
                 )
             };
