@@ -25,6 +25,7 @@ from typing import Any
 
 from tests.system.harness import PROGRAMS, Failure, Json, attempt, cpu_seconds, resource
 
+from .adopted_mesh import CALLERS, adopted_services, begin_adoption
 from .measured_nodes import MIB, read, resident_bytes
 from .scale import real_path
 from .stored_mesh import CLIENTS, INSTANCES, MESH, StoredMesh, instance, service_name, to_mesh
@@ -44,6 +45,7 @@ IDLE_SECONDS = 20
 # How `apply` says that a part of its preview is missing.
 UNKNOWN_WARNING = re.compile(r"^.*(unknown|not all \w+ were).*$", re.MULTILINE)
 REST = "rest"
+ADOPT = "adopt"
 
 
 class IncompleteAnswer(Failure):
@@ -141,9 +143,13 @@ class MeshUser:
         ensure_complete([reason for reason in reasons if "not checked" in reason])
 
     def adoption(self) -> None:
-        listed = len(self.ctl_json("adopt", "status")["services"])
-        if listed != self.mesh.services:
-            raise IncompleteAnswer(f"the status lists {listed:,} services")
+        services = self.ctl_json("adopt", "status")["services"]
+        if len(services) != self.mesh.services:
+            raise IncompleteAnswer(f"the status lists {len(services):,} services")
+
+        callers = sum(len(it["plainText"]) for it in services)
+        if callers != len(adopted_services(self.mesh)) * INSTANCES * CALLERS:
+            raise IncompleteAnswer(f"the status lists {callers:,} callers")
 
     def convert(self) -> None:
         with tempfile.TemporaryDirectory(dir=self.node.folder) as folder:
@@ -172,8 +178,8 @@ QUESTIONS: dict[str, tuple[str, Callable[[MeshUser], None]]] = {
     "proxy": ("A proxy's page", MeshUser.proxy_page),
     "check": ("`check`", MeshUser.check),
     "policies": ("The GUI's list of policies", MeshUser.policy_list),
-    "adopt": ("`adopt status`", MeshUser.adoption),
     "convert": ("`convert --steps`", MeshUser.convert),
+    ADOPT: ("`adopt status`", MeshUser.adoption),
 }
 RESUMABLE = (MeshUser.check, MeshUser.policy_list)
 
@@ -258,16 +264,20 @@ def measure_rest(user: MeshUser, title: str, pause_seconds: float) -> Iterator[R
     yield ResultRow(f"Memory at rest {title}", anonymous_mib(user), "MiB")
 
 
-def measure(user: MeshUser, options: argparse.Namespace) -> Iterator[ResultRow]:
-    for name, (title, ask) in QUESTIONS.items():
-        if name not in options.only:
-            continue
-        user.mesh.restart()
-        yield measure_answer(user, f"{title}, first", ask)
+def measure_question(user: MeshUser, name: str) -> Iterator[ResultRow]:
+    title, ask = QUESTIONS[name]
+    user.mesh.restart()
+    yield measure_answer(user, f"{title}, first", ask)
 
-        user.write_permission()
-        user.mesh.settle()
-        yield measure_answer(user, f"{title}, later", ask)
+    user.write_permission()
+    user.mesh.settle()
+    yield measure_answer(user, f"{title}, later", ask)
+
+
+def measure(user: MeshUser, options: argparse.Namespace) -> Iterator[ResultRow]:
+    for name in QUESTIONS:
+        if name in options.only and name != ADOPT:
+            yield from measure_question(user, name)
 
     if REST in options.only:
         user.mesh.restart()
@@ -278,6 +288,11 @@ def measure(user: MeshUser, options: argparse.Namespace) -> Iterator[ResultRow]:
         for fill_caches in (MeshUser.why, MeshUser.check):
             ask_until_complete(user, fill_caches)
         yield from measure_rest(user, "after answers", options.pause)
+
+    # It changes the mesh, so it is the last. Release 0.6.0 has no adoption.
+    if ADOPT in options.only and not user.is_baseline:
+        begin_adoption(user.mesh)
+        yield from measure_question(user, ADOPT)
 
 
 @contextlib.contextmanager
