@@ -94,6 +94,8 @@ class Host(Namespace):
             ]:
                 machine.ip(*(f"address add {one}/{it.prefix} dev eth0" for one in own[::order]))
             self.ip(f"route add default via {it.peer}")
+        self.wait_for_ipv6()
+        self.neighbour.wait_for_ipv6()
 
         shutil.rmtree(STATE, ignore_errors=True)
         self.guard = Process(folder, self.name, PROGRAMS / "ikada-dp", "firewall")
@@ -190,6 +192,8 @@ class Host(Namespace):
             container.ip(
                 f"address add {address}/{it.prefix} dev eth0", f"route add default via {it.gateway}"
             )
+            container.wait_for_ipv6()
+        self.wait_for_ipv6("docker0")
         containers[0].serve(80)
 
         target = it.containers[0] if it is V4 else f"[{it.containers[0]}]"

@@ -13,7 +13,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 
-from tests.system.harness import TIMEOUT, ip, run
+from tests.system.harness import TIMEOUT, ip, run, wait_until
 from tests.system.harness.sandbox import LIBC, require_sandbox
 
 REFUSED = "refused"
@@ -183,6 +183,15 @@ class Namespace(SocketMaker):
         other.ip("link set eth0 up")
         self.compute_checksums(interface)
         other.compute_checksums("eth0")
+
+    def wait_for_ipv6(self, interface: str = "eth0") -> None:
+        """A new address is usable only after a thread of the kernel has run, also without DAD."""
+
+        def is_usable() -> bool:
+            addresses = self.run(f"ip -6 address show dev {interface}")
+            return "scope link" in addresses and "tentative" not in addresses
+
+        wait_until(is_usable, f"{interface} of {self.name} has its IPv6 addresses")
 
     def compute_checksums(self, interface: str) -> None:
         """With offloading, a packet with a wrong checksum would pass a veth pair."""

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Iterable
 from pathlib import Path
 
-from tests.system.harness import PROGRAMS, Cgroups, Member
+from tests.system.harness import PROGRAMS, TIMEOUT, Cgroups, Member
 from tests.system.harness.hub import PROXY_USER
 
 from .host import PORT, V4, V6, Host, original_destination
@@ -103,7 +103,7 @@ class SharedHost(Host):
         return workload
 
     def refresh(self) -> None:
-        self.run(f"{PROGRAMS}/ikada-dp refresh-firewall")
+        self.run(f"{PROGRAMS}/ikada-dp refresh-firewall --timeout-millis={TIMEOUT * 1000:.0f}")
 
     def announce_container(self, name: str, network: Namespace, address: str = "") -> None:
         """Tells the guard of a container on a bridge, as the follower of an engine does.

@@ -23,6 +23,7 @@ from tests.system.harness import (
     run,
     wait_until,
 )
+from tests.system.harness.http import REQUEST_TIMEOUT
 from tests.system.harness.hub import LOAD_ALL, LOAD_ON_FIRST_USE, start_mtls_node
 from tests.system.harness.process import paused
 
@@ -61,7 +62,7 @@ def fate(caller: GuardedMachine | None, address: str, port: int) -> str:
     """Returns `direct`, `proxied` or `closed`. Without a caller, the hub calls in plain text."""
     try:
         with caller.network() if caller else contextlib.nullcontext():
-            stream = socket.create_connection((address, port), 10)
+            stream = socket.create_connection((address, port), REQUEST_TIMEOUT)
         with stream:
             own = "{}:{}".format(*stream.getsockname())
             if not caller:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.system.harness import PROGRAMS
+from tests.system.harness import PROGRAMS, wait_until
 from tests.system.harness.hub import PROXY_USER
 
 from .host import INBOUND, OUTBOUND, PORT, V4, V6, Addresses, Host
@@ -83,6 +83,8 @@ def test_open_connections_outlast_every_change(host: Host, at: Addresses) -> Non
     host.intercept([(at.peer, PORT)])
     call_and_expect(2, b"sidecar")
     host.guard.kill()
+    # systemd would end its `nft` process too, whose table the next guard cannot replace.
+    wait_until(lambda: "ikada_held" not in host.run("nft list tables"), "the held table is gone")
     call_and_expect(2, b"sidecar")
     host.start_guard()
     host.nft("flush ruleset")

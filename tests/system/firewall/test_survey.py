@@ -54,6 +54,8 @@ class SurveyedMachine(Namespace):
         for it in (V4, V6):
             self.ip(f"address add {it.host}/{it.prefix} dev eth0")
             self.neighbour.ip(f"address add {it.peer}/{it.prefix} dev eth0")
+        self.wait_for_ipv6()
+        self.neighbour.wait_for_ipv6()
 
     def start(self, unit, name, user=DAEMON, ports=(), calls=(), own_calls=0, children=0):
         settings = json.dumps([name, user, ports, calls, own_calls, children])

@@ -10,6 +10,7 @@ import pytest
 
 from tests.system.harness import (
     HUB,
+    Failure,
     HubSidecar,
     Json,
     Machine,
@@ -96,12 +97,14 @@ def test_top_and_the_map_give_the_calls_to_the_service(mesh: Mesh) -> None:
         found = mesh.cp.get("/meshes/default/_service-map")["edges"]
         return [edge for edge in found if edge["state"] == "active" and edge.get("verdict")]
 
+    def called_services() -> list[str]:
+        return [one["service"]["name"] for one in mesh.top()["services"] if one["rates"]["calls"]]
+
     with mesh.load():
         wait_until(mesh.rates_of_client, "top has the calls")
-        services = mesh.top()["services"]
+        assert wait_until(called_services, "top has a called service") == ["web"]
         (edge,) = wait_until(edges, "the map has the calls")
 
-    assert [one["service"]["name"] for one in services if one["rates"]["calls"]] == ["web"]
     assert (edge["to"], edge["verdict"], edge["service"]) == ("service/default/web", "allowed", WEB)
 
 
@@ -122,18 +125,23 @@ def test_why_predicts_the_call_and_sends_it(mesh: Mesh) -> None:
 
 
 def test_a_denial_is_predicted_and_then_named(mesh: Mesh) -> None:
+    def denying_policies() -> list[str]:
+        """Rates also cover the calls from before the denial for a while."""
+        rates = mesh.rates_of_client("denied")
+        if not rates or rates["failed"] != rates["calls"]:
+            raise Failure(f"not all calls are denied: {rates}")
+        return [policy["name"] for policy in rates["failures"][0].get("policies", [])]
+
     preview = mesh.cp.ctl("diff", "-f", mesh.cp.write_resources(BLOCK), check=False)
     mesh.cp.apply_and_wait(BLOCK)
 
     with mesh.load():
-        rates = wait_until(lambda: mesh.rates_of_client("denied"), "top has the denial")
+        assert wait_until(denying_policies, "top names the policy") == ["block"]
     sent = mesh.cp.ctl_exiting(2, "why", "client", WEB, "--send")
     predicted = mesh.cp.ctl_exiting(2, "why", "client", WEB)
     mesh.cp.delete_batch(BLOCK)
 
     assert "client -> web in mesh default: allowed now, then denied" in preview
-    assert rates["failed"] == rates["calls"]
-    assert [policy["name"] for policy in rates["failures"][0]["policies"]] == ["block"]
     assert "MeshTrafficPermission block denies the client" in predicted
     assert "status 403" in sent
     assert f"sidecar server of zone default at {WEB} denied the call" in sent
@@ -160,16 +168,20 @@ def test_tune_permissions_keeps_the_client_allowed(mesh: Mesh) -> None:
 
 
 def test_a_connection_that_fails_counts_once_and_has_its_cause(mesh: Mesh) -> None:
+    def retries_per_failure() -> float | None:
+        """A reading between the attempts of a call distorts this while there are few calls."""
+        rates = mesh.rates_of_client("connectionFailed")
+        return rates["retries"] / rates["failed"] if rates else None
+
     # The Dataplane stays, so the address is still listed.
     mesh.server.kill()
     wait_until(lambda: mesh.call_web() != "200 ok", "the server is gone")
 
     with mesh.load():
-        rates = wait_until(lambda: mesh.rates_of_client("connectionFailed"), "top has the failures")
+        wait_until_equal(retries_per_failure, pytest.approx(2, rel=0.2), "top has the failures")
         causes = wait_until(
             lambda: [incident["cause"] for incident in mesh.top()["incidents"]],
             "top has an incident",
         )
 
-    assert rates["retries"] == pytest.approx(2 * rates["failed"], rel=0.2)
     assert causes == ["proxy-unreachable"]
