@@ -26,6 +26,9 @@ from tests.system.harness import (
     wait_until,
     wait_until_equal,
 )
+from tests.system.harness.http import REQUEST_TIMEOUT
+
+from .test_stages import order, wait_for_step
 
 pytestmark = pytest.mark.sandbox
 
@@ -58,7 +61,7 @@ def serve(port: int) -> None:
 
 
 def connect(source: str, server: Machine, port: int) -> socket.socket:
-    return socket.create_connection((server.address, port), 10, (source, 0))
+    return socket.create_connection((server.address, port), REQUEST_TIMEOUT, (source, 0))
 
 
 def open_session(source: str, server: Machine) -> socket.socket:
@@ -151,6 +154,36 @@ def node(hub: None, folder: Path) -> Node:
     return started
 
 
+def test_a_denial_ends_a_connection_of_a_join_and_the_tools_name_an_older_one(node: Node) -> None:
+    """It comes first, because `check` lists 20 findings, and each stopped proxy leaves some."""
+    server = new_server(node, "joiner")
+    assert isinstance(server, GuardedMachine)
+
+    with open_session(CHECKER, server) as older, observing(server):
+        order(server, {"unlist": [TCP]})
+        wait_for_step(server, "changing")
+        with open_session(LEGACY, server) as denied, open_session(OTHER, server) as kept:
+            order(server, "join")
+            wait_for_step(server, "joined")
+            assert is_rejected(LEGACY, server, TCP)
+            assert works(denied)
+
+            node.apply_and_wait(permission(server, deny=[LEGACY, CHECKER]))
+
+            wait_until(lambda: not works(denied), "the denied connection is closed")
+            time.sleep(DRAIN_SECONDS + 1)
+            assert works(kept)
+            assert works(older)
+
+        wait_for_caller(server, CHECKER, TCP, bypasses=True)
+        status = node.ctl("adopt", "status", server.name, check=False)
+        assert f"Close the connection from {CHECKER}" in status
+        why = " ".join(node.ctl("why", CHECKER, server.name, check=False).split())
+        assert "has a connection open that bypasses the sidecar" in why
+        finding = f"from {CHECKER} to {server.name}:{TCP} is older than the join"
+        wait_until(lambda: finding in str(node.findings()), "check names the connection")
+
+
 @pytest.mark.short
 def test_callers_are_reported_when_they_are_accepted_and_when_they_are_rejected(node: Node) -> None:
     db = new_server(node, "db")
@@ -198,6 +231,29 @@ def test_a_client_that_waits_for_a_greeting_is_a_caller_but_a_check_or_a_proxy_i
         wait_for_caller(server, OTHER, HTTP, rejected=1)
         rejections = {key: it["rejected"] for key, it in callers(server).items()}
         assert rejections == {(LEGACY, TCP): 1, (OTHER, TCP): 1, (OTHER, HTTP): 1}
+
+
+@pytest.mark.parametrize("kind", [GuardedMachine, Machine])
+def test_a_strict_port_closes_a_client_that_waits_for_a_greeting_but_no_idle_proxy(
+    node: Node, kind: type[Machine]
+) -> None:
+    server = new_server(node, f"strict-{kind.__name__.lower()}", kind)
+    client = new_server(node, f"idle-{kind.__name__.lower()}")
+
+    def calls_with_mtls() -> bool:
+        with client.connect(server.address, TCP) as stream:
+            return stream.recv(100) == GREETING
+
+    with observing(server), observing(client):
+        wait_until(calls_with_mtls, "the client calls by address")
+        with client.connect(server.address, TCP) as idle:
+            assert idle.recv(100) == GREETING
+
+            with connect(LEGACY, server, TCP) as waiting, contextlib.suppress(ConnectionResetError):
+                assert waiting.recv(100) == b""
+
+            assert works(idle)
+        wait_for_caller(server, LEGACY, TCP, accepted=0, rejected=1)
 
 
 def test_a_call_to_an_address_without_an_inbound_is_reported(node: Node) -> None:

@@ -92,7 +92,7 @@ pub use memo::{
     reach::{Client, Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
-pub use parts::plain_text::{ADMITTED_CHAIN, JOINING_CHAIN};
+pub use parts::plain_text::{ADMITTED_CHAIN, DENIED_SOURCES, JOINING_CHAIN};
 pub use parts::{
     admin::{REPORT_FEATURE, REPORT_PATH, SEND_CLUSTER, SEND_FEATURE, SEND_PATH},
     client_address::CLIENT_ADDRESS_FEATURE,

@@ -36,8 +36,10 @@ use std::collections::HashSet;
 // These are fields of `FilterChain`.
 const FILTER_CHAIN_MATCH: u32 = 1;
 const FILTERS: u32 = 3;
+const METADATA: u32 = 5;
 const TRANSPORT_SOCKET: u32 = 6;
 const NAME: u32 = 7;
+const TRANSPORT_SOCKET_CONNECT_TIMEOUT: u32 = 9;
 
 // These are fields of `TcpProxy`.
 const TCP_DESTINATIONS: [u32; 2] = [
@@ -73,11 +75,14 @@ pub struct Chain {
     pub manager: Option<Manager>,
     abilities: Abilities,
     plain_text: PlainTextAbilities,
+    /// See [`ikada_envoy::DENIED_SOURCES`].
+    pub denied_sources: SourceRanges,
 }
 
 impl Chain {
     pub fn parse(encoded: &Bytes, role: Role, support: &Support) -> Option<Chain> {
-        let fields = Fields::parse(encoded)?;
+        let mut fields = Fields::parse(encoded)?;
+        let denied_sources = sources::take_denied_sources(&mut fields).unwrap_or_default();
         let conditions = fields.all(FILTER_CHAIN_MATCH).flatten().copied();
         let conditions: Option<FilterChainMatch> = decode_known(&Vec::from_iter(conditions));
         let filters = fields.all(FILTERS).map(Filter::parse);
@@ -98,6 +103,7 @@ impl Chain {
             manager,
             abilities: Abilities::default(),
             plain_text: PlainTextAbilities::default(),
+            denied_sources,
         };
         chain.abilities = chain.abilities_with(support);
         chain.plain_text = chain.plain_text_abilities_with(support);
@@ -207,6 +213,10 @@ impl Chain {
     pub fn render(&self, names: &Names) -> Bytes {
         let mut chain = self.fields.without(&[FILTERS, NAME]);
         put(&mut chain, NAME, &names.chain);
+        if self.needs_handshake_timeout() {
+            let timeout = plain_text::handshake_timeout();
+            put(&mut chain, TRANSPORT_SOCKET_CONNECT_TIMEOUT, timeout);
+        }
         if self.takes_connections() {
             // No other statistic of Envoy counts the connections of one chain.
             let counter = message!(ConnectionLimit {

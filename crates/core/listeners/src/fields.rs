@@ -66,6 +66,10 @@ impl Fields {
         self.0.iter().all(|field| tags.contains(&field.tag))
     }
 
+    pub fn remove(&mut self, tag: u32) {
+        self.0.retain(|field| field.tag != tag);
+    }
+
     /// Encodes the message with only these fields.
     pub fn only(&self, tags: &[u32]) -> Vec<u8> {
         self.encode(|tag| tags.contains(&tag))

@@ -7,7 +7,7 @@ pub use following::with_permissions_of;
 use crate::{
     DrainReason, GAUGE_PREFIX, ROUTES_PREFIX, Support,
     access::Budget,
-    chain::{Chain, Names},
+    chain::{Chain, Names, SourceRanges},
     listener::{Listener, Role},
     manager::{self, Manager},
     plain_text, selection,
@@ -191,6 +191,12 @@ impl Version {
             gauge: self.gauge.clone(),
         }
     }
+
+    /// See [`Chain::misses_denied`].
+    fn misses_denied(&self, denied: &SourceRanges, support: &Support) -> bool {
+        let chain = Chain::parse(&self.source, Role::Inbound, support);
+        chain.is_none_or(|it| it.misses_denied(denied))
+    }
 }
 
 /// The state of one change of a listener.
@@ -272,6 +278,15 @@ impl Update<'_> {
         history.current.followed = Bytes::new();
         history.current.source = chain.encoded.clone();
         history
+    }
+
+    /// Drains the `removed` chains on which `ikada-dp` could not close a denied connection.
+    fn drain_denied(&mut self, removed: &mut Vec<Version>, denied: &SourceRanges) {
+        let count = removed.len();
+        removed.retain(|version| !version.misses_denied(denied, self.support));
+        if removed.len() < count {
+            self.drains.insert(DrainReason::Denial);
+        }
     }
 
     /// Makes one of the `versions` current if it fits the chain, and retires the others.
@@ -413,6 +428,7 @@ impl Layout {
                 update.drains.insert(DrainReason::DestinationRemoved);
             }
         }
+        update.drain_denied(&mut removed, &SourceRanges::denied_by(&chains));
         if removed.len() > MAX_RETIRED {
             removed.drain(..removed.len() - MAX_RETIRED);
             update.drains.insert(DrainReason::TooManyRetired);
@@ -471,7 +487,7 @@ impl Layout {
         self.reporting_port?.try_into().ok()
     }
 
-    /// The names of the chains that keep the connections of a join, from whatever address.
+    /// The names of the chains that keep the connections of a join, unless their address is denied.
     pub fn removed_chains(&self) -> impl Iterator<Item = &str> {
         self.removed.iter().map(|version| &*version.name)
     }

@@ -12,12 +12,15 @@ use crate::{
     listener::Role,
     reports::{self, file_log},
 };
-use envoy_types::pb::envoy::{
-    config::accesslog::v3::{
-        AccessLogFilter, ExtensionFilter, OrFilter, ResponseFlagFilter,
-        access_log_filter::FilterSpecifier, extension_filter::ConfigType,
+use envoy_types::pb::{
+    envoy::{
+        config::accesslog::v3::{
+            AccessLogFilter, ExtensionFilter, OrFilter, ResponseFlagFilter,
+            access_log_filter::FilterSpecifier, extension_filter::ConfigType,
+        },
+        extensions::access_loggers::filters::cel::v3::ExpressionFilter,
     },
-    extensions::access_loggers::filters::cel::v3::ExpressionFilter,
+    google::protobuf::Duration,
 };
 use ikada_message::message;
 use prost::Message;
@@ -47,6 +50,8 @@ const OUTSIDER_ERRORS: [&str; 4] = [
 /// A client that is silent for this long waits for a server that speaks first. A health check that
 /// only connects has closed by then.
 const SILENCE_MILLIS: u64 = 1000;
+/// Such a client is closed after this long. By default, a proxy gives up its handshake after 5 s.
+const HANDSHAKE_SECONDS: i64 = 15;
 
 /// One line of JSON about something without mTLS that has ended.
 #[derive(Debug, Deserialize)]
@@ -95,6 +100,14 @@ impl PlainTextEnd {
 
         OUTSIDER_ERRORS.iter().any(|error| failure.contains(error)) || has_waited
     }
+}
+
+/// Encodes the time that a client has for its handshake.
+pub(crate) fn handshake_timeout() -> Vec<u8> {
+    let timeout = message!(Duration {
+        seconds: HANDSHAKE_SECONDS,
+    });
+    timeout.encode_to_vec()
 }
 
 /// Encodes the `AccessLog` of a chain for plain text.

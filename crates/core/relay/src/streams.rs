@@ -2,7 +2,7 @@
 
 use crate::{EnvoyRole, ListenerStart, SidecarRelay};
 use ikada_listeners::{Call, Permissions, SourceRanges, StreamReport};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 const MAX_CACHED_DECISIONS: usize = 1024;
 /// The decision about a longer path is not cached.
@@ -39,8 +39,8 @@ pub struct StreamDecisions {
     permissions: HashMap<String, Permissions>,
     is_denied: HashMap<(String, Call), bool>,
     plain_text_sources: HashMap<String, SourceRanges>,
-    /// The names of the chains that keep the connections of a join.
-    joining_chains: HashSet<String>,
+    /// The denied addresses, by the name of each chain that keeps the connections of a join.
+    joining_chains: HashMap<String, SourceRanges>,
 }
 
 impl StreamDecisions {
@@ -56,16 +56,23 @@ impl StreamDecisions {
 
             let sessions = relay.accepting().chain(relay.session(EnvoyRole::Lingering));
             let joining = sessions.flat_map(|it| it.stage().removed_chains());
-            self.joining_chains = joining.map(str::to_owned).collect();
+            self.joining_chains = joining
+                .map(|(listener, chain)| (chain.to_owned(), stage.denied_sources(listener)))
+                .collect();
         }
     }
 
-    /// A chain that has no successor drains, so its streams need no verdict.
+    /// A chain drains if it has no successor and is not that of a join, or if its reports have no
+    /// key. Its streams then need no verdict.
     fn judge_plain_text(&self, report: &StreamReport, chain_name: &str) -> StreamVerdict {
-        let sources = self.plain_text_sources.get(&report.chain);
-        let is_excluded = sources.is_some_and(|it| !it.contains(report.peer.ip()));
+        let address = report.peer.ip();
+        let admitted = self.plain_text_sources.get(&report.chain);
+        let is_denied = match self.joining_chains.get(chain_name) {
+            Some(denied) => denied.contains(address) && !report.chain.is_empty(),
+            None => admitted.is_some_and(|it| !it.contains(address)),
+        };
 
-        match is_excluded && !self.joining_chains.contains(chain_name) {
+        match is_denied {
             true => StreamVerdict::Denied,
             false => StreamVerdict::Kept,
         }

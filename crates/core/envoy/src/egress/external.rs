@@ -60,6 +60,7 @@ pub(crate) fn terminate(
         filter_chain_match: by_sni(sni),
         filters: vec![filter],
         transport_socket: Some(downstream(proxy.membership)),
+        metadata: None,
     }
 }
 

@@ -15,11 +15,11 @@ use crate::{
     interception::socket_of,
     view::ProxyView,
     wire::{
-        proto::u32v,
+        proto::{string_struct, u32v},
         resources::{Chain, ListenerItem},
     },
 };
-use envoy_types::pb::envoy::config::core::v3::CidrRange;
+use envoy_types::pb::envoy::config::core::v3::{CidrRange, Metadata};
 use ikada_message::message;
 use ikada_model::{
     dataplane::{
@@ -32,8 +32,12 @@ use ikada_policy::{budget, plain_text::AddressRules};
 use ipnet::IpNet;
 
 /// The name of a chain for plain text that only the [`JoinStage`] allows. `ikada-dp` keeps its TCP
-/// connections when it goes, like those from before the join, which never passed the sidecar.
+/// connections when it goes, unless they come from the [`DENIED_SOURCES`].
 pub const JOINING_CHAIN: &str = "ikada_joining";
+
+/// The metadata of a TCP inbound's chain for late handshakes. Its one value has the ranges that
+/// permissions deny, with commas between them. No match shows those on a strict inbound.
+pub const DENIED_SOURCES: &str = "ikada.denied_sources";
 
 /// The name of a chain for the plain text that permissions admit to a strict inbound.
 pub const ADMITTED_CHAIN: &str = "ikada_admitted";
@@ -123,9 +127,25 @@ pub(crate) fn limit_sources(
     {
         inbound.chains.push(Chain {
             filter_chain_match: None,
+            metadata: denied_sources(proxy, rules, is_ipv6),
             ..secured.clone()
         });
     }
+}
+
+/// See [`DENIED_SOURCES`]. Only a proxy that can have a [`JOINING_CHAIN`] needs them.
+fn denied_sources(proxy: &ProxyView<'_>, rules: &AddressRules, is_ipv6: bool) -> Option<Metadata> {
+    let mut ranges = Vec::from_iter(rules.denied.iter().map(|(range, _)| *range));
+    ranges.retain(|range| range.addr().is_ipv6() == is_ipv6);
+    if ranges.is_empty() || !has_permissive_form(proxy) {
+        return None;
+    }
+
+    let texts = Vec::from_iter(IpNet::aggregate(&ranges).iter().map(IpNet::to_string));
+    let value = string_struct(&[("ranges".to_owned(), texts.join(","))].into());
+    Some(message!(Metadata {
+        filter_metadata: [(DENIED_SOURCES.to_owned(), value)].into(),
+    }))
 }
 
 fn match_sources(chain: &mut Chain, ranges: &[IpNet]) {

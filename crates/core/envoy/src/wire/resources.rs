@@ -14,7 +14,7 @@ use crate::{
 use envoy_types::pb::envoy::{
     config::{
         cluster::v3::{CircuitBreakers, Cluster, circuit_breakers::Thresholds, cluster},
-        core::v3::{Http2ProtocolOptions, RoutingPriority, TransportSocket},
+        core::v3::{Http2ProtocolOptions, Metadata, RoutingPriority, TransportSocket},
         listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, filter},
         route::v3::{Route, RouteConfiguration},
     },
@@ -315,6 +315,7 @@ pub(crate) struct Chain {
     pub(crate) filter_chain_match: Option<FilterChainMatch>,
     pub(crate) filters: Vec<NetworkFilter>,
     pub(crate) transport_socket: Option<TransportSocket>,
+    pub(crate) metadata: Option<Metadata>,
 }
 
 impl Chain {
@@ -348,6 +349,7 @@ impl Chain {
                 .map(NetworkFilter::finish)
                 .collect(),
             transport_socket: self.transport_socket,
+            metadata: self.metadata,
         })
     }
 }

@@ -2,8 +2,9 @@
 
 use crate::{common::Filler, real_envoy, routes::dataplane};
 use ikada_envoy::{
-    ADMITTED_CHAIN, Generated, JOINING_CHAIN, Memo, ProxyContext, ProxyMetadata, ProxySecrets,
-    Settings, config_view, generate_shared, interception::ListenerInterception, type_urls,
+    ADMITTED_CHAIN, DENIED_SOURCES, Generated, JOINING_CHAIN, Memo, ProxyContext, ProxyMetadata,
+    ProxySecrets, Settings, config_view, generate_shared, interception::ListenerInterception,
+    type_urls,
 };
 use ikada_model::{
     JsonExt, Kind,
@@ -117,6 +118,14 @@ fn without_plain_chains(mut listener: Value) -> Value {
     listener
 }
 
+/// Removes what `ikada-dp` reads and does not pass to Envoy.
+fn take_denied_sources(listener: &mut Value) -> Option<String> {
+    let chains = listener.get_mut("filterChains")?.as_array_mut()?;
+    let metadata = chains.last_mut()?.as_object_mut()?.remove("metadata")?;
+    let ranges = &metadata["filterMetadata"][DENIED_SOURCES]["ranges"];
+    Some(ranges.text().to_owned())
+}
+
 /// Both chains for plain text must have this name, and these ranges.
 #[track_caller]
 fn assert_sources(listener: &Value, name: &str, expected: &[&str]) {
@@ -160,7 +169,26 @@ fn addresses_change_nothing_that_serves_mtls_with_the_scope_mesh() {
     let after = before.with_addresses(&["10.0.9.0/24"], &["10.0.9.1"]);
 
     for (name, before) in [HTTP, TCP].into_iter().zip(listeners) {
-        assert_eq!(without_plain_chains(after.listener(name)), before);
+        let mut listener = after.listener(name);
+        take_denied_sources(&mut listener);
+        assert_eq!(without_plain_chains(listener), before);
+    }
+}
+
+#[test]
+fn a_tcp_inbound_that_may_have_connections_of_a_join_names_the_denied_ranges() {
+    let denied = ["10.0.9.1", "10.0.8.0/24", "10.0.8.7", "fd00::1"];
+
+    for (mode, stage) in [
+        ("STRICT", "listed"),
+        ("STRICT", "joined"),
+        ("PERMISSIVE", "joined"),
+    ] {
+        let server = Server::new(MESH_SCOPE, mode, stage).with_addresses(&[], &denied);
+
+        let ranges = take_denied_sources(&mut server.listener(TCP));
+        assert_eq!(ranges.unwrap(), "10.0.8.0/24,10.0.9.1/32");
+        assert_eq!(take_denied_sources(&mut server.listener(HTTP)), None);
     }
 }
 
@@ -190,7 +218,15 @@ fn addresses_that_decide_nothing_leave_the_configuration_as_it_is() {
             let server = Server::new(features, mode, "joined");
             let before = server.xds();
 
-            assert_eq!(server.with_addresses(allow, deny).xds(), before, "{mode}");
+            let mut after = server.with_addresses(allow, deny).xds();
+
+            if features == MESH_SCOPE {
+                let listeners = after[type_urls::LISTENER].as_object_mut().unwrap();
+                for listener in listeners.values_mut() {
+                    take_denied_sources(listener);
+                }
+            }
+            assert_eq!(after, before, "{mode}");
         }
     }
 }

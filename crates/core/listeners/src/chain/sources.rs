@@ -4,14 +4,24 @@
 //! same, and the change is harmless if it excludes nobody, or `ikada-dp` can close their
 //! connections.
 
-use super::{Chain, FILTER_CHAIN_MATCH, TRANSPORT_SOCKET};
-use crate::{Support, fields::put, listener::Role, selection};
-use bytes::Bytes;
-use envoy_types::pb::envoy::{
-    config::core::v3::{TransportSocket, transport_socket::ConfigType},
-    extensions::transport_sockets::tls::v3::DownstreamTlsContext,
+use super::{
+    Chain, FILTER_CHAIN_MATCH, METADATA, TRANSPORT_SOCKET, TRANSPORT_SOCKET_CONNECT_TIMEOUT,
 };
-use ikada_envoy::{JOINING_CHAIN, encode::version};
+use crate::{
+    Support,
+    fields::{Fields, put},
+    listener::Role,
+    selection,
+};
+use bytes::Bytes;
+use envoy_types::pb::{
+    envoy::{
+        config::core::v3::{Metadata, TransportSocket, transport_socket::ConfigType},
+        extensions::transport_sockets::tls::v3::DownstreamTlsContext,
+    },
+    google::protobuf::value::Kind,
+};
+use ikada_envoy::{DENIED_SOURCES, JOINING_CHAIN, encode::version};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use prost::Message;
 use std::net::IpAddr;
@@ -20,7 +30,7 @@ use std::net::IpAddr;
 const RAW_BUFFER: &str = "raw_buffer";
 
 /// A set of client addresses.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct SourceRanges(Vec<IpNet>);
 
 impl SourceRanges {
@@ -38,6 +48,33 @@ impl SourceRanges {
         let is_covered = |range: &IpNet| merged.iter().any(|it| it.contains(range));
         other.0.iter().all(is_covered)
     }
+
+    fn overlaps(&self, other: &SourceRanges) -> bool {
+        let overlaps = |a: &IpNet| other.0.iter().any(|b| a.contains(b) || b.contains(a));
+        self.0.iter().any(overlaps)
+    }
+
+    /// The addresses that the permissions of a listener with these chains deny.
+    pub(crate) fn denied_by<'a>(chains: impl IntoIterator<Item = &'a Chain>) -> SourceRanges {
+        let ranges = chains.into_iter().flat_map(|it| &it.denied_sources.0);
+        SourceRanges(ranges.copied().collect())
+    }
+}
+
+/// Takes the [`DENIED_SOURCES`] out of a chain, so that Envoy sees no change when they change. They
+/// stay if a patch has added other metadata.
+pub(super) fn take_denied_sources(chain: &mut Fields) -> Option<SourceRanges> {
+    let mut metadata = Metadata::decode(&chain.one(METADATA)?[..]).ok()?;
+    let entries = metadata.filter_metadata.remove(DENIED_SOURCES)?.fields;
+    if metadata == Metadata::default() {
+        chain.remove(METADATA);
+    }
+
+    let Kind::StringValue(text) = entries.into_values().next()?.kind? else {
+        return None;
+    };
+    let ranges = text.split(',').filter_map(|range| range.parse().ok());
+    Some(SourceRanges(ranges.collect()))
 }
 
 /// What the rendered form of a chain does about plain text.
@@ -106,6 +143,13 @@ impl Chain {
         DownstreamTlsContext::decode(&config.value[..]).ok()
     }
 
+    /// Whether a client that waits for a server's greeting would stay on it for ever. The control
+    /// plane cannot add the timeout, because that would drain the chain in a running Envoy.
+    pub(super) fn needs_handshake_timeout(&self) -> bool {
+        let exempting = [FILTER_CHAIN_MATCH, TRANSPORT_SOCKET_CONNECT_TIMEOUT];
+        self.plain_text.reports_silence && !self.fields.has_any(&exempting)
+    }
+
     pub fn reports_plain_calls(&self) -> bool {
         self.plain_text.call_reports.is_some()
     }
@@ -157,7 +201,7 @@ impl Chain {
     }
 
     /// Whether `next` takes its place although it has another key. The connections of a join
-    /// outlive their chain, whatever the addresses are afterwards.
+    /// outlive their chain, whichever addresses are admitted afterwards.
     pub fn is_succeeded_by(&self, next: &Chain) -> bool {
         let ends_join = self.outlives_removal() && next.name() != JOINING_CHAIN;
         self.plain_text.has_successors && self.has_match_like(next) && !ends_join
@@ -168,6 +212,11 @@ impl Chain {
         self.key() != next.key()
             && !self.plain_text.closes_excluded
             && !next.sources().covers(&self.sources())
+    }
+
+    /// Whether this chain for plain text would go on serving one of the `denied` addresses.
+    pub fn misses_denied(&self, denied: &SourceRanges) -> bool {
+        !self.plain_text.closes_excluded && denied.overlaps(&self.sources())
     }
 
     /// Encodes this chain in Kuma's form, with the match of `newest`.

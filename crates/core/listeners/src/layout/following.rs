@@ -41,12 +41,20 @@ impl Layout {
         all
     }
 
-    /// Whether a `newer` listener has other chains, or other filters that decide who may call.
+    /// The addresses whose connections on the [`Layout::removed_chains`] have to end.
+    pub fn denied_sources(&self) -> SourceRanges {
+        SourceRanges::denied_by(self.inbound_chains(&self.source).values())
+    }
+
+    /// Whether a `newer` listener has other chains, or other rules about who may call.
     pub fn has_other_guards(&self, newer: &Bytes) -> bool {
         let old = self.inbound_chains(&self.source);
         let new = self.inbound_chains(newer);
         let mut pairs = old.values().zip(new.values());
-        !old.keys().eq(new.keys()) || pairs.any(|(old, new)| old.guards() != new.guards())
+        !old.keys().eq(new.keys())
+            || pairs.any(|(old, new)| {
+                old.guards() != new.guards() || old.denied_sources != new.denied_sources
+            })
     }
 
     /// The routes of this layout, with the permissions of a `newer` listener.
@@ -61,6 +69,12 @@ impl Layout {
     /// Whether a `newer` listener may deny a call that this layout would serve even if it follows.
     pub fn cannot_follow(&self, newer: &Bytes) -> bool {
         let newer = self.inbound_chains(newer);
+        let denied = SourceRanges::denied_by(newer.values());
+        let mut removed = self.removed.iter();
+        if removed.any(|it| it.misses_denied(&denied, &self.support)) {
+            return true;
+        }
+
         let chains = self.inbound_chains(&self.source);
         let mut chains = chains.iter().filter(|(_, it)| it.takes_connections());
         let mut budget = Budget::default();

@@ -61,6 +61,99 @@ fn web(networks: Option<&[&str]>) -> Bytes {
     admitting(&manager(&[], json!({})), networks)
 }
 
+/// The chain for late handshakes, which names the `denied` ranges if there are any.
+fn catch_all(application: &Value, denied: &str) -> Value {
+    let mut chain = secured(application);
+    chain.as_object_mut().unwrap().remove("filterChainMatch");
+    if !denied.is_empty() {
+        let entries = json!({ikada_envoy::DENIED_SOURCES: {"ranges": denied}});
+        chain["metadata"] = json!({"filterMetadata": entries});
+    }
+    chain
+}
+
+fn strict_db(denied: &str) -> Bytes {
+    let application = tcp_proxy("db");
+    on_port(&[secured(&application), catch_all(&application, denied)])
+}
+
+/// A strict inbound that has accepted plain text from these `networks` during its join.
+fn joined(networks: &[&str], can_close: bool) -> Proxy {
+    let application = tcp_proxy("db");
+    let joining = on_port(&[
+        secured(&application),
+        catch_all(&application, ""),
+        plain(ikada_envoy::JOINING_CHAIN, &application, networks),
+    ]);
+
+    let mut proxy = Proxy::with_support(&joining, &support(can_close));
+    assert_eq!(proxy.update(&strict_db("")), None);
+    proxy
+}
+
+fn handshake_timeouts(proxy: &Proxy) -> Value {
+    let chains = proxy.chains().into_iter();
+    Value::from_iter(chains.map(|mut it| it["transportSocketConnectTimeout"].take()))
+}
+
+#[test]
+fn only_the_chain_that_a_silent_client_reaches_limits_the_handshake() {
+    let proxy = Proxy::with_support(&strict_db(""), &support(true));
+    assert_eq!(handshake_timeouts(&proxy), json!([null, "15s"]));
+
+    let mut patched = catch_all(&tcp_proxy("db"), "");
+    patched["transportSocketConnectTimeout"] = "60s".into();
+    let proxy = Proxy::with_support(&on_port(&[patched]), &support(true));
+    assert_eq!(handshake_timeouts(&proxy), json!(["60s"]));
+}
+
+#[test]
+fn a_layout_of_the_last_release_keeps_its_chain_without_a_handshake_timeout() {
+    let allowing = |clients: &[usize]| {
+        let mut chain = catch_all(&tcp_proxy("db"), "");
+        chain["filters"][0] = allow("network", clients.iter().copied());
+        on_port(&[chain])
+    };
+    let released = Support::of_envoy(40, REPORTS.into());
+    let mut proxy = Proxy::with_support(&allowing(&[1]), &released);
+
+    let wider = allowing(&[1, 2]);
+    let (layout, reason) = (proxy.layout).update(&wider, &support(true), &mut proxy.ids);
+
+    assert_eq!(reason, None);
+    assert_eq!(layout.listener(), proxy.layout.listener());
+    assert_eq!(handshake_timeouts(&proxy), json!([null]));
+}
+
+#[test]
+fn a_denial_for_the_connections_of_a_join_is_confirmed_and_changes_nothing_in_envoy() {
+    let mut proxy = joined(&[], true);
+    let before = proxy.layout.listener();
+    let denying = strict_db("10.0.0.5/32,10.1.0.0/16");
+    assert!(proxy.layout.has_other_guards(&denying));
+    assert!(!proxy.layout.cannot_follow(&denying));
+
+    assert_eq!(proxy.update(&denying), None);
+
+    let denied = proxy.layout.denied_sources();
+    assert_eq!(proxy.layout.listener(), before);
+    assert!(denied.contains("10.1.2.3".parse().unwrap()));
+    assert!(!denied.contains("10.0.0.6".parse().unwrap()));
+}
+
+#[test]
+fn a_denial_drains_the_chain_of_a_join_where_no_connection_can_be_closed() {
+    let mut proxy = joined(&["10.0.0.0/24"], false);
+
+    assert_eq!(proxy.update(&strict_db("10.1.0.0/16")), None);
+    assert_eq!(proxy.layout.removed_chains().count(), 1);
+
+    let denying = strict_db("10.0.0.5/32");
+    assert!(proxy.layout.cannot_follow(&denying));
+    assert_eq!(proxy.update(&denying), Some(DrainReason::Denial));
+    assert_eq!(proxy.layout.removed_chains().count(), 0);
+}
+
 #[test]
 fn only_an_inbound_with_mtls_is_observed() {
     for listener in [db(EVERYBODY), web(EVERYBODY), db(None)] {

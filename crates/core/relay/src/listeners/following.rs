@@ -138,10 +138,18 @@ impl ListenerStage {
         layouts.flat_map(Layout::plain_text_sources)
     }
 
-    /// See [`Layout::removed_chains`].
-    pub(crate) fn removed_chains(&self) -> impl Iterator<Item = &str> {
-        let layouts = self.entries.values().filter_map(Entry::newest);
-        layouts.flat_map(Layout::removed_chains)
+    /// The names of the [`Layout::removed_chains`], each after that of its listener.
+    pub(crate) fn removed_chains(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.entries.iter().flat_map(|(listener, entry)| {
+            let chains = entry.newest().into_iter().flat_map(Layout::removed_chains);
+            chains.map(move |chain| (listener.as_str(), chain))
+        })
+    }
+
+    /// The newest [`Layout::denied_sources`] of a listener.
+    pub(crate) fn denied_sources(&self, listener: &str) -> SourceRanges {
+        let layout = self.entries.get(listener).and_then(Entry::newest);
+        layout.map(Layout::denied_sources).unwrap_or_default()
     }
 
     /// The inbounds as the control plane has last sent them.
