@@ -304,21 +304,38 @@ def test_the_port_of_a_reset_connection_does_not_pass_on_its_path(shared: Shared
         assert reached.pop() == path
 
 
+def ask_from_one_port(caller: SocketMaker) -> bytes:
+    with caller.new_socket(V4.peer, socket.SOCK_DGRAM) as client:
+        client.settimeout(TIMEOUT)
+        client.bind(("", UNUSED_PORT))
+        client.connect((V4.peer, 53))
+        client.send(b"?")
+        return client.recv(512)
+
+
 def test_a_query_from_the_port_of_an_earlier_one_has_its_own_answer(shared: SharedHost):
     web, in_web = add_unit(shared, "web")
     redis, in_redis = add_unit(shared, "redis")
     web.intercept()
     redis.intercept()
 
-    def ask(caller: SocketMaker) -> bytes:
-        with caller.new_socket(V4.peer, socket.SOCK_DGRAM) as client:
-            client.settimeout(TIMEOUT)
-            client.bind((V4.host, 40000))
-            client.sendto(b"?", (V4.peer, 53))
-            return client.recv(512)
-
     callers = [shared.process(), in_web, in_redis]
-    assert [ask(it) for it in callers * 2] == [b"company", b"web", b"redis"] * 2
+    assert [ask_from_one_port(it) for it in callers * 2] == [b"company", b"web", b"redis"] * 2
+
+
+@pytest.mark.short
+@pytest.mark.parametrize("bridge_netfilter", [0, 1])
+def test_a_containers_query_does_not_follow_one_without_an_identity(
+    shared: SharedHost, bridge_netfilter
+):
+    _, container = shared.add_containers(V4)
+    shared.run(f"sysctl -q net.bridge.bridge-nf-call-iptables={bridge_netfilter}")
+    shared.add_workload("shop", containers=["shop"]).intercept()
+    assert ask_from_one_port(container) == b"company"
+
+    shared.announce_container("shop", container)
+
+    assert ask_from_one_port(container) == b"shop"
 
 
 def test_a_started_unit_changes_no_other_element_and_closes_no_call(shared: SharedHost):
@@ -483,13 +500,14 @@ def test_a_strict_port_is_closed_at_its_containers_own_address(
     strangers = [in_web, shared.process(), shared.neighbour, sibling]
 
     def reaches(caller: SocketMaker, server: Address = own) -> bool:
-        return caller.outcome(server, may_hang=caller is sibling) not in (REFUSED, DROPPED)
+        return caller.outcome(server) not in (REFUSED, DROPPED)
 
     shop.intercept(ports=[PORT])
     assert all(map(reaches, strangers))
 
     shop.intercept(ports=[PORT], strict_ports=[PORT])
-    assert not any(map(reaches, strangers))
+    for it in strangers:
+        assert it.outcome(own, may_hang=it is sibling) in (REFUSED, DROPPED)
     assert all(reaches(it, (at.containers[0], 81)) for it in strangers)
     assert shared.path(shared.neighbour, (at.host, PORT)) == ["shop in", at.peer]
     assert reaches(in_shop)

@@ -117,13 +117,16 @@ fn scope_mesh(config: &Config, machine: &Machine, family: Family) -> Ruleset {
     mesh_redirection::add(config, machine, &active, family, &mut rules);
 
     let mut dns_zones = Vec::new();
+    let mut zoned = &active[..0];
     if let Some(of_proxy) = dns_zone(config, machine) {
         let of_others = vec![
             Test::Ports(Protocol::Udp, DNS),
             Test::NotUser(machine.proxy_user),
         ];
         dns_zones = vec![of_proxy, Rule(of_others, Action::jump(OWNERS))];
+        zoned = &active;
     }
+    sidecar_ports::add_container_queries(zoned, &mut rules);
 
     let chains = &mut rules.chains;
     chains.extend(container_chains(machine, family));

@@ -56,6 +56,8 @@ pub enum Set {
     ContainerPortsOf(WorkloadKey),
     /// Maps the tag of a container's link to a chain.
     LinkTags,
+    /// The same outside the NAT chains.
+    LinkOwners,
     /// Each such tag with the outbound and the DNS port of its sidecar.
     TaggedPorts,
 }

@@ -3,8 +3,8 @@
 //! `host_view` calls these chains, because each further base chain would cost every packet.
 
 use super::{
-    Action, Chain, DNS, Field, FieldValue, Machine, PROXY_ZONES, PortField, PortSet, Rule, Set,
-    Stage, Test, user,
+    Action, Chain, DNS, Element, Field, FieldValue, FilledSet, Machine, PROXY_ZONES, PortField,
+    PortSet, Rule, Ruleset, Set, Stage, Test, user,
     workloads::{ActiveWorkload, NO_OWNER, OWNERS, has_containers},
 };
 use crate::{config::Config, values::Protocol};
@@ -225,6 +225,24 @@ fn owner_chain(workload: &ActiveWorkload<'_>) -> Chain {
         Rule::always(Action::goto(NO_OWNER)),
     ]);
     Chain::called(workload.chain(OWNERS), Stage::BeforeFilters, rules)
+}
+
+/// Gives the queries of containers their workload's zone too. An earlier query from a container's
+/// address may be another container's, or its own from before the rules knew its link.
+pub(super) fn add_container_queries(workloads: &[ActiveWorkload<'_>], rules: &mut Ruleset) {
+    let owners = workloads.iter();
+    let owners = owners.filter(|it| !it.config.containers.is_empty());
+    let owners = owners.map(|it| Element::LinkTag(it.key()).leading_to(it.chain(OWNERS)));
+    let owners = FilledSet::new(Set::LinkOwners, owners);
+
+    if !owners.elements.is_empty() {
+        let query = vec![Test::Ports(Udp, DNS)];
+        let dispatch = vec![Rule(query, Action::Dispatch(Set::LinkOwners))];
+        let chain = Chain::base("container_queries", Stage::Raw, "prerouting", dispatch);
+        rules.chains.push(chain);
+    }
+    // An earlier ruleset may have filled the map, which must be flushed before its chains go.
+    rules.sets.push(owners);
 }
 
 /// Stops a reopened connection that would enter a sidecar as a member's, or bypass an inbound.
