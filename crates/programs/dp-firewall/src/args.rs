@@ -227,7 +227,7 @@ pub struct Guard {
 /// `refresh-firewall`.
 #[derive(Debug, Args)]
 pub struct RefreshFirewall {
-    /// Fail after this long without an answer [default: 5000]
+    /// Fail after this long without an answer [default: 20000]
     #[arg(long, value_name = "MILLISECONDS")]
     pub timeout_millis: Option<u64>,
 }

@@ -342,8 +342,8 @@ mod tests {
     #[test]
     fn the_hook_ends_before_the_timeout_of_its_unit() {
         for (timeout, millis) in [
-            ("infinity", 5000),
-            ("1min 30s", 5000),
+            ("infinity", 20_000),
+            ("1min 30s", 20_000),
             ("3s", 1500),
             ("1s 500ms", 500),
             ("500ms", 250),

@@ -18,7 +18,8 @@ use std::{
 };
 use tokio::{net::UnixStream, time::sleep};
 
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A unit that starts late is better than one whose calls fail, and a busy guard can take seconds.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const PACKAGED_PROGRAM: &str = "/usr/bin/ikada-dp";
 
