@@ -24,6 +24,8 @@ const OWN_UNIT: &str =
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
 const LOG_LINES: usize = 15;
 const POLL: Duration = Duration::from_millis(100);
+/// A stop gets at least this long, so that a join that has timed out can be undone.
+const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A wait that lasts this long is reported, and so is each new reason after that.
 const QUIET: Duration = Duration::from_secs(3);
 
@@ -306,7 +308,7 @@ impl Machine {
         };
         let _ = kill(pid, Signal::SIGTERM);
         while self.process(unit).is_some() {
-            if start.elapsed() > self.timeout {
+            if start.elapsed() > self.timeout.max(MIN_STOP_TIMEOUT) {
                 return Err(self.not_ready(unit, "has not stopped in time (--timeout)"));
             }
             std::thread::sleep(POLL);

@@ -26,6 +26,8 @@ const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest time by which its notice delays a stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a leave. If that notice is lost, a rotation of keys waits for the proxy.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const MAX_RESPONSE: usize = 256 << 10;
 /// `leave` creates this file in the work directory before it stops the proxy.
 pub const LEAVING_FILE: &str = "leaving";
@@ -109,7 +111,8 @@ pub async fn announce_stop(forwarder: &StreamForwarder, proxy: ProxyName, leaves
         })?;
         Ok(connection.send(request, forwarder.token()).await?.status())
     };
-    match within(STOP_TIMEOUT, send).await {
+    let timeout = if leaves { LEAVE_TIMEOUT } else { STOP_TIMEOUT };
+    match within(timeout, send).await {
         Ok(status) => tracing::debug!(%status, "told the control plane that the proxy stops"),
         Err(e) => tracing::info!("cannot tell the control plane that the proxy stops: {e:#}"),
     }

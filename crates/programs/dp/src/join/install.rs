@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     control_plane::{SERVER_CAS_FILE, token, without_trusted_cas},
+    services::readiness::is_soon_ready,
     stages,
 };
 use anyhow::{Context, anyhow};
@@ -201,11 +202,12 @@ impl<'a> Installation<'a> {
         let is_running = machine.is_running(&instance.unit())?;
         let has_changes =
             !(files.state.is_empty() && files.others.is_empty() && redirect_files.is_empty());
+        let is_ready = || async { instance.readiness(plan.readiness_port).await.is_ok() };
         let activation = if !has_changes {
             Activation::None
         } else if !is_running {
             Activation::Start
-        } else if files.needs_restart || instance.readiness(plan.readiness_port).await.is_err() {
+        } else if files.needs_restart || !is_soon_ready(is_ready).await {
             Activation::Restart
         } else {
             Activation::Reload

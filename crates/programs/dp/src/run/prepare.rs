@@ -108,10 +108,13 @@ impl Prepared {
     /// Tells the control plane that no other Envoy follows this one under its name.
     pub async fn announce_stop(&self, dir: &WorkDir) {
         if let Some(forwarder) = &self.forwarder {
-            let leaves =
-                self.step() == Step::Left || dir.path().join(check_in::LEAVING_FILE).exists();
-            check_in::announce_stop(forwarder, self.name.clone(), leaves).await;
+            check_in::announce_stop(forwarder, self.name.clone(), self.leaves(dir)).await;
         }
+    }
+
+    /// Whether the proxy stops for good.
+    pub fn leaves(&self, dir: &WorkDir) -> bool {
+        self.step() == Step::Left || dir.path().join(check_in::LEAVING_FILE).exists()
     }
 }
 

@@ -228,6 +228,11 @@ impl Runner<'_> {
                     } else {
                         prepared.drain_time(self.settings)
                     };
+                    // The node records a leave with the xDS stream, which a short drain would end
+                    // before the notice arrives.
+                    if prepared.leaves(&self.dir) {
+                        prepared.announce_stop(&self.dir).await;
+                    }
                     let stop = supervise::stop(
                         &mut envoy,
                         &mut self.signals.exit,

@@ -12,7 +12,7 @@ use crate::{
     plan::Plan,
     services::{
         application,
-        readiness::{Readiness, ReadyState},
+        readiness::{Readiness, ReadyState, is_soon_ready},
     },
 };
 use anyhow::{anyhow, ensure};
@@ -72,8 +72,14 @@ impl Supervision<'_> {
     /// Replaces this process by a hot restart if it can. Otherwise a `change` that cuts the proxy
     /// off gets the plan for a restart.
     async fn replace(&self, envoy: Pid, change: Option<Change>) -> anyhow::Result<Plan> {
-        let is_ready = self.prepared.readiness.envoy_state().await == ReadyState::Ready;
         let is_outage = change.as_ref().is_some_and(Change::is_outage);
+        let ask = || async { self.prepared.readiness.envoy_state().await == ReadyState::Ready };
+        let is_ready = if is_outage {
+            ask().await
+        } else {
+            is_soon_ready(ask).await
+        };
+
         if let Some(handover) = self
             .handover
             .filter(|_| is_ready && (change.is_none() || self.can_reload()))

@@ -32,6 +32,9 @@ use tokio::net::TcpListener;
 
 /// Envoy's answer is waited for this long.
 const ENVOY_TIMEOUT: Duration = Duration::from_secs(1);
+/// One slow answer must not decide against a reload, so [`is_soon_ready`] asks for this long.
+const PATIENCE: Duration = Duration::from_secs(5);
+const ASKING_INTERVAL: Duration = Duration::from_millis(100);
 /// Once Envoy is ready, the names of the mesh are waited for this long.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -302,6 +305,18 @@ impl Readiness {
             ReadyState::Ready
         }
     }
+}
+
+/// Whether `is_ready` holds now, or within [`PATIENCE`].
+pub async fn is_soon_ready<Answer: Future<Output = bool>>(is_ready: impl Fn() -> Answer) -> bool {
+    let end = Instant::now() + PATIENCE;
+    while !is_ready().await {
+        if Instant::now() >= end {
+            return false;
+        }
+        tokio::time::sleep(ASKING_INTERVAL).await;
+    }
+    true
 }
 
 fn check_result(passes: bool, failure: &'static str) -> (StatusCode, &'static str) {
