@@ -30,8 +30,6 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-/// A DNS query is answered after this long, loaded or not. Its connection is then held.
-const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 /// During a hot restart either Envoy may get a held connection. It waits this long for the slower
 /// one.
 const OTHER_ENVOY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -238,8 +236,8 @@ impl RelayDriver {
         Some(guard)
     }
 
-    /// Loads the services that a DNS answer leads to.
-    pub async fn load_for_query(&self, addresses: &[IpAddr]) {
+    /// Loads the services that a DNS answer leads to, and waits for that up to `limit`.
+    pub async fn load_for_query(&self, addresses: &[IpAddr], limit: Duration) {
         let known: Vec<IpAddr> = addresses
             .iter()
             .map(IpAddr::to_canonical)
@@ -257,7 +255,7 @@ impl RelayDriver {
         }
 
         let started = Instant::now();
-        let _ = timeout(DNS_TIMEOUT, self.until(|| known.iter().all(is_done))).await;
+        let _ = timeout(limit, self.until(|| known.iter().all(is_done))).await;
         for ip in &known {
             tracing::debug!(
                 target: LOG_TARGET,

@@ -46,6 +46,12 @@ const MAX_QUESTION: usize = 4096;
 const IDLE: Duration = Duration::from_secs(10);
 /// Pause before a taken port is tried again.
 const RETRY: Duration = Duration::from_secs(1);
+/// A query is answered after this long, even if its service is not loaded. Its connection is then
+/// held.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a name that the company may have too, whose answer depends on the loaded service.
+/// Resolvers usually ask again after 5 s.
+const COMPANY_LOAD_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Interfaces come and go, so their addresses are read again after this.
 const ADDRESS_AGE: Duration = Duration::from_secs(3);
@@ -201,7 +207,11 @@ impl Server {
         });
         let mut of_company = None;
         if let Some(addresses) = addresses.as_ref().filter(|_| is_owned) {
-            self.driver.load_for_query(addresses).await;
+            let limit = match self.company_names_for(&question) {
+                Some(_) => COMPANY_LOAD_TIMEOUT,
+                None => LOAD_TIMEOUT,
+            };
+            self.driver.load_for_query(addresses, limit).await;
             of_company = self
                 .company_answer(&question, bytes, addresses, transport)
                 .await;
@@ -238,6 +248,12 @@ impl Server {
         Some(answer)
     }
 
+    /// It is `None` if the company's name servers are not asked for this name.
+    fn company_names_for(&self, question: &Message) -> Option<&CompanyNames> {
+        let query = question.queries.first()?;
+        (self.company_names.as_ref()).filter(|_| !records::is_in_mesh_domain(query))
+    }
+
     async fn company_answer(
         &self,
         question: &Message,
@@ -245,11 +261,9 @@ impl Server {
         virtual_ips: &[IpAddr],
         transport: Transport,
     ) -> Option<Vec<u8>> {
-        let names = self.company_names.as_ref()?;
+        let names = self.company_names_for(question)?;
         let driver = &self.driver;
-        if records::is_in_mesh_domain(question.queries.first()?)
-            || !driver.is(|relay| relay.accepting().any(|it| it.state().has_listed()))
-        {
+        if !driver.is(|relay| relay.accepting().any(|it| it.state().has_listed())) {
             return None;
         }
 
