@@ -247,6 +247,8 @@ class Pairs:
 
         The named callers and servers were disturbed, so their calls may have failed for a while.
         """
+        if callers or servers:
+            self.machines.wait_until_all_are_in_service()
         self.wait_until_settled()
 
         wrong = []

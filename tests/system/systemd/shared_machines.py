@@ -8,10 +8,12 @@
 Everything but Redis and memcached is guest/workload.py.
 """
 
+import json
 from dataclasses import dataclass
 from pathlib import Path
+from uuid import uuid4
 
-from tests.system.harness import ip
+from tests.system.harness import ip, resource
 from tests.system.harness.systemd import Network, SystemdMachine, in_parallel
 
 from .containers import PODMAN_SETTINGS
@@ -169,6 +171,22 @@ class SharedMachines:
                 f"systemd-run --unit {name} -p User=root -p Restart=always -p RestartSec=1 "
                 f"-p StartLimitIntervalSec=0 {command} {name}"
             )
+
+    def apply_long_connection_timeout(self) -> None:
+        """On a starved host a handshake would time out. Each call writes a new revision."""
+        patient = {"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "2m"}}
+        policy = resource("MeshTimeout", "busy-host", {"to": [patient]})
+        self.node.write("timeout.json", json.dumps(policy | {"labels": {"write": uuid4().hex}}))
+        self.node.run("ikadactl apply -f timeout.json --wait --require-all")
+
+    def wait_until_all_are_in_service(self) -> None:
+        """A call can succeed before its client has learned of a restart, and a later one fail."""
+        self.node.wait_for(
+            "ikadactl get dataplanes -o json > dataplanes.json "
+            "&& ! grep -E 'NotReady|not-ready' dataplanes.json "
+            "&& ! ikadactl inspect dataplanes | grep Offline"
+        )
+        self.apply_long_connection_timeout()
 
     def machine_of(self, caller: Caller) -> SystemdMachine:
         return self.network[caller.machine]

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.short, pytest.mark.sandbox]
 SETUP = """
 find /etc/ikada /etc/systemd/system /var/lib/ikada-firewall -xdev ! -type d 2> /dev/null \
   | sort | xargs --delimiter '\\n' stat --format '%n %s %y' || true
-systemctl show --property Id,MainPID 'ikada*' shop reports wiki
+systemctl show --property Id,MainPID 'ikada*' shop reports wiki | sort
 nft --handle list tables
 ip rule
 """
@@ -54,6 +54,7 @@ def node(site: Site, machines: SharedMachines) -> SystemdMachine:
     in_parallel(lambda machine: shorten_drain(machine, seconds=1), [machines.apps, machines.cache])
     site.command(machines.node, "ikada-cp init")
     set_mtls_mode(site, machines.node, "PERMISSIVE")
+    machines.apply_long_connection_timeout()
     return machines.node
 
 
