@@ -21,7 +21,7 @@ use std::{
 pub const CURRENT_SECONDS: u64 = 15 * 60;
 /// The default for [`still_calls`]. It covers a nightly job.
 pub const QUIET_SECONDS: u64 = 25 * 3600;
-/// For this long after a join, plain text may be of the join itself, or of an older connection.
+/// For this long after a Dataplane's creation, its join may be under way.
 const JOIN_MARGIN_SECONDS: i64 = 3600;
 
 /// One mesh, in the world of a zone or of a global.
@@ -203,7 +203,7 @@ impl<'w> PlainTextView<'w> {
         }
     }
 
-    /// Whether a caller's last call came long after both ends had joined. The called end counts,
+    /// Whether a caller has begun a call long after both ends had joined. The called end counts,
     /// because even workloads send plain text to a port while it joins.
     fn has_called_after_join(&self, proxy: &Resource, caller: &PlainTextCaller) -> bool {
         let report = self.report(proxy);
@@ -213,7 +213,8 @@ impl<'w> PlainTextView<'w> {
         };
 
         let joined = machine.last_join.max(proxy.creation_time).max(observed);
-        !caller.bypasses && caller.last_call.seconds() - joined.seconds() > JOIN_MARGIN_SECONDS
+        let is_later = |start: Timestamp| start.seconds() - joined.seconds() > JOIN_MARGIN_SECONDS;
+        caller.last_start.is_some_and(is_later)
     }
 
     /// The other services on the machine that a proxy sees at this address.

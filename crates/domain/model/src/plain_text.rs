@@ -46,6 +46,9 @@ pub struct PlainTextCaller {
     pub port: u16,
     /// While it `is_active`, its last call may be later, and the counts may be higher.
     pub last_call: Timestamp,
+    /// When its newest accepted call began. That is unknown for one that bypasses the sidecar.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_start: Option<Timestamp>,
     /// The calls that have reached the application.
     #[serde(default)]
     pub accepted: u64,

@@ -51,10 +51,7 @@ pub async fn answer_join(
     let own = proxies.own_dataplane(&id, token, peer, draft).await?;
 
     let callers = question.callers.iter().take(MAX_ASKED).copied().collect();
-    let explainer = Explainer {
-        settings: proxies.generation_settings(),
-        ..Explainer::default()
-    };
+    let explainer = explainer_of(proxies);
     in_turn(peer, move || evaluate_join(&own, &explainer, &callers)).await
 }
 
@@ -68,7 +65,15 @@ pub async fn answer_leave(
     let own = proxies.own_dataplane(&id, token, peer, None).await?;
 
     let clusters = question.clusters.iter().take(MAX_ASKED).cloned().collect();
-    in_turn(peer, move || evaluate_leave(&own, &clusters)).await
+    let explainer = explainer_of(proxies);
+    in_turn(peer, move || evaluate_leave(&own, &explainer, &clusters)).await
+}
+
+fn explainer_of(proxies: &Proxies) -> Explainer {
+    Explainer {
+        settings: proxies.generation_settings(),
+        ..Explainer::default()
+    }
 }
 
 async fn in_turn<T: Send + 'static>(
@@ -96,6 +101,7 @@ fn present_caller(caller: PortCaller) -> PlainTextCaller {
         address: caller.address,
         port: caller.port,
         last_call: now(),
+        last_start: Some(now()),
         accepted: 1,
         rejected: 0,
         is_rejected: false,
@@ -226,7 +232,11 @@ fn calls_by_address(world: &World, client: &Resource) -> bool {
         && JoinStage::of(&client.labels).is_listed()
 }
 
-fn evaluate_leave(own: &OwnDataplane, clusters: &BTreeSet<String>) -> LeaveVerdict {
+fn evaluate_leave(
+    own: &OwnDataplane,
+    explainer: &Explainer,
+    clusters: &BTreeSet<String>,
+) -> LeaveVerdict {
     let directory = Directory::of(&own.world, own.resource.mesh(), Some(&own.zone));
     let mut proxies = directory.proxies.iter();
     let Some(client) = proxies.position(|it| it.resource.key == own.resource.key) else {
@@ -241,13 +251,20 @@ fn evaluate_leave(own: &OwnDataplane, clusters: &BTreeSet<String>) -> LeaveVerdi
 
     let view = view_of(own);
     let sources = source_ips(&own.resource);
+    let mut permissions = explainer.permissions(&own.world);
     let rejecting = by_address.into_iter().filter_map(|destination| {
         let mut inbounds = directory.target(destination)?.inbounds.iter();
-        let port = inbounds.find_map(|(server, position)| {
+        let (server, position, port) = inbounds.find_map(|(server, position)| {
             let proxy = &directory.proxies[*server];
             let port = u16::try_from(proxy.port(*position)?).ok()?;
-            (*server != client && rejects(&view, &proxy.resource, port, &sources)).then_some(port)
+            let is_rejected = *server != client && rejects(&view, &proxy.resource, port, &sources);
+            is_rejected.then_some((&proxy.resource, *position, port))
         })?;
+
+        // Calls that are denied already lose nothing.
+        if permissions.of_inbound(&own.resource, server, position) == Verdict::Denied {
+            return None;
+        }
 
         let service = destination.name().to_owned();
         Some(ServicePort { service, port })

@@ -76,6 +76,9 @@ async fn a_node_answers_only_about_the_dataplane_of_the_token() -> Result<()> {
         json!({"strictPorts": [], "affected": []})
     );
 
+    let reopening = "ikadactl enroll web --port 80 --adopt";
+    mesh.node.fails(reopening, "without --adopt").await;
+
     let own_token = mesh.client.read("etc/ikada/dp/app.token");
     let leaving = json!({"leaving": {"proxy": proxy("app-1"), "clusters": ["web"]}});
     let called = verdict(&mesh, own_token.trim(), &leaving).await?;

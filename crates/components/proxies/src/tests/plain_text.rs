@@ -42,6 +42,7 @@ fn report_at(time: Timestamp) -> PlainTextReport {
         address: [10, 0, 0, 5].into(),
         port: 8080,
         last_call: time,
+        last_start: Some(time),
         accepted: 1,
         rejected: 0,
         is_rejected: false,

@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The callers that are listed for each service of a mesh, and for one that is asked for.
 const MAX_CALLERS: usize = 50;
 const MAX_CALLERS_OF_NAMED: usize = 1000;
-/// A report dates a connection by its end, and a second `join` leaves no time behind.
-pub(super) const UNLESS_JOINED: &str = "If that was the end of an older connection, or a second \
-                                        `join` has added the process since, give `adopt strict` \
-                                        --ignore ADDRESS.";
+/// The cases in which a process that has joined looks like one that has not.
+pub(super) const UNLESS_JOINED: &str = "Give `adopt strict` --ignore ADDRESS if a second `join` \
+                                        has added the process since, or if the call was a \
+                                        container's first or a sidecar's late handshake.";
 
 /// What the reports and policies say about one service.
 pub(super) struct ServiceProgress {

@@ -19,7 +19,13 @@ const WEB: &str = "10.0.0.1";
 
 fn caller(address: &str, seconds_ago: i64) -> Value {
     let last_call = Timestamp(now().0 - seconds_ago * 1_000_000_000);
-    json!({"address": address, "port": 8080, "lastCall": last_call, "accepted": 4})
+    json!({
+        "address": address,
+        "port": 8080,
+        "lastCall": last_call,
+        "lastStart": last_call,
+        "accepted": 4,
+    })
 }
 
 /// Stores an insight as a node does. The REST form of an insight has no report.

@@ -53,6 +53,12 @@ fn permission_for_web() -> Value {
     policy_of_db("MeshTrafficPermission", json!({"allow": [web]}))
 }
 
+fn policy_of_mesh(action: &str) -> Value {
+    let all = json!({"spiffeID": {"type": "Prefix", "value": "spiffe://default"}});
+    let spec = json!({"rules": [{"default": {action: [all]}}]});
+    json!({"type": "MeshTrafficPermission", "name": action, "spec": spec})
+}
+
 /// The address of a Dataplane is proven.
 fn resource(body: &Value) -> Resource {
     let kind = Kind::by_name(body["type"].as_str().unwrap()).unwrap();
@@ -105,11 +111,16 @@ fn ask_join(own: &OwnDataplane, address: &str) -> JoinVerdict {
 
 fn ask_leave(service: &str, policies: &[Value], cluster: &str) -> LeaveVerdict {
     let mut stored = vec![mesh("ikada"), dataplane("db", DB), dataplane("web", WEB)];
+    stored.push(policy_of_mesh("allow"));
     stored.extend_from_slice(policies);
 
     let address = if service == "db" { DB } else { WEB };
     let leaving = own(&dataplane(service, address), &stored);
-    evaluate_leave(&leaving, &[cluster.to_owned()].into())
+    evaluate_leave(
+        &leaving,
+        &Explainer::default(),
+        &[cluster.to_owned()].into(),
+    )
 }
 
 #[test]
@@ -220,4 +231,11 @@ fn a_call_by_name_is_listed_apart() {
 
     assert_eq!(verdict.called_by_name, ["db"]);
     assert_eq!(verdict.rejecting, []);
+}
+
+#[test]
+fn a_workload_whose_calls_are_denied_can_leave() {
+    let verdict = ask_leave("web", &[policy_of_mesh("deny")], DB_BY_ADDRESS);
+
+    assert!(verdict.rejecting.is_empty());
 }

@@ -171,7 +171,8 @@ fn lockout_lines(call: &PlainTextCall, mesh: &str) -> [String; 2] {
     };
 
     let command = allow_command(mesh, &call.service, &call.address, call.port);
-    [summary, format!("  Fix: Let it join, or run `{command}`.")]
+    let fix = format!("  Fix: Give it a sidecar, or admit its address with `{command}`.");
+    [summary, fix]
 }
 
 fn gap(zone: &TopZone) -> Option<String> {

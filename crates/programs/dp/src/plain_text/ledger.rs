@@ -28,6 +28,8 @@ const MAX_HOLD: Duration = Duration::from_mins(10);
 /// In a full list, an accepted caller gives way after this silence. With a shorter one, the callers
 /// of a popular service would keep replacing each other.
 const REPLACEABLE_AFTER: Duration = Duration::from_hours(24);
+/// So many connections of one caller are told apart. Beyond that, an old one can pass for new.
+const MAX_SOURCE_PORTS: usize = 256;
 /// Envoy delays a line by up to this long.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
@@ -45,7 +47,7 @@ impl CallerId {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Sighting {
+pub enum CallSighting {
     /// An accepted call of this age is open.
     Open(Duration),
     /// It has ended at this age.
@@ -55,7 +57,7 @@ pub enum Sighting {
 
 /// What an event has changed. The more urgent kind is the greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Change {
+pub enum LedgerChange {
     /// Only times and counts.
     Counts,
     /// A caller that was never accepted, or one whose rejections in a row have doubled. So one that
@@ -73,10 +75,14 @@ struct Entry {
     active_until: Timestamp,
     last_rejection: Timestamp,
     rejections_in_a_row: u64,
+    /// Its first call was counted while it was open, so the next end adds nothing.
+    has_counted_open_call: bool,
+    /// The source ports of its latest connections.
+    source_ports: BTreeSet<u16>,
 }
 
 #[derive(Default)]
-pub struct Ledger {
+pub struct CallerLedger {
     /// Since when each is observed.
     ports: BTreeMap<u16, Timestamp>,
     entries: BTreeMap<CallerId, Entry>,
@@ -85,8 +91,15 @@ pub struct Ledger {
 }
 
 fn after(time: Timestamp, span: Duration) -> Timestamp {
-    let nanos = i64::try_from(span.as_nanos()).unwrap_or(i64::MAX);
-    Timestamp(time.0.saturating_add(nanos))
+    Timestamp(time.0.saturating_add(nanos(span)))
+}
+
+fn earlier_by(time: Timestamp, span: Duration) -> Timestamp {
+    Timestamp(time.0.saturating_sub(nanos(span)).max(0))
+}
+
+fn nanos(span: Duration) -> i64 {
+    i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
 }
 
 /// It is zero if `to` is the earlier one.
@@ -101,6 +114,8 @@ impl Entry {
             active_until: after(now, FIRST_HOLD),
             last_rejection: caller.last_call,
             rejections_in_a_row: 0,
+            has_counted_open_call: false,
+            source_ports: BTreeSet::new(),
             caller,
         }
     }
@@ -110,10 +125,10 @@ impl Entry {
     }
 
     /// The kind of a change of its flags.
-    fn kind_of_change(&self) -> Change {
+    fn kind_of_change(&self) -> LedgerChange {
         match self.was_accepted() {
-            true => Change::Callers,
-            false => Change::Rejections,
+            true => LedgerChange::Callers,
+            false => LedgerChange::Rejections,
         }
     }
 
@@ -131,23 +146,28 @@ impl Entry {
         self.active_until = after(now, self.hold);
     }
 
-    fn record(&mut self, sighting: Sighting, now: Timestamp) -> Change {
+    fn record(&mut self, sighting: CallSighting, now: Timestamp) -> LedgerChange {
         let before = self.caller.clone();
         self.activate(now);
 
-        // A call that began before the last rejection says nothing about the next one.
+        // A call that may have begun before the last rejection says nothing about the next one. A
+        // delayed line makes its call seem younger.
         let since_rejection = between(self.last_rejection, now);
+        let may_be_older = |age: Duration| age.saturating_add(REPORT_DELAY) >= since_rejection;
         let caller = &mut self.caller;
         match sighting {
-            Sighting::Open(age) => {
+            CallSighting::Open(age) => {
+                self.has_counted_open_call |= caller.accepted == 0;
                 caller.accepted = caller.accepted.max(1);
-                caller.is_rejected &= age > since_rejection;
+                caller.is_rejected &= may_be_older(age);
             }
-            Sighting::Ended(age) => {
-                caller.accepted = caller.accepted.saturating_add(1);
-                caller.is_rejected &= age > since_rejection + REPORT_DELAY;
+            CallSighting::Ended(age) => {
+                if !std::mem::take(&mut self.has_counted_open_call) {
+                    caller.accepted = caller.accepted.saturating_add(1);
+                }
+                caller.is_rejected &= may_be_older(age);
             }
-            Sighting::Rejected => {
+            CallSighting::Rejected => {
                 caller.rejected = caller.rejected.saturating_add(1);
                 caller.is_rejected = true;
                 self.last_rejection = now;
@@ -162,13 +182,13 @@ impl Entry {
 
         let is_first_call = before.accepted == 0 && caller.accepted > 0;
         if before.accepted > 0 && !before.is_rejected && caller.is_rejected {
-            Change::Lockout
+            LedgerChange::Lockout
         } else if is_first_call || !before.is_active || before.is_rejected != caller.is_rejected {
             self.kind_of_change()
-        } else if sighting == Sighting::Rejected && self.rejections_in_a_row.is_power_of_two() {
-            Change::Rejections
+        } else if sighting == CallSighting::Rejected && self.rejections_in_a_row.is_power_of_two() {
+            LedgerChange::Rejections
         } else {
-            Change::Counts
+            LedgerChange::Counts
         }
     }
 
@@ -181,9 +201,9 @@ impl Entry {
     }
 }
 
-impl Ledger {
+impl CallerLedger {
     /// An active caller stays so for one hold, so that a reload changes no flag.
-    pub fn restore(saved: PlainTextReport, now: Timestamp) -> Ledger {
+    pub fn restore(saved: PlainTextReport, now: Timestamp) -> CallerLedger {
         let ports = BTreeMap::from_iter(saved.ports.iter().map(|it| (it.port, it.since)));
         let callers = saved.callers.into_iter();
         let callers = callers.filter(|caller| ports.contains_key(&caller.port));
@@ -192,7 +212,7 @@ impl Ledger {
             (id, Entry::new(caller, now))
         });
 
-        Ledger {
+        CallerLedger {
             entries: entries.collect(),
             ports,
             lost_accepted: saved.lost_accepted,
@@ -215,7 +235,7 @@ impl Ledger {
     pub fn set_ports(&mut self, ports: &BTreeSet<u16>, now: Timestamp) {
         self.ports.retain(|port, _| ports.contains(port));
         if self.ports.is_empty() {
-            *self = Ledger::default();
+            *self = CallerLedger::default();
         }
         self.entries.retain(|id, _| ports.contains(&id.port));
         for &port in ports {
@@ -223,18 +243,52 @@ impl Ledger {
         }
     }
 
-    pub fn record(&mut self, id: CallerId, sighting: Sighting, now: Timestamp) -> Option<Change> {
+    pub fn record(
+        &mut self,
+        id: CallerId,
+        sighting: CallSighting,
+        now: Timestamp,
+    ) -> Option<LedgerChange> {
         if !self.ports.contains_key(&id.port) {
             return None;
         }
-        let of_room = self.add(id, sighting != Sighting::Rejected, now);
+        let of_room = self.add(id, sighting != CallSighting::Rejected, now);
 
         let entry = self.entries.get_mut(&id);
         of_room.max(entry.map(|it| it.record(sighting, now)))
     }
 
+    /// Dates the connection of a recorded call. Only its first call counts, because the age of a
+    /// later HTTP request says nothing about the connection.
+    pub fn note_connection(
+        &mut self,
+        id: CallerId,
+        source_port: u16,
+        age: Duration,
+        now: Timestamp,
+    ) {
+        let Some(entry) = self.entries.get_mut(&id) else {
+            return;
+        };
+        if entry.source_ports.contains(&source_port) {
+            return;
+        }
+
+        if entry.source_ports.len() >= MAX_SOURCE_PORTS {
+            entry.source_ports.clear();
+        }
+        entry.source_ports.insert(source_port);
+
+        let start = Some(earlier_by(now, age));
+        entry.caller.last_start = entry.caller.last_start.max(start);
+    }
+
     /// Replaces the callers with a connection that passes no sidecar.
-    pub fn set_bypasses(&mut self, callers: &BTreeSet<CallerId>, now: Timestamp) -> Option<Change> {
+    pub fn set_bypasses(
+        &mut self,
+        callers: &BTreeSet<CallerId>,
+        now: Timestamp,
+    ) -> Option<LedgerChange> {
         let mut change = None;
         for &id in callers {
             if self.ports.contains_key(&id.port) {
@@ -252,7 +306,7 @@ impl Ledger {
             if caller.bypasses != bypasses {
                 caller.bypasses = bypasses;
                 caller.last_call = now;
-                change = change.max(Some(Change::Callers));
+                change = change.max(Some(LedgerChange::Callers));
             }
         }
         change
@@ -260,7 +314,7 @@ impl Ledger {
 
     /// Gives a caller an entry, unless it has one or there is no room. Returns the change of the
     /// marks for lost callers.
-    fn add(&mut self, id: CallerId, is_accepted: bool, now: Timestamp) -> Option<Change> {
+    fn add(&mut self, id: CallerId, is_accepted: bool, now: Timestamp) -> Option<LedgerChange> {
         if self.entries.contains_key(&id) {
             return None;
         }
@@ -278,6 +332,7 @@ impl Ledger {
             address: id.address,
             port: id.port,
             last_call: now,
+            last_start: None,
             accepted: 0,
             rejected: 0,
             is_rejected: false,
@@ -297,19 +352,19 @@ impl Ledger {
         (!entry.was_accepted() || (is_new_one_accepted && is_silent)).then_some(*id)
     }
 
-    fn note_loss(&mut self, was_accepted: bool, now: Timestamp) -> Change {
+    fn note_loss(&mut self, was_accepted: bool, now: Timestamp) -> LedgerChange {
         let (mark, change) = match was_accepted {
-            true => (&mut self.lost_accepted, Change::Callers),
-            false => (&mut self.lost_rejected, Change::Rejections),
+            true => (&mut self.lost_accepted, LedgerChange::Callers),
+            false => (&mut self.lost_rejected, LedgerChange::Rejections),
         };
         match mark.replace(now) {
-            Some(previous) if between(previous, now) < MAX_HOLD => Change::Counts,
+            Some(previous) if between(previous, now) < MAX_HOLD => LedgerChange::Counts,
             _ => change,
         }
     }
 
     /// Ends the holds that have run out, and forgets what is older than [`RETENTION`].
-    pub fn expire(&mut self, now: Timestamp) -> Option<Change> {
+    pub fn expire(&mut self, now: Timestamp) -> Option<LedgerChange> {
         let mut change = None;
         self.entries.retain(|_, entry| {
             // The clock may have been set back.
@@ -321,20 +376,20 @@ impl Ledger {
 
             let is_kept = entry.expiry() > now;
             if !is_kept {
-                change = change.max(Some(Change::Counts));
+                change = change.max(Some(LedgerChange::Counts));
             }
             is_kept
         });
 
         for mark in [&mut self.lost_accepted, &mut self.lost_rejected] {
             if mark.take_if(|it| between(*it, now) >= RETENTION).is_some() {
-                change = change.max(Some(Change::Counts));
+                change = change.max(Some(LedgerChange::Counts));
             }
         }
         change
     }
 
-    /// How long [`Ledger::expire`] can wait.
+    /// How long [`CallerLedger::expire`] can wait.
     pub fn until_next_expiry(&self, now: Timestamp) -> Option<Duration> {
         let next = self.entries.values().map(Entry::expiry).min()?;
         Some(between(now, next).min(RETENTION))

@@ -23,9 +23,9 @@ use file::LedgerFile;
 use ikada_enroll::check_in::ProxyName;
 use ikada_listeners::plain_text::EndedKind;
 use ikada_model::{now, plain_text::PlainTextReport};
-use ledger::{CallerId, Change, Ledger, Sighting};
+use ledger::{CallSighting, CallerId, CallerLedger, LedgerChange};
 use parking_lot::Mutex;
-use schedule::Schedule;
+use schedule::ReportSchedule;
 use std::{collections::HashSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use tokio::{
     sync::{Notify, watch},
@@ -49,8 +49,8 @@ pub struct PlainTextCallers {
 }
 
 struct CallerState {
-    ledger: Ledger,
-    schedule: Schedule,
+    ledger: CallerLedger,
+    schedule: ReportSchedule,
     /// The open connections that have been counted as rejected already.
     silent_peers: HashSet<SocketAddr>,
     /// Until Envoy has its listeners, the ledger has the ports of the last run.
@@ -66,8 +66,8 @@ pub fn start(
     let file = LedgerFile::new(config.state_dir, config.proxy.clone());
     let callers = Arc::new(PlainTextCallers {
         state: Mutex::new(CallerState {
-            ledger: Ledger::restore(file.read(), now()),
-            schedule: Schedule::new(Instant::now()),
+            ledger: CallerLedger::restore(file.read(), now()),
+            schedule: ReportSchedule::new(Instant::now()),
             silent_peers: HashSet::new(),
             knows_ports: false,
         }),
@@ -89,23 +89,23 @@ fn age(millis: Option<u64>) -> Duration {
 }
 
 impl CallerState {
-    fn record(&mut self, report: &EnvoyReport) -> Option<Change> {
+    fn record(&mut self, report: &EnvoyReport) -> Option<LedgerChange> {
         let (peer, dialled, sighting) = match report {
             EnvoyReport::Open(open) if open.plain_chain.is_some() => {
-                let sighting = Sighting::Open(age(open.age_millis));
+                let sighting = CallSighting::Open(age(open.age_millis));
                 (open.peer, open.dialled?, sighting)
             }
             EnvoyReport::Open(open) if open.is_silent() && self.note_silence(open.peer) => {
-                (open.peer, open.dialled?, Sighting::Rejected)
+                (open.peer, open.dialled?, CallSighting::Rejected)
             }
             EnvoyReport::Open(_) => return None,
             EnvoyReport::Ended(end) => {
                 let sighting = match end.ended {
                     EndedKind::Attempt if self.silent_peers.remove(&end.peer) => return None,
-                    _ if end.is_rejected_caller() => Sighting::Rejected,
+                    _ if end.is_rejected_caller() => CallSighting::Rejected,
                     EndedKind::Attempt => return None,
                     EndedKind::Call | EndedKind::Passthrough => {
-                        Sighting::Ended(age(end.age_millis))
+                        CallSighting::Ended(age(end.age_millis))
                     }
                 };
                 (end.peer, end.dialled, sighting)
@@ -113,7 +113,11 @@ impl CallerState {
         };
 
         let caller = CallerId::new(peer.ip(), dialled.port());
-        self.ledger.record(caller, sighting, now())
+        let change = self.ledger.record(caller, sighting, now());
+        if let CallSighting::Open(age) | CallSighting::Ended(age) = sighting {
+            self.ledger.note_connection(caller, peer.port(), age, now());
+        }
+        change
     }
 
     /// Returns true the first time for each connection.
@@ -130,7 +134,7 @@ impl PlainTextCallers {
         self.update(|state| state.record(report));
     }
 
-    fn update(&self, edit: impl FnOnce(&mut CallerState) -> Option<Change>) {
+    fn update(&self, edit: impl FnOnce(&mut CallerState) -> Option<LedgerChange>) {
         let state = &mut *self.state.lock();
         if let Some(change) = edit(state)
             && state.schedule.note(change, Instant::now())

@@ -3,7 +3,7 @@
 use super::{
     PlainTextCallers,
     bypasses::BypassFinder,
-    ledger::{CallerId, Change},
+    ledger::{CallerId, LedgerChange},
 };
 use crate::{
     stages::{StageState, Step},
@@ -107,7 +107,7 @@ pub async fn follow(
         callers.update(|state| {
             state.knows_ports = true;
             state.ledger.set_ports(&ports, now());
-            Some(Change::Callers)
+            Some(LedgerChange::Callers)
         });
 
         let look = async {

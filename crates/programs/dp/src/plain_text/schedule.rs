@@ -2,7 +2,7 @@
 //!
 //! Each kind of change has an allowance of its own, so a port scan delays no other kind.
 
-use super::ledger::Change;
+use super::ledger::LedgerChange;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -46,7 +46,7 @@ impl Allowance {
     }
 }
 
-pub struct Schedule {
+pub struct ReportSchedule {
     due: Option<Instant>,
     needs_saving: bool,
     rejections: Allowance,
@@ -59,9 +59,9 @@ pub struct DueReport {
     pub needs_saving: bool,
 }
 
-impl Schedule {
-    pub fn new(now: Instant) -> Schedule {
-        Schedule {
+impl ReportSchedule {
+    pub fn new(now: Instant) -> ReportSchedule {
+        ReportSchedule {
             due: None,
             needs_saving: false,
             rejections: Allowance::new(10, Duration::from_secs(15), now),
@@ -75,14 +75,14 @@ impl Schedule {
     }
 
     /// Returns whether the next report is due earlier than it was.
-    pub fn note(&mut self, change: Change, now: Instant) -> bool {
+    pub fn note(&mut self, change: LedgerChange, now: Instant) -> bool {
         let wait = match change {
-            Change::Counts => COUNTS_DELAY,
-            Change::Rejections => self.rejections.claim(now),
-            Change::Callers => self.callers.claim(now),
-            Change::Lockout => self.lockouts.claim(now),
+            LedgerChange::Counts => COUNTS_DELAY,
+            LedgerChange::Rejections => self.rejections.claim(now),
+            LedgerChange::Callers => self.callers.claim(now),
+            LedgerChange::Lockout => self.lockouts.claim(now),
         };
-        self.needs_saving |= change >= Change::Callers;
+        self.needs_saving |= change >= LedgerChange::Callers;
 
         let due = now + wait.max(GATHERING);
         let is_earlier = self.due.is_none_or(|it| due < it);
@@ -110,7 +110,11 @@ mod tests {
     const STEP: Duration = Duration::from_millis(100);
 
     /// Notes a change at each step, and returns the reports and the end.
-    fn repeat(schedule: &mut Schedule, change: Change, steps: u32) -> (Vec<DueReport>, Instant) {
+    fn repeat(
+        schedule: &mut ReportSchedule,
+        change: LedgerChange,
+        steps: u32,
+    ) -> (Vec<DueReport>, Instant) {
         let start = Instant::now();
         let mut reports = Vec::new();
         for now in (0..steps).map(|step| start + STEP * step) {
@@ -122,10 +126,10 @@ mod tests {
 
     #[test]
     fn a_scan_causes_few_reports_and_delays_no_other_change() {
-        for urgent in [Change::Callers, Change::Lockout] {
-            let mut schedule = Schedule::new(Instant::now());
+        for urgent in [LedgerChange::Callers, LedgerChange::Lockout] {
+            let mut schedule = ReportSchedule::new(Instant::now());
 
-            let (reports, end) = repeat(&mut schedule, Change::Rejections, 6000);
+            let (reports, end) = repeat(&mut schedule, LedgerChange::Rejections, 6000);
             schedule.note(urgent, end);
 
             assert!((40..=50).contains(&reports.len()), "{}", reports.len());
@@ -136,10 +140,10 @@ mod tests {
 
     #[test]
     fn counts_are_reported_every_ten_minutes() {
-        let mut schedule = Schedule::new(Instant::now());
+        let mut schedule = ReportSchedule::new(Instant::now());
         assert_eq!(schedule.due(), None);
 
-        let (reports, _) = repeat(&mut schedule, Change::Counts, 15_000);
+        let (reports, _) = repeat(&mut schedule, LedgerChange::Counts, 15_000);
 
         assert_eq!(reports.len(), 2);
     }

@@ -31,6 +31,7 @@ pub fn caller(address: &str, seconds_ago: i64) -> PlainTextCaller {
         address: address.parse().unwrap(),
         port: 8080,
         last_call: ago(seconds_ago),
+        last_start: Some(ago(seconds_ago)),
         accepted: 3,
         rejected: 0,
         is_rejected: false,
@@ -249,7 +250,10 @@ async fn each_caller_whose_last_call_may_be_of_a_join_is_named_before_the_write(
     join(&app, "early", "10.0.0.3", 200 * HOUR);
     join(&app, "late", "10.0.0.4", 50 * HOUR);
     let while_db_joins = caller("10.0.0.3", 100 * HOUR - 60);
-    let old_connection = caller("10.0.0.4", 50 * HOUR - 1800);
+    let old_connection = PlainTextCaller {
+        last_call: ago(50 * HOUR - 7000),
+        ..caller("10.0.0.4", 60 * HOUR)
+    };
     report(&app, "db", 200 * HOUR, &[while_db_joins, old_connection]);
 
     let step = service(&app, "db").await.next_step;

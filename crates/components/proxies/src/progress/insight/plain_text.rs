@@ -83,8 +83,9 @@ fn correct_times(report: &mut PlainTextReport, sent: Timestamp, now: Timestamp) 
     let offset = if is_tolerated { 0 } else { offset };
     let latest = now.0.saturating_add(TOLERATED_OFFSET_NANOS);
 
+    let callers = report.callers.iter_mut();
     let times = (report.ports.iter_mut().map(|it| &mut it.since))
-        .chain(report.callers.iter_mut().map(|it| &mut it.last_call))
+        .chain(callers.flat_map(|it| it.last_start.iter_mut().chain([&mut it.last_call])))
         .chain(&mut report.lost_accepted)
         .chain(&mut report.lost_rejected);
     for time in times {
@@ -96,6 +97,7 @@ fn correct_times(report: &mut PlainTextReport, sent: Timestamp, now: Timestamp) 
 fn has_other_callers(before: &PlainTextReport, after: &PlainTextReport) -> bool {
     let essence = |caller: &PlainTextCaller| PlainTextCaller {
         last_call: Timestamp::ZERO,
+        last_start: None,
         accepted: caller.accepted.min(1),
         ..caller.clone()
     };

@@ -12,6 +12,7 @@ use crate::{
     },
     survey::{CallerPlace, PortUsage, SeenCaller},
 };
+use anyhow::bail;
 use ikada_dp_firewall::config::{Config, FamilyMode};
 use ikada_enroll::{
     ProxyInvitation,
@@ -47,10 +48,11 @@ pub async fn check_join(
     let machine = instance.machine;
     let mut usage = match read_usage(instance, plan) {
         Ok(usage) => usage,
-        Err(e) => {
+        Err(e) if is_forced => {
             machine.say(&format!("Warning: the callers are unknown: {e:#}"));
             return Ok(());
         }
+        Err(e) => bail!("the callers are unknown: {e:#}\nTo join all the same, give --force"),
     };
     if usage.old_ports.is_empty() && usage.callers.is_empty() {
         return Ok(());
@@ -274,13 +276,20 @@ impl CallerReport {
             );
         }
 
+        remedies += if self.old_ports.is_empty() {
+            "To join all the same, give --force"
+        } else {
+            "Only --adopt or `adopt start` protects the callers that were not seen. If you know \
+             that no other caller needs plain text, give --force"
+        };
+
         FailingCalls {
             heading: format!("{service} would lock out these callers"),
             calls: rejected
                 .chain(denied)
                 .chain(self.uncertain_calls())
                 .collect(),
-            remedies: remedies + "To join all the same, give --force",
+            remedies,
         }
     }
 }

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use std::net::Ipv4Addr;
 
 const PORT: u16 = 5432;
-const CALL: Sighting = Sighting::Ended(Duration::ZERO);
+const CALL: CallSighting = CallSighting::Ended(Duration::ZERO);
 
 fn at(seconds: u64) -> Timestamp {
     Timestamp::from_millis((1_000_000 + seconds) * 1000)
@@ -14,13 +14,13 @@ fn id(number: usize) -> CallerId {
     CallerId::new(address.into(), PORT)
 }
 
-fn ledger() -> Ledger {
-    let mut ledger = Ledger::default();
+fn ledger() -> CallerLedger {
+    let mut ledger = CallerLedger::default();
     ledger.set_ports(&[PORT].into(), at(0));
     ledger
 }
 
-fn full_of(sighting: Sighting) -> Ledger {
+fn full_of(sighting: CallSighting) -> CallerLedger {
     let mut ledger = ledger();
     for number in 0..MAX_CALLERS {
         ledger.record(id(number), sighting, at(0));
@@ -35,14 +35,30 @@ fn a_steady_caller_soon_changes_nothing_but_its_counts() {
 
     for seconds in (0..3600).step_by(60) {
         let expired = ledger.expire(at(seconds));
-        if expired.max(ledger.record(id(1), CALL, at(seconds))) > Some(Change::Counts) {
+        if expired.max(ledger.record(id(1), CALL, at(seconds))) > Some(LedgerChange::Counts) {
             last_news = seconds;
         }
     }
 
     assert_eq!(last_news, 180);
-    assert_eq!(ledger.expire(at(3540 + 80)), Some(Change::Callers));
+    assert_eq!(ledger.expire(at(3540 + 80)), Some(LedgerChange::Callers));
     assert_eq!(ledger.report().callers[0].last_call, at(3540));
+}
+
+#[test]
+fn only_a_new_connection_is_a_new_start() {
+    let mut ledger = ledger();
+    ledger.record(id(1), CALL, at(100));
+    let mut start_after = |source_port, age, now| {
+        ledger.note_connection(id(1), source_port, Duration::from_secs(age), at(now));
+        ledger.report().callers[0].last_start
+    };
+
+    assert_eq!(start_after(40_000, 0, 100), Some(at(100)));
+    // A later request uses the same connection, and then an older connection ends.
+    assert_eq!(start_after(40_000, 0, 8000), Some(at(100)));
+    assert_eq!(start_after(40_001, 9000, 9000), Some(at(100)));
+    assert_eq!(start_after(40_002, 1, 9500), Some(at(9499)));
 }
 
 #[test]
@@ -50,9 +66,17 @@ fn only_the_first_rejection_of_an_accepted_caller_is_a_lockout() {
     let mut ledger = ledger();
     ledger.record(id(1), CALL, at(0));
 
-    let changes = [1, 1, 2].map(|it| ledger.record(id(it), Sighting::Rejected, at(1)).unwrap());
+    let changes = [1, 1, 2].map(|it| {
+        ledger
+            .record(id(it), CallSighting::Rejected, at(1))
+            .unwrap()
+    });
 
-    let expected = [Change::Lockout, Change::Rejections, Change::Rejections];
+    let expected = [
+        LedgerChange::Lockout,
+        LedgerChange::Rejections,
+        LedgerChange::Rejections,
+    ];
     assert_eq!(changes, expected);
 }
 
@@ -61,18 +85,23 @@ fn a_caller_that_is_rejected_for_ever_is_news_ever_more_rarely() {
     let mut ledger = ledger();
     ledger.record(id(1), CALL, at(0));
 
-    let changes = (1..=1000).map(|it| ledger.record(id(1), Sighting::Rejected, at(it)));
+    let changes = (1..=1000).map(|it| ledger.record(id(1), CallSighting::Rejected, at(it)));
 
-    assert_eq!(changes.filter(|it| *it > Some(Change::Counts)).count(), 10);
+    assert_eq!(
+        changes
+            .filter(|it| *it > Some(LedgerChange::Counts))
+            .count(),
+        10
+    );
 }
 
 #[test]
 fn a_connection_from_before_a_rejection_does_not_hide_it() {
     let mut ledger = ledger();
-    ledger.record(id(1), Sighting::Rejected, at(100));
+    ledger.record(id(1), CallSighting::Rejected, at(100));
 
-    ledger.record(id(1), Sighting::Open(Duration::from_secs(60)), at(105));
-    ledger.record(id(1), Sighting::Ended(Duration::from_secs(61)), at(106));
+    ledger.record(id(1), CallSighting::Open(Duration::from_secs(60)), at(105));
+    ledger.record(id(1), CallSighting::Ended(Duration::from_secs(61)), at(106));
     assert!(ledger.report().callers[0].is_rejected);
 
     ledger.record(id(1), CALL, at(107));
@@ -80,8 +109,35 @@ fn a_connection_from_before_a_rejection_does_not_hide_it() {
 }
 
 #[test]
+fn a_delayed_line_of_a_call_from_just_before_a_rejection_does_not_hide_it() {
+    // The call began at 99.9 s, and its line was written at 104.1 s.
+    let age = Duration::from_millis(4200);
+
+    for delayed in [CallSighting::Open(age), CallSighting::Ended(age)] {
+        let mut ledger = ledger();
+        ledger.record(id(1), CallSighting::Rejected, at(100));
+
+        ledger.record(id(1), delayed, at(105));
+
+        assert!(ledger.report().callers[0].is_rejected, "{delayed:?}");
+    }
+}
+
+#[test]
+fn a_first_call_that_is_seen_open_counts_once() {
+    let mut ledger = ledger();
+
+    ledger.record(id(1), CallSighting::Open(REPORT_INTERVAL), at(5));
+    ledger.record(id(1), CallSighting::Ended(REPORT_INTERVAL), at(5));
+    assert_eq!(ledger.report().callers[0].accepted, 1);
+
+    ledger.record(id(1), CALL, at(6));
+    assert_eq!(ledger.report().callers[0].accepted, 2);
+}
+
+#[test]
 fn an_accepted_caller_takes_the_place_of_a_rejected_one() {
-    let mut ledger = full_of(Sighting::Rejected);
+    let mut ledger = full_of(CallSighting::Rejected);
 
     ledger.record(id(999), CALL, at(1));
 
@@ -94,8 +150,14 @@ fn an_accepted_caller_takes_the_place_of_a_rejected_one() {
 fn a_list_of_recent_callers_stays_as_it_is_and_says_that_it_is_full() {
     let mut ledger = full_of(CALL);
 
-    assert_eq!(ledger.record(id(998), CALL, at(1)), Some(Change::Callers));
-    assert_eq!(ledger.record(id(999), CALL, at(2)), Some(Change::Counts));
+    assert_eq!(
+        ledger.record(id(998), CALL, at(1)),
+        Some(LedgerChange::Callers)
+    );
+    assert_eq!(
+        ledger.record(id(999), CALL, at(2)),
+        Some(LedgerChange::Counts)
+    );
     assert_eq!(ledger.lost_accepted, Some(at(2)));
     assert!(!ledger.entries.contains_key(&id(999)));
 
@@ -122,7 +184,7 @@ fn a_bypassing_connection_counts_as_an_accepted_call_until_it_ends() {
     let mut ledger = ledger();
 
     let found = ledger.set_bypasses(&[id(1)].into(), at(0));
-    assert_eq!(found, Some(Change::Callers));
+    assert_eq!(found, Some(LedgerChange::Callers));
     assert_eq!(ledger.set_bypasses(&[id(1)].into(), at(10)), None);
     ledger.set_bypasses(&BTreeSet::new(), at(20));
 
@@ -163,7 +225,7 @@ proptest! {
                 accepted.insert(id(number));
                 ledger.record(id(number), CALL, at(seconds));
             } else {
-                ledger.record(id(number), Sighting::Rejected, at(seconds));
+                ledger.record(id(number), CallSighting::Rejected, at(seconds));
                 prop_assert_eq!(ledger.lost_accepted, mark);
             }
             prop_assert!(ledger.entries.len() <= MAX_CALLERS);
@@ -172,6 +234,6 @@ proptest! {
         let has_all = accepted.iter().all(|it| ledger.entries.contains_key(it));
         prop_assert!(has_all || ledger.lost_accepted.is_some());
         let report = ledger.report();
-        prop_assert_eq!(Ledger::restore(report.clone(), at(seconds)).report(), report);
+        prop_assert_eq!(CallerLedger::restore(report.clone(), at(seconds)).report(), report);
     }
 }
