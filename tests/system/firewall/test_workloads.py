@@ -237,6 +237,25 @@ def test_connections_from_one_port_stay_apart(shared: SharedHost, at: Addresses)
     assert all(call.works() for call in calls)
 
 
+@pytest.mark.short
+def test_a_call_for_a_container_and_one_of_its_machine_from_one_port_stay_apart(
+    shared: SharedHost, at: Addresses
+):
+    server = (at.peer, PORT)
+    _, container = shared.add_containers(at)
+    shop = shared.add_workload("shop", containers=["shop"])
+    shop.intercept(server)
+    shared.announce_container("shop", container)
+
+    upstream = shop.sidecar.new_socket(at.peer)
+    upstream.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+    upstream.bind((at.containers[1], UNUSED_PORT))
+    upstream.connect(server)
+    calls = [Call(upstream), shared.process().call(server, (at.host, UNUSED_PORT))]
+
+    assert all(call.works() for call in calls)
+
+
 def reset(stream: socket.socket) -> None:
     with stream:
         stream.recv(1)

@@ -231,6 +231,7 @@ fn assignment(family: Family, field: Field, value: FieldValue) -> String {
         FieldValue::Localhost => "::1".to_owned(),
         FieldValue::Port(port) => port.to_string(),
         FieldValue::OriginalSource => format!("ct original {ip} saddr"),
+        FieldValue::OriginalSourcePort => "ct original proto-src".to_owned(),
         FieldValue::OriginalDestination => format!("ct original {ip} daddr"),
         FieldValue::OriginalPort => "ct original proto-dst".to_owned(),
         FieldValue::FinalSource => format!("ct reply {ip} daddr"),

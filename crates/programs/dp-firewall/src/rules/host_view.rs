@@ -24,7 +24,7 @@ use crate::{
 use Field::{DestinationAddress, DestinationPort, SourceAddress, SourcePort};
 use FieldValue::{
     FinalDestination, FinalPort, FinalSource, Localhost, OriginalDestination, OriginalPort,
-    OriginalSource, Port,
+    OriginalSource, OriginalSourcePort, Port,
 };
 use PortSet::{Sidecar, SidecarDns, SidecarInbound, SidecarOutbound};
 use Protocol::{Tcp, Udp};
@@ -210,10 +210,11 @@ fn show_input(config: &Config) -> Pass {
             DestinationPort(Tcp),
         ),
         as_loopback(config, &[Test::Reply, by_loopback()], SourcePort(Tcp)),
+        port_clash::restoring_rule(OriginalSourcePort),
     ];
     let opening = Rule(vec![Test::Carries(Tcp), Test::Syn], Action::jump(OPENING));
     let mut redirected = set_arriving(OriginalPort, Localhost);
-    redirected.push(port_clash::restoring_rule());
+    redirected.push(port_clash::restoring_rule(FinalPort));
 
     Pass {
         name: "show_input",

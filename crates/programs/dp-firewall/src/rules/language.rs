@@ -163,6 +163,7 @@ pub enum FieldValue {
     Localhost,
     Port(u16),
     OriginalSource,
+    OriginalSourcePort,
     OriginalDestination,
     OriginalPort,
     FinalSource,
