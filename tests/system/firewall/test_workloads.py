@@ -237,6 +237,14 @@ def test_connections_from_one_port_stay_apart(shared: SharedHost, at: Addresses)
     assert all(call.works() for call in calls)
 
 
+def call_for_container(sidecar: SocketMaker, source: Address, server: Address) -> Call:
+    upstream = sidecar.new_socket(server[0])
+    upstream.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+    upstream.bind(source)
+    upstream.connect(server)
+    return Call(upstream)
+
+
 @pytest.mark.short
 def test_a_call_for_a_container_and_one_of_its_machine_from_one_port_stay_apart(
     shared: SharedHost, at: Addresses
@@ -247,13 +255,34 @@ def test_a_call_for_a_container_and_one_of_its_machine_from_one_port_stay_apart(
     shop.intercept(server)
     shared.announce_container("shop", container)
 
-    upstream = shop.sidecar.new_socket(at.peer)
-    upstream.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
-    upstream.bind((at.containers[1], UNUSED_PORT))
-    upstream.connect(server)
-    calls = [Call(upstream), shared.process().call(server, (at.host, UNUSED_PORT))]
+    calls = [
+        call_for_container(shop.sidecar, (at.containers[1], UNUSED_PORT), server),
+        shared.process().call(server, (at.host, UNUSED_PORT)),
+    ]
 
     assert all(call.works() for call in calls)
+
+
+@pytest.mark.parametrize("bridge_netfilter", [0, 1])
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_call_for_a_container_and_its_direct_one_from_one_port_stay_apart(
+    shared: SharedHost, at: Addresses, is_closed, bridge_netfilter
+):
+    server = (at.peer, PORT)
+    source = (at.containers[0], UNUSED_PORT)
+    stranger, _ = shared.add_containers(at)
+    shared.run(f"sysctl -q net.bridge.bridge-nf-call-{at.iptables}={bridge_netfilter}")
+    shop = shared.add_workload("shop", containers=["shop"])
+    shop.intercept(server)
+    first = call_for_container(shop.sidecar, source, server)
+    if is_closed:
+        first.stream.close()
+
+    # A closed socket stays for a minute, so the call must not wait that long.
+    direct = stranger.call(server, source, wait=30)
+
+    assert direct.works()
+    assert is_closed or first.works()
 
 
 def reset(stream: socket.socket) -> None:

@@ -82,7 +82,7 @@ pub(super) fn chain(family: Family, chain: &Chain, order: NatOrder) -> String {
         Stage::Filter => ("filter", beside(0)),
         // A chain of the type `route` routes a packet again if it has changed an address.
         Stage::BeforeFilters => match chain.hook {
-            Some("input") => ("filter", -OUTERMOST_PRIORITY),
+            Some("input" | "forward") => ("filter", -OUTERMOST_PRIORITY),
             Some("output") => ("route", DESTINATION_NAT_PRIORITY + 1),
             _ => ("filter", DESTINATION_NAT_PRIORITY + 1),
         },

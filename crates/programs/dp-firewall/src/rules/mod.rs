@@ -134,7 +134,7 @@ fn scope_mesh(config: &Config, machine: &Machine, family: Family) -> Ruleset {
     chains.extend(client_address::chains(config, machine, dns_zones));
     chains.extend(sidecar_ports::chains(config, machine, &active, family));
     chains.extend(host_view::chains(config, machine));
-    chains.extend(port_clash::chains());
+    chains.extend(port_clash::chains(config));
     rules
 }
 

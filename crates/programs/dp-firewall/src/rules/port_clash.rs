@@ -1,26 +1,31 @@
 //! Keeps a packet from the socket of another connection with the same source port.
 //!
 //! The kernel looks for a packet's socket before the input hook (early demux). It looks again only
-//! since Linux 6.7, only after NAT, and never for the transparent sockets of a sidecar. Two kinds
+//! since Linux 6.7, only after NAT, and never for the transparent sockets of a sidecar. Three kinds
 //! of packet can look like those of another connection until then:
 //!
 //! - A client may use one source port for two connections that end at one port of a sidecar. NAT
 //!   changes the second one's only in the input hook. Any SYN may open such a connection.
 //! - A reply to a sidecar that calls from its client's address is routed with an address of this
 //!   machine, which may have its own connection from that port to the same server.
+//! - A reply to a container's direct call is not forwarded if a sidecar has a socket with the
+//!   container's address and that port, also in TIME_WAIT.
 //!
-//! So such a packet has a port without sockets between the two hooks.
+//! So such a packet has a port without sockets until the input or the forward hook.
 
 use super::{
     Action, Chain, Field, FieldValue, PortSet, Rule, Stage, Test, client_address::IN_CLIENT_ZONE,
-    sidecar_ports::ends_at,
+    sidecar_ports::ends_at, workloads::has_containers,
 };
-use crate::values::{Protocol::Tcp, Span};
+use crate::{
+    config::Config,
+    values::{Protocol::Tcp, Span},
+};
 
 const HIDING: &str = "hiding";
 const NO_PORT: u16 = 0;
 
-pub(super) fn chains() -> [Chain; 2] {
+pub(super) fn chains(config: &Config) -> Vec<Chain> {
     let hide = |test| {
         let tests = vec![
             test,
@@ -45,20 +50,40 @@ pub(super) fn chains() -> [Chain; 2] {
         hide(Test::SourceChanged),
     ];
     let affected = [Test::Redirected, IN_CLIENT_ZONE];
-    let affected = affected.map(|test| Rule(vec![test], Action::goto(HIDING)));
+    let mut arriving = Vec::from(affected.map(|test| Rule(vec![test], Action::jump(HIDING))));
+    let mut chains = vec![Chain::called(HIDING, Stage::AfterFilters, hiding)];
 
-    [
-        Chain::called(HIDING, Stage::AfterFilters, hiding),
-        Chain::base(
-            "port_clash",
-            Stage::AfterFilters,
-            "prerouting",
-            affected.into(),
-        ),
-    ]
+    if has_containers(config) || !config.redirect.vnet.networks.0.is_empty() {
+        let meets_sidecar = vec![
+            Test::Reply,
+            Test::InZone(0),
+            Test::Carries(Tcp),
+            Test::PassesOn,
+            Test::TransparentSocket,
+        ];
+        arriving.push(Rule(meets_sidecar, set_port(FieldValue::Port(NO_PORT))));
+
+        let Rule(mut tests, restore) = restoring_rule(FieldValue::OriginalSourcePort);
+        tests.push(Test::Reply);
+        let forwarded = vec![Rule(tests, restore)];
+        chains.push(Chain::base(
+            "restore_forward",
+            Stage::BeforeFilters,
+            "forward",
+            forwarded,
+        ));
+    }
+
+    chains.push(Chain::base(
+        "port_clash",
+        Stage::AfterFilters,
+        "prerouting",
+        arriving,
+    ));
+    chains
 }
 
-/// Gives a packet its `port` back. It must precede the host's filters in the input hook.
+/// Gives a packet its `port` back. It must precede the host's filters.
 pub(super) fn restoring_rule(port: FieldValue) -> Rule {
     let is_hidden = Test::Ports(Tcp, Span(NO_PORT, NO_PORT));
     Rule(vec![is_hidden], set_port(port))
