@@ -7,14 +7,16 @@ use std::io::Write;
 
 /// Text for a terminal: what others stored or answered cannot move its cursor.
 pub fn shown(text: &str) -> String {
+    let needs_escape = |c: char| !matches!(c, ' '..='~' | '\n' | '\t') && is_unsafe(c);
+
     let mut out = String::with_capacity(text.len());
-    text.chars().for_each(|c| {
-        if matches!(c, '\n' | '\t') {
-            out.push(c)
-        } else {
-            push_escaped(&mut out, c)
-        }
-    });
+    for part in text.split_inclusive(needs_escape) {
+        let safe = part.strip_suffix(needs_escape).unwrap_or(part);
+        out.push_str(safe);
+        part[safe.len()..]
+            .chars()
+            .for_each(|c| push_escaped(&mut out, c));
+    }
     out
 }
 
@@ -71,57 +73,57 @@ pub fn first_names(names: impl ExactSizeIterator<Item: Into<String>>, limit: usi
 
 /// Indents JSON by two spaces and keeps the order of its keys. `json` is valid JSON.
 pub fn pretty_json(json: &str) -> String {
-    let mut out = String::with_capacity(json.len() * 2);
-    let mut depth = 0usize;
-    let mut quoted = false;
-    let mut escaped = false;
-    let mut chars = json
-        .chars()
-        .filter(|c| !matches!(c, '\n' | '\r' | '\t'))
-        .peekable();
     let newline = |out: &mut String, depth: usize| {
         out.push('\n');
         out.extend(std::iter::repeat_n("  ", depth));
     };
-    while let Some(c) = chars.next() {
-        if quoted {
-            out.push(c);
-            quoted = escaped || c != '"';
-            escaped = !escaped && c == '\\';
-            continue;
-        }
-        match c {
-            ' ' => {}
-            '"' => {
-                quoted = true;
-                out.push(c);
+
+    let mut out = String::with_capacity(json.len() * 2);
+    let mut depth = 0usize;
+    let mut rest = json.trim_ascii_start();
+    while !rest.is_empty() {
+        let (token, after) = rest.split_at(token_length(rest));
+        rest = after.trim_ascii_start();
+
+        match token.as_bytes() {
+            b"{" | b"[" if rest.starts_with(['}', ']']) => {
+                out.extend([token, &rest[..1]]);
+                rest = rest[1..].trim_ascii_start();
             }
-            '{' | '[' => {
-                out.push(c);
-                while chars.peek() == Some(&' ') {
-                    chars.next();
-                }
-                if matches!(chars.peek(), Some('}' | ']')) {
-                    out.extend(chars.next());
-                } else {
-                    depth += 1;
-                    newline(&mut out, depth);
-                }
+            b"{" | b"[" => {
+                depth += 1;
+                out.push_str(token);
+                newline(&mut out, depth);
             }
-            '}' | ']' => {
+            b"}" | b"]" => {
                 depth = depth.saturating_sub(1);
                 newline(&mut out, depth);
-                out.push(c);
+                out.push_str(token);
             }
-            ',' => {
-                out.push(c);
+            b"," => {
+                out.push(',');
                 newline(&mut out, depth);
             }
-            ':' => out.push_str(": "),
-            c => out.push(c),
+            b":" => out.push_str(": "),
+            _ => out.push_str(&escape_json(token)),
         }
     }
-    escape_json(&out).into_owned()
+    out
+}
+
+/// The length of the string with which JSON begins, or else that of its first character.
+fn token_length(json: &str) -> usize {
+    if !json.starts_with('"') {
+        return json.ceil_char_boundary(1);
+    }
+
+    let mut is_escaped = false;
+    let end = json.bytes().skip(1).position(|byte| {
+        let ends = !is_escaped && byte == b'"';
+        is_escaped = !is_escaped && byte == b'\\';
+        ends
+    });
+    end.map_or(json.len(), |at| at + 2)
 }
 
 /// What a terminal would not show, in double quotes as YAML escapes it.
