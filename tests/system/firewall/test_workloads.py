@@ -237,8 +237,8 @@ def test_connections_from_one_port_stay_apart(shared: SharedHost, at: Addresses)
     assert all(call.works() for call in calls)
 
 
-def call_for_container(sidecar: SocketMaker, source: Address, server: Address) -> Call:
-    upstream = sidecar.new_socket(server[0])
+def call_transparently(proxy: SocketMaker, source: Address, server: Address) -> Call:
+    upstream = proxy.new_socket(server[0])
     upstream.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
     upstream.bind(source)
     upstream.connect(server)
@@ -256,7 +256,7 @@ def test_a_call_for_a_container_and_one_of_its_machine_from_one_port_stay_apart(
     shared.announce_container("shop", container)
 
     calls = [
-        call_for_container(shop.sidecar, (at.containers[1], UNUSED_PORT), server),
+        call_transparently(shop.sidecar, (at.containers[1], UNUSED_PORT), server),
         shared.process().call(server, (at.host, UNUSED_PORT)),
     ]
 
@@ -274,7 +274,7 @@ def test_a_call_for_a_container_and_its_direct_one_from_one_port_stay_apart(
     shared.run(f"sysctl -q net.bridge.bridge-nf-call-{at.iptables}={bridge_netfilter}")
     shop = shared.add_workload("shop", containers=["shop"])
     shop.intercept(server)
-    first = call_for_container(shop.sidecar, source, server)
+    first = call_transparently(shop.sidecar, source, server)
     if is_closed:
         first.stream.close()
 
@@ -283,6 +283,21 @@ def test_a_call_for_a_container_and_its_direct_one_from_one_port_stay_apart(
 
     assert direct.works()
     assert is_closed or first.works()
+
+
+def test_another_transparent_proxy_gets_its_replies_beside_a_container(shared: SharedHost):
+    """It routes them to itself by a mark, as HAProxy's manual describes."""
+    client = "203.0.113.7"
+    shared.add_containers(V4)
+    shared.add_workload("shop", containers=["shop"]).intercept()
+    shared.neighbour.ip(f"route add {client} via {V4.host}")
+    shared.ip("rule add fwmark 1 lookup 100", "route add local default dev lo table 100")
+    shared.nft(
+        "table ip divert { chain marks { type filter hook prerouting priority mangle; "
+        "socket transparent 1 meta mark set 1; }; }"
+    )
+
+    assert call_transparently(shared, (client, UNUSED_PORT), (V4.peer, PORT)).works()
 
 
 def reset(stream: socket.socket) -> None:

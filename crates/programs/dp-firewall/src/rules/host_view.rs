@@ -24,7 +24,7 @@ use crate::{
 use Field::{DestinationAddress, DestinationPort, SourceAddress, SourcePort};
 use FieldValue::{
     FinalDestination, FinalPort, FinalSource, Localhost, OriginalDestination, OriginalPort,
-    OriginalSource, OriginalSourcePort, Port,
+    OriginalSource, Port,
 };
 use PortSet::{Sidecar, SidecarDns, SidecarInbound, SidecarOutbound};
 use Protocol::{Tcp, Udp};
@@ -210,17 +210,16 @@ fn show_input(config: &Config) -> Pass {
             DestinationPort(Tcp),
         ),
         as_loopback(config, &[Test::Reply, by_loopback()], SourcePort(Tcp)),
-        port_clash::restoring_rule(OriginalSourcePort),
     ];
     let opening = Rule(vec![Test::Carries(Tcp), Test::Syn], Action::jump(OPENING));
     let mut redirected = set_arriving(OriginalPort, Localhost);
-    redirected.push(port_clash::restoring_rule(FinalPort));
+    redirected.push(port_clash::restoring_rule());
 
     Pass {
         name: "show_input",
         stage: Stage::BeforeFilters,
         hook: "input",
-        first: Vec::new(),
+        first: vec![port_clash::reply_restoring_rule()],
         from_client: ("show_input_from_client", from_client),
         redirected: ("show_input_redirected", redirected),
         other: Some(opening),

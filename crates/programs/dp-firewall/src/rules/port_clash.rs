@@ -24,6 +24,7 @@ use crate::{
 
 const HIDING: &str = "hiding";
 const NO_PORT: u16 = 0;
+const IS_HIDDEN: Test = Test::Ports(Tcp, Span(NO_PORT, NO_PORT));
 
 pub(super) fn chains(config: &Config) -> Vec<Chain> {
     let hide = |test| {
@@ -63,9 +64,7 @@ pub(super) fn chains(config: &Config) -> Vec<Chain> {
         ];
         arriving.push(Rule(meets_sidecar, set_port(FieldValue::Port(NO_PORT))));
 
-        let Rule(mut tests, restore) = restoring_rule(FieldValue::OriginalSourcePort);
-        tests.push(Test::Reply);
-        let forwarded = vec![Rule(tests, restore)];
+        let forwarded = vec![reply_restoring_rule()];
         chains.push(Chain::base(
             "restore_forward",
             Stage::BeforeFilters,
@@ -83,10 +82,15 @@ pub(super) fn chains(config: &Config) -> Vec<Chain> {
     chains
 }
 
-/// Gives a packet its `port` back. It must precede the host's filters.
-pub(super) fn restoring_rule(port: FieldValue) -> Rule {
-    let is_hidden = Test::Ports(Tcp, Span(NO_PORT, NO_PORT));
-    Rule(vec![is_hidden], set_port(port))
+/// Must precede the host's filters in the input hook.
+pub(super) fn restoring_rule() -> Rule {
+    Rule(vec![IS_HIDDEN], set_port(FieldValue::FinalPort))
+}
+
+/// The same for replies, which include those to another program's transparent socket.
+pub(super) fn reply_restoring_rule() -> Rule {
+    let port = FieldValue::OriginalSourcePort;
+    Rule(vec![IS_HIDDEN, Test::Reply], set_port(port))
 }
 
 fn set_port(port: FieldValue) -> Action {
