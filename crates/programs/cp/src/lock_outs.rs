@@ -32,7 +32,7 @@ use tonic::Status;
 
 /// A verdict names this many workloads of one address.
 const MAX_WORKLOADS: usize = 3;
-/// The permissions of this many sidecars are evaluated for one address.
+/// The permissions of this many sidecars are evaluated for one address or service.
 const MAX_SIDECARS: usize = 64;
 /// A verdict names this many services of each kind.
 const MAX_SERVICES: usize = 100;
@@ -253,18 +253,18 @@ fn evaluate_leave(
     let sources = source_ips(&own.resource);
     let mut permissions = explainer.permissions(&own.world);
     let rejecting = by_address.into_iter().filter_map(|destination| {
-        let mut inbounds = directory.target(destination)?.inbounds.iter();
-        let (server, position, port) = inbounds.find_map(|(server, position)| {
+        let inbounds = directory.target(destination)?.inbounds.iter();
+        let strict = inbounds.filter_map(|(server, position)| {
             let proxy = &directory.proxies[*server];
             let port = u16::try_from(proxy.port(*position)?).ok()?;
             let is_rejected = *server != client && rejects(&view, &proxy.resource, port, &sources);
             is_rejected.then_some((&proxy.resource, *position, port))
-        })?;
+        });
 
         // Calls that are denied already lose nothing.
-        if permissions.of_inbound(&own.resource, server, position) == Verdict::Denied {
-            return None;
-        }
+        let (.., port) = strict.take(MAX_SIDECARS).find(|(server, position, _)| {
+            permissions.of_inbound(&own.resource, server, *position) != Verdict::Denied
+        })?;
 
         let service = destination.name().to_owned();
         Some(ServicePort { service, port })

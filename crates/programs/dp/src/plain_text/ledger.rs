@@ -30,6 +30,8 @@ const MAX_HOLD: Duration = Duration::from_mins(10);
 const REPLACEABLE_AFTER: Duration = Duration::from_hours(24);
 /// So many connections of one caller are told apart. Beyond that, an old one can pass for new.
 const MAX_SOURCE_PORTS: usize = 256;
+/// Envoy has closed an idle connection by then, so a call from the same port is on a new one.
+const PORT_MEMORY: Duration = Duration::from_hours(3);
 /// Envoy delays a line by up to this long.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
@@ -77,8 +79,10 @@ struct Entry {
     rejections_in_a_row: u64,
     /// Its first call was counted while it was open, so the next end adds nothing.
     has_counted_open_call: bool,
-    /// The source ports of its latest connections.
-    source_ports: BTreeSet<u16>,
+    /// The source ports of its latest connections, each with the time of its last call.
+    source_ports: BTreeMap<u16, Timestamp>,
+    /// Until then, a connection that is not among them may be one of the previous Envoy.
+    knows_connections_from: Timestamp,
 }
 
 #[derive(Default)]
@@ -115,7 +119,8 @@ impl Entry {
             last_rejection: caller.last_call,
             rejections_in_a_row: 0,
             has_counted_open_call: false,
-            source_ports: BTreeSet::new(),
+            source_ports: BTreeMap::new(),
+            knows_connections_from: Timestamp::ZERO,
             caller,
         }
     }
@@ -209,7 +214,11 @@ impl CallerLedger {
         let callers = callers.filter(|caller| ports.contains_key(&caller.port));
         let entries = callers.take(MAX_CALLERS).map(|caller| {
             let id = CallerId::new(caller.address, caller.port);
-            (id, Entry::new(caller, now))
+            let entry = Entry {
+                knows_connections_from: after(now, MAX_HOLD),
+                ..Entry::new(caller, now)
+            };
+            (id, entry)
         });
 
         CallerLedger {
@@ -270,17 +279,17 @@ impl CallerLedger {
         let Some(entry) = self.entries.get_mut(&id) else {
             return;
         };
-        if entry.source_ports.contains(&source_port) {
-            return;
-        }
-
+        let last_call = entry.source_ports.remove(&source_port);
         if entry.source_ports.len() >= MAX_SOURCE_PORTS {
             entry.source_ports.clear();
         }
-        entry.source_ports.insert(source_port);
+        entry.source_ports.insert(source_port, now);
 
-        let start = Some(earlier_by(now, age));
-        entry.caller.last_start = entry.caller.last_start.max(start);
+        let is_known = last_call.is_some_and(|at| between(at, now) < PORT_MEMORY);
+        if !is_known && now >= entry.knows_connections_from {
+            let start = Some(earlier_by(now, age));
+            entry.caller.last_start = entry.caller.last_start.max(start);
+        }
     }
 
     /// Replaces the callers with a connection that passes no sidecar.

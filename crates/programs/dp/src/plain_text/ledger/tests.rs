@@ -59,6 +59,20 @@ fn only_a_new_connection_is_a_new_start() {
     assert_eq!(start_after(40_000, 0, 8000), Some(at(100)));
     assert_eq!(start_after(40_001, 9000, 9000), Some(at(100)));
     assert_eq!(start_after(40_002, 1, 9500), Some(at(9499)));
+    // A nightly job may have a fixed port.
+    assert_eq!(start_after(40_002, 0, 90_000), Some(at(90_000)));
+}
+
+#[test]
+fn a_connection_from_before_a_reload_is_no_new_start() {
+    let mut before = ledger();
+    before.record(id(1), CALL, at(100));
+    before.note_connection(id(1), 40_000, Duration::ZERO, at(100));
+    let mut ledger = CallerLedger::restore(before.report(), at(9000));
+
+    ledger.note_connection(id(1), 40_000, Duration::ZERO, at(9010));
+
+    assert_eq!(ledger.report().callers[0].last_start, Some(at(100)));
 }
 
 #[test]
