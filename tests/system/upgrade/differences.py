@@ -7,6 +7,8 @@ from tests.system.harness import Json
 
 ABSENT = object()
 IDENTIFYING_FIELDS = ("id", "mesh", "name", "subject", "from", "destination")
+# These lists are sets of names.
+SETS = ("/capabilities",)
 
 
 def by_identity(items: list[object]) -> Json:
@@ -34,6 +36,8 @@ def differences(old: object, new: object, path: str = "") -> Iterator[str]:
     if isinstance(old, dict) and isinstance(new, dict):
         for key in old | new:
             yield from differences(old.get(key, ABSENT), new.get(key, ABSENT), f"{path}/{key}")
+    elif isinstance(old, list) and isinstance(new, list) and path.endswith(SETS):
+        yield from differences(dict.fromkeys(old, True), dict.fromkeys(new, True), path)
     elif isinstance(old, list) and isinstance(new, list):
         before = by_identity(old)
         after = by_identity(new)

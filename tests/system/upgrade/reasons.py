@@ -10,6 +10,8 @@ INSIGHT = r"/inspect [^/]+/output/items/[^/]+/\w+Insight"
 CLUSTER = r"/proxy \S+ in [\w-]+/Cluster/[^/]+"
 HTTP_OPTIONS = rf"{CLUSTER}/typedExtensionProtocolOptions/[\w.]+HttpProtocolOptions"
 HTTP_FILTER = r"/proxy \S+ in [\w-]+/Listener/.+http_connection_manager/typedConfig"
+WINDOW_SIZE = r"initial(Connection|Stream)WindowSize: absent -> \d+"
+WINDOWS = '"initialConnectionWindowSize": 2147483647, "initialStreamWindowSize": 1048576'
 EGRESS_CHAIN = r"/proxy egress/Listener/[^/]+/filter_chains/[^/]+"
 HSTS = r"/proxy edge-1 in mesh-gateways/RouteConfiguration/.+/responseHeadersToAdd/0"
 DIFF = r"/diff --exit-code -ojson in [\w-]+"
@@ -39,6 +41,14 @@ REASONS = {
         rf"{EGRESS_CHAIN}: (?!.*websocket).+ -> absent",
         rf'{EGRESS_CHAIN}: absent -> .+"upgrade_type": "websocket".+',
     ),
+    "A slow reader stops no other call on its connection": (
+        rf"{HTTP_OPTIONS}/explicitHttpConfig/http2ProtocolOptions/{WINDOW_SIZE}",
+        rf"{HTTP_FILTER}/http2ProtocolOptions/{WINDOW_SIZE}",
+        rf'{HTTP_FILTER}/http2ProtocolOptions: absent -> \{{"allowConnect": true, {WINDOWS}\}}',
+    ),
+    "Clients share no connection to the application": (
+        rf"{HTTP_FILTER}/httpFilters/envoy\.filters\.http\.set_filter_state: absent -> .+",
+    ),
     "A gateway accepts HTTP/1.0 in Ikada's mode": (
         rf"{HTTP_FILTER}/httpProtocolOptions/acceptHttp10: absent -> true",
         rf'{HTTP_FILTER}/httpProtocolOptions/defaultHostForHttp10: absent -> "unknown.invalid"',
@@ -64,6 +74,10 @@ REASONS = {
     ),
     "An insight records the token of its proxy, to revoke it and to tell when it expires": (
         rf'{INSIGHT}/metadata/ikada\.keys/token(Id|Expiry): absent -> ".+"',
+    ),
+    "A sidecar reports its callers in plain text, and a zone can enforce `plainTextFrom`": (
+        rf'{INSIGHT}/plainText: absent -> \{{"ports": .+',
+        rf"{INSIGHT}/sync/capabilities/MeshTrafficPermission\.\w+PlainTextFrom: absent -> true",
     ),
     "`diff` fails for calls that would become unreachable, as behind the broken route": (
         rf"{DIFF}/exit: 2 -> 1",
