@@ -91,6 +91,29 @@ async fn a_report_is_written_once_and_only_from_the_connection_of_the_stream() {
 }
 
 #[tokio::test]
+async fn a_caller_that_the_sidecar_has_lost_stays_until_it_is_old_or_its_port_goes() {
+    let b = bench().await;
+    let _session = connect_sidecar(&b).await;
+    let mut report = report_at(now());
+    let mut old = report.callers[0].clone();
+    old.address = [10, 0, 0, 6].into();
+    old.last_call = Timestamp(now().0 - 35 * 24 * HOUR_NANOS);
+    report.callers.push(old);
+    upload(&b, 4000, &report, now()).await;
+
+    report.callers.clear();
+    upload(&b, 4000, &report, now()).await;
+    let kept = stored(&b).await.unwrap().callers;
+    assert_eq!(kept.len(), 1);
+    assert_eq!(kept[0].address.to_string(), "10.0.0.5");
+    assert!(!kept[0].is_active);
+
+    report.ports[0].port = 9090;
+    upload(&b, 4000, &report, now()).await;
+    assert_eq!(stored(&b).await.unwrap().callers, []);
+}
+
+#[tokio::test]
 async fn a_report_with_too_many_callers_is_rejected() {
     let b = bench().await;
     let _session = connect_sidecar(&b).await;

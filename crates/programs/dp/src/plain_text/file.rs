@@ -1,4 +1,5 @@
-//! Keeps the ledger across reloads and restarts. A failure loses observations, and stops nothing.
+//! Keeps the ledger across reloads and restarts. A failure stops nothing, and the node keeps the
+//! callers that it has been told of.
 
 use crate::host::workdir::write_secret;
 use ikada_dp_common::logging::ThrottledWarning;

@@ -3,17 +3,19 @@
 use crate::{Proxies, Proxy, ProxyId, SMALL_MESH, State};
 use ikada_model::{
     DataplaneInsight, ProxyKind, Timestamp, now,
-    plain_text::{PlainTextCaller, PlainTextReport},
+    plain_text::{MAX_CALLERS, PlainTextCaller, PlainTextReport, RETENTION},
 };
 use ikada_zone_state::sync::plain_text::normalize;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 use tonic::Status;
 
 const FIELD: &str = "plainText";
 /// A smaller difference between the clocks may be the request's own delay.
 const TOLERATED_OFFSET_NANOS: i64 = 2_000_000_000;
+/// A sidecar forgets a caller by its own clock, which may run ahead by this much.
+const EXPIRY_MARGIN: Duration = Duration::from_hours(1);
 
 impl Proxies {
     /// Takes the report of a sidecar whose stream comes from the same `peer`. `sent` is the time of
@@ -47,9 +49,12 @@ impl Proxies {
             .ok_or_else(|| Status::invalid_argument("the report has too many callers"))?;
         correct_times(&mut report, sent, now());
 
-        let previous = proxy.state.lock().plain_text.replace(report.clone().into());
+        let previous = proxy.state.lock().plain_text.clone();
         let previous = previous.or_else(|| self.stored_report(id));
         let previous = previous.unwrap_or_default();
+        keep_forgotten_callers(&mut report, &previous, now());
+
+        proxy.state.lock().plain_text = Some(report.clone().into());
         if *previous == report {
             return Ok(());
         }
@@ -91,6 +96,35 @@ fn correct_times(report: &mut PlainTextReport, sent: Timestamp, now: Timestamp) 
     for time in times {
         time.0 = time.0.saturating_add(offset).min(latest).max(1);
     }
+}
+
+/// Keeps the accepted callers that a sidecar has lost too early, as by a restart with a full disk.
+/// Strict mTLS would otherwise lock them out without a warning.
+fn keep_forgotten_callers(
+    report: &mut PlainTextReport,
+    previous: &PlainTextReport,
+    now: Timestamp,
+) {
+    let key = |caller: &PlainTextCaller| (caller.port, caller.address);
+    let oldest = Timestamp::from(now.system_time() - RETENTION + EXPIRY_MARGIN);
+
+    let is_forgotten = |caller: &&PlainTextCaller| {
+        let position = report.callers.binary_search_by_key(&key(caller), key);
+        position.is_err()
+            && caller.accepted > 0
+            && caller.last_call > oldest
+            && report.observed_since(caller.port).is_some()
+    };
+    let room = MAX_CALLERS - report.callers.len();
+    let forgotten = previous.callers.iter().filter(is_forgotten).take(room);
+    let forgotten = Vec::from_iter(forgotten.map(|caller| PlainTextCaller {
+        is_active: false,
+        bypasses: false,
+        ..caller.clone()
+    }));
+
+    report.callers.extend(forgotten);
+    report.callers.sort_by_key(key);
 }
 
 /// Whether more has changed than ports, times and the number of accepted calls.
