@@ -334,3 +334,33 @@ def test_a_machine_leaves_without_a_control_plane(node: Node) -> None:
     warnings = wait_for_step(lone, "left")["warnings"]
     assert "the control plane has not learned that this machine leaves" in warnings[-1]
     assert accepts_plain_text(lone)
+
+
+def test_a_late_answer_reaches_a_client_that_has_half_closed(
+    node: Node, app: GuardedMachine
+) -> None:
+    """The kernel forgets such a connection after 60 s without a packet."""
+
+    def answer_late(listener: socket.socket) -> None:
+        while True:
+            with listener.accept()[0] as stream:
+                request = stream.makefile("rb").read()
+                time.sleep(70 if request == b"report" else 0)
+                stream.sendall(request)
+
+    def ask(request: bytes) -> bytes:
+        with app.connect(server.address, PORT) as stream:
+            stream.sendall(request)
+            stream.shutdown(socket.SHUT_WR)
+            stream.settimeout(120)
+            return stream.recv(100)
+
+    server = GuardedMachine(node, "reports")
+    server.dataplane["networking"]["inbound"] = [inbound("reports", PORT, "tcp")]
+    with server.network():
+        listener = socket.create_server(("", PORT))
+    threading.Thread(target=answer_late, args=[listener], daemon=True).start()
+    server.start()
+    wait_until(lambda: ask(b"ping") == b"ping" and handshakes(server), "app calls with mTLS")
+
+    assert ask(b"report") == b"report"

@@ -142,6 +142,11 @@ pub(crate) fn own_source(keeps_clients: bool, families: &[bool]) -> BindConfig {
     binding
 }
 
+/// Whether a cluster with this binding may connect from its client's address.
+pub(crate) fn is_transparent(binding: &BindConfig) -> bool {
+    binding.socket_options.contains(&enabled(IP_TRANSPARENT))
+}
+
 /// Linux also applies these options of IPv4 to an IPv6 socket.
 fn enabled(name: i64) -> SocketOption {
     message!(SocketOption {

@@ -2,6 +2,7 @@
 //! sidecar has to notice a dead peer and close the application's connection.
 
 use super::proto::u32v;
+use crate::parts::client_address;
 use envoy_types::pb::envoy::config::{
     cluster::v3::{
         Cluster,
@@ -26,9 +27,9 @@ pub(crate) fn probes() -> TcpKeepalive {
     })
 }
 
-/// Makes a cluster probe its connections, unless it does so already or they stay on the machine.
+/// Makes a cluster probe its connections, unless it does so already or they need no probes.
 pub(crate) fn probe_servers(cluster: &mut Cluster) {
-    if !is_local(cluster) {
+    if needs_probes(cluster) {
         let options = cluster.upstream_connection_options.get_or_insert_default();
         options.tcp_keepalive.get_or_insert_with(probes);
     }
@@ -47,7 +48,9 @@ pub(crate) fn limit_retransmissions(cluster: &mut Cluster) {
     }));
 }
 
-fn is_local(cluster: &Cluster) -> bool {
+/// A connection within the machine needs them only if it has its client's address. The kernel
+/// forgets a half-closed one that has no packets, and then sends the late answer to that address.
+fn needs_probes(cluster: &Cluster) -> bool {
     let is_static = cluster.cluster_discovery_type
         == Some(ClusterDiscoveryType::Type(DiscoveryType::Static as i32));
     let mut addresses = cluster
@@ -63,7 +66,9 @@ fn is_local(cluster: &Cluster) -> bool {
     // Only the clusters that lead to the proxy's own application choose their source address.
     let binding = cluster.upstream_bind_config.as_ref();
     let is_inbound = binding.is_some_and(|it| it.source_address.is_some());
-    has_pipe || is_inbound || is_static && addresses.all(is_loopback)
+    let is_local = is_inbound || is_static && addresses.all(is_loopback);
+
+    !has_pipe && (!is_local || binding.is_some_and(client_address::is_transparent))
 }
 
 fn address_of(endpoint: &LbEndpoint) -> Option<&Address> {

@@ -28,10 +28,13 @@ pub(super) fn link_tag(workload: WorkloadKey) -> String {
 }
 
 /// Defines the timeouts of [`Action::ExpireOnClose`] and [`Action::ExpireOnReset`], in seconds.
+///
+/// A repeated FIN takes the entry of a half-closed connection to `time_wait`. So that timeout must
+/// outlast the 10 s between the sidecar's keepalive probes.
 pub(super) fn brief_timeouts(family: Family) -> String {
     let ip = word(family);
     let policies = [
-        (BRIEF_TIMEOUTS, "time_wait: 1, close: 1, last_ack: 2"),
+        (BRIEF_TIMEOUTS, "time_wait: 30, close: 1"),
         (RESET_TIMEOUTS, "close: 1"),
     ];
     let definitions = policies.map(|(name, policy)| {

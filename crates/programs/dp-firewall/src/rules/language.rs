@@ -125,7 +125,7 @@ pub enum Action {
     KeepSource,
     /// Gives its connection a random source port of this range.
     ChangeSourcePort(Span<u16>),
-    /// Ends the tracking of its TCP connection a moment after that is closed.
+    /// Ends the tracking of its TCP connection sooner after that is closed or reset.
     ExpireOnClose,
     /// Ends the tracking of its TCP connection a moment after that is reset.
     ExpireOnReset,
