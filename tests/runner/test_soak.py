@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.harness import wait_until
+from tests.system.harness.process import children
 
 from . import __main__ as tiers
 from . import rust, soak, soak_plan
@@ -95,6 +96,7 @@ def test_a_killed_run_leaves_no_process_and_continues_with_its_results(tmp_path)
     with subprocess.Popen([sys.executable, "-c", code], cwd=ROOT) as runner:
         try:
             wait_until((tmp_path / "pid").exists, "the second test runs", timeout=120)
+            wait_until(lambda: len(children(runner.pid)) == 2, "its watchdog runs", timeout=120)
             with pytest.raises(SystemExit, match="Another"):
                 finish(tmp_path)
         finally:
