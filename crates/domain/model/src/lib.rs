@@ -36,6 +36,7 @@ pub mod schema;
 mod shared_labels;
 pub mod spelling;
 pub mod time;
+pub mod tunnel;
 pub mod unknown;
 mod unmarshal;
 pub mod url;

@@ -419,6 +419,22 @@ pub static ALL: &[OwnField] = &[
         without: "clients there need an egress",
         fallback: Fallback::Omit,
     },
+    OwnField {
+        kind: Kind::ZoneIngress,
+        id: "closed",
+        path: "networking/closed",
+        name: "networking.closed",
+        without: "clients there cannot reach this ingress",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::ZoneIngress,
+        id: "tunnel",
+        path: "tunnel",
+        name: "tunnel",
+        without: "ingresses there have no tunnel with this one",
+        fallback: Fallback::Omit,
+    },
 ];
 
 fn is_set(value: &Value, path: &str) -> bool {

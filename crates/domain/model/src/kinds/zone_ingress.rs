@@ -9,6 +9,7 @@ use crate::{
     meta::ValidateContext,
     protobuf::{Proto, Unread},
     resource::{Resource, View},
+    tunnel,
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -32,6 +33,10 @@ pub struct ZoneIngress {
     /// The `kuma.io/service` services behind it. The control plane sets these.
     #[proto(3)]
     pub available_services: Vec<AvailableService>,
+    /// Its end of the tunnels to closed ingresses. The control plane sets this. Only Ikada has this
+    /// field.
+    #[proto(1000)]
+    pub tunnel: Option<TunnelEnd>,
     #[serde(skip)]
     places: OnceLock<Places>,
 }
@@ -59,6 +64,23 @@ pub struct Networking {
     /// The settings of Envoy's admin interface.
     #[proto(5)]
     pub admin: Unread<Option<crate::kinds::dataplane::Admin>>,
+    /// It accepts no connection from other zones, and dials their ingresses instead. Only Ikada has
+    /// this field.
+    #[proto(1000)]
+    pub closed: bool,
+}
+
+/// `tunnel`
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Proto)]
+#[serde(default, rename_all = "camelCase")]
+#[proto("kuma.mesh.v1alpha1.ZoneIngress.Tunnel")]
+pub struct TunnelEnd {
+    /// The SHA-256 of the public key with which it proves its zone.
+    #[proto(1)]
+    pub key: String,
+    /// The port at which the clients of its own zone reach each closed zone.
+    #[proto(2)]
+    pub ports: BTreeMap<String, u32>,
 }
 
 /// `availableServices[]`: instances with the same tags.
@@ -124,6 +146,22 @@ impl ZoneIngress {
         (!address.is_empty() && *port != 0).then_some((&self.zone, address, *port))
     }
 
+    /// The key that it has published for tunnels.
+    pub fn tunnel_key(&self) -> Option<&str> {
+        let key = &self.tunnel.as_ref()?.key;
+        tunnel::is_key(key).then_some(key)
+    }
+
+    /// Its port for the calls to a closed zone.
+    pub fn tunnel_port(&self, zone: &str) -> Option<u32> {
+        self.tunnel.as_ref()?.ports.get(zone).copied()
+    }
+
+    /// What decides where other zones reach it.
+    pub fn entrance(&self) -> (&str, Option<(&str, &str, u32)>, bool) {
+        (&self.zone, self.advertised(), self.networking.closed)
+    }
+
     fn places(&self) -> &Places {
         self.places.get_or_init(|| {
             let mut places = Places::new();
@@ -177,7 +215,7 @@ impl ZoneIngress {
                 .map(move |service| (mesh.as_str(), service.as_str()))
         });
         match versions {
-            [Some(a), Some(b)] if a.zone == b.zone && a.advertised() == b.advertised() => all
+            [Some(a), Some(b)] if a.entrance() == b.entrance() => all
                 .filter(|(mesh, service)| a.offers(mesh, service).ne(b.offers(mesh, service)))
                 .collect(),
             _ => all.collect(),
@@ -205,6 +243,10 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     if port != 0 {
         checks::port(&at_port, port, out);
     }
+    if networking["closed"] == true && !address.is_empty() {
+        out.add(&at_address, "must not be defined for a closed ingress");
+    }
+    validate_tunnel(&spec["tunnel"], out);
     for (i, service) in spec["availableServices"].items().iter().enumerate() {
         // Kuma's path lacks a letter.
         let at = Path::of("availableService").index(i).field("tags");
@@ -213,6 +255,19 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         if !checks::has_service(&tags) {
             out.add(at, SERVICE_MISSING);
         }
+    }
+}
+
+fn validate_tunnel(end: &Value, out: &mut Violations) {
+    if end.is_null() {
+        return;
+    }
+    let at = Path::of("tunnel");
+    if !tunnel::is_key(end["key"].text()) {
+        out.add(at.field("key"), "must be 64 hexadecimal digits");
+    }
+    for port in end["ports"].as_object().into_iter().flat_map(|it| it.values()) {
+        checks::port(&at.field("ports"), port.number(), out);
     }
 }
 
@@ -233,6 +288,10 @@ mod tests {
             );
             out.into_iter().map(|v| v.to_string()).collect::<Vec<_>>()
         };
+        assert_eq!(
+            found(json!({"closed": true, "advertisedAddress": "a.test", "advertisedPort": 1})),
+            ["networking.advertisedAddress: must not be defined for a closed ingress"]
+        );
         assert_eq!(
             found(json!({"advertisedPort": 1})),
             ["networking.advertisedAddress: has to be defined with advertisedPort"]

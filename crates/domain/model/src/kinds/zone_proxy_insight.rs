@@ -9,6 +9,7 @@ use crate::{
     kind::Kind,
     protobuf::{Message, Proto, Unread, message},
     resource::{Resource, View},
+    tunnel::TunnelReport,
 };
 use serde::Deserialize;
 
@@ -23,6 +24,9 @@ pub struct ZoneProxyInsight {
     /// What the proxy reported about itself.
     #[proto(2)]
     pub metadata: Unread<Option<serde_json::Value>>,
+    /// The state of its tunnels. Only an ingress with `ikada-dp` reports it.
+    #[proto(json_only)]
+    pub tunnels: Option<Box<TunnelReport>>,
 }
 
 impl View for ZoneProxyInsight {

@@ -1,0 +1,43 @@
+//! The tunnel process of an ingress.
+
+use ikada_model::tunnel::{TunnelPlan, TunnelReport};
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// What a tunnel process starts with.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WorkerConfig {
+    /// The Unix socket to which the Envoy of an open ingress passes tunnels.
+    pub tunnel_socket: PathBuf,
+    /// The Unix socket at which the next tunnel process takes over.
+    pub handover_socket: PathBuf,
+    /// The private key, as PEM. It is created if it is missing.
+    pub key_file: PathBuf,
+    pub threads: usize,
+}
+
+/// A line of JSON from `ikada-dp`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum WorkerOrder {
+    Follow(TunnelPlan),
+    /// The ingress stops. A closed one takes no more calls, and open connections go on.
+    Drain,
+}
+
+/// A line of JSON to `ikada-dp`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum WorkerEvent {
+    /// It has taken over from the tunnel processes with these ids, which end with their
+    /// connections.
+    TookOverFrom(Vec<i32>),
+    Report(TunnelReport),
+}
+
+/// Takes orders on the standard input, and writes events to the standard output. It outlasts both,
+/// and returns when its parent has ended, or when it has a successor and no connection left.
+///
+/// # Errors
+/// It cannot start.
+pub fn run_worker(_config: WorkerConfig) -> anyhow::Result<()> {
+    todo!()
+}
