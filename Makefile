@@ -286,7 +286,7 @@ relay-mutants: ## Break the sidecar's relay in one way at a time, and show which
 	@$(PYTHON) -m crates.core.relay.tests.sim.mutants $(ARGS)
 
 # The benchmarks measure the programs of the packages, and are compiled like them.
-$(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale storms answers kubernetes ca planner): setup gui-if-possible
+$(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale storms answers kubernetes ca planner tunnels): setup gui-if-possible
 PREPARE = $(PYTHON) -m tests.runner.targets --fetch $@ && $(COMPILE)
 
 .PHONY: bench-store
@@ -363,6 +363,11 @@ bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies
 bench-storms: ## Cause five storms of reconnects among three nodes with a CPU quota each; writes target/bench/storms.json. Needs root. Options in ARGS, e.g. ARGS="--only leader".
 	$(PREPARE) ikada-loadgen
 	@$(PYTHON) -m tests.benchmarks.storms --programs $(DIST) --json $(TARGET)/bench/storms.json $(ARGS)
+
+.PHONY: bench-tunnels
+bench-tunnels: ## Compare the tunnel to a closed ingress with an open ingress and ssh -R, and load one ingress with 200 closed zones and floods. Needs root. Options in ARGS, e.g. ARGS="--only scale".
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.tunnels $(ARGS)
 
 .PHONY: bench-answers
 bench-answers: ## Measure diff, why, check and other answers among 1,000 and 10,000 services. Options in ARGS, e.g. ARGS="--sizes 1000 --zones".

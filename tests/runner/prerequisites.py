@@ -192,6 +192,11 @@ FAKETIME = Need(
     "libfaketime is missing. Install it.",
     "libfaketime",
 )
+OPENSSH = (
+    program("ssh", "openssh-client"),
+    # It is not installed unasked, because its package starts a server on port 22.
+    Need(lambda: shutil.which("sshd"), "sshd is missing. Install the package openssh-server."),
+)
 # What each format of packages needs besides readelf.
 PACKAGERS = {"deb": program("dpkg-deb", "dpkg"), "rpm": program("rpmbuild", "rpm")}
 READELF = program("readelf", "binutils")

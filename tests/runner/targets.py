@@ -15,9 +15,11 @@ import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
+from pathlib import Path
 
 from . import suites, tools
 from .prerequisites import (
+    AS_ROOT,
     CHROMIUM,
     FIPS_TOOLS,
     FIREWALL,
@@ -25,6 +27,7 @@ from .prerequisites import (
     GO,
     NAMESPACES,
     NODE,
+    OPENSSH,
     PACKAGERS,
     READELF,
     RUST,
@@ -109,6 +112,14 @@ def table() -> dict[str, Target]:
         "bench-envoy": (*FIREWALL, program("openssl")),
         "bench-sidecar-start": FIREWALL,
         "bench-storms": FIREWALL,
+        "bench-tunnels": (
+            AS_ROOT,
+            *NAMESPACES,
+            *OPENSSH,
+            Need(Path("/dev/net/tun").exists, "This machine has no TUN devices."),
+            program("tc", "iproute2"),
+            *map(program, ("iperf3", "wrk", "nginx")),
+        ),
     }
     return {
         **dict.fromkeys(("build", "programs", "docs", "proto", "sim"), Target(RUST)),
