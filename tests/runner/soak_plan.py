@@ -60,6 +60,7 @@ SYSTEM_TESTS = (
     ("chaos", suites.chaos(60, zones=True), 1),
     ("chaos", suites.mesh_chaos("one zone", seconds=420), 1),
     ("chaos", suites.mesh_chaos("zones", "--zones", seconds=420), 1),
+    ("chaos", suites.mesh_chaos("closed zones", "--closed-zones", seconds=420), 1),
     ("chaos", suites.maintenance("one seed", seconds=360), 1),
     (
         "applications",
