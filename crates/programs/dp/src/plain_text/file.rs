@@ -63,7 +63,8 @@ impl LedgerFile {
         match self.replace(report.clone()).await {
             Ok(()) => *written = Some(report),
             Err(error) => self.warning.log(format_args!(
-                "cannot save the callers in plain text, so a restart would forget some: {error:#}"
+                "cannot save the callers in plain text, so a restart would forget those that no \
+                 node has got yet: {error:#}"
             )),
         }
     }
