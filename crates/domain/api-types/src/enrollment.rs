@@ -37,6 +37,9 @@ pub struct EnrollmentRequest {
     /// The port of a sidecar's service, or of an ingress or egress. The defaults of those two are
     /// 10001 and 10002. Without it, a sidecar's service only calls, and its token allows no port.
     pub port: Option<u16>,
+    /// The ingress accepts no connection from other zones, and dials their ingresses instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub closed: bool,
     /// The protocol of a sidecar's service. The default is the one that its port has, or `tcp` for
     /// a new port.
     pub protocol: Option<String>,

@@ -2,7 +2,9 @@
 //! answers them with 404.
 
 use crate::lock_out::{JoinQuestion, JoinVerdict, LeaveQuestion, LeaveVerdict};
-use ikada_model::{Timestamp, dataplane::JoinState, plain_text::PlainTextReport};
+use ikada_model::{
+    Timestamp, dataplane::JoinState, plain_text::PlainTextReport, tunnel::TunnelReport,
+};
 use ikada_pki::tls::ServerCas;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -27,6 +29,8 @@ pub const CA_DIR_FEATURE: &str = "ikada-server-ca-dir";
 pub const PATH: &str = "/ikada/check-in";
 /// `POST` takes a [`PlainTextUpload`] and the proxy's token. A node of 0.6.0 answers with 404.
 pub const PLAIN_TEXT_PATH: &str = "/ikada/plain-text";
+/// `POST` takes a [`TunnelUpload`] and the ingress's token. A node of 0.6.0 answers with 404.
+pub const TUNNELS_PATH: &str = "/ikada/tunnels";
 /// The request header of an xDS stream with the revision that the sidecar's configuration may have.
 /// A sidecar that sends it leaves an unfit node by itself.
 pub const REVISION_HEADER: &str = "ikada-revision";
@@ -84,15 +88,20 @@ pub struct AddressReport {
     pub addresses: Vec<IpAddr>,
 }
 
-/// Replaces the callers in plain text that a sidecar has reported.
+/// Replaces the report of this type that a proxy has sent before.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct PlainTextUpload {
+pub struct ReportUpload<R> {
     pub proxy: ProxyName,
-    /// The sidecar's clock, by which the node corrects the times of the report.
+    /// The proxy's clock, by which the node corrects the times of the report.
     pub now: Timestamp,
-    pub report: PlainTextReport,
+    pub report: R,
 }
+
+/// The callers in plain text of a sidecar.
+pub type PlainTextUpload = ReportUpload<PlainTextReport>;
+/// The key, the ports and the tunnels of an ingress.
+pub type TunnelUpload = ReportUpload<TunnelReport>;
 
 /// Says how far a sidecar's machine has joined.
 #[derive(Clone, Debug, Serialize, Deserialize)]

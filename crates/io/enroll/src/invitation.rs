@@ -95,6 +95,11 @@ pub enum ProxyRole {
     Ingress {
         port: u16,
     },
+    /// It dials the ingresses of other zones. 0.6.0 would ignore a field of `Ingress` and set up an
+    /// open one. For this variant it asks for an upgrade.
+    ClosedIngress {
+        port: u16,
+    },
     Egress {
         port: u16,
     },

@@ -4,6 +4,7 @@
 
 pub mod check_in;
 mod environment;
+mod http_proxy;
 mod invitation;
 pub mod lock_out;
 pub mod login;

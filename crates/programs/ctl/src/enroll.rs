@@ -32,6 +32,7 @@ Examples:
   ikadactl enroll batch                          # a service that only calls
   ikadactl enroll edge --gateway
   ikadactl enroll --ingress
+  ikadactl enroll --ingress --closed             # in a site that has no open port
   ikadactl enroll --node                         # then: ikada-cp join TOKEN
   ikadactl enroll --zone west                    # on a global; then: ikada-cp init TOKEN"
 )]
@@ -44,6 +45,10 @@ pub struct Enroll {
     /// Enroll ingresses of this zone
     #[arg(long)]
     ingress: bool,
+    /// Make the ingresses dial those of other zones, so that this site needs no open port. Another
+    /// zone must have an open ingress
+    #[arg(long)]
+    closed: bool,
     /// Enroll egresses of this zone
     #[arg(long)]
     egress: bool,
@@ -178,7 +183,9 @@ fn describe_effect(args: &Enroll) -> String {
     } else if args.delete_old_keys {
         "delete the old keys of ingresses and egresses, which ends their tokens".to_owned()
     } else {
-        let proxies = if args.ingress {
+        let proxies = if args.closed {
+            "closed ingresses"
+        } else if args.ingress {
             "ingresses"
         } else {
             "egresses"
@@ -203,6 +210,7 @@ async fn dry_run(client: &Client, args: &Enroll) -> anyhow::Result<()> {
 }
 
 pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
+    anyhow::ensure!(args.ingress || !args.closed, "--closed needs --ingress");
     if args.consent.dry_run {
         return dry_run(&Client::new(root)?, args).await;
     }
@@ -236,6 +244,7 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
             .unwrap_or_default(),
         mesh: args.mesh.clone(),
         port: first_port.as_ref().map(|it| it.port),
+        closed: args.closed,
         protocol: first_port.map_or_else(|| args.protocol.clone(), |it| it.protocol),
         more_ports: ports.collect(),
         tags: Pairs::all(&args.tag)
@@ -255,6 +264,11 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
     anyhow::ensure!(
         ![404, 405].contains(&answer.status.as_u16()),
         "this control plane cannot enroll: it is Kuma, or an earlier version of Ikada"
+    );
+    // A node of 0.6.0 rejects the field.
+    anyhow::ensure!(
+        !(args.closed && answer.body.contains("unknown field `closed`")),
+        "this node is too old for a closed ingress: upgrade the nodes of all zones and of the global"
     );
     let Enrollment {
         token,

@@ -85,6 +85,9 @@ fn role(request: &EnrollmentRequest, proxies: &Proxies) -> ProxyRole {
     };
     match request.enrollee {
         Enrollee::Gateway => ProxyRole::Gateway { workload },
+        Enrollee::Ingress if request.closed => ProxyRole::ClosedIngress {
+            port: request.port.unwrap_or(10001),
+        },
         Enrollee::Ingress => ProxyRole::Ingress {
             port: request.port.unwrap_or(10001),
         },

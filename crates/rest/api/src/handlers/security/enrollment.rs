@@ -64,12 +64,13 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
     let mut require = |holds: bool, field: &str, reason: &str| {
         found.extend((!holds).then(|| Parameter::new(field, reason)))
     };
-    let applicable: [(&str, bool, &[Enrollee]); 11] = [
+    let applicable: [(&str, bool, &[Enrollee]); 12] = [
         ("name", !r.name.is_empty(), &[Sidecar, Gateway, Zone]),
         ("mesh", r.mesh.is_some(), &[Sidecar, Gateway]),
         ("tags", !r.tags.is_empty(), &[Sidecar, Gateway]),
         ("labels", !r.labels.is_empty(), &[Sidecar, Gateway]),
         ("port", r.port.is_some(), &[Sidecar, Ingress, Egress]),
+        ("closed", r.closed, &[Ingress]),
         ("protocol", r.protocol.is_some(), &[Sidecar]),
         ("morePorts", !r.more_ports.is_empty(), &[Sidecar]),
         (
