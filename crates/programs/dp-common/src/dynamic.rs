@@ -1,5 +1,5 @@
-//! Polls the configuration of DNS, metrics, OpenTelemetry and OPA. The control plane sends it to
-//! Envoy, which serves it on a Unix socket.
+//! Polls the configuration of DNS, metrics, OpenTelemetry, OPA and tunnels. The control plane sends
+//! it to Envoy, which serves it on a Unix socket.
 
 use crate::{
     admin::{self, AdminAddress},
@@ -7,7 +7,7 @@ use crate::{
     tasks::TaskSet,
 };
 use http::{HeaderValue, StatusCode};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -47,10 +47,21 @@ impl Source {
                          stays in use: {e:#}"
                     ));
                 }
-                tokio::time::sleep(source.interval.max(SHORTEST_INTERVAL)).await;
+                source.pause().await;
             }
         });
         latest
+    }
+
+    /// Sleeps for the time between two polls.
+    pub async fn pause(&self) {
+        tokio::time::sleep(self.interval.max(SHORTEST_INTERVAL)).await;
+    }
+
+    /// Whether Envoy has no document for a path now. It is false if Envoy fails to answer.
+    pub async fn lacks(&self, path: &str) -> bool {
+        let document = watch::Sender::new(None::<Arc<IgnoredAny>>);
+        self.refresh(path, &mut None, &document).await.is_ok() && document.borrow().is_none()
     }
 
     /// Fetches the document once, and publishes it if it has changed.

@@ -6,8 +6,8 @@
 //! the node are sent, and `ikada-instance-health` whether the application is ready.
 //!
 //! Each folder's `mod.rs` says what it may touch. A folder imports only those after it: `start`,
-//! `join`, `survey`, `run`, `plain_text`, `stages`, `plan`, `services`, `xds`, `control_plane`,
-//! `envoy`, `host`.
+//! `join`, `survey`, `run`, `tunnels`, `plain_text`, `stages`, `plan`, `services`, `xds`,
+//! `control_plane`, `envoy`, `host`.
 //!
 //! The files of a first use log under `ikada_dp::first_use`, which the manual names.
 
@@ -25,6 +25,7 @@ mod services;
 mod stages;
 mod start;
 mod survey;
+mod tunnels;
 mod xds;
 
 #[cfg(feature = "opa")]

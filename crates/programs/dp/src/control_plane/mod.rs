@@ -4,8 +4,8 @@
 //! Envoy instead connects to a Unix socket, and the `forwarder` takes each stream to a node that
 //! works, with the current token. `upstream` chooses that node. `check_in` learns of new nodes and
 //! CAs, renews the token, and says when the proxy stops. `token` and `login` provide the token.
-//! `own_addresses` reports and proves the machine's addresses, and `plain_text` its callers
-//! without mTLS. `credentials` and `forwarding` start the others.
+//! `own_addresses` reports and proves the machine's addresses, and `reports` uploads its
+//! callers without mTLS and its tunnels. `credentials` and `forwarding` start the others.
 //!
 //! It may connect to nodes and to the cloud's identity services, read the token, the CA and the
 //! machine's addresses, and keep what it learns in the state and work directories. It reads no xDS
@@ -22,7 +22,7 @@ mod incarnations;
 pub mod login;
 mod nodes;
 pub mod own_addresses;
-pub mod plain_text;
+pub mod reports;
 mod revision;
 mod server_cas;
 mod settings;

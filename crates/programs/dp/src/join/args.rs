@@ -13,6 +13,7 @@ use std::{net::IpAddr, path::PathBuf};
 It refuses if a port that it would redirect has callers that would be locked out, or has been in service and would become strict.
 If it fails or is killed, the machine stays as it was. Running it again changes only what the token and the flags say.
 Run it once for each service of a machine. With --transparent-proxy, name the service's processes; `ikada-dp survey` lists them.
+A closed ingress gets this command's HTTPS_PROXY and NO_PROXY, and dials other zones through that proxy.
 
 Examples:
   ikada-dp join ikada1-... --transparent-proxy --application-unit web
@@ -20,6 +21,7 @@ Examples:
   ikada-dp join ikada1-... --transparent-proxy --whole-machine
   ikada-dp join ikada1-... --outbound 5432:db:5432 --outbound 9001:west/web:8080
   ikada-dp join - --advertised-address west.example.org < ingress.token
+  HTTPS_PROXY=http://proxy.example.org:3128 ikada-dp join - < closed-ingress.token
   ikada-dp join --auth-type aws --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem --port 8080"
 )]
 pub struct Join {
@@ -43,6 +45,10 @@ pub struct Join {
     /// kuma.io/protocol [default: the one that the port has, or tcp]
     #[arg(long, requires = "auth_type", conflicts_with = "token", value_parser = ["http", "http2", "grpc", "tcp", "kafka"])]
     pub protocol: Option<String>,
+    /// With --auth-type, make an ingress dial those of other zones, and accept no connection from
+    /// them [default: as in an earlier join]
+    #[arg(long, requires = "auth_type", conflicts_with = "token")]
+    pub closed: bool,
     /// Redirect the enrolled ports and the service's calls to the mesh through the sidecar, which
     /// needs nftables
     #[arg(long)]

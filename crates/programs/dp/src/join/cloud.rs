@@ -1,7 +1,12 @@
 //! Joins with the identity that a cloud gives the machine. The control plane says what the proxy
 //! is, and no token is stored.
 
-use super::{args::Join, aws, definition::served_inbounds, instance::Instance};
+use super::{
+    args::Join,
+    aws,
+    definition::{is_closed, served_inbounds},
+    instance::Instance,
+};
 use crate::control_plane::{
     addresses, call,
     login::{Auth, AuthType, Login},
@@ -30,6 +35,18 @@ fn port(machine: &Machine, name: &str, args: &Join) -> Option<u16> {
     let inbounds = served_inbounds(&definition);
     let holder = inbounds.first().copied();
     u16::deserialize(&holder.unwrap_or(&definition["networking"])["port"]).ok()
+}
+
+fn ingress_role(machine: &Machine, args: &Join) -> ProxyRole {
+    let name = "ingress";
+    let port = port(machine, name, args).unwrap_or(10001);
+    let earlier = Instance { machine, name }.definition();
+
+    if args.closed || earlier.as_ref().is_some_and(is_closed) {
+        ProxyRole::ClosedIngress { port }
+    } else {
+        ProxyRole::Ingress { port }
+    }
 }
 
 /// Asks a node which protocol this port of the token's service has.
@@ -62,12 +79,13 @@ async fn role(
     args: &Join,
 ) -> anyhow::Result<ProxyRole> {
     let claims = unverified_claims(token).context("the control plane returned no token")?;
-    match claims["Scope"][0].as_str() {
-        Some("ingress") => {
-            return Ok(ProxyRole::Ingress {
-                port: port(machine, "ingress", args).unwrap_or(10001),
-            });
-        }
+    let scope = claims["Scope"][0].as_str();
+    ensure!(
+        !args.closed || scope == Some("ingress"),
+        "this machine's identity is not that of a zone ingress, so --closed does not apply"
+    );
+    match scope {
+        Some("ingress") => return Ok(ingress_role(machine, args)),
         Some("egress") => {
             return Ok(ProxyRole::Egress {
                 port: port(machine, "egress", args).unwrap_or(10002),

@@ -15,7 +15,7 @@ use std::{
 pub fn kind(role: &ProxyRole) -> ProxyKind {
     match role {
         ProxyRole::Sidecar { .. } | ProxyRole::Gateway { .. } => ProxyKind::Dataplane,
-        ProxyRole::Ingress { .. } => ProxyKind::Ingress,
+        ProxyRole::Ingress { .. } | ProxyRole::ClosedIngress { .. } => ProxyKind::Ingress,
         ProxyRole::Egress { .. } => ProxyKind::Egress,
     }
 }
@@ -56,6 +56,21 @@ pub fn check_without_ports(role: &ProxyRole, args: &Join, earlier: &Value) -> an
         args.transparent_proxy || has_outbounds,
         "{name} has no port, and no way to call the mesh: enroll it with --port, or join with \
          --transparent-proxy or --outbound"
+    );
+    Ok(())
+}
+
+/// Whether a definition is that of a closed ingress.
+pub fn is_closed(definition: &Value) -> bool {
+    definition["networking"]["closed"] == true
+}
+
+/// A token without `--closed` would send other zones to an address that they cannot reach.
+pub fn check_stays_closed(role: &ProxyRole, earlier: &Value) -> anyhow::Result<()> {
+    ensure!(
+        !(is_closed(earlier) && matches!(role, ProxyRole::Ingress { .. })),
+        "this machine's ingress is closed, and the token is for an open one: run `ikadactl enroll \
+         --ingress --closed`, or `ikada-dp leave ingress` first"
     );
     Ok(())
 }
@@ -107,6 +122,10 @@ pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
     ensure!(
         kind(role) == ProxyKind::Ingress || !for_ingress,
         "this token is not for a zone ingress, so --advertised-… does not apply"
+    );
+    ensure!(
+        !(for_ingress && matches!(role, ProxyRole::ClosedIngress { .. })),
+        "other zones do not dial a closed ingress, so --advertised-… does not apply"
     );
     Ok(())
 }
@@ -304,6 +323,12 @@ impl DefinitionBuilder<'_> {
                 remove(&mut networking, "inbound");
             }
             ProxyRole::Ingress { port } => self.set_ingress(&mut networking, *port),
+            ProxyRole::ClosedIngress { port } => {
+                networking["port"] = json!(port);
+                networking["closed"] = json!(true);
+                remove(&mut networking, "advertisedAddress");
+                remove(&mut networking, "advertisedPort");
+            }
             ProxyRole::Egress { port } => networking["port"] = json!(port),
         }
 

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     control_plane::{SERVER_CAS_FILE, token, without_trusted_cas},
     services::readiness::is_soon_ready,
-    stages,
+    stages, tunnels,
 };
 use anyhow::{Context, anyhow};
 use ikada_enroll::SetupError;
@@ -74,8 +74,16 @@ impl ProxyFiles {
             let original = FileChange::secret(instance.file("yaml.orig"), previous);
             self.others.push(original);
         }
+
+        // The URL of an HTTP proxy may have a password, also one that the operator adds later.
+        let environment = &settings.environment;
+        let variables = if definition::is_closed(&plan.definition) || environment.has_http_proxy() {
+            FileChange::secret(instance.file("env"), &environment.text())
+        } else {
+            FileChange::public(instance.file("env"), &environment.text())
+        };
         self.others.extend([
-            FileChange::public(instance.file("env"), &settings.environment.text()),
+            variables,
             FileChange::public(instance.file("yaml"), &plan.definition_text),
             redis,
         ]);
@@ -118,6 +126,29 @@ impl ProxyFiles {
             } else {
                 self.state.push(cas);
             }
+        }
+    }
+
+    /// Whoever has stolen an ingress's token has the key of its tunnels too. That key would be
+    /// published again with the token of a new enrollment.
+    fn renew_tunnel_key(&mut self, instance: &Instance<'_>, plan: &JoinPlan, new: &Credentials) {
+        let stored_id = instance.stored().token.as_deref().and_then(token::id);
+        if new
+            .token
+            .as_deref()
+            .is_none_or(|it| token::id(it) == stored_id)
+        {
+            return;
+        }
+
+        let file = tunnels::key::file_name(&instance.proxy_name(&plan.name));
+        let removal = FileChange::removal(instance.state_file(&file));
+        if removal.is_needed(instance.machine) {
+            instance.machine.say(
+                "Note: with a new token the ingress gets a new key for its tunnels, which closes \
+                 the connections in them.",
+            );
+            self.others.push(removal);
         }
     }
 }
@@ -182,6 +213,7 @@ impl<'a> Installation<'a> {
         let mut files = ProxyFiles::default();
         files.add_configuration(instance, plan, settings);
         files.add_credentials(instance, credentials, has_token);
+        files.renew_tunnel_key(instance, plan, credentials);
         files.state.retain(is_needed);
         files.others.retain(is_needed);
         files.needs_restart |= !files.state.is_empty()

@@ -185,6 +185,7 @@ impl JoinPlan {
         let role = &invitation.role;
         let earlier = existing.definition.as_ref().unwrap_or(&Value::Null);
         definition::check_without_ports(role, args, earlier)?;
+        definition::check_stays_closed(role, earlier)?;
         let application_units = ordering::resolve(instance, &args.application_unit)?;
         let name = proxy_name(args, instance.name, |it| existing.has_dataplane(role, it))?;
         let envoy = find_envoy(machine, args, &existing.own).await?;
@@ -289,7 +290,9 @@ impl JoinPlan {
 fn mesh_of(role: &ProxyRole) -> &str {
     match role {
         ProxyRole::Sidecar { workload, .. } | ProxyRole::Gateway { workload } => &workload.mesh,
-        ProxyRole::Ingress { .. } | ProxyRole::Egress { .. } => "",
+        ProxyRole::Ingress { .. } | ProxyRole::ClosedIngress { .. } | ProxyRole::Egress { .. } => {
+            ""
+        }
     }
 }
 

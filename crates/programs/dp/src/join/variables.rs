@@ -78,6 +78,11 @@ pub fn update(
         environment.set(REDIRECT, &real(redirection::CONFIG))?;
     }
     cloud::configure(&args.auth, machine, &mut environment)?;
+    // Only its tunnels need the proxy. Connections to the nodes ignore these variables.
+    if definition::is_closed(&plan.definition) {
+        let variable = |name: &str| std::env::var(name).ok();
+        environment.keep_http_proxy(machine, "ingress", &instance.file("env"), variable);
+    }
 
     Ok(UnitSettings {
         environment,

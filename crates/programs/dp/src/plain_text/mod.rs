@@ -16,7 +16,7 @@ mod schedule;
 pub use ports::Redirection;
 
 use crate::{
-    control_plane::{StreamForwarder, plain_text::upload},
+    control_plane::{StreamForwarder, reports::upload},
     xds::{PartContext, denials::EnvoyReport},
 };
 use file::LedgerFile;

@@ -287,6 +287,11 @@ fn features(settings: &BootstrapSettings, proxy: &Proxy) -> Vec<&'static str> {
             proxy.redirected_addresses() != RedirectedAddresses::None,
             ikada_model::dataplane::addresses::REPORTS_ADDRESSES_FEATURE,
         ),
+        // Its reports need the forwarder, which delta xDS implies.
+        (
+            settings.is_delta && proxy.kind == ProxyKind::Ingress,
+            ikada_model::tunnel::FEATURE,
+        ),
         (settings.reuse_port, "feature-reuse-port"),
         (
             settings.follows_cas,

@@ -26,6 +26,7 @@ use crate::{
         telemetry::TelemetryConfig,
     },
     stages::StageState,
+    tunnels::TunnelConfig,
     xds::{
         Interceptor, RelayDriver, denials::DenialConfig, first_use::FirstUseConfig,
         relay::RelayConfig, relay_socket,
@@ -44,7 +45,7 @@ use std::{
     sync::Arc,
 };
 
-/// Where Envoy serves the control plane's documents for DNS, metrics, OpenTelemetry and OPA.
+/// Where Envoy serves the control plane's documents, such as those for DNS, metrics and tunnels.
 pub fn documents(settings: &RunSettings, dir: &WorkDir) -> Source {
     Source {
         socket: dir.socket("kuma-mesh-metric-config"),
@@ -279,6 +280,18 @@ impl<'a> PartConfigs<'a> {
             dns: dns.counters.clone(),
             limiter,
         }
+    }
+
+    /// It is `None` unless this is an ingress.
+    pub fn tunnels(&self) -> Option<TunnelConfig<'a>> {
+        (self.proxy.kind == ProxyKind::Ingress).then(|| TunnelConfig {
+            proxy: self.proxy_name(),
+            documents: documents(self.settings, self.dir),
+            dir: self.dir,
+            state_dir: self.settings.plan.state_dir().unwrap_or(self.dir.path()),
+            threads: self.settings.envoy.concurrency,
+            log: self.settings.log.clone(),
+        })
     }
 
     pub fn send(&self, dns: &DnsState, readiness: &Arc<Readiness>) -> SendConfig {

@@ -36,6 +36,7 @@ pub async fn serve(
         "draining the inbounds before the application stops"
     );
     prepared.readiness.terminate();
+    prepared.drain_tunnels();
     supervise::order(prepared.admin(), "/healthcheck/fail").await;
 
     let unlisted = tokio::time::timeout(drain_time, prepared.unlist_if_leaving(dir));

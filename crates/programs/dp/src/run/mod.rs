@@ -25,6 +25,7 @@ pub use pod::PodSettings;
 pub use runner::run;
 
 use crate::{plan::PlanSettings, services::rate_limit::RateLimitSettings};
+use ikada_log::LogArgs;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub struct RunSettings {
@@ -39,6 +40,8 @@ pub struct RunSettings {
     pub watch_application: bool,
     /// The proxy does not start unless the CNI plugin has installed the Pod's rules.
     pub require_rules: bool,
+    /// The flags of this program's own log.
+    pub log: LogArgs,
 }
 
 pub struct ServiceSettings {

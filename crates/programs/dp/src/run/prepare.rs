@@ -25,6 +25,7 @@ use crate::{
         send, telemetry,
     },
     stages::{StageDriver, StageState, Step},
+    tunnels::IngressTunnels,
     xds::{
         PartContext, RelayDriver, denials, first_use, interceptor,
         relay::{self, TakeoverNotice},
@@ -58,6 +59,8 @@ pub struct Prepared {
     pub takeover_notice: Option<TakeoverNotice>,
     /// Only a sidecar with the scope `mesh` has it. The `runner` starts it.
     pub stages: Option<Arc<StageDriver>>,
+    /// Only an ingress has them. The `runner` starts them.
+    pub tunnels: Option<IngressTunnels>,
     /// Only a sidecar with a relay has them.
     callers: Option<Arc<PlainTextCallers>>,
     name: ProxyName,
@@ -82,6 +85,12 @@ impl Prepared {
     pub async fn save_callers(&self) {
         if let Some(callers) = &self.callers {
             callers.save().await;
+        }
+    }
+
+    pub fn drain_tunnels(&self) {
+        if let Some(tunnels) = &self.tunnels {
+            tunnels.drain();
         }
     }
 
@@ -251,8 +260,13 @@ pub async fn prepare(
         _ => None,
     };
 
+    // 9. Prepare an ingress's tunnels.
+    let tunnels = (configs.tunnels().zip(forwarder.clone()))
+        .map(|(config, forwarder)| IngressTunnels::new(config, forwarder, readiness.clone()));
+
     Ok(Prepared {
         stages,
+        tunnels,
         callers,
         name: configs.proxy_name(),
         plan,

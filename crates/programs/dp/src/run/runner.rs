@@ -15,6 +15,7 @@ use crate::{
     host::workdir::WorkDir,
     plan::{Plan, outage},
     services::readiness::{Readiness, ReadyState},
+    tunnels::TunnelProcesses,
     xds,
 };
 use anyhow::{Context, anyhow, bail};
@@ -42,6 +43,8 @@ struct Runner<'a> {
     dir: WorkDir,
     signals: Signals,
     handover: Option<Handover>,
+    /// They outlast each Envoy.
+    tunnel_processes: TunnelProcesses,
     /// The configuration of the last Envoy, until the next one serves.
     saved: Option<SavedConfiguration>,
 }
@@ -100,15 +103,18 @@ pub async fn run(settings: RunSettings) -> anyhow::Result<()> {
     if settings.pod.is_some() {
         tokio::spawn(pod::listen_for_drain()?);
     }
+    let tunnel_processes = handover.as_ref().map(|it| it.tunnel_processes.clone());
     let mut runner = Runner {
         settings: &settings,
         binary,
         dir,
         signals,
         handover,
+        tunnel_processes: tunnel_processes.unwrap_or_default(),
         saved: handover::inherit_configuration(),
     };
     let result = runner.run().await;
+    runner.tunnel_processes.kill_all().await;
     if settings.hot_restart {
         hot_restart(&settings, runner.dir.path(), 0).clean_up();
     }
@@ -188,6 +194,9 @@ impl Runner<'_> {
             if let Some(stages) = prepared.stages.clone() {
                 stages.start(&self.dir, &mut while_serving);
             }
+            if let Some(tunnels) = &prepared.tunnels {
+                tunnels.start(self.tunnel_processes.clone(), &mut while_serving);
+            }
             let end = match start_outcome {
                 StartOutcome::KeptWhileStopping => Ok(End::Stop { is_drained: false }),
                 _ => {
@@ -214,6 +223,9 @@ impl Runner<'_> {
                         .await
                 }
             };
+            if matches!(end, Ok(End::Stop { .. })) {
+                prepared.drain_tunnels();
+            }
             prepared.flush().await;
             let plan = match (end, start_outcome) {
                 (Ok(End::Stop { is_drained }), _) => {

@@ -182,6 +182,7 @@ impl Supervision<'_> {
                 _ = user2.recv() => {
                     if !std::mem::replace(&mut is_drained, true) {
                         tracing::info!("draining the inbound listeners");
+                        self.prepared.drain_tunnels();
                         order(admin, "/drain_listeners?inboundonly&graceful&skip_exit").await;
                     }
                 }

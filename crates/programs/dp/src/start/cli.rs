@@ -84,6 +84,12 @@ pub enum Command {
     /// Copy the files of `run` into the runtime directory of a systemd unit
     #[command(hide = true)]
     CopyInputs(Box<Run>),
+    /// Carry the tunnels of the ingress whose `run` has started this process
+    #[command(hide = true)]
+    CarryTunnels {
+        /// Its sockets, key and threads, as JSON
+        config: String,
+    },
     /// Write the library for Envoy to standard output, from where the packages take it
     #[command(hide = true)]
     PrintLibrary,
@@ -665,10 +671,8 @@ mod tests {
              --ca-dir {path}/disk"
         );
         let settings = || {
-            run(&flags)
-                .settings(ikada_log::LogLevel::Info)
-                .plan
-                .control_plane
+            let log = parse(flags.split(' ').map(OsString::from)).unwrap().log;
+            run(&flags).settings(log).plan.control_plane
         };
         let told = ikada_pki::tls::ServerCas {
             trusted: new.clone(),

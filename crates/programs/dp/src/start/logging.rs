@@ -4,7 +4,11 @@ use anyhow::Context;
 use ikada_log::{LogArgs, LogLevel, Style};
 
 /// Starts logging. Fails if the log file cannot be opened or `--log-filter` is invalid.
-pub fn init(args: &LogArgs) -> anyhow::Result<()> {
+///
+/// `rate_limit` is for the tunnel process, whose lines strangers can cause. The other commands have
+/// none: `--dns-enable-logging` logs every query, and repeated warnings go through
+/// `ThrottledWarning`.
+pub fn init(args: &LogArgs, rate_limit: bool) -> anyhow::Result<()> {
     let level = args.log_level.name();
     let more = args.log_filter.as_deref().unwrap_or_default();
     let libraries = if matches!(args.log_level, LogLevel::Off | LogLevel::Error) {
@@ -16,11 +20,12 @@ pub fn init(args: &LogArgs) -> anyhow::Result<()> {
     let filter = tracing_subscriber::EnvFilter::try_new(
         format!("{libraries},hickory_proto=off,{own},{more}").trim_end_matches(','),
     );
-    // No rate limit: `--dns-enable-logging` logs every query, and repeated warnings go through
-    // `ThrottledWarning`.
     ikada_log::init(
         args,
         filter.with_context(|| format!("--log-filter {more:?}"))?,
-        Style::default(),
+        Style {
+            rate_limit,
+            ..Style::default()
+        },
     )
 }

@@ -13,7 +13,7 @@ use crate::{
     plan::bootstrap,
     run::{self, drain, handover, pod},
     services::dns,
-    survey,
+    survey, tunnels,
 };
 use anyhow::Context;
 use cli::{Cli, Command, Installed, Uninstalled};
@@ -43,7 +43,8 @@ pub fn main() -> ExitCode {
 
 fn execute(cli: Cli) -> anyhow::Result<()> {
     ikada_pki::install_provider()?;
-    logging::init(&cli.log)?;
+    let is_tunnel_process = matches!(cli.command, Command::CarryTunnels { .. });
+    logging::init(&cli.log, is_tunnel_process)?;
     // One thread: Envoy is bound to the life of the thread that starts it (PDEATHSIG), so that has
     // to be the main thread.
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -54,7 +55,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
         match cli.command {
             Command::Run(args) => {
                 args.warn_of_unused_flags();
-                run::run(args.settings(cli.log.log_level)).await
+                run::run(args.settings(cli.log)).await
             }
             Command::Survey(args) => survey::run(&args),
             Command::Join(args) => join::join(*args).await,
@@ -70,6 +71,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
                 dns::fallback(&args.config_file, args.dns_proxy_port, &args.dns_upstream).await
             }
             Command::CopyInputs(args) => input::copy_all(args.input_files()),
+            Command::CarryTunnels { config } => tunnels::carry(&config).await,
             Command::PrintLibrary => print_library(),
             Command::Completion { shell } => completion(shell),
             Command::Drain { work_dir } => match work_dir {

@@ -11,7 +11,7 @@ use crate::{
     services::rate_limit::RateLimitSettings,
     xds::LoadServices,
 };
-use ikada_log::LogLevel;
+use ikada_log::{LogArgs, LogLevel};
 use std::sync::Arc;
 
 impl Run {
@@ -25,18 +25,18 @@ impl Run {
         }
     }
 
-    /// `log_level` is this program's own.
-    pub fn settings(&self, log_level: LogLevel) -> RunSettings {
+    pub fn settings(&self, log: LogArgs) -> RunSettings {
         RunSettings {
             plan: self.plan_settings(),
             services: self.service_settings(),
-            envoy: self.envoy_settings(log_level),
+            envoy: self.envoy_settings(log.log_level),
             pod: self.pod_settings(),
             work_dir: self.work_dir.clone(),
             hot_restart: self.hot_restart,
             reload_step: self.reload_step,
             watch_application: self.watch_application,
             require_rules: self.pod.require_rules,
+            log,
         }
     }
 

@@ -126,3 +126,40 @@ fn a_token_without_a_port_opens_no_port_and_needs_a_way_to_call() {
     assert!(useless.contains("no way to call"), "{useless}");
     assert_eq!(check("--outbound 1:db:1", &Value::Null), Ok(()));
 }
+
+fn ingress(role: &ProxyRole, flags: &str, earlier: &Value) -> anyhow::Result<Value> {
+    let args = parse_flags(flags);
+    check_flags(role, &args)?;
+    check_stays_closed(role, earlier)?;
+    let builder = DefinitionBuilder {
+        role,
+        claims: DataplaneClaims::default(),
+        args: &args,
+        earlier,
+        address: IpAddr::from([192, 0, 2, 1]),
+    };
+    builder.build("ingress-1", None)
+}
+
+#[test]
+fn an_ingress_that_becomes_closed_advertises_nothing() {
+    let flags = "--advertised-address west.test --advertised-port 443";
+    let open = ingress(&ProxyRole::Ingress { port: 10001 }, flags, &Value::Null).unwrap();
+    let role = ProxyRole::ClosedIngress { port: 10001 };
+
+    let closed = ingress(&role, "", &open).unwrap();
+    let rejection = ingress(&role, flags, &open).unwrap_err().to_string();
+
+    assert_eq!(closed["networking"], json!({"port": 10001, "closed": true}));
+    assert!(rejection.contains("closed ingress"), "{rejection}");
+}
+
+#[test]
+fn the_token_of_an_open_ingress_does_not_open_a_closed_one() {
+    let closed = ingress(&ProxyRole::ClosedIngress { port: 10001 }, "", &Value::Null).unwrap();
+
+    let opened = ingress(&ProxyRole::Ingress { port: 10001 }, "", &closed);
+
+    let rejection = opened.unwrap_err().to_string();
+    assert!(rejection.contains("--ingress --closed"), "{rejection}");
+}

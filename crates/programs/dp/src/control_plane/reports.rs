@@ -1,4 +1,4 @@
-//! Takes the list of callers in plain text to the proxy's node.
+//! Takes a proxy's reports to its node: a sidecar's callers in plain text, and an ingress's tunnels.
 
 use super::{StreamForwarder, check_in::MAX_RESPONSE, forwarder};
 use anyhow::ensure;
@@ -7,14 +7,32 @@ use ikada_dp_common::{
     logging::ThrottledWarning,
     net::{collect, within},
 };
-use ikada_enroll::check_in::{PLAIN_TEXT_PATH, PlainTextUpload, ProxyName};
-use ikada_model::{now, plain_text::PlainTextReport};
+use ikada_enroll::check_in::{PLAIN_TEXT_PATH, ProxyName, ReportUpload, TUNNELS_PATH};
+use ikada_model::{now, plain_text::PlainTextReport, tunnel::TunnelReport};
 use ikada_net::backoff::Backoff;
+use serde::Serialize;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::sleep};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
+
+/// A state of the proxy that a node stores in its insight.
+pub trait ProxyReport: Clone + Serialize {
+    const PATH: &str;
+    /// What the log calls it.
+    const SUBJECT: &str;
+}
+
+impl ProxyReport for PlainTextReport {
+    const PATH: &str = PLAIN_TEXT_PATH;
+    const SUBJECT: &str = "the callers in plain text";
+}
+
+impl ProxyReport for TunnelReport {
+    const PATH: &str = TUNNELS_PATH;
+    const SUBJECT: &str = "the tunnels";
+}
 
 enum UploadOutcome {
     Taken,
@@ -23,10 +41,10 @@ enum UploadOutcome {
 }
 
 /// Uploads each report, and the latest one again for each new xDS stream, until dropped.
-pub async fn upload(
+pub async fn upload<R: ProxyReport>(
     forwarder: Arc<StreamForwarder>,
     proxy: ProxyName,
-    mut reports: watch::Receiver<Option<PlainTextReport>>,
+    mut reports: watch::Receiver<Option<R>>,
 ) {
     let mut streams = forwarder.served_streams();
     let mut backoff = RETRY;
@@ -46,8 +64,7 @@ pub async fn upload(
                     retry = Some(backoff.next_delay());
                     // The first failures are ordinary while a proxy moves to another node.
                     if backoff.has_reached_limit() {
-                        let text = format_args!("cannot report the callers in plain text: {e:#}");
-                        warning.log(text);
+                        warning.log(format_args!("cannot report {}: {e:#}", R::SUBJECT));
                     }
                 }
             }
@@ -61,17 +78,17 @@ pub async fn upload(
     }
 }
 
-async fn send(
+async fn send<R: ProxyReport>(
     forwarder: &StreamForwarder,
     proxy: &ProxyName,
-    report: PlainTextReport,
+    report: R,
 ) -> anyhow::Result<UploadOutcome> {
-    let content = serde_json::to_vec(&PlainTextUpload {
+    let content = serde_json::to_vec(&ReportUpload {
         proxy: proxy.clone(),
         now: now(),
         report,
     })?;
-    let request = Request::post(PLAIN_TEXT_PATH).body(forwarder::body(content))?;
+    let request = Request::post(R::PATH).body(forwarder::body(content))?;
     let (head, body) = forwarder.open(request).await?.into_parts();
     if head.status == StatusCode::NOT_FOUND {
         return Ok(UploadOutcome::Unknown);

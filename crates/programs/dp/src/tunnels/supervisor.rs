@@ -1,0 +1,233 @@
+//! Keeps one tunnel process running while there is a plan, and passes on its orders and reports.
+
+use super::process::{TunnelProcess, TunnelProcesses};
+use anyhow::{Context, ensure};
+use futures::future::OptionFuture;
+use ikada_dp_common::dynamic::Latest;
+use ikada_dp_tunnel::{WorkerEvent, WorkerOrder};
+use ikada_model::{
+    now,
+    tunnel::{LinkState, MAX_DETAIL_BYTES, TunnelPlan, TunnelReport},
+};
+use ikada_net::backoff::Backoff;
+use nix::unistd::Pid;
+use std::{future::pending, io, process::Command, sync::Arc, time::Duration};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::unix::pipe,
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+const RESTART: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+/// A process that has run for this long is restarted without the delay of earlier failures.
+const STABLE_TIME: Duration = Duration::from_secs(60);
+/// A process that has closed its output may take this long to log why.
+const EXIT_GRACE: Duration = Duration::from_secs(3);
+const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+/// The largest report has less than half of this.
+const MAX_EVENT_BYTES: u64 = 8 << 20;
+
+pub struct TunnelSupervisor {
+    pub plans: Latest<TunnelPlan>,
+    pub is_draining: watch::Receiver<bool>,
+    pub reports: watch::Sender<Option<TunnelReport>>,
+    pub processes: TunnelProcesses,
+}
+
+impl TunnelSupervisor {
+    /// Runs until it is dropped. While there is no plan, `until_withdrawn` is asked whether that is
+    /// for good. Without a plan and a process, it has no timer.
+    pub async fn run<Withdrawal: Future<Output = ()>>(
+        self,
+        command: impl Fn() -> io::Result<Command>,
+        until_withdrawn: impl Fn() -> Withdrawal,
+    ) {
+        loop {
+            if self.processes.is_empty() {
+                self.until_plan_is(Option::is_some).await;
+            }
+
+            tokio::select! {
+                never = self.keep_running(&command) => match never {},
+                () = self.until_plan_is_gone(&until_withdrawn) => {}
+            }
+
+            tracing::info!("the ingress needs no tunnels any more, so they are closed");
+            self.processes.kill_all().await;
+            self.reports.send_modify(|last| {
+                *last = Some(TunnelReport {
+                    key: last.take().unwrap_or_default().key,
+                    ..TunnelReport::default()
+                });
+            });
+        }
+    }
+
+    async fn until_plan_is(&self, is_awaited: fn(&Option<Arc<TunnelPlan>>) -> bool) {
+        let has_ended = self.plans.clone().wait_for(is_awaited).await.is_err();
+        if has_ended {
+            pending::<()>().await;
+        }
+    }
+
+    async fn until_plan_is_gone<Withdrawal: Future<Output = ()>>(
+        &self,
+        until_withdrawn: impl Fn() -> Withdrawal,
+    ) {
+        loop {
+            self.until_plan_is(Option::is_none).await;
+            tokio::select! {
+                biased;
+                () = self.until_plan_is(Option::is_some) => {}
+                () = until_withdrawn() => return,
+            }
+        }
+    }
+
+    async fn keep_running(&self, command: impl Fn() -> io::Result<Command>) -> ! {
+        let mut backoff = RESTART;
+        loop {
+            self.until_plan_is(Option::is_some).await;
+            let start = Instant::now();
+            let problem = match command().and_then(|it| self.processes.spawn(it)) {
+                Ok(process) => self.serve(process).await,
+                Err(error) => format!("the tunnel process cannot start: {error}"),
+            };
+
+            if start.elapsed() > STABLE_TIME {
+                backoff.reset();
+            }
+            let delay = backoff.next_delay();
+            tracing::error!(?delay, "{problem}; it is started again");
+            self.report_problem(problem);
+            sleep(delay).await;
+            self.processes.collect_earlier(None);
+        }
+    }
+
+    /// Returns why the process has ended.
+    async fn serve(&self, process: TunnelProcess) -> String {
+        let pid = process.pid;
+        tracing::info!(%pid, "started the tunnel process");
+
+        let outcome = tokio::select! {
+            outcome = self.read_events(process.events) => outcome,
+            never = self.write_orders(process.orders) => match never {},
+            never = self.collect_predecessors(pid) => match never {},
+        };
+
+        let end = self.processes.end(pid, EXIT_GRACE).await;
+        match outcome {
+            Ok(()) => format!("the tunnel process has ended ({end})"),
+            Err(error) => format!("the tunnel process has failed: {error:#}"),
+        }
+    }
+
+    async fn collect_predecessors(&self, current: Pid) -> ! {
+        while self.processes.ids().len() > 1 {
+            sleep(COLLECT_INTERVAL).await;
+            self.processes.collect_earlier(Some(current));
+        }
+        pending().await
+    }
+
+    /// Sends the latest plan and each later one. `Drain` comes first, so that a process that is
+    /// restarted during a drain takes no call.
+    async fn write_orders(&self, mut orders: pipe::Sender) -> ! {
+        let mut plans = self.plans.clone();
+        plans.mark_changed();
+        let mut is_draining = self.is_draining.clone();
+        let mut has_drained = false;
+
+        loop {
+            let drain =
+                (!has_drained).then_some(async { is_draining.wait_for(|it| *it).await.is_ok() });
+            let order = tokio::select! {
+                biased;
+                Some(true) = OptionFuture::from(drain) => {
+                    has_drained = true;
+                    Some(WorkerOrder::Drain)
+                }
+                Ok(()) = plans.changed() => {
+                    plans.borrow_and_update().as_deref().cloned().map(WorkerOrder::Follow)
+                }
+                else => pending().await,
+            };
+
+            // The end of the events shows a process that has gone.
+            if let Some(order) = order
+                && let Err(error) = write_order(&mut orders, &order).await
+            {
+                tracing::debug!(%error, "cannot send an order to the tunnel process");
+            }
+        }
+    }
+
+    /// Returns when the process has closed its output.
+    async fn read_events(&self, events: pipe::Receiver) -> anyhow::Result<()> {
+        let mut reader = BufReader::new(events);
+        loop {
+            let mut line = Vec::new();
+            let mut limited = (&mut reader).take(MAX_EVENT_BYTES);
+            limited.read_until(b'\n', &mut line).await?;
+            ensure!(limited.limit() > 0, "its report is too long");
+            if !line.ends_with(b"\n") {
+                return Ok(());
+            }
+
+            match serde_json::from_slice(&line).context("its report cannot be read")? {
+                WorkerEvent::Report(report) => self.publish(report),
+                WorkerEvent::TookOverFrom(pids) => {
+                    tracing::debug!(?pids, "the tunnel process has taken over");
+                }
+            }
+        }
+    }
+
+    fn publish(&self, report: TunnelReport) {
+        self.reports.send_if_modified(|last| {
+            let is_new = last.as_ref() != Some(&report);
+            *last = Some(report);
+            is_new
+        });
+    }
+
+    /// The key and the ports stay, because the next process has them again.
+    fn report_problem(&self, mut problem: String) {
+        let last = self.reports.borrow().clone();
+        let mut report = last.unwrap_or_else(|| self.report_of_published_ports());
+
+        for link in &mut report.links {
+            if link.state != LinkState::Absent {
+                link.state = LinkState::Absent;
+                link.since = now();
+                link.detail.clear();
+            }
+        }
+        problem.truncate(problem.floor_char_boundary(MAX_DETAIL_BYTES));
+        report.problem = Some(problem);
+        self.publish(report);
+    }
+
+    /// It has no key, which only a tunnel process knows.
+    fn report_of_published_ports(&self) -> TunnelReport {
+        let plan = self.plans.borrow();
+        let zones = plan.iter().flat_map(|plan| &plan.closed_zones);
+        TunnelReport {
+            ports: zones
+                .filter_map(|(name, zone)| Some((name.clone(), zone.port?)))
+                .collect(),
+            ..TunnelReport::default()
+        }
+    }
+}
+
+async fn write_order(orders: &mut pipe::Sender, order: &WorkerOrder) -> io::Result<()> {
+    let mut line = serde_json::to_vec(order)?;
+    line.push(b'\n');
+    orders.write_all(&line).await
+}
+
+#[cfg(test)]
+mod tests;
