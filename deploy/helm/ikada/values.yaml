@@ -143,6 +143,10 @@ gateways:
 # The zone ingress receives calls from other zones.
 ingress:
   enabled: false
+  # It dials the ingresses of other zones, so this cluster needs no open port. Its Service is then a ClusterIP.
+  closed: false
+  # A Secret with the key HTTPS_PROXY, and optionally NO_PROXY. A closed ingress dials through that proxy.
+  httpProxySecret: ""
   replicas: 2
   service:
     type: LoadBalancer

@@ -40,7 +40,16 @@ def test_ikadactl_prints_the_same_objects_as_helm(variant, folder):
 
 
 @pytest.mark.parametrize(
-    "value", ["controlPlane.replica=3", "controlPlane.kdsGlobalAddress=grpcs://global.invalid:5685"]
+    "value",
+    [
+        "controlPlane.replica=3",
+        "controlPlane.kdsGlobalAddress=grpcs://global.invalid:5685",
+        "ingress.enabled=true,ingress.httpProxySecret=proxy",
+        (
+            "ingress.enabled=true,ingress.closed=true,"
+            r"ingress.annotations.kuma\.io/ingress-public-address=west.invalid"
+        ),
+    ],
 )
 def test_helm_rejects_an_unknown_or_incomplete_value(value):
     with pytest.raises(Failure):
@@ -72,6 +81,18 @@ def test_the_service_monitor_has_its_labels_and_the_job_of_the_alerts():
     assert "targetLabel: job, replacement: kuma-control-plane" in monitor
     assert "{action: labeldrop, regex: service}" in monitor
     assert "ServiceMonitor" not in chart.render()
+
+
+def test_a_closed_ingress_has_no_load_balancer_and_gets_its_http_proxy_from_a_secret():
+    values = "--set=ingress.enabled=true,ingress.closed=true,ingress.httpProxySecret=proxy"
+    printed = documents(run(PROGRAMS / "ikadactl", "install", "control-plane", values))
+
+    rendered = chart.render(values, "--show-only=templates/zone-proxies.yaml")
+
+    assert set(documents(rendered)) <= set(printed)
+    assert "LoadBalancer" not in rendered
+    assert 'ikada.io/ingress-closed: "true"' in rendered
+    assert 'secretKeyRef: {name: "proxy", key: HTTPS_PROXY}' in rendered
 
 
 def test_only_a_service_monitor_opens_the_metrics():

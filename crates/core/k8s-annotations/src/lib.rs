@@ -177,6 +177,8 @@ pub const GATEWAY: Annotation<bool> = define("kuma.io/gateway", parse::enabled);
 pub const TAGS: Annotation<Tags> = define("kuma.io/tags", parse::tags);
 pub const INGRESS: Annotation<bool> = define("kuma.io/ingress", parse::enabled);
 pub const EGRESS: Annotation<bool> = define("kuma.io/egress", parse::enabled);
+/// The ingress accepts no connection from other zones, and dials their ingresses instead.
+pub const INGRESS_CLOSED: Annotation<bool> = define("ikada.io/ingress-closed", parse::enabled);
 pub const INGRESS_PUBLIC_ADDRESS: Annotation =
     define("kuma.io/ingress-public-address", parse::text);
 pub const INGRESS_PUBLIC_PORT: Annotation<u16> =

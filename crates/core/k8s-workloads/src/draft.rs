@@ -179,7 +179,7 @@ impl Draft {
         let mut spec = self.spec.parsed();
         let of_controllers: &[&str] = match kind {
             Kind::MeshService => &["state", "identities"],
-            Kind::ZoneIngress => &["availableServices"],
+            Kind::ZoneIngress => &["availableServices", "tunnel"],
             _ => &[],
         };
         if let Some(before) = stored

@@ -1,8 +1,8 @@
 //! The reasons for which a Pod cannot be converted.
 
 use ikada_k8s_annotations::{
-    AnnotationError, INGRESS_PUBLIC_ADDRESS, INGRESS_PUBLIC_PORT, TAGS, VIRTUAL_PROBES_PORT,
-    ZONE_PROXY_TYPE,
+    AnnotationError, INGRESS_CLOSED, INGRESS_PUBLIC_ADDRESS, INGRESS_PUBLIC_PORT, TAGS,
+    VIRTUAL_PROBES_PORT, ZONE_PROXY_TYPE,
 };
 
 /// A Pod cannot be converted to a proxy. The text becomes an Event on the Pod.
@@ -56,4 +56,6 @@ pub enum ConversionError {
     InboundCount { proxy: &'static str, count: usize },
     #[error("both {INGRESS_PUBLIC_ADDRESS} and {INGRESS_PUBLIC_PORT} have to be defined")]
     IncompletePublicAddress,
+    #[error("an ingress with {INGRESS_CLOSED} cannot have {INGRESS_PUBLIC_ADDRESS}")]
+    PublicAddressOfClosed,
 }

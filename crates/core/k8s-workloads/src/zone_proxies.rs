@@ -1,7 +1,7 @@
 //! ZoneIngresses and ZoneEgresses, and the addresses at which other zones reach this one.
 
 use crate::{ConversionError, annotated, dataplane::Subject, objects::Service};
-use ikada_k8s_annotations::{INGRESS_PUBLIC_ADDRESS, INGRESS_PUBLIC_PORT};
+use ikada_k8s_annotations::{INGRESS_CLOSED, INGRESS_PUBLIC_ADDRESS, INGRESS_PUBLIC_PORT};
 use serde_json::{Value, json};
 
 impl Service {
@@ -61,10 +61,13 @@ impl Subject<'_> {
         let (service, port) = self.zone_proxy("ingress")?;
         let admin = annotated::admin(self.pod)?;
         let annotations = &self.pod.meta.annotations;
+        let is_closed = INGRESS_CLOSED.get(annotations)?.unwrap_or_default();
         let advertised = match (
             INGRESS_PUBLIC_ADDRESS.text(annotations),
             INGRESS_PUBLIC_PORT.get_u32(annotations)?,
         ) {
+            (Some(_), _) if is_closed => return Err(ConversionError::PublicAddressOfClosed),
+            (None, None) if is_closed => None,
             (Some(address), Some(port)) => Some((address, port)),
             (None, None) => service.public_address(false, self.node_address),
             _ => return Err(ConversionError::IncompletePublicAddress),
@@ -83,6 +86,7 @@ impl Subject<'_> {
                 "admin": admin,
                 "advertisedAddress": advertised.map(|(address, _)| address),
                 "advertisedPort": advertised.map(|(_, port)| port),
+                "closed": is_closed.then_some(true),
             },
         }))
     }

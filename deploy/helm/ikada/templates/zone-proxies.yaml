@@ -3,6 +3,12 @@
 {{- if and $values.enabled (not (include "ikada.passive" $)) }}
 {{- $name := printf "ikada-%s" $type }}
 {{- $metadata := include "ikada.metadata" (list $ $name) }}
+{{- if and $values.httpProxySecret (not $values.closed) }}
+{{- fail "Only an ingress with ingress.closed=true uses ingress.httpProxySecret." }}
+{{- end }}
+{{- if and $values.closed (index $values.annotations "kuma.io/ingress-public-address") }}
+{{- fail "An ingress with ingress.closed=true cannot have kuma.io/ingress-public-address." }}
+{{- end }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -15,9 +21,13 @@ metadata:
   {{ $metadata }}
   annotations: {{ toJson $values.service.annotations }}
 spec:
+  {{- if $values.closed }}
+  type: ClusterIP
+  {{- else }}
   type: {{ $values.service.type }}
   {{- with $values.service.loadBalancerSourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   {{- end }}
   selector: {app: {{ $name }} }
   ports:
@@ -31,6 +41,10 @@ metadata:
   {{ $metadata }}
 spec:
   replicas: {{ $values.replicas }}
+  {{- if $values.closed }}
+  # Other zones must learn a new Pod's key before the old Pod stops taking calls.
+  minReadySeconds: 15
+  {{- end }}
   strategy:
     rollingUpdate: {maxUnavailable: 0}
   selector:
@@ -40,6 +54,9 @@ spec:
       labels: {app: {{ $name }}, app.kubernetes.io/part-of: ikada}
       annotations:
         kuma.io/{{ $type }}: enabled
+        {{- if $values.closed }}
+        ikada.io/ingress-closed: "true"
+        {{- end }}
         {{- range $key, $value := $values.annotations }}
         {{ quote $key }}: {{ quote $value }}
         {{- end }}
@@ -64,6 +81,10 @@ spec:
         - {name: KUMA_DATAPLANE_PROXY_TYPE, value: {{ $type }} }
         - {name: IKADA_DATAPLANE_STATE_DIR, value: /var/lib/ikada-dp/state}
         - {name: IKADA_DATAPLANE_CA_DIR, value: /tmp/ikada-dp-cas}
+        {{- with $values.httpProxySecret }}
+        - {name: HTTPS_PROXY, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: HTTPS_PROXY} } }
+        - {name: NO_PROXY, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: NO_PROXY, optional: true} } }
+        {{- end }}
         volumeMounts:
         - {name: ca, mountPath: /etc/ikada, readOnly: true}
         - {name: tmp, mountPath: /tmp}

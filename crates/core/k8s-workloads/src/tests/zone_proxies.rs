@@ -48,3 +48,51 @@ fn a_terminating_egress_stays_only_if_no_other_is_ready() {
     assert!(leaving_beside(Kind::ZoneEgress, "egress", &[]).is_some());
     assert!(leaving_beside(Kind::ZoneEgress, "egress", &["new"]).is_none());
 }
+
+/// What follows from the only ingress, if the store has this spec for it.
+fn ingress_over(pod: &Value, stored: &Value) -> Target {
+    let key = Key::new(Kind::ZoneIngress, "", "site.kuma-system");
+    let put = Put::new(key.clone(), Labels::new(), Json::from_value(stored));
+    let command = Command {
+        id: [2; 16],
+        ops: vec![Op::Put(put)],
+    };
+    let meta = EntryMeta {
+        index: 2,
+        time: Timestamp::ZERO,
+    };
+    let (world, _) = world(&[]).apply(meta, &command);
+
+    let mut balancer = service("site", json!({"app": "site"}), 8080);
+    balancer["spec"]["type"] = json!("LoadBalancer");
+    balancer["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+    loaded([pod, &balancer], &world).0.get(&key, &world)
+}
+
+#[test]
+fn a_closed_ingress_advertises_nothing_and_keeps_its_published_tunnel() {
+    let mut pod = pod("site", json!({"app": "site"}));
+    pod["metadata"]["annotations"] =
+        json!({"kuma.io/ingress": "enabled", "ikada.io/ingress-closed": "true"});
+    let tunnel = json!({"key": "a".repeat(64), "ports": {"other": 23000}});
+
+    let Target::Present(present) = ingress_over(&pod, &json!({"tunnel": tunnel})) else {
+        panic!("there is no ZoneIngress");
+    };
+
+    let spec = present.wanted.unwrap().spec.parsed();
+    assert_eq!(spec["networking"]["closed"], true);
+    assert_eq!(spec["networking"]["advertisedAddress"], Value::Null);
+    assert_eq!(spec["tunnel"], tunnel);
+}
+
+#[test]
+fn a_closed_ingress_cannot_have_a_public_address() {
+    let mut pod = zone_proxy("ingress", "site", "site");
+    pod["metadata"]["annotations"]["ikada.io/ingress-closed"] = json!("true");
+
+    assert!(!matches!(
+        ingress_over(&pod, &json!({})),
+        Target::Present(_)
+    ));
+}

@@ -56,7 +56,8 @@
       for unit in $(systemctl list-units --state active --plain --no-legend 'ikada-dp@*' | cut -d ' ' -f 1); do
         main=$(systemctl show --property MainPID --value "$unit")
         # After a hot restart the old Envoy stays for a while, so one current Envoy is enough.
-        envoys=$(for child in $(cat /proc/"$main"/task/*/children); do readlink "/proc/$child/exe" || true; done)
+        # Other children, such as an ingress's tunnel process, run ikada-dp.
+        envoys=$(for child in $(cat /proc/"$main"/task/*/children); do readlink "/proc/$child/exe" || true; done | sed '\|^/usr/bin/ikada-dp$|d')
         if [ "$(readlink "/proc/$main/exe")" != /usr/bin/ikada-dp ] || ! grep -qv ' (deleted)$' <<< "$envoys"; then
           systemctl reload "$unit"
           reloaded=yes
