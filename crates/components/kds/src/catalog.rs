@@ -10,10 +10,10 @@ use crate::{
     rules::{Direction, has_flags},
 };
 use ikada_model::{Key, Kind, Resource, kind::kds, labels};
-use ikada_world::World;
+use ikada_world::{Change, World};
 use ikada_zone_state::{
     history,
-    sync::{instances, withheld::Withheld},
+    sync::{instances, tunnels, withheld::Withheld},
     zones::{DataOwner, Peer},
 };
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -149,6 +149,17 @@ fn zone_bytes(r: Option<&Resource>) -> usize {
         .map_or(0, |r| size_of(r, Direction::ToGlobal))
 }
 
+/// Whether a change between two worlds of a global may withdraw or restore the key of an ingress.
+fn may_revoke_tunnel_keys(before: &World, after: &World, change: &Change) -> bool {
+    match change.key() {
+        Some(key) if key.kind == Kind::ZoneInsight => {
+            tunnels::is_zone_revoked(before, &key.name)
+                != tunnels::is_zone_revoked(after, &key.name)
+        }
+        _ => tunnels::changes_revocations(change),
+    }
+}
+
 /// Follows the worlds of a node.
 pub struct Catalog {
     exporter: Exporter,
@@ -190,12 +201,14 @@ impl Catalog {
         let before = self.snapshot.entries.clone();
         let mut touched = BTreeSet::new();
         let mut switched = false;
+        let mut may_revoke_keys = false;
         for change in changes.policy.iter().chain(&changes.status) {
             if self.exporter.direction == Direction::ToZone {
                 let total = self.snapshot.zone_bytes + zone_bytes(change.after.as_deref());
                 self.snapshot.zone_bytes =
                     total.saturating_sub(zone_bytes(change.before.as_deref()));
                 touched.extend(instances::relabelled_by(world, change));
+                may_revoke_keys |= may_revoke_tunnel_keys(&self.world, world, change);
             }
             let Some(key) = change.key() else { continue };
             if key.kind == Kind::Zone {
@@ -212,6 +225,9 @@ impl Catalog {
                     .flat_map(|kind| world.list(kind))
                     .map(|r| &r.key),
             );
+        }
+        if may_revoke_keys {
+            touched.extend(world.list(Kind::ZoneIngress).map(|r| &r.key));
         }
         if self.exporter.direction == Direction::ToGlobal {
             let insights = self.exporter.withheld.follow(world, &changes.policy);

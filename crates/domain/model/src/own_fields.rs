@@ -48,6 +48,9 @@ const MIXED_PORTS: &str = "?mixed";
 /// kind of that resource.
 pub const STAND_IN_LABEL: &str = "ikada.io/stands-in-for";
 
+/// The [`OwnField::id`] of a ZoneIngress's `networking.closed`.
+pub const CLOSED_INGRESS: &str = "closed";
+
 /// A network filter that closes every connection. It has a name of its own, so that patches of the
 /// RBAC filter leave it alone.
 const DENY_ALL: &str = "\
@@ -421,7 +424,7 @@ pub static ALL: &[OwnField] = &[
     },
     OwnField {
         kind: Kind::ZoneIngress,
-        id: "closed",
+        id: CLOSED_INGRESS,
         path: "networking/closed",
         name: "networking.closed",
         without: "clients there cannot reach this ingress",

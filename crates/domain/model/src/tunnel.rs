@@ -32,7 +32,10 @@ pub const MAX_DETAIL_BYTES: usize = 300;
 /// Whether a text has the form of an ingress's key: the SHA-256 of its public key, as 64
 /// hexadecimal digits in lower case.
 pub fn is_key(text: &str) -> bool {
-    text.len() == 64 && text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+    text.len() == 64
+        && text
+            .bytes()
+            .all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// The ALPN protocol of a tunnel to the open ingress with this key. Every ingress of its zone

@@ -10,6 +10,7 @@ mod releases;
 mod restores;
 mod simulation;
 mod site;
+mod tunnels;
 mod unsynced;
 mod versions;
 mod view;

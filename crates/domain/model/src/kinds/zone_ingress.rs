@@ -78,9 +78,14 @@ pub struct TunnelEnd {
     /// The SHA-256 of the public key with which it proves its zone.
     #[proto(1)]
     pub key: String,
-    /// The port at which the clients of its own zone reach each closed zone.
+    /// The port at which the clients of its own zone reach each closed zone. Other zones do not get
+    /// these.
     #[proto(2)]
     pub ports: BTreeMap<String, u32>,
+    /// The id of the token with which it has reported the key. Revoking that token withdraws the
+    /// key. Other zones do not get this.
+    #[proto(3)]
+    pub token_id: String,
 }
 
 /// `availableServices[]`: instances with the same tags.
@@ -266,7 +271,11 @@ fn validate_tunnel(end: &Value, out: &mut Violations) {
     if !tunnel::is_key(end["key"].text()) {
         out.add(at.field("key"), "must be 64 hexadecimal digits");
     }
-    for port in end["ports"].as_object().into_iter().flat_map(|it| it.values()) {
+    for port in end["ports"]
+        .as_object()
+        .into_iter()
+        .flat_map(|it| it.values())
+    {
         checks::port(&at.field("ports"), port.number(), out);
     }
 }
@@ -275,6 +284,19 @@ fn validate_tunnel(end: &Value, out: &mut Violations) {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_fields_of_tunnels_survive_the_wire() {
+        let message = crate::protobuf::message::<ZoneIngress>();
+        let spec = json!({
+            "networking": {"port": 10001, "closed": true},
+            "tunnel": {"key": "a".repeat(64), "ports": {"a": 23000, "b": 23001}, "tokenId": "t"},
+        });
+
+        let bytes = crate::protobuf::wire::encode(message, &spec).unwrap();
+
+        assert_eq!(crate::protobuf::wire::decode(message, &bytes), Ok(spec));
+    }
 
     #[test]
     fn advertised_together() {

@@ -24,9 +24,14 @@ pub struct ZoneProxyInsight {
     /// What the proxy reported about itself.
     #[proto(2)]
     pub metadata: Unread<Option<serde_json::Value>>,
-    /// The state of its tunnels. Only an ingress with `ikada-dp` reports it.
+    /// The state of its tunnels, which is current only while it is online. Only an ingress with
+    /// `ikada-dp` reports it.
     #[proto(json_only)]
     pub tunnels: Option<Box<TunnelReport>>,
+    /// The id of the token with which it has reported that. It stays in the zone.
+    #[serde(rename = "tunnelsTokenId")]
+    #[proto(json_only)]
+    pub tunnels_token_id: Option<Box<str>>,
 }
 
 impl View for ZoneProxyInsight {

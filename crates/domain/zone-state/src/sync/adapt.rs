@@ -82,9 +82,13 @@ fn without_own_fields(draft: &mut Draft<'_>) -> Vec<Difference> {
         .map(|field| Difference {
             unknown: field.name.to_owned(),
             consequence: field.without,
-            // Nothing can stand in for a field that is still set, such as the type of a CA.
-            is_minor: !draft.is_for_zone()
-                || (field.fallback == Fallback::Omit && !field.is_set(&draft.spec)),
+            is_minor: if draft.is_for_zone() {
+                // Nothing can stand in for a field that is still set, such as the type of a CA.
+                field.fallback == Fallback::Omit && !field.is_set(&draft.spec)
+            } else {
+                // A closed ingress is of use only through the global.
+                field.id != own_fields::CLOSED_INGRESS
+            },
         })
         .collect()
 }
@@ -122,6 +126,8 @@ pub fn adapt(direction: Direction, reader: &Reader, facts: &MeshFacts, item: &It
     if direction == Direction::ToGlobal {
         let consequence = if draft.is_withheld() {
             "it would reject this resource, which works only in this zone"
+        } else if kind == Kind::ZoneIngress {
+            "no other zone can reach this ingress until the global runs Ikada 0.7.0 or later"
         } else {
             "its copy differs from the one that applies in this zone"
         };

@@ -1,7 +1,7 @@
 //! The form in which two control planes compare a spec.
 
-use super::{plain_text, withheld};
-use ikada_model::{JsonExt, Kind, kinds, plain_text::PlainTextReport};
+use super::{plain_text, tunnels, withheld};
+use ikada_model::{JsonExt, Kind, kinds, plain_text::PlainTextReport, tunnel::TunnelReport};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -65,6 +65,16 @@ fn keep_callers(insight: &Value, canonical: &mut Map<String, Value>) {
     }
 }
 
+/// Keeps the state of an ingress's tunnels. Without it the global would call none of them healthy.
+fn keep_tunnels(insight: &Value, canonical: &mut Map<String, Value>) {
+    const FIELD: &str = "tunnels";
+
+    let report = insight.get(FIELD).map(TunnelReport::deserialize);
+    if let Some(report) = report.and_then(|it| tunnels::normalize(it.ok()?).ok()) {
+        canonical.insert(FIELD.to_owned(), serde_json::json!(report));
+    }
+}
+
 /// Why a synced spec cannot be read as one of its kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
@@ -97,6 +107,9 @@ pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, SpecError> {
     {
         keep_problems(spec, fields);
         keep_callers(spec, fields);
+        if kind == Kind::ZoneIngressInsight {
+            keep_tunnels(spec, fields);
+        }
         withheld::keep(spec, fields);
     }
     Ok(canonical)

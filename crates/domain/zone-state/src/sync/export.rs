@@ -5,6 +5,7 @@ use super::{
     instances,
     item::Item,
     rules::{Direction, has_flags, hashed_name},
+    tunnels,
     withheld::Withheld,
 };
 use crate::zones::{keeps_name, may_cross};
@@ -263,6 +264,9 @@ impl Exporter {
         let mut spec = canonical(kind, &spec).unwrap_or(spec);
         if kind.descriptor().insight {
             drop_generations(&mut spec);
+        }
+        if kind == Kind::ZoneIngress && !is_zone {
+            tunnels::keep_only_key(world, r, &mut spec);
         }
         // Kuma does not confine a producer's labels to its namespace.
         if is_producer(r, &spec) {

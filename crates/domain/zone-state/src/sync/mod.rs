@@ -13,5 +13,6 @@ pub mod plain_text;
 pub mod preview;
 pub mod reader;
 pub mod rules;
+pub mod tunnels;
 pub mod view;
 pub mod withheld;
