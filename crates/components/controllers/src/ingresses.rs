@@ -1,8 +1,10 @@
 //! `availableServices` of this zone's ZoneIngresses: which legacy services other zones find here.
+//! The same writes publish their [`tunnel`](tunnel_ends).
 
 use super::{
     leader::{LONGEST_GATHER, RETRY, gather_time},
     stages::{self, Stage},
+    tunnel_ends::{self, TunnelEnds},
     writing::write,
 };
 use ikada_config::ZoneProxies;
@@ -10,7 +12,7 @@ use ikada_model::{
     Dataplane, Json, Kind, Mesh, Resource, Tags,
     kinds::{
         external_service::ExternalService,
-        zone_ingress::{AvailableService, LAST_RESORT_SUFFIX, ZoneIngress},
+        zone_ingress::{AvailableService, LAST_RESORT_SUFFIX, TunnelEnd, ZoneIngress},
     },
     labels::{self, TAG_SERVICE},
     mesh::MeshServicesMode,
@@ -21,6 +23,7 @@ use ikada_policy::{
     gateway::cross_mesh,
 };
 use ikada_world::{Change, ChangeSet, Op, Put, Replicator, World};
+use ikada_zone_state::sync::tunnels::changes_revocations;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -170,14 +173,17 @@ impl Offers {
             SYNCED_RECORD_BYTES.min(MAX_TOTAL_BYTES / own.len()),
             &mut update.problems,
         );
-        for (resource, spec) in own
-            .into_iter()
-            .filter(|(_, spec)| spec.available_services != wanted)
-        {
+
+        let ends = TunnelEnds::new(world, &self.zone);
+        for (resource, spec) in own {
+            let end = ends.wanted(resource.name(), spec);
+            if spec.available_services == wanted && spec.tunnel == end {
+                continue;
+            }
             let [before, after] = [&spec.available_services, &wanted]
                 .map(|all| all.iter().map(|s| (&s.mesh, &s.tags, s.is_last_resort)));
-            update.is_urgent |= before.ne(after);
-            update.ops.push(with_services(resource, &wanted));
+            update.is_urgent |= before.ne(after) || spec.tunnel != end;
+            update.ops.push(updated(resource, &wanted, end.as_ref()));
         }
         update
     }
@@ -328,7 +334,7 @@ fn fit(
         .collect()
 }
 
-fn with_services(ingress: &Resource, services: &[AvailableService]) -> Op {
+fn updated(ingress: &Resource, services: &[AvailableService], end: Option<&TunnelEnd>) -> Op {
     let mut spec = ingress.spec.parsed();
     if let Some(fields) = spec.as_object_mut() {
         fields.remove("availableServices");
@@ -338,6 +344,8 @@ fn with_services(ingress: &Resource, services: &[AvailableService]) -> Op {
                 services.iter().map(item).collect(),
             )
         }));
+        fields.remove("tunnel");
+        fields.extend(end.map(|end| ("tunnel".to_owned(), tunnel_ends::to_json(end))));
     }
     Op::Put(Put::replacing(ingress, Json::from_value(&spec)))
 }
@@ -358,11 +366,15 @@ async fn input_changed(bus: &mut Receiver<Arc<ChangeSet>>) {
                     | Kind::MeshGateway
                     | Kind::ZoneIngress
             )
-        })
+        }) || changes_revocations(c)
+    };
+    let has_input = |changes: &ChangeSet| {
+        changes.policy.iter().any(is_input)
+            || changes.status.iter().any(tunnel_ends::changes_report)
     };
     loop {
         match bus.recv().await {
-            Ok(changes) if !changes.policy.iter().any(is_input) => {}
+            Ok(changes) if !has_input(&changes) => {}
             Err(RecvError::Closed) => std::future::pending().await,
             _ => return,
         }
@@ -370,8 +382,8 @@ async fn input_changed(bus: &mut Receiver<Arc<ChangeSet>>) {
 }
 
 /// Keeps `availableServices` as they should be while this node leads. Every update travels to all
-/// zones, whole: so a service that comes or goes is written at once, and mere numbers once per
-/// interval.
+/// zones, whole: so a service that comes or goes is written at once, as is a `tunnel`, and mere
+/// numbers once per interval.
 pub async fn run_ingresses(
     store: Arc<dyn Replicator>,
     zone: String,

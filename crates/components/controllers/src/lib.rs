@@ -27,6 +27,7 @@ pub mod service_insights;
 mod settle;
 mod stages;
 mod synced_services;
+mod tunnel_ends;
 mod vips;
 mod workloads;
 mod writing;

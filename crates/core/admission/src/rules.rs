@@ -31,6 +31,30 @@ pub(crate) fn drop_computed_labels(draft: &mut Draft<'_>) -> Outcome {
     Ok(())
 }
 
+/// Only a controller writes the `tunnel` of this zone's ZoneIngresses. Other zones trust its key,
+/// and close the connections of a key that vanishes for even a moment. An operator may describe an
+/// ingress of another zone, which no proxy can register.
+pub(crate) fn keep_tunnel(draft: &mut Draft<'_>) -> Outcome {
+    const FIELD: &str = "tunnel";
+
+    let is_remote = || {
+        let zone = draft.spec()["zone"].as_str();
+        zone.is_some_and(|zone| !zone.is_empty() && zone != draft.cx.settings.zone)
+    };
+    if draft.key.kind != Kind::ZoneIngress || is_remote() {
+        return Ok(());
+    }
+
+    let stored = draft.current.and_then(|it| it.spec.value().get(FIELD));
+    if stored != draft.spec().get(FIELD)
+        && let Some(fields) = draft.spec_mut().as_object_mut()
+    {
+        fields.remove(FIELD);
+        fields.extend(stored.map(|end| (FIELD.to_owned(), end.clone())));
+    }
+    Ok(())
+}
+
 /// Whether a running proxy reconnects. What is stored of it is not checked again, because an
 /// earlier version may have accepted more.
 fn is_reconnecting(draft: &Draft<'_>) -> bool {

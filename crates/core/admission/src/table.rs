@@ -83,6 +83,7 @@ pub(crate) enum Rule {
 /// The rules that REST checks before it looks at the caller's roles and at preconditions.
 pub(crate) static METADATA: &[Rule] = &[
     Complete(NOT_A_PROXY, rules::drop_computed_labels),
+    Complete(COPY | OFFLINE, rules::keep_tunnel),
     Collect(COPY | OFFLINE, rules::path_and_name_length),
     Collect(
         COPY | LEFT_TO_SERVER | LABELLED_BY_KUBERNETES,

@@ -180,6 +180,39 @@ fn only_a_kds_peer_may_write_what_a_member_cannot_read() {
 }
 
 #[test]
+fn no_writer_sets_or_drops_the_tunnel_of_an_ingress() {
+    let end = |digit: &str| json!({"key": digit.repeat(64)});
+    let key = |name| Key::new(Kind::ZoneIngress, "", name);
+    let networking = json!({"address": "192.0.2.1", "port": 10001, "closed": true});
+    let stored = Json::from(json!({"networking": networking, "tunnel": end("a")}));
+    let ops = vec![Op::Put(Put::new(key("stored"), Labels::new(), stored))];
+    let world = &crate::warnings::applied(&World::empty(), ops, ikada_model::now());
+    let cx = Context {
+        world,
+        ..Context::offline()
+    };
+    let admitted = |origin, name, mut spec: serde_json::Value| {
+        spec["networking"] = networking.clone();
+        let spec = Json::from(spec);
+        let written = admit_blocking(
+            cx,
+            WriteRequest::new(origin, &key(name), &Labels::new(), &spec),
+        );
+        written.unwrap().put.spec.value()["tunnel"].clone()
+    };
+
+    for origin in [Origin::Rest, Origin::Batch, Origin::Proxy] {
+        let chosen = json!({"tunnel": end("b")});
+        assert_eq!(admitted(origin, "stored", json!({})), end("a"));
+        assert_eq!(admitted(origin, "stored", chosen.clone()), end("a"));
+        assert!(admitted(origin, "new", chosen).is_null());
+    }
+
+    let remote = json!({"zone": "site", "tunnel": end("b")});
+    assert_eq!(admitted(Origin::Rest, "new", remote), end("b"));
+}
+
+#[test]
 fn a_secret_that_works_is_not_replaced_by_one_that_breaks_its_user() {
     let pair = || {
         ikada_pki::self_signed_server(

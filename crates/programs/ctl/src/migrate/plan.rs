@@ -57,7 +57,7 @@ fn essence(resource: &Resource) -> (Labels, Value, Option<String>) {
     labels.remove(labels::GRACE_PERIOD);
     let computed: &[&str] = match resource.kind() {
         Kind::MeshService => &["state", "identities"],
-        Kind::ZoneIngress => &["availableServices"],
+        Kind::ZoneIngress => &["availableServices", "tunnel"],
         _ => &[],
     };
     if let Some(fields) = spec.as_object_mut() {

@@ -1,0 +1,252 @@
+//! `tunnel` of this zone's ZoneIngresses: the key and the ports that each has reported.
+//!
+//! Other zones close the connections of a key that vanishes. So a missing report changes nothing,
+//! and a key is withdrawn only for a reason: its token is revoked, its ingress has no tunnels to
+//! run, or a program without tunnels has taken the ingress over.
+
+use ikada_model::{
+    Kind, Resource,
+    kinds::{
+        zone_ingress::{TunnelEnd, ZoneIngress},
+        zone_proxy_insight::ZoneProxyInsight,
+    },
+    tunnel,
+};
+use ikada_world::{Change, World};
+use ikada_zone_state::sync::tunnels::is_token_revoked;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// Decides the `tunnel` of the ingresses of one zone.
+pub struct TunnelEnds<'w> {
+    world: &'w World,
+    is_other_zone_closed: bool,
+}
+
+impl<'w> TunnelEnds<'w> {
+    pub fn new(world: &'w World, zone: &str) -> TunnelEnds<'w> {
+        let is_other_zone_closed = world
+            .list(Kind::ZoneIngress)
+            .filter_map(|r| r.view::<ZoneIngress>())
+            .any(|ingress| ingress.networking.closed && ingress.is_remote(zone));
+        TunnelEnds {
+            world,
+            is_other_zone_closed,
+        }
+    }
+
+    /// What the ingress with this name and spec should have.
+    pub fn wanted(&self, name: &str, ingress: &ZoneIngress) -> Option<TunnelEnd> {
+        let has_plan = ingress.networking.closed
+            || (self.is_other_zone_closed && ingress.advertised().is_some());
+        if !has_plan {
+            return None;
+        }
+
+        let insight = self.world.find(Kind::ZoneIngressInsight, "", name);
+        if insight.is_some_and(|insight| lacks_tunnels(insight)) {
+            return None;
+        }
+
+        let reported = insight.and_then(|insight| reported(insight));
+        let end = reported.or_else(|| ingress.tunnel.clone())?;
+        (!is_token_revoked(self.world, &end.token_id)).then_some(end)
+    }
+}
+
+fn reported(insight: &Resource) -> Option<TunnelEnd> {
+    let insight = insight.view::<ZoneProxyInsight>()?;
+    let report = insight.tunnels.as_ref()?;
+    let ports = report.ports.iter();
+
+    tunnel::is_key(&report.key).then(|| TunnelEnd {
+        key: report.key.clone(),
+        ports: ports
+            .map(|(zone, port)| (zone.clone(), u32::from(*port)))
+            .collect(),
+        token_id: insight.tunnels_token_id.as_deref().unwrap_or("").to_owned(),
+    })
+}
+
+/// Whether the program that has last connected as an ingress is known to run no tunnels.
+fn lacks_tunnels(insight: &Resource) -> bool {
+    #[derive(Deserialize)]
+    struct Insight {
+        metadata: Metadata,
+    }
+    #[derive(Deserialize)]
+    struct Metadata {
+        #[serde(default)]
+        features: Vec<String>,
+    }
+
+    serde_json::from_str::<Insight>(insight.spec.text())
+        .is_ok_and(|it| !it.metadata.features.iter().any(|it| it == tunnel::FEATURE))
+}
+
+/// Whether a change is one of an ingress's insight, in more than its counters and its links.
+pub fn changes_report(change: &Change) -> bool {
+    let is_of_ingress = change
+        .key()
+        .is_some_and(|key| key.kind == Kind::ZoneIngressInsight);
+    let essence = |version: Option<&Resource>| version.map(|it| (reported(it), lacks_tunnels(it)));
+
+    is_of_ingress && essence(change.before.as_deref()) != essence(change.after.as_deref())
+}
+
+/// The canonical form of `tunnel`.
+pub fn to_json(end: &TunnelEnd) -> Value {
+    let mut fields = json!({"key": end.key});
+    if !end.ports.is_empty() {
+        fields["ports"] = json!(end.ports);
+    }
+    if !end.token_id.is_empty() {
+        fields["tokenId"] = json!(end.token_id);
+    }
+    fields
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        plan_ingresses,
+        testing::{apply, changed, put},
+    };
+    use ikada_model::Key;
+    use ikada_world::{Expect, Op, secrets};
+
+    fn own_ingress(networking: Value) -> Op {
+        let spec = json!({"networking": networking});
+        put(Kind::ZoneIngress, "", "own", spec)
+    }
+
+    fn open_ingress() -> Op {
+        own_ingress(json!({"advertisedAddress": "east.test", "advertisedPort": 443}))
+    }
+
+    fn closed_zone() -> Op {
+        let spec = json!({"zone": "site", "networking": {"closed": true}});
+        put(Kind::ZoneIngress, "", "site", spec)
+    }
+
+    fn insight(spec: Value) -> Op {
+        put(Kind::ZoneIngressInsight, "", "own", spec)
+    }
+
+    fn report(token_id: &str) -> Value {
+        json!({
+            "metadata": {"features": [tunnel::FEATURE]},
+            "tunnels": {"key": "a".repeat(64), "ports": {"site": 23000}},
+            "tunnelsTokenId": token_id,
+        })
+    }
+
+    fn end(token_id: &str) -> Value {
+        json!({"key": "a".repeat(64), "ports": {"site": 23000}, "tokenId": token_id})
+    }
+
+    fn revoke(token_id: &str) -> Op {
+        let list = secrets::spec(token_id.as_bytes()).parsed();
+        put(Kind::GlobalSecret, "", "zone-token-revocations", list)
+    }
+
+    fn delete(kind: Kind, name: &str) -> Op {
+        Op::Delete {
+            key: Key::new(kind, "", name),
+            expect: Expect::Exists,
+        }
+    }
+
+    /// The `tunnel` of the own ingress after these writes and the controller's.
+    fn published(world: &mut World, ops: Vec<Op>) -> Value {
+        *world = apply(world, ops);
+        let planned = plan_ingresses(world, "east");
+        if !planned.is_empty() {
+            *world = apply(world, planned);
+        }
+        assert!(plan_ingresses(world, "east").is_empty());
+
+        let ingress = world.find(Kind::ZoneIngress, "", "own").unwrap();
+        ingress.spec.value()["tunnel"].clone()
+    }
+
+    fn world_with_key() -> World {
+        let mut world = World::empty();
+        let ops = vec![open_ingress(), closed_zone(), insight(report("first"))];
+        assert_eq!(published(&mut world, ops), end("first"));
+        world
+    }
+
+    #[test]
+    fn a_closed_ingress_publishes_its_key_without_any_other_zone() {
+        let ops = vec![own_ingress(json!({"closed": true})), insight(report("t"))];
+
+        assert_eq!(published(&mut World::empty(), ops), end("t"));
+    }
+
+    #[test]
+    fn a_key_stays_without_a_report() {
+        let world = &mut world_with_key();
+        let mut without_key = report("first");
+        without_key["tunnels"] = json!({"problem": "the process does not start"});
+
+        for op in [
+            insight(json!({"metadata": {"features": [tunnel::FEATURE]}})),
+            insight(without_key),
+            insight(json!({})),
+            delete(Kind::ZoneIngressInsight, "own"),
+        ] {
+            assert_eq!(published(world, vec![op]), end("first"));
+        }
+    }
+
+    #[test]
+    fn a_key_goes_with_the_last_closed_ingress() {
+        let ops = vec![delete(Kind::ZoneIngress, "site")];
+
+        assert_eq!(published(&mut world_with_key(), ops), Value::Null);
+    }
+
+    #[test]
+    fn a_program_without_tunnels_keeps_no_ports() {
+        for metadata in [json!({}), json!({"features": ["feature-tcp-accesslog"]})] {
+            let ops = vec![insight(json!({"metadata": metadata}))];
+
+            assert_eq!(published(&mut world_with_key(), ops), Value::Null);
+        }
+    }
+
+    #[test]
+    fn a_key_goes_with_its_token_and_returns_only_with_another() {
+        let world = &mut world_with_key();
+
+        assert_eq!(published(world, vec![revoke("other")]), end("first"));
+        assert_eq!(published(world, vec![revoke("first")]), Value::Null);
+
+        let ops = vec![insight(report("second"))];
+        assert_eq!(published(world, ops), end("second"));
+    }
+
+    #[test]
+    fn a_revocation_needs_no_insight() {
+        let ops = vec![delete(Kind::ZoneIngressInsight, "own"), revoke("first")];
+
+        assert_eq!(published(&mut world_with_key(), ops), Value::Null);
+    }
+
+    #[test]
+    fn only_a_change_of_what_is_published_wakes_the_controller() {
+        let world = world_with_key();
+        let wakes = |spec: Value| {
+            let (_, changes) = changed(&world, vec![insight(spec)]);
+            changes.status.iter().any(changes_report)
+        };
+        let mut with_problem = report("first");
+        with_problem["tunnels"]["problem"] = "a port is taken".into();
+
+        assert!(!wakes(with_problem));
+        assert!(wakes(report("second")));
+        assert!(wakes(json!({"metadata": {}})));
+    }
+}
