@@ -169,6 +169,8 @@ struct State {
     name_conflict: Option<connect::name_conflict::NameConflict>,
     /// The last report of its callers in plain text on this stream.
     plain_text: Option<Box<ikada_model::plain_text::PlainTextReport>>,
+    /// The last report of its tunnels on this stream.
+    tunnels: Option<Box<progress::insight::ReportedTunnels>>,
     /// It is held until the proxy's first configuration is generated.
     permit: Option<ikada_xds::StreamPermit>,
 }

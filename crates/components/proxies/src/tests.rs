@@ -24,6 +24,7 @@ mod pods;
 mod rejections;
 mod semantics;
 mod storm;
+mod tunnels;
 
 use super::{connect::session, *};
 use ikada_fake_store::FakeStore;

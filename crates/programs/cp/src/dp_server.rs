@@ -6,7 +6,7 @@ use crate::{
     join_stages::StageReports,
     listen::{Peer, Reply, reply, text_reply},
     login::Logins,
-    plain_text,
+    reports::{self, ReportKind},
     tls::Identity,
 };
 use bytes::Bytes;
@@ -151,7 +151,10 @@ impl DpServer {
                 .await;
             }
             ikada_enroll::check_in::PLAIN_TEXT_PATH => {
-                return plain_text::answer(&self.proxies, request).await;
+                return reports::answer(&self.proxies, ReportKind::PlainText, request).await;
+            }
+            ikada_enroll::check_in::TUNNELS_PATH => {
+                return reports::answer(&self.proxies, ReportKind::Tunnels, request).await;
             }
             ikada_enroll::login::PATH => return self.logins.answer(request).await,
             _ => return text_reply(StatusCode::NOT_FOUND, "404 page not found\n"),

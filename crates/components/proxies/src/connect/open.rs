@@ -426,6 +426,7 @@ impl Proxies {
             omissions: Vec::new(),
             name_conflict: None,
             plain_text: None,
+            tunnels: None,
             permit: open.permit,
         };
         let proxy = Arc::new_cyclic(|me| Proxy {

@@ -5,11 +5,14 @@
 mod finalizer;
 mod plain_text;
 mod queue;
+mod reports;
 mod spec;
 mod stored;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 mod writer;
 
 pub use subscription::{Event, Subscription};
+pub use tunnels::ReportedTunnels;

@@ -1,5 +1,6 @@
 //! Puts the callers in plain text that a sidecar reports into its insight.
 
+use super::reports::correct_times;
 use crate::{Proxies, Proxy, ProxyId, SMALL_MESH, State};
 use ikada_model::{
     DataplaneInsight, ProxyKind, Timestamp, now,
@@ -12,8 +13,6 @@ use std::{net::SocketAddr, time::Duration};
 use tonic::Status;
 
 const FIELD: &str = "plainText";
-/// A smaller difference between the clocks may be the request's own delay.
-const TOLERATED_OFFSET_NANOS: i64 = 2_000_000_000;
 /// A sidecar forgets a caller by its own clock, which may run ahead by this much.
 const EXPIRY_MARGIN: Duration = Duration::from_hours(1);
 
@@ -32,14 +31,7 @@ impl Proxies {
         report: PlainTextReport,
         sent: Timestamp,
     ) -> Result<(), Status> {
-        let principal = self.authenticate(id, token).await?;
-        self.authorize(id, &principal, None)?;
-
-        // A clone of the machine has the same token.
-        let proxy = self
-            .connected(id)
-            .filter(|proxy| peer == proxy.peer.map(|ip| SocketAddr::new(ip, proxy.peer_port)))
-            .ok_or_else(|| Status::unavailable("the proxy has no stream on this connection"))?;
+        let (proxy, _) = self.reporting_proxy(id, token, peer).await?;
         if !reports_callers(&proxy) {
             let message = "the proxy has not announced reports of callers";
             return Err(Status::failed_precondition(message));
@@ -47,7 +39,7 @@ impl Proxies {
 
         let mut report = normalize(report)
             .ok_or_else(|| Status::invalid_argument("the report has too many callers"))?;
-        correct_times(&mut report, sent, now());
+        correct_times(times_of(&mut report), sent, now());
 
         let previous = proxy.state.lock().plain_text.clone();
         let previous = previous.or_else(|| self.stored_report(id));
@@ -82,20 +74,12 @@ fn reports_callers(proxy: &Proxy) -> bool {
             .has_feature(ikada_listeners::plain_text::FEATURE)
 }
 
-fn correct_times(report: &mut PlainTextReport, sent: Timestamp, now: Timestamp) {
-    let offset = now.0.saturating_sub(sent.0);
-    let is_tolerated = offset.saturating_abs() <= TOLERATED_OFFSET_NANOS;
-    let offset = if is_tolerated { 0 } else { offset };
-    let latest = now.0.saturating_add(TOLERATED_OFFSET_NANOS);
-
+fn times_of(report: &mut PlainTextReport) -> impl Iterator<Item = &mut Timestamp> {
     let callers = report.callers.iter_mut();
-    let times = (report.ports.iter_mut().map(|it| &mut it.since))
+    (report.ports.iter_mut().map(|it| &mut it.since))
         .chain(callers.flat_map(|it| it.last_start.iter_mut().chain([&mut it.last_call])))
         .chain(&mut report.lost_accepted)
-        .chain(&mut report.lost_rejected);
-    for time in times {
-        time.0 = time.0.saturating_add(offset).min(latest).max(1);
-    }
+        .chain(&mut report.lost_rejected)
 }
 
 /// Keeps the accepted callers that a sidecar has lost too early, as by a restart with a full disk.

@@ -1,6 +1,6 @@
 //! Builds the spec of an insight from the stored one and the streams of this node.
 
-use super::plain_text;
+use super::{plain_text, tunnels};
 use crate::{
     Proxies, Proxy, ProxyId, State,
     certificates::MtlsInsight,
@@ -119,6 +119,7 @@ impl Proxies {
             spec["firstUse"] = json!(first_use);
         }
         plain_text::write_report(&mut spec, &stored, last, &state);
+        tunnels::write_report(&mut spec, &stored, last, &state);
         spec
     }
 
