@@ -8,7 +8,6 @@ mod agree;
 mod args;
 mod file;
 mod first_start;
-mod http_proxy;
 mod leave;
 mod local_api;
 mod restore;
@@ -87,6 +86,13 @@ fn address_towards(peers: &[String]) -> Option<String> {
 }
 
 impl Node {
+    /// Gives a new node of a zone the HTTP proxy of this command.
+    fn keep_http_proxy(&mut self) {
+        let variable = |name: &str| std::env::var(name).ok();
+        let environment = &mut self.environment;
+        environment.keep_http_proxy(&self.machine, "node", ENVIRONMENT, variable);
+    }
+
     fn open(args: &MachineArgs) -> Result<Node> {
         let machine = Machine::open(args)?;
         let mut file = ConfigFile::parse(machine.read(file::PATH)?)?;
@@ -414,7 +420,7 @@ impl Node {
                 .say("This cluster exists, so --production and --deny-by-default change nothing.");
         }
         if zone.is_some() && (is_new || self.machine.path(UNFINISHED).exists()) {
-            self.keep_http_proxy(|name| std::env::var(name).ok());
+            self.keep_http_proxy();
         }
 
         let config = self.config()?;
@@ -492,7 +498,7 @@ pub async fn join(args: &Join) -> Result<()> {
             ));
         }
         if invitation.settings.has_global {
-            node.keep_http_proxy(|name| std::env::var(name).ok());
+            node.keep_http_proxy();
         }
         node.schedule_backups()?;
         node.file.set(JOIN_ADDRESSES, json!(invitation.peers))?;
