@@ -377,6 +377,9 @@ impl Testbed for Cluster {
         if let Some(fault) = fault.kind.as_traffic_fault() {
             return fault.hosts(&self.shared.topology);
         }
+        if let Some(kind) = fault.kind.as_tunnel_fault() {
+            return kind.hosts(fault, &self.shared.topology);
+        }
         fault.hosts(site, || match fault.target {
             Target::Serving => self.serving(site),
             _ => self.leader(site),

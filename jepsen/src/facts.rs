@@ -35,6 +35,7 @@ pub enum MeshEvent {
     Write(ApiWrite),
     Rollout(DenialRollout),
     Interruption(ProxyInterruption),
+    TunnelLoss(TunnelLoss),
     /// Replaces the previous faults. It is recorded before an injection and after a repair.
     Faults(ActiveFaults),
     Reading(ToolReading),
@@ -59,6 +60,19 @@ pub struct MeshLayout {
     pub protocols: BTreeMap<String, ServiceProtocol>,
     /// Only a run with `--failover` has it.
     pub failover: Option<FailoverPaths>,
+    /// Only a run with `--closed-zones` has any.
+    #[serde(default)]
+    pub routes: Vec<CallRoute>,
+}
+
+/// A path between two zones, of which at least one is closed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CallRoute {
+    pub path: CallPath,
+    /// The only Dataplane that may get its calls.
+    pub instance: String,
+    /// The client's sidecar sends new calls on connections that it keeps open.
+    pub is_pooled: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -110,6 +124,7 @@ impl MeshLayout {
             allowed,
             protocols: BTreeMap::new(),
             failover: None,
+            routes: Vec::new(),
         }
     }
 }
@@ -216,6 +231,17 @@ pub enum TrafficLoss {
     Calls,
 }
 
+/// A fault that breaks open connections between zones. It is recorded once it is injected.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TunnelLoss {
+    pub fault: String,
+    pub began: Seconds,
+    /// The paths whose connections may pass through what it hit.
+    pub paths: Vec<CallPath>,
+    /// Neither end of such a connection gets a reset.
+    pub is_silent: bool,
+}
+
 /// A write through the API of one node.
 ///
 /// The permission of a path has one writer, who sends `If-Match`. A write with an unknown outcome
@@ -267,6 +293,8 @@ pub struct ActiveFaults {
     pub traffic_fault: Option<String>,
     /// The paths with calls through an application, a proxy or a link that is broken.
     pub disturbed: Vec<CallPath>,
+    /// The paths to or from a closed zone that have no healthy route left.
+    pub blocked: Vec<CallPath>,
 }
 
 /// A command with which an operator asks whether all is well.

@@ -4,7 +4,7 @@ use crate::{
     check::{
         Verdict, calls, denials, duplicates, failover, incidents,
         linear::Bounds,
-        order, recovery, register, set, sync, verdicts,
+        order, recovery, register, set, sync, tunnels, verdicts,
         watch::{self, Written},
     },
     edn::Edn,
@@ -40,16 +40,19 @@ pub enum Checker {
     Duplicates,
     /// [`incidents`]
     Incidents,
+    /// [`tunnels`]
+    Tunnels,
 }
 
 impl Checker {
     /// All, in the order of the report.
-    pub const ALL: [Checker; 12] = [
+    pub const ALL: [Checker; 13] = [
         Checker::Calls,
         Checker::Denials,
         Checker::Verdicts,
         Checker::Recovery,
         Checker::Failover,
+        Checker::Tunnels,
         Checker::Duplicates,
         Checker::Incidents,
         Checker::Register,
@@ -73,6 +76,7 @@ impl Checker {
             Checker::Failover => "failover",
             Checker::Duplicates => "duplicates",
             Checker::Incidents => "incidents",
+            Checker::Tunnels => "tunnels",
         }
     }
     /// By name.
@@ -140,6 +144,7 @@ fn judge(
         Checker::Failover => mesh.map_or_else(without_mesh, failover::check),
         Checker::Duplicates => mesh.map_or_else(without_mesh, duplicates::check),
         Checker::Incidents => mesh.map_or_else(without_mesh, incidents::check),
+        Checker::Tunnels => mesh.map_or_else(without_mesh, tunnels::check),
         Checker::Register => {
             let linearizable = ops
                 .iter()
@@ -222,6 +227,9 @@ pub fn judge_all(events: &[Event], checkers: &[Checker], bounds: Bounds) -> Resu
         Checker::Failover => mesh
             .as_ref()
             .is_some_and(|mesh| mesh.layout.failover.is_some()),
+        Checker::Tunnels => mesh
+            .as_ref()
+            .is_some_and(|mesh| !mesh.layout.routes.is_empty()),
         Checker::Register => ops.iter().any(|o| matches!(o.f(), "write" | "cas")),
         Checker::Set => ops.iter().any(|o| o.f() == "add"),
         Checker::Sync => ops.iter().any(|o| o.f() == "step"),

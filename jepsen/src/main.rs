@@ -39,6 +39,7 @@ const RUN_EXAMPLES: &str = "Examples:
   ikada-chaos run --mesh --zones --time 1800
   ikada-chaos run --mesh --failover
   ikada-chaos run --mesh --failover --incidents 60
+  ikada-chaos run --mesh --closed-zones
   ikada-chaos run --mesh --faults none:10,hung-disk,broken-link+slow-disk:120";
 const HARM_EXAMPLES: &str = "Examples:
   ikada-chaos harm --simulate --seeds 0..10000  # in process; needs no root
@@ -91,7 +92,7 @@ enum Command {
         /// File in Jepsen's form.
         history: PathBuf,
         /// Only these checkers: register, set, watch, order, sync, calls, denials, verdicts,
-        /// recovery, failover, duplicates, incidents.
+        /// recovery, failover, tunnels, duplicates, incidents.
         #[arg(long)]
         checker: Vec<String>,
     },
@@ -121,8 +122,12 @@ struct RunArgs {
     #[arg(long, requires = "failover", conflicts_with = "time")]
     #[arg(value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     incidents: Option<Option<u16>>,
+    /// Put two of three zones behind NAT, break the tunnels to them, and check that new calls pass.
+    /// The store is not checked, and Prometheus is not needed.
+    #[arg(long, requires = "mesh", conflicts_with_all = ["zones", "failover", "stale_reads"])]
+    closed_zones: bool,
     /// How long things are broken, in seconds [default: 300, or one pass through --faults or the
-    /// faults of --failover].
+    /// faults of --failover or --closed-zones].
     #[arg(long)]
     time: Option<u64>,
     /// Inject these faults in order. Join names with + for faults at the same time, and write none
@@ -131,9 +136,10 @@ struct RunArgs {
     #[arg(long, value_name = "NAME[+NAME][:SECONDS]", value_delimiter = ',')]
     faults: Vec<StepRequest>,
     /// Divide the nodes' timeouts of minutes by this factor. The checkers' bounds stay the same.
-    /// With --failover, the default is 1.
+    /// With --failover or --closed-zones, the default is 1.
     #[arg(long, default_value_t = 10, requires = "mesh")]
     #[arg(default_value_if("failover", "true", "1"))]
+    #[arg(default_value_if("closed_zones", "true", "1"))]
     #[arg(value_name = "FACTOR", value_parser = clap::value_parser!(u32).range(1..=20))]
     speedup: u32,
     /// Set Raft's heartbeat, and scale the election timeouts with it. A small machine needs about
@@ -151,9 +157,10 @@ struct RunArgs {
     /// What is broken when follows from it [default: another one each time].
     #[arg(long)]
     seed: Option<u64>,
-    /// How many nodes. With --failover, the default is 1.
+    /// How many nodes. With --failover or --closed-zones, the default is 1.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     #[arg(default_value_if("failover", "true", "1"))]
+    #[arg(default_value_if("closed_zones", "true", "1"))]
     nodes: u8,
     /// A global and a zone of that many nodes each, and a zone of one node.
     #[arg(long)]
@@ -259,8 +266,9 @@ fn parse_seeds(text: &str) -> Result<Range<u64>> {
 impl RunArgs {
     fn mesh_options(&self) -> Result<MeshOptions> {
         let programs = find_mesh_programs(self.bin_dir.as_deref(), self.envoy.as_deref())?;
+        let evaluates_alerts = self.incidents.is_none() && !self.closed_zones;
         Ok(MeshOptions {
-            prometheus: self.incidents.is_none().then(find_prometheus).transpose()?,
+            prometheus: evaluates_alerts.then(find_prometheus).transpose()?,
             speedup: self.speedup,
             heartbeat_millis: self.heartbeat,
             ..programs
@@ -342,7 +350,7 @@ fn start(args: RunArgs) -> Result<ExitCode> {
 
     std::fs::create_dir_all(&args.out)?;
     let out = std::fs::canonicalize(&args.out)?;
-    let usual_time = if args.faults.is_empty() && !args.failover {
+    let usual_time = if args.faults.is_empty() && !args.failover && !args.closed_zones {
         300
     } else {
         0
@@ -356,6 +364,8 @@ fn start(args: RunArgs) -> Result<ExitCode> {
         Topology::for_incidents(args.nodes.into())
     } else if args.failover {
         Topology::for_failover(args.nodes.into())
+    } else if args.closed_zones {
+        Topology::with_closed_zones(args.nodes.into())
     } else if args.zones {
         Topology::with_zones(args.nodes.into())
     } else {

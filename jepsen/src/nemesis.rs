@@ -4,11 +4,13 @@ mod carry_out;
 mod failover;
 mod incidents;
 mod request;
+mod tunnels;
 
 pub use carry_out::PlanExecutor;
 pub use failover::failover_plan;
 pub use incidents::{IncidentExecutor, incident_plan};
 pub use request::StepRequest;
+pub use tunnels::tunnel_plan;
 
 use crate::{
     faults::{self, Fault, FaultKind, FaultRequirement, Target},
@@ -64,10 +66,13 @@ fn sites_for<'a>(kind: &dyn FaultKind, topology: &'a Topology) -> Vec<&'a Site> 
         FaultRequirement::Nodes(count) => site.hosts.len() >= count,
         FaultRequirement::Zones => !topology.zones.is_empty(),
         FaultRequirement::Balancer | FaultRequirement::ChangingPermissions => {
-            !topology.tests_failover && *site == topology.mesh_zones()[0]
+            topology.tests_store() && *site == topology.mesh_zones()[0]
         }
         FaultRequirement::Failover => {
             topology.tests_failover && *site == topology.zones[PRIMARY_ZONE]
+        }
+        FaultRequirement::ClosedZones => {
+            topology.has_closed_zones && *site == topology.zones[PRIMARY_ZONE]
         }
         FaultRequirement::Incidents => topology.tests_incidents,
         FaultRequirement::Mesh | FaultRequirement::FakeClock | FaultRequirement::Alone => true,
@@ -249,12 +254,14 @@ pub fn listed(
             "--mesh --failover --incidents"
         } else if kind.needs().contains(&FaultRequirement::Failover) {
             "--mesh --failover"
+        } else if kind.needs().contains(&FaultRequirement::ClosedZones) {
+            "--mesh --closed-zones"
         } else if kind.needs().contains(&FaultRequirement::Balancer)
             || kind
                 .needs()
                 .contains(&FaultRequirement::ChangingPermissions)
         {
-            "a run without --failover"
+            "a run without --failover and --closed-zones"
         } else {
             "more nodes, or --zones"
         };
@@ -267,6 +274,8 @@ pub fn listed(
 
     let usual = if topology.tests_failover {
         failover::USUAL_HOLD
+    } else if topology.has_closed_zones {
+        tunnels::USUAL_HOLD
     } else if is_mesh {
         LASTING
     } else {
@@ -308,7 +317,9 @@ fn step(
         first.target = Target::Serving;
     }
 
-    let quiet_millis = if hold >= LASTING {
+    let quiet_millis = if topology.has_closed_zones && !kinds.is_empty() {
+        tunnels::QUIET_MILLIS + rng.below(2000)
+    } else if hold >= LASTING {
         rng.between(5000, 20_000)
     } else {
         rng.between(2000, 4000)

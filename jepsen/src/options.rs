@@ -34,7 +34,7 @@ pub struct MeshOptions {
     pub ikada_dp: PathBuf,
     pub ikadactl: PathBuf,
     pub envoy: PathBuf,
-    /// A run with `--incidents` evaluates no alerts.
+    /// A run with `--incidents` or `--closed-zones` evaluates no alerts.
     pub prometheus: Option<PathBuf>,
     /// The factor by which [`crate::mesh::timeouts`] are shortened.
     pub speedup: u32,

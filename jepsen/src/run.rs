@@ -12,13 +12,17 @@ use crate::{
     history::Type,
     http::Route,
     judge::{has_mesh, judge_all},
-    mesh::{RunningMesh, layout, timeouts},
+    mesh::{
+        RunningMesh,
+        layout::{self, closed_zones::CLOSED_ZONES},
+        timeouts,
+    },
     nemesis::{self, IncidentExecutor, PlanExecutor, Step},
     options::Options,
     record::Actor,
     rng::Rng,
     tools::OperatorTools,
-    topology::Site,
+    topology::{Site, Topology},
     workload::{Connections, Shared, display_name, number_of, register, set, sync, watch},
 };
 use anyhow::{Context, Result, ensure};
@@ -201,6 +205,10 @@ fn choose_plan(options: &Options, rng: Rng) -> Result<Vec<Step>> {
         return Ok(nemesis::failover_plan(options.seed, topology, *time));
     }
 
+    if topology.has_closed_zones {
+        return Ok(nemesis::tunnel_plan(rng, topology, *time));
+    }
+
     let mut impossible = Vec::new();
     if !has_fake_clock {
         println!("SKIPPED: wrong clocks, which need libfaketime");
@@ -226,7 +234,27 @@ fn build_network(options: &Options) -> Result<Net> {
         return Net::build(options.topology.hosts());
     }
     bed::machine::mount_roots()?;
-    Net::build(layout::host_count(&options.topology))
+    let mut net = Net::build(layout::host_count(&options.topology))?;
+    if options.topology.has_closed_zones {
+        close_zones(&mut net, &options.topology)?;
+    }
+    Ok(net)
+}
+
+/// Puts each closed zone behind NAT, and makes sure that nothing from outside reaches its hosts.
+fn close_zones(net: &mut Net, topology: &Topology) -> Result<()> {
+    for zone in CLOSED_ZONES {
+        let hosts = layout::zone_hosts(topology, zone);
+        net.add_router(zone, &hosts)?;
+
+        let inward: Vec<(usize, usize)> = (0..layout::host_count(topology))
+            .filter(|outside| !hosts.contains(outside))
+            .flat_map(|outside| hosts.iter().map(move |&inside| (outside, inside)))
+            .collect();
+        let name = topology.zones[zone].name;
+        ensure!(!net.delivers_any(&inward)?, "the zone {name} is open");
+    }
+    Ok(())
 }
 
 fn form(cluster: &mut Cluster, options: &Options, dir: &Path) -> Result<()> {
@@ -284,7 +312,7 @@ pub fn run(options: &Options) -> Result<Report> {
             begun.elapsed().as_secs_f64(),
             nodes
         );
-        let tests_store = !options.topology.tests_failover;
+        let tests_store = options.topology.tests_store();
         let outcome = if tests_store {
             broken(
                 &mut cluster,
@@ -298,7 +326,7 @@ pub fn run(options: &Options) -> Result<Report> {
             IncidentExecutor::new(&mut cluster, &interrupted)
                 .and_then(|executor| executor.carry_out(&plan))
         } else {
-            carry_out_failover(&mut cluster, &shared, &plan, &interrupted)
+            carry_out_without_store(&mut cluster, &shared, &plan, &interrupted)
         };
         if let Err(e) = outcome {
             rows.push((
@@ -425,7 +453,7 @@ pub(crate) fn conclude(
 }
 
 /// Carries out a plan without the store's clients, which would take the CPU from the calls.
-fn carry_out_failover(
+fn carry_out_without_store(
     cluster: &mut dyn Testbed,
     shared: &Shared,
     plan: &[Step],

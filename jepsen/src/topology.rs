@@ -46,6 +46,8 @@ pub struct Topology {
     pub tests_failover: bool,
     /// It also has a database, and clients whose tally can be compared with the tools'.
     pub tests_incidents: bool,
+    /// Two of its three zones are behind NAT.
+    pub has_closed_zones: bool,
 }
 
 impl Topology {
@@ -59,6 +61,7 @@ impl Topology {
             zones: Vec::new(),
             tests_failover: false,
             tests_incidents: false,
+            has_closed_zones: false,
         }
     }
     /// A global and a zone of so many nodes each, and a zone of one.
@@ -81,6 +84,7 @@ impl Topology {
             zones,
             tests_failover: false,
             tests_incidents: false,
+            has_closed_zones: false,
         }
     }
     /// Adds a third zone of one node. Its client has no local instance, so it uses both others.
@@ -101,6 +105,18 @@ impl Topology {
             tests_incidents: true,
             ..Topology::with_zones(nodes)
         }
+    }
+    /// Three zones, of which only the second accepts connections.
+    pub fn with_closed_zones(nodes: usize) -> Topology {
+        Topology {
+            tests_failover: false,
+            has_closed_zones: true,
+            ..Topology::for_failover(nodes)
+        }
+    }
+    /// Returns false if the faults are on the path of calls, which then get all of the CPU.
+    pub fn tests_store(&self) -> bool {
+        !self.tests_failover && !self.has_closed_zones
     }
     /// All clusters, the main one first.
     pub fn sites(&self) -> impl Iterator<Item = &Site> {

@@ -8,6 +8,7 @@ pub mod delay_line;
 pub mod disk;
 pub mod disk_delay;
 pub mod machine;
+pub mod nat;
 pub mod net;
 pub mod node;
 pub mod proxy_clock;

@@ -1,10 +1,10 @@
 //! Hosts `n1`, `n2`, … and a switch `sw`, all in network namespaces. The hosts notice nothing of a
 //! cut but silence.
 
-use super::{output, run, sys::NetNs};
+use super::{nat::NatRouter, output, run, sys::NetNs};
 use anyhow::{Context, Result};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     net::{SocketAddr, TcpStream},
     path::PathBuf,
@@ -26,6 +26,7 @@ pub struct Net {
     pub switch: Arc<NetNs>,
     hosts: Vec<Arc<NetNs>>,
     cuts: BTreeSet<(usize, usize)>,
+    routers: BTreeMap<usize, NatRouter>,
 }
 
 /// Address of a host in the network; hosts are numbered from 0.
@@ -78,7 +79,15 @@ pub fn accepted_connections(host: usize, port: u16) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Resets those connections.
+/// Returns true if a host has a connection to a port of another.
+pub fn is_connected(from: usize, to: usize, port: u16) -> Result<bool> {
+    let peer = format!("{}:{port}", address(to));
+    let mut list = command(&name(from), "ss");
+    list.args(["-Htn", "state", "established", "dst", &peer]);
+    Ok(!output(&mut list)?.is_empty())
+}
+
+/// Resets the connections that a host has accepted on a port.
 pub fn reset_connections(host: usize, port: u16) -> Result<()> {
     let before = accepted_connections(host, port)?;
     output(socket_list(host, port).arg("--kill"))?;
@@ -125,7 +134,16 @@ impl Net {
             switch: Arc::new(NetNs::open(&namespace(0).with_file_name(SWITCH))?),
             hosts,
             cuts: BTreeSet::new(),
+            routers: BTreeMap::new(),
         })
+    }
+    /// Puts the hosts of a zone behind NAT.
+    pub fn add_router(&mut self, zone: usize, hosts: &[usize]) -> Result<()> {
+        self.routers.insert(zone, NatRouter::build(zone, hosts)?);
+        Ok(())
+    }
+    pub fn router(&mut self, zone: usize) -> Result<&mut NatRouter> {
+        self.routers.get_mut(&zone).context("the zone has no NAT")
     }
     /// Namespace of a host.
     pub fn host(&self, host: usize) -> Result<&Arc<NetNs>> {

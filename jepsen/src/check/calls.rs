@@ -60,7 +60,12 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
     (violations.into_verdict(missing), looked_at)
 }
 
-fn is_allowed(timeline: &MeshTimeline, path: &CallPath, from: Seconds, to: Seconds) -> bool {
+pub(super) fn is_allowed(
+    timeline: &MeshTimeline,
+    path: &CallPath,
+    from: Seconds,
+    to: Seconds,
+) -> bool {
     timeline
         .binding(path, from, to)
         .is_some_and(|permission| permission.allows)

@@ -11,6 +11,7 @@ pub mod recovery;
 pub mod register;
 pub mod set;
 pub mod sync;
+pub mod tunnels;
 pub mod verdicts;
 mod violations;
 pub mod watch;

@@ -22,14 +22,16 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
     let alerts = check_alerts(timeline, &mut violations);
     let trials = check_trials(timeline, &mut violations);
 
-    // Only a remote run, which makes no calls, may do without Prometheus.
-    let needs_alerts = !timeline.alerts.is_empty() || !timeline.calls.is_empty();
+    // Only a remote run, which makes no calls, and one with closed zones do without Prometheus.
+    let has_closed_zones = !timeline.layout.routes.is_empty();
+    let needs_alerts =
+        !timeline.alerts.is_empty() || !(timeline.calls.is_empty() || has_closed_zones);
     let needs_trial = timeline
         .readings
         .iter()
         .any(|reading| reading.tolerates > Some(0));
-    // The faults of a failover run need not take anything from the control plane.
-    let needs_loss = timeline.layout.failover.is_none();
+    // The faults on the path of calls need not take anything from the control plane.
+    let needs_loss = timeline.layout.failover.is_none() && !has_closed_zones;
     let missing = if commands.reduced == 0 && needs_loss {
         Some("no tool was asked under a fault that had lasted long enough")
     } else if alerts.reduced == 0 && needs_alerts && commands.reduced > 0 {

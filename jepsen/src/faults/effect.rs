@@ -1,7 +1,7 @@
 //! Derives what faults take away from a mesh. It uses only what was injected, and never what the
 //! nodes report, because the checkers compare the two.
 
-use super::PlacedFault;
+use super::{PlacedFault, tunnels};
 use crate::{
     facts::ActiveFaults,
     mesh::layout,
@@ -149,6 +149,10 @@ pub fn in_force(topology: &Topology, hits: &[PlacedFault]) -> ActiveFaults {
             faults.disturbed = flows.iter().map(layout::CallFlow::path).collect();
             faults.traffic_fault = Some(hit.fault.name().to_owned());
         }
+    }
+    if topology.has_closed_zones {
+        faults.disturbed = tunnels::disturbed_paths(topology, hits);
+        faults.blocked = tunnels::blocked_paths(topology, hits);
     }
     faults
 }

@@ -1,5 +1,5 @@
 //! The kinds of fault. Each is one module with a [`FaultKind`], and one entry in [`ALL`]. Those
-//! on the path of calls are in [`traffic`].
+//! on the path of calls are in [`traffic`] and [`tunnels`].
 
 mod balancer;
 mod clock;
@@ -21,6 +21,7 @@ mod snapshot;
 mod starved_node;
 mod target;
 pub mod traffic;
+pub mod tunnels;
 mod zone_link;
 
 pub use closed_port::PEERS_STAY;
@@ -77,6 +78,8 @@ pub enum FaultRequirement {
     Failover,
     /// The mesh of a run with `--incidents`.
     Incidents,
+    /// The mesh of a run with `--closed-zones`.
+    ClosedZones,
     /// No other fault at the same time.
     Alone,
 }
@@ -129,6 +132,10 @@ pub trait FaultKind: Sync {
 
     /// Returns `None` for a fault of the control plane.
     fn as_traffic_fault(&self) -> Option<&traffic::TrafficFault> {
+        None
+    }
+
+    fn as_tunnel_fault(&self) -> Option<&tunnels::TunnelFault> {
         None
     }
 
@@ -186,7 +193,7 @@ impl Fault {
 
     /// Its text, with the cluster where there are several.
     pub fn at(&self, site: &Site) -> String {
-        if site.name.is_empty() {
+        if site.name.is_empty() || self.kind.as_tunnel_fault().is_some() {
             self.to_string()
         } else {
             format!("{}: {self}", site.name)
@@ -249,7 +256,8 @@ pub fn kinds() -> impl Iterator<Item = &'static dyn FaultKind> {
     let on_path = traffic::all()
         .chain(incidents)
         .map(|fault| fault as &dyn FaultKind);
-    ALL.iter().copied().chain(on_path)
+    let of_tunnels = tunnels::ALL.iter().map(|fault| fault as &dyn FaultKind);
+    ALL.iter().copied().chain(on_path).chain(of_tunnels)
 }
 
 /// Finds a kind by its name.

@@ -114,14 +114,21 @@ impl FlowClient {
             _ => CALL_INTERVAL,
         };
         while !self.shared.stopped() {
-            let id = next_call_id();
-            let began = self.shared.recorder.seconds();
-            let result = self.call(&id.to_string()).await;
-
-            rounds.note_call(self.flow.path(), result.is_ok());
-            self.record_call(id, began, result);
+            let succeeded = self.call_and_record().await;
+            rounds.note_call(self.flow.path(), succeeded);
             sleep(interval).await;
         }
+    }
+
+    /// Returns true if the call succeeds.
+    pub async fn call_and_record(&self) -> bool {
+        let id = next_call_id();
+        let began = self.shared.recorder.seconds();
+        let result = self.call(&id.to_string()).await;
+
+        let succeeded = result.is_ok();
+        self.record_call(id, began, result);
+        succeeded
     }
 
     /// Sends requests on one HTTP connection until it breaks or the run stops, and records its end.

@@ -2,10 +2,12 @@
 //! one instance, so a Dataplane that is wrongly deleted fails calls. A failover run has other
 //! services, with instances in two zones.
 
+pub mod closed_zones;
+
 pub use crate::facts::ServiceProtocol;
 
 use crate::{
-    facts::{CallPath, FailoverPaths},
+    facts::{CallPath, CallRoute, FailoverPaths},
     topology::Topology,
 };
 use std::time::Duration;
@@ -56,6 +58,7 @@ pub struct IngressInstance {
     /// The index in [`Topology::zones`].
     pub zone: usize,
     pub host: usize,
+    pub is_closed: bool,
 }
 
 /// Which calls a client keeps open to a MeshMultiZoneService.
@@ -205,13 +208,33 @@ pub fn is_ever_denied(client: &str, service: &str) -> bool {
     // The failover flows name the instances of their one service.
     let of_failover = FAILOVER_FLOWS.map(|(from, _, access)| (from, FAILOVER_SERVICE, access));
 
-    FLOWS.iter().chain(&of_failover).any(|&(from, to, access)| {
+    let mut flows = FLOWS
+        .into_iter()
+        .chain(of_failover)
+        .chain(closed_zones::service_flows());
+    flows.any(|(from, to, access)| {
         (from, to) == (client, service) && access != AccessSchedule::Always
     })
 }
 
 /// Their hosts follow those of the nodes.
 pub fn services(topology: &Topology) -> Vec<ServiceInstance> {
+    if topology.has_closed_zones {
+        return closed_zones::INSTANCES
+            .into_iter()
+            .zip(topology.hosts()..)
+            .map(
+                |((dataplane, name, protocol, zone), host)| ServiceInstance {
+                    name,
+                    dataplane,
+                    protocol,
+                    zone,
+                    uses_balancer: false,
+                    host,
+                },
+            )
+            .collect();
+    }
     if topology.tests_failover {
         let mut instances = FAILOVER_INSTANCES.to_vec();
         if topology.tests_incidents {
@@ -269,9 +292,13 @@ pub fn flows(topology: &Topology) -> Vec<CallFlow> {
     let concurrent = FAILOVER_LOADS
         .into_iter()
         .map(|(client, service, load)| (client, service, AccessSchedule::Always, Some(load)));
-    let sequential = FLOWS
+    let sequential = if topology.has_closed_zones {
+        closed_zones::FLOWS.to_vec()
+    } else {
+        [&FLOWS[..], &FAILOVER_FLOWS].concat()
+    };
+    let sequential = sequential
         .into_iter()
-        .chain(FAILOVER_FLOWS)
         .map(|(client, service, access)| (client, service, access, None));
     let flows = concurrent
         .chain(sequential)
@@ -354,18 +381,39 @@ pub fn failover_paths(topology: &Topology) -> Option<FailoverPaths> {
     })
 }
 
+/// Lists nothing unless the topology has closed zones.
+pub fn routes(topology: &Topology) -> Vec<CallRoute> {
+    if !topology.has_closed_zones {
+        return Vec::new();
+    }
+    flows(topology)
+        .iter()
+        .map(|flow| CallRoute {
+            path: flow.path(),
+            instance: flow.service.dataplane.to_owned(),
+            is_pooled: flow.service.protocol != ServiceProtocol::Tcp,
+        })
+        .collect()
+}
+
 /// Their hosts follow those of the services.
 pub fn ingresses(topology: &Topology) -> Vec<IngressInstance> {
-    let count = if topology.tests_failover {
-        INGRESSES.len()
+    let listed = if topology.has_closed_zones {
+        &closed_zones::INGRESSES[..]
+    } else if topology.tests_failover {
+        &INGRESSES[..]
     } else {
-        topology.zones.len()
+        &INGRESSES[..topology.zones.len()]
     };
-    INGRESSES
-        .into_iter()
-        .take(count)
+    listed
+        .iter()
         .zip(topology.hosts() + services(topology).len()..)
-        .map(|((name, zone), host)| IngressInstance { name, zone, host })
+        .map(|(&(name, zone), host)| IngressInstance {
+            name,
+            zone,
+            host,
+            is_closed: topology.has_closed_zones && zone != closed_zones::OPEN_ZONE,
+        })
         .collect()
 }
 

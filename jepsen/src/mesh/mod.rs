@@ -40,6 +40,9 @@ use std::{
 };
 use tokio::{runtime::Handle, task::JoinSet};
 
+/// So many calls of each TCP flow follow a fault of the tunnels at once.
+const CALLS_AFTER_FAULT: usize = 4;
+
 /// A mesh with traffic.
 pub struct RunningMesh {
     pub(crate) balancer: LoadBalancer,
@@ -100,12 +103,19 @@ impl RunningMesh {
         }
         let tools = start_tools(cluster, options, dir)?;
         let allowed = allowed.into_iter().map(CallFlow::path).collect();
+        // Across a lost tunnel, a client cannot see that a denial has ended its stream.
+        let with_denied_streams = if topology.has_closed_zones {
+            Vec::new()
+        } else {
+            layout::changing_services(topology)
+        };
         shared.recorder.note(MeshEvent::Start(MeshLayout {
-            protocols: layout::changing_services(topology)
+            protocols: with_denied_streams
                 .iter()
                 .map(|service| (service.name.to_owned(), service.protocol))
                 .collect(),
             failover: layout::failover_paths(topology),
+            routes: layout::routes(topology),
             ..MeshLayout::new(topology, allowed)
         }));
 
@@ -133,7 +143,12 @@ impl RunningMesh {
             {
                 clients.spawn_on(client.clone().keep_connected(), &runtime);
             }
-            if flow.access != AccessSchedule::Never && !topology.tests_failover {
+            let may_stream = match flow.access {
+                AccessSchedule::Always => true,
+                AccessSchedule::Never => false,
+                _ => with_denied_streams.contains(&flow.service),
+            };
+            if may_stream && !topology.tests_failover {
                 clients.spawn_on(client.clone().keep_streaming(), &runtime);
             }
             clients.spawn_on(client.keep_calling(rounds.clone()), &runtime);
@@ -165,8 +180,12 @@ impl RunningMesh {
             .any(|application| application.is_serving(client))
     }
 
-    /// In a failover run, names an instance or an ingress that a busy client avoids.
+    /// In a failover run, names an instance or an ingress that a busy client avoids. With closed
+    /// zones, names two ingresses that have no tunnel.
     pub fn unusual_traffic(&self, topology: &Topology) -> Option<String> {
+        if topology.has_closed_zones {
+            return missing_tunnel(topology);
+        }
         if !topology.tests_failover {
             return None;
         }
@@ -206,6 +225,36 @@ impl RunningMesh {
 pub(crate) fn flow_client(cluster: &Cluster, flow: &CallFlow) -> Result<FlowClient> {
     let network = cluster.net.host(flow.client.host)?.clone();
     Ok(FlowClient::new(cluster.shared.clone(), network, *flow))
+}
+
+/// Begins calls that need a new connection all the way, and does not wait for them.
+pub(crate) fn begin_new_connections(cluster: &Cluster) -> Result<()> {
+    let mut flows = layout::flows(&cluster.shared.topology);
+    flows.retain(|flow| {
+        flow.access == AccessSchedule::Always && flow.service.protocol == ServiceProtocol::Tcp
+    });
+
+    for flow in &flows {
+        for _ in 0..CALLS_AFTER_FAULT {
+            let client = flow_client(cluster, flow)?;
+            cluster
+                .runtime
+                .spawn(async move { client.call_and_record().await });
+        }
+    }
+    Ok(())
+}
+
+fn missing_tunnel(topology: &Topology) -> Option<String> {
+    let ingresses = layout::ingresses(topology);
+    for closed in ingresses.iter().filter(|ingress| ingress.is_closed) {
+        for open in ingresses.iter().filter(|ingress| !ingress.is_closed) {
+            if !net::is_connected(closed.host, open.host, INGRESS_PORT).unwrap_or_default() {
+                return Some(format!("{} has no tunnel to {}", closed.name, open.name));
+            }
+        }
+    }
+    None
 }
 
 fn await_first_call(cluster: &Cluster, flow: &CallFlow) -> Result<()> {

@@ -124,13 +124,9 @@ impl ProxyInstaller<'_> {
 
     pub fn ingress(&self, ingress: &IngressInstance) -> Result<ProxyProcess> {
         let launch = self.launcher(ingress.host)?;
-        self.join(
-            launch,
-            ingress.host,
-            ingress.name,
-            "ingress",
-            &["--ingress"],
-        )
+        let mut enrollment = vec!["--ingress"];
+        enrollment.extend(ingress.is_closed.then_some("--closed"));
+        self.join(launch, ingress.host, ingress.name, "ingress", &enrollment)
     }
 
     fn launcher(&self, host: usize) -> Result<Command> {
@@ -289,18 +285,29 @@ impl ProxyProcess {
 
     /// Lists the Envoys among the children of `ikada-dp`. After a reload there are two.
     pub fn envoys(&self) -> Result<Vec<Pid>> {
+        self.children("envoy")
+    }
+
+    /// Lists the tunnel processes of an ingress. One from before a reload ends with its calls.
+    pub fn tunnel_processes(&self) -> Result<Vec<Pid>> {
+        let mut processes = self.children("ikada-dp-tunnel")?;
+        processes.retain(|&pid| bed::process_state(pid).is_some_and(|state| state != 'Z'));
+        Ok(processes)
+    }
+
+    fn children(&self, name: &str) -> Result<Vec<Pid>> {
         let pid = self.ikada_dp()?;
-        let mut envoys = Vec::new();
+        let mut found = Vec::new();
         for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
             let children = fs::read_to_string(thread?.path().join("children")).unwrap_or_default();
             for child in children.split_whitespace() {
                 let program = fs::read_to_string(format!("/proc/{child}/comm")).unwrap_or_default();
-                if program.trim_end() == "envoy" {
-                    envoys.push(Pid::from_raw(child.parse()?));
+                if program.trim_end() == name {
+                    found.push(Pid::from_raw(child.parse()?));
                 }
             }
         }
-        Ok(envoys)
+        Ok(found)
     }
 
     /// Lists its panics, and its exit if it has exited.

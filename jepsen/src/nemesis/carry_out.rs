@@ -68,10 +68,10 @@ impl<'a> PlanExecutor<'a> {
             self.inject(hit)?;
         }
 
-        if is_lasting {
+        if is_lasting || self.shared.topology.has_closed_zones {
             self.wait(PERMISSION_DELAY);
             self.testbed.change_permissions();
-            self.wait(step.hold - PERMISSION_DELAY);
+            self.wait(step.hold.saturating_sub(PERMISSION_DELAY));
         } else {
             self.wait(step.hold);
         }
@@ -220,7 +220,7 @@ impl<'a> PlanExecutor<'a> {
     pub fn say(&mut self, what: &str) {
         let counts = self.shared.recorder.counts();
         let seconds = self.shared.recorder.seconds();
-        if self.shared.topology.tests_failover {
+        if !self.shared.topology.tests_store() {
             println!("{seconds:6.1} s  {what}");
         } else {
             println!(

@@ -44,6 +44,8 @@ use tokio::{
 
 /// How often each node is asked. The nodes are asked at different times.
 const ASK_INTERVAL: Duration = Duration::from_secs(12);
+/// With closed zones, no fault lasts long enough for the tools to have to report it.
+const RARE_ASK_INTERVAL: Duration = Duration::from_secs(30);
 /// The store's clients fill these meshes with policies without proxies, and with Dataplanes that
 /// never connect. What the tools say about them must not pass for the report of a fault.
 const STORE_MESHES: [&str; 3] = [register::MESH, set::MESH, sync::MESH];
@@ -99,12 +101,17 @@ impl OperatorTools {
                 tasks.spawn_on(observer.clone().keep_diagnosing(tool), runtime);
             }
         } else {
+            let interval = if shared.topology.has_closed_zones {
+                RARE_ASK_INTERVAL
+            } else {
+                ASK_INTERVAL
+            };
             for host in 0..hosts {
                 let observer = observer.clone();
                 let keep_asking = async move {
-                    sleep(ASK_INTERVAL.mul_f64(host as f64 / hosts as f64)).await;
+                    sleep(interval.mul_f64(host as f64 / hosts as f64)).await;
                     loop {
-                        tokio::join!(observer.ask_node(host), sleep(ASK_INTERVAL));
+                        tokio::join!(observer.ask_node(host), sleep(interval));
                     }
                 };
                 tasks.spawn_on(keep_asking, runtime);

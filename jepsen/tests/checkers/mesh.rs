@@ -6,6 +6,7 @@
 mod denials;
 mod failover;
 mod incidents;
+mod tunnels;
 
 use ikada_jepsen::{
     check::{Verdict, linear::Bounds},

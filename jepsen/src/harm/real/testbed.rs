@@ -201,6 +201,7 @@ impl<'a> HarmTestbed<'a> {
                 name: STANDBY_INGRESS,
                 zone: STANDBY_ZONE,
                 host: self.ingress_host(),
+                is_closed: false,
             };
             let installer = ProxyInstaller { options, dir, zone };
             self.proxies.push(installer.ingress(&ingress)?);
