@@ -10,6 +10,9 @@ pub enum PortRole {
     /// The inbound at this position of a Dataplane.
     Inbound(usize),
     Zone(ZoneRole),
+    /// The port of an ingress at which the clients of its own zone reach
+    /// [`AddressOwner::closed_zone`]. Its tunnel process listens there, and not its Envoy.
+    Tunnel,
 }
 
 /// The port of a proxy at which the connections to an address arrive.
@@ -22,6 +25,8 @@ pub struct AddressOwner {
     pub port: u32,
     /// The address is one of the inbound's [`ServiceInstance::listed_addresses`].
     pub is_listed: bool,
+    /// The zone to which a [`PortRole::Tunnel`] leads.
+    pub closed_zone: Option<Arc<str>>,
 }
 
 impl AddressOwner {
@@ -65,14 +70,17 @@ impl AddressIndex {
                 role: PortRole::Zone(proxy.role),
                 port: listens.port,
                 is_listed: false,
+                closed_zone: None,
             };
             index.add(proxy.dialled().unwrap_or(listens), hosts, owner);
         }
+
+        index.add_entrances(topology, hosts);
         index
     }
 
-    /// The owners of an address as Envoy prints it, with inbounds first. Ingresses may share a load
-    /// balancer, and zones may use the same private addresses.
+    /// The owners of an address as Envoy prints it, with inbounds first and tunnels last.
+    /// Ingresses may share a load balancer, and zones may use the same private addresses.
     ///
     /// An ingress that advertises nothing is found where it listens. A MeshZoneAddress is no owner.
     pub fn owners(&self, address: &str) -> &[AddressOwner] {
@@ -92,6 +100,7 @@ impl AddressIndex {
             role: PortRole::Inbound(instance.position),
             port: instance.inbound.port,
             is_listed,
+            closed_zone: None,
         };
 
         let mut is_dialled_listed = false;
@@ -104,6 +113,30 @@ impl AddressIndex {
                 .push(owner(is_listed));
         }
         self.add(instance.dialled(), hosts, owner(is_dialled_listed));
+    }
+
+    /// A zone leaves out the entrances of other zones, which none of its clients dials.
+    fn add_entrances(&mut self, topology: &Topology<'_>, hosts: &ResolvedHosts) {
+        let tunnels = topology.tunnels();
+        let client_zones: Vec<&str> = match topology.own_zone {
+            Some(zone) => vec![zone],
+            None => tunnels.zones().collect(),
+        };
+
+        for closed_zone in tunnels.closed_zones().map(Arc::<str>::from) {
+            let of_zone = |zone: &&str| tunnels.entrances(zone, &closed_zone);
+            for entrance in client_zones.iter().flat_map(of_zone) {
+                let owner = AddressOwner {
+                    proxy: Arc::clone(entrance.ingress.resource),
+                    zone: entrance.ingress.zone.to_owned(),
+                    role: PortRole::Tunnel,
+                    port: entrance.address.port,
+                    is_listed: false,
+                    closed_zone: Some(Arc::clone(&closed_zone)),
+                };
+                self.add(entrance.address, hosts, owner);
+            }
+        }
     }
 
     fn add(&mut self, address: HostPort<'_>, hosts: &ResolvedHosts, owner: AddressOwner) {

@@ -1,8 +1,10 @@
 //! The zone proxies that the clients of a zone dial, at their IP addresses. One whose name does not
 //! resolve is left out. The Dataplanes of a mesh are preferred to ZoneIngresses and ZoneEgresses.
+//!
+//! A closed ingress is dialled at the ingresses of the client's own zone, which have tunnels to it.
 
 use crate::{
-    HostPort, Topology, TopologyInput, ZoneReader, ZoneRole,
+    HostPort, Topology, TopologyInput, TunnelIngress, ZoneReader, ZoneRole,
     zone_proxies::{dialled_address, listeners},
 };
 use ikada_model::{
@@ -11,7 +13,11 @@ use ikada_model::{
     kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
     labels,
 };
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 /// Where a zone proxy is dialled. It counts as one, however many addresses its name has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,20 +59,32 @@ pub fn count_addresses<'a>(proxies: impl IntoIterator<Item = DialAddress<'a>>) -
 }
 
 impl<'w, R: ZoneReader<'w>> Topology<'w, R> {
-    /// Where the MeshServices of another zone are reached. An ingress routes by the SNI, so there
-    /// is none without certificates.
-    pub fn ingresses(&self, zone: &str) -> BTreeSet<DialAddress<'w>> {
+    /// Where the MeshServices of other zones are reached, with an entry for each zone. An ingress
+    /// routes by the SNI, so there is none without certificates.
+    pub fn ingresses<'z>(
+        &self,
+        zones: impl IntoIterator<Item = &'z str>,
+    ) -> BTreeMap<&'z str, BTreeSet<DialAddress<'w>>> {
+        let mut found = BTreeMap::from_iter(zones.into_iter().map(|zone| (zone, BTreeSet::new())));
+        if found.is_empty() {
+            return found;
+        }
         self.record(TopologyInput::ZoneProxies);
         if !self.has_mtls() && !self.has_identities() {
-            return BTreeSet::new();
+            return found;
         }
 
-        let of_mesh = self.mesh_zone_addresses(zone);
-        if of_mesh.is_empty() {
-            self.zone_ingresses(zone)
-        } else {
-            of_mesh
+        for (zone, addresses) in &mut found {
+            *addresses = self.mesh_zone_addresses(zone);
         }
+
+        let needs_ingresses = |zone: &str| found.get(zone).is_some_and(BTreeSet::is_empty);
+        for (address, ingress) in self.ingresses_where(needs_ingresses) {
+            if let Some(addresses) = found.get_mut(ingress.zone.as_str()) {
+                addresses.insert(address);
+            }
+        }
+        found
     }
 
     /// Where the ingress listeners of another zone are reached.
@@ -81,29 +99,16 @@ impl<'w, R: ZoneReader<'w>> Topology<'w, R> {
             .collect()
     }
 
-    /// The ZoneIngresses of another zone.
+    /// Where the ZoneIngresses of another zone are dialled.
     pub fn zone_ingresses(&self, zone: &str) -> BTreeSet<DialAddress<'w>> {
-        self.remote_ingresses()
-            .into_iter()
-            .filter(|(_, ingress)| ingress.zone == zone)
-            .map(|(address, _)| address)
-            .collect()
+        let found = self.ingresses_where(|other| other == zone);
+        found.into_iter().map(|(address, _)| address).collect()
     }
 
-    /// The ZoneIngresses of all other zones. Only their zones and addresses are recorded.
+    /// The ZoneIngresses of all other zones. A closed one is listed once for each entrance that
+    /// this zone has to its zone. Only their zones and addresses are recorded.
     pub fn remote_ingresses(&self) -> Vec<(DialAddress<'w>, &'w ZoneIngress)> {
-        self.record(TopologyInput::ZoneProxies);
-
-        let mut found = Vec::new();
-        for resource in self.reader.world().list(Kind::ZoneIngress) {
-            if let Some(ingress) = resource.view::<ZoneIngress>()
-                && ingress.is_remote(self.client_zone())
-                && let Some(dialled) = dialled_address(resource, None)
-            {
-                found.extend(self.resolve(dialled).map(|address| (address, ingress)));
-            }
-        }
-        found
+        self.ingresses_where(|_| true)
     }
 
     /// The ZoneEgresses of this zone. They serve meshes with mTLS.
@@ -136,6 +141,39 @@ impl<'w, R: ZoneReader<'w>> Topology<'w, R> {
                 let addresses =
                     ready.filter_map(|it| self.resolve_first(dialled_address(proxy, Some(it))?));
                 found.push((&**proxy, addresses.collect()));
+            }
+        }
+        found
+    }
+
+    fn ingresses_where(
+        &self,
+        is_wanted_zone: impl Fn(&str) -> bool,
+    ) -> Vec<(DialAddress<'w>, &'w ZoneIngress)> {
+        self.record(TopologyInput::ZoneProxies);
+
+        let world = self.reader.world();
+        let own_ingresses = LazyCell::new(|| {
+            let all = TunnelIngress::all(world, self.own_zone);
+            Vec::from_iter(all.filter(|it| it.zone == self.client_zone()))
+        });
+
+        let mut found = Vec::new();
+        for resource in world.list(Kind::ZoneIngress) {
+            let Some(ingress) = resource.view::<ZoneIngress>() else {
+                continue;
+            };
+            if !ingress.is_remote(self.client_zone()) || !is_wanted_zone(&ingress.zone) {
+                continue;
+            }
+
+            if ingress.networking.closed {
+                let entrances = own_ingresses
+                    .iter()
+                    .filter_map(|own| self.resolve_first(own.entrance(&ingress.zone)?));
+                found.extend(entrances.map(|address| (address, ingress)));
+            } else if let Some(dialled) = dialled_address(resource, None) {
+                found.extend(self.resolve(dialled).map(|address| (address, ingress)));
             }
         }
         found

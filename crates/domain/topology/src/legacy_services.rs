@@ -5,6 +5,7 @@ use ikada_model::{
     Kind, Resource,
     kinds::{external_service::ExternalService, zone_ingress::AvailableService},
 };
+use std::collections::BTreeSet;
 
 impl<'w, R: WorldReader<'w>> Topology<'w, R> {
     /// Whether calls to a `kuma.io/service` in another zone or outside of the mesh pass an egress.
@@ -41,8 +42,8 @@ impl Topology<'_> {
 }
 
 impl<'w, R: ZoneReader<'w>> Topology<'w, R> {
-    /// What other zones offer of a service. Of the ingresses behind one address, the first that has
-    /// it counts.
+    /// What other zones offer of a service. Of the ingresses behind one address, such as a load
+    /// balancer or the entrance of a tunnel, the first that has it counts.
     pub fn offers(&self, service: &str) -> Vec<(DialAddress<'w>, &'w AvailableService)> {
         let mut found: Vec<(DialAddress<'w>, _)> = Vec::new();
         if !self.has_mtls() {
@@ -50,9 +51,10 @@ impl<'w, R: ZoneReader<'w>> Topology<'w, R> {
         }
 
         self.record(TopologyInput::Offers(service));
+        let mut offering = BTreeSet::new();
         for (address, ingress) in self.remote_ingresses() {
-            if found.iter().all(|(known, _)| *known != address) {
-                let offers = ingress.offers(self.mesh_name, service);
+            let mut offers = ingress.offers(self.mesh_name, service).peekable();
+            if offers.peek().is_some() && offering.insert(address) {
                 found.extend(offers.map(|offer| (address, offer)));
             }
         }

@@ -1,6 +1,6 @@
 //! Where the services and proxies of a mesh are, and how a call gets from one zone to them.
 //!
-//! A [`Topology`] is a view of one mesh in one `World`. It stores nothing, and answers five
+//! A [`Topology`] is a view of one mesh in one `World`. It stores nothing, and answers six
 //! questions:
 //!
 //! | Question | Start at |
@@ -10,6 +10,7 @@
 //! | Which hops lead from a zone to a destination? | [`Topology::paths`] |
 //! | At which addresses is an instance called with mTLS? | [`ServiceInstance::listed_addresses`] |
 //! | Who owns an address and port? | [`AddressIndex`] |
+//! | Which tunnels lead to a closed zone? | [`TunnelMap`] |
 //!
 //! Generation gives Envoy its endpoints by the same rules, so an answer about a call agrees with
 //! what the call does. It takes the zone proxies as [`DialAddress`]es, which are resolved and
@@ -32,6 +33,7 @@ mod paths;
 mod reader;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 mod zone_proxies;
 
 pub use addresses::{AddressIndex, AddressOwner, PortRole};
@@ -41,6 +43,7 @@ pub use instances::{ServiceInstance, name_in_zone};
 pub use listing::{ClaimedAddress, NotListed, local_ips, source_ips};
 pub use paths::{CallTarget, ZoneHop, ZonePath};
 pub use reader::{TopologyInput, WorldReader, ZoneReader};
+pub use tunnels::{TunnelEntrance, TunnelIngress, TunnelMap};
 pub use zone_proxies::{ZoneProxy, ZoneRole};
 
 use ikada_model::{

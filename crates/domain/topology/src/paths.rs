@@ -1,6 +1,6 @@
 //! The zone proxies that a call needs on its path, whether or not the zones have them.
 
-use crate::{Topology, WorldReader, ZoneProxy, ZoneRole, is_from_global};
+use crate::{Topology, TunnelMap, WorldReader, ZoneProxy, ZoneRole, is_from_global};
 use ikada_model::{
     Kind, Resource,
     kinds::{mesh_external_service::MeshExternalService, zone_ingress::ZoneIngress},
@@ -24,7 +24,8 @@ pub struct ZoneHop<'a> {
     pub zone: &'a str,
 }
 
-/// The hops of one call, in the order in which it passes them.
+/// The hops of one call, in the order in which it passes them. An ingress of the client's own zone
+/// is the entrance of a tunnel. The open ingress that relays between two closed zones is no hop.
 pub type ZonePath<'a> = Vec<ZoneHop<'a>>;
 
 impl<'a> ZoneHop<'a> {
@@ -64,73 +65,114 @@ impl<'w, R: WorldReader<'w>> Topology<'w, R> {
         };
         is_of_global.then(|| service.zone())
     }
-
-    /// The path from a zone to what `zone` has of a `kuma.io/service`: its instances, or the
-    /// ExternalServices that its egress calls.
-    pub fn path_to_tag(&self, from: &'w str, zone: &'w str, is_external: bool) -> ZonePath<'w> {
-        let is_remote = !zone.is_empty() && zone != from;
-
-        let mut path = ZonePath::new();
-        if self.routes_by_egress() && (is_remote || is_external) {
-            path.push(ZoneHop::egress(from));
-        }
-        if is_remote {
-            path.push(ZoneHop::ingress(zone));
-        }
-        if is_remote && is_external {
-            path.push(ZoneHop::egress(zone));
-        }
-        path
-    }
 }
 
 impl<'w> Topology<'w> {
-    /// The paths that calls from a zone can take, without the direct ones. If a mesh routes by the
-    /// egress, a tag costs a pass over its ExternalServices.
+    /// Reads every ZoneIngress.
+    pub fn tunnels(&self) -> TunnelMap<'w> {
+        TunnelMap::new(self.reader, self.own_zone)
+    }
+
+    /// The paths that calls from a zone can take, without the direct ones. It costs a pass over the
+    /// ZoneIngresses. If a mesh routes by the egress, a tag costs one over its ExternalServices.
     pub fn paths(&self, from: &'w str, target: CallTarget<'w>) -> BTreeSet<ZonePath<'w>> {
-        let mut paths = match target {
-            CallTarget::Tag(service) => self.paths_to_tag(from, service),
+        let tunnels = self.tunnels();
+        let to_service = |service| self.paths_to_mesh_service(&tunnels, from, service);
+
+        let paths = match target {
+            CallTarget::Tag(service) => self.paths_to_tag(&tunnels, from, service),
             CallTarget::Resource(service) => match service.kind() {
-                Kind::MeshExternalService => [self.path_to_external(from, service)].into(),
+                Kind::MeshExternalService => self.paths_to_external(&tunnels, from, service),
                 Kind::MeshMultiZoneService => self
                     .member_services(service)
                     .into_iter()
-                    .map(|member| self.path_to_mesh_service(from, member))
+                    .flat_map(|member| to_service(member))
                     .collect(),
-                _ => [self.path_to_mesh_service(from, service)].into(),
+                _ => to_service(service),
             },
         };
-        paths.retain(|path| !path.is_empty());
+        paths.into_iter().filter(|path| !path.is_empty()).collect()
+    }
+
+    /// The paths from a zone to what `zone` has of a `kuma.io/service`: its instances, or the
+    /// ExternalServices that its egress calls. A direct path is empty.
+    pub fn paths_to_tag_in(
+        &self,
+        tunnels: &TunnelMap<'_>,
+        from: &'w str,
+        zone: &'w str,
+        is_external: bool,
+    ) -> Vec<ZonePath<'w>> {
+        let is_remote = !zone.is_empty() && zone != from;
+
+        let mut paths = if is_remote {
+            paths_into(tunnels, from, zone)
+        } else {
+            vec![ZonePath::new()]
+        };
+        for path in &mut paths {
+            if self.routes_by_egress() && (is_remote || is_external) {
+                path.insert(0, ZoneHop::egress(from));
+            }
+            if is_remote && is_external {
+                path.push(ZoneHop::egress(zone));
+            }
+        }
         paths
     }
 
-    /// A MeshService is reached without an egress.
-    fn path_to_mesh_service(&self, from: &str, service: &'w Resource) -> ZonePath<'w> {
-        match self.zone_of(service) {
-            zone if zone.is_empty() || zone == from => ZonePath::new(),
-            zone => vec![ZoneHop::ingress(zone)],
+    /// A MeshService is reached without an egress. A MeshZoneAddress is preferred to a tunnel.
+    fn paths_to_mesh_service(
+        &self,
+        tunnels: &TunnelMap<'_>,
+        from: &'w str,
+        service: &'w Resource,
+    ) -> Vec<ZonePath<'w>> {
+        let zone = self.zone_of(service);
+        if zone.is_empty() || zone == from {
+            return Vec::new();
         }
+
+        let mut addresses = self.reader.list_in(Kind::MeshZoneAddress, self.mesh_name);
+        if tunnels.is_closed(zone) && addresses.any(|address| address.zone() == zone) {
+            return vec![vec![ZoneHop::ingress(zone)]];
+        }
+        paths_into(tunnels, from, zone)
     }
 
-    fn path_to_external(&self, from: &'w str, service: &'w Resource) -> ZonePath<'w> {
+    fn paths_to_external(
+        &self,
+        tunnels: &TunnelMap<'_>,
+        from: &'w str,
+        service: &'w Resource,
+    ) -> Vec<ZonePath<'w>> {
         let spec = service.view::<MeshExternalService>();
         match self.bound_zone(service) {
-            Some(zone) if zone != from => vec![ZoneHop::ingress(zone), ZoneHop::egress(zone)],
-            _ if spec.is_some_and(|it| it.direct == Some(true)) => ZonePath::new(),
-            _ => vec![ZoneHop::egress(from)],
+            Some(zone) if zone != from => {
+                let mut paths = paths_into(tunnels, from, zone);
+                for path in &mut paths {
+                    path.push(ZoneHop::egress(zone));
+                }
+                paths
+            }
+            _ if spec.is_some_and(|it| it.direct == Some(true)) => Vec::new(),
+            _ => vec![vec![ZoneHop::egress(from)]],
         }
     }
 
     /// Only a global knows the zones of a service that no ingress offers.
-    fn paths_to_tag(&self, from: &'w str, service: &'w str) -> BTreeSet<ZonePath<'w>> {
+    fn paths_to_tag(
+        &self,
+        tunnels: &TunnelMap<'_>,
+        from: &'w str,
+        service: &'w str,
+    ) -> Vec<ZonePath<'w>> {
         let zones: BTreeSet<&str> = self
             .tagged_instances(service)
             .map(|instance| self.zone_of(instance.proxy))
             .collect();
-        let mut paths: BTreeSet<ZonePath<'w>> = zones
-            .iter()
-            .map(|zone| self.path_to_tag(from, zone, false))
-            .collect();
+        let to_zone = |zone, is_external| self.paths_to_tag_in(tunnels, from, zone, is_external);
+        let mut paths = Vec::from_iter(zones.iter().flat_map(|&zone| to_zone(zone, false)));
 
         let ingresses = self.reader.list(Kind::ZoneIngress);
         for ingress in ingresses.filter_map(|it| it.view::<ZoneIngress>()) {
@@ -139,14 +181,32 @@ impl<'w> Topology<'w> {
                 let is_ignored =
                     offer.external_service && self.routes_by_egress() && zones.contains(from);
                 if ingress.is_remote(from) && !is_ignored {
-                    paths.insert(self.path_to_tag(from, &ingress.zone, offer.external_service));
+                    paths.extend(to_zone(&ingress.zone, offer.external_service));
                 }
             }
         }
 
         if self.routes_by_egress() && !self.external_services(from, service).is_empty() {
-            paths.insert(self.path_to_tag(from, from, true));
+            paths.extend(to_zone(from, true));
         }
         paths
+    }
+}
+
+/// The ingresses that lead into another zone. A zone that also has an open ingress does not need
+/// its tunnels, so they are a path only for clients that have an entrance.
+fn paths_into<'w>(tunnels: &TunnelMap<'_>, from: &'w str, zone: &'w str) -> Vec<ZonePath<'w>> {
+    let direct = vec![ZoneHop::ingress(zone)];
+    if !tunnels.is_closed(zone) {
+        return vec![direct];
+    }
+
+    let tunnelled = vec![ZoneHop::ingress(from), ZoneHop::ingress(zone)];
+    if !tunnels.is_open(zone) {
+        vec![tunnelled]
+    } else if tunnels.entrances(from, zone).is_empty() {
+        vec![direct]
+    } else {
+        vec![direct, tunnelled]
     }
 }

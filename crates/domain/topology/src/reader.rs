@@ -11,7 +11,8 @@ pub enum TopologyInput<'a> {
     Dataplane(&'a str),
     /// The Dataplanes with this `kuma.io/service`.
     DataplanesOfService(&'a str),
-    /// The zones, addresses and readiness of all ZoneIngresses and ZoneEgresses.
+    /// The zones, addresses and readiness of all ZoneIngresses and ZoneEgresses, which ingresses
+    /// are closed, and this zone's entrances to them.
     ZoneProxies,
     /// What ZoneIngresses offer of this `kuma.io/service`, and its ExternalServices.
     Offers(&'a str),

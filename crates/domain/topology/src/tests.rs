@@ -1,3 +1,5 @@
+mod tunnels;
+
 use crate::{
     AddressIndex, CallTarget, DialAddress, HostAddresses, PortRole, ResolvedHosts, Topology,
     TopologyInput, WorldReader, ZoneHop, ZonePath, ZoneReader, ZoneRole,
@@ -328,14 +330,11 @@ fn a_mesh_zone_address_is_preferred_and_an_unresolved_ingress_is_left_out() {
         ingress("b", "north", "lb.example", json!([])),
         ingress("c", "north", "unknown.example", json!([])),
     ]));
-    let topology = reader.topology();
+    let found = reader.topology().ingresses(["west", "north"]);
 
-    assert_eq!(
-        topology.ingresses("west"),
-        [DialAddress::at("192.0.2.7", 7)].into()
-    );
-    assert_eq!(topology.ingresses("north").len(), 1);
-    assert_eq!(crate::count_addresses(topology.ingresses("north")), 2);
+    assert_eq!(found["west"], [DialAddress::at("192.0.2.7", 7)].into());
+    assert_eq!(found["north"].len(), 1);
+    assert_eq!(crate::count_addresses(found["north"].clone()), 2);
 }
 
 #[test]
@@ -372,7 +371,7 @@ fn a_lookup_that_finds_nothing_is_recorded() {
     topology.offers("web");
     assert_eq!(reader.inputs.take(), [r#"Offers("web")"#, "ZoneProxies"]);
 
-    topology.ingresses("west");
+    topology.ingresses(["west"]);
     assert!(reader.inputs.take().contains(&"MeshZoneAddresses".into()));
 }
 

@@ -41,8 +41,9 @@ pub struct ZoneProxy {
 }
 
 impl ZoneProxy {
-    /// The address that its clients dial. There is none for a ZoneIngress that advertises none, or
-    /// for an ingress listener, whose clients dial a MeshZoneAddress.
+    /// The address that its clients dial. There is none for an ingress listener, whose clients dial
+    /// a MeshZoneAddress, or for a ZoneIngress that advertises none. The clients of a closed one
+    /// dial [`crate::TunnelMap::entrances`].
     pub fn dialled(&self) -> Option<HostPort<'_>> {
         dialled_address(&self.resource, self.listener())
     }
@@ -116,7 +117,7 @@ pub(crate) fn dialled_address<'r>(
 }
 
 /// The first host that is neither empty nor a wildcard such as `0.0.0.0`.
-fn first_specified<const N: usize>(hosts: [&String; N]) -> Option<&String> {
+pub(crate) fn first_specified<const N: usize>(hosts: [&String; N]) -> Option<&String> {
     hosts.into_iter().find(|host| {
         !host.is_empty() && !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     })
