@@ -90,7 +90,7 @@ pub use memo::{
     CacheSize, Memo,
     inputs::Instances,
     reach::{Client, Reach, Read, Reads},
-    zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
+    zones::{changed_offers, changes_tunnel_plans, moves_zone_proxy, zone_proxy_addresses},
 };
 pub use parts::plain_text::{ADMITTED_CHAIN, DENIED_SOURCES, JOINING_CHAIN};
 pub use parts::{

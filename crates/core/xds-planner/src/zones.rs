@@ -5,7 +5,8 @@
 
 use crate::{Planner, Wake, index::Fact};
 use ikada_envoy::{
-    Policy, ROUTE_KINDS, Read, changed_offers, moves_zone_proxy, zone_proxy_addresses,
+    Policy, ROUTE_KINDS, Read, changed_offers, changes_tunnel_plans, moves_zone_proxy,
+    zone_proxy_addresses,
 };
 use ikada_model::{Key, Kind, Mesh, ProxyId, ProxyKind};
 use ikada_world::Change;
@@ -54,8 +55,9 @@ impl Planner {
             || key.kind == Kind::Dataplane && by_egress()
             || !offers.is_empty()
             || concerns_both(key.kind);
+        let is_for_ingresses = concerns_ingress(key.kind) || changes_tunnel_plans(change);
         for (kind, concerned) in [
-            (ProxyKind::Ingress, concerns_ingress(key.kind)),
+            (ProxyKind::Ingress, is_for_ingresses),
             (ProxyKind::Egress, concerns_egress(key.kind)),
         ] {
             if both || concerned {

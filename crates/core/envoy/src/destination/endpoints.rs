@@ -190,10 +190,11 @@ fn add_remote_members(
     }
     zones.retain(|_, zone| zone.is_available || zone.counts.total > 0);
 
+    let mut ingresses_by_zone = mesh_view.topology().ingresses(zones.keys().copied());
     let mut counts = CountsByZone::new();
     for (name, zone) in zones {
         let tags = Tags::from([(labels::ZONE.to_owned(), name.to_owned())]);
-        let ingresses = mesh_view.topology().ingresses(name);
+        let ingresses = ingresses_by_zone.remove(name).unwrap_or_default();
         let share = match zone.counts.ready {
             _ if !weighs_zones(mesh_view, resource) => 1,
             0 => INSTANCE_WEIGHT,

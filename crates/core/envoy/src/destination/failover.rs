@@ -94,10 +94,9 @@ impl Destination {
                 let (remote, local): (Vec<_>, Vec<_>) = resource::members(mesh_view, resource)
                     .into_iter()
                     .partition(|(r, _)| is_from_global(r));
-                let ingresses = remote
-                    .iter()
-                    .flat_map(|(r, _)| topology.ingresses(r.zone()));
-                Paths::of(count_addresses(ingresses), !local.is_empty())
+                let ingresses = topology.ingresses(remote.iter().map(|(r, _)| r.zone()));
+                let addresses = count_addresses(ingresses.into_values().flatten());
+                Paths::of(addresses, !local.is_empty())
             }
             Target::Legacy { .. } => {
                 let offers = topology.offers(self.label());

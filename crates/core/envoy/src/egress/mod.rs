@@ -42,6 +42,7 @@ pub(crate) fn role<'a>(context: &ProxyContext<'a>) -> Option<Role<'a>> {
         passages,
         idle: None,
         probes: Vec::new,
+        tunnels: |_, _| Vec::new(),
     })
 }
 

@@ -3,6 +3,7 @@
 //! client and server.
 
 pub(crate) mod probes;
+mod tunnels;
 
 use crate::{
     context::ProxyContext,
@@ -58,6 +59,7 @@ pub(crate) fn role<'a>(context: &ProxyContext<'a>) -> Option<Role<'a>> {
         passages,
         idle: Some(idle),
         probes: probes::chains,
+        tunnels: tunnels::generate,
     })
 }
 

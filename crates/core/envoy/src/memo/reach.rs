@@ -42,7 +42,7 @@ pub enum Read {
     EveryAddress,
     /// Virtual addresses and host names of the destinations above.
     VirtualAddresses,
-    /// Where the egresses of this zone and the ingresses of the others are.
+    /// Where the egresses of this zone and the ingresses of the others are dialled.
     ZoneProxies,
     /// The MeshZoneAddresses of the mesh, and its Dataplanes that are egresses with their
     /// identities.

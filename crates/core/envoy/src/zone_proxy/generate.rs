@@ -35,6 +35,8 @@ pub(crate) struct Role<'a> {
     pub(crate) idle: Option<Chain>,
     /// The chains that answer probes.
     pub(crate) probes: fn() -> Vec<Chain>,
+    /// Adds what its tunnels need, and returns the chains that take them.
+    pub(crate) tunnels: fn(&ProxyView<'_>, &mut ResourceSet) -> Vec<Chain>,
 }
 
 /// Everything that the proxy gets.
@@ -118,12 +120,21 @@ pub(crate) fn generate(
         let probes = (role.probes)().into_iter().map(Chain::finish);
         chains.extend(probes.filter(has_new_names));
     }
+
+    let tunnel_chains = (role.tunnels)(&proxy, &mut set);
+    let takes_tunnels = !tunnel_chains.is_empty();
+    chains.extend(tunnel_chains.into_iter().map(Chain::finish));
+
     if !chains.is_empty() {
         let mut listener = message!(Listener {
             filter_chains: chains,
             ..listener(&proxy, role)?
         });
-        inspectors::limit_wait(&mut listener);
+        // The shorter wait comes and goes with the idle chain, and that drains the whole listener.
+        // A zone without services may still relay the calls between closed zones.
+        if !takes_tunnels {
+            inspectors::limit_wait(&mut listener);
+        }
         set.add_ready_listener(encoded(type_urls::LISTENER, &listener.name, &listener));
     }
     set.finish()
@@ -162,6 +173,15 @@ fn add_mesh(
     Ok(chains)
 }
 
+/// The IP address at which a zone proxy with this `networking.address` listens.
+pub(crate) fn listen_address<'a>(proxy: &ProxyView<'a>, address: &'a str) -> Option<&'a str> {
+    if address.is_empty() {
+        Some("0.0.0.0")
+    } else {
+        proxy.world.resolve(address)
+    }
+}
+
 /// Without its chains.
 fn listener(proxy: &ProxyView<'_>, role: &Role<'_>) -> Result<Listener, GenerateError> {
     let unresolved = || {
@@ -170,11 +190,7 @@ fn listener(proxy: &ProxyView<'_>, role: &Role<'_>) -> Result<Listener, Generate
             role.address
         ))
     };
-    let address = if role.address.is_empty() {
-        "0.0.0.0"
-    } else {
-        proxy.world.resolve(role.address).ok_or_else(unresolved)?
-    };
+    let address = listen_address(proxy, role.address).ok_or_else(unresolved)?;
     let unified = proxy.naming.unified.then(|| {
         format!(
             "self_inbound_{}_{}",

@@ -15,7 +15,7 @@ use ikada_envoy::{
     bootstrap::{BootstrapParams, BootstrapRequest, Subject, generate, to_yaml},
     type_urls,
 };
-use ikada_model::{Kind, ProxyKind, decode, mesh::installed};
+use ikada_model::{Kind, ProxyKind, decode, mesh::installed, tunnel};
 use serde_json::{Map, Value, json};
 use std::{
     collections::BTreeSet,
@@ -119,6 +119,23 @@ fn each_type_of_proxy_without_policies() {
 
         assert_golden(&format!("proxy-{proxy}"), &xds);
         assert_golden(&format!("installed-proxy-{proxy}"), &changed.into());
+    }
+}
+
+#[test]
+fn what_tunnels_add_to_an_open_and_a_closed_ingress() {
+    let mut zone = as_installed(zone());
+    for ingress in yaml(&input("tunnels.yaml")) {
+        zone.put(&ingress);
+    }
+
+    for (name, proxy) in [("open", "ingress"), ("closed", "closed-ingress")] {
+        let metadata = json!({"features": [tunnel::FEATURE], "workdir": "/run/ikada"});
+        let metadata = ProxyMetadata::from_json(&metadata);
+        let with_tunnels = configuration(&zone.world, ZONE, proxy, &metadata);
+
+        let changed = changes(&generated(&zone, proxy), &with_tunnels);
+        assert_golden(&format!("tunnels-{name}-ingress"), &changed.into());
     }
 }
 

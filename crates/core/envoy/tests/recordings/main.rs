@@ -33,5 +33,6 @@ mod robust;
 mod routes;
 mod shared;
 mod shares;
+mod tunnels;
 mod zone_listeners;
 mod zones;

@@ -678,3 +678,15 @@ fn an_address_needs_the_inbound_of_a_sidecar() {
         &["allow[0].plainTextFrom: this applies only to the inbounds of sidecars"],
     );
 }
+
+#[test]
+fn only_a_closed_ingress_needs_no_advertised_address() {
+    let found = |is_closed: bool| {
+        let networking = json!({"address": "192.0.2.1", "port": 10001, "closed": is_closed});
+        let ingress = of_east(Kind::ZoneIngress, "in", json!({"networking": networking}));
+        warnings(&World::empty(), FEDERATED, &ingress)
+    };
+
+    assert_eq!(found(false).len(), 1);
+    assert!(found(true).is_empty());
+}

@@ -14,12 +14,14 @@ use ikada_model::{
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The warning about a ZoneIngress that other zones cannot dial.
+/// The warning about a ZoneIngress that other zones cannot dial. A closed one dials them instead.
 pub(super) fn ingress(resource: &Resource) -> Option<String> {
-    let (_, address, _) = resource
-        .view::<ZoneIngress>()?
-        .advertised()
-        .unwrap_or_default();
+    let ingress = resource.view::<ZoneIngress>()?;
+    if ingress.networking.closed {
+        return None;
+    }
+
+    let (_, address, _) = ingress.advertised().unwrap_or_default();
     let why = match address.parse::<std::net::IpAddr>() {
         Ok(ip) if ip.is_unspecified() => "other zones cannot dial this address",
         _ if address.is_empty() => "without it and advertisedPort, other zones ignore this ingress",

@@ -7,6 +7,7 @@ use crate::{
     random::{MESHES, PROXIES, Random},
     zones::zone_proxies,
 };
+use ikada_model::tunnel;
 use ikada_world::Op;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use std::{collections::BTreeMap, env};
@@ -81,9 +82,11 @@ fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<Strin
     let has_zones = seed % 2 == 1;
     if has_zones {
         node.apply((0..25).map(|_| Random(&mut rng).zone_operation()).collect());
-        zone_proxies()
-            .into_iter()
-            .for_each(|id| node.connect(id, Random(&mut rng).metadata()));
+        for id in zone_proxies() {
+            let mut metadata = Random(&mut rng).metadata();
+            metadata.features.insert(tunnel::FEATURE.to_owned());
+            node.connect(id, metadata);
+        }
     }
     // Every third one has builtin gateways.
     let has_gateways = seed % 3 == 2;
@@ -135,6 +138,15 @@ fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<Strin
                 what = "address".to_owned();
                 let (name, ip) = Random(&mut rng).host();
                 node.resolve(name, ip.as_deref())
+            }
+            22..30 if has_zones => {
+                what = "ZoneIngress (tunnel)".to_owned();
+                let op = Random(&mut rng).tunnel_tweak(&node.world);
+                if env::var("IKADA_SHOW").is_ok() {
+                    eprintln!("step {step}: {op:#?}");
+                }
+                node.apply(vec![op]);
+                node.settle()
             }
             8..22 => {
                 let ops = Random(&mut rng).tweak(&node.world);

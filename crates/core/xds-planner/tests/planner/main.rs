@@ -11,4 +11,5 @@ mod legacy;
 mod node;
 mod permitted;
 mod random;
+mod tunnels;
 mod zones;

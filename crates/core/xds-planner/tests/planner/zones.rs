@@ -6,9 +6,18 @@ use crate::{
     random::{HOSTS, PROXIES, Random},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_model::{Json, Key, Kind, ProxyId, ProxyKind};
-use ikada_world::{Op, Put};
+use ikada_model::{Json, Key, Kind, ProxyId, ProxyKind, labels::ORIGIN};
+use ikada_world::{Op, Put, World};
 use serde_json::{Value, json};
+
+/// The name and the zone of each ingress.
+const INGRESSES: [(&str, &str); 5] = [
+    ("own", ""),
+    ("second", ""),
+    ("e1", "east"),
+    ("e2", "east"),
+    ("w", "west"),
+];
 
 /// Those that are connected.
 pub fn zone_proxies() -> [ProxyId; 2] {
@@ -29,8 +38,8 @@ impl Random<'_> {
     }
 
     fn ingress(&mut self) -> Op {
-        let n = self.number(4);
-        let (name, zone) = [("own", ""), ("e1", "east"), ("e2", "east"), ("w", "west")][n];
+        let n = self.number(INGRESSES.len());
+        let (name, zone) = INGRESSES[n];
         let offer = |r: &mut Self| {
             let mut tags = r.tags();
             tags.insert("kuma.io/zone".into(), zone.into());
@@ -41,22 +50,55 @@ impl Random<'_> {
                 "externalService": r.chance(10),
             })
         };
-        let networking = json!({
-            "address": self.gate_address(),
-            "port": 1,
-            "advertisedAddress": self.gate_address(),
-            "advertisedPort": n + 1,
+        let mut networking = json!({"address": self.gate_address(), "port": 1});
+        if self.chance(35) {
+            networking["closed"] = true.into();
+        } else {
+            networking["advertisedAddress"] = self.gate_address().into();
+            networking["advertisedPort"] = (n + 1).into();
+        }
+        let spec = json!({
+            "zone": zone,
+            "networking": networking,
+            "availableServices": self.several(4, offer),
+            "tunnel": {"key": self.tunnel_key(), "ports": self.tunnel_ports()},
         });
-        put(
-            Kind::ZoneIngress,
-            "",
-            name,
-            json!({
-                "zone": zone,
-                "networking": networking,
-                "availableServices": self.several(4, offer),
-            }),
-        )
+
+        let origin = if zone.is_empty() { "zone" } else { "global" };
+        labelled(Kind::ZoneIngress, "", name, &[(ORIGIN, origin)], spec)
+    }
+
+    fn tunnel_key(&mut self) -> String {
+        self.one(&["", "a", "b", "c"]).repeat(64)
+    }
+
+    fn tunnel_ports(&mut self) -> Value {
+        let mut ports = json!({});
+        for (zone, first) in [("east", 23_000), ("west", 23_010)] {
+            if self.chance(75) {
+                ports[zone] = (first + self.number(2)).into();
+            }
+        }
+        ports
+    }
+
+    /// Changes one field of an ingress on which tunnels depend, and nothing else.
+    pub fn tunnel_tweak(&mut self, world: &World) -> Op {
+        let (name, _) = INGRESSES[self.number(INGRESSES.len())];
+        let Some(ingress) = world.find(Kind::ZoneIngress, "", name) else {
+            return self.ingress();
+        };
+
+        let mut spec = ingress.spec.parsed();
+        match self.number(5) {
+            0 => spec["networking"]["closed"] = (spec["networking"]["closed"] != true).into(),
+            1 => spec["networking"]["address"] = self.gate_address().into(),
+            2 => spec["networking"]["port"] = (1 + self.number(2)).into(),
+            3 => spec["tunnel"]["key"] = self.tunnel_key().into(),
+            _ => spec["tunnel"]["ports"] = self.tunnel_ports(),
+        }
+        let spec = Json::from_value(&spec);
+        Op::Put(Put::new(ingress.key.clone(), ingress.labels.clone(), spec))
     }
 
     /// A client of destinations of all kinds.

@@ -5,7 +5,10 @@ use super::{
     cases::{bed, with_address},
 };
 use crate::node::{delete, id, labelled, put};
-use ikada_envoy::{json::to_value, type_urls::LISTENER};
+use ikada_envoy::{
+    json::to_value,
+    type_urls::{ENDPOINT, LISTENER},
+};
 use ikada_model::{
     Kind, Mode,
     labels::{DEFAULTS, DISPLAY_NAME, ORIGIN, POLICY_ROLE, ZONE},
@@ -157,6 +160,30 @@ fn a_route_stays_in_the_called_zone_and_keeps_the_failover() {
         assert_split(&mut bed, REMOTE, ["api__west_msvc", "canary__west_msvc"]);
         assert_split(&mut bed, ALL_ZONES, ["all___mzsvc", "canary__default_msvc"]);
         assert!(!warnings(&bed, kind, "release").contains("mean the oldest"));
+    }
+}
+
+#[test]
+fn the_catalogue_follows_the_entrance_to_a_closed_zone() {
+    let mut bed = two_zones();
+    let closed = json!({"zone": "west", "networking": {"closed": true}});
+    change(&mut bed, vec![put(Kind::ZoneIngress, "", "west", closed)]);
+
+    for (address, port) in [
+        ("10.1.0.1", 23000),
+        ("10.1.0.1", 23001),
+        ("10.1.0.2", 23001),
+    ] {
+        let own = json!({"networking": {"address": address}, "tunnel": {"ports": {"west": port}}});
+        change(&mut bed, vec![put(Kind::ZoneIngress, "", "own", own)]);
+
+        let proxy = bed.proxies.get_mut(&id(MESH, "web-1")).unwrap();
+        let (configuration, _) = proxy.sidecar.configuration();
+        let key: (&str, Arc<str>) = (ENDPOINT, "default_api__west_msvc_80".into());
+        let assignment = to_value(ENDPOINT, &configuration[&key]).unwrap();
+        let mut found = Vec::new();
+        collect_fields(&assignment, "socketAddress", &mut found);
+        assert_eq!(found, [json!({"address": address, "portValue": port})]);
     }
 }
 
