@@ -83,6 +83,10 @@ pub enum IncidentCause {
     ProxyMissing,
     /// An ingress advertises no address, or one that does not lead to it.
     WrongAddress,
+    /// The called zone is closed, and a zone lacks what a tunnel to it needs.
+    TunnelMissing,
+    /// The called zone is closed, and its tunnels do not connect or carry no calls.
+    TunnelBroken,
     /// Small packets reach an ingress and come back, and large ones do not.
     LargePacketsLost,
     /// The zone is disabled on the global.

@@ -7,6 +7,7 @@ use ikada_model::{
     dataplane::machine::reported_processes,
     kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
     labels::ZONE,
+    tunnel::TunnelReport,
 };
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -94,6 +95,8 @@ pub struct Insight {
     pub warnings: Vec<String>,
     /// The sync with a zone. Kuma does not have it.
     pub sync: Option<ZoneSync>,
+    /// What an ingress has reported about its tunnels.
+    pub tunnels: Option<TunnelReport>,
     /// The processes that a sidecar serves.
     #[serde(rename = "metadata", deserialize_with = "processes")]
     pub processes: Option<String>,

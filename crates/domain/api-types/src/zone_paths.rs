@@ -10,7 +10,7 @@ use std::fmt;
 )]
 #[serde(rename_all = "camelCase")]
 pub enum PathState {
-    /// Calls are made, and none gets through.
+    /// Calls are made, and none gets through, or the tunnels to a closed zone are broken.
     Failing,
     /// Some proxies or addresses fail, and others work.
     Degraded,

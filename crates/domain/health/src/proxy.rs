@@ -34,7 +34,7 @@ pub struct Visibility {
 }
 
 /// Why a node cannot know the health of a zone's proxies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UnknownReason {
     NoQuorum,
     NoInsights,

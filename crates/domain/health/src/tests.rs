@@ -13,7 +13,7 @@ fn put(kind: Kind, name: &str, zone: &str, spec: Value) -> Op {
     ))
 }
 
-fn apply(world: &World, ops: impl IntoIterator<Item = Op>) -> World {
+pub(crate) fn apply(world: &World, ops: impl IntoIterator<Item = Op>) -> World {
     let index = world.index() + 1;
     let (world, _, outcome) = world.apply(
         EntryMeta { index, time: now() },

@@ -115,17 +115,26 @@ fn ready_tags(proxy: &Resource) -> impl Iterator<Item = &str> {
         .filter_map(|inbound| inbound.service())
 }
 
-/// An ingress of another zone that clients can dial.
+/// An ingress of another zone that advertises an address or is closed.
 fn remote_ingress(resource: &Resource) -> Option<&ZoneIngress> {
     resource
         .view::<ZoneIngress>()
-        .filter(|ingress| is_from_global(resource) && ingress.advertised().is_some())
+        .filter(|ingress| ingress.advertised().is_some() || ingress.networking.closed)
+        .filter(|_| is_from_global(resource))
 }
 
+/// Those to which the clients of this zone have a path.
 fn remote_ingresses(world: &World) -> impl Iterator<Item = &ZoneIngress> {
+    let own = world.list(Kind::ZoneIngress);
+    let own = own.filter(|it| !is_from_global(it));
+    let own = Vec::from_iter(own.filter_map(|it| it.view::<ZoneIngress>()));
+
     world
         .list(Kind::ZoneIngress)
         .filter_map(|it| remote_ingress(it))
+        .filter(move |remote| {
+            !remote.networking.closed || own.iter().any(|it| it.tunnel_port(&remote.zone).is_some())
+        })
 }
 
 fn selector_of(service: &Resource) -> Option<&LabelSelector> {

@@ -282,6 +282,30 @@ fn a_tag_is_down_and_fails_over_only_without_its_last_ready_instance() {
 }
 
 #[test]
+fn a_tag_fails_over_to_a_closed_zone_only_through_an_own_ingress() {
+    let closed = json!({
+        "zone": "west",
+        "networking": {"closed": true},
+        "availableServices": [{"mesh": "shop", "instances": 1, "tags": {"kuma.io/service": "web"}}],
+    });
+
+    for (ports, events) in [
+        (json!({}), &["service-down"][..]),
+        (json!({"west": 23000}), &["service-down", "failover-began"]),
+    ] {
+        let mut zone = TrackedWorld::new(false);
+        let own = json!({"tunnel": {"ports": ports}});
+        zone.change([
+            put(Kind::ZoneIngress, "own", &own),
+            put_of_zone(Kind::ZoneIngress, "west", "in", &closed),
+            instance("a", "Ready"),
+        ]);
+
+        assert_eq!(zone.change([instance("a", "NotReady")]), events);
+    }
+}
+
+#[test]
 fn a_mesh_service_and_its_tag_have_one_event_even_if_it_is_deleted_meanwhile() {
     let mut zone = TrackedWorld::new(false);
     assert!(
