@@ -211,6 +211,8 @@ impl Graph {
             let hops: BTreeSet<_> = destinations
                 .flat_map(|destination| directory.hops(&nodes[from].zone, destination))
                 .collect();
+            let mut hops = Vec::from_iter(hops);
+            hops.sort_by_key(|hop| (hop.role, hop.zone != nodes[from].zone));
             let via = hops.into_iter().map(hop_id).collect();
             let from = nodes[from].id.clone();
             let to = nodes[to].id.clone();

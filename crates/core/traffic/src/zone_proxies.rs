@@ -6,7 +6,8 @@ use crate::{
     meter::{Meter, Sum},
 };
 use ikada_api_types::service_map::{NodeKind, Traffic};
-use ikada_topology::{CallTarget, Topology, ZoneHop, ZonePath, ZoneProxy, ZoneRole};
+use ikada_model::kinds::zone_ingress::ZoneIngress;
+use ikada_topology::{CallTarget, HostPort, Topology, ZoneHop, ZonePath, ZoneProxy, ZoneRole};
 use std::collections::BTreeSet;
 
 /// The id of a hop on the service map.
@@ -31,9 +32,24 @@ pub(crate) fn zone_proxy_id(proxy: &ZoneProxy) -> String {
     format!("{}/{}", hop_id(proxy.hop()), proxy.resource.display_name())
 }
 
+/// The port of an ingress for each closed zone.
+fn tunnel_ports(proxy: &ZoneProxy) -> impl Iterator<Item = (&String, &u32)> {
+    let ingress = proxy.resource.view::<ZoneIngress>();
+    let tunnel = ingress.and_then(|it| it.tunnel.as_ref());
+    tunnel.into_iter().flat_map(|it| &it.ports)
+}
+
+/// The closed zone to which an ingress leads the clients of its own zone that dial `address`.
+pub(crate) fn closed_zone_at<'p>(proxy: &'p ZoneProxy, address: &str) -> Option<&'p str> {
+    let dialled: u32 = address.rsplit(':').next()?.parse().ok()?;
+    let (zone, _) = tunnel_ports(proxy).find(|(_, port)| **port == dialled)?;
+    let entrance = HostPort::new(proxy.listens()?.host, dialled);
+    entrance.may_be_at(address).then_some(zone)
+}
+
 impl Directory {
-    /// The zone proxies that a zone dials for a call: its own egress, and then the ingresses of
-    /// other zones. It does not know the egresses behind those.
+    /// The zone proxies that a zone dials for a call: its own egress, its own ingress for a closed
+    /// zone, and the ingresses of other zones. It does not know the egresses behind those.
     pub fn hops<'a>(&'a self, from: &'a str, destination: &Destination) -> BTreeSet<ZoneHop<'a>> {
         let Some(target) = self.target(destination) else {
             return BTreeSet::new();
@@ -42,10 +58,11 @@ impl Directory {
 
         let mut paths = Vec::<ZonePath<'a>>::new();
         if let Destination::Service(_) = destination {
+            let tunnels = topology.tunnels();
             for node in self.with_members(target.node) {
                 let node = &self.nodes[node];
                 let is_external = node.kind == NodeKind::External;
-                paths.push(topology.path_to_tag(from, &node.zone, is_external));
+                paths.extend(topology.paths_to_tag_in(&tunnels, from, &node.zone, is_external));
             }
         }
         for service in &target.services {
@@ -65,7 +82,9 @@ impl Directory {
     /// Accepts at least the endpoints that lead to a zone proxy, by their port.
     pub fn zone_proxy_filter(&self) -> impl Fn(&str) -> bool + use<> {
         let dialled = self.zone_proxies.iter().filter_map(ZoneProxy::dialled);
-        let ports: BTreeSet<u32> = dialled.map(|it| it.port).collect();
+        let mut ports: BTreeSet<u32> = dialled.map(|it| it.port).collect();
+        let entrances = self.zone_proxies.iter().flat_map(tunnel_ports);
+        ports.extend(entrances.map(|(_, port)| *port));
 
         move |address| {
             let port = address.rsplit(':').next().and_then(|it| it.parse().ok());

@@ -1,6 +1,7 @@
 //! Turns the diagnosis of each mesh's calls into findings, and into the table of paths between
 //! zones. It decides no cause.
 
+use crate::tunnels;
 use ikada_api_types::{
     cause::Cause,
     check::{CheckReport, Finding, Severity},
@@ -8,7 +9,7 @@ use ikada_api_types::{
     send::HopRole,
     zone_paths::{PathState, ZonePath},
 };
-use ikada_health::Visibility;
+use ikada_health::{Visibility, tunnels::TunnelHealth};
 use ikada_model::Kind;
 use ikada_topology::ZoneRole;
 use ikada_traffic::diagnosis::{DiagnosedFault, MeshCalls, ZonePair, describe};
@@ -97,6 +98,12 @@ impl CallReport {
                 .unknown_reason(world, &pair.from)
                 .map(|it| it.to_string());
             report.add_path(pair, &facts, &zones, doubt);
+        }
+        if let Some(health) = TunnelHealth::of(world, visibility) {
+            report.notes.extend(tunnels::note(&health, visibility));
+            for path in &mut report.paths {
+                tunnels::correct_path(&health, path);
+            }
         }
 
         report.paths.sort_by_key(|path| path.state);
@@ -240,7 +247,7 @@ impl CallReport {
             ZonePath::EXTERNAL => format!("zone {from:?} to external services"),
             _ => format!("zone {from:?} to zone {to:?}"),
         };
-        for fault in facts.faults.values() {
+        for fault in facts.faults.values().filter(|it| !has_tunnel_finding(it)) {
             let incident = &fault.incident;
             let severity = if state == PathState::Failing {
                 Severity::Critical
@@ -273,6 +280,15 @@ fn cause(fault: &DiagnosedFault) -> Cause {
     }
 }
 
+/// Whether the check of the stored state has reported it, together with all paths that it is on.
+fn has_tunnel_finding(fault: &DiagnosedFault) -> bool {
+    fault.is_in_health
+        && matches!(
+            fault.incident.cause,
+            IncidentCause::TunnelMissing | IncidentCause::TunnelBroken
+        )
+}
+
 /// The finding for a fault of a path between zones.
 fn path_cause(fault: &DiagnosedFault) -> Option<Cause> {
     fault.paths.first()?;
@@ -286,6 +302,8 @@ fn path_cause(fault: &DiagnosedFault) -> Option<Cause> {
             Some(Cause::IngressUnreachable)
         }
         IncidentCause::WrongAddress => Some(Cause::IngressMisadvertised),
+        IncidentCause::TunnelMissing => Some(Cause::TunnelMissing),
+        IncidentCause::TunnelBroken => Some(Cause::TunnelBroken),
         IncidentCause::LargePacketsLost => Some(Cause::LargePacketsLost),
         _ => None,
     }

@@ -28,6 +28,7 @@ mod signing_keys;
 mod synced_names;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 pub mod upgrade;
 mod validity;
 mod zone_overrides;
@@ -87,6 +88,7 @@ pub fn of_state(
         certificates::findings(world, mode, now),
         signing_keys::findings(world),
         zones::findings(world, mode, zone, now),
+        tunnels::findings(world, &survey.visibility),
         rejections::findings(world, &survey.visibility, now),
         proxies::findings(world, survey, is_overloaded, now),
         of_controllers(world, mode, now)

@@ -5,7 +5,8 @@ use super::{
     chain::{CallStop, ClientTls, ListenerMatch, ProxiedCall, UpstreamCluster},
     external,
     ports::{ProxyPort, SitePorts},
-    sources, zone_proxies,
+    sources,
+    zone_proxies::{self, NoEndpoint},
 };
 use crate::{
     Request,
@@ -81,6 +82,10 @@ pub(super) struct PathProxy<'a> {
     /// The client is not known to run, so the question is about a time when all proxies on the way
     /// have connected.
     pub(super) is_planned: bool,
+}
+
+pub(super) fn ask_the_global(zone: &str) -> String {
+    format!("Zone {zone} decides. Ask the global control plane, which knows both zones.")
 }
 
 /// Adds a decision to an equal one, or else to the list.
@@ -424,12 +429,19 @@ impl PathProxy<'_> {
         };
 
         if all.is_empty() {
-            let reason = if cluster.is_direct {
-                cluster.direct_flaw.clone()
+            let missing = if cluster.is_direct {
+                cluster.direct_flaw.clone().map(NoEndpoint::because)
             } else {
-                external::denial(self, name).or_else(|| zone_proxies::missing(self, name))
+                let denial = external::denial(self, name).map(NoEndpoint::because);
+                denial.or_else(|| zone_proxies::missing(self, name))
             };
-            return fails(503, reason.as_deref().unwrap_or(NO_ENDPOINT));
+            let mut ends = fails(503, missing.as_ref().map_or(NO_ENDPOINT, |it| &it.reason));
+            if let Some(fix) = missing.and_then(|it| it.fix) {
+                for end in &mut ends {
+                    end.reason = format!("{} {fix}", end.reason);
+                }
+            }
+            return ends;
         }
         if all.iter().all(|endpoint| endpoint.is_last_resort) {
             return fails(503, &format!("{NO_ENDPOINT}, only last resorts"));
@@ -616,9 +628,7 @@ impl PathProxy<'_> {
             }
         };
         if !self.inquiry.explainer.is_global {
-            return Err(format!(
-                "Zone {zone} decides. Ask the global control plane, which knows both zones."
-            ));
+            return Err(ask_the_global(zone));
         }
         let site = self.inquiry.site(zone, &self.site.mesh);
         let port = SitePorts::of(&site).ingress(&address);
@@ -647,6 +657,13 @@ impl PathProxy<'_> {
 
     /// All ways in which a call to an endpoint can end.
     fn connect(&self, endpoint: &EndpointView, proxied: &ProxiedCall) -> Vec<PermissionDecision> {
+        if self.number < MAX_HOPS
+            && let Some(entrance) = SitePorts::of(self.site).owner(endpoint)
+            && let Some(closed_zone) = &entrance.closed_zone
+        {
+            return self.enter_tunnel(&entrance.proxy, closed_zone, proxied);
+        }
+
         let (site, port) = match self.locate(endpoint) {
             Ok(_) if self.number >= MAX_HOPS => {
                 return vec![

@@ -31,6 +31,7 @@ mod question;
 mod reference;
 mod search;
 mod sources;
+mod tunnels;
 mod zone_proxies;
 
 pub use question::{Question, WhyError};

@@ -4,7 +4,10 @@ use crate::{
     reader::{EndpointView, ListenerView, ProxyConfig, listener_at},
     site::MeshSite,
 };
-use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound, url::join_host_port};
+use ikada_model::{
+    Dataplane, Kind, Resource, dataplane::Inbound, kinds::zone_ingress::ZoneIngress,
+    url::join_host_port,
+};
 use ikada_policy::gateway::cross_mesh::listeners_of;
 use ikada_topology::{
     AddressIndex, AddressOwner, PortRole, ServiceInstance, ZoneHop, ZoneProxy, ZoneRole,
@@ -35,6 +38,14 @@ impl ProxyPort {
             number: owner.port,
             role: Some(owner.role),
         }
+    }
+
+    fn of_ingress(ingress: &ZoneProxy) -> Option<ProxyPort> {
+        Some(ProxyPort {
+            proxy: Arc::clone(&ingress.resource),
+            number: ingress.listens()?.port,
+            role: Some(INGRESS),
+        })
     }
 
     /// `proxy` is the instance's Dataplane in its own zone.
@@ -114,7 +125,9 @@ impl SitePorts {
     pub(super) fn owner(&self, endpoint: &EndpointView) -> Option<&AddressOwner> {
         let owners = self.addresses.owners(&endpoint.address());
         owners.iter().max_by_key(|owner| {
-            if owner.zone == self.zone {
+            if let Some(closed_zone) = &owner.closed_zone {
+                endpoint.zone.is_empty() || endpoint.zone == **closed_zone
+            } else if owner.zone == self.zone {
                 owner.role != INGRESS
             } else {
                 endpoint.zone.is_empty() || endpoint.zone == owner.zone
@@ -172,6 +185,16 @@ impl SitePorts {
         all.any(|proxy| proxy.hop() == *hop && proxy.dialled().is_some())
     }
 
+    /// A closed ingress of the zone, and the one with this name if there is one.
+    pub(super) fn closed_ingress(&self, name: Option<&str>) -> Option<ProxyPort> {
+        let is_closed = |proxy: &&ZoneProxy| {
+            let ingress = proxy.resource.view::<ZoneIngress>();
+            proxy.zone == self.zone && ingress.is_some_and(|it| it.networking.closed)
+        };
+        let closed = self.zone_proxies.iter().filter(is_closed);
+        ProxyPort::of_ingress(closed.min_by_key(|it| Some(it.resource.display_name()) != name)?)
+    }
+
     /// The zone's ingress with this address. Any other address is taken for a MeshZoneAddress,
     /// which leads to the listener of a Dataplane.
     pub(super) fn ingress(&self, address: &str) -> Option<ProxyPort> {
@@ -184,10 +207,6 @@ impl SitePorts {
         let proxy = own
             .filter(|it| it.hop() == ZoneHop::ingress(&self.zone) && it.is_envoy())
             .min_by_key(|it| it.resource.kind() != Kind::Dataplane)?;
-        Some(ProxyPort {
-            proxy: Arc::clone(&proxy.resource),
-            number: proxy.listens()?.port,
-            role: Some(INGRESS),
-        })
+        ProxyPort::of_ingress(proxy)
     }
 }

@@ -1,11 +1,26 @@
-//! Finds the missing ingress or egress that leaves a cluster without endpoints.
+//! Finds the missing ingress, egress or tunnel that leaves a cluster without endpoints.
 
-use super::{journey::PathProxy, ports::SitePorts};
+use super::{journey::PathProxy, ports::SitePorts, tunnels::no_tunnel};
+use ikada_health::tunnels::{TunnelHealth, TunnelState};
 use ikada_model::Mesh;
 use ikada_policy::{find_by_kri, identity::issues_certificates};
 use ikada_topology::{CallTarget, ZoneHop, ZoneRole};
 use ikada_traffic::{DESTINATION_KINDS, Destination, Destinations};
-use std::collections::BTreeSet;
+use std::{cell::LazyCell, collections::BTreeSet};
+
+/// Why a cluster has no endpoint.
+pub(super) struct NoEndpoint {
+    /// It has no full stop.
+    pub(super) reason: String,
+    /// What to do, as sentences.
+    pub(super) fix: Option<String>,
+}
+
+impl NoEndpoint {
+    pub(super) fn because(reason: String) -> Self {
+        NoEndpoint { reason, fix: None }
+    }
+}
 
 /// The service resources of a mesh, by the names of their clusters.
 struct ResourceClusters(Destinations);
@@ -39,29 +54,47 @@ fn needed_hops<'a>(proxy: &PathProxy<'a>, cluster: &'a str) -> Option<BTreeSet<Z
     Some(paths.into_iter().flatten().collect())
 }
 
-/// Why a cluster of this proxy has no endpoint, if a zone proxy is the reason. The text has no full
-/// stop.
-pub(super) fn missing(proxy: &PathProxy<'_>, cluster: &str) -> Option<String> {
+/// Why a cluster of this proxy has no endpoint, if a zone proxy or a tunnel is the reason.
+pub(super) fn missing(proxy: &PathProxy<'_>, cluster: &str) -> Option<NoEndpoint> {
     let site = &**proxy.site;
     let world = &site.zone.world;
+    let here = site.zone.name();
     let mesh = world.mesh(&site.mesh)?.view::<Mesh>()?;
     let hops = needed_hops(proxy, cluster)?;
-    let ingresses = Vec::from_iter(hops.iter().filter(|hop| hop.role == ZoneRole::Ingress));
-    let egress = ZoneHop::egress(site.zone.name());
+    let is_remote = |hop: &&ZoneHop<'_>| hop.role == ZoneRole::Ingress && hop.zone != here;
+    let ingresses = Vec::from_iter(hops.iter().filter(is_remote));
+    let egress = ZoneHop::egress(here);
     let ports = SitePorts::of(site);
 
     if !ingresses.is_empty() && !issues_certificates(world, &site.mesh, mesh) {
-        Some("The destination is in another zone, whose ingress needs mTLS in the mesh".to_owned())
-    } else if let Some(ZoneHop { zone, .. }) = ingresses.iter().find(|hop| !ports.can_dial(hop)) {
-        Some(format!(
-            "The destination is in zone {zone}, which has no ingress with an advertised address"
-        ))
-    } else if hops.contains(&egress) && !ports.can_dial(&egress) {
-        let zone = egress.zone;
-        Some(format!(
-            "The call needs an egress, and zone {zone} has none"
-        ))
-    } else {
-        None
+        let reason = "The destination is in another zone, whose ingress needs mTLS in the mesh";
+        return Some(NoEndpoint::because(reason.to_owned()));
     }
+
+    // The view of a Kuma zone does not say that an ingress is closed, so the stored world is asked.
+    let visibility = proxy.inquiry.visibility();
+    let tunnels = LazyCell::new(|| TunnelHealth::of(proxy.inquiry.world, &visibility));
+    for ZoneHop { zone, .. } in ingresses.into_iter().filter(|hop| !ports.can_dial(hop)) {
+        match tunnels.as_ref().and_then(|it| it.between(here, zone)) {
+            None => {
+                return Some(NoEndpoint::because(format!(
+                    "The destination is in zone {zone}, which has no ingress with an advertised \
+                     address"
+                )));
+            }
+            Some(TunnelState::Broken(fault)) => {
+                return Some(NoEndpoint {
+                    reason: no_tunnel(zone, &fault),
+                    fix: Some(fault.fix()),
+                });
+            }
+            Some(_) => {}
+        }
+    }
+
+    (hops.contains(&egress) && !ports.can_dial(&egress)).then(|| {
+        NoEndpoint::because(format!(
+            "The call needs an egress, and zone {here} has none"
+        ))
+    })
 }

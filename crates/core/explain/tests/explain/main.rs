@@ -16,6 +16,7 @@ mod plain_text;
 mod protection;
 mod reachable;
 mod steps;
+mod tunnels;
 mod unreachable;
 mod why;
 mod why_parts;

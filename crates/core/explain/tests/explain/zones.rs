@@ -16,7 +16,7 @@ use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
 
-fn global() -> Explainer {
+pub(crate) fn global() -> Explainer {
     let settle = Arc::new(|world: World, zone: &str| {
         let options = ServiceOptions {
             zone: zone.to_owned(),
@@ -31,7 +31,7 @@ fn global() -> Explainer {
     }
 }
 
-fn applied(world: &World, op: Op) -> World {
+pub(crate) fn applied(world: &World, op: Op) -> World {
     let entry = EntryMeta {
         index: world.index() + 1,
         time: Timestamp::from_millis(1000),
@@ -41,7 +41,7 @@ fn applied(world: &World, op: Op) -> World {
 }
 
 /// The world with an insight of a connected zone or proxy, which has these fields too.
-fn reported(world: &World, kind: Kind, name: &str, mut spec: Value) -> World {
+pub(crate) fn reported(world: &World, kind: Kind, name: &str, mut spec: Value) -> World {
     if spec["subscriptions"].is_null() {
         spec["subscriptions"] = json!([{"connectTime": "2026-01-01T00:00:00Z"}]);
     }
@@ -87,12 +87,12 @@ fn rule(name: &str, list: &str, kind: &str, id: &str) -> Value {
     )
 }
 
-fn denial() -> Value {
+pub(crate) fn denial() -> Value {
     rule("block-web", "deny", "Exact", "spiffe://default/web")
 }
 
 /// `web` calls the MeshService of west, and the MeshMultiZoneService `anywhere`.
-fn zones() -> World {
+pub(crate) fn zones() -> World {
     let mut mesh = mesh(true);
     mesh["meshServices"] = json!({"mode": "Exclusive"});
     let of_west = json!({"kuma.io/display-name": "backend", "kuma.io/zone": "west"});
@@ -137,7 +137,7 @@ fn call(world: &World, service: &str) -> CallPath {
 }
 
 #[track_caller]
-fn expect(world: &World, service: &str, verdict: Verdict, reason: &str) -> CallPath {
+pub(crate) fn expect(world: &World, service: &str, verdict: Verdict, reason: &str) -> CallPath {
     let call = call(world, service);
     assert!(
         call.verdict == verdict && call.reason.contains(reason),
@@ -146,7 +146,7 @@ fn expect(world: &World, service: &str, verdict: Verdict, reason: &str) -> CallP
     call
 }
 
-fn diff(before: &World, change: Value) -> Impact {
+pub(crate) fn diff(before: &World, change: Value) -> Impact {
     let all = Scope {
         includes: &|_| true,
         shows_content: &|_| true,

@@ -5,7 +5,9 @@ use crate::{
     graph::is_passthrough,
     report::{MAX_ENTRIES, ProbeOutcome, SidecarReport},
     top::Focus,
+    zone_proxies::closed_zone_at,
 };
+use ikada_health::tunnels::TunnelHealth;
 use ikada_model::{Kind, Resource};
 use ikada_topology::{ZoneHop, ZoneProxy, ZoneRole};
 use ikada_world::World;
@@ -23,6 +25,8 @@ pub struct MeshEvidence<'a> {
     pub zone_proxies: Vec<ProxyEvidence<'a>>,
     /// The zones that are not connected to this global.
     pub offline_zones: BTreeSet<String>,
+    /// It is `None` if no ingress is closed.
+    pub tunnels: Option<TunnelHealth<'a>>,
     /// The result is limited to the causes of this call.
     pub sent: Option<&'a super::FailedCall>,
     pub now: Instant,
@@ -194,6 +198,7 @@ impl<'a> CallingProxy<'a> {
     }
 
     /// The zone proxies behind an endpoint of a destination. Ingresses can share a load balancer.
+    /// For a closed zone, it is an ingress of the caller's own.
     pub(super) fn zone_proxies_at(
         &self,
         destination: &Destination,
@@ -202,6 +207,11 @@ impl<'a> CallingProxy<'a> {
     ) -> Vec<usize> {
         let hops = self.directory.hops(self.zone, destination);
         let is_there = |proxy: &ZoneProxy| {
+            if proxy.hop() == ZoneHop::ingress(self.zone) {
+                return closed_zone_at(proxy, address).is_some_and(|closed| {
+                    ["", closed].contains(&zone) && hops.contains(&ZoneHop::ingress(closed))
+                });
+            }
             let is_next = match proxy.role {
                 ZoneRole::Ingress => zone.is_empty() || zone == proxy.zone,
                 ZoneRole::Egress => self.index.is_some(),

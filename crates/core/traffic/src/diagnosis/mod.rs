@@ -1,9 +1,10 @@
 //! The one diagnosis of failing calls. It does no I/O.
 //!
 //! [`diagnose`] first finds the parts that have a fault, each by evidence about that part:
-//! `proxies`, `instances`, `connections` and `zones`. Then `calls` gives each client's failures to
-//! the faults on their path. Failures that no fault explains get the cause `unknown`, and so does a
-//! proxy that could not be read. At last, `chains` gives the faults of callers to their roots.
+//! `proxies`, `instances`, `connections`, `zones` and `tunnels`. Then `calls` gives each client's
+//! failures to the faults on their path. Failures that no fault explains get the cause `unknown`,
+//! and so does a proxy that could not be read. At last, `chains` gives the faults of callers to
+//! their roots.
 
 mod calls;
 mod chains;
@@ -15,6 +16,7 @@ mod instances;
 mod proxies;
 mod rejections;
 mod sent;
+mod tunnels;
 mod zones;
 
 pub use evidence::{CallingProxy, MeshEvidence, ProxyEvidence, ProxyReading, ProxyState};

@@ -13,11 +13,12 @@ use crate::{
     Destination,
     connections::{ConnectionOutcome, LastConnection},
     report::ProbeOutcome,
-    zone_proxies::{hop_id, zone_proxy_id},
+    zone_proxies::{closed_zone_at, hop_id, zone_proxy_id},
 };
 use ikada_api_types::{
     incident::IncidentCause as Cause, send::HopRole, service_map::NodeKind, zone_paths::ZonePath,
 };
+use ikada_health::tunnels::TunnelState;
 use ikada_topology::{HostPort, ZoneHop, ZoneProxy, ZoneRole};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,30 +40,34 @@ pub struct ZonePair {
 
 /// What one proxy knows about the address of a zone proxy, for one destination.
 #[derive(Clone, Copy)]
-struct AddressUse<'a> {
-    caller: CallingProxy<'a>,
+pub(super) struct AddressUse<'a> {
+    pub(super) caller: CallingProxy<'a>,
     destination: &'a Destination,
-    node: usize,
+    pub(super) node: usize,
     has_worked: bool,
-    last: Option<LastConnection>,
-    probe: Option<ProbeOutcome>,
+    pub(super) last: Option<LastConnection>,
+    pub(super) probe: Option<ProbeOutcome>,
 }
 
 /// One address on a path.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct PathAddress<'a> {
-    path: ZonePair,
-    address: &'a str,
+pub(super) struct PathAddress<'a> {
+    pub(super) path: ZonePair,
+    pub(super) address: &'a str,
     /// The zone proxies behind it. There is at least one.
-    proxies: Vec<usize>,
+    pub(super) proxies: Vec<usize>,
+    /// The closed zone, if it is the port of an ingress that leads into a tunnel.
+    closed_zone: Option<&'a str>,
 }
 
 /// The best explanation comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum AddressFailure {
+pub(super) enum AddressFailure {
     LosesLargePackets,
     Silent,
     Refused,
+    /// The entrance of a tunnel has accepted a probe, and closed it.
+    NotPassed,
 }
 
 impl<'a> Analysis<'a> {
@@ -74,7 +79,7 @@ impl<'a> Analysis<'a> {
                 .filter_map(|it| Some((self.failure(&at, it, &uses)?, *it)))
                 .collect();
 
-            if uses.iter().any(proves_path) {
+            if uses.iter().any(|it| proves_path(&at, it)) {
                 self.result
                     .reached
                     .entry(at.path.clone())
@@ -85,7 +90,10 @@ impl<'a> Analysis<'a> {
         }
 
         for (at, failures, has_worked) in failed {
-            self.add_failed_address(&at, &failures, has_worked);
+            match at.closed_zone {
+                Some(zone) => self.add_failed_entrance(&at, zone, &failures),
+                None => self.add_failed_address(&at, &failures, has_worked),
+            }
         }
         for (caller, _) in self.callers.clone() {
             if caller.index.is_some() {
@@ -127,8 +135,10 @@ impl<'a> Analysis<'a> {
                 };
 
                 let proxy = &directory.zone_proxies[*first];
+                let closed_zone =
+                    closed_zone_at(proxy, endpoint.address).filter(|_| proxy.zone == caller.zone);
                 let to = match proxy.role {
-                    ZoneRole::Ingress => &proxy.zone,
+                    ZoneRole::Ingress => closed_zone.unwrap_or(&proxy.zone),
                     ZoneRole::Egress if ["", caller.zone].contains(&endpoint.zone) => {
                         ZonePath::EXTERNAL
                     }
@@ -145,6 +155,7 @@ impl<'a> Analysis<'a> {
                     .ok()
                     .and_then(|it| reading.probe(it));
                 if probe == Some(ProbeOutcome::Answered)
+                    && closed_zone.is_none()
                     && self
                         .other_ingress_at(proxy, caller.zone, endpoint.address)
                         .is_some()
@@ -160,6 +171,7 @@ impl<'a> Analysis<'a> {
                     path,
                     address: endpoint.address,
                     proxies,
+                    closed_zone,
                 })
                 .or_default()
                 .push(AddressUse {
@@ -210,6 +222,10 @@ impl<'a> Analysis<'a> {
             Some(ProbeOutcome::Silent) => return Some(AddressFailure::Silent),
             Some(ProbeOutcome::Refused) => return Some(AddressFailure::Refused),
             Some(ProbeOutcome::Answered | ProbeOutcome::Pending) => return None,
+            // A closed ingress always runs `ikada-dp`, which answers probes.
+            Some(ProbeOutcome::Closed) if at.closed_zone.is_some() => {
+                return Some(AddressFailure::NotPassed);
+            }
             Some(ProbeOutcome::Closed) | None => {}
         }
 
@@ -256,7 +272,8 @@ impl<'a> Analysis<'a> {
         });
 
         let role = directory.zone_proxies[at.proxies[0]].role;
-        let hop = directory.zone_proxies[at.proxies[0]].hop();
+        let dialled = directory.zone_proxies[at.proxies[0]].hop();
+        let hop = at.closed_zone.map_or(dialled, ZoneHop::ingress);
         let is_behind = |proxy: &CallingProxy<'_>| {
             proxy.index.is_none()
                 && directory
@@ -301,7 +318,7 @@ impl<'a> Analysis<'a> {
         members
     }
 
-    fn link_path(&mut self, position: usize, path: &ZonePair, node: usize) {
+    pub(super) fn link_path(&mut self, position: usize, path: &ZonePair, node: usize) {
         self.fault(position).paths.insert(path.clone());
         for member in self.members_in(node, &path.to) {
             self.link_node(position, member);
@@ -472,7 +489,10 @@ impl<'a> Analysis<'a> {
                 caller.meter.window().recent(name).counters.no_endpoint > 0
                     || self.members_in(target.node, caller.zone).is_empty()
             };
-            let ingresses = hops.iter().filter(|hop| hop.role == ZoneRole::Ingress);
+            let entrance = ZoneHop::ingress(caller.zone);
+            let ingresses = hops.iter();
+            let ingresses =
+                ingresses.filter(|hop| hop.role == ZoneRole::Ingress && **hop != entrance);
             let mut zones: Vec<&str> = ingresses.map(|hop| hop.zone).collect();
             if zones.is_empty() {
                 zones.push(ZonePath::EXTERNAL);
@@ -483,8 +503,10 @@ impl<'a> Analysis<'a> {
                     from: caller.zone.to_owned(),
                     to: to.to_owned(),
                 };
+                let tunnels = self.only_tunnels(caller.zone, to);
+                let tunnels = tunnels.filter(|_| hops.contains(&entrance));
                 let is_missing = |hop: &&ZoneHop<'_>| {
-                    (hop.role == ZoneRole::Egress || hop.zone == to)
+                    (hop.role == ZoneRole::Egress || (hop.zone == to && tunnels.is_none()))
                         && directory
                             .proxies_of_hop(**hop)
                             .all(|it| it.dialled().is_none())
@@ -494,6 +516,8 @@ impl<'a> Analysis<'a> {
                     self.add_drained_zone(to)
                 } else if is_needed && let Some(hop) = hops.iter().find(is_missing) {
                     self.add_missing_zone_proxy(*hop, destination.name())
+                } else if is_needed && let Some(TunnelState::Broken(fault)) = tunnels {
+                    self.add_tunnel_fault(&path, fault)
                 } else {
                     continue;
                 };
@@ -556,10 +580,11 @@ impl<'a> Analysis<'a> {
 }
 
 /// An egress does not read what it passes on, so any server at the address would satisfy it.
-fn proves_path(used: &AddressUse<'_>) -> bool {
+fn proves_path(at: &PathAddress<'_>, used: &AddressUse<'_>) -> bool {
     match used.probe {
         Some(ProbeOutcome::Answered | ProbeOutcome::LosesLargePackets) => true,
         Some(ProbeOutcome::Silent | ProbeOutcome::Refused) => false,
+        Some(ProbeOutcome::Closed) if at.closed_zone.is_some() => false,
         _ => {
             used.caller.index.is_some()
                 && used

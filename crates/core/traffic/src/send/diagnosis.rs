@@ -111,7 +111,11 @@ pub fn diagnose(way: &Way, call: &CallPath, seen: &Observation) -> Diagnosis {
             (SendOutcome::Reached, Some(hop), None, summary)
         }
         End::Failed(hop, cause) => {
-            let summary = wording::failure(&hop, cause, call);
+            let entrance = hop.address.as_ref().and_then(|it| way.entrances.get(it));
+            let summary = match entrance {
+                Some(entrance) => wording::tunnel_failure(entrance, &hop),
+                None => wording::failure(&hop, cause, call),
+            };
             (SendOutcome::Failed, Some(hop), Some(cause), summary)
         }
         End::Cut(hop) => {

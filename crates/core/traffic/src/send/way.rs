@@ -1,12 +1,17 @@
 //! The proxies that a call can pass, from its prediction and the topology.
 
 use super::Counts;
-use crate::{DESTINATION_KINDS, Destination, Destinations, stat_name};
+use crate::{
+    DESTINATION_KINDS, Destination, Destinations, stat_name, zone_proxies::closed_zone_at,
+};
 use ikada_api_types::{
     explain::{CallEndpoint, CallPath, Why},
     send::{Hop, HopRole},
 };
-use ikada_model::{Kind, ProxyId, Resource, kinds::zone_proxy_insight::ZoneProxyInsight};
+use ikada_model::{
+    Kind, ProxyId, Resource,
+    kinds::{zone_ingress::ZoneIngress, zone_proxy_insight::ZoneProxyInsight},
+};
 use ikada_policy::find_by_kri;
 use ikada_topology::{
     CallTarget, HostPort, ServiceInstance, Topology, ZoneHop, ZoneProxy, ZoneRole,
@@ -39,6 +44,9 @@ pub struct Way {
     pub client: Hop,
     /// What is at each address that a proxy may dial.
     pub addresses: BTreeMap<String, Hop>,
+    /// The ingress of the client's own zone at each address that leads into a tunnel. In
+    /// `addresses`, that stands for the ingresses of the closed zone.
+    pub entrances: BTreeMap<String, Hop>,
     /// The egresses, the ingresses and the servers, in this order.
     pub stations: Vec<Station>,
     /// The destination is outside the mesh, so it has no sidecar.
@@ -200,6 +208,7 @@ impl Way {
             way: Way {
                 client,
                 addresses: BTreeMap::new(),
+                entrances: BTreeMap::new(),
                 stations: Vec::new(),
                 is_external,
                 missing: None,
@@ -320,6 +329,15 @@ impl Finder<'_> {
         };
         let is_remote = self.remote_zones.contains(proxy.zone.as_str());
 
+        if proxy.hop() == ZoneHop::ingress(self.zone) {
+            self.add_entrances(proxy);
+        }
+        let ingress = resource.view::<ZoneIngress>();
+        if is_remote && ingress.is_some_and(|it| it.networking.closed) {
+            self.add(HopRole::Ingress, resource, Vec::new());
+            return;
+        }
+
         let (role, at) = match (proxy.role, proxy.dialled()) {
             (ZoneRole::Egress, Some(at))
                 if proxy.zone == self.zone && self.dials_egress(resource, at) =>
@@ -336,6 +354,18 @@ impl Finder<'_> {
 
         let station = self.add(role, resource, vec![at.to_string()]);
         station.listens_on = (listens != at).then(|| listens.to_string());
+    }
+
+    fn add_entrances(&mut self, own_ingress: &ZoneProxy) {
+        for CallEndpoint { address, .. } in self.endpoints {
+            if closed_zone_at(own_ingress, address).is_some() {
+                let hop = Hop {
+                    name: Some(name_in_zone(&own_ingress.resource, self.is_global)),
+                    ..unnamed(HopRole::Ingress, self.zone, Some(address.clone()))
+                };
+                self.way.entrances.insert(address.clone(), hop);
+            }
+        }
     }
 
     /// Adds the sidecars that the client dials, and those in other zones that decide about it.
@@ -399,9 +429,13 @@ impl Finder<'_> {
 
         let running = zone_proxies.iter().filter(|proxy| self.may_run(proxy));
         let served: BTreeSet<ZoneHop<'_>> = running.map(ZoneProxy::hop).collect();
-        let egress = ZoneHop::egress(self.zone);
-        if hops.contains(&egress) && !served.contains(&egress) {
-            return Some(unnamed(HopRole::Egress, self.zone, None));
+        for (own, role) in [
+            (ZoneHop::egress(self.zone), HopRole::Egress),
+            (ZoneHop::ingress(self.zone), HopRole::Ingress),
+        ] {
+            if hops.contains(&own) && !served.contains(&own) {
+                return Some(unnamed(role, self.zone, None));
+            }
         }
 
         let mut ingresses = self.remote_zones.iter().map(|zone| ZoneHop::ingress(zone));

@@ -73,6 +73,15 @@ pub(super) fn failure(hop: &Hop, cause: HopFailure, call: &CallPath) -> String {
     format!("{} {what}.{detail}", subject(hop))
 }
 
+/// The client's connection leads through both ingresses, so its failure blames neither.
+pub(super) fn tunnel_failure(entrance: &Hop, closed: &Hop) -> String {
+    format!(
+        "The call did not pass the tunnel to zone {}, which begins at {}.",
+        closed.zone.as_deref().unwrap_or_default(),
+        name(entrance)
+    )
+}
+
 fn list(all: &[(u64, &str)]) -> String {
     let risen = all.iter().filter(|(count, _)| *count > 0);
     let parts: Vec<String> = risen

@@ -132,6 +132,7 @@ impl ChainMesh {
             proxies: proxies.collect(),
             zone_proxies: vec![ProxyEvidence::default(); 2],
             offline_zones: [].into(),
+            tunnels: None,
             sent: None,
             now: start + Duration::from_secs(8),
         })
@@ -502,6 +503,7 @@ fn diagnose_readings(readings: &[(u64, u64, u64)]) -> MeshDiagnosis {
         }],
         zone_proxies: Vec::new(),
         offline_zones: [].into(),
+        tunnels: None,
         sent: None,
         now: start,
     })

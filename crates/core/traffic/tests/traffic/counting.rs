@@ -137,6 +137,7 @@ impl TwoSidecars {
             proxies: proxies.collect(),
             zone_proxies: Vec::new(),
             offline_zones: [].into(),
+            tunnels: None,
             sent: None,
             now: self.meters[0].read_at(),
         });

@@ -6,6 +6,7 @@ use ikada_api_types::{
     check::Severity,
     send::{Diagnosis, HopFailure, SendOutcome},
 };
+use ikada_health::{Visibility, tunnels::TunnelHealth};
 use ikada_traffic::{
     Directory, Endpoints, Meter, ProxyStats, Route,
     diagnosis::{
@@ -15,6 +16,7 @@ use ikada_traffic::{
     report::{ApplicationState, ProbeOutcome, ProxyReport, SidecarReport},
     top::Focus,
 };
+use ikada_world::World;
 use serde_json::json;
 use std::{
     sync::Arc,
@@ -22,14 +24,14 @@ use std::{
 };
 
 const INGRESS: &str = "10.1.0.9:10001";
-const WORKS: &str = "cx_total=1 rq_total=N rq_completed=N cx_rx_bytes_total=N";
-const REFUSED: &str = "cx_total=N cx_connect_fail=N";
+pub(crate) const WORKS: &str = "cx_total=1 rq_total=N rq_completed=N cx_rx_bytes_total=N";
+pub(crate) const REFUSED: &str = "cx_total=N cx_connect_fail=N";
 const HANGS: &str = "rq_total=N rq_pending_total=1 rq_completed=99 rq_active=10 rq_tx_reset=M";
 const ERRORS: &str = "rq_total=N rq_completed=N rq_5xx=M cx_rx_bytes_total=N";
 
 /// One proxy. `N` grows by five a second from 100, and `M` from 0.
 #[derive(Clone, Default)]
-struct Counted {
+pub(crate) struct Counted {
     cluster: &'static str,
     /// The counters of its endpoint, which is the ingress or `web`.
     endpoint: &'static str,
@@ -42,7 +44,7 @@ struct Counted {
     state: ProxyState,
 }
 
-fn counted(cluster: &'static str, endpoint: &'static str) -> Counted {
+pub(crate) fn counted(cluster: &'static str, endpoint: &'static str) -> Counted {
     Counted {
         cluster,
         endpoint,
@@ -51,7 +53,7 @@ fn counted(cluster: &'static str, endpoint: &'static str) -> Counted {
 }
 
 #[derive(Default)]
-struct Case {
+pub(crate) struct Case {
     shop: Counted,
     web: Counted,
     ingress: Counted,
@@ -67,7 +69,7 @@ struct Case {
 }
 
 impl Counted {
-    fn with_probe(mut self, outcome: ProbeOutcome) -> Counted {
+    pub(crate) fn with_probe(mut self, outcome: ProbeOutcome) -> Counted {
         self.report
             .get_or_insert_default()
             .probes
@@ -150,7 +152,17 @@ impl Case {
                 .chain(self.shares_address.then_some(other_ingress))
                 .chain((!self.lacks_ingress).then(|| synced(ingress, "west"))),
         );
-        let directory = Directory::of(&world, "default", None);
+        self.diagnose_in(&world)
+    }
+
+    pub(crate) fn diagnose_in(&self, world: &World) -> MeshDiagnosis {
+        let directory = Directory::of(world, "default", None);
+        let visibility = Visibility {
+            zone: None,
+            is_current: true,
+            has_insights: true,
+            instances: None,
+        };
 
         let start = Instant::now();
         let mut shop = self.shop.read("web", INGRESS, start);
@@ -188,13 +200,14 @@ impl Case {
             reading: Some(reading),
         };
         diagnose(&MeshEvidence {
-            world: &world,
+            world,
             mesh: "default",
             directory: &directory,
             focus: &Focus::default(),
             proxies: vec![known(&self.shop, &shop), known(&self.web, &web)],
             zone_proxies: vec![known(&self.ingress, &ingress); directory.zone_proxies.len()],
             offline_zones: [].into(),
+            tunnels: TunnelHealth::of(world, &visibility),
             sent: sent.as_ref(),
             now: start + Duration::from_secs(6) + self.age,
         })
@@ -215,7 +228,7 @@ impl Case {
     }
 }
 
-fn case(shop: Counted, web: Counted) -> Case {
+pub(crate) fn case(shop: Counted, web: Counted) -> Case {
     Case {
         shop,
         web,

@@ -13,6 +13,7 @@ mod reference;
 mod send;
 mod stats;
 mod top;
+mod tunnels;
 
 use ikada_model::{Json, Key, Kind, Timestamp, decode};
 use ikada_world::{Command, EntryMeta, Op, Put, World};

@@ -50,7 +50,18 @@ fn diagnosis_with_body(
         server("web-1", "10.0.0.2"),
         server("web-2", "10.0.0.3"),
     ]);
-    let endpoints = json!([{"address": INGRESS, "zone": "west", "priority": 0}]);
+    diagnosis_in(&world, INGRESS, answer, body, &pages)
+}
+
+/// The same in a world in which the client dials `address` for the zone `west`.
+pub(crate) fn diagnosis_in(
+    world: &World,
+    address: &str,
+    answer: Answer,
+    body: Option<BodyEnd>,
+    pages: &[Option<&str>],
+) -> Diagnosis {
+    let endpoints = json!([{"address": address, "zone": "west", "priority": 0}]);
     let call = json!({
         "destination": "web",
         "verdict": "allowed",
@@ -62,13 +73,13 @@ fn diagnosis_with_body(
     let why = json!({"client": "client", "zone": "east", "identities": [], "calls": [call]});
     let why: Why = serde_json::from_value(why).unwrap();
     let web = Destination::Service("web".to_owned());
-    let mut way = Way::of(&world, ("default", &web), (&why, &why.calls[0]), true);
+    let mut way = Way::of(world, ("default", &web), (&why, &why.calls[0]), true);
     assert_eq!(way.stations.len(), pages.len());
     for (station, page) in way.stations.iter_mut().zip(pages) {
         let is_wanted = |name: &str| station.clusters.contains(name);
         station.counts = page.map(|page| Counts::parse(page, "", is_wanted));
     }
-    let clusters = format!("web::{INGRESS}::rq_total::1");
+    let clusters = format!("web::{address}::rq_total::1");
     let seen = Observation {
         listener: "127.0.0.1:80".parse().unwrap(),
         endpoints: Vec::new(),
@@ -82,7 +93,7 @@ fn diagnosis_with_body(
     diagnose(&way, &why.calls[0], &seen)
 }
 
-fn response(status: u16, is_forwarded: bool, text: &str) -> Answer {
+pub(crate) fn response(status: u16, is_forwarded: bool, text: &str) -> Answer {
     Answer::Response {
         status,
         is_forwarded,
@@ -90,7 +101,7 @@ fn response(status: u16, is_forwarded: bool, text: &str) -> Answer {
     }
 }
 
-fn reset() -> Answer {
+pub(crate) fn reset() -> Answer {
     let text = "upstream connect error or disconnect/reset before headers. reset reason: \
                 connection termination";
     response(503, false, text)

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::base::{lenient, server_config::ServerConfig, table};
 use ikada_api_types::overview::{Overview, Program, Subscription};
-use ikada_model::labels::ORIGIN;
+use ikada_model::{labels::ORIGIN, tunnel::LinkState};
 use ikada_topology::HostPort;
 use time::OffsetDateTime;
 
@@ -71,8 +71,28 @@ pub fn zones(items: &[Overview], now: OffsetDateTime) -> String {
     })
 }
 
+/// What a closed ingress has in place of an address. Only one that is online has a current report.
+fn tunnels(proxy: &Overview, is_online: bool) -> String {
+    let Some(report) = proxy.insight.tunnels.as_ref().filter(|_| is_online) else {
+        return "closed".to_owned();
+    };
+    let up = report.links.iter().filter(|it| it.state == LinkState::Up);
+    format!(
+        "closed, {} of {} tunnels up",
+        up.count(),
+        report.links.len()
+    )
+}
+
 /// The address that clients dial.
-fn address(proxy: &Overview) -> String {
+fn address(proxy: &Overview, is_online: bool) -> String {
+    if proxy
+        .zone_ingress
+        .as_ref()
+        .is_some_and(|it| it.networking.closed)
+    {
+        return tunnels(proxy, is_online);
+    }
     let of_ingress = proxy.zone_ingress.as_ref().and_then(HostPort::of_ingress);
     let of_egress = proxy.zone_egress.as_ref().map(HostPort::of_egress);
     of_ingress
@@ -93,15 +113,16 @@ pub fn proxies(items: &[Overview], offline: &OfflineZones, now: OffsetDateTime) 
         // A zone gets the ingresses of other zones without their insights.
         let is_remote = proxy.labels.get(ORIGIN).is_some_and(|it| it == "global");
         let status = if is_remote { "Unknown" } else { status(proxy) };
+        let status = offline.status(proxy, status);
         let release = ikada_version(&last.version.kuma_dp);
         let cells = [
             last.version.kuma_dp.version,
             last.version.envoy.version,
             proxy.zone_name().to_owned(),
-            address(proxy),
+            address(proxy, status == "Online"),
             release,
         ];
-        (offline.status(proxy, status), cells)
+        (status, cells)
     })
 }
 
@@ -132,6 +153,27 @@ mod tests {
 
         let cells = Vec::from_iter(table.split_whitespace());
         assert!(cells.ends_with(&["2.14.3", "raft", "1.2.3-dev"]), "{table}");
+    }
+
+    #[test]
+    fn a_closed_ingress_shows_its_tunnels_only_while_it_is_online() {
+        let time = "2026-07-17T16:05:36Z";
+        let link = |state| json!({"zone": "cloud", "key": "", "state": state, "since": time});
+        let table = |stream: Value| {
+            let tunnels = json!({"links": [link("up"), link("silent")]});
+            let ingress = json!({
+                "zoneIngress": {"networking": {"closed": true}},
+                "zoneIngressInsight": {"subscriptions": [stream], "tunnels": tunnels},
+            });
+            let now = OffsetDateTime::parse(time, &Rfc3339).unwrap();
+            proxies(&[example(ingress)], &OfflineZones::default(), now)
+        };
+
+        let online = table(json!({"connectTime": time}));
+        let offline = table(json!({"connectTime": time, "disconnectTime": time}));
+
+        assert!(online.ends_with("closed, 1 of 2 tunnels up\n"), "{online}");
+        assert!(offline.ends_with(" closed\n"), "{offline}");
     }
 
     #[test]

@@ -24,6 +24,8 @@ const CAUSES: Record<IncidentCause, string> = {
   "proxy-unreachable": "Proxy unreachable",
   "proxy-missing": "Proxy missing",
   "wrong-address": "Wrong address",
+  "tunnel-missing": "Tunnel missing",
+  "tunnel-broken": "Tunnel broken",
   "large-packets-lost": "Large packets lost",
   "zone-drained": "Zone drained",
   "zone-unreachable": "Zone unreachable",

@@ -1,7 +1,7 @@
 //! The proxies that a question is about, and what their control plane knows without asking them.
 
 use ikada_api_types::service_map::ZoneCoverage;
-use ikada_health::{ProxyHealth, Visibility, zone::ZoneHealth};
+use ikada_health::{ProxyHealth, Visibility, tunnels::TunnelHealth, zone::ZoneHealth};
 use ikada_model::{Key, Resource, dataplane::JoinStage};
 use ikada_traffic::{
     Directory,
@@ -34,8 +34,7 @@ pub struct MeshScope {
     pub views_endpoints: bool,
     /// See [`MeshEvidence::sent`].
     pub sent: Option<FailedCall>,
-    /// The node has a quorum and insights, so the health of the proxies can be relied on.
-    knows_health: bool,
+    visibility: Visibility,
 }
 
 pub struct ScopedProxy {
@@ -127,7 +126,7 @@ impl MeshScope {
             proxies,
             views_endpoints: true,
             sent: None,
-            knows_health: visibility.is_current && visibility.has_insights,
+            visibility: visibility.clone(),
         }
     }
 
@@ -180,13 +179,15 @@ impl MeshScope {
             proxies: vec![ProxyEvidence::default(); directory.proxies.len()],
             zone_proxies: vec![ProxyEvidence::default(); directory.zone_proxies.len()],
             offline_zones: Default::default(),
+            tunnels: TunnelHealth::of(&self.world, &self.visibility),
             sent: self.sent.as_ref(),
             now: Instant::now().into_std(),
         };
 
+        let knows_health = self.visibility.is_current && self.visibility.has_insights;
         for proxy in &self.proxies {
             let known = ProxyEvidence {
-                state: if self.knows_health {
+                state: if knows_health {
                     proxy.state()
                 } else {
                     ProxyState::Unknown

@@ -90,6 +90,9 @@ pub fn shown(kind: Kind, schemas: &mut Schemas) -> Value {
                     },
                 },
             });
+            if kind == Kind::ZoneIngressInsight {
+                properties["tunnels"] = tunnel_report();
+            }
             if kind == Kind::DataplaneInsight {
                 properties["firstUse"] = schemas.of::<ikada_api_types::loaded::FirstUseInsight>();
             }
@@ -97,6 +100,37 @@ pub fn shown(kind: Kind, schemas: &mut Schemas) -> Value {
         _ => {}
     }
     schema
+}
+
+fn tunnel_report() -> Value {
+    let text = |description: &str| json!({"type": "string", "description": description});
+    json!({
+        "type": "object",
+        "description": "The state of its tunnels. It is current only while the ingress is online.",
+        "properties": {
+            "key": text("The SHA-256 of its public key."),
+            "ports": {
+                "type": "object",
+                "additionalProperties": {"type": "integer"},
+                "description": "Its port for each closed zone.",
+            },
+            "links": {
+                "type": "array",
+                "description": "Its tunnels with each other ingress.",
+                "items": {
+                    "type": "object",
+                    "properties": {
+                        "zone": text("The zone of the other ingress."),
+                        "key": text("The key of the other ingress."),
+                        "state": text("It is `up`, or says why there is no tunnel."),
+                        "since": text("When it got this state."),
+                        "detail": text("The error, or the HTTP proxy that is in use."),
+                    },
+                },
+            },
+            "problem": text("A fault that concerns all its tunnels."),
+        },
+    })
 }
 
 /// The schema of a resource with its insight, if the kind has overviews.

@@ -7,6 +7,7 @@ import { ProblemNotices, StateWithProblems } from "../proxies/Problems";
 import { ProxyList } from "../proxies/ProxyList";
 import { insightProblems, sidecarVersion } from "../proxies/status";
 import {
+  closedText,
   insightOf,
   socket,
   specOf,
@@ -24,7 +25,8 @@ function ZoneProxyList({ type, zone }: { type: ZoneProxyType; zone?: string }) {
     header: "Advertised address",
     cell: (proxy) => {
       const { networking } = specOf(proxy);
-      return address(socket(networking?.advertisedAddress, networking?.advertisedPort));
+      const advertised = socket(networking?.advertisedAddress, networking?.advertisedPort);
+      return closedText(proxy, zoneProxyState(proxy)) ?? address(advertised);
     },
   };
   const columns: Column<ZoneProxy>[] = [

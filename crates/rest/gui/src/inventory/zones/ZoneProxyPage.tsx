@@ -28,6 +28,7 @@ import { OfflineNotice, ProblemNotices, StateBadge } from "../proxies/Problems";
 import { BundleButton, connectionFacts, connectionsTab } from "../proxies/shared";
 import { insightProblems, isConnected } from "../proxies/status";
 import {
+  closedText,
   insightOf,
   isOfOtherZone,
   socket,
@@ -121,6 +122,7 @@ function ZoneTraffic({ proxy, listener }: { proxy: ResourceRef; listener: string
 
 function Overview({ proxy, reference }: { proxy: ZoneProxy; reference: ResourceRef }) {
   const can = useCan();
+  const closed = closedText(proxy, useZoneProxyState("ZoneIngress")(proxy));
   const { address, port, advertisedAddress, advertisedPort } = specOf(proxy).networking ?? {};
   const [listener = "", advertised] = [
     socket(address, port),
@@ -133,7 +135,10 @@ function Overview({ proxy, reference }: { proxy: ZoneProxy; reference: ResourceR
           <Facts
             items={[
               ["Address", listener && <code key="address">{listener}</code>],
-              ["Advertised address", advertised && <code key="advertised">{advertised}</code>],
+              [
+                "Advertised address",
+                closed ?? (advertised && <code key="advertised">{advertised}</code>),
+              ],
               ...metaFacts(proxy).filter(([name]) => name !== "Labels"),
               ["Labels", labelsFact(ownLabels(proxy.labels))],
             ]}

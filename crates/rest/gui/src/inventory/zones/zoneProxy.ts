@@ -1,7 +1,7 @@
 import type { Schemas } from "../../api/client";
 import { config } from "../../config";
 import { useZoneProxyHealth } from "../common/health";
-import { healthIn, type Insight, type State, stateOf } from "../proxies/status";
+import { healthIn, type Insight, isConnected, type State, stateOf } from "../proxies/status";
 
 export type ZoneProxyType = "ZoneIngress" | "ZoneEgress";
 export type ZoneProxy = Schemas["ZoneIngressOverview"] | Schemas["ZoneEgressOverview"];
@@ -24,6 +24,16 @@ export function useZoneProxyState(type: ZoneProxyType) {
     isOfOtherZone(proxy)
       ? { text: "In another zone", tone: "neutral" }
       : stateOf(insightOf(proxy), healthIn(list, type, proxy.name));
+}
+
+/** What a closed ingress has in place of an advertised address. An old report is not shown. */
+export function closedText(proxy: ZoneProxy, state: State): string | undefined {
+  if (!("zoneIngress" in proxy) || !proxy.zoneIngress.networking?.closed) return undefined;
+  const insight = proxy.zoneIngressInsight;
+  if (!insight?.tunnels || !isConnected(insight) || state.tone === "neutral") return "Closed";
+  const links = insight.tunnels.links ?? [];
+  const up = links.filter((link) => link.state === "up");
+  return `Closed, ${up.length} of ${links.length} tunnels up`;
 }
 
 export const socket = (address?: string, port?: number) =>
