@@ -62,7 +62,7 @@ def run_scale(options: argparse.Namespace, folder: Path, goals: Goals) -> None:
 
 def run_refusals(options: argparse.Namespace, cap: MemoryCap, folder: Path, goals: Goals) -> None:
     crowd = Crowd(folder, options.zones, 0, cap)
-    asyncio.run(measure_refusals(crowd, cap, options.flood, options.flood_seconds, goals))
+    measure_refusals(crowd, cap, options.flood, options.flood_seconds, goals)
 
 
 def in_sandbox(measure: Callable[[Path, Goals], None]) -> bool:

@@ -24,7 +24,9 @@ from .web import time_call
 GIB = 1 << 30
 CONNECTIONS = 32
 ROUND_TRIP_SECONDS = 0.05
-# A pool has this long to return to its size before the next single connection or burst.
+# Within this time, the tunnels have measured the new delay of their link.
+SETTLING_SECONDS = 3
+# A pool has this long to refill before the next single connection or burst.
 REST_SECONDS = 0.4
 
 
@@ -174,17 +176,27 @@ def compare_connections(mesh: PathsMesh, rounds: int, burst: int, goals: Goals) 
     with contextlib.ExitStack() as links:
         for site in {site for path in paths for site in path.sites}:
             links.enter_context(site.delayed(ROUND_TRIP_SECONDS))
+        time.sleep(SETTLING_SECONDS)
         singles = in_turns(paths, rounds, lambda path: connect_at_once(path, 1)[0])
-        bursts = in_turns(paths, rounds, partial(connect_at_once, count=burst))
-    medians = {path: [median(one) for one in bursts[path]] for path in paths}
-    slowest = {path: [max(one) for one in bursts[path]] for path in paths}
+        # Only the first burst meets the small pool of a link at rest.
+        first = {path: connect_at_once(path, burst) for path in paths}
+        later = in_turns(paths, rounds, lambda path: max(connect_at_once(path, burst)))
 
-    title = f"Round trips of {ROUND_TRIP_SECONDS * 1000:.0f} ms until the first answer"
-    print_header(title, "One connection", f"{burst} at once: median", "Slowest", "In any round")
+    print_header(
+        f"Round trips of {ROUND_TRIP_SECONDS * 1000:.0f} ms until the first answer",
+        "One connection",
+        f"{burst} at once after a rest: median",
+        "Slowest",
+        "Slowest of later bursts",
+    )
     for path in paths:
-        cells = (spread(figures[path], 1) for figures in (singles, medians, slowest))
-        print_row(path.name, *cells, f"{max(slowest[path]):.1f}")
+        after_rest = (f"{median(first[path]):.1f}", f"{max(first[path]):.1f}")
+        print_row(path.name, spread(singles[path], 1), *after_rest, spread(later[path], 1))
 
-    for name, figures in (("A new connection", singles), (f"The slowest of {burst}", slowest)):
+    for name, figures in (
+        ("A new connection", singles),
+        (f"The median of {burst} at once after a rest", first),
+        ("The slowest of later bursts", later),
+    ):
         added = round(median(figures[mesh.tunnel]) - median(figures[mesh.open]), 1)
         goals.add(f"{name} adds at most one round trip", f"{added:+.1f}", added <= 1)

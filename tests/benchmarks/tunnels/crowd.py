@@ -3,8 +3,8 @@
 The ingress is real: its node, `ikada-dp`, Envoy and tunnel process. So is the tunnel process of
 each closed zone, which has its own key. A closed zone has no node, `ikada-dp` or Envoy:
 
-- This module gives each tunnel process its plan. The open zone has no global, and imports their
-  ZoneIngresses as in a migration, which copies the published keys.
+- This module gives each tunnel process its plan, and writes its ZoneIngress to the open zone's
+  node, which has no global.
 - One nginx stands in for the Envoys of all closed zones.
 - Clients dial the ingress's port for a zone as a sidecar would, but send HTTP in place of mTLS. A
   tunnel does not read what it carries.
@@ -25,6 +25,7 @@ from tests.system.harness import (
     wait_until_equal,
 )
 
+from ..stored_mesh import store
 from .memory_cap import MemoryCap
 from .proxies import CLOSED, INGRESS_PORT, Ingress, advertised
 from .sites import CLOUD, Site
@@ -101,7 +102,7 @@ class Crowd:
         for end in self.ends:
             end.launch()
             end.dial()
-        node.fetch("/_import", "POST", {"resources": [end.zone_ingress() for end in self.ends]})
+        store(node, [end.zone_ingress() for end in self.ends])
         key = wait_until(lambda: self.ingress.published().get("key"), "the ingress has a key")
         self.open_ingress = {"zone": node.name, "key": key, "host": CLOUD, "port": INGRESS_PORT}
 

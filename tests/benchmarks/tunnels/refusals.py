@@ -152,7 +152,7 @@ async def measure_floods(
     goals.add("No call fails during a flood", f"{failed} failed", not failed)
 
 
-async def measure_refusals(
+def measure_refusals(
     crowd: Crowd, cap: MemoryCap, connections: int, seconds: int, goals: Goals
 ) -> None:
     site = Site(crowd.folder, "stranger")
@@ -160,8 +160,8 @@ async def measure_refusals(
     pids = crowd.pids()
     peak_before = cap.peak_bytes()
 
-    await measure_single(crowd, site, kinds, goals)
-    await measure_floods(crowd, site, kinds, connections, seconds, goals)
+    asyncio.run(measure_single(crowd, site, kinds, goals))
+    asyncio.run(measure_floods(crowd, site, kinds, connections, seconds, goals))
 
     peaks = f"a peak of {cap.peak_bytes() / MIB:.0f} MiB, and {peak_before / MIB:.0f} MiB before"
     goals.add(

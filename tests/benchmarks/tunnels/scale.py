@@ -17,7 +17,8 @@ from .web import CALL_ERRORS, Connection
 AT_ONCE = 64
 # Envoy and the tunnel process each have two sockets for a call.
 FILES_PER_CALL = 2
-SPARE_FILES = 400
+# The pools of idle tunnels grow while connections are opened.
+SPARE_FILES = 740
 
 
 def open_files(pid: int) -> int:
