@@ -1,17 +1,28 @@
 //! Decides from `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY` whether a call goes through
 //! an HTTP proxy.
 
-use hyper_util::client::{
-    legacy::connect::{HttpConnector, proxy::Tunnel},
-    proxy::matcher::{Intercept, Matcher},
+use futures::{FutureExt, future::BoxFuture};
+use hyper_util::{
+    client::{
+        legacy::connect::{HttpConnector, proxy::Tunnel},
+        proxy::matcher::{Intercept, Matcher},
+    },
+    rt::TokioIo,
 };
+use parking_lot::Mutex;
 use reqwest::Url;
 use std::{
-    fmt,
+    fmt, io,
     net::IpAddr,
     sync::{Arc, LazyLock},
     time::Duration,
 };
+use tokio::net::TcpStream;
+use tokio_util::io::InspectReader;
+use tower::ServiceExt;
+
+/// The length of `HTTP/1.1 403`.
+const STATUS_BYTES: usize = 12;
 
 /// A setting names no usable proxy. The message leaves out its value, which may have a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,6 +31,36 @@ pub enum ProxyError {
     Invalid { setting: String },
     #[error("{setting} names a proxy with the scheme {scheme}, which is not supported here")]
     Unsupported { setting: String, scheme: String },
+}
+
+/// Why a proxy has not opened a connection.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConnectError {
+    #[error("it has sent no HTTP response to CONNECT")]
+    NoResponse,
+    #[error("it has answered CONNECT with status {status}: {}", advice(*status, *port))]
+    Denied { status: u16, port: u16 },
+}
+
+impl ConnectError {
+    fn of_answer(answer: &[u8], port: u16) -> ConnectError {
+        let answer = String::from_utf8_lossy(answer);
+        let status = answer
+            .strip_prefix("HTTP/")
+            .and_then(|rest| rest.split(' ').nth(1)?.parse::<u16>().ok());
+        match status {
+            None | Some(200) => ConnectError::NoResponse,
+            Some(status) => ConnectError::Denied { status, port },
+        }
+    }
+}
+
+fn advice(status: u16, port: u16) -> String {
+    match status {
+        403 | 405 => format!("let it allow CONNECT to this host and to port {port}"),
+        407 => "check the user and the password in the variable".to_owned(),
+        _ => "its log has the reason".to_owned(),
+    }
 }
 
 /// An HTTP proxy. It is displayed without its user and password.
@@ -96,6 +137,34 @@ impl Proxy {
             Some(credentials) => tunnel.with_auth(credentials.clone()),
             None => tunnel,
         })
+    }
+
+    /// Sends `CONNECT` on a connection to this proxy. The caller sets the timeout.
+    pub fn connect(
+        &self,
+        tcp: TcpStream,
+        destination: http::Uri,
+    ) -> Result<BoxFuture<'static, Result<TcpStream, ConnectError>>, ProxyError> {
+        // The first bytes of the answer are kept, because hyper's error does not have the status.
+        let answer = Arc::<Mutex<Vec<u8>>>::default();
+        let copy = answer.clone();
+        let reader = InspectReader::new(tcp, move |bytes: &[u8]| {
+            let mut copy = copy.lock();
+            let room = STATUS_BYTES.saturating_sub(copy.len());
+            copy.extend(bytes.iter().take(room));
+        });
+        let mut socket = Some(TokioIo::new(reader));
+        let connector = tower::service_fn(move |_: http::Uri| {
+            std::future::ready(socket.take().ok_or_else(|| io::Error::other("closed")))
+        });
+
+        let port = destination.port_u16().unwrap_or(443);
+        let tunnel = self.tunnel_over(connector)?.oneshot(destination);
+        let opened = tunnel.map(move |socket| match socket {
+            Ok(socket) => Ok(socket.into_inner().into_inner()),
+            Err(_) => Err(ConnectError::of_answer(&answer.lock(), port)),
+        });
+        Ok(opened.boxed())
     }
 }
 

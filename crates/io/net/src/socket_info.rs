@@ -194,6 +194,27 @@ fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     std::array::from_fn(|index| bytes[at + index])
 }
 
+/// What the kernel knows of a TCP socket of this process.
+#[expect(unsafe_code, reason = "nix has no wrapper for TCP_INFO")]
+pub fn tcp_info(socket: &impl std::os::fd::AsRawFd) -> Option<nix::libc::tcp_info> {
+    use nix::libc;
+
+    let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
+    // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length`
+    // bytes, and the reference keeps the socket open.
+    unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        let result = libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            (&raw mut info).cast(),
+            &raw mut length,
+        );
+        (result == 0).then_some(info)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

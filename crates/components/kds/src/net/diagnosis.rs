@@ -41,27 +41,6 @@ pub(super) fn of_tcp_to_proxy(error: &io::Error) -> LinkError {
     LinkError(format!("cannot connect to it: {error}"))
 }
 
-/// Explains the start of a proxy's answer to `CONNECT`. Only the status is quoted, because the rest
-/// may repeat the password.
-pub(super) fn of_proxy_answer(answer: &[u8], port: u16) -> LinkError {
-    let answer = String::from_utf8_lossy(answer);
-    let status = answer
-        .strip_prefix("HTTP/")
-        .and_then(|rest| rest.split(' ').nth(1)?.parse::<u16>().ok());
-    let Some(status) = status.filter(|status| *status != 200) else {
-        return "it has sent no HTTP response to CONNECT".into();
-    };
-
-    let advice = match status {
-        403 | 405 => format!("let it allow CONNECT to this host and to port {port}"),
-        407 => "check the user and the password in the variable".to_owned(),
-        _ => "its log has the reason".to_owned(),
-    };
-    LinkError(format!(
-        "it has answered CONNECT with status {status}: {advice}"
-    ))
-}
-
 /// Explains a failed TLS handshake. `has_ca` is false if the system's CAs were used.
 pub(super) fn of_tls(error: &io::Error, host: &str, has_ca: bool) -> LinkError {
     const CA: &str = "multizone.zone.kds.rootCaFile, or --global-ca-cert-file of zone join";

@@ -9,9 +9,7 @@ use super::{
     diagnosis,
 };
 use crate::machine::LinkError;
-use futures::{FutureExt, future::BoxFuture};
 use http::Uri;
-use hyper_util::rt::TokioIo;
 use ikada_config_types::kds::GlobalAddress;
 use ikada_net::{
     lookup,
@@ -20,7 +18,6 @@ use ikada_net::{
 };
 use ikada_pki::tls::{Trust, client_config};
 use ikada_zone_state::zones::GlobalAccess;
-use parking_lot::Mutex;
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     net::TcpStream,
@@ -28,13 +25,10 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
-use tokio_util::{either::Either, io::InspectReader};
-use tower::ServiceExt;
+use tokio_util::either::Either;
 
 /// How long a zone with a token tries the direct path alone.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// The length of `HTTP/1.1 403`.
-const STATUS_BYTES: usize = 12;
 
 /// An open socket to the global, after the TLS handshake if the address has one.
 pub(super) struct GlobalSocket {
@@ -78,29 +72,6 @@ async fn connect_to_any(
         .map_err(|error| explain(&error))?;
     tcp.set_nodelay(true).ok();
     Ok(tcp)
-}
-
-/// Sends `CONNECT` on a connection to the proxy. The proxy's first bytes are copied to `answer`,
-/// because hyper's error does not have the status.
-fn request_tunnel(
-    proxy: &Proxy,
-    tcp: TcpStream,
-    destination: Uri,
-    answer: Arc<Mutex<Vec<u8>>>,
-) -> Result<BoxFuture<'static, Option<TcpStream>>, ProxyError> {
-    let reader = InspectReader::new(tcp, move |bytes: &[u8]| {
-        let mut answer = answer.lock();
-        let room = STATUS_BYTES.saturating_sub(answer.len());
-        answer.extend(bytes.iter().take(room));
-    });
-    let mut socket = Some(TokioIo::new(reader));
-    let connector = tower::service_fn(move |_: Uri| {
-        std::future::ready(socket.take().ok_or_else(|| io::Error::other("closed")))
-    });
-
-    let tunnel = proxy.tunnel_over(connector)?.oneshot(destination);
-    let opened = tunnel.map(|socket| Some(socket.ok()?.into_inner().into_inner()));
-    Ok(opened.boxed())
 }
 
 /// Dials one address of the global.
@@ -186,12 +157,11 @@ impl GlobalDialer<'_> {
         let (host, port) = proxy.host_and_port();
         let tcp = connect_to_any(host, port, self.limit, diagnosis::of_tcp_to_proxy).await?;
 
-        let answer = Arc::<Mutex<Vec<u8>>>::default();
-        let tunnel = request_tunnel(proxy, tcp, destination, answer.clone()).map_err(unusable)?;
+        let tunnel = proxy.connect(tcp, destination).map_err(unusable)?;
         let tcp = timeout(self.limit, tunnel)
             .await
             .map_err(|_| diagnosis::NO_PROXY_ANSWER)?
-            .ok_or_else(|| diagnosis::of_proxy_answer(&answer.lock(), self.address.port))?;
+            .map_err(|error| LinkError(error.to_string()))?;
 
         let socket = self.secure(tcp, None).await?;
         tracing::debug!(%proxy, "opened a tunnel to the global");

@@ -9,6 +9,7 @@
 //! an acknowledgement shows that the network works in both directions, so a few writes a second are
 //! checked for one.
 
+use ikada_net::socket_info::tcp_info;
 use ikada_proxies::Liveness;
 use nix::{
     libc,
@@ -77,24 +78,6 @@ struct Answers {
     has_all: bool,
     /// Its last packet was the answer to a probe.
     is_probed: bool,
-}
-
-#[expect(unsafe_code, reason = "nix has no wrapper for TCP_INFO")]
-fn tcp_info(socket: &impl AsRawFd) -> Option<libc::tcp_info> {
-    let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
-    // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length`
-    // bytes, and the reference keeps the socket open.
-    unsafe {
-        let mut info: libc::tcp_info = std::mem::zeroed();
-        let result = libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            (&raw mut info).cast(),
-            &raw mut length,
-        );
-        (result == 0).then_some(info)
-    }
 }
 
 /// Whether the client has left, even if what it sent before is still unread.
