@@ -1,4 +1,32 @@
-//! The tunnel process of an ingress.
+//! The tunnel process of an ingress. [`ikada_model::tunnel`] describes its place in the mesh.
+//!
+//! ```text
+//!                open ingress                           closed ingress
+//! client ─► port ─► open ◄─ Unix socket ◄─ Envoy ◄─ TLS ─ closed ─► Envoy ─► server
+//! ```
+//!
+//! A tunnel is one TLS connection, and carries one call. The closed side keeps a few idle ones at
+//! each open ingress. The open side claims one for a call, and reads nothing of the call until the
+//! closed side has accepted it. So a call can try several tunnels, and is never replayed.
+//!
+//! `message` has the protocol, `carry` moves a call's bytes, and `handover` replaces the process.
+
+mod carry;
+mod closed;
+mod context;
+mod handover;
+mod identity;
+mod listen;
+mod message;
+mod open;
+mod ports;
+mod process;
+mod report;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod tunnel;
+mod worker;
 
 use ikada_model::tunnel::{TunnelPlan, TunnelReport};
 use serde::{Deserialize, Serialize};
@@ -38,6 +66,6 @@ pub enum WorkerEvent {
 ///
 /// # Errors
 /// It cannot start.
-pub fn run_worker(_config: WorkerConfig) -> anyhow::Result<()> {
-    todo!()
+pub fn run_worker(config: WorkerConfig) -> anyhow::Result<()> {
+    process::run(config)
 }

@@ -1,0 +1,105 @@
+//! Changes of the plan.
+
+use super::{fixture::*, wire::Wire};
+use ikada_model::tunnel::{LinkState, is_key};
+use std::os::unix::fs::PermissionsExt;
+
+#[tokio::test]
+async fn the_key_and_the_sockets_are_private() {
+    let (cloud, _site) = cloud_and_site().await;
+    let config = &cloud.config;
+
+    for path in [
+        &config.key_file,
+        &config.tunnel_socket,
+        &config.handover_socket,
+    ] {
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+    until(|| cloud.report().key == cloud.key).await;
+    assert!(is_key(&cloud.key));
+}
+
+#[tokio::test]
+async fn a_key_is_rejected_until_the_plan_lists_it() {
+    let mut cloud = Ingress::new("cloud").await;
+    let mut site = Ingress::new("site").await;
+    cloud.list_zone("site", None);
+    site.dial(&cloud, cloud.wire.address);
+    site.reaches(LinkState::Rejected).await;
+
+    cloud.list_zone("site", Some(&site.key));
+
+    site.reaches(LinkState::Up).await;
+}
+
+#[tokio::test]
+async fn a_closed_ingress_whose_key_is_removed_loses_all_its_tunnels() {
+    let (mut cloud, site) = cloud_and_site().await;
+    let (mut client, mut server) = connect(&cloud, &site).await;
+
+    cloud.change_plan(|plan| plan.closed_zones.get_mut("site").unwrap().keys.clear());
+
+    assert_reset(&mut client).await;
+    assert_reset(&mut server).await;
+    until(|| cloud.wire.open() == 0).await;
+}
+
+#[tokio::test]
+async fn an_open_ingress_that_is_removed_loses_all_its_tunnels() {
+    let (cloud, mut site) = cloud_and_site().await;
+    let (mut client, mut server) = connect(&cloud, &site).await;
+
+    site.change_plan(|plan| plan.open_ingresses.clear());
+
+    assert_reset(&mut client).await;
+    assert_reset(&mut server).await;
+    until(|| cloud.wire.open() == 0).await;
+}
+
+#[tokio::test]
+async fn a_relayed_call_ends_when_either_of_its_zones_is_removed() {
+    for removed in ["shop", "site"] {
+        let (mut cloud, site) = cloud_and_site().await;
+        let mut shop = Ingress::new("shop").await;
+        shop.join(&mut cloud);
+        shop.list_zone("site", None);
+        shop.reaches(LinkState::Up).await;
+        let (mut client, mut server) = connect(&shop, &site).await;
+
+        cloud.change_plan(|plan| drop(plan.closed_zones.remove(removed)));
+
+        assert_reset(&mut client).await;
+        assert_reset(&mut server).await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_address_of_an_open_ingress_cuts_no_call() {
+    let (cloud, mut site) = cloud_and_site().await;
+    let (mut client, mut server) = connect(&cloud, &site).await;
+    let wire = Wire::to(cloud.config.tunnel_socket.clone()).await;
+
+    site.change_plan(|plan| plan.open_ingresses[0].port = wire.address.port());
+
+    until(|| wire.open() > 0 && cloud.wire.open() == 1).await;
+    assert_passes(&mut client, &mut server).await;
+    connect(&cloud, &site).await;
+}
+
+#[tokio::test]
+async fn no_report_repeats_the_one_before() {
+    let (mut cloud, site) = cloud_and_site().await;
+    cloud.reaches(LinkState::Up).await;
+
+    cloud.change_plan(|_| {});
+    connect(&cloud, &site).await;
+    tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
+
+    let reports = cloud.process.reports();
+    assert!(
+        reports
+            .array_windows()
+            .all(|[before, after]| before != after)
+    );
+}
