@@ -2,7 +2,7 @@
 //! and an update that leaves one equal causes no conversion.
 
 use crate::{ObjectRef, redirection::InboundRedirection, service_spec::Balancing};
-use ikada_k8s_annotations::{INJECTION_RECORD, StringMap, ZONE_PROXY_TYPE};
+use ikada_k8s_annotations::{INGRESS_CLOSED, INJECTION_RECORD, StringMap, ZONE_PROXY_TYPE};
 use ikada_k8s_resources::CONTROL_PLANE_URL;
 use ikada_model::{Labels, labels, mesh_service::TargetPort, url::RequestUri};
 use k8s_openapi::{
@@ -20,6 +20,10 @@ pub(crate) fn or_empty(text: &Option<String>) -> String {
 
 fn port_number(port: i32) -> u32 {
     port.try_into().unwrap_or_default()
+}
+
+fn is_mesh_annotation(key: &str) -> bool {
+    key.contains("kuma.io/") || key == INGRESS_CLOSED.key
 }
 
 fn filter_keys(map: &Option<Labels>, keeps: impl Fn(&str) -> bool) -> Labels {
@@ -41,7 +45,7 @@ pub(crate) struct Meta {
     pub uid: String,
     /// Without those that only Kubernetes or a controller may give a resource.
     pub labels: Arc<Labels>,
-    /// Only those of Kuma.
+    /// Only those of Kuma, and [`INGRESS_CLOSED`].
     pub annotations: Arc<Labels>,
 }
 
@@ -59,7 +63,7 @@ impl Meta {
             name: or_empty(&meta.name),
             uid: or_empty(&meta.uid),
             labels: own.into(),
-            annotations: filter_keys(&meta.annotations, |key| key.contains("kuma.io/")).into(),
+            annotations: filter_keys(&meta.annotations, is_mesh_annotation).into(),
         }
     }
 

@@ -61,7 +61,7 @@ fn ingress_over(pod: &Value, stored: &Value) -> Target {
         index: 2,
         time: Timestamp::ZERO,
     };
-    let (world, _) = world(&[]).apply(meta, &command);
+    let (world, ..) = world(&[]).apply(meta, &command);
 
     let mut balancer = service("site", json!({"app": "site"}), 8080);
     balancer["spec"]["type"] = json!("LoadBalancer");
