@@ -1,6 +1,7 @@
 //! One command per machine. Each machine is a root directory with its own ports, and its services
 //! are background processes.
 
+mod closed;
 mod keys;
 mod lock_outs;
 mod machine_life;

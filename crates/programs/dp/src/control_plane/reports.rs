@@ -1,4 +1,4 @@
-//! Takes a proxy's reports to its node: a sidecar's callers in plain text, and an ingress's tunnels.
+//! Uploads a proxy's reports: a sidecar's callers in plain text, and an ingress's tunnels.
 
 use super::{StreamForwarder, check_in::MAX_RESPONSE, forwarder};
 use anyhow::ensure;
