@@ -11,3 +11,4 @@ mod retries;
 pub mod sync;
 pub mod traffic;
 mod trust;
+mod tunnels;
