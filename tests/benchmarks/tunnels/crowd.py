@@ -11,8 +11,8 @@ each closed zone, which has its own key. A closed zone has no node, `ikada-dp` o
 """
 
 import asyncio
+import itertools
 import json
-import time
 from pathlib import Path
 
 from tests.system.harness import (
@@ -30,6 +30,10 @@ from .memory_cap import MemoryCap
 from .proxies import CLOSED, INGRESS_PORT, Ingress, advertised
 from .sites import CLOUD, Site
 from .web import CALL_ERRORS, start_nginx, time_call
+
+# The zones share the ingress's cores here, and would starve it if all dialled together.
+JOINING_AT_ONCE = 10
+JOIN_TIMEOUT_SECONDS = 30
 
 
 class ClosedEnd(Process):
@@ -106,11 +110,11 @@ class Crowd:
         key = wait_until(lambda: self.ingress.published().get("key"), "the ingress has a key")
         self.open_ingress = {"zone": node.name, "key": key, "host": CLOUD, "port": INGRESS_PORT}
 
-        began = time.monotonic()
-        for end in self.ends:
-            end.dial(self.open_ingress)
-        wait_until_equal(self.zones_up, zones, "all zones have tunnels", interval=0.1)
-        self.seconds_until_up = time.monotonic() - began
+        for group in itertools.batched(self.ends, JOINING_AT_ONCE):
+            for end in group:
+                end.dial(self.open_ingress)
+            for end in group:
+                wait_until(end.is_up, f"{end.name} has a tunnel", timeout=JOIN_TIMEOUT_SECONDS)
 
         wait_until_equal(lambda: len(self._published_ports()), zones, "all zones have a port")
         self.ports = self._published_ports()

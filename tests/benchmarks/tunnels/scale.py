@@ -65,7 +65,6 @@ def print_idle_use(title: str, crowd: Crowd, seconds: int) -> None:
 
 async def measure_scale(crowd: Crowd, wanted: int, idle_seconds: int, goals: Goals) -> None:
     zones = len(crowd.ends)
-    print(f"\nAll {zones} zones had tunnels {crowd.seconds_until_up:.1f} s after their plans.")
     print_idle_use(f"{zones} closed zones", crowd, idle_seconds)
 
     count = min(wanted, most_calls(crowd))
