@@ -12,6 +12,7 @@ use crate::{
     rules::Direction,
 };
 use bytes::Bytes;
+use ikada_zone_state::zone_online;
 use parking_lot::Mutex;
 use std::{
     sync::Arc,
@@ -77,12 +78,7 @@ async fn settle(
     Err("other writers keep changing the same resources".into())
 }
 
-async fn tell(
-    node: &Node,
-    end: &End,
-    report: &Report,
-    before: Option<&Report>,
-) -> Result<(), LinkError> {
+fn log_report(node: &Node, end: &End, report: &Report, before: Option<&Report>) {
     let zone = &end.zone;
     let sender = end.direction.origin();
     for refusal in report
@@ -115,8 +111,14 @@ async fn tell(
         zone,
         Event::Held(report.held.as_ref().map_or(0, |held| held.count)),
     );
-    node.edit_insight(zone, false, |insight| insight.note_report(report, ""))
-        .await
+}
+
+/// Whether a zone's stream to its global is about to open. Only that stream marks the link as up,
+/// which `zone confirm` requires, so the insight shows no new hold before.
+fn is_link_opening(node: &Node, end: &End) -> bool {
+    end.direction == Direction::ToZone
+        && node.is_store_complete()
+        && !zone_online(&node.options.store.world(), &end.zone)
 }
 
 /// Until the stream has to end. `identified` is called when the other side is known to be the right
@@ -134,7 +136,8 @@ pub(super) async fn receive(
     let _counted = node.counted(&end);
     let receiver: LockedReceiver = Arc::new(Mutex::new(protocol.receiver(end.clone())));
     let mut ticks = ticks();
-    let mut told = None;
+    let mut logged = None;
+    let mut noted = None;
     let mut complete = Some(complete);
     let mut identified = Some(identified);
     let mut first_heard = None::<Instant>;
@@ -177,9 +180,15 @@ pub(super) async fn receive(
             );
         }
         let report = receiver.lock().report();
-        if complete.is_none() && told.as_ref() != Some(&report) {
-            tell(node, &end, &report, told.as_ref()).await?;
-            told = Some(report);
+        if complete.is_none() && logged.as_ref() != Some(&report) {
+            log_report(node, &end, &report, logged.as_ref());
+            logged = Some(report.clone());
+        }
+        let is_early = report.held.is_some() && is_link_opening(node, &end);
+        if complete.is_none() && !is_early && noted.as_ref() != Some(&report) {
+            node.edit_insight(&end.zone, false, |insight| insight.note_report(&report, ""))
+                .await?;
+            noted = Some(report);
         }
         if first_heard.is_some_and(|at| at.elapsed() > ALL_KINDS) {
             receiver.lock().stop_waiting();
