@@ -114,6 +114,38 @@ async fn a_caller_that_the_sidecar_has_lost_stays_until_it_is_old_or_its_port_go
 }
 
 #[tokio::test]
+async fn a_lost_caller_replaces_a_rejected_one_in_a_full_report_or_counts_as_lost() {
+    let b = bench().await;
+    let _session = connect_sidecar(&b).await;
+    let first = report_at(now());
+    let full_report = |accepted: u64| {
+        let caller = |n: u32| PlainTextCaller {
+            address: std::net::Ipv4Addr::from_bits(0xc612_0000 + n).into(),
+            accepted,
+            rejected: 1,
+            ..first.callers[0].clone()
+        };
+        PlainTextReport {
+            callers: (0..).map(caller).take(MAX_CALLERS).collect(),
+            ..first.clone()
+        }
+    };
+    upload(&b, 4000, &first, now()).await;
+
+    upload(&b, 4000, &full_report(0), now()).await;
+    let after_scan = stored(&b).await.unwrap();
+    assert_eq!(after_scan.callers.len(), MAX_CALLERS);
+    assert_eq!(after_scan.callers[0].address, first.callers[0].address);
+    assert!(after_scan.lost_rejected.is_some());
+    assert_eq!(after_scan.lost_accepted, None);
+
+    for _ in 0..2 {
+        upload(&b, 4000, &full_report(1), now()).await;
+        assert!(stored(&b).await.unwrap().lost_accepted.is_some());
+    }
+}
+
+#[tokio::test]
 async fn a_report_with_too_many_callers_is_rejected() {
     let b = bench().await;
     let _session = connect_sidecar(&b).await;

@@ -9,7 +9,7 @@ use ikada_model::{
 use ikada_zone_state::sync::plain_text::normalize;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::{net::SocketAddr, time::Duration};
+use std::{cmp::Reverse, net::SocketAddr, time::Duration};
 use tonic::Status;
 
 const FIELD: &str = "plainText";
@@ -83,7 +83,8 @@ fn times_of(report: &mut PlainTextReport) -> impl Iterator<Item = &mut Timestamp
 }
 
 /// Keeps the accepted callers that a sidecar has lost too early, as by a restart with a full disk.
-/// Strict mTLS would otherwise lock them out without a warning.
+/// Strict mTLS would otherwise lock them out without a warning. In a full report they replace
+/// callers that were only ever rejected, as during a port scan.
 fn keep_forgotten_callers(
     report: &mut PlainTextReport,
     previous: &PlainTextReport,
@@ -99,16 +100,39 @@ fn keep_forgotten_callers(
             && caller.last_call > oldest
             && report.observed_since(caller.port).is_some()
     };
-    let room = MAX_CALLERS - report.callers.len();
-    let forgotten = previous.callers.iter().filter(is_forgotten).take(room);
-    let forgotten = Vec::from_iter(forgotten.map(|caller| PlainTextCaller {
+    let forgotten = previous.callers.iter().filter(is_forgotten);
+    let mut forgotten = Vec::from_iter(forgotten.map(|caller| PlainTextCaller {
         is_active: false,
         bypasses: false,
         ..caller.clone()
     }));
 
-    report.callers.extend(forgotten);
+    // The callers that matter least come last.
+    forgotten.sort_by_key(|it| Reverse(it.last_call));
+    let (accepted, mut rejected): (Vec<_>, Vec<_>) = report
+        .callers
+        .drain(..)
+        .partition(|it| !is_only_rejected(it));
+    rejected.sort_by_key(|it| Reverse(it.last_call));
+    let mut ranked = accepted.into_iter().chain(forgotten).chain(rejected);
+
+    report.callers.extend(ranked.by_ref().take(MAX_CALLERS));
     report.callers.sort_by_key(key);
+    for lost in ranked {
+        if is_only_rejected(&lost) {
+            report.lost_rejected = report.lost_rejected.max(Some(lost.last_call));
+        } else {
+            report.lost_accepted = report.lost_accepted.max(Some(lost.last_call));
+        }
+    }
+
+    // The sidecar does not know of a loss on a node.
+    let earlier_loss = previous.lost_accepted.filter(|time| *time > oldest);
+    report.lost_accepted = report.lost_accepted.max(earlier_loss);
+}
+
+fn is_only_rejected(caller: &PlainTextCaller) -> bool {
+    caller.accepted == 0
 }
 
 /// Whether more has changed than ports, times and the number of accepted calls.
