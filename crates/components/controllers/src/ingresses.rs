@@ -4,7 +4,7 @@
 use super::{
     leader::{LONGEST_GATHER, RETRY, gather_time},
     stages::{self, Stage},
-    tunnel_ends::{self, TunnelEnds},
+    tunnel_ends,
     writing::write,
 };
 use ikada_config::ZoneProxies;
@@ -174,9 +174,9 @@ impl Offers {
             &mut update.problems,
         );
 
-        let ends = TunnelEnds::new(world, &self.zone);
+        let mut ends = tunnel_ends::wanted(world, &self.zone, &own);
         for (resource, spec) in own {
-            let end = ends.wanted(resource.name(), spec);
+            let end = ends.remove(resource.name());
             if spec.available_services == wanted && spec.tunnel == end {
                 continue;
             }

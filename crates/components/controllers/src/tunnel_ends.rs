@@ -2,7 +2,8 @@
 //!
 //! Other zones close the connections of a key that vanishes. So a missing report changes nothing,
 //! and a key is withdrawn only for a reason: its token is revoked, its ingress has no tunnels to
-//! run, or a program without tunnels has taken the ingress over.
+//! run, a program without tunnels has taken the ingress over, or it is offline and another closed
+//! ingress needs its place.
 
 use ikada_model::{
     Kind, Resource,
@@ -16,42 +17,69 @@ use ikada_world::{Change, World};
 use ikada_zone_state::sync::tunnels::is_token_revoked;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::{collections::BTreeMap, sync::Arc};
 
-/// Decides the `tunnel` of the ingresses of one zone.
-pub struct TunnelEnds<'w> {
-    world: &'w World,
-    is_other_zone_closed: bool,
+/// What each of a zone's `own` ingresses should have, by its name. Those without any are left out.
+pub fn wanted<'w>(
+    world: &World,
+    zone: &str,
+    own: &[(&'w Arc<Resource>, &ZoneIngress)],
+) -> BTreeMap<&'w str, TunnelEnd> {
+    let is_other_zone_closed = world
+        .list(Kind::ZoneIngress)
+        .filter_map(|r| r.view::<ZoneIngress>())
+        .any(|ingress| ingress.networking.closed && ingress.is_remote(zone));
+
+    let mut ends = BTreeMap::new();
+    let mut closed = Vec::new();
+    for &(resource, ingress) in own {
+        let is_closed = ingress.networking.closed;
+        let has_plan = is_closed || (is_other_zone_closed && ingress.advertised().is_some());
+        if !has_plan {
+            continue;
+        }
+        let name = resource.name();
+        let insight = world.find(Kind::ZoneIngressInsight, "", name);
+        let insight = insight.map(Arc::as_ref);
+        let Some(end) = valid_end(world, ingress, insight) else {
+            continue;
+        };
+
+        ends.insert(name, end);
+        if is_closed {
+            let is_offline = !insight.is_some_and(is_online);
+            let is_new = ingress.tunnel.is_none();
+            closed.push((is_offline, is_new, name));
+        }
+    }
+
+    // Other zones accept only so many, and cannot tell which of them work. A new one therefore
+    // displaces only one that is offline.
+    closed.sort_unstable();
+    for (.., name) in closed.into_iter().skip(tunnel::MAX_CLOSED_INGRESSES) {
+        ends.remove(name);
+    }
+    ends
 }
 
-impl<'w> TunnelEnds<'w> {
-    pub fn new(world: &'w World, zone: &str) -> TunnelEnds<'w> {
-        let is_other_zone_closed = world
-            .list(Kind::ZoneIngress)
-            .filter_map(|r| r.view::<ZoneIngress>())
-            .any(|ingress| ingress.networking.closed && ingress.is_remote(zone));
-        TunnelEnds {
-            world,
-            is_other_zone_closed,
-        }
+fn valid_end(
+    world: &World,
+    ingress: &ZoneIngress,
+    insight: Option<&Resource>,
+) -> Option<TunnelEnd> {
+    if insight.is_some_and(lacks_tunnels) {
+        return None;
     }
 
-    /// What the ingress with this name and spec should have.
-    pub fn wanted(&self, name: &str, ingress: &ZoneIngress) -> Option<TunnelEnd> {
-        let has_plan = ingress.networking.closed
-            || (self.is_other_zone_closed && ingress.advertised().is_some());
-        if !has_plan {
-            return None;
-        }
+    let end = insight
+        .and_then(reported)
+        .or_else(|| ingress.tunnel.clone())?;
+    (!is_token_revoked(world, &end.token_id)).then_some(end)
+}
 
-        let insight = self.world.find(Kind::ZoneIngressInsight, "", name);
-        if insight.is_some_and(|insight| lacks_tunnels(insight)) {
-            return None;
-        }
-
-        let reported = insight.and_then(|insight| reported(insight));
-        let end = reported.or_else(|| ingress.tunnel.clone())?;
-        (!is_token_revoked(self.world, &end.token_id)).then_some(end)
-    }
+fn is_online(insight: &Resource) -> bool {
+    let insight = insight.view::<ZoneProxyInsight>();
+    insight.is_some_and(ZoneProxyInsight::is_online)
 }
 
 fn reported(insight: &Resource) -> Option<TunnelEnd> {
@@ -89,7 +117,9 @@ pub fn changes_report(change: &Change) -> bool {
     let is_of_ingress = change
         .key()
         .is_some_and(|key| key.kind == Kind::ZoneIngressInsight);
-    let essence = |version: Option<&Resource>| version.map(|it| (reported(it), lacks_tunnels(it)));
+    let essence = |version: Option<&Resource>| {
+        version.map(|it| (reported(it), lacks_tunnels(it), is_online(it)))
+    };
 
     is_of_ingress && essence(change.before.as_deref()) != essence(change.after.as_deref())
 }
@@ -226,6 +256,38 @@ mod tests {
 
         let ops = vec![insight(report("second"))];
         assert_eq!(published(world, ops), end("second"));
+    }
+
+    #[test]
+    fn a_key_outlasts_the_signing_key_of_its_token() {
+        let world = &mut world_with_key();
+        let name = "zone-token-signing-key-1";
+        let ops = vec![put(Kind::GlobalSecret, "", name, json!({}))];
+        published(world, ops);
+
+        let ops = vec![delete(Kind::GlobalSecret, name)];
+        assert_eq!(published(world, ops), end("first"));
+    }
+
+    #[test]
+    fn a_closed_ingress_beyond_the_limit_displaces_only_an_offline_one() {
+        let mut online = report("t");
+        online["subscriptions"] = json!([{"connectTime": "2027-01-01T00:00:00Z"}]);
+        let closed = |name: &str| {
+            let spec = json!({"networking": {"closed": true}});
+            [
+                put(Kind::ZoneIngress, "", name, spec),
+                put(Kind::ZoneIngressInsight, "", name, online.clone()),
+            ]
+        };
+        let others = (0..tunnel::MAX_CLOSED_INGRESSES).flat_map(|n| closed(&format!("z{n}")));
+        let world = &mut apply(&World::empty(), others.collect());
+        *world = apply(world, plan_ingresses(world, "east"));
+
+        assert_eq!(published(world, closed("own").into()), Value::Null);
+
+        let offline = put(Kind::ZoneIngressInsight, "", "z0", report("t"));
+        assert_eq!(published(world, vec![offline]), end("t"));
     }
 
     #[test]

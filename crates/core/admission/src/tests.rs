@@ -213,6 +213,28 @@ fn no_writer_sets_or_drops_the_tunnel_of_an_ingress() {
 }
 
 #[test]
+fn a_member_without_tunnels_stops_only_a_closed_ingress() {
+    let members = &[("node 7".to_owned(), Capabilities::of_kuma())]
+        .into_iter()
+        .collect();
+    let cx = Context {
+        members,
+        ..Context::offline()
+    };
+    let key = Key::new(Kind::ZoneIngress, "", "in");
+    let error = |is_closed: bool| {
+        let networking = json!({"address": "192.0.2.1", "port": 10001, "closed": is_closed});
+        let spec = Json::from(json!({"networking": networking}));
+        let labels = Labels::new();
+        admit_blocking(cx, WriteRequest::new(Origin::Proxy, &key, &labels, &spec)).err()
+    };
+
+    assert_eq!(error(false), None);
+    let message = error(true).unwrap().to_string();
+    assert!(message.contains("not know networking.closed"), "{message}");
+}
+
+#[test]
 fn a_secret_that_works_is_not_replaced_by_one_that_breaks_its_user() {
     let pair = || {
         ikada_pki::self_signed_server(

@@ -97,3 +97,34 @@ fn rejection(status: &Status, otherwise: StatusCode) -> Reply {
     };
     text_reply(code, format!("{}\n", status.message()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::{
+        now,
+        tunnel::{LinkState, MAX_CLOSED_ZONES, MAX_DETAIL_BYTES, TunnelLink, TunnelReport},
+    };
+
+    #[test]
+    fn a_report_fits_with_two_broken_links_for_each_closed_zone() {
+        let zones = (0..MAX_CLOSED_ZONES).map(|n| format!("{n:063}"));
+        let link = |zone| TunnelLink {
+            zone,
+            key: "b".repeat(64),
+            state: LinkState::ProxyFailed,
+            since: now(),
+            detail: "\"".repeat(MAX_DETAIL_BYTES),
+        };
+        let report = TunnelReport {
+            key: "a".repeat(64),
+            ports: zones.clone().map(|zone| (zone, 23000)).collect(),
+            links: zones.clone().chain(zones).map(link).collect(),
+            problem: None,
+        };
+
+        let bytes = serde_json::to_vec(&report).unwrap().len();
+
+        assert!(bytes < ReportKind::Tunnels.max_bytes(), "{bytes}");
+    }
+}

@@ -5,7 +5,7 @@
 
 use super::{
     abandoned::{deletion, stays_listed, taking_out},
-    replicas::{OnlineShare, ReplicaShares},
+    replicas::{OnlineShare, ReplicaShares, has_tunnel_key},
 };
 use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, authentication::AuthError};
 use ikada_model::Dataplane;
@@ -289,6 +289,9 @@ impl Proxies {
         let id = &pending.id;
         if pending.is_certain.load(Relaxed) {
             return Decision::Delete;
+        }
+        if has_tunnel_key(world, id) {
+            return Decision::Keep("its tunnels may carry calls");
         }
 
         // Proxies notice one fault at different times.

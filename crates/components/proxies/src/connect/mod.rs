@@ -13,7 +13,7 @@ pub(crate) mod name_conflict;
 pub(crate) mod open;
 pub(crate) mod rebalance;
 pub(crate) mod registration;
-mod replicas;
+pub(crate) mod replicas;
 pub(crate) mod restore;
 mod revocation;
 pub(crate) mod session;

@@ -5,7 +5,8 @@
 
 use crate::{ProxyId, subscriptions};
 use ikada_model::{
-    Dataplane, Kind, Labels, ProxyKind, Resource, dataplane::State, labels::NOT_READY,
+    Dataplane, Kind, Labels, ProxyKind, Resource, dataplane::State,
+    kinds::zone_ingress::ZoneIngress, labels::NOT_READY,
 };
 use ikada_topology::Topology;
 use ikada_world::World;
@@ -90,6 +91,13 @@ impl ReplicaShares {
                 });
             }
         }
+
+        for id in absent.iter().filter(|id| has_tunnel_key(world, id)) {
+            shares.entry(id.clone()).or_default().push(GroupShare {
+                share: OnlineShare::None,
+                is_of_version: false,
+            });
+        }
         ReplicaShares(shares)
     }
 
@@ -108,6 +116,13 @@ impl ReplicaShares {
     fn groups(&self, id: &ProxyId) -> impl Iterator<Item = &GroupShare> {
         self.0.get(id).into_iter().flatten()
     }
+}
+
+/// No replica can stand in for such an ingress. Its deletion withdraws its key, and other zones
+/// then reset the calls in its tunnels.
+pub(super) fn has_tunnel_key(world: &World, id: &ProxyId) -> bool {
+    let ingress = world.get(&id.key()).and_then(|it| it.view::<ZoneIngress>());
+    ingress.is_some_and(|it| it.tunnel.is_some())
 }
 
 /// Whether a member of a group is more than a last resort.

@@ -1,6 +1,7 @@
 //! A node stores what an ingress reports about its own tunnels, and nothing that others report.
 
 use super::*;
+use crate::connect::replicas::{OnlineShare, ReplicaShares};
 use envoy_types::pb::google::protobuf::{self, ListValue, value};
 use ikada_model::{
     ProxyKind, Timestamp,
@@ -52,6 +53,9 @@ struct Machine {
 
 impl Machine {
     async fn enroll(b: &Bench, name: &str, port: u16) -> Machine {
+        let defaults = ikada_config::Config::load(None, [], &ikada_config::Flags::default());
+        b.proxies.require(&defaults.unwrap().0);
+
         let claims = json!({"Name": name, "Zone": "default", "Scope": ["ingress"]});
         Machine {
             token: b.proxies.enroll(claims, HOUR, HOUR).await.unwrap(),
@@ -103,6 +107,15 @@ async fn stored(b: &Bench) -> ZoneProxyInsight {
     let world = b.store.world();
     let insight = world.get(&id("in").insight()).unwrap();
     insight.view::<ZoneProxyInsight>().unwrap().clone()
+}
+
+/// Writes what the leader's controller would.
+async fn publish_key(b: &Bench) {
+    let registered = b.store.world().get(&id("in").key()).unwrap().clone();
+    let mut spec = registered.spec.parsed();
+    spec["tunnel"] = json!({"key": "a".repeat(64)});
+    let put = Put::replacing(&registered, Json::from_value(&spec));
+    b.apply(vec![Op::Put(put)]).await;
 }
 
 /// A node with the ingress `in`, which has reported a tunnel that is up.
@@ -172,10 +185,7 @@ async fn a_registration_neither_sets_nor_drops_the_published_key() {
     let _first = machine.open(&b, &sent, tunnel::FEATURE).await.unwrap();
     assert_eq!(registered().spec.value()["tunnel"], Value::Null);
 
-    let mut spec = registered().spec.parsed();
-    spec["tunnel"] = json!({"key": "a".repeat(64)});
-    let publish = Put::replacing(&registered(), Json::from_value(&spec));
-    b.apply(vec![Op::Put(publish)]).await;
+    publish_key(&b).await;
     let version = registered().version;
 
     let _second = machine.open(&b, &sent, tunnel::FEATURE).await.unwrap();
@@ -202,6 +212,24 @@ async fn a_report_keeps_its_token_across_streams_until_it_is_sent_again() {
     let same = report(LinkState::Up);
     second.upload(&b, &id("in"), same).await.unwrap();
     assert_eq!(stored(&b).await.tunnels_token_id, second.token_id());
+}
+
+#[tokio::test]
+async fn no_replica_stands_in_for_an_ingress_with_a_key() {
+    let (b, _machine, _session) = reported().await;
+    let replica = Machine::enroll(&b, "other", 4001).await;
+    let _replica = replica.connect(&b, "other").await;
+    b.proxies.flush_insights().await;
+    let shares = async || {
+        let counted = ReplicaShares::count(b.store.world(), "default".into(), [id("in")].into());
+        counted.await.unwrap()
+    };
+    assert_eq!(shares().await.share(&id("in")), OnlineShare::AtLeastHalf);
+
+    publish_key(&b).await;
+
+    assert_eq!(shares().await.share(&id("in")), OnlineShare::None);
+    assert!(!shares().await.is_replaced(&id("in")));
 }
 
 #[tokio::test]
