@@ -11,7 +11,9 @@ use ikada_model::{
 };
 use ikada_net::backoff::Backoff;
 use nix::unistd::Pid;
-use std::{future::pending, io, process::Command, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet, future::pending, io, process::Command, sync::Arc, time::Duration,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::unix::pipe,
@@ -86,6 +88,9 @@ impl TunnelSupervisor {
     }
 
     async fn keep_running(&self, command: impl Fn() -> io::Result<Command>) -> ! {
+        self.until_plan_is(Option::is_some).await;
+        let first_keys = self.planned_keys().unwrap_or_default();
+
         let mut backoff = RESTART;
         loop {
             self.until_plan_is(Option::is_some).await;
@@ -101,8 +106,37 @@ impl TunnelSupervisor {
             let delay = backoff.next_delay();
             tracing::error!(?delay, "{problem}; it is started again");
             self.report_problem(problem);
+            self.kill_outdated(&first_keys).await;
             sleep(delay).await;
             self.processes.collect_earlier(None);
+        }
+    }
+
+    /// The keys of the other ingresses in the plan.
+    fn planned_keys(&self) -> Option<BTreeSet<String>> {
+        let plan = self.plans.borrow().clone()?;
+        let open = plan.open_ingresses.iter().map(|it| &it.key);
+        let closed = plan.closed_zones.values().flat_map(|it| &it.keys);
+        Some(open.chain(closed).cloned().collect())
+    }
+
+    /// Predecessors learn of plans only from a successor that runs. Without one, they may go on
+    /// until the plan loses a key that they accept: one of the last process's report, or else of
+    /// the first plan.
+    async fn kill_outdated(&self, first_keys: &BTreeSet<String>) {
+        let report = self.reports.borrow().clone().unwrap_or_default();
+        let accepted = if report.key.is_empty() {
+            first_keys.clone()
+        } else {
+            report.links.into_iter().map(|it| it.key).collect()
+        };
+
+        let is_outdated = self
+            .planned_keys()
+            .is_some_and(|it| !accepted.is_subset(&it));
+        if is_outdated && !self.processes.is_empty() {
+            tracing::warn!("the previous tunnel process accepts a revoked key, so it is killed");
+            self.processes.kill_all().await;
         }
     }
 

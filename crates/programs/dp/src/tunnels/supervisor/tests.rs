@@ -62,7 +62,7 @@ impl Ingress {
 
     fn plan(&self, zone: &str) {
         let site = ClosedZone {
-            keys: Vec::new(),
+            keys: vec![format!("key of {zone}")],
             port: Some(23000),
         };
         self.plans.send_replace(Some(Arc::new(TunnelPlan {
@@ -88,6 +88,14 @@ impl Ingress {
         let report = self.report(has_text).await;
         let (pid, _) = report.links[0].detail.split_once(' ').unwrap();
         pid.parse().unwrap()
+    }
+
+    async fn until_collected(&self, pid: i32) {
+        let start = Instant::now();
+        while self.processes.ids().contains(&pid) {
+            assert!(start.elapsed() < TIMEOUT);
+            sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// Ends the supervisor as a reload does, and returns what the next program adopts.
@@ -176,11 +184,7 @@ async fn a_predecessor_outlasts_a_reload_and_is_collected_when_it_ends() {
     assert_eq!(new.processes.ids(), [predecessor, successor]);
 
     kill(Pid::from_raw(predecessor), Signal::SIGKILL).unwrap();
-    let start = Instant::now();
-    while new.processes.ids() != [successor] {
-        assert!(start.elapsed() < TIMEOUT);
-        sleep(Duration::from_millis(50)).await;
-    }
+    new.until_collected(predecessor).await;
     new.stop().await;
 }
 
@@ -195,4 +199,20 @@ async fn a_predecessor_ends_if_the_plan_was_withdrawn_during_the_reload() {
     new.report(|it| it.links.is_empty()).await;
 
     assert!(!exists(predecessor));
+}
+
+#[tokio::test]
+async fn a_predecessor_without_a_successor_goes_on_only_until_a_key_is_revoked() {
+    let mut old = Ingress::start(ECHO, TunnelProcesses::default());
+    old.plan("first");
+    let predecessor = old.receiver_of("first").await;
+
+    let mut new = Ingress::start("exit 3", old.hand_over().await);
+    new.plan("first");
+    new.report(|it| it.problem.is_some()).await;
+    assert!(exists(predecessor));
+
+    new.plan("second");
+    new.until_collected(predecessor).await;
+    new.stop().await;
 }
