@@ -13,6 +13,7 @@ each closed zone, which has its own key. A closed zone has no node, `ikada-dp` o
 import asyncio
 import itertools
 import json
+import os
 from pathlib import Path
 
 from tests.system.harness import (
@@ -31,7 +32,7 @@ from .proxies import CLOSED, INGRESS_PORT, Ingress, advertised
 from .sites import CLOUD, Site
 from .web import CALL_ERRORS, start_nginx, time_call
 
-# The zones share the ingress's cores here, and would starve it if all dialled together.
+# The zones share few cores here, and would miss their own timeouts if all dialled together.
 JOINING_AT_ONCE = 10
 JOIN_TIMEOUT_SECONDS = 30
 
@@ -58,6 +59,9 @@ class ClosedEnd(Process):
         self.events.write_text("")
         with self.site.network():
             super().launch()
+        # Real zones have their own machines, and cannot take all cores from the ingress.
+        cores = sorted(os.sched_getaffinity(0))
+        os.sched_setaffinity(self.pid, cores[len(cores) // 2 :])
 
     def dial(self, *open_ingresses: Json) -> None:
         plan = {

@@ -33,6 +33,7 @@ def most_calls(crowd: Crowd) -> int:
 
 
 async def count_successes[T](items: Iterable[T], action: Callable[[T], Awaitable[None]]) -> int:
+    """It gives up after `AT_ONCE` failures, because each may take until a timeout."""
     remaining = iter(items)
 
     async def work() -> int:
@@ -41,7 +42,7 @@ async def count_successes[T](items: Iterable[T], action: Callable[[T], Awaitable
             try:
                 await action(item)
             except CALL_ERRORS:
-                continue
+                break
             successes += 1
         return successes
 
