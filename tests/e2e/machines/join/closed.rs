@@ -71,6 +71,11 @@ async fn a_closed_ingress_keeps_its_http_proxy_secret_and_has_a_key_for_each_enr
     host.run(&join_command(" --closed").await?).await?;
     next_key(&node, &first_key).await?;
 
+    let corrected = proxy.replace("password", "corrected");
+    host.variables.insert("https_proxy", corrected.clone());
+    host.run(&join).await?;
+    assert!(host.read(VARIABLES).contains(&corrected));
+
     host.run("ikada-dp leave").await?;
     assert!(!host.root.join("var/lib/ikada-dp/ingress").exists());
     assert!(!host.root.join(VARIABLES).exists());

@@ -78,16 +78,29 @@ pub fn update(
         environment.set(REDIRECT, &real(redirection::CONFIG))?;
     }
     cloud::configure(&args.auth, machine, &mut environment)?;
-    // Only its tunnels need the proxy. Connections to the nodes ignore these variables.
     if definition::is_closed(&plan.definition) {
-        let variable = |name: &str| std::env::var(name).ok();
-        environment.keep_http_proxy(machine, "ingress", &instance.file("env"), variable);
+        set_http_proxy(&mut environment, instance)?;
     }
 
     Ok(UnitSettings {
         environment,
         redis_url,
     })
+}
+
+/// Gives a closed ingress the HTTP proxy of this command, if that has one, in place of an earlier
+/// one. Connections to the nodes ignore these variables.
+fn set_http_proxy(environment: &mut Environment, instance: &Instance<'_>) -> anyhow::Result<()> {
+    let mut given = Environment::default();
+    let variable = |name: &str| std::env::var(name).ok();
+    given.keep_http_proxy(instance.machine, "ingress", &instance.file("env"), variable);
+
+    if given.has_http_proxy() {
+        for (name, value) in given.variables() {
+            environment.set(&name, &value)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a proxy that runs with the `old` variables must restart, because a reload keeps them.
