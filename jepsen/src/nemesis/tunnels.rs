@@ -11,11 +11,11 @@ use crate::{
 };
 use std::time::Duration;
 
-/// A killed ingress is deleted after 10 s, so it has to register again.
+/// Clients have ejected what is broken, and tried it again.
 pub(super) const USUAL_HOLD: Duration = Duration::from_secs(20);
 /// What a step has broken is healthy again before the next relies on it, and calls show that.
 pub(super) const QUIET_MILLIS: u64 = 34_000;
-/// An ingress returns before it is deleted, and TCP outlives a cut.
+/// The connections through a cut link outlive this.
 const BRIEF_HOLD: Duration = Duration::from_secs(4);
 /// Every timeout of a silent connection has passed.
 const LONG_HOLD: Duration = Duration::from_secs(45);
