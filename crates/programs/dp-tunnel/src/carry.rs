@@ -4,11 +4,13 @@
 //! receiver has not taken, and reads no more until that is gone.
 //!
 //! Each direction ends by itself. Anything else is a failure, and both ends are dropped: a TCP
-//! connection is then reset, and a tunnel is closed without `close_notify`, which its other side
-//! takes for a failure too. A call that succeeds has read both ends to their last byte, so closing
-//! them causes no reset.
+//! connection is then reset, and a tunnel is closed before its `End`, which its other side takes
+//! for a failure too.
 
-use crate::{transport::check_silence, tunnel::Tunnel};
+use crate::{
+    call_stream::{CallStream, TICK},
+    tunnel::Tunnel,
+};
 use socket2::SockRef;
 use std::{
     cell::RefCell,
@@ -22,7 +24,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
-    time::{Instant, sleep},
+    time::{Instant, Sleep, sleep},
 };
 
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -31,11 +33,6 @@ const SMALL_CHUNK_BYTES: usize = 8 * 1024;
 const MANY_BLOCKED: usize = 512;
 /// After this many chunks in one direction, other calls get their turn.
 const CHUNKS_PER_TURN: usize = 4;
-
-/// How often the ends of a call are checked for a peer that has stopped answering.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval while an end is not being read, because no read would show its reset.
-const UNREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 static BLOCKED: AtomicUsize = AtomicUsize::new(0);
 
@@ -54,7 +51,7 @@ pub(crate) fn chunk_bytes() -> usize {
 /// One of the two connections of a call.
 pub(crate) enum CallEnd {
     Plain(TcpStream),
-    Tunnel(Tunnel),
+    Tunnel(CallStream),
 }
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -68,68 +65,95 @@ impl CallEnd {
         CallEnd::Plain(stream)
     }
 
+    pub fn tunnel(tunnel: Tunnel) -> CallEnd {
+        CallEnd::Tunnel(CallStream::new(tunnel))
+    }
+
     fn stream(&mut self) -> Pin<&mut dyn Stream> {
         match self {
             CallEnd::Plain(stream) => Pin::new(stream),
-            CallEnd::Tunnel(tunnel) => Pin::new(&mut *tunnel.tls),
+            CallEnd::Tunnel(stream) => Pin::new(stream),
         }
     }
 
-    /// `writing` is the direction to this end. Once that has ended, the peer may be gone while its
-    /// own bytes are still passed on.
-    fn check(&self, writing: &Direction) -> io::Result<()> {
-        let tcp = match self {
-            CallEnd::Plain(stream) => Some(stream),
-            CallEnd::Tunnel(tunnel) => tunnel.tls.get_ref().0.tcp(),
-        };
-        tcp.map_or(Ok(()), check_silence)?;
-
+    fn tick(&mut self, cx: &mut Context<'_>, from: &Direction, to: &Direction) -> io::Result<()> {
         match self {
-            _ if writing.phase == Phase::Ended => Ok(()),
+            CallEnd::Tunnel(stream) => stream.tick(cx, from.blocked.is_some()),
+            // A read shows a reset. After the half-close to it, a reset loses nothing.
+            CallEnd::Plain(_) if from.is_reading() || to.phase == Phase::Ended => Ok(()),
             CallEnd::Plain(stream) => stream.take_error()?.map_or(Ok(()), Err),
-            CallEnd::Tunnel(tunnel) => tunnel.tls.get_ref().0.check_open(),
         }
     }
 
-    fn close(self) {
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            CallEnd::Plain(_) => Poll::Ready(Ok(())),
+            CallEnd::Tunnel(stream) => stream.poll_closed(cx),
+        }
+    }
+
+    fn allow_close(&self) {
         if let CallEnd::Plain(stream) = self {
-            SockRef::from(&stream).set_linger(None).ok();
+            SockRef::from(stream).set_linger(None).ok();
         }
     }
 }
 
-pub(crate) async fn carry(mut caller: CallEnd, mut callee: CallEnd) {
-    let mut request = Direction::default();
-    let mut response = Direction::default();
-    let mut check = pin!(sleep(CHECK_INTERVAL));
-    let mut is_check_soon = false;
+pub(crate) async fn carry(caller: CallEnd, callee: CallEnd) {
+    let mut call = Call {
+        caller,
+        callee,
+        request: Direction::default(),
+        response: Direction::default(),
+        has_ended: false,
+    };
+    let mut tick = pin!(sleep(TICK));
+    if let Err(error) = poll_fn(|cx| call.poll(cx, tick.as_mut())).await {
+        tracing::debug!(%error, "a call in a tunnel has failed");
+    }
+}
 
-    let outcome: io::Result<()> = poll_fn(|cx| {
+struct Call {
+    caller: CallEnd,
+    callee: CallEnd,
+    request: Direction,
+    response: Direction,
+    /// Both directions have ended, and only the tunnels remain to be closed.
+    has_ended: bool,
+}
+
+impl Call {
+    fn poll(&mut self, cx: &mut Context<'_>, mut tick: Pin<&mut Sleep>) -> Poll<io::Result<()>> {
+        // What has arrived is read before a peer is judged to be silent.
+        while self.poll_progress(cx)?.is_pending() {
+            ready!(tick.as_mut().poll(cx));
+            tick.as_mut().reset(Instant::now() + TICK);
+            self.caller.tick(cx, &self.request, &self.response)?;
+            self.callee.tick(cx, &self.response, &self.request)?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_progress(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // What has arrived in one direction is passed on even if the other has failed.
-        let sent = request.poll_copy(cx, &mut caller, &mut callee);
-        let answered = response.poll_copy(cx, &mut callee, &mut caller);
-        if sent?.is_ready() & answered?.is_ready() {
+        let sent = self
+            .request
+            .poll_copy(cx, &mut self.caller, &mut self.callee);
+        let answered = self
+            .response
+            .poll_copy(cx, &mut self.callee, &mut self.caller);
+        if sent?.is_ready() & answered?.is_ready() && !self.has_ended {
+            self.has_ended = true;
+            self.caller.allow_close();
+            self.callee.allow_close();
+        }
+
+        let are_closed =
+            self.caller.poll_closed(cx)?.is_ready() & self.callee.poll_closed(cx)?.is_ready();
+        if self.has_ended && are_closed {
             return Poll::Ready(Ok(()));
         }
-
-        loop {
-            if !is_check_soon && !(request.is_reading() && response.is_reading()) {
-                is_check_soon = true;
-                check.as_mut().reset(Instant::now() + UNREAD_CHECK_INTERVAL);
-            }
-            ready!(check.as_mut().poll(cx));
-
-            callee.check(&request)?;
-            caller.check(&response)?;
-            is_check_soon = false;
-            check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
-        }
-    })
-    .await;
-
-    match outcome {
-        Ok(()) => [caller, callee].into_iter().for_each(CallEnd::close),
-        Err(error) => tracing::debug!(%error, "a call in a tunnel was reset"),
+        Poll::Pending
     }
 }
 

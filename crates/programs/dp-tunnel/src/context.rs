@@ -59,6 +59,12 @@ impl Limits {
     pub fn calls_of_zone(&self) -> usize {
         self.calls - self.calls / 4
     }
+
+    /// The calls that one zone may have relayed. Their target's ingress cannot tell them from the
+    /// calls of the open zone's own clients, so they must not fill its share.
+    pub fn relays_of_zone(&self) -> usize {
+        self.calls_of_zone() / 2
+    }
 }
 
 pub(crate) struct Context {

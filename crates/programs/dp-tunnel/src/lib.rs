@@ -11,6 +11,7 @@
 //!
 //! `message` has the protocol, `carry` moves a call's bytes, and `handover` replaces the process.
 
+mod call_stream;
 mod carry;
 mod closed;
 mod context;

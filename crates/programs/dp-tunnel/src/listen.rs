@@ -1,9 +1,8 @@
 //! Opens listeners, and accepts their connections.
 
-use crate::transport::tune;
 use ikada_net::backoff::Backoff;
 use nix::sys::stat::{Mode, fchmod};
-use socket2::{Domain, SockAddr, SockRef, Socket, Type};
+use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use std::{fs, io, net::SocketAddr, path::Path, time::Duration};
 use tokio::net::{TcpListener, UnixListener};
 
@@ -31,8 +30,15 @@ pub(crate) fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
         socket.set_only_v6(false)?;
     }
     socket.set_reuse_address(true)?;
-    // Its connections inherit these options.
-    tune(&SockRef::from(&socket))?;
+
+    // Its connections inherit these. A dead client's is closed after 30 s, as in Envoy.
+    let probes = TcpKeepalive::new()
+        .with_time(Duration::from_secs(10))
+        .with_interval(Duration::from_secs(5))
+        .with_retries(4);
+    socket.set_tcp_keepalive(&probes)?;
+    socket.set_tcp_nodelay(true)?;
+
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())

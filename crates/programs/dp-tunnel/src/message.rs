@@ -1,5 +1,5 @@
-//! The messages on a tunnel before it carries a call. Each has one byte for its kind, two for the
-//! length of its body, and the body.
+//! The messages on a tunnel. Each has one byte for its kind, two for the length of its body, and
+//! the body.
 //!
 //! ```text
 //! closed side        open side        closed side        open side
@@ -14,6 +14,8 @@
 //!
 //! `Reject` can answer `Offer`, `Relay` and `Claim`, and ends the tunnel. A `Ping` that crosses a
 //! `Claim` gets no answer. Either side may close an idle tunnel at any time.
+//!
+//! The call consists of `Data`, `Ping` without an answer, and one `End` in each direction.
 
 const HEADER_BYTES: usize = 3;
 /// Two names of zones fit.
@@ -43,6 +45,12 @@ pub(crate) enum Message {
     },
     Accept,
     Reject(Rejection),
+    /// This many bytes of the call follow the message.
+    Data {
+        length: u32,
+    },
+    /// The call is half-closed.
+    End,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,6 +105,8 @@ impl Message {
             Message::Claim { waiting } => frame(6, &waiting.to_be_bytes()),
             Message::Accept => frame(7, &[]),
             Message::Reject(rejection) => frame(8, &[*rejection as u8]),
+            Message::Data { length } => frame(9, &length.to_be_bytes()),
+            Message::End => frame(10, &[]),
         }
     }
 
@@ -137,6 +147,10 @@ impl Message {
                 let rejection = Rejection::ALL.into_iter().find(|it| *it as u8 == *code);
                 Message::Reject(rejection.ok_or(BadMessage)?)
             }
+            (9, [a, b, c, d]) => Message::Data {
+                length: u32::from_be_bytes([*a, *b, *c, *d]),
+            },
+            (10, []) => Message::End,
             _ => return Err(BadMessage),
         };
         Ok(Decoded::Complete(message))
@@ -170,7 +184,13 @@ mod tests {
             any::<bool>().prop_map(|is_crowded| Message::Welcome { is_crowded }),
             any::<u16>().prop_map(|waiting| Message::Claim { waiting }),
             select(&Rejection::ALL[..]).prop_map(Message::Reject),
-            select(vec![Message::Ping, Message::Pong, Message::Accept]),
+            select(vec![
+                Message::Ping,
+                Message::Pong,
+                Message::Accept,
+                Message::End
+            ]),
+            any::<u32>().prop_map(|length| Message::Data { length }),
         ]
     }
 
@@ -205,8 +225,8 @@ mod tests {
 
         #[test]
         fn only_the_encoding_of_a_message_is_accepted(
-            kind in 0..10_u8,
-            length in prop_oneof![0..4_u16, 0..600_u16, any::<u16>()],
+            kind in 0..12_u8,
+            length in prop_oneof![0..5_u16, 0..600_u16, any::<u16>()],
             body in vec(prop_oneof![0..7_u8, 45..50_u8, any::<u8>()], 0..600),
         ) {
             let stream = [&[kind][..], &length.to_be_bytes(), &body].concat();

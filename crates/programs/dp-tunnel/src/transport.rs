@@ -4,12 +4,10 @@
 //! connection has it only while it is not empty.
 
 use crate::carry::chunk_bytes;
-use ikada_net::socket_info::tcp_info;
-use socket2::{SockRef, TcpKeepalive};
 use std::{
     cell::Cell,
     io::{self, IoSlice},
-    mem::{self, MaybeUninit},
+    mem,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     pin::Pin,
     task::{Context, Poll, ready},
@@ -24,10 +22,6 @@ use tokio_util::io::poll_read_buf;
 
 /// What a peer may send until it has proven its zone. A handshake needs less than 2 KiB.
 const HANDSHAKE_BYTES: usize = 8 * 1024;
-/// A connection is dead when nothing was acknowledged for this long, despite several attempts.
-/// `TCP_USER_TIMEOUT` is no substitute, since it also ends a call whose receiver only pauses.
-const MAX_SILENCE: Duration = Duration::from_secs(30);
-const MIN_UNANSWERED_PACKETS: u8 = 3;
 const LOCAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 thread_local! {
@@ -39,29 +33,6 @@ pub(crate) enum Socket {
     Tcp(TcpStream),
     /// The Envoy of the open side has passed it on.
     Unix(UnixStream),
-}
-
-/// Sends each write at once, and closes the connection 30 s after the last packet of a dead peer.
-pub(crate) fn tune(socket: &SockRef<'_>) -> io::Result<()> {
-    let probes = TcpKeepalive::new()
-        .with_time(Duration::from_secs(10))
-        .with_interval(Duration::from_secs(5))
-        .with_retries(4);
-    socket.set_tcp_keepalive(&probes)?;
-    socket.set_tcp_nodelay(true)
-}
-
-/// Fails if the peer has stopped answering. The kernel sends no keepalive probes while data is
-/// unacknowledged, and would retransmit for 15 minutes.
-pub(crate) fn check_silence(stream: &TcpStream) -> io::Result<()> {
-    let is_silent = tcp_info(stream).is_some_and(|info| {
-        info.tcpi_retransmits.max(info.tcpi_probes) >= MIN_UNANSWERED_PACKETS
-            && Duration::from_millis(info.tcpi_last_ack_recv.into()) >= MAX_SILENCE
-    });
-    if is_silent {
-        return Err(io::ErrorKind::TimedOut.into());
-    }
-    Ok(())
 }
 
 pub(crate) struct Transport {
@@ -85,27 +56,6 @@ impl Transport {
 
     pub fn lift_allowance(&mut self) {
         self.allowance = None;
-    }
-
-    pub fn tcp(&self) -> Option<&TcpStream> {
-        match &self.socket {
-            Socket::Tcp(stream) => Some(stream),
-            Socket::Unix(_) => None,
-        }
-    }
-
-    /// Fails if the connection is reset, or the peer has closed it and nothing is left to read.
-    pub fn check_open(&self) -> io::Result<()> {
-        let socket = match &self.socket {
-            Socket::Tcp(stream) => SockRef::from(stream),
-            Socket::Unix(stream) => SockRef::from(stream),
-        };
-        socket.take_error()?.map_or(Ok(()), Err)?;
-        match socket.peek(&mut [MaybeUninit::uninit()]) {
-            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
-            _ => Ok(()),
-        }
     }
 
     fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -187,8 +137,7 @@ impl AsyncWrite for Transport {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends no FIN, because HTTP proxies end both directions at the first. TLS has sent its
-    /// `close_notify`, and that is the half-close.
+    /// Sends no FIN, because HTTP proxies would end the other direction too.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

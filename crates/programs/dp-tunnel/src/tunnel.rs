@@ -65,7 +65,7 @@ impl Tunnel {
             let missing = match Message::decode(&self.partial)? {
                 Decoded::Missing(missing) => missing,
                 Decoded::Complete(message) => {
-                    self.partial = Vec::new();
+                    self.partial.clear();
                     return Poll::Ready(Ok(message));
                 }
             };

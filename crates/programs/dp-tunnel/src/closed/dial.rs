@@ -3,7 +3,7 @@
 use crate::{
     message::Message,
     report::LinkStatus,
-    transport::{Socket, Transport, tune},
+    transport::{Socket, Transport},
     tunnel::Tunnel,
 };
 use ikada_model::tunnel::{LinkState, OpenIngress};
@@ -13,7 +13,6 @@ use ikada_net::{
     tcp,
 };
 use rustls::pki_types::ServerName;
-use socket2::SockRef;
 use std::{fmt::Display, io, time::Duration};
 use tokio::{
     net::TcpStream,
@@ -80,7 +79,7 @@ pub(super) async fn dial(
     };
 
     let greet = async {
-        tune(&SockRef::from(&stream))?;
+        stream.set_nodelay(true)?;
         let tls = connector
             .connect(name, Transport::new(Socket::Tcp(stream)))
             .await?;

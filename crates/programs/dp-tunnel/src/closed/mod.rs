@@ -155,7 +155,7 @@ impl ClosedSide {
             match connected.map(CallEnd::plain) {
                 Ok(envoy) => {
                     if tunnel.send(&Message::Accept).is_ok() {
-                        carry(CallEnd::Tunnel(tunnel), envoy).await;
+                        carry(CallEnd::tunnel(tunnel), envoy).await;
                     }
                 }
                 Err(error) => {

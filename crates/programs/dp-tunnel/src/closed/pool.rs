@@ -17,16 +17,19 @@ use ikada_model::tunnel::LinkState;
 use ikada_net::backoff::Backoff;
 use std::{future::poll_fn, io, sync::Arc, task::Poll, time::Duration};
 use tokio::{
-    task::JoinSet,
+    task::{self, JoinSet},
     time::{Instant, sleep_until},
 };
 
 /// A pong is late after this time and two round trips.
 const PONG_SLACK: Duration = Duration::from_millis(500);
 const PONG_TIMEOUT: Duration = Duration::from_secs(10);
-/// A dial stops counting after this time and twice the time of the last. A NAT may have lost it.
+/// A dial is late after this time and twice the time of the last. A NAT may have lost it, or the
+/// open ingress may be overloaded. So it goes on, and is replaced like one that has failed.
 const DIAL_SLACK: Duration = Duration::from_secs(1);
 const MAX_DIALS: usize = MAX_IDLE;
+/// The most dials in progress that were started after a failure, late ones included.
+const MAX_RETRIES: usize = 2;
 /// A tunnel that is closed this soon counts as a failed dial.
 const MIN_LIFE: Duration = Duration::from_secs(1);
 const SHRINK_INTERVAL: Duration = Duration::from_secs(10);
@@ -61,8 +64,15 @@ struct IdleTunnel {
     is_suspect: bool,
 }
 
-struct DialOutcome {
+struct PendingDial {
+    task: task::Id,
     started_at: Instant,
+    is_retry: bool,
+    is_late: bool,
+}
+
+struct DialOutcome {
+    took: Duration,
     result: Result<Dialled, LinkStatus>,
 }
 
@@ -75,7 +85,7 @@ struct IdlePool<'a> {
     resized_at: Instant,
     round_trip: Duration,
     dials: JoinSet<DialOutcome>,
-    dial_starts: Vec<Instant>,
+    pending: Vec<PendingDial>,
     /// Until a dial has succeeded, they are made one at a time.
     is_reachable: bool,
     backoff: Backoff,
@@ -92,7 +102,7 @@ impl<'a> IdlePool<'a> {
             resized_at: Instant::now(),
             round_trip: Duration::ZERO,
             dials: JoinSet::new(),
-            dial_starts: Vec::new(),
+            pending: Vec::new(),
             is_reachable: false,
             backoff: REDIAL,
             redial_at: Instant::now(),
@@ -104,13 +114,17 @@ impl<'a> IdlePool<'a> {
             let now = Instant::now();
             self.shrink(now);
             self.ping(now);
+            self.note_late_dials(now);
             self.dial(now);
 
             let wake_at = self.next_wake(now);
             tokio::select! {
                 biased;
                 (index, message) = next_message(&mut self.idle) => self.handle(index, message),
-                Some(Ok(outcome)) = self.dials.join_next() => self.finish_dial(outcome),
+                Some(Ok((task, outcome))) = self.dials.join_next_with_id() => {
+                    self.pending.retain(|dial| dial.task != task);
+                    self.finish_dial(outcome);
+                }
                 () = sleep_until(wake_at) => {}
             }
         }
@@ -151,6 +165,8 @@ impl<'a> IdlePool<'a> {
         if self.idle.iter().any(is_late) {
             tracing::debug!(zone = %self.link.zone, "a pong is late, so the tunnels are replaced");
             self.idle.iter_mut().for_each(|idle| idle.is_suspect = true);
+            // One dial goes first, because all zones do this when the open ingress pauses.
+            self.is_reachable = false;
         }
 
         let mut interval = PING_INTERVAL;
@@ -170,42 +186,55 @@ impl<'a> IdlePool<'a> {
         });
     }
 
+    fn note_late_dials(&mut self, now: Instant) {
+        let lateness = DIAL_SLACK + 2 * self.link.dial_time();
+        let mut has_new = false;
+        for dial in &mut self.pending {
+            if !dial.is_late && now >= dial.started_at + lateness {
+                dial.is_late = true;
+                has_new = true;
+            }
+        }
+        if has_new {
+            self.pause();
+        }
+    }
+
     fn dial(&mut self, now: Instant) {
         if now < self.redial_at {
             return;
         }
-        let lateness = DIAL_SLACK + 2 * self.link.dial_time();
-        let timely = self
-            .dial_starts
-            .iter()
-            .filter(|at| now < **at + lateness)
-            .count();
+        let is_retry = !self.is_reachable;
         let mut wanted = self.size.saturating_sub(self.trusted());
-        if !self.is_reachable {
-            wanted = wanted.min(1);
+        if is_retry {
+            let retries = self.pending.iter().filter(|dial| dial.is_retry).count();
+            wanted = wanted.min(usize::from(retries < MAX_RETRIES));
         }
+        let timely = self.pending.iter().filter(|dial| !dial.is_late).count();
+        // One more is allowed for each retry, because a NAT may have lost all the others.
+        let room =
+            (MAX_DIALS + usize::from(is_retry) * MAX_RETRIES).saturating_sub(self.pending.len());
 
-        for _ in 0..wanted
-            .saturating_sub(timely)
-            .min(MAX_DIALS - self.dials.len())
-        {
+        for _ in 0..wanted.saturating_sub(timely).min(room) {
             let link = self.link.clone();
-            self.dial_starts.push(now);
-            self.dials.spawn(async move {
+            let task = self.dials.spawn(async move {
+                let result = link.dial(None).await;
                 DialOutcome {
-                    started_at: now,
-                    result: link.dial(None).await,
+                    took: now.elapsed(),
+                    result,
                 }
+            });
+            self.pending.push(PendingDial {
+                task: task.id(),
+                started_at: now,
+                is_retry,
+                is_late: false,
             });
         }
     }
 
     fn finish_dial(&mut self, outcome: DialOutcome) {
-        let DialOutcome { started_at, result } = outcome;
-        if let Some(index) = self.dial_starts.iter().position(|at| *at == started_at) {
-            self.dial_starts.swap_remove(index);
-        }
-
+        let DialOutcome { took, result } = outcome;
         let failure = match result {
             Ok(Dialled {
                 tunnel,
@@ -215,7 +244,7 @@ impl<'a> IdlePool<'a> {
                 if is_crowded {
                     self.size = MIN_IDLE;
                 }
-                self.link.note_dial(started_at.elapsed(), proxy);
+                self.link.note_dial(took, proxy);
                 return self.add(tunnel);
             }
             Ok(Dialled {

@@ -48,7 +48,7 @@ impl ClosedSide {
             drop(waiting);
 
             if let Ok(Some((link, tunnel))) = found {
-                let call = carry(client, CallEnd::Tunnel(tunnel));
+                let call = carry(client, CallEnd::tunnel(tunnel));
                 link.revoked.run_until_cancelled(call).await;
             } else {
                 tracing::debug!(zone = %target, "no open ingress has relayed a call");

@@ -29,7 +29,7 @@ pub(super) struct ClaimedTunnel {
 
 impl ClaimedTunnel {
     pub async fn carry(self, caller: CallEnd) {
-        let call = carry(caller, CallEnd::Tunnel(self.tunnel));
+        let call = carry(caller, CallEnd::tunnel(self.tunnel));
         self.revoked.run_until_cancelled(call).await;
     }
 }

@@ -25,9 +25,6 @@ use zone::ZoneTunnels;
 /// The relayed calls of one zone that may wait. They are in the queue of their target, so they get
 /// only a small part of it.
 const WAITING_RELAYS: usize = 512;
-/// The most calls that one zone may have relayed. Their target's ingress cannot tell them from the
-/// calls of this zone's own clients, so they must not fill its share.
-const RELAYS: usize = 16_000;
 
 pub(crate) struct OpenSide {
     context: Arc<Context>,
@@ -44,7 +41,7 @@ impl OpenSide {
             acceptor: context.identity.acceptor()?,
             zones: Mutex::default(),
             spare_tunnels: Arc::new(Pool::new(context.limits.spare_tunnels)),
-            relays: Pool::per_tenant(RELAYS),
+            relays: Pool::per_tenant(context.limits.relays_of_zone()),
             waiting_relays: Pool::per_tenant(WAITING_RELAYS),
             context,
         }))
@@ -188,7 +185,7 @@ impl OpenSide {
             return reject(caller, Rejection::NoTunnel);
         };
         if caller.send(&Message::Accept).is_ok() {
-            claimed.carry(CallEnd::Tunnel(caller)).await;
+            claimed.carry(CallEnd::tunnel(caller)).await;
         }
     }
 }

@@ -112,17 +112,21 @@ async fn a_blocked_call_delays_no_other_and_loses_nothing() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn a_receiver_may_pause_for_longer_than_a_dead_peer_is_kept() {
+async fn calls_that_are_idle_or_blocked_outlast_the_limit_of_silence() {
     let (cloud, site) = cloud_and_site().await;
+    let (mut idle_client, mut idle_server) = connect(&cloud, &site).await;
     let (mut client, mut server) = connect(&cloud, &site).await;
+    client.shutdown().await.unwrap();
     let written = fill(&mut server).await;
 
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_secs(45)).await;
 
-    soon(client.read_exact(&mut vec![0; written]))
-        .await
-        .unwrap();
-    assert_passes(&mut server, &mut client).await;
+    assert_passes(&mut idle_client, &mut idle_server).await;
+    server.shutdown().await.unwrap();
+    assert_eq!(
+        soon(client.read_to_end(&mut Vec::new())).await.unwrap(),
+        written
+    );
 }
 
 #[tokio::test]

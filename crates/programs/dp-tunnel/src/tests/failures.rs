@@ -3,6 +3,7 @@
 use super::{fixture::*, wire::Wire};
 use crate::{
     WorkerOrder,
+    call_stream::CallStream,
     context::{Limits, MIN_IDLE},
     listen::accept,
     message::{Message, Rejection},
@@ -123,7 +124,7 @@ async fn a_late_answer_still_gets_the_call() {
 
     late.send(&Message::Accept).unwrap();
 
-    assert_eq!(soon(late.tls.read_u8()).await.unwrap(), 7);
+    assert_eq!(soon(CallStream::new(late).read_u8()).await.unwrap(), 7);
 }
 
 #[tokio::test]
@@ -280,4 +281,38 @@ async fn an_error_of_accept_is_followed_by_a_pause() {
 
     assert!(accepting.as_mut().now_or_never().is_none());
     soon(accepting).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn calls_whose_tunnels_a_nat_has_forgotten_are_reset_at_both_ends() {
+    let (cloud, site) = cloud_and_site().await;
+    let (mut client, mut server) = connect(&cloud, &site).await;
+    let (mut half_closed, mut answering) = connect(&cloud, &site).await;
+    half_closed.shutdown().await.unwrap();
+    assert_eq!(soon(answering.read(&mut [0])).await.unwrap(), 0);
+
+    cloud.wire.forget_connections();
+    client.write_u8(1).await.unwrap();
+
+    assert_reset(&mut client).await;
+    assert_reset(&mut server).await;
+    assert_reset(&mut half_closed).await;
+    until(|| answering.take_error().unwrap().is_some()).await;
+}
+
+#[tokio::test]
+async fn an_open_ingress_that_does_not_answer_gets_only_two_dials_at_a_time() {
+    let cloud = Ingress::new("cloud").await;
+    let mut site = Ingress::new("site").await;
+    let paused = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    site.dial(&cloud, paused.local_addr().unwrap());
+
+    let mut dials = Vec::new();
+    for _ in 0..3 {
+        dials.push(soon(paused.accept()).await.unwrap().0.into_std().unwrap());
+    }
+
+    // The first has timed out before the third was made.
+    std::io::Read::read_to_end(&mut dials[0], &mut Vec::new()).unwrap();
 }

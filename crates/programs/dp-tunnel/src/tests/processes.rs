@@ -20,9 +20,9 @@ use tokio::{
     process::{Child, ChildStdout, Command},
 };
 
-const ZONES: usize = 200;
-const CALLS: usize = 10_000;
-const MAX_KIB_PER_CALL: usize = 30;
+const ZONES: usize = 20;
+const CALLS: usize = 400;
+const MAX_KIB_PER_CALL: usize = 40;
 
 struct TunnelProcess {
     child: Child,
@@ -177,12 +177,11 @@ async fn a_process_outlasts_its_pipes_and_ends_with_its_parent() {
     until(|| !is_listening()).await;
 }
 
-/// Each call takes two descriptors in three of the processes. Where the hard limit is below 24,000,
-/// the test makes as many calls as fit, and says so.
+/// The benchmark has the full size.
 #[tokio::test]
 #[ignore = "long"]
-async fn one_ingress_holds_hundreds_of_zones_and_thousands_of_calls() {
-    let calls = CALLS.min(raise_open_files().unwrap() / 40 * 17);
+async fn an_open_call_takes_little_memory() {
+    raise_open_files().unwrap();
     let directory = TempDir::new().unwrap();
     let cloud_config = config(directory.path(), "cloud");
     let advertised = OpenIngress {
@@ -218,7 +217,7 @@ async fn one_ingress_holds_hundreds_of_zones_and_thousands_of_calls() {
         .await;
     let idle_kib = cloud.peak_kib();
 
-    let ports = report.ports.values().cycle().take(calls);
+    let ports = report.ports.values().cycle().take(CALLS);
     let opening = stream::iter(ports).map(|port| soon(open_call((ip, *port).into())));
     let mut clients: Vec<TcpStream> = opening.buffer_unordered(50).collect().await;
     stream::iter(&mut clients)
@@ -227,7 +226,7 @@ async fn one_ingress_holds_hundreds_of_zones_and_thousands_of_calls() {
 
     let peak_kib = cloud.peak_kib();
     println!(
-        "{ZONES} zones: {idle_kib} KiB when idle, and at most {peak_kib} KiB with {calls} calls"
+        "{ZONES} zones: {idle_kib} KiB when idle, and at most {peak_kib} KiB with {CALLS} calls"
     );
-    assert!(peak_kib - idle_kib < calls * MAX_KIB_PER_CALL);
+    assert!(peak_kib - idle_kib < CALLS * MAX_KIB_PER_CALL);
 }

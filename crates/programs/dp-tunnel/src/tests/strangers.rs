@@ -186,12 +186,9 @@ async fn too_many_idle_tunnels_displace_only_their_own() {
     connect(&cloud, &site).await;
 }
 
-/// An open ingress at which a zone may have three calls, and two closed ones that echo.
-async fn small_cloud() -> [Ingress; 3] {
-    let limits = Limits {
-        calls: 4,
-        ..limits()
-    };
+/// An open ingress with room for this many calls, and two closed ones.
+async fn small_cloud(calls: usize) -> [Ingress; 3] {
+    let limits = Limits { calls, ..limits() };
     let mut cloud = Ingress::with("cloud", limits, Proxies::default()).await;
     let mut site = Ingress::new("site").await;
     let mut shop = Ingress::new("shop").await;
@@ -203,7 +200,7 @@ async fn small_cloud() -> [Ingress; 3] {
 
 #[tokio::test]
 async fn a_zone_with_all_its_calls_leaves_room_for_another() {
-    let [cloud, site, shop] = small_cloud().await;
+    let [cloud, site, shop] = small_cloud(4).await;
     let _echo = site.echo();
     let mut clients = join_all((0..3).map(|_| cloud.call("site"))).await;
     join_all(clients.iter_mut().map(assert_echoes)).await;
@@ -225,8 +222,8 @@ async fn a_zone_with_all_its_calls_leaves_room_for_another() {
 }
 
 #[tokio::test]
-async fn relayed_calls_count_for_the_zone_that_makes_them() {
-    let [cloud, site, shop] = small_cloud().await;
+async fn relayed_calls_cannot_fill_the_share_of_their_target() {
+    let [cloud, site, shop] = small_cloud(8).await;
     let _echo = site.echo();
 
     let relayed = join_all((0..3).map(|_| shop.greet(&cloud, relay("shop", "site")))).await;
@@ -239,5 +236,5 @@ async fn relayed_calls_count_for_the_zone_that_makes_them() {
 
 #[test]
 fn one_zone_can_have_ten_thousand_calls_under_the_units_limit_of_files() {
-    assert!(Limits::for_open_files(200_000).calls_of_zone() >= 10_000);
+    assert!(Limits::for_open_files(200_000).relays_of_zone() >= 10_000);
 }
