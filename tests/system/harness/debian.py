@@ -21,6 +21,7 @@ IMAGES = {
     "estate": f"{PLAIN} nginx-light apache2 postgresql redis-server mariadb-server nfs-ganesha "
     "nfs-ganesha-mem libnfs-utils tcpdump",
     "needrestart": f"{PLAIN} needrestart",
+    "tunnels": f"{PLAIN} postgresql python3-grpcio tinyproxy",
     # Podman's default runtime raises a limit, which these machines may not do.
     "workloads": f"{PLAIN} libpam-systemd cron iptables podman runc netavark redis-server "
     "memcached",
@@ -40,7 +41,7 @@ MASKED = (
 DISABLED = (
     *("docker*", "containerd*", "podman*", "networking*"),
     *("nginx*", "apache*", "postgresql*", "redis*", "mariadb*", "nfs*", "rpcbind*"),
-    "memcached*",
+    *("memcached*", "tinyproxy*"),
 )
 # cloud-init is off until a scenario removes the first file. It then reads only a seed on the
 # machine's disk, and asks no metadata service.

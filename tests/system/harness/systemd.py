@@ -33,6 +33,7 @@ table ip router {{
     type nat hook postrouting priority srcnat
     ip saddr 10.0.0.0/24 oifname "switch" snat to {NAT_PUBLIC_ADDRESS}
   }}
+  chain dropped_state {{ type filter hook forward priority filter; }}
   chain incoming {{
     type filter hook forward priority filter
     ct status dnat accept
@@ -253,6 +254,8 @@ class Network:
         self.cgroup = cgroup
         self.variables = variables
         self.machines: dict[str, SystemdMachine] = {}
+        # Marks the connections that the router has not dropped.
+        self.nat_generation = 0
         self.key = home / "key"
         self.enter = home / "on"
         self.ssh_config = home / "ssh_config"
@@ -317,6 +320,21 @@ class Network:
         """Forwards a port of the router's public address to a machine behind NAT."""
         rule = f"ip daddr {NAT_PUBLIC_ADDRESS} tcp dport {port} dnat to {machine.address}"
         run("nft", f"add rule ip router forwarded_ports {rule}")
+
+    def drop_nat_state(self) -> None:
+        """Makes the router silently drop all further packets of the present connections.
+
+        Deleting their entries would not do, because Linux restores one from its next packet.
+        """
+        self.nat_generation += 1
+        mark = self.nat_generation
+        crossing = 'iifname . oifname { "private" . "switch", "switch" . "private" }'
+        run(
+            "nft",
+            "flush chain ip router dropped_state;"
+            f"add rule ip router dropped_state ct state new tcp flags syn ct mark set {mark};"
+            f"add rule ip router dropped_state {crossing} ct mark != {mark} drop",
+        )
 
     def add(self, *names: str, behind_nat: bool = False) -> list[SystemdMachine]:
         added = [

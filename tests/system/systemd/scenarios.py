@@ -61,6 +61,7 @@ SCENARIOS = {
     "test_rehearsals.py": Scenario(),
     "test_removal.py": Scenario(),
     "test_tarball_and_rpm.py": Scenario(("docs/operate/packages.md#*",), all_formats=True),
+    "test_tunnels.py": Scenario((f"{TWO_ZONES}#A site *",), image="tunnels"),
     "test_upgrade.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
     "test_upgrade_scope.py": Scenario(last_release=True),
     "test_upgrade_zones.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
