@@ -25,6 +25,9 @@ use std::net::{IpAddr, SocketAddr};
 const CLUSTER: &str = "system_tunnels";
 /// About what a Unix socket holds. Envoy's default is four times as much for each stalled call.
 const BUFFER_BYTES: u32 = 256 * 1024;
+/// Tunnels are pinged, also during a call. This ends a connection whose peer was rejected and never
+/// closes it.
+const IDLE_SECONDS: i64 = 120;
 
 /// Adds the plan and the clusters, and returns the chains for the ingress's listener.
 pub(super) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet) -> Vec<Chain> {
@@ -146,9 +149,8 @@ fn add_passage(set: &mut ResourceSet, key: &str, cluster: &str, address: Option<
     limits.max_pending_requests = u32v(MAX_CONCURRENT);
     set.add_cluster(item);
 
-    // A call may be silent for as long as its ends allow. TCP keepalive finds a dead peer.
     let mut forwarder = tcp_proxy(cluster, cluster);
-    forwarder.idle_timeout = seconds(0);
+    forwarder.idle_timeout = seconds(IDLE_SECONDS);
 
     Chain {
         // Envoy does not go back on a criterion. With the transport protocol, this chain would hide
