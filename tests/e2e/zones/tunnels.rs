@@ -11,6 +11,7 @@ use balancer::{Balancer, first_record};
 use echo::{Call, NewCalls, all_pass};
 use ikada_harness::{Node, WAIT_LIMIT, Wait, answers, ctl, ikadactl, resources::permission, shows};
 use ingress::{Entrance, Ingress, own_address};
+use nix::sys::resource::{Resource, getrlimit};
 use serde_json::{Value, json};
 use sites::Sites;
 use std::{net::SocketAddr, time::Duration};
@@ -23,8 +24,6 @@ use tokio::{
 
 /// More calls than an ingress has idle tunnels, so that some need a new one.
 const MANY_CALLS: usize = 40;
-/// The connections of a flood that are open at a time. A process may have only 1,024 files.
-const FLOOD_WIDTH: usize = 300;
 /// What a flood may add to the memory of an ingress's Envoy and tunnel process.
 const FLOOD_MEMORY_KIB: u64 = 64 * 1024;
 const COMMAND_PAUSE: Duration = Duration::from_millis(500);
@@ -54,6 +53,13 @@ fn has_tunnel_finding(report: &Value) -> bool {
         .filter_map(|check| check["findings"].as_array())
         .flatten()
         .any(|finding| finding["id"].to_string().contains("tunnel"))
+}
+
+/// The connections of a flood that are open at a time. They fit into 1,024 files, and take at most
+/// half of the handshakes that a tunnel process allows with this machine's hard limit.
+fn flood_width() -> u64 {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    (hard / 128).min(300)
 }
 
 /// Sends bytes to an ingress, and waits until it ends the connection.
@@ -211,7 +217,7 @@ async fn two_closed_zones_and_an_open_one_reach_each_other_by_every_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "soak"]
 async fn calls_outlast_the_loss_of_any_ingress_and_of_all_control_planes() {
     let mut sites = Sites::start().await.unwrap();
     let (mut cloud, mut site) = tokio::try_join!(sites.zone("cloud"), sites.zone("site")).unwrap();
@@ -271,7 +277,7 @@ async fn calls_outlast_the_loss_of_any_ingress_and_of_all_control_planes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "soak"]
 async fn calls_outlast_reloads_and_hostile_connections() {
     let sites = Sites::start().await.unwrap();
     let (cloud, site) = tokio::try_join!(sites.zone("cloud"), sites.zone("site")).unwrap();
@@ -306,7 +312,7 @@ async fn calls_outlast_reloads_and_hostile_connections() {
 
     let memory_before = open.memory_kib().unwrap();
     let mut flood = JoinSet::<Result<()>>::new();
-    for _ in 0..FLOOD_WIDTH {
+    for _ in 0..flood_width() {
         let hello = hello.to_vec();
         flood.spawn(async move {
             loop {

@@ -53,7 +53,9 @@ impl Sites {
     }
 
     pub async fn zone(&self, name: &str) -> Result<Zone> {
-        self.global.zone(self.dir.path(), name, &[]).await
+        // `check` reports a revoked ingress only until that is deregistered.
+        let env = [("KUMA_XDS_DATAPLANE_DEREGISTRATION_DELAY", "600s")];
+        self.global.zone(self.dir.path(), name, &env).await
     }
 
     /// Starts the ingress `edge`.
