@@ -83,6 +83,7 @@ struct IdlePool<'a> {
     idle: Vec<IdleTunnel>,
     size: usize,
     resized_at: Instant,
+    grown_at: Instant,
     round_trip: Duration,
     dials: JoinSet<DialOutcome>,
     pending: Vec<PendingDial>,
@@ -100,6 +101,7 @@ impl<'a> IdlePool<'a> {
             idle: Vec::new(),
             size: MIN_IDLE,
             resized_at: Instant::now(),
+            grown_at: Instant::now(),
             round_trip: Duration::ZERO,
             dials: JoinSet::new(),
             pending: Vec::new(),
@@ -143,6 +145,20 @@ impl<'a> IdlePool<'a> {
 
     fn trusted(&self) -> usize {
         self.idle.iter().filter(|idle| !idle.is_suspect).count()
+    }
+
+    /// Calls still wait while the last growth is being dialled, so they are not added again.
+    fn grow(&mut self, waiting: usize, now: Instant) {
+        if waiting == 0 {
+            return;
+        }
+        let mut base = MIN_IDLE;
+        if now >= self.grown_at + 2 * self.link.dial_time() {
+            base = self.size;
+            self.grown_at = now;
+        }
+        self.size = (base + waiting).clamp(self.size, MAX_IDLE);
+        self.resized_at = now;
     }
 
     fn shrink(&mut self, now: Instant) {
@@ -308,12 +324,7 @@ impl<'a> IdlePool<'a> {
             (Ok(Message::Claim { waiting }), _) => {
                 self.side
                     .start_call(self.link, self.idle.remove(index).tunnel);
-                if waiting > 0 {
-                    self.size = (MIN_IDLE + usize::from(waiting))
-                        .max(self.size + 1)
-                        .min(MAX_IDLE);
-                    self.resized_at = now;
-                }
+                self.grow(waiting.into(), now);
             }
             _ => {
                 if now < self.idle.remove(index).opened_at + MIN_LIFE {

@@ -123,9 +123,11 @@ impl ZoneState {
         Some((ingress, tunnel))
     }
 
-    fn claim(&mut self, choice: &TunnelChoice, waiting: usize) -> Option<Claim> {
+    fn claim(&mut self, choice: &TunnelChoice) -> Option<Claim> {
         let (index, tunnel) = self.choose(choice)?;
         self.turn = index + 1;
+        let waiting = self.waiting.iter().filter(|call| !call.claim.is_closed());
+        let waiting = waiting.take(MAX_IDLE).count();
         let ingress = &mut self.ingresses[index];
         let tunnel = ingress.idle.remove(tunnel)?;
 
@@ -150,7 +152,7 @@ impl ZoneState {
         while index < self.waiting.len() && self.ingresses.iter().any(|it| !it.idle.is_empty()) {
             let call = &self.waiting[index];
             if !call.claim.is_closed()
-                && let Some(claim) = self.claim(&call.choice.clone(), self.waiting.len())
+                && let Some(claim) = self.claim(&call.choice.clone())
                 && let Some(call) = self.waiting.remove(index)
             {
                 call.claim.send(claim).ok();
@@ -251,8 +253,7 @@ impl ZoneTunnels {
         let mut state = self.state.lock();
         state.forget_abandoned();
 
-        let waiting = state.waiting.len();
-        match state.claim(choice, waiting) {
+        match state.claim(choice) {
             Some(claim) => drop(sender.send(claim)),
             None => state.waiting.push_back(WaitingCall {
                 choice: choice.clone(),
