@@ -30,7 +30,7 @@ from .monitoring import Monitor
 from .test_zone_paths import ALERT, CALLS, firewall, messages
 
 pytestmark = pytest.mark.sandbox(renew_after_failure=True)
-OPEN = {
+OPEN: Json = {
     "address": "127.0.0.4",
     "port": 10001,
     "advertisedAddress": "127.0.0.4",
@@ -91,7 +91,9 @@ class CloudAndSite:
         return next((path["state"] for path in paths if path["from"] == "cloud"), None)
 
     def why(self) -> Json:
-        return self.global_cp.get("/meshes/default/_why?client=shop&service=web")["calls"][0]
+        answer = self.global_cp.get("/meshes/default/_why?client=shop&service=web")
+        call: Json = answer["calls"][0]
+        return call
 
     def causes_in_top(self) -> set[str]:
         top = json.loads(self.global_cp.ctl("top", "web", "-o", "json"))

@@ -88,7 +88,7 @@ pub fn of_state(
         certificates::findings(world, mode, now),
         signing_keys::findings(world),
         zones::findings(world, mode, zone, now),
-        tunnels::findings(world, &survey.visibility),
+        tunnels::findings(world, &survey.visibility, now),
         rejections::findings(world, &survey.visibility, now),
         proxies::findings(world, survey, is_overloaded, now),
         of_controllers(world, mode, now)

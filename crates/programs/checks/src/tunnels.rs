@@ -11,12 +11,15 @@ use ikada_health::{
     Visibility,
     tunnels::{TunnelCause, TunnelFault, TunnelHealth, TunnelState},
 };
+use ikada_model::{Kind, Timestamp, tunnel::LinkState};
 use ikada_traffic::first_names;
 use ikada_world::World;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// If more faults have the same cause, they are one finding.
 const MAX_OF_ONE_CAUSE: usize = 3;
+/// For so long after an ingress has joined, its keys and ports may be on their way.
+const JOIN_SECONDS: i64 = 60;
 const MAX_NAMED_ZONES: usize = 3;
 
 /// The closed zones that each fault affects.
@@ -75,15 +78,35 @@ fn faults_to<'a>(
     faults
 }
 
-pub(super) fn findings(world: &World, visibility: &Visibility) -> Vec<Finding> {
+/// Whether every join passes through this state.
+fn is_step_of_join(cause: TunnelCause) -> bool {
+    matches!(
+        cause,
+        TunnelCause::NoKey
+            | TunnelCause::KeyNotSynced
+            | TunnelCause::NoPort
+            | TunnelCause::NotArrived
+            | TunnelCause::Link(LinkState::Absent | LinkState::Rejected)
+    )
+}
+
+pub(super) fn findings(world: &World, visibility: &Visibility, now: Timestamp) -> Vec<Finding> {
     let Some(health) = TunnelHealth::of(world, visibility) else {
         return Vec::new();
     };
 
+    let new_ingresses = world
+        .list(Kind::ZoneIngress)
+        .filter(|it| now.seconds().saturating_sub(it.creation_time.seconds()) < JOIN_SECONDS);
+    let joining_zones = BTreeSet::from_iter(new_ingresses.map(|it| visibility.zone_of(it)));
+
     let mut groups = BTreeMap::<(Severity, TunnelCause), AffectedZones<'_>>::new();
     for to in health.closed_zones() {
         for (fault, stops_calls) in faults_to(&health, visibility, to) {
-            let severity = if stops_calls && !health.is_open(to) {
+            let is_joining = is_step_of_join(fault.cause)
+                && (joining_zones.contains(fault.place.zone)
+                    || joining_zones.contains(fault.peer.zone));
+            let severity = if stops_calls && !is_joining && !health.is_open(to) {
                 Severity::Critical
             } else {
                 Severity::Warning
@@ -174,7 +197,7 @@ pub(super) fn correct_path(health: &TunnelHealth<'_>, path: &mut ZonePath) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_model::{Kind, now, tunnel::LinkState};
+    use ikada_model::now;
     use serde_json::{Value, json};
 
     fn visibility(zone: Option<&str>) -> Visibility {
@@ -223,7 +246,7 @@ mod tests {
     }
 
     fn found(world: &World, zone: Option<&str>) -> Vec<(String, Severity, String)> {
-        let all = findings(world, &visibility(zone)).into_iter();
+        let all = findings(world, &visibility(zone), now()).into_iter();
         all.map(|it| (it.id, it.severity, it.subject)).collect()
     }
 
@@ -251,10 +274,21 @@ mod tests {
     }
 
     #[test]
+    fn a_first_attempt_is_critical_only_a_minute_after_the_join() {
+        let before = now();
+        let world = zones(&[LinkState::Absent]);
+        let later = Timestamp(now().0 + 2 * JOIN_SECONDS * 1_000_000_000);
+        let severity = |time| findings(&world, &visibility(None), time)[0].severity;
+
+        assert_eq!(severity(before), Severity::Warning);
+        assert_eq!(severity(later), Severity::Critical);
+    }
+
+    #[test]
     fn a_firewall_that_cuts_many_zones_is_one_finding() {
         let world = zones(&[LinkState::Silent; 50]);
 
-        let all = findings(&world, &visibility(None));
+        let all = findings(&world, &visibility(None), now());
 
         assert_eq!(all.len(), 1, "{all:#?}");
         assert!(all[0].subject.ends_with("and 47 more"), "{all:#?}");

@@ -23,11 +23,11 @@ use ikada_api_types::{
     explain::{CallBackend, CallEnd, CallEndpoint, PermissionDecision, Verdict},
 };
 use ikada_envoy::type_urls;
-use ikada_health::ProxyHealth;
+use ikada_health::{ProxyHealth, tunnels::TunnelHealth};
 use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound};
 use ikada_policy::gateway::cross_mesh::is_offered;
 use ikada_topology::source_ips;
-use std::{net::IpAddr, rc::Rc};
+use std::{cell::LazyCell, net::IpAddr, rc::Rc};
 
 /// The most endpoints of a cluster, and proxies of a decision, that an answer lists.
 pub(super) const MAX_LISTED: usize = 100;
@@ -467,6 +467,9 @@ impl PathProxy<'_> {
         sent: &ProxiedCall,
     ) -> Vec<PermissionDecision> {
         let identities = self.site.zone.identities(self.proxy);
+        let ports = SitePorts::of(self.site);
+        let visibility = self.inquiry.visibility();
+        let tunnels = LazyCell::new(|| TunnelHealth::of(self.inquiry.world, &visibility));
         let mut ends = Vec::new();
 
         for endpoint in endpoints {
@@ -487,7 +490,19 @@ impl PathProxy<'_> {
                 });
             }
 
-            let found = self.connect(endpoint, &proxied);
+            let found = if self.number < MAX_HOPS
+                && let Some(entrance) = ports.owner(endpoint)
+                && let Some(closed_zone) = &entrance.closed_zone
+            {
+                if self.inquiry.is_survey {
+                    // A survey takes every proxy to run, and so every tunnel to be up.
+                    self.leave_tunnel(closed_zone, None, &proxied)
+                } else {
+                    self.enter_tunnel(tunnels.as_ref(), &entrance.proxy, closed_zone, &proxied)
+                }
+            } else {
+                self.connect(endpoint, &proxied)
+            };
             let is_taken = found.iter().any(|end| end.verdict != Verdict::Unreachable);
             if self.inquiry.is_survey && is_taken {
                 return found;
@@ -657,13 +672,6 @@ impl PathProxy<'_> {
 
     /// All ways in which a call to an endpoint can end.
     fn connect(&self, endpoint: &EndpointView, proxied: &ProxiedCall) -> Vec<PermissionDecision> {
-        if self.number < MAX_HOPS
-            && let Some(entrance) = SitePorts::of(self.site).owner(endpoint)
-            && let Some(closed_zone) = &entrance.closed_zone
-        {
-            return self.enter_tunnel(&entrance.proxy, closed_zone, proxied);
-        }
-
         let (site, port) = match self.locate(endpoint) {
             Ok(_) if self.number >= MAX_HOPS => {
                 return vec![

@@ -180,6 +180,10 @@ impl SitePorts {
         found
     }
 
+    pub(super) fn has_proxy(&self, hop: &ZoneHop<'_>) -> bool {
+        self.zone_proxies.iter().any(|proxy| proxy.hop() == *hop)
+    }
+
     pub(super) fn can_dial(&self, hop: &ZoneHop<'_>) -> bool {
         let mut all = self.zone_proxies.iter();
         all.any(|proxy| proxy.hop() == *hop && proxy.dialled().is_some())

@@ -44,23 +44,16 @@ impl PathProxy<'_> {
     /// All ways in which a call can end that arrives at the port of `entrance` for a closed zone.
     pub(super) fn enter_tunnel(
         &self,
+        tunnels: Option<&TunnelHealth<'_>>,
         entrance: &Resource,
         closed_zone: &str,
         proxied: &ProxiedCall,
     ) -> Vec<PermissionDecision> {
-        // A survey takes every proxy to run, and so every tunnel to be up.
-        if self.inquiry.is_survey {
-            return self.leave_tunnel(closed_zone, None, proxied);
-        }
-
-        let visibility = self.inquiry.visibility();
         let key = entrance.view().and_then(ZoneIngress::tunnel_key);
         let here = self.site.zone.name();
-        let tunnels = TunnelHealth::of(self.inquiry.world, &visibility);
-        let state = tunnels
-            .as_ref()
-            .and_then(|it| it.through(here, closed_zone, |own| own.tunnel_key() == key));
-        let (Some(tunnels), Some(state)) = (&tunnels, state) else {
+        let state =
+            tunnels.and_then(|it| it.through(here, closed_zone, |own| own.tunnel_key() == key));
+        let (Some(tunnels), Some(state)) = (tunnels, state) else {
             return vec![self.unknown(ask_the_global(closed_zone))];
         };
 
@@ -84,7 +77,7 @@ impl PathProxy<'_> {
     }
 
     /// `exit` is the name of the closed ingress to prefer. All have the same configuration.
-    fn leave_tunnel(
+    pub(super) fn leave_tunnel(
         &self,
         closed_zone: &str,
         exit: Option<&str>,

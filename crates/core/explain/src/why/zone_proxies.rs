@@ -76,6 +76,14 @@ pub(super) fn missing(proxy: &PathProxy<'_>, cluster: &str) -> Option<NoEndpoint
     let tunnels = LazyCell::new(|| TunnelHealth::of(proxy.inquiry.world, &visibility));
     for ZoneHop { zone, .. } in ingresses.into_iter().filter(|hop| !ports.can_dial(hop)) {
         match tunnels.as_ref().and_then(|it| it.between(here, zone)) {
+            None if !ports.has_proxy(&ZoneHop::ingress(zone)) => {
+                let fix = "Start it, or run `ikadactl enroll --ingress` there, with --closed if \
+                           the site has no open port.";
+                return Some(NoEndpoint {
+                    reason: format!("The destination is in zone {zone}, which has no ingress"),
+                    fix: Some(fix.to_owned()),
+                });
+            }
             None => {
                 return Some(NoEndpoint::because(format!(
                     "The destination is in zone {zone}, which has no ingress with an advertised \

@@ -316,8 +316,8 @@ fn usual_fix(cause: Cause, is_call_sent: bool) -> &'static str {
         Cause::NoInstance => "Start an instance with its sidecar, unless the service is retired.",
         Cause::ProxyUnreachable => "Check that the proxy and its machine run, and open its ports.",
         Cause::ProxyMissing => {
-            "Start a ZoneIngress in the called zone. If it had one, read that proxy's log: its \
-             token may have expired."
+            "Start a ZoneIngress in the called zone, as a closed one if the site has no open port. \
+             If it had one, read that proxy's log: its token may have expired."
         }
         Cause::WrongAddress => {
             "Correct advertisedAddress and advertisedPort of the ZoneIngress, or forward that \
