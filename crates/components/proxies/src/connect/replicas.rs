@@ -94,7 +94,7 @@ impl ReplicaShares {
 
         for id in absent.iter().filter(|id| has_tunnel_key(world, id)) {
             shares.entry(id.clone()).or_default().push(GroupShare {
-                share: OnlineShare::None,
+                share: OnlineShare::Some,
                 is_of_version: false,
             });
         }
@@ -118,8 +118,8 @@ impl ReplicaShares {
     }
 }
 
-/// No replica can stand in for such an ingress. Its deletion withdraws its key, and other zones
-/// then reset the calls in its tunnels.
+/// Such an ingress stays as long as one with few replicas. Its deletion withdraws its key, which
+/// resets the calls in its tunnels. But while a dead one stays, clients keep trying it.
 pub(super) fn has_tunnel_key(world: &World, id: &ProxyId) -> bool {
     let ingress = world.get(&id.key()).and_then(|it| it.view::<ZoneIngress>());
     ingress.is_some_and(|it| it.tunnel.is_some())

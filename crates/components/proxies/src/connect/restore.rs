@@ -10,7 +10,7 @@
 
 use super::{
     abandoned::{AbsenceFields, deletion},
-    replicas::{ReplicaShares, is_online},
+    replicas::{ReplicaShares, has_tunnel_key, is_online},
 };
 use crate::{Proxies, ProxyId, subscriptions};
 use ikada_model::{ProxyKind, Resource};
@@ -127,6 +127,7 @@ impl Proxies {
         for id in absent.iter().filter(|id| replicas.is_replaced(id)) {
             let insight = world.get(&id.insight());
             if insight.is_some_and(|insight| AbsenceFields::of(insight).self_registered)
+                && !has_tunnel_key(&world, id)
                 && !self.may_absent_proxies_wait()
                 && let Some(ops) = deletion(&world, id)
                 && self.propose_unless_outdated(ops).await?

@@ -215,7 +215,7 @@ async fn a_report_keeps_its_token_across_streams_until_it_is_sent_again() {
 }
 
 #[tokio::test]
-async fn no_replica_stands_in_for_an_ingress_with_a_key() {
+async fn an_ingress_with_a_key_stays_as_long_as_one_with_few_replicas() {
     let (b, _machine, _session) = reported().await;
     let replica = Machine::enroll(&b, "other", 4001).await;
     let _replica = replica.connect(&b, "other").await;
@@ -228,8 +228,7 @@ async fn no_replica_stands_in_for_an_ingress_with_a_key() {
 
     publish_key(&b).await;
 
-    assert_eq!(shares().await.share(&id("in")), OnlineShare::None);
-    assert!(!shares().await.is_replaced(&id("in")));
+    assert_eq!(shares().await.share(&id("in")), OnlineShare::Some);
 }
 
 #[tokio::test]
