@@ -95,17 +95,22 @@ pub(super) fn findings(world: &World, visibility: &Visibility, now: Timestamp) -
         return Vec::new();
     };
 
-    let new_ingresses = world
-        .list(Kind::ZoneIngress)
-        .filter(|it| now.seconds().saturating_sub(it.creation_time.seconds()) < JOIN_SECONDS);
-    let joining_zones = BTreeSet::from_iter(new_ingresses.map(|it| visibility.zone_of(it)));
+    // A further ingress must not hide an outage of its zone's older ones.
+    let mut has_only_new = BTreeMap::new();
+    for ingress in world.list(Kind::ZoneIngress) {
+        let age = now
+            .seconds()
+            .saturating_sub(ingress.creation_time.seconds());
+        let zone = visibility.zone_of(ingress);
+        *has_only_new.entry(zone).or_insert(true) &= age < JOIN_SECONDS;
+    }
+    let is_new = |zone| has_only_new.get(zone) == Some(&true);
 
     let mut groups = BTreeMap::<(Severity, TunnelCause), AffectedZones<'_>>::new();
     for to in health.closed_zones() {
         for (fault, stops_calls) in faults_to(&health, visibility, to) {
             let is_joining = is_step_of_join(fault.cause)
-                && (joining_zones.contains(fault.place.zone)
-                    || joining_zones.contains(fault.peer.zone));
+                && (is_new(fault.place.zone) || is_new(fault.peer.zone));
             let severity = if stops_calls && !is_joining && !health.is_open(to) {
                 Severity::Critical
             } else {

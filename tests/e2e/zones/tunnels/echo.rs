@@ -59,11 +59,11 @@ impl EchoApp {
 
     /// Half-closes and resets connections to the outbound `port`, from each of their ends.
     pub async fn check_endings(&self, port: u16) -> Result<()> {
-        let mut call = Call::open(port).await?;
+        let mut call = Call::wait_and_open(port).await?;
         call.stream.shutdown().await?;
         assert_eq!(call.read_rest().await?, Ok(FAREWELL.to_owned()));
 
-        let mut call = Call::open(port).await?;
+        let mut call = Call::wait_and_open(port).await?;
         let line = format!("after the half-close of {port}\n");
         call.send(HALF_CLOSE).await?;
         assert_eq!(call.read_rest().await?, Ok(String::new()));
@@ -71,11 +71,11 @@ impl EchoApp {
         call.stream.shutdown().await?;
         assert_eq!(self.wait_for_ending(&line).await?, None);
 
-        let mut call = Call::open(port).await?;
+        let mut call = Call::wait_and_open(port).await?;
         call.send(RESET).await?;
         assert_eq!(call.read_rest().await?, Err(ErrorKind::ConnectionReset));
 
-        let mut call = Call::open(port).await?;
+        let mut call = Call::wait_and_open(port).await?;
         let line = format!("before the reset of {port}\n");
         call.exchange(&line).await?;
         call.stream.get_ref().set_zero_linger()?;

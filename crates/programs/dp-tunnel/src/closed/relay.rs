@@ -24,6 +24,8 @@ use tokio::{
 
 /// An open ingress is slow after this time and twice the time of a dial.
 const SLACK: Duration = Duration::from_millis(250);
+/// The last dial may have met a pause, and the next ingress must be asked before the call gives up.
+const MAX_SLOW_AFTER: Duration = Duration::from_secs(1);
 /// How often an open ingress is dialled for one call while it reloads.
 const ATTEMPTS: usize = 3;
 
@@ -66,7 +68,7 @@ impl ClosedSide {
         loop {
             let mut slow_after = None;
             if let Some(link) = links.next() {
-                slow_after = Some(SLACK + 2 * link.dial_time());
+                slow_after = Some(MAX_SLOW_AFTER.min(SLACK + 2 * link.dial_time()));
                 attempts.push(ask_to_relay(link, target));
             }
             tokio::select! {

@@ -179,7 +179,7 @@ async fn a_process_outlasts_its_pipes_and_ends_with_its_parent() {
 
 /// The benchmark has the full size.
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "soak"]
 async fn an_open_call_takes_little_memory() {
     raise_open_files().unwrap();
     let directory = TempDir::new().unwrap();
