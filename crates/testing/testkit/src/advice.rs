@@ -39,13 +39,15 @@ const SHOWN_BY: [(&str, &[&str]); 20] = [
 ];
 
 /// Advice that does not count for one command.
-const EXCEPTIONS: [(&str, &str); 5] = [
+const EXCEPTIONS: [(&str, &str); 6] = [
     // It has other advice for that cause, which the tests of `ikada-traffic` check.
     ("why --send", "why CLIENT SERVICE --send` on the global"),
     // Only a global says these, and a zone's check does not lead to the global's.
     ("check", "check` in the zone, which names the node"),
     ("check", "check` in the zone, and check the network"),
     ("check", "check` in the zone. Kuma and"),
+    // An open zone names the closed one, whose check has the cause of that tunnel's failure.
+    ("check", "check` in zone {zone:?}, which names the cause"),
     // The nodes in question advise no check, because they have none.
     ("check", "cluster status`.\""),
 ];

@@ -324,7 +324,7 @@ fn usual_fix(cause: Cause, is_call_sent: bool) -> &'static str {
              address to the one on which it listens."
         }
         Cause::TunnelMissing | Cause::TunnelBroken => {
-            "Run `ikadactl check` on the global, and read the logs of the ingresses of both zones."
+            "Read the logs of the ingresses of both zones."
         }
         Cause::LargePacketsLost => {
             "Clamp the TCP MSS or lower the MTU on the link between the zones, or let ICMP's \
