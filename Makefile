@@ -286,7 +286,7 @@ relay-mutants: ## Break the sidecar's relay in one way at a time, and show which
 	@$(PYTHON) -m crates.core.relay.tests.sim.mutants $(ARGS)
 
 # The benchmarks measure the programs of the packages, and are compiled like them.
-$(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale storms answers kubernetes ca planner tunnels): setup gui-if-possible
+$(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale storms features kubernetes ca planner tunnels): setup gui-if-possible
 PREPARE = $(PYTHON) -m tests.runner.targets --fetch $@ && $(COMPILE)
 
 .PHONY: bench-store
@@ -349,11 +349,6 @@ bench-opa: ## Measure the latency, CPU and memory that an OPA policy adds. Needs
 	$(PREPARE)
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.opa $(ARGS)
 
-.PHONY: bench-top
-bench-top: ## Measure how long ikadactl top takes for a service with 1,000 proxies, and how many of them it reads.
-	$(PREPARE) ikada-loadgen
-	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.top $(ARGS)
-
 .PHONY: bench-scale
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
 	$(PREPARE) ikada-loadgen
@@ -369,10 +364,10 @@ bench-tunnels: ## Compare the tunnel to a closed ingress with an open ingress an
 	$(PREPARE)
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.tunnels $(ARGS)
 
-.PHONY: bench-answers
-bench-answers: ## Measure diff, why, check and other answers among 1,000 and 10,000 services. Options in ARGS, e.g. ARGS="--sizes 1000 --zones".
-	$(PREPARE)
-	@$(PYTHON) -m tests.benchmarks.answers --programs $(DIST) $(ARGS)
+.PHONY: bench-features
+bench-features: ## Time every command and every route of the GUI among 300 to 10,000 services; writes target/bench/features.json. KUMA_CP=FILE also runs that kuma-cp and the kumactl beside it. Options in ARGS, e.g. ARGS="--sizes 300 --only 'diff-*'".
+	$(PREPARE) ikada-loadgen
+	@$(PYTHON) -m tests.benchmarks.features --programs $(DIST) --json $(TARGET)/bench/features.json $(if $(KUMA_CP),--kuma-cp '$(KUMA_CP)') $(ARGS)
 
 .PHONY: bench-kubernetes
 bench-kubernetes: ## Measure 5,000 Pods on a local API server, and 3,000 new HTTPRoutes of a real gateway. Needs root and Go. Options in ARGS, e.g. ARGS="--only routes".

@@ -1,4 +1,4 @@
-"""Measures the CPU time that a node spends on the start of a real sidecar in the installed mesh.
+"""Measures the CPU time that a node spends on the start of a real sidecar in a company's mesh.
 
 Transparent sidecars register one after another, beside one that is already connected. The time
 includes the writes that follow a start. With a baseline, both nodes run at once and their sidecars
@@ -15,28 +15,26 @@ from statistics import median
 from tests.system.harness import PROGRAMS, Machine, cpu_seconds, enter_sandbox, inbound, wait_until
 from tests.system.harness.hub import LOAD_ON_FIRST_USE, create_hub
 
+from .company import HUBS, MESH, MIN_SERVICES, PORT, Company
+from .measured_nodes import Nodes
 from .scale import real_path
-from .stored_mesh import CLIENTS, INSTANCES, MESH, PORT, StoredMesh, instance, service_name
 
 STARTS = 10
 # A node writes the counters of a proxy's insight 10 s after it has connected.
 AFTERMATH_SECONDS = 12
 IDLE_SECONDS = 10
 POLL_SECONDS = 0.02
+SEED = 1
 # These services have a MeshService and have lost their instances.
-EMPTY_SERVICES = range(1, 1 + STARTS)
-# The services that the sidecars join.
-CASES = {
-    "first-instance": [service_name(number) for number in EMPTY_SERVICES],
-    "new-service": [f"new-{number}" for number in range(STARTS)],
-}
+EMPTY_SERVICES = slice(HUBS, HUBS + STARTS)
+CASES = ("first-instance", "new-service")
 
 
 @dataclass
 class StartSeries:
     """The starts on one node. Times are in seconds."""
 
-    mesh: StoredMesh
+    mesh: Nodes
     sidecars: list[Machine]
     node_cpu: float = 0
     # The part of that for the node's timers, and for the pings and reports of running sidecars.
@@ -65,50 +63,48 @@ class StartSeries:
         }
 
 
-def new_sidecar(mesh: StoredMesh, service: str) -> Machine:
+def new_sidecar(mesh: Nodes, service: str) -> Machine:
     # The name is also that of a network namespace, so it differs between the meshes.
-    sidecar = Machine(mesh.node, f"{service}-{mesh.node.folder.name}")
+    sidecar = Machine(mesh[0], f"{service}-{mesh[0].folder.name}")
     sidecar.dataplane["labels"] = {"app": service, "team": "team-0"}
     sidecar.dataplane["networking"]["inbound"] = [inbound(service, PORT)]
     sidecar.load_services(LOAD_ON_FIRST_USE)
     return sidecar
 
 
-def start_mesh(programs: Path, folder: Path, services: int) -> StoredMesh:
+def start_mesh(programs: Path, folder: Path, company: Company) -> Nodes:
     folder.mkdir()
     for name in ("ikada-dp", "envoy"):
         (folder / name).symlink_to(folder.parent / name)
 
-    mesh = StoredMesh(programs, folder, services, has_zones=False)
+    mesh = Nodes(programs, folder, 1)
     mesh.start()
-    mesh.node.delete_batch(*(instance(it, n) for it in EMPTY_SERVICES for n in range(INSTANCES)))
+    company.store_in(mesh[0])
+    mesh[0].delete_batch(*company.instances(company.services[EMPTY_SERVICES]))
 
     # A node builds the catalogue for its first sidecar.
-    new_sidecar(mesh, service_name(0)).start()
+    new_sidecar(mesh, company.services[-1].name).start()
     return mesh
 
 
-def idle_cores(meshes: list[StoredMesh]) -> list[float]:
-    before = [mesh.nodes.cpu.read() for mesh in meshes]
+def idle_cores(meshes: list[Nodes]) -> list[float]:
+    before = [mesh.cpu.read() for mesh in meshes]
     time.sleep(IDLE_SECONDS)
     return [
-        (mesh.nodes.cpu.read() - used) / IDLE_SECONDS
-        for mesh, used in zip(meshes, before, strict=True)
+        (mesh.cpu.read() - used) / IDLE_SECONDS for mesh, used in zip(meshes, before, strict=True)
     ]
 
 
-def measure(
-    meshes: list[StoredMesh], services: list[str], profile: Path | None
-) -> list[StartSeries]:
+def measure(meshes: list[Nodes], services: list[str], profile: Path | None) -> list[StartSeries]:
     series = [StartSeries(mesh, [new_sidecar(mesh, it) for it in services]) for mesh in meshes]
 
     # Earlier starts and stops must not count as idle work.
     time.sleep(AFTERMATH_SECONDS)
     idle_before = idle_cores(meshes)
-    cpu_before = [mesh.nodes.cpu.read() for mesh in meshes]
+    cpu_before = [mesh.cpu.read() for mesh in meshes]
 
     began = time.monotonic()
-    with meshes[0].node.profiled(profile) if profile else contextlib.nullcontext():
+    with meshes[0][0].profiled(profile) if profile else contextlib.nullcontext():
         for number in range(STARTS):
             for one in series[:: 1 if number % 2 else -1]:
                 one.start(number)
@@ -116,7 +112,7 @@ def measure(
 
         time.sleep(AFTERMATH_SECONDS)
         for one, used in zip(series, cpu_before, strict=True):
-            one.node_cpu = one.mesh.nodes.cpu.read() - used
+            one.node_cpu = one.mesh.cpu.read() - used
 
     # The idle work grows with each sidecar that is connected.
     for one, before, after in zip(series, idle_before, idle_cores(meshes), strict=True):
@@ -124,7 +120,7 @@ def measure(
 
     for mesh in meshes:
         for service in services:
-            status = mesh.node.get(f"{MESH}/meshservices/{service}")["status"]
+            status = mesh[0].get(f"{MESH}/meshservices/{service}")["status"]
             assert status["vips"], f"{service} has no virtual IP"
             assert status["dataplaneProxies"]["connected"] == 1, f"{service}: {status}"
 
@@ -170,8 +166,8 @@ def arguments() -> argparse.Namespace:
     )
 
     options = parser.parse_args()
-    if options.services <= CLIENTS:
-        parser.error(f"a mesh needs more than {CLIENTS} services")
+    if options.services < MIN_SERVICES:
+        parser.error(f"a mesh needs at least {MIN_SERVICES} services")
     for name in ("ikada-cp", "ikadactl"):
         if options.baseline and not (options.baseline / name).is_file():
             parser.error(f"{options.baseline} has no {name}")
@@ -185,13 +181,18 @@ def main() -> None:
     folder = enter_sandbox()
     create_hub(folder)
 
-    meshes = [start_mesh(PROGRAMS, folder / "new", options.services)]
+    company = Company(options.services, SEED)
+    meshes = [start_mesh(PROGRAMS, folder / "new", company)]
     if options.baseline:
-        meshes.append(start_mesh(options.baseline, folder / "old", options.services))
+        meshes.append(start_mesh(options.baseline, folder / "old", company))
 
+    joined = {
+        "first-instance": [service.name for service in company.services[EMPTY_SERVICES]],
+        "new-service": [f"new-{number}" for number in range(STARTS)],
+    }
     for case in [options.only] if options.only else CASES:
         profile = options.profiles / case if options.profiles else None
-        print_table(case, *measure(meshes, CASES[case], profile))
+        print_table(case, *measure(meshes, joined[case], profile))
 
 
 if __name__ == "__main__":

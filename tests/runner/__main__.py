@@ -63,7 +63,7 @@ BENCHMARKS = [
     for name in (
         "xds",
         "scale",
-        "answers",
+        "features",
         "policies",
         "store",
         "zones",

@@ -99,12 +99,11 @@ def table() -> dict[str, Target]:
         **dict.fromkeys(
             ("bench-xds", "bench-policies", "bench-scale", "bench-planner", "bench-zones"), ()
         ),
-        "bench-answers": (),
         "bench-store": (tools.ETCD,),
         "bench-kubernetes": suites.GATEWAY_API,
         "bench-ca": (tools.VAULT, *NAMESPACES),
         "bench-gateway": NAMESPACES,
-        "bench-top": (*NAMESPACES, program("openssl")),
+        "bench-features": (*NAMESPACES, program("openssl"), program("curl")),
         "bench-rate-limit": (*NAMESPACES, h2load),
         "bench-opa": (*NAMESPACES, h2load),
         "bench-addresses": (*FIREWALL, program("openssl")),

@@ -26,7 +26,7 @@ from tests.system.harness import (
     wait_until_equal,
 )
 
-from ..stored_mesh import store
+from ..company import store
 from .memory_cap import MemoryCap
 from .proxies import CLOSED, INGRESS_PORT, Ingress, advertised
 from .sites import CLOUD, Site

@@ -1,4 +1,4 @@
-"""Begins to adopt a third of the services of a stored mesh, and lets all its sidecars report.
+"""Begins to adopt a third of the company's services, and lets all its sidecars report.
 
 A node takes a report only on the connection of the sidecar's xDS stream. So each sidecar connects
 for a moment, with as much HTTP/2 as that needs. Its report stays in its insight.
@@ -12,19 +12,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from itertools import batched, chain, product
+from itertools import batched
 
 from tests.system.harness import Failure, Json, Node, resource
 
-from .stored_mesh import (
-    INSTANCES,
-    PORT,
-    SETTLE_SECONDS,
-    StoredMesh,
-    instance,
-    service_name,
-    store,
-)
+from ..company import FILL_SECONDS, PORT, Company, CompanyService, store
 
 # One of so many services is being adopted, and one of so many of those allows an address.
 ADOPTED = 3
@@ -61,46 +53,46 @@ ACK = 1
 END_HEADERS = 4
 
 
-def adopted_services(mesh: StoredMesh) -> range:
-    return range(0, mesh.services, ADOPTED)
+def adopted_services(company: Company) -> list[CompanyService]:
+    return company.services[::ADOPTED]
 
 
-def caller_address(service: int, number: int) -> str:
+def caller_address(service: CompanyService, number: int) -> str:
     """The callers outside the mesh come first."""
-    return str(FIRST_CALLER_ADDRESS + service // ADOPTED * CALLERS + number)
+    return str(FIRST_CALLER_ADDRESS + service.number // ADOPTED * CALLERS + number)
 
 
-def calling_workloads(service: int) -> Iterator[Json]:
+def calling_workloads(company: Company) -> Iterator[Json]:
     """They have no port and the name of an existing service, so the mesh gets no further one."""
-    for number in range(len(OUTSIDE_CALLS), CALLERS):
-        networking = instance(service, 0)["networking"] | {"inbound": []}
-        networking["address"] = caller_address(service, number)
-        yield {
-            "type": "Dataplane",
-            "mesh": "default",
-            "name": f"caller-{service}-{number}",
-            "labels": {"kuma.io/workload": service_name(service)},
-            "networking": networking,
-        }
+    for service in adopted_services(company):
+        for number in range(len(OUTSIDE_CALLS), CALLERS):
+            networking = company.instance(service, 0)["networking"] | {"inbound": []}
+            networking["address"] = caller_address(service, number)
+            yield {
+                "type": "Dataplane",
+                "mesh": "default",
+                "name": f"caller-{service.number}-{number}",
+                "labels": {"kuma.io/workload": service.name},
+                "networking": networking,
+            }
 
 
-def policies(mesh: StoredMesh) -> Iterator[Json]:
+def policies(company: Company) -> Iterator[Json]:
     """Those that `adopt start` and `adopt allow` would write."""
-    for service in adopted_services(mesh):
-        name = service_name(service)
-        target = {"kind": "Dataplane", "labels": {"app": name}}
+    for service in adopted_services(company):
+        target = {"kind": "Dataplane", "labels": {"kuma.io/workload": service.name}}
         rules: list[Json] = [{"default": {"mode": "Permissive"}}]
-        yield resource("MeshTLS", f"adopt-{name}", {"targetRef": target, "rules": rules})
+        yield resource("MeshTLS", f"adopt-{service.name}", {"targetRef": target, "rules": rules})
 
-        if service % (ADOPTED * ALLOWING) == 0:
+        if service.number % (ADOPTED * ALLOWING) == 0:
             rules = [{"default": {"allow": [{"plainTextFrom": caller_address(service, 0)}]}}]
             spec = {"targetRef": target | {"sectionName": str(PORT)}, "rules": rules}
-            yield resource("MeshTrafficPermission", f"plain-text-to-{name}-{PORT}", spec)
+            yield resource("MeshTrafficPermission", f"plain-text-to-{service.name}-{PORT}", spec)
 
 
-def report(mesh: StoredMesh, service: int, now: datetime) -> Json:
+def report(service: CompanyService, now: datetime) -> Json:
     ports = [{"port": PORT, "since": (now - OBSERVED).isoformat()}]
-    if service not in adopted_services(mesh):
+    if service.number % ADOPTED:
         return {"ports": ports}
 
     callers = [
@@ -190,16 +182,14 @@ class SidecarConnection:
                 raise Failure("the node has refused a sidecar")
 
 
-def send_reports(
-    mesh: StoredMesh, zone: Node, token: str, sidecars: tuple[tuple[int, int], ...]
-) -> None:
-    """A sidecar is the number of its service, and its own."""
-    context = ssl.create_default_context(cafile=zone.ca)
+def send_reports(node: Node, token: str, sidecars: tuple[tuple[str, CompanyService], ...]) -> None:
+    """A sidecar is its name and its service."""
+    context = ssl.create_default_context(cafile=node.ca)
     context.set_alpn_protocols(["h2"])
-    services = {instance(*it)["name"]: it[0] for it in sidecars}
+    services = dict(sidecars)
 
     with (
-        socket.create_connection(("127.0.0.1", zone.dp_port), SETTLE_SECONDS) as plain,
+        socket.create_connection(("127.0.0.1", node.dp_port), FILL_SECONDS) as plain,
         context.wrap_socket(plain, server_hostname="localhost") as stream,
     ):
         connection = SidecarConnection(stream, token)
@@ -210,7 +200,7 @@ def send_reports(
         for name, service in services.items():
             now = datetime.now(UTC)
             proxy = {"proxyType": "dataplane", "mesh": "default", "name": name}
-            upload = {"proxy": proxy, "now": now.isoformat(), "report": report(mesh, service, now)}
+            upload = {"proxy": proxy, "now": now.isoformat(), "report": report(service, now)}
             body = json.dumps(upload).encode()
             streams.add(connection.post("/ikada/plain-text", "application/json", body, END_STREAM))
         for answer in connection.first_data(streams):
@@ -218,18 +208,12 @@ def send_reports(
                 raise Failure(f"the node has refused a report: {answer.decode()}")
 
 
-def begin_adoption(mesh: StoredMesh) -> None:
-    store(mesh.node, policies(mesh))
+def begin_adoption(company: Company, node: Node) -> None:
+    store(node, policies(company))
+    store(node, calling_workloads(company))
 
-    for position, zone in enumerate(mesh.zones):
-        services = range(position, mesh.services, len(mesh.zones))
-        adopted = (it for it in services if it in adopted_services(mesh))
-        store(zone, chain.from_iterable(map(calling_workloads, adopted)))
-        mesh.settle()
-
-        token = zone.fetch("/tokens/dataplane", "POST", {"mesh": "default", "validFor": "24h"})
-        sidecars = product(services, range(INSTANCES))
-        groups = batched(sidecars, SIDECARS_PER_CONNECTION, strict=False)
-        with ThreadPoolExecutor(CONNECTIONS) as pool:
-            list(pool.map(partial(send_reports, mesh, zone, token), groups))
-    mesh.settle()
+    token = node.fetch("/tokens/dataplane", "POST", {"mesh": "default", "validFor": "24h"})
+    sidecars = ((it.instance_name(n), it) for it in company.services for n in range(it.instances))
+    groups = batched(sidecars, SIDECARS_PER_CONNECTION, strict=False)
+    with ThreadPoolExecutor(CONNECTIONS) as pool:
+        list(pool.map(partial(send_reports, node, token), groups))
