@@ -43,8 +43,9 @@ class Feature:
     verify: Callable[[Answer], None] | None = None
     # Asking again continues an incomplete answer.
     resumes: bool = False
-    # Kuma does the same job for the same call.
+    # Kuma does the same job, by default for the same call.
     in_kuma: bool = False
+    kuma_call: str = ""
     # The nodes have just started, and have cached nothing.
     is_first: bool = False
     # The client is killed while the node works.

@@ -41,6 +41,7 @@ class KumaLoad(ServerLoad):
 
 
 class KumaSetup(Setup):
+    is_kuma = True
     load_type = KumaLoad
 
     def __init__(self, kept: CompanyFolder, folder: Path, name: SetupName, kuma_cp: Path) -> None:

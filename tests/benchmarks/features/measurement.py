@@ -58,7 +58,8 @@ class Costs:
 
 
 def client_command(feature: Feature, setup: Setup) -> list[str]:
-    words = [word.format_map(setup.names) for word in shlex.split(feature.call)]
+    call = feature.kuma_call if setup.is_kuma and feature.kuma_call else feature.call
+    words = [word.format_map(setup.names) for word in shlex.split(call)]
     if not feature.is_route:
         return [str(setup.ctl), *filter(None, words)]
 
@@ -182,7 +183,7 @@ class RowRun:
             with self.output.open(errors="replace") as output:
                 said = output.read(400) if self.feature.is_route or not errors.strip() else errors
             raise Failure(f"{said} (exit code {code})")
-        if self.feature.verify and self.setup.ctl.name == "ikadactl":
+        if self.feature.verify and not self.setup.is_kuma:
             self.feature.verify(Answer(self.setup.company, self.output, errors))
 
     def ask_until_complete(self, prefix: list[str]) -> None:

@@ -72,6 +72,7 @@ class CompanyFolder:
 class Setup:
     """Running control planes, and what a client needs to ask them."""
 
+    is_kuma = False
     load_type = ServerLoad
 
     def __init__(self, kept: CompanyFolder, folder: Path) -> None:

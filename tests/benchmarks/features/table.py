@@ -139,7 +139,7 @@ READS = [
     Feature("inspect-meshes", "inspect meshes", in_kuma=True),
     Feature("inspect-services", "inspect services"),
     about_one("inspect-meshgateway", "inspect meshgateway {gateway}", in_kuma=True),
-    about_one("inspect-permission", "inspect meshtrafficpermission {service}"),
+    about_one("inspect-permission", "inspect meshtrafficpermission {service}", in_kuma=True),
     about_one("inspect-timeout", "inspect meshtimeout {team} --new-api", in_kuma=True),
     Feature("inspect-mesh-retry", "inspect meshretry all --new-api"),
     Feature("inspect-mesh-access-log", "inspect meshaccesslog all"),
@@ -148,7 +148,9 @@ READS = [
     about_one("history-one", "history meshtimeout {service}"),
     Feature("ca-status", "ca status"),
     Feature("export", "export"),
-    Feature("export-proxies", "export --include-proxies"),
+    Feature(
+        "export-proxies", "export --include-proxies", in_kuma=True, kuma_call="export --profile all"
+    ),
     Feature("validate", f"validate {ALL}"),
     Feature("support-bundle", "support-bundle bundle.tar.gz"),
     Feature("snapshot-save", "cluster snapshot save backup"),
@@ -186,11 +188,11 @@ GUI_READS = [
     Feature("gui-search", "GET /_search?q=invoice"),
     Feature("gui-events", "GET /_events?size=50"),
     Feature("gui-history", "GET /_history?mesh=default&size=50"),
-    Feature("gui-global-insight", "GET /global-insight"),
+    Feature("gui-global-insight", "GET /global-insight", in_kuma=True),
     Feature("gui-global-insights", "GET /global-insights"),
     Feature("gui-meshes", "GET /meshes?size=50"),
     Feature("gui-mesh", f"GET {MESH}"),
-    Feature("gui-mesh-insights", "GET /mesh-insights?size=50"),
+    Feature("gui-mesh-insights", "GET /mesh-insights?size=50", in_kuma=True),
     Feature("gui-mesh-insight", "GET /mesh-insights/default"),
     Feature("gui-ca", f"GET {MESH}/_ca"),
     Feature("gui-health", f"GET {MESH}/_health"),
@@ -205,7 +207,7 @@ GUI_READS = [
     about_one(
         "gui-service-proxies", f"GET {MESH}/dataplanes/_overview?size=50&meshService={{service}}"
     ),
-    about_one("gui-proxy", f"GET {PROXY}/_overview"),
+    about_one("gui-proxy", f"GET {PROXY}/_overview", in_kuma=True),
     about_one("gui-proxy-effect", f"GET {PROXY}/_effect"),
     about_one(
         "gui-proxy-inbounds", f"GET {PROXY}/_ports?direction=inbound", verify=answers.has_ports
@@ -216,7 +218,7 @@ GUI_READS = [
     Feature("gui-proxy-rules", f"GET {PROXY}/_rules", in_kuma=True),
     Feature("gui-services", f"GET {MESH}/meshservices?size=50", in_kuma=True),
     Feature("gui-tag-services", f"GET {MESH}/service-insights?size=50&type=internal"),
-    about_one("gui-service", f"GET {MESH}/meshservices/{{service}}"),
+    about_one("gui-service", f"GET {MESH}/meshservices/{{service}}", in_kuma=True),
     about_one(
         "gui-service-hostnames", f"GET {MESH}/meshservices/{{service}}/_hostnames", in_kuma=True
     ),
@@ -292,7 +294,7 @@ WRITES = [
     first(APPLY_ONE),
     replace(
         APPLY_ONE,
-        before="$CTL rollback meshtrafficpermission {service} || true",
+        before="$CTL apply -f {files}/policies/{team}.yaml",
     ),
     small_write("apply-hub-permission", "apply -f {files}/hub-permission.yaml", in_kuma=True),
     small_write("apply-timeout", "apply -f {files}/timeout.yaml", in_kuma=True),
