@@ -180,9 +180,9 @@ def argument_parser() -> argparse.ArgumentParser:
     add(
         "--limit",
         type=float,
-        default=120,
+        default=60,
         metavar="SECONDS",
-        help="the longest time of a row [%(default)s]",
+        help="the most CPU time of a row [%(default)s]",
     )
     add(
         "--programs",

@@ -11,7 +11,7 @@ from tests.system.harness.sandbox import require_sandbox
 
 from ..company import FILL_SECONDS, MESH
 from .feature import SetupName
-from .load import ServerLoad
+from .load import ServerLoad, WorkLimit
 from .setups import CompanyFolder, Setup
 
 # kumactl asks this port without a configuration.
@@ -36,7 +36,7 @@ class KumaLoad(ServerLoad):
     # Its controllers read all resources every few seconds.
     idle_windows = (10,)
 
-    def wait_for_rest(self, limit: float) -> bool:
+    def wait_for_rest(self, limit: WorkLimit) -> bool:
         return True
 
 

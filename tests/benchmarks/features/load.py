@@ -16,7 +16,9 @@ REST_CORES = 0.03
 HIGHEST_IDLE_CORES = 0.1
 # The controllers begin one after another.
 RESTS_AFTER_A_START = 5
-START_SECONDS = 120
+START_CPU_SECONDS = 120
+# A limit of CPU time also ends after so many times as long, in case nothing works.
+WALL_FACTOR = 10
 
 
 def is_runnable(server: Process) -> bool:
@@ -46,13 +48,12 @@ class ServerLoad:
     def learn_idle_rate(self) -> None:
         self.idle_cores = HIGHEST_IDLE_CORES
         for _ in range(RESTS_AFTER_A_START):
-            self.wait_for_rest(START_SECONDS)
+            self.wait_for_rest(WorkLimit(self, START_CPU_SECONDS))
         self.idle_cores = min(map(self.cores_during, self.idle_windows))
 
-    def wait_for_rest(self, limit: float) -> bool:
-        """Returns false if the servers still work after `limit` seconds."""
-        deadline = time.monotonic() + limit
-        while time.monotonic() < deadline:
+    def wait_for_rest(self, limit: WorkLimit) -> bool:
+        """Returns false if the servers still work at the limit."""
+        while not limit.is_reached():
             is_slow = self.cores_during(REST_WINDOW_SECONDS) < REST_CORES + 2 * self.idle_cores
             if is_slow and not any(map(is_runnable, self.servers)):
                 return True
@@ -68,3 +69,16 @@ class ServerLoad:
 
     def peak_bytes(self) -> int:
         return sum(resident_bytes(server, "VmHWM") for server in self.servers)
+
+
+class WorkLimit:
+    """A limit of CPU time from now on, which means the same on a busy machine."""
+
+    def __init__(self, load: ServerLoad, cpu_seconds: float) -> None:
+        self.load = load
+        self.last_work = load.work_seconds() + cpu_seconds
+        self.deadline = time.monotonic() + WALL_FACTOR * cpu_seconds
+
+    def is_reached(self, client_seconds: float = 0) -> bool:
+        work = self.load.work_seconds() + client_seconds
+        return work > self.last_work or time.monotonic() > self.deadline

@@ -17,11 +17,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.system.harness import Failure, memory_bytes
+from tests.system.harness import Failure, cpu_seconds, memory_bytes
 
 from ..measured_nodes import MIB
 from .answers import Answer, IncompleteAnswer
 from .feature import Feature
+from .load import WALL_FACTOR, WorkLimit
 from .setups import Setup
 
 POLL_SECONDS = 0.01
@@ -91,32 +92,23 @@ class RowRun:
         self.env |= {"HOME": str(folder), "IKADA_API_URL": setup.api, "TERM": "xterm"}
         self.env |= {"CTL": str(setup.ctl), "VISUAL": "sed -i s/Timeout:\\ 1/Timeout:\\ 4/"}
 
+    def new_limit(self) -> WorkLimit:
+        return WorkLimit(self.setup.load, self.limit)
+
     def prepare(self) -> None:
         if self.setup.is_used:
             self.setup.forget_caches()
         self.setup.is_used = True
 
         if self.feature.before:
-            done = subprocess.run(
-                [
-                    "timeout",
-                    str(self.limit),
-                    "sh",
-                    "-ec",
-                    self.feature.before.format_map(self.setup.names),
-                ],
-                cwd=self.folder,
-                env=self.env,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                text=True,
-                check=False,
-            )
-            if done.returncode:
-                raise Failure(f"{done.stderr} (its preparation exited with {done.returncode})")
-        self.setup.load.wait_for_rest(self.limit)
+            script = self.feature.before.format_map(self.setup.names)
+            code, errors = self.ask(["sh", "-ec", script], self.new_limit())
+            if code:
+                raise Failure(f"{errors} (its preparation has ended with the code {code})")
+            self.costs = Costs()
+        self.setup.load.wait_for_rest(self.new_limit())
 
-    def watch(self, client: subprocess.Popen[bytes], terminal: int, deadline: float) -> str:
+    def watch(self, client: subprocess.Popen[bytes], terminal: int, limit: WorkLimit) -> str:
         """Waits until the client has ended, and returns what it wrote to the terminal."""
         work_before = self.setup.load.work_seconds()
         shown = bytearray()
@@ -140,8 +132,9 @@ class RowRun:
             peak = memory_bytes(f"/proc/{client.pid}/status", "VmHWM") / MIB
             self.costs.client_mib = max(self.costs.client_mib, peak)
             worked = self.setup.load.work_seconds() - work_before
-            self.costs.has_timed_out = now > deadline
-            if now > deadline or (self.feature.is_abandoned and worked > ABANDON_AFTER_CPU_SECONDS):
+            is_abandoned = self.feature.is_abandoned and worked > ABANDON_AFTER_CPU_SECONDS
+            self.costs.has_timed_out |= limit.is_reached(cpu_seconds(client.pid))
+            if self.costs.has_timed_out or is_abandoned:
                 os.killpg(client.pid, signal.SIGKILL)
             time.sleep(POLL_SECONDS)
 
@@ -149,7 +142,7 @@ class RowRun:
         self.costs.client_cpu += usage.ru_utime + usage.ru_stime
         return shown.decode(errors="replace")
 
-    def ask(self, deadline: float, prefix: list[str]) -> tuple[int, str]:
+    def ask(self, command: list[str], limit: WorkLimit) -> tuple[int, str]:
         """Returns the exit code, and what the client wrote to the terminal."""
         terminal, client_side = os.openpty()
         termios.tcsetwinsize(terminal, (50, 200))
@@ -157,7 +150,7 @@ class RowRun:
         try:
             with self.output.open("wb") as output:
                 client = subprocess.Popen(
-                    prefix + client_command(self.feature, self.setup),
+                    command,
                     cwd=self.folder,
                     env=self.env,
                     stdin=subprocess.DEVNULL,
@@ -165,7 +158,7 @@ class RowRun:
                     stderr=client_side,
                     process_group=0,
                 )
-            errors = self.watch(client, terminal, deadline)
+            errors = self.watch(client, terminal, limit)
         finally:
             os.close(terminal)
             os.close(client_side)
@@ -176,7 +169,7 @@ class RowRun:
 
     def verify(self, code: int, errors: str) -> None:
         if self.costs.has_timed_out:
-            raise Failure(f"timed out after {self.limit:g} s")
+            raise Failure(f"timed out after {self.limit:g} CPU s, or {WALL_FACTOR} times as long")
         if self.feature.is_abandoned and code == -signal.SIGKILL:
             return
         if code not in self.feature.exit_codes:
@@ -188,10 +181,11 @@ class RowRun:
 
     def ask_until_complete(self, prefix: list[str]) -> None:
         load = self.setup.load
-        deadline = time.monotonic() + self.limit
+        limit = self.new_limit()
+        command = prefix + client_command(self.feature, self.setup)
         while True:
             try:
-                code, errors = self.ask(deadline, prefix)
+                code, errors = self.ask(command, limit)
                 self.work_at_end = load.work_seconds()
                 return self.verify(code, errors)
             except IncompleteAnswer:
@@ -224,7 +218,7 @@ class RowRun:
             except Failure as error:
                 self.costs.failure = one_line(str(error))
 
-            if not load.wait_for_rest(self.limit * AFTERMATH_SHARE):
+            if not load.wait_for_rest(WorkLimit(load, self.limit * AFTERMATH_SHARE)):
                 self.costs.has_timed_out = True
                 self.costs.failure = self.costs.failure or "the node does not come to rest"
             self.costs.server_cpu = max(0, load.work_seconds() - work_before)
