@@ -1,9 +1,10 @@
 //! Reduces a selector to one label or tag, by which it and what it selects find each other.
 
 use ikada_model::{
-    Dataplane, Kind, Resource, Tags, TargetRef, TargetRefKind,
+    Dataplane, Kind, MeshService, Resource, Tags, TargetRef, TargetRefKind,
     kinds::{mesh_multi_zone_service::MeshMultiZoneService, selectors::ends},
     labels::{self, DISPLAY_NAME, NAMESPACE, TAG_SERVICE, WORKLOAD},
+    mesh_service::SelectorRule,
     policy::target_ref::or_default,
 };
 use serde::{Deserialize, de::IgnoredAny};
@@ -45,6 +46,11 @@ impl SelectorTerm {
         terms.sort_unstable();
         terms.dedup();
         terms
+    }
+
+    /// The term of a Kubernetes Service's selector that names one Dataplane.
+    pub fn of_name(dataplane: &str) -> SelectorTerm {
+        SelectorTerm::new("", dataplane)
     }
 
     /// A term that every proxy has which this top-level `targetRef` of a policy selects.
@@ -133,13 +139,27 @@ pub(crate) fn required_pairs<'a>(
         .filter(|(_, value)| !matches!(*value, "" | "*"))
 }
 
-/// The terms of the selectors in a TrafficPermission or a MeshMultiZoneService.
+/// The terms of the selectors in a TrafficPermission, a MeshMultiZoneService, or the MeshService of
+/// a Kubernetes Service.
 pub(crate) fn other_selectors(resource: &Resource) -> Vec<SelectorTerm> {
     if resource.kind() == Kind::TrafficPermission {
         let destinations = ends(resource).1.iter();
         return destinations
             .map(|selector| SelectorTerm::of_pairs(indexed_pairs(&selector.tags)))
             .collect();
+    }
+
+    if resource.is_derived_from_kubernetes()
+        && let Some(service) = resource.view::<MeshService>()
+    {
+        return match service.selector.rule() {
+            SelectorRule::Tags(tags) => vec![SelectorTerm::of_pairs(indexed_pairs(tags))],
+            SelectorRule::Labels(wanted) => {
+                vec![SelectorTerm::of_pairs(indexed_pairs(&wanted.match_labels))]
+            }
+            SelectorRule::Name(name) => vec![SelectorTerm::of_name(name)],
+            SelectorRule::Nothing => Vec::new(),
+        };
     }
 
     let spec = resource.view::<MeshMultiZoneService>();
@@ -160,7 +180,7 @@ pub fn destination_name(target: &TargetRef) -> Option<&str> {
 }
 
 /// `web_shop_svc_80` also means the MeshService `web`.
-pub(crate) fn without_namespace(name: &str) -> &str {
+pub fn without_namespace(name: &str) -> &str {
     match name.split_once('_') {
         Some((first, rest)) if rest.contains('_') => first,
         _ => name,
@@ -194,11 +214,14 @@ impl PolicyOutline {
         serde_json::from_str(policy.spec.text()).unwrap_or_default()
     }
 
+    pub(crate) fn has_only_to(&self) -> bool {
+        !self.to.is_empty() && self.from.is_empty() && self.rules.is_empty()
+    }
+
     /// The names of its destinations, if it applies to nothing else.
     pub(crate) fn destinations(&self) -> Option<Vec<&str>> {
-        let has_only_items = (1..=MAX_DESTINATIONS).contains(&self.to.len())
-            && self.from.is_empty()
-            && self.rules.is_empty()
+        let has_only_items = self.has_only_to()
+            && self.to.len() <= MAX_DESTINATIONS
             && self.target_ref.kind != TargetRefKind::MeshHTTPRoute;
         if !has_only_items {
             return None;

@@ -6,6 +6,7 @@
 use crate::{
     World,
     derived::{SharedState, SubsetAspect, record},
+    hosts::{IndexedHost, hosts_of},
     selectors::{self, HASH_KEY, PolicyOutline, SelectorTerm},
 };
 use ikada_model::{Kind, Resource, Tags, TargetRef, TargetRefKind, labels};
@@ -50,10 +51,14 @@ pub(crate) enum ResourceSubset<'a> {
     Named(&'a str),
     WithTrait(ResourceTrait),
     WithTerm(SelectorTerm),
+    /// The Dataplanes with this address or DNS name.
+    AtHost(IndexedHost<'a>),
     /// Those whose selector has this term.
     Selecting(SelectorTerm),
     /// The same, by the name of a destination. `None` has those that apply to further traffic.
     SelectingFor(SelectorTerm, Option<&'a str>),
+    /// Of a kind that has `to`, the policies that have more than such items.
+    ForInbounds,
     /// The policies of any kind that may edit more than the outbounds of sidecars with this term.
     /// They are counted under the kind Mesh.
     Configuring(SelectorTerm),
@@ -143,6 +148,8 @@ fn subsets_of(resource: &Resource) -> Vec<(u64, bool)> {
         let (kind, is_listed) = match subset {
             ResourceSubset::Configuring(_) => (Kind::Mesh, false),
             ResourceSubset::WithTerm(_)
+            | ResourceSubset::AtHost(_)
+            | ResourceSubset::ForInbounds
             | ResourceSubset::Selecting(_)
             | ResourceSubset::SelectingFor(..) => (kind, true),
             _ => (kind, false),
@@ -163,6 +170,9 @@ fn subsets_of(resource: &Resource) -> Vec<(u64, bool)> {
         for term in selectors::indexed_terms(resource) {
             add(ResourceSubset::WithTerm(term));
         }
+    }
+    for host in hosts_of(resource) {
+        add(ResourceSubset::AtHost(host));
     }
     if kind.is_target_ref_policy() {
         add_subsets_of_policy(resource, &mut add);
@@ -191,6 +201,10 @@ fn add_subsets_of_policy(policy: &Resource, add: &mut impl FnMut(ResourceSubset<
     }
     if destinations.is_none() && has_destinations(kind) {
         add(ResourceSubset::SelectingFor(term, None));
+    }
+
+    if has_destinations(kind) && !outline.has_only_to() {
+        add(ResourceSubset::ForInbounds);
     }
 
     let configures_sidecar = match kind {
@@ -341,6 +355,13 @@ impl World {
         if !has_destinations(kind) {
             return self.selecting(kind, mesh, term);
         }
+
+        // No policy selects by most terms of a proxy.
+        let of_term = ResourceSubset::Selecting(term).id(kind, mesh);
+        if self.read(of_term, SubsetAspect::HasAny) == 0 {
+            return Box::new(std::iter::empty());
+        }
+
         let names = destinations
             .iter()
             .map(|name| Some(selectors::without_namespace(name)))
@@ -350,6 +371,18 @@ impl World {
                 self.members(ResourceSubset::SelectingFor(term, name).id(kind, mesh))
             }),
         )
+    }
+
+    /// At least the Dataplanes that have an IP address or a DNS name in `networking`, or as a
+    /// second address.
+    pub fn dataplanes_at(&self, mesh: &str, host: &str) -> ResourceIter<'_> {
+        let subset = ResourceSubset::AtHost(IndexedHost::of(host));
+        Box::new(self.members(subset.id(Kind::Dataplane, mesh)))
+    }
+
+    /// At least the policies with `from` or `rules`, of a kind that also has `to`.
+    pub fn policies_for_inbounds(&self, kind: Kind, mesh: &str) -> ResourceIter<'_> {
+        Box::new(self.members(ResourceSubset::ForInbounds.id(kind, mesh)))
     }
 
     /// At least the resources that have all these labels, or as Dataplanes these tags.
