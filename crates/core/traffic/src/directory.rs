@@ -25,9 +25,10 @@ use ikada_model::{
 };
 use ikada_policy::{
     backend::{CallSite, of_any_zone},
+    deadline,
     resource::ports,
 };
-use ikada_topology::{ServiceInstance, Topology, ZoneProxy, name_in_zone};
+use ikada_topology::{ClosedZones, ServiceInstance, Topology, ZoneProxy, name_in_zone};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -101,12 +102,14 @@ pub struct Directory {
     pub proxies: Vec<Proxy>,
     /// The ingresses and egresses that serve the mesh.
     pub zone_proxies: Vec<ZoneProxy>,
+    pub(crate) closed_zones: ClosedZones,
     pub(crate) destinations: Destinations,
     /// The node for addresses outside of the mesh.
     pub(crate) passthrough: usize,
     targets: HashMap<Destination, Target>,
     by_id: HashMap<String, usize>,
     aliases: ServiceAliases,
+    /// Its insights and policies may be out of date.
     pub(crate) world: World,
     pub(crate) mesh: String,
     pub(crate) own_zone: Option<String>,
@@ -161,6 +164,7 @@ fn selections<'w>(
     let indexes: HashMap<&str, usize> = names.zip(0..).collect();
 
     let select = |service: &'w Arc<Resource>| {
+        deadline::check();
         let instances = topology.instances(service).into_iter();
         let instances = instances.filter_map(|it| Some((*indexes.get(it.proxy.name())?, it)));
         SelectedInstances {
@@ -177,6 +181,7 @@ impl Directory {
         let topology = Topology::new(world, mesh, own_zone);
         let mut directory = Directory {
             zone_proxies: topology.zone_proxies(),
+            closed_zones: topology.closed_zones(),
             aliases: ServiceAliases::of(world, mesh, own_zone.is_none()),
             world: world.clone(),
             mesh: mesh.to_owned(),
@@ -220,7 +225,7 @@ impl Directory {
         if world.mesh_behaviour(mesh).is_ikada() {
             directory.add_listed_addresses();
         }
-        directory.add_outbounds(world, mesh, topology);
+        directory.add_outbounds(world, mesh, topology, &proxies);
         for node in &mut directory.nodes {
             node.remote = own_zone.is_some_and(|own| !node.zone.is_empty() && node.zone != own);
         }
@@ -344,6 +349,7 @@ impl Directory {
         }
 
         for (index, resource) in proxies.iter().copied().enumerate() {
+            deadline::check();
             let zone = topology.zone_of(resource);
             let workload = resource.label(WORKLOAD).unwrap_or(resource.display_name());
             let mut inbound_nodes = Vec::new();
@@ -452,6 +458,7 @@ impl Directory {
         selections: &[SelectedInstances<'w>],
     ) {
         for SelectedInstances { service, instances } in selections {
+            deadline::check();
             let zone = topology.zone_of(service);
             let node = self.node_of_resource("service", zone, service, NodeKind::Service);
             let members: BTreeSet<usize> = instances
@@ -520,7 +527,13 @@ impl Directory {
         }
     }
 
-    fn add_outbounds<'w>(&mut self, world: &'w World, mesh: &str, topology: Topology<'w>) {
+    fn add_outbounds<'w>(
+        &mut self,
+        world: &'w World,
+        mesh: &str,
+        topology: Topology<'w>,
+        proxies: &[&'w Arc<Resource>],
+    ) {
         let resolve = |outbound: &'w Outbound, zone: &str| -> Option<Destination> {
             let Some(wanted) = &outbound.backend_ref else {
                 return outbound
@@ -557,11 +570,8 @@ impl Directory {
 
         // Dataplanes with equal outbounds share one list.
         let mut seen = BTreeSet::new();
-        for proxy in &mut self.proxies {
-            let Some(dataplane) = world
-                .get(&proxy.resource.key)
-                .and_then(|stored| stored.view::<Dataplane>())
-            else {
+        for (proxy, stored) in self.proxies.iter_mut().zip(proxies) {
+            let Some(dataplane) = stored.view::<Dataplane>() else {
                 continue;
             };
             let outbounds = &dataplane.networking.outbound;

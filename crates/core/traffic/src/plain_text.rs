@@ -11,7 +11,7 @@ use ikada_policy::plain_text::{PlainTextPolicies, PlainTextVerdict};
 use ikada_topology::{source_ips, zone_of};
 use ikada_world::World;
 use std::{
-    cell::OnceCell,
+    cell::RefCell,
     collections::{BTreeSet, HashMap},
     net::IpAddr,
     sync::Arc,
@@ -31,9 +31,11 @@ pub struct PlainTextView<'w> {
     /// It is `None` on a global.
     own_zone: Option<&'w str>,
     now: Timestamp,
-    /// The workloads at each address of each zone.
-    machines: OnceCell<HashMap<(&'w str, IpAddr), MachineWorkloads>>,
+    /// The workloads at the addresses that were asked about, in each zone.
+    machines: RefCell<HashMap<ZoneAddress, Option<Arc<MachineWorkloads>>>>,
 }
+
+type ZoneAddress = (String, IpAddr);
 
 /// The workloads at one address.
 #[derive(Default)]
@@ -78,7 +80,7 @@ impl<'w> PlainTextView<'w> {
             mesh,
             own_zone,
             now,
-            machines: OnceCell::new(),
+            machines: RefCell::default(),
         }
     }
 
@@ -219,9 +221,10 @@ impl<'w> PlainTextView<'w> {
 
     /// The other services on the machine that a proxy sees at this address.
     pub fn workloads_at(&self, proxy: &Resource, address: IpAddr) -> Vec<String> {
-        let Some(MachineWorkloads { services, .. }) = self.machine_at(proxy, address) else {
+        let Some(machine) = self.machine_at(proxy, address) else {
             return Vec::new();
         };
+        let services = &machine.services;
 
         // A workload's calls to its own ports pass no sidecar, so the caller is another process.
         if source_ips(proxy).contains(&machine_of(proxy, address)) {
@@ -230,26 +233,27 @@ impl<'w> PlainTextView<'w> {
         services.iter().cloned().collect()
     }
 
-    fn machine_at<'s>(
-        &'s self,
-        proxy: &'s Resource,
-        address: IpAddr,
-    ) -> Option<&'s MachineWorkloads> {
-        let machines = self.machines.get_or_init(|| self.index_machines());
-        machines.get(&(zone_of(proxy, self.own_zone), machine_of(proxy, address)))
+    fn machine_at(&self, proxy: &Resource, address: IpAddr) -> Option<Arc<MachineWorkloads>> {
+        let zone = zone_of(proxy, self.own_zone);
+        let address = machine_of(proxy, address);
+
+        let mut machines = self.machines.borrow_mut();
+        let known = machines.entry((zone.to_owned(), address));
+        known
+            .or_insert_with(|| self.find_machine(zone, address).map(Arc::new))
+            .clone()
     }
 
-    fn index_machines(&self) -> HashMap<(&'w str, IpAddr), MachineWorkloads> {
-        let mut all = HashMap::<_, MachineWorkloads>::new();
-        for proxy in self.proxies() {
-            let zone = zone_of(proxy, self.own_zone);
-            for address in source_ips(proxy) {
-                let machine = all.entry((zone, address)).or_default();
+    fn find_machine(&self, zone: &str, address: IpAddr) -> Option<MachineWorkloads> {
+        let mut found = None;
+        for proxy in self.world.dataplanes_at(self.mesh, &address.to_string()) {
+            if zone_of(proxy, self.own_zone) == zone && source_ips(proxy).contains(&address) {
+                let machine: &mut MachineWorkloads = found.get_or_insert_default();
                 machine.services.extend(services_of(proxy));
                 machine.last_join = machine.last_join.max(proxy.creation_time);
             }
         }
-        all
+        found
     }
 
     /// For how long a proxy has seen the callers of a port.

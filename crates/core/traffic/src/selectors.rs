@@ -3,13 +3,14 @@
 //! It must also select the service's later instances, and no port of another service. So it never
 //! names a Dataplane if a label or the service's tag can do.
 
-use crate::directory::{Directory, inbounds};
+use crate::directory::{Directory, Proxy, inbounds};
 use ikada_model::{
     Kind, Labels, MeshService, Resource,
     dataplane::Inbound,
     labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE, WORKLOAD, ZONE},
     mesh_service::SelectorRule,
 };
+use ikada_policy::deadline;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -44,13 +45,25 @@ pub struct Selectors(Vec<Vec<Selector>>);
 impl Selectors {
     /// Reads the proxies of a mesh.
     pub fn new(directory: &Directory) -> Selectors {
-        let mut builder = SelectorBuilder::new(directory);
+        Selectors::among(directory, |_| true)
+    }
 
-        let mut all = Vec::new();
-        for proxy in &directory.proxies {
-            let own = inbounds(&proxy.resource).iter().zip(&proxy.inbound_nodes);
-            let own = own.map(|(inbound, node)| builder.selector(&proxy.resource, inbound, *node));
-            all.push(own.collect());
+    /// The selectors of some proxies. [`Selectors::of`] must not be asked about others.
+    pub fn among(directory: &Directory, is_wanted: impl Fn(&Proxy) -> bool) -> Selectors {
+        let mut builder = SelectorBuilder {
+            directory,
+            instances: HashMap::new(),
+            groups: BTreeMap::new(),
+        };
+
+        let mut all = vec![Vec::new(); directory.proxies.len()];
+        for (proxy, selectors) in directory.proxies.iter().zip(&mut all) {
+            if is_wanted(proxy) {
+                deadline::check();
+                for (inbound, node) in inbounds(&proxy.resource).iter().zip(&proxy.inbound_nodes) {
+                    selectors.push(builder.selector(&proxy.resource, inbound, *node));
+                }
+            }
         }
         Selectors(all)
     }
@@ -120,52 +133,32 @@ impl<'d> ProxyGroup<'d> {
 
 struct SelectorBuilder<'d> {
     directory: &'d Directory,
-    /// The proxies with a port that have each label.
-    by_label: HashMap<(&'d str, &'d str), Vec<&'d Resource>>,
     /// The number of proxies that offer each `kuma.io/service`.
-    instances: HashMap<&'d str, usize>,
+    instances: HashMap<String, usize>,
     groups: BTreeMap<Labels, ProxyGroup<'d>>,
 }
 
 impl<'d> SelectorBuilder<'d> {
-    fn new(directory: &'d Directory) -> Self {
-        let mut by_label = HashMap::<_, Vec<&Resource>>::new();
-        let mut instances = HashMap::new();
+    fn count_instances(&mut self, service: &str) -> usize {
+        let Directory { world, mesh, .. } = self.directory;
+        let is_offered = |it: &Inbound| !it.is_placeholder() && it.service() == Some(service);
 
-        for proxy in directory.proxies.iter().map(|it| &*it.resource) {
-            let ports = services_by_port(proxy);
-            if ports.is_empty() {
-                continue;
-            }
-            for (name, value) in proxy.labels.iter() {
-                let label = (name.as_str(), value.as_str());
-                by_label.entry(label).or_default().push(proxy);
-            }
-            for service in BTreeSet::from_iter(ports.into_values().flatten()) {
-                *instances.entry(service).or_default() += 1;
-            }
-        }
-
-        SelectorBuilder {
-            directory,
-            by_label,
-            instances,
-            groups: BTreeMap::new(),
-        }
+        *self.instances.entry(service.to_owned()).or_insert_with(|| {
+            let proxies = world.dataplanes_of_service(mesh, service);
+            proxies
+                .filter(|it| inbounds(it).iter().any(is_offered))
+                .count()
+        })
     }
 
+    /// The proxies with a port that have these labels.
     fn group(&mut self, labels: &Labels) -> &ProxyGroup<'d> {
-        let by_label = &self.by_label;
+        let Directory { world, mesh, .. } = self.directory;
 
         self.groups.entry(labels.clone()).or_insert_with(|| {
-            let candidates = labels
-                .iter()
-                .filter_map(|(name, value)| by_label.get(&(name.as_str(), value.as_str())))
-                .min_by_key(|proxies| proxies.len());
-
             let mut group = ProxyGroup::default();
-            for proxy in candidates.into_iter().flatten() {
-                if ikada_policy::select::labels_match(labels, &proxy.labels) {
+            for proxy in world.dataplanes_with_labels(mesh, labels) {
+                if inbounds(proxy).iter().any(|it| !it.is_placeholder()) {
                     group.add(proxy);
                 }
             }
@@ -200,7 +193,7 @@ impl<'d> SelectorBuilder<'d> {
         service: &str,
         node: usize,
     ) -> Option<Labels> {
-        let instances = *self.instances.get(service)?;
+        let instances = self.count_instances(service);
         let of_mesh_service = self.labels_of_mesh_service(proxy, node);
 
         let mut lasting = Vec::new();

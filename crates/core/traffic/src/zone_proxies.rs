@@ -55,18 +55,18 @@ impl Directory {
             return BTreeSet::new();
         };
         let topology = Topology::new(&self.world, &self.mesh, self.own_zone.as_deref());
+        let closed = &self.closed_zones;
 
         let mut paths = Vec::<ZonePath<'a>>::new();
         if let Destination::Service(_) = destination {
-            let tunnels = topology.tunnels();
             for node in self.with_members(target.node) {
                 let node = &self.nodes[node];
                 let is_external = node.kind == NodeKind::External;
-                paths.extend(topology.paths_to_tag_in(&tunnels, from, &node.zone, is_external));
+                paths.extend(topology.paths_to_tag_in(closed, from, &node.zone, is_external));
             }
         }
         for service in &target.services {
-            paths.extend(topology.paths(from, CallTarget::Resource(service)));
+            paths.extend(topology.paths(closed, from, CallTarget::Resource(service)));
         }
 
         let hops = paths.into_iter().flatten();

@@ -1,8 +1,13 @@
 //! Finds the proxies behind an address that a client dials.
 
-use crate::{HostPort, ResolvedHosts, ServiceInstance, Topology, ZoneRole};
-use ikada_model::{Kind, Resource};
-use std::{collections::HashMap, net::SocketAddr, sync::Arc};
+use crate::{HostPort, ResolvedHosts, ServiceInstance, Topology, ZoneRole, zone_of};
+use ikada_model::Resource;
+use ikada_world::World;
+use std::{
+    collections::{HashMap, HashSet},
+    net::SocketAddr,
+    sync::Arc,
+};
 
 /// What a port of a proxy is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,25 +44,35 @@ impl AddressOwner {
     }
 }
 
-/// The inbounds and zone proxies of a mesh, by the addresses that clients dial.
+/// The inbounds and zone proxies of a mesh, by the addresses that clients dial. Its world finds the
+/// inbounds.
 ///
 /// It lasts until a Dataplane, a ZoneIngress, a ZoneEgress or a resolved name changes.
-#[derive(Default)]
 pub struct AddressIndex {
-    /// By the endpoints of calls by name.
-    owners: HashMap<String, Vec<AddressOwner>>,
-    /// By the destinations of calls by address.
-    claimants: HashMap<SocketAddr, Vec<AddressOwner>>,
+    world: World,
+    mesh: String,
+    own_zone: Option<String>,
+    /// The DNS names that are dialled at each IP address.
+    names: HashMap<String, Vec<String>>,
+    resolved_names: HashSet<String>,
+    of_zone_proxies: HashMap<String, Vec<AddressOwner>>,
 }
 
 impl AddressIndex {
-    /// Reads every proxy of the mesh. A name that `hosts` lacks is indexed as it is written.
+    /// Reads the zone proxies of the mesh. A name that `hosts` lacks is found as it is written.
     pub fn new(topology: &Topology<'_>, hosts: &ResolvedHosts) -> AddressIndex {
-        let mut index = AddressIndex::default();
+        let mut index = AddressIndex {
+            world: topology.reader.clone(),
+            mesh: topology.mesh_name.to_owned(),
+            own_zone: topology.own_zone.map(str::to_owned),
+            names: HashMap::new(),
+            resolved_names: hosts.keys().cloned().collect(),
+            of_zone_proxies: HashMap::new(),
+        };
 
-        let dataplanes = topology.reader.list_in(Kind::Dataplane, topology.mesh_name);
-        for instance in dataplanes.flat_map(ServiceInstance::all_of) {
-            index.add_instance(instance, topology.zone_of(instance.proxy), hosts);
+        for (name, addresses) in hosts {
+            let names = index.names.entry(addresses.first().to_owned()).or_default();
+            names.push(name.clone());
         }
 
         for proxy in topology.zone_proxies() {
@@ -83,36 +98,70 @@ impl AddressIndex {
     /// Ingresses may share a load balancer, and zones may use the same private addresses.
     ///
     /// An ingress that advertises nothing is found where it listens. A MeshZoneAddress is no owner.
-    pub fn owners(&self, address: &str) -> &[AddressOwner] {
-        self.owners.get(address).map_or(&[], Vec::as_slice)
+    pub fn owners(&self, address: &str) -> Vec<AddressOwner> {
+        let mut owners = self.dialled_inbounds(address).unwrap_or_default();
+        owners.extend_from_slice(self.of_zone_proxies.get(address).map_or(&[], Vec::as_slice));
+        owners
     }
 
     /// The instances of all zones that claim an address, listed or not. Each has the reason among
     /// its [`ServiceInstance::claimed_addresses`].
-    pub fn claimants(&self, address: SocketAddr) -> &[AddressOwner] {
-        self.claimants.get(&address).map_or(&[], Vec::as_slice)
+    pub fn claimants(&self, address: SocketAddr) -> Vec<AddressOwner> {
+        let mut found = Vec::new();
+        for instance in self.instances_at(&address.ip().to_string(), address.port().into()) {
+            let claims = instance.claimed_addresses().into_iter();
+            for claim in claims.filter(|claim| claim.address == address) {
+                found.push(self.owner(instance, claim.not_listed.is_none()));
+            }
+        }
+        found
     }
 
-    fn add_instance(&mut self, instance: ServiceInstance<'_>, zone: &str, hosts: &ResolvedHosts) {
-        let owner = |is_listed| AddressOwner {
+    /// It is `None` if the address has no port.
+    fn dialled_inbounds(&self, address: &str) -> Option<Vec<AddressOwner>> {
+        let (ip, port) = address.rsplit_once(':')?;
+        let ip = ip.trim_matches(['[', ']']);
+        let port = port.parse().ok()?;
+
+        let names = self.names.get(ip).into_iter().flatten().map(String::as_str);
+        let as_written = (!self.resolved_names.contains(ip)).then_some(ip);
+        let mut instances = Vec::new();
+        for host in names.chain(as_written) {
+            let candidates = self.instances_at(host, port);
+            instances.extend(candidates.filter(|it| it.dialled().host == host));
+        }
+        instances.sort_by_key(|it| (it.proxy.name(), it.position));
+
+        let owners = instances.into_iter().map(|instance| {
+            let mut claims = instance.claimed_addresses().into_iter();
+            self.owner(
+                instance,
+                claims.any(|it| it.is_dialled && it.not_listed.is_none()),
+            )
+        });
+        Some(owners.collect())
+    }
+
+    /// The inbounds with this port of at least the Dataplanes at a host.
+    fn instances_at<'s>(
+        &'s self,
+        host: &str,
+        port: u32,
+    ) -> impl Iterator<Item = ServiceInstance<'s>> + use<'s> {
+        let proxies = self.world.dataplanes_at(&self.mesh, host);
+        let instances = proxies.flat_map(ServiceInstance::all_of);
+        instances.filter(move |instance| instance.inbound.port == port)
+    }
+
+    fn owner(&self, instance: ServiceInstance<'_>, is_listed: bool) -> AddressOwner {
+        AddressOwner {
             proxy: Arc::clone(instance.proxy),
-            zone: zone.to_owned(),
+            zone: zone_of(instance.proxy, self.own_zone.as_deref()).to_owned(),
             role: PortRole::Inbound(instance.position),
             port: instance.inbound.port,
             is_listed,
             closed_zone: None,
-        };
-
-        let mut is_dialled_listed = false;
-        for claim in instance.claimed_addresses() {
-            let is_listed = claim.not_listed.is_none();
-            is_dialled_listed |= is_listed && claim.is_dialled;
-            self.claimants
-                .entry(claim.address)
-                .or_insert_with(|| Vec::with_capacity(1))
-                .push(owner(is_listed));
         }
-        self.add(instance.dialled(), hosts, owner(is_dialled_listed));
     }
 
     /// A zone leaves out the entrances of other zones, which none of its clients dials.
@@ -149,10 +198,9 @@ impl AddressIndex {
         }
 
         for ip in ips {
-            // Nearly every address has one owner.
-            self.owners
+            self.of_zone_proxies
                 .entry(HostPort::new(ip, address.port).to_string())
-                .or_insert_with(|| Vec::with_capacity(1))
+                .or_default()
                 .push(owner.clone());
         }
     }

@@ -43,7 +43,7 @@ pub use instances::{ServiceInstance, name_in_zone};
 pub use listing::{ClaimedAddress, NotListed, local_ips, source_ips};
 pub use paths::{CallTarget, ZoneHop, ZonePath};
 pub use reader::{TopologyInput, WorldReader, ZoneReader};
-pub use tunnels::{TunnelEntrance, TunnelIngress, TunnelMap};
+pub use tunnels::{ClosedZones, TunnelEntrance, TunnelIngress, TunnelMap};
 pub use zone_proxies::{ZoneProxy, ZoneRole};
 
 use ikada_model::{

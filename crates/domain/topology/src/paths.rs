@@ -1,6 +1,6 @@
 //! The zone proxies that a call needs on its path, whether or not the zones have them.
 
-use crate::{Topology, TunnelMap, WorldReader, ZoneProxy, ZoneRole, is_from_global};
+use crate::{ClosedZones, Topology, TunnelMap, WorldReader, ZoneProxy, ZoneRole, is_from_global};
 use ikada_model::{
     Kind, Resource,
     kinds::{mesh_external_service::MeshExternalService, zone_ingress::ZoneIngress},
@@ -73,16 +73,25 @@ impl<'w> Topology<'w> {
         TunnelMap::new(self.reader, self.own_zone)
     }
 
-    /// The paths that calls from a zone can take, without the direct ones. It costs a pass over the
-    /// ZoneIngresses. If a mesh routes by the egress, a tag costs one over its ExternalServices.
-    pub fn paths(&self, from: &'w str, target: CallTarget<'w>) -> BTreeSet<ZonePath<'w>> {
-        let tunnels = self.tunnels();
-        let to_service = |service| self.paths_to_mesh_service(&tunnels, from, service);
+    /// Reads every ZoneIngress, so a caller with many paths keeps the result.
+    pub fn closed_zones(&self) -> ClosedZones {
+        ClosedZones::of(&self.tunnels())
+    }
+
+    /// The paths that calls from a zone can take, without the direct ones. A tag costs a pass over
+    /// the ZoneIngresses, and one over the ExternalServices if its mesh routes by the egress.
+    pub fn paths(
+        &self,
+        closed: &ClosedZones,
+        from: &'w str,
+        target: CallTarget<'w>,
+    ) -> BTreeSet<ZonePath<'w>> {
+        let to_service = |service| self.paths_to_mesh_service(closed, from, service);
 
         let paths = match target {
-            CallTarget::Tag(service) => self.paths_to_tag(&tunnels, from, service),
+            CallTarget::Tag(service) => self.paths_to_tag(closed, from, service),
             CallTarget::Resource(service) => match service.kind() {
-                Kind::MeshExternalService => self.paths_to_external(&tunnels, from, service),
+                Kind::MeshExternalService => self.paths_to_external(closed, from, service),
                 Kind::MeshMultiZoneService => self
                     .member_services(service)
                     .into_iter()
@@ -98,7 +107,7 @@ impl<'w> Topology<'w> {
     /// ExternalServices that its egress calls. A direct path is empty.
     pub fn paths_to_tag_in(
         &self,
-        tunnels: &TunnelMap<'_>,
+        closed: &ClosedZones,
         from: &'w str,
         zone: &'w str,
         is_external: bool,
@@ -106,7 +115,7 @@ impl<'w> Topology<'w> {
         let is_remote = !zone.is_empty() && zone != from;
 
         let mut paths = if is_remote {
-            paths_into(tunnels, from, zone)
+            paths_into(closed, from, zone)
         } else {
             vec![ZonePath::new()]
         };
@@ -124,7 +133,7 @@ impl<'w> Topology<'w> {
     /// A MeshService is reached without an egress. A MeshZoneAddress is preferred to a tunnel.
     fn paths_to_mesh_service(
         &self,
-        tunnels: &TunnelMap<'_>,
+        closed: &ClosedZones,
         from: &'w str,
         service: &'w Resource,
     ) -> Vec<ZonePath<'w>> {
@@ -134,22 +143,22 @@ impl<'w> Topology<'w> {
         }
 
         let mut addresses = self.reader.list_in(Kind::MeshZoneAddress, self.mesh_name);
-        if tunnels.is_closed(zone) && addresses.any(|address| address.zone() == zone) {
+        if closed.get(zone).is_some() && addresses.any(|address| address.zone() == zone) {
             return vec![vec![ZoneHop::ingress(zone)]];
         }
-        paths_into(tunnels, from, zone)
+        paths_into(closed, from, zone)
     }
 
     fn paths_to_external(
         &self,
-        tunnels: &TunnelMap<'_>,
+        closed: &ClosedZones,
         from: &'w str,
         service: &'w Resource,
     ) -> Vec<ZonePath<'w>> {
         let spec = service.view::<MeshExternalService>();
         match self.bound_zone(service) {
             Some(zone) if zone != from => {
-                let mut paths = paths_into(tunnels, from, zone);
+                let mut paths = paths_into(closed, from, zone);
                 for path in &mut paths {
                     path.push(ZoneHop::egress(zone));
                 }
@@ -163,7 +172,7 @@ impl<'w> Topology<'w> {
     /// Only a global knows the zones of a service that no ingress offers.
     fn paths_to_tag(
         &self,
-        tunnels: &TunnelMap<'_>,
+        closed: &ClosedZones,
         from: &'w str,
         service: &'w str,
     ) -> Vec<ZonePath<'w>> {
@@ -171,7 +180,7 @@ impl<'w> Topology<'w> {
             .tagged_instances(service)
             .map(|instance| self.zone_of(instance.proxy))
             .collect();
-        let to_zone = |zone, is_external| self.paths_to_tag_in(tunnels, from, zone, is_external);
+        let to_zone = |zone, is_external| self.paths_to_tag_in(closed, from, zone, is_external);
         let mut paths = Vec::from_iter(zones.iter().flat_map(|&zone| to_zone(zone, false)));
 
         let ingresses = self.reader.list(Kind::ZoneIngress);
@@ -195,18 +204,18 @@ impl<'w> Topology<'w> {
 
 /// The ingresses that lead into another zone. A zone that also has an open ingress does not need
 /// its tunnels, so they are a path only for clients that have an entrance.
-fn paths_into<'w>(tunnels: &TunnelMap<'_>, from: &'w str, zone: &'w str) -> Vec<ZonePath<'w>> {
+fn paths_into<'w>(closed: &ClosedZones, from: &'w str, zone: &'w str) -> Vec<ZonePath<'w>> {
     let direct = vec![ZoneHop::ingress(zone)];
-    if !tunnels.is_closed(zone) {
+    let Some(access) = closed.get(zone) else {
         return vec![direct];
-    }
+    };
 
     let tunnelled = vec![ZoneHop::ingress(from), ZoneHop::ingress(zone)];
-    if !tunnels.is_open(zone) {
+    if !access.has_open_ingress {
         vec![tunnelled]
-    } else if tunnels.entrances(from, zone).is_empty() {
-        vec![direct]
-    } else {
+    } else if access.client_zones.contains(from) {
         vec![direct, tunnelled]
+    } else {
+        vec![direct]
     }
 }

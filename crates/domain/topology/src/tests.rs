@@ -122,7 +122,8 @@ fn instances(world: &World, own_zone: Option<&str>, service: &str) -> Vec<String
 }
 
 fn paths_from_east<'w>(world: &'w World, target: CallTarget<'w>) -> Vec<ZonePath<'w>> {
-    Vec::from_iter(Topology::new(world, MESH, Some("east")).paths("east", target))
+    let topology = Topology::new(world, MESH, Some("east"));
+    Vec::from_iter(topology.paths(&topology.closed_zones(), "east", target))
 }
 
 /// The reader of the zone east.
@@ -472,16 +473,12 @@ fn an_ingress_owns_all_addresses_of_its_name_and_others_own_the_first() {
 
     let index = AddressIndex::new(&Topology::new(&world, MESH, Some("east")), &hosts());
     let owners = |address| {
-        Vec::from_iter(
-            index
-                .owners(address)
-                .iter()
-                .map(|it| (it.proxy.name(), it.port)),
-        )
+        let all = index.owners(address).into_iter();
+        Vec::from_iter(all.map(|it| format!("{} {}", it.proxy.name(), it.port)))
     };
 
-    assert_eq!(owners("198.51.100.2:443"), [("a", 10001), ("b", 10001)]);
-    assert_eq!(owners("198.51.100.1:10002"), [("egress", 10002)]);
+    assert_eq!(owners("198.51.100.2:443"), ["a 10001", "b 10001"]);
+    assert_eq!(owners("198.51.100.1:10002"), ["egress 10002"]);
     assert!(owners("198.51.100.2:10002").is_empty());
     assert_eq!(index.owners("192.0.2.1:81")[0].role, PortRole::Inbound(1));
 }

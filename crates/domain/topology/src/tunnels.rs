@@ -8,7 +8,10 @@ use ikada_model::{
     tunnel::{MAX_CLOSED_INGRESSES, MAX_CLOSED_ZONES, MAX_OPEN_INGRESSES},
 };
 use ikada_world::World;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// A ZoneIngress with its zone.
 #[derive(Clone, Copy, Debug)]
@@ -178,5 +181,37 @@ impl<'w> TunnelMap<'w> {
         found.sort_by_key(TunnelIngress::key);
         found.dedup_by_key(|it| it.key());
         found
+    }
+}
+
+/// What the paths of calls need of a [`TunnelMap`]. It borrows no world.
+#[derive(Default)]
+pub struct ClosedZones(BTreeMap<String, ClosedZoneAccess>);
+
+/// The ways into a zone that has a closed ingress.
+pub(crate) struct ClosedZoneAccess {
+    pub(crate) has_open_ingress: bool,
+    /// The zones that have an entrance to it.
+    pub(crate) client_zones: BTreeSet<String>,
+}
+
+impl ClosedZones {
+    pub(crate) fn of(tunnels: &TunnelMap<'_>) -> Self {
+        let mut all = BTreeMap::new();
+        for zone in tunnels.closed_zones() {
+            let has_entrance = |from: &&str| !tunnels.entrances(from, zone).is_empty();
+            let client_zones = tunnels.zones().filter(has_entrance);
+
+            let access = ClosedZoneAccess {
+                has_open_ingress: tunnels.is_open(zone),
+                client_zones: client_zones.map(str::to_owned).collect(),
+            };
+            all.insert(zone.to_owned(), access);
+        }
+        ClosedZones(all)
+    }
+
+    pub(crate) fn get(&self, zone: &str) -> Option<&ClosedZoneAccess> {
+        self.0.get(zone)
     }
 }

@@ -14,6 +14,7 @@ impl Directory {
         let mut targets = BTreeMap::<Destination, Target>::new();
 
         for (index, proxy) in self.proxies.iter().enumerate() {
+            ikada_policy::deadline::check();
             for instance in ServiceInstance::all_of(&proxy.resource) {
                 let mut clusters = Vec::from_iter(instance.listed_addresses().map(call_name));
                 if clusters.is_empty() {

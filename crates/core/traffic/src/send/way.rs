@@ -115,8 +115,8 @@ fn needed_hops<'a>(
         }
         Destination::ByAddress { .. } => None,
     };
-    let paths = target.into_iter().flat_map(|it| topology.paths(from, it));
-    paths.flatten().collect()
+    let paths = target.map(|it| topology.paths(&topology.closed_zones(), from, it));
+    paths.into_iter().flatten().flatten().collect()
 }
 
 /// The other zones in which a call can end. An endpoint need not say where it leads.

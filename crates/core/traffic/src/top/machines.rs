@@ -7,6 +7,7 @@ use crate::{
 };
 use ikada_api_types::machines::{MachineWorkload, MachineWorkloads};
 use ikada_model::{Dataplane, Kind, dataplane::machine::reported_processes};
+use ikada_world::World;
 use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
 /// A token can register any number of proxies at its machine's address.
@@ -22,9 +23,13 @@ fn is_in_focus(directory: &Directory, focus: &Focus, index: usize) -> bool {
     is_instance || (focus.has_client() && focus.is_client(index))
 }
 
-fn workload(directory: &Directory, proxy: &Proxy) -> Option<MachineWorkload> {
+fn is_on_machine(proxy: &Proxy) -> bool {
+    let dataplane = proxy.resource.view::<Dataplane>();
+    dataplane.is_some_and(|it| it.machine_address(&proxy.resource.labels).is_some())
+}
+
+fn workload(world: &World, proxy: &Proxy) -> Option<MachineWorkload> {
     let resource = &proxy.resource;
-    let world = &directory.world;
     let insight = world.find(Kind::DataplaneInsight, resource.mesh(), resource.name());
     let processes = insight.and_then(|it| reported_processes(&it.spec.parsed()["metadata"]));
 
@@ -40,6 +45,7 @@ fn workload(directory: &Directory, proxy: &Proxy) -> Option<MachineWorkload> {
 /// with the most workloads come first. It also returns the number of the others.
 pub fn shared_machines(
     directory: &Directory,
+    world: &World,
     focus: &Focus,
     limit: usize,
 ) -> (Vec<MachineWorkloads>, usize) {
@@ -47,13 +53,17 @@ pub fn shared_machines(
     for (index, proxy) in directory.proxies.iter().enumerate() {
         let zone = directory.nodes[proxy.node].zone.as_str();
         let dataplane = proxy.resource.view::<Dataplane>();
-        if let Some(address) = dataplane.and_then(|it| it.machine_address(&proxy.resource.labels))
+        if let Some(Ok(address)) = dataplane.map(|it| it.networking.address.parse())
             && focus.covers(zone)
         {
             by_machine.entry((zone, address)).or_default().push(index);
         }
     }
+
+    // Reading the proof of an address costs more, and few addresses are shared.
+    by_machine.retain(|_, proxies| proxies.len() > 1);
     by_machine.retain(|_, proxies| {
+        proxies.retain(|it| is_on_machine(&directory.proxies[*it]));
         proxies.len() > 1 && proxies.iter().any(|it| is_in_focus(directory, focus, *it))
     });
 
@@ -68,7 +78,7 @@ pub fn shared_machines(
         workloads: proxies
             .into_iter()
             .take(MAX_WORKLOADS)
-            .filter_map(|index| workload(directory, &directory.proxies[index]))
+            .filter_map(|index| workload(world, &directory.proxies[index]))
             .collect(),
     };
     (shared.into_iter().map(describe).collect(), omitted)

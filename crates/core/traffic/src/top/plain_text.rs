@@ -55,7 +55,8 @@ pub fn current_callers(
     let mut calls = Vec::new();
     let mut omitted = 0;
     for proxy in &directory.proxies {
-        if !focus.covers(&directory.nodes[proxy.node].zone) {
+        let is_serving = proxy.inbound_nodes.iter().any(|it| focus.is_serving(*it));
+        if !is_serving || !focus.covers(&directory.nodes[proxy.node].zone) {
             continue;
         }
         let is_selected = |caller: &PlainTextCaller| {

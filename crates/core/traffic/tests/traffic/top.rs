@@ -244,10 +244,11 @@ fn only_shared_machines_in_the_focus_are_listed() {
         proven("db", "east", "10.0.0.2"),
         proven("cache", "east", "10.0.0.2"),
     ];
-    let directory = Directory::of(&world(resources), "default", None);
+    let world = world(resources);
+    let directory = Directory::of(&world, "default", None);
     let listed = |service, client, limit| {
         let focus = Focus::new(&directory, service, client, None).unwrap();
-        let (machines, omitted) = shared_machines(&directory, &focus, limit);
+        let (machines, omitted) = shared_machines(&directory, &world, &focus, limit);
         let workloads = machines.into_iter().flat_map(|it| it.workloads);
         (Vec::from_iter(workloads.map(|it| it.name)), omitted)
     };

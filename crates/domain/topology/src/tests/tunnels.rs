@@ -125,7 +125,7 @@ fn a_zone_knows_only_its_own_entrances_at_an_address_that_zones_share() {
     let index = |own_zone| AddressIndex::new(&Topology::new(&world, MESH, own_zone), &hosts());
 
     let of_zone = index(Some("east"));
-    let [owner] = of_zone.owners("192.0.2.1:23000") else {
+    let [owner] = &of_zone.owners("192.0.2.1:23000")[..] else {
         panic!("the entrance does not have one owner");
     };
     assert_eq!(owner.proxy.name(), "a");
