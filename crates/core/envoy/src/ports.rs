@@ -246,13 +246,14 @@ pub fn sections(
         };
         let page = list(proxy, &query)?;
 
-        let matched = matched(proxy);
+        let asked = page.ports.first().filter(|_| port.is_some());
+        let matched = matched_for_port(proxy, asked);
         let sections = Sections {
             proxy,
             matched: &matched,
         };
         Ok(match port {
-            Some(_) => page.ports.first().map(|port| sections.of_port(port)),
+            Some(_) => asked.map(|port| sections.of_port(port)),
             None => Some(sections.of_proxy(page.is_transparent)),
         })
     })
@@ -260,6 +261,19 @@ pub fn sections(
 
 fn matched(proxy: &ProxyView<'_>) -> Matched {
     matching::matched(proxy, proxy.context.dataplane, &MatchOptions::default())
+}
+
+/// At least the rules for one port, or else for the proxy as a whole.
+fn matched_for_port(proxy: &ProxyView<'_>, port: Option<&Port>) -> Matched {
+    // A TrafficRoute applies only while no route at all selects the proxy.
+    let mut legacy_routes = proxy.world.list_in(Kind::TrafficRoute, proxy.mesh_name);
+    if proxy.dataplane.is_builtin_gateway() || legacy_routes.next().is_some() {
+        return matched(proxy);
+    }
+
+    let services = BTreeSet::from_iter(port.and_then(Port::generated_service));
+    let options = MatchOptions::default();
+    matching::for_services(proxy, proxy.context.dataplane, &options, &services)
 }
 
 fn list(proxy: &ProxyView<'_>, query: &PortQuery) -> Result<PortPage, GenerateError> {

@@ -7,6 +7,8 @@ use ikada_model::{
     mesh::MeshBehaviour,
 };
 use ikada_world::World;
+use serde::Deserialize;
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::{borrow::Borrow, sync::Arc};
 
@@ -180,4 +182,18 @@ pub fn resolve_port(destination: &Resource, section: &str) -> Option<(u32, Strin
     let by_name = ports.iter().position(|(_, name)| name == section);
     let at = by_name.or_else(|| ports.iter().position(|(n, _)| n.to_string() == section))?;
     ports.into_iter().nth(at)
+}
+
+/// Visits the references of a route's conf at any depth, so that no filter has to declare its own.
+pub fn each_backend_ref(conf: &Value, visit: &mut dyn FnMut(&BackendRef)) {
+    match conf {
+        Value::Object(fields) if fields.contains_key("kind") => {
+            BackendRef::deserialize(conf).iter().for_each(visit);
+        }
+        Value::Object(fields) => fields
+            .values()
+            .for_each(|field| each_backend_ref(field, visit)),
+        Value::Array(items) => items.iter().for_each(|item| each_backend_ref(item, visit)),
+        _ => {}
+    }
 }

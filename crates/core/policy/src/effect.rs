@@ -183,6 +183,7 @@ impl EffectSearch<'_> {
         let mut budget = BUDGET;
 
         for proxy in candidate_proxies(world, policy).filter_map(|it| Proxy::new(world, it)) {
+            crate::deadline::check();
             let selection = proxy.select(world, policy, spec).unwrap_or_default();
             if selection.is_empty() {
                 continue;

@@ -133,7 +133,7 @@ impl PolicyIndex {
             .collect()
     }
     /// The policies of a class, each with its place in the list.
-    pub(crate) fn members(&self, class: usize) -> impl Iterator<Item = (usize, &Arc<Resource>)> {
+    pub fn members(&self, class: usize) -> impl Iterator<Item = (usize, &Arc<Resource>)> {
         self.classes[class]
             .iter()
             .map(|at| (*at, &self.policies[*at]))
@@ -150,7 +150,7 @@ impl PolicyIndex {
 }
 
 /// Whatever the proxy, both select the same of it.
-fn select_alike(a: &Resource, b: &Resource) -> bool {
+pub fn select_alike(a: &Resource, b: &Resource) -> bool {
     a.view::<PolicySpec>().map(|s| &s.target_ref) == b.view::<PolicySpec>().map(|s| &s.target_ref)
         && (role(a), is_shadow(a), a.namespace()) == (role(b), is_shadow(b), b.namespace())
         && [labels::ORIGIN, labels::ZONE]

@@ -29,6 +29,7 @@ pub mod reachable;
 pub mod resource;
 pub mod route_options;
 pub mod rules;
+mod scope;
 pub mod select;
 pub mod spec;
 pub mod subset;
@@ -49,6 +50,7 @@ pub use rules::{
     ClientRules, GatewayRules, InboundKey, InboundRule, ListenerKey, Matched, ResourceRule,
     RuleOrigin, SubsetRule, SubsetRules, SubsetTag, ToRules, TypedMatch,
 };
+pub use scope::PolicyScope;
 pub use select::{Proxy, SelectError, Selection};
 pub use spec::{PolicySpec, is_of_tenant};
 pub use subset::{ClientsError, TooManySubsets, check_clients};

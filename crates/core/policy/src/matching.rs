@@ -10,6 +10,7 @@ use crate::{
     rules::{
         ClientRules, InboundKey, InboundRule, ListenerKey, Matched, SubsetRule, ToRules, TypedMatch,
     },
+    scope::PolicyScope,
     select::{Proxy, Selection, route_by_display_name, tags_match},
     spec::tags_of,
     spec::{Item, PolicySpec, Role, is_of_tenant, is_shadow, producer_zone, role},
@@ -74,13 +75,18 @@ pub struct Built<T> {
 /// All targetRef policies of a dataplane's mesh, matched against it.
 pub fn match_policies(world: &World, dataplane: &Resource, options: &MatchOptions) -> Matched {
     Proxy::new(world, dataplane)
-        .map(|proxy| match_proxy(world, &proxy, options))
+        .map(|proxy| match_proxy(world, &proxy, &PolicyScope::whole(world, &proxy), options))
         .unwrap_or_default()
 }
 
-/// [`match_policies`] of a proxy that was read before. The rules are for display: a kind whose
-/// rules are too large to build or to show has its policies, a warning and no rules.
-pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> Matched {
+/// [`match_policies`] within a scope of a proxy. The rules are for display: a kind whose rules are
+/// too large to build or to show has its policies, a warning and no rules.
+pub fn match_proxy(
+    world: &World,
+    proxy: &Proxy<'_>,
+    scope: &PolicyScope<'_>,
+    options: &MatchOptions,
+) -> Matched {
     let mut matched = Matched::default();
     let mut spent = Vec::new();
     for kind in Kind::all().filter(|k| k.is_target_ref_policy()) {
@@ -89,7 +95,8 @@ pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> 
             from: RefCell::default(),
             inbound: RefCell::default(),
         };
-        let policies = || world.list_in(kind, proxy.resource.mesh());
+        let candidates = scope.candidates(kind);
+        let policies = || candidates.iter().copied();
         let attempt = budget::run(Limits::PROXY, || {
             spent.iter().copied().for_each(budget::charge);
             budget::measure(|| {

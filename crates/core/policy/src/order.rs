@@ -36,6 +36,11 @@ pub fn to_items(
         .then_with(|| names(a.0, b.0))
 }
 
+/// Whether each item of the first policy loses to each of the second, wherever they meet.
+pub(crate) fn is_always_weaker(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> bool {
+    top_level(a, b).is_lt()
+}
+
 fn top_level(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering {
     let by_dataplane = || match (a.1.kind, b.1.kind) {
         (TargetRefKind::Dataplane, TargetRefKind::Dataplane) => {
@@ -54,7 +59,8 @@ fn top_level(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering
         .then_with(|| origin(a.0).cmp(&origin(b.0)))
 }
 
-fn is_lowest(policy: &Resource) -> bool {
+/// Whether a policy yields to all others, whatever it selects.
+pub fn is_lowest(policy: &Resource) -> bool {
     policy.label(labels::PRECEDENCE) == Some(labels::LOWEST)
 }
 

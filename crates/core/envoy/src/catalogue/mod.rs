@@ -26,7 +26,6 @@ pub use audiences::{Changes, Effect};
 pub use builder::Builder;
 pub use directory::{Directory, Port};
 pub use expander::{ExpandError, Expander, Expansion};
-pub(crate) use units::each_backend_ref;
 
 use crate::{
     Generation, Memo, ProxyContext, ProxyMetadata,

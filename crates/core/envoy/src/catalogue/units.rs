@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     Policy,
-    destination::{Destination, resource, virtual_services},
+    destination::{Destination, last_resorts, resource, virtual_services},
     encode::encode,
     memo::inputs::Input,
     parts::transparent::legacy_addresses,
@@ -23,7 +23,9 @@ use ikada_model::{
 };
 use ikada_policy::{
     Backend, PolicySpec,
-    backend::{CallSite, nearest_with_labels, oldest_with_labels, section_of_ref},
+    backend::{
+        CallSite, each_backend_ref, nearest_with_labels, oldest_with_labels, section_of_ref,
+    },
     budget,
     http_route::item_conf,
     inheritance::can_inherit,
@@ -32,8 +34,6 @@ use ikada_policy::{
     spec::{Role, is_shadow, role},
 };
 use prost::Message;
-use serde::Deserialize;
-use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -59,6 +59,8 @@ pub(super) struct Output {
     pub(super) rows: Vec<(Table, Row)>,
     /// The legacy services that its rows lead to.
     pub(super) legacy: BTreeSet<Arc<Tags>>,
+    /// Whether one of its clusters has no endpoint, or only last resorts.
+    pub(super) lacks_instances: bool,
     pub(super) notes: Notes,
 }
 
@@ -232,9 +234,13 @@ impl Output {
             self.notes.reserved = Some(service.to_owned());
             return None;
         }
+
+        let assignment = destination.endpoints(mesh_view);
+        let mut endpoints = assignment.endpoints.iter().flat_map(|it| &it.lb_endpoints);
+        self.lacks_instances |= endpoints.all(last_resorts::is_marked);
         Some(ClusterRow {
             traits: destination.traits(mesh_view),
-            endpoints: encode(&destination.endpoints(mesh_view)),
+            endpoints: encode(&assignment),
         })
     }
 
@@ -510,18 +516,4 @@ fn routes_of<'a>(
             || route.display_name() == reference.name && route.namespace() == namespace
     };
     routes.filter(is_meant).collect()
-}
-
-/// Visits the references of a route's conf at any depth, so that no filter has to declare its own.
-pub(crate) fn each_backend_ref(conf: &Value, visit: &mut dyn FnMut(&BackendRef)) {
-    match conf {
-        Value::Object(fields) if fields.contains_key("kind") => {
-            BackendRef::deserialize(conf).iter().for_each(visit);
-        }
-        Value::Object(fields) => fields
-            .values()
-            .for_each(|field| each_backend_ref(field, visit)),
-        Value::Array(items) => items.iter().for_each(|item| each_backend_ref(item, visit)),
-        _ => {}
-    }
 }

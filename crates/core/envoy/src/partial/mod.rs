@@ -12,7 +12,7 @@ mod class;
 mod rules;
 mod services;
 
-pub use class::ClientClass;
+pub use class::{ClientClass, KindRules, TUNING_KINDS};
 pub use rules::{RuleSummary, ServiceRules};
 pub use services::{
     ServiceNames, ServiceTraits, service_names, service_traits, services_by_address,
@@ -28,6 +28,7 @@ use crate::{
     view::ProxyView,
 };
 use ikada_model::{Key, Kind, kinds::mesh_proxy_patch::Conf};
+use ikada_policy::{MatchOptions, Matched};
 use std::{
     collections::BTreeSet,
     hash::{BuildHasher, Hash, RandomState},
@@ -66,6 +67,23 @@ pub fn with_services(
 ) -> Option<Vec<Generated>> {
     with_sidecar(context, memo, "services", |proxy, _| {
         generate(proxy, ServiceChoice::Chosen(services, dns))
+    })
+}
+
+/// What policies say about a proxy that has only the outbounds of these services.
+pub fn match_services(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+    services: &BTreeSet<String>,
+) -> Option<Matched> {
+    with_sidecar(context, memo, "match", |proxy, _| {
+        let options = MatchOptions::default();
+        Some(matching::for_services(
+            proxy,
+            context.dataplane,
+            &options,
+            services,
+        ))
     })
 }
 

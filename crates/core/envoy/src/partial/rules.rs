@@ -3,7 +3,7 @@
 use super::fingerprint;
 use crate::{
     Policy,
-    catalogue::{each_backend_ref, names},
+    catalogue::names,
     memo::{ByPtr, Remembered, weight},
     view::MeshView,
 };
@@ -12,7 +12,7 @@ use ikada_model::{
     labels::{DISPLAY_NAME, TAG_SERVICE},
     mesh::MeshServicesMode,
 };
-use ikada_policy::{PolicySpec, ToRules, TypedMatch};
+use ikada_policy::{PolicySpec, ToRules, TypedMatch, backend::each_backend_ref};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -128,6 +128,12 @@ impl RuleSummary {
     }
 }
 
+/// It is `None` for a policy without `to` items.
+pub(super) fn fingerprint_of_items(policy: &Resource) -> Option<u64> {
+    let has_items = !policy.view::<PolicySpec>()?.to.is_empty();
+    has_items.then(|| fingerprint((&policy.key, &policy.labels, policy.spec.text())))
+}
+
 /// The fingerprints of the policies that have `to` items.
 struct RuleOrigins<'a> {
     each: HashMap<&'a Key, u64>,
@@ -144,11 +150,7 @@ impl<'a> RuleOrigins<'a> {
         };
 
         for policy in &matched.policies {
-            if policy
-                .view::<PolicySpec>()
-                .is_some_and(|spec| !spec.to.is_empty())
-            {
-                let own = fingerprint((&policy.key, &policy.labels, policy.spec.text()));
+            if let Some(own) = fingerprint_of_items(policy) {
                 origins.each.insert(&policy.key, own);
                 origins.all = fingerprint((origins.all, own));
             }

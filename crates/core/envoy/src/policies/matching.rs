@@ -1,6 +1,7 @@
 //! Policies of a proxy, with rules that proxies share which the same policies select.
 
 use crate::{
+    catalogue::names,
     memo::{ByPtr, Overrun, Remembered, inputs::Input, weight},
     policies::{POLICIES, Policy},
     shares::Suspended,
@@ -9,11 +10,15 @@ use crate::{
 use ikada_model::{Kind, Resource, TargetRefKind, labels};
 use ikada_policy::{
     Build, Built, ClientRules, InboundKey, InboundRule, MatchOptions, Matched, Outgoing,
-    PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules, TypedMatch, budget, match_with,
+    PolicyIndex, PolicyScope, PolicySpec, Proxy, RuleSource, ToRules, TypedMatch, budget,
+    match_with,
     spec::{is_of_tenant, is_shadow},
 };
 use ikada_world::World;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// What policies say about a proxy, without warnings.
 pub(crate) fn matched(
@@ -21,23 +26,50 @@ pub(crate) fn matched(
     dataplane: &Resource,
     options: &MatchOptions,
 ) -> Matched {
-    matched_for(mesh_view, dataplane, options, true)
+    let indices = indices(mesh_view, true);
+    of_kinds(mesh_view, dataplane, options, true, &indices)
 }
 
-/// The same. Without `has_outbounds`, the rules that only outbounds need are left out.
-pub(crate) fn matched_for(
+/// The same for a proxy that has only the outbounds of these services. Its cost does not grow with
+/// the policies for others, whose rules it lacks.
+pub(crate) fn for_services(
     mesh_view: &MeshView<'_>,
     dataplane: &Resource,
     options: &MatchOptions,
-    has_outbounds: bool,
+    services: &BTreeSet<String>,
 ) -> Matched {
-    of_kinds(
+    let indices = indices(mesh_view, false);
+    let mut matched = of_kinds(mesh_view, dataplane, options, false, &indices);
+    if services.is_empty() {
+        return matched;
+    }
+
+    let world = mesh_view.world.unrecorded();
+    let Some(proxy) = Proxy::new(world, dataplane) else {
+        return matched;
+    };
+    // Routes and selectors decide which policies count.
+    mesh_view.world.note(Input::Anything);
+    let display_names = services
+        .iter()
+        .map(|service| names::without_namespace(service).unwrap_or(service));
+    let tags = services.iter().map(String::as_str);
+    let scope = PolicyScope::of_destinations(world, &proxy, display_names.chain(tags));
+
+    let source = Source {
         mesh_view,
-        dataplane,
         options,
-        has_outbounds,
-        &indices(mesh_view),
-    )
+        has_to: true,
+    };
+    for policy in POLICIES.iter().filter(|it| it.is_to_only_for_outbounds()) {
+        let mut candidates = scope.candidates(policy.kind);
+        candidates.retain(|candidate| !mesh_view.leaves_out(candidate));
+        let rules = budget::for_kind(policy.kind, || {
+            match_with(world, &proxy, candidates, options, &source)
+        });
+        matched.insert(policy.kind, rules);
+    }
+    matched
 }
 
 /// The same without the MeshHTTPRoutes, of which a builtin gateway keeps an index of its own.
@@ -49,7 +81,7 @@ pub(crate) fn without_http_routes(
     let indices: Vec<_> = POLICIES
         .iter()
         .filter(|policy| policy.kind != Kind::MeshHTTPRoute)
-        .map(|policy| (policy.kind, index(mesh_view, policy.kind)))
+        .map(|policy| (policy.kind, index(mesh_view, policy.kind, true)))
         .filter(|(_, index)| !index.is_empty())
         .collect();
     of_kinds(mesh_view, dataplane, options, true, &indices)
@@ -57,7 +89,9 @@ pub(crate) fn without_http_routes(
 
 /// What the policies of some kinds say about a proxy, without shadow policies.
 pub(crate) fn of_some_kinds(proxy: &ProxyView<'_>, is_wanted: fn(&Policy) -> bool) -> Matched {
-    let mut wanted = indices(proxy).to_vec();
+    let mut kinds = POLICIES.iter().filter(|policy| is_wanted(policy));
+    let has_outbounds = kinds.any(Policy::is_to_only_for_outbounds);
+    let mut wanted = indices(proxy, has_outbounds).to_vec();
     wanted.retain(|(kind, _)| Policy::of(*kind).is_some_and(is_wanted));
 
     of_kinds(
@@ -67,6 +101,61 @@ pub(crate) fn of_some_kinds(proxy: &ProxyView<'_>, is_wanted: fn(&Policy) -> boo
         true,
         &wanted,
     )
+}
+
+/// What the policies of a kind say about a sidecar, apart from its overrides, and those.
+///
+/// An override selects only some proxies, and so is stronger than the policies for the whole mesh.
+/// It says the same about every destination. Proxies with different overrides then still share
+/// their other rules, which may be thousands.
+pub(crate) fn apart_from_overrides(
+    sidecar: &ProxyView<'_>,
+    kind: Kind,
+) -> (TypedMatch, Vec<Arc<Resource>>) {
+    let world = sidecar.world.unrecorded();
+    let Some(proxy) = Proxy::new(world, sidecar.context.dataplane) else {
+        return Default::default();
+    };
+    let index = index(sidecar, kind, true);
+
+    let classes = index.selections(world, &proxy).into_iter();
+    let overrides: Option<Vec<_>> = classes
+        .flat_map(|(class, _)| {
+            let members = index.members(class).map(|(_, policy)| policy);
+            members.take_while(|policy| !selects_mesh(policy))
+        })
+        .map(|policy| is_for_every_destination(policy).then(|| policy.clone()))
+        .collect();
+    let is_wanted: fn(&Resource) -> bool = match overrides {
+        Some(_) => selects_mesh,
+        None => |_| true,
+    };
+
+    let options = MatchOptions::default();
+    let rules = budget::for_kind(kind, || {
+        of_kind(sidecar, &proxy, kind, &index, &options, true, is_wanted)
+    });
+    (rules, overrides.unwrap_or_default())
+}
+
+fn selects_mesh(policy: &Resource) -> bool {
+    let spec = policy.view::<PolicySpec>();
+    spec.is_some_and(|spec| spec.target_ref.kind == TargetRefKind::Mesh)
+}
+
+/// Whether a policy applies alike to all destinations, with the precedence of its selector.
+fn is_for_every_destination(policy: &Resource) -> bool {
+    !ikada_policy::order::is_lowest(policy)
+        && policy.view::<PolicySpec>().is_some_and(|spec| {
+            let mut targets = spec.to.iter().map(|item| item.target_ref.kind);
+            spec.target_ref.kind != TargetRefKind::MeshHTTPRoute
+                && targets.all(|kind| kind == TargetRefKind::Mesh)
+        })
+}
+
+/// Whether the `to` items of a kind count for a proxy.
+fn needs_to(kind: Kind, has_outbounds: bool) -> bool {
+    has_outbounds || !Policy::of(kind).is_some_and(Policy::is_to_only_for_outbounds)
 }
 
 fn of_kinds(
@@ -89,16 +178,11 @@ fn of_kinds(
         return matched;
     };
     for (kind, index) in indices {
-        let skipped =
-            Policy::of(*kind).filter(|policy| !has_outbounds && policy.is_to_only_for_outbounds());
-        if skipped.is_some_and(|policy| !policy.edits_own()) {
-            continue;
-        }
-        let has_to = skipped.is_none();
+        let has_to = needs_to(*kind, has_outbounds);
         matched.insert(
             *kind,
             budget::for_kind(*kind, || {
-                of_kind(mesh_view, &proxy, *kind, index, options, has_to)
+                of_kind(mesh_view, &proxy, *kind, index, options, has_to, |_| true)
             }),
         );
     }
@@ -129,6 +213,7 @@ impl Remembered for SelectedKey {
     }
 }
 
+/// `is_wanted` may read only what the policies of a class have in common.
 fn of_kind(
     mesh_view: &MeshView<'_>,
     proxy: &Proxy<'_>,
@@ -136,11 +221,12 @@ fn of_kind(
     index: &PolicyIndex,
     options: &MatchOptions,
     has_to: bool,
+    is_wanted: fn(&Resource) -> bool,
 ) -> TypedMatch {
     let world = mesh_view.world.unrecorded();
     let make = |mesh_view: &MeshView<'_>| {
         let mut candidates = index.candidates(proxy);
-        candidates.retain(|policy| !mesh_view.leaves_out(policy));
+        candidates.retain(|policy| is_wanted(policy) && !mesh_view.leaves_out(policy));
         match_with(
             world,
             proxy,
@@ -156,7 +242,8 @@ fn of_kind(
     if proxy.gateway.is_some() {
         return make(mesh_view);
     }
-    let selections = index.selections(world, proxy);
+    let mut selections = index.selections(world, proxy);
+    selections.retain(|(class, _)| index.members(*class).take(1).all(|(_, it)| is_wanted(it)));
     if selections.is_empty() {
         return TypedMatch::default();
     }
@@ -214,7 +301,10 @@ fn renamed(matched: &TypedMatch, name: impl Fn(&InboundKey) -> InboundKey) -> Ty
 
 /// The kinds of which a mesh has policies.
 #[derive(PartialEq, Eq, Hash)]
-struct IndicesKey(String);
+struct IndicesKey {
+    mesh: String,
+    has_outbounds: bool,
+}
 
 impl Remembered for IndicesKey {
     type Value = Arc<[(Kind, Arc<PolicyIndex>)]>;
@@ -224,18 +314,22 @@ impl Remembered for IndicesKey {
     }
 }
 
-fn indices(mesh_view: &MeshView<'_>) -> Arc<[(Kind, Arc<PolicyIndex>)]> {
-    let made = mesh_view.remembered(IndicesKey(mesh_view.mesh_name.to_owned()), |mesh_view| {
-        let present = POLICIES.iter().filter(|p| {
-            mesh_view
-                .world
-                .list_in(p.kind, mesh_view.mesh_name)
-                .next()
-                .is_some()
-        });
-        Ok(present
-            .map(|p| (p.kind, index(mesh_view, p.kind)))
-            .collect())
+fn indices(mesh_view: &MeshView<'_>, has_outbounds: bool) -> Arc<[(Kind, Arc<PolicyIndex>)]> {
+    let key = IndicesKey {
+        mesh: mesh_view.mesh_name.to_owned(),
+        has_outbounds,
+    };
+    let made = mesh_view.remembered(key, |mesh_view| {
+        let mut all = Vec::new();
+        for policy in POLICIES {
+            let kind = policy.kind;
+            let has_to = needs_to(kind, has_outbounds);
+            let mut stored = mesh_view.world.list_in(kind, mesh_view.mesh_name);
+            if (has_to || policy.edits_own()) && stored.next().is_some() {
+                all.push((kind, index(mesh_view, kind, has_to)));
+            }
+        }
+        Ok(all.into())
     });
     made.unwrap_or_default()
 }
@@ -248,6 +342,8 @@ type Policies = Vec<ByPtr<Resource>>;
 struct IndexKey {
     mesh: String,
     kind: Kind,
+    /// It also has the policies with nothing but `to` items.
+    has_to: bool,
 }
 
 impl Remembered for IndexKey {
@@ -326,15 +422,21 @@ impl Remembered for ToRulesKey {
     }
 }
 
-fn index(mesh_view: &MeshView<'_>, kind: Kind) -> Arc<PolicyIndex> {
+fn index(mesh_view: &MeshView<'_>, kind: Kind, has_to: bool) -> Arc<PolicyIndex> {
+    let mesh = mesh_view.mesh_name;
     let key = IndexKey {
-        mesh: mesh_view.mesh_name.to_owned(),
+        mesh: mesh.to_owned(),
         kind,
+        has_to,
     };
     let made = mesh_view.remembered(key, |mesh_view| {
-        Ok(Arc::new(PolicyIndex::new(
-            mesh_view.world.list_in(kind, mesh_view.mesh_name),
-        )))
+        mesh_view.world.note(Input::All(kind, mesh.into()));
+        let world = mesh_view.world.unrecorded();
+        Ok(Arc::new(if has_to {
+            PolicyIndex::new(world.list_in(kind, mesh))
+        } else {
+            PolicyIndex::new(world.policies_for_inbounds(kind, mesh))
+        }))
     });
     made.unwrap_or_default()
 }

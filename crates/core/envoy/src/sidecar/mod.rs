@@ -44,10 +44,20 @@ pub(crate) enum ServiceChoice<'a> {
 }
 
 impl<'a> ServiceChoice<'a> {
-    /// Whether the proxy's own listeners are cached. With a catalogue, changes of other services
-    /// do not generate the proxy again, so the entries would rarely be used.
+    /// Whether the proxy's own listeners are cached. If all services come from the catalogue, their
+    /// changes do not generate the proxy again, so the entries would rarely be used.
     fn caches_own(self) -> bool {
-        !matches!(self, ServiceChoice::Reserved(_))
+        !matches!(self, ServiceChoice::Reserved(names) if names.is_empty())
+    }
+
+    /// The only services whose policies are matched. Proxies with reserved services share the rules
+    /// for all.
+    fn matched(self) -> Option<&'a BTreeSet<String>> {
+        match self {
+            ServiceChoice::All => None,
+            ServiceChoice::Reserved(names) => names.is_empty().then_some(names),
+            ServiceChoice::Chosen(names, _) => Some(names),
+        }
     }
 
     fn only(self) -> Option<&'a BTreeSet<String>> {
@@ -88,14 +98,15 @@ pub(crate) fn generate(
         include_shadow: context.include_shadow,
         ..Default::default()
     };
-    let has_outbounds = only.is_none_or(|services| !services.is_empty());
     let is_only_gateway = proxy.dataplane.is_builtin_gateway()
         && outbounds.all.is_empty()
         && proxy.dataplane.networking.listeners.is_empty();
     let matched = if is_only_gateway {
         matching::without_http_routes(proxy, context.dataplane, &options)
+    } else if let Some(services) = services.matched() {
+        matching::for_services(proxy, context.dataplane, &options, services)
     } else {
-        matching::matched_for(proxy, context.dataplane, &options, has_outbounds)
+        matching::matched(proxy, context.dataplane, &options)
     };
     ensure_readable(proxy)?;
     if proxy.shares.is_some() {
@@ -177,15 +188,15 @@ fn ensure_readable(proxy: &ProxyView<'_>) -> Result<(), GenerateError> {
 pub(crate) fn only_inbounds(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, GenerateError> {
     steps::count_proxy(0);
     ensure_readable(proxy)?;
-    let matched = matching::matched_for(
+    let matched = matching::for_services(
         proxy,
         proxy.context.dataplane,
         &MatchOptions::default(),
-        false,
+        &BTreeSet::new(),
     );
 
     let mut set = ResourceSet::default();
-    local::add(proxy, &mut set, true, &matched, true)?;
+    local::add(proxy, &mut set, true, &matched, false)?;
     set.finish()
 }
 
@@ -197,7 +208,12 @@ pub(crate) fn only_outbounds(
     let outbounds = Virtual::of_edition(proxy).of_services(proxy, services);
     steps::count_proxy(outbounds.all.len());
     ensure_readable(proxy)?;
-    let matched = matching::matched(proxy, proxy.context.dataplane, &MatchOptions::default());
+    let matched = matching::for_services(
+        proxy,
+        proxy.context.dataplane,
+        &MatchOptions::default(),
+        services,
+    );
 
     let mut set = ResourceSet::default();
     let said = OutboundPolicies::of(proxy, &matched).with_legacy(proxy, &matched);

@@ -690,3 +690,62 @@ fn only_a_closed_ingress_needs_no_advertised_address() {
     assert_eq!(found(false).len(), 1);
     assert!(found(true).is_empty());
 }
+
+/// The conflicts of a timeout for all calls of `web`, beside these policies and one timeout for
+/// each of many services.
+fn conflicts_of_long_timeout(others: Vec<Resource>) -> Vec<String> {
+    let mut world = east(json!({"meshServices": {"mode": "Exclusive"}}));
+    for number in 0..100 {
+        let name = format!("service-{number:03}");
+        let ports = json!({"ports": [{"port": 80, "appProtocol": "http"}]});
+        let idle = to(service(&name), json!({"idleTimeout": "1h"}));
+        world = world
+            .with_resource(of_east(Kind::MeshService, &name, ports))
+            .with_resource(of_east(Kind::MeshTimeout, &name, idle));
+    }
+    let world = others.into_iter().fold(world, World::with_resource);
+
+    let mut spec = to(
+        json!({"kind": "Mesh"}),
+        json!({"http": {"requestTimeout": "60s"}}),
+    );
+    spec["targetRef"] = json!({"kind": "Dataplane", "labels": {"app": "web"}});
+    let long = of_east(Kind::MeshTimeout, "long", spec);
+    let found = super::conflicts(&world, &world, STANDALONE, &long);
+    found.into_iter().map(|finding| finding.text).collect()
+}
+
+#[test]
+fn a_timeout_for_the_mesh_is_compared_with_retries_among_many_services() {
+    for target in [json!({"kind": "Mesh"}), service("service-003")] {
+        let short = to(target, json!({"http": {"perTryTimeout": "1s"}}));
+
+        let found = conflicts_of_long_timeout(vec![of_east(Kind::MeshRetry, "short", short)]);
+
+        assert_warns(
+            &found,
+            &["MeshRetry \"short\" has http.perTryTimeout of 1s"],
+        );
+    }
+}
+
+#[test]
+fn a_service_whose_policies_were_not_all_merged_is_not_compared() {
+    let of_both = |first: Value, last: Value| {
+        let items = [("service-000", first), ("service-099", last)]
+            .map(|(name, conf)| json!({"targetRef": service(name), "default": conf}));
+        json!({"to": items})
+    };
+    let retries = of_both(json!({}), json!({"http": {"perTryTimeout": "1s"}}));
+    let timeouts = of_both(json!({"idleTimeout": "2h"}), json!({"idleTimeout": "2h"}));
+    let mut shorter = to(service("service-099"), json!({"http": {"numRetries": 0}}));
+    shorter["targetRef"] = json!({"kind": "Dataplane", "labels": {"app": "web"}});
+
+    let found = conflicts_of_long_timeout(vec![
+        of_east(Kind::MeshRetry, "both", retries),
+        of_east(Kind::MeshTimeout, "the-last", timeouts),
+        of_east(Kind::MeshRetry, "off", shorter),
+    ]);
+
+    assert_warns(&found, &[]);
+}

@@ -1,23 +1,24 @@
 //! Finds the values of a policy that another policy undoes: a default policy that wins the merge,
 //! or a shorter timeout that ends a request first.
 //!
-//! It merges the real rules of a few selected proxies. So what it reports is true of those, and it
-//! may miss what holds only for others.
+//! It merges the real rules of a few selected proxies for a few destinations. So what it reports is
+//! true of those, and it may miss what holds only for others.
 
 use super::{Check, destinations::port_protocols};
 use crate::{
     MatchOptions, PolicySpec, Proxy, ToRules, TypedMatch,
     budget::{self, Limits},
     index::{by_name, named_destinations},
-    inheritance, match_kind,
+    inheritance, match_kind, order,
     provenance::{Layer, Source, attribute},
     resolve_target_ref,
     spec::is_shadow,
 };
 use ikada_model::{
-    GoDuration, Kind, Resource, Tags, TargetRefKind, labels::TAG_SERVICE, mesh::MeshServicesMode,
+    GoDuration, Kind, Resource, Tags, TargetRef, TargetRefKind, labels::TAG_SERVICE,
+    mesh::MeshServicesMode,
 };
-use ikada_world::{ResourceIter, SelectorTerm};
+use ikada_world::{ResourceIter, SelectorTerm, destination_name, without_namespace};
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -35,19 +36,18 @@ const REQUEST: &str = "/http/requestTimeout";
 const STREAM_IDLE: &str = "/http/streamIdleTimeout";
 const PER_TRY: [&str; 2] = ["/http/perTryTimeout", "/grpc/perTryTimeout"];
 
+/// The name of a default policy is one of these, followed by that of its mesh.
+const DEFAULT_STEMS: [&str; 4] = [
+    "mesh-timeout-all-",
+    "mesh-gateways-timeout-all-",
+    "mesh-retry-all-",
+    "mesh-circuit-breaker-all-",
+];
+
 /// Whether the control plane created this policy with its mesh.
 pub fn is_default_policy(policy: &Resource) -> bool {
-    let stem = policy
-        .display_name()
-        .strip_suffix(policy.mesh())
-        .unwrap_or_default();
-    matches!(
-        stem,
-        "mesh-timeout-all-"
-            | "mesh-gateways-timeout-all-"
-            | "mesh-retry-all-"
-            | "mesh-circuit-breaker-all-"
-    )
+    let stem = policy.display_name().strip_suffix(policy.mesh());
+    stem.is_some_and(|stem| DEFAULT_STEMS.contains(&stem))
 }
 
 /// The check of one policy against either the default policies or the others.
@@ -56,6 +56,28 @@ struct Search<'c, 'a> {
     spec: &'a PolicySpec,
     own: Arc<Resource>,
     of_defaults: bool,
+}
+
+/// The traffic that is compared on some proxies.
+struct ComparedTraffic<'a> {
+    /// The terms of those proxies.
+    terms: BTreeSet<SelectorTerm>,
+    /// The names of the services and routes, as the world indexes them. It is `None` for all.
+    destinations: Option<Vec<&'a str>>,
+}
+
+impl ComparedTraffic<'_> {
+    fn includes(&self, destination: &str) -> bool {
+        let mut names = self.destinations.iter().flatten();
+        self.destinations.is_none()
+            || names.any(|name| without_namespace(name) == without_namespace(destination))
+    }
+}
+
+/// The rules of one kind on one proxy. They are complete only for the compared traffic.
+struct ComparedRules<'a> {
+    traffic: ComparedTraffic<'a>,
+    rules: TypedMatch,
 }
 
 /// The confs that are merged for one destination, weakest first.
@@ -98,7 +120,7 @@ fn limit(value: &Value) -> Option<Duration> {
 
 /// The timeouts that the `to` items of a policy set at these places.
 fn limits<'p>(spec: &'p PolicySpec, pointers: &'p [&'p str]) -> impl Iterator<Item = Duration> {
-    // `Value::pointer` allocates for each step, and this runs for every policy of the mesh.
+    // `Value::pointer` allocates for each step, and this runs for every rival.
     let at = |conf: &'p Value, pointer: &str| {
         pointer
             .split('/')
@@ -110,6 +132,15 @@ fn limits<'p>(spec: &'p PolicySpec, pointers: &'p [&'p str]) -> impl Iterator<It
             .iter()
             .filter_map(move |pointer| limit(at(&item.conf, pointer)?))
     })
+}
+
+/// The references of a policy's `to` items that have a name, each with the policy.
+fn named_targets<'p>(
+    policy: &'p Resource,
+    spec: &'p PolicySpec,
+) -> impl Iterator<Item = (&'p Resource, &'p TargetRef)> {
+    let targets = spec.to.iter().map(move |item| (policy, &item.target_ref));
+    targets.filter(|(_, target)| destination_name(target).is_some())
 }
 
 fn dotted(pointer: &str) -> String {
@@ -166,15 +197,31 @@ impl<'a> Search<'_, 'a> {
 
     /// A few proxies that the policy selects together with a rival of this kind that passes the
     /// test.
-    fn proxies(&self, kind: Kind, test: impl Fn(&PolicySpec) -> bool) -> Vec<Proxy<'a>> {
+    fn proxies(&self, kind: Kind, test: impl Fn(&Resource, &PolicySpec) -> bool) -> Vec<Proxy<'a>> {
         let check = self.check;
         let world = self.check.world;
-        // A comparison may read all policies of its kinds.
-        if world.has_many(kind, check.mesh_name)
-            || world.has_many(self.own.kind(), check.mesh_name)
-            || !world.has_any(kind, check.mesh_name)
-        {
+        let has_many = |kind| world.has_many(kind, check.mesh_name);
+        let is_too_wide =
+            self.meets_any_destination() && (has_many(kind) || has_many(self.own.kind()));
+        if is_too_wide || !world.has_any(kind, check.mesh_name) {
             return Vec::new();
+        }
+
+        let as_rival = |policy: &'a Arc<Resource>| {
+            let spec = self
+                .is_rival(policy)
+                .then(|| policy.view::<PolicySpec>())??;
+            test(policy, spec).then_some((policy, spec))
+        };
+        let mut rivals = Vec::new();
+        if self.of_defaults {
+            for stem in DEFAULT_STEMS {
+                let name = [stem, check.mesh_name].concat();
+                rivals.extend(check.named(kind, &name).filter_map(as_rival));
+            }
+            if rivals.is_empty() {
+                return Vec::new();
+            }
         }
 
         let selects = |proxy: &Proxy<'_>, policy: &Resource, spec: &PolicySpec| {
@@ -190,15 +237,11 @@ impl<'a> Search<'_, 'a> {
         let sidecars = super::proxies::sidecars(check, self.spec).take(PROXIES);
         let mut proxies = Vec::from_iter(gateways.chain(sidecars));
 
-        let terms = proxies.iter().flat_map(Proxy::terms).collect();
-        let rivals: Vec<_> = self
-            .candidates(terms, kind)
-            .into_iter()
-            .flat_map(|policies| check.paid(kind, policies))
-            .filter(|policy| self.is_rival(policy))
-            .filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?)))
-            .filter(|(_, spec)| test(spec))
-            .collect();
+        if !self.of_defaults {
+            for policies in self.candidates(&self.traffic_of(&proxies), kind) {
+                rivals.extend(check.paid(kind, policies).filter_map(as_rival));
+            }
+        }
         proxies.retain(|proxy| {
             check
                 .bounded(rivals.iter())
@@ -219,41 +262,78 @@ impl<'a> Search<'_, 'a> {
         if longest.is_zero() {
             Vec::new()
         } else {
-            self.proxies(kind, |spec| {
+            self.proxies(kind, |_, spec| {
                 limits(spec, pointers).any(|limit| limit < longest)
             })
         }
     }
 
-    /// The policies of a kind that may be merged with this one on proxies with these terms.
-    fn candidates(&self, terms: BTreeSet<SelectorTerm>, kind: Kind) -> Vec<ResourceIter<'a>> {
+    /// Whether the policy's own items can meet those for destinations with any name, so that a
+    /// comparison reads all policies of its kinds.
+    fn meets_any_destination(&self) -> bool {
+        let mut targets = self.spec.to.iter().map(|item| &item.target_ref);
+        named_destinations(self.spec).is_none()
+            || targets.any(|target| target.kind == TargetRefKind::MeshHTTPRoute)
+    }
+
+    /// An item for the whole mesh is compared on a few destinations that other policies name. A
+    /// mesh may have such a policy for each service.
+    fn traffic_of(&self, proxies: &[Proxy<'_>]) -> ComparedTraffic<'a> {
+        let check = self.check;
+        let terms: BTreeSet<SelectorTerm> = proxies.iter().flat_map(Proxy::terms).collect();
+        if self.meets_any_destination() {
+            return ComparedTraffic {
+                terms,
+                destinations: None,
+            };
+        }
+
+        let mut targets = Vec::from_iter(named_targets(check.resource, self.spec));
+        if targets.len() < self.spec.to.len() {
+            for term in &terms {
+                let others = check
+                    .world
+                    .selecting(self.own.kind(), check.mesh_name, *term);
+                let others = check
+                    .bounded(others)
+                    .filter_map(|policy| Some(named_targets(policy, policy.view::<PolicySpec>()?)));
+                targets.extend(others.flatten().take(DESTINATIONS));
+            }
+        }
+
+        let mut names = self.multi_zone_names(&targets);
+        names.extend(targets.iter().filter_map(|(_, it)| destination_name(it)));
+        ComparedTraffic {
+            terms,
+            destinations: Some(names),
+        }
+    }
+
+    /// The policies of a kind that may be merged with this one.
+    fn candidates(&self, traffic: &ComparedTraffic<'_>, kind: Kind) -> Vec<ResourceIter<'a>> {
         let world = self.check.world;
         let mesh = self.check.mesh_name;
-        let mut kinds = self.spec.to.iter().map(|item| item.target_ref.kind);
-        let meets_other_names =
-            kinds.any(|kind| matches!(kind, TargetRefKind::Mesh | TargetRefKind::MeshHTTPRoute));
-
-        let names = named_destinations(self.spec)
-            .filter(|_| !meets_other_names)
-            .map(|own| [own, self.multi_zone_names()].concat());
-        let lists = terms.into_iter().map(|term| match &names {
-            Some(names) => world.selecting_for(kind, mesh, term, names),
-            None => world.selecting(kind, mesh, term),
-        });
+        let lists = traffic
+            .terms
+            .iter()
+            .map(|term| match &traffic.destinations {
+                Some(names) => world.selecting_for(kind, mesh, *term, names),
+                None => world.selecting(kind, mesh, *term),
+            });
         lists.collect()
     }
 
-    /// The MeshMultiZoneServices that may share policies with a destination, and their members.
-    fn multi_zone_names(&self) -> Vec<&'a str> {
+    /// The MeshMultiZoneServices that may share policies with some destinations, and their members.
+    fn multi_zone_names(&self, targets: &[(&Resource, &TargetRef)]) -> Vec<&'a str> {
         let world = self.check.world;
         let mesh = self.check.mesh_name;
         if !world.has_any(Kind::MeshMultiZoneService, mesh) {
             return Vec::new();
         }
 
-        let items = self.spec.to.iter();
-        let targets: Vec<_> = items
-            .flat_map(|item| resolve_target_ref(world, &self.own, &item.target_ref))
+        let targets: Vec<_> = targets
+            .iter()
+            .flat_map(|(policy, target)| resolve_target_ref(world, policy, target))
             .filter_map(|target| world.get(&target.resource.key))
             .collect();
         let selecting = inheritance::services_of(world, mesh, targets.iter().map(|it| &***it));
@@ -268,9 +348,17 @@ impl<'a> Search<'_, 'a> {
         names
     }
 
-    fn matched(&self, proxy: &Proxy<'_>, kind: Kind) -> TypedMatch {
-        let lists = self.candidates(BTreeSet::from_iter(proxy.terms()), kind);
-        let stored = by_name(lists.into_iter().flatten())
+    /// The rules of the policy's own kind.
+    fn own_rules(&self, proxy: &Proxy<'_>) -> ComparedRules<'a> {
+        let traffic = self.traffic_of(std::slice::from_ref(proxy));
+        ComparedRules {
+            rules: self.matched(proxy, &traffic, self.own.kind()),
+            traffic,
+        }
+    }
+
+    fn matched(&self, proxy: &Proxy<'_>, traffic: &ComparedTraffic<'_>, kind: Kind) -> TypedMatch {
+        let stored = by_name(self.candidates(traffic, kind).into_iter().flatten())
             .into_iter()
             .filter(|policy| !self.is_own(policy))
             .inspect(|_| budget::steps(8));
@@ -282,13 +370,23 @@ impl<'a> Search<'_, 'a> {
         )
     }
 
+    /// [`Search::destinations`] with the rules of another kind.
+    fn destinations_with(&self, proxy: &Proxy<'_>, kind: Kind) -> Vec<Destination> {
+        let own = self.own_rules(proxy);
+        self.destinations(proxy, &own, &self.matched(proxy, &own.traffic, kind))
+    }
+
     /// The destinations of a proxy to which the policy applies.
     fn destinations(
         &self,
         proxy: &Proxy<'_>,
-        own: &TypedMatch,
+        own: &ComparedRules<'_>,
         other: &TypedMatch,
     ) -> Vec<Destination> {
+        let ComparedRules {
+            traffic,
+            rules: own,
+        } = own;
         let mut all = Vec::new();
         let mut add_by_tags = |own: &ToRules, other: Option<&ToRules>, of_services: bool| {
             for rule in own
@@ -303,10 +401,8 @@ impl<'a> Search<'_, 'a> {
                     .filter(|tag| !tag.not)
                     .map(|tag| (tag.key.clone(), tag.value.clone()))
                     .collect();
-                if tags
-                    .get(TAG_SERVICE)
-                    .is_some_and(|service| !service.is_empty())
-                    == of_services
+                let service = tags.get(TAG_SERVICE).filter(|service| !service.is_empty());
+                if service.is_some() == of_services && service.is_none_or(|it| traffic.includes(it))
                 {
                     all.push(Destination {
                         own: by_tags(Some(own), &tags),
@@ -329,21 +425,19 @@ impl<'a> Search<'_, 'a> {
         if self.check.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
             add_by_tags(&own.to, Some(&*other.to), true);
         }
-        let rules = own.to.resource.iter().filter(|(_, rule)| {
-            rule.origins
-                .iter()
-                .any(|origin| self.is_own(&origin.policy))
+        let rules = own.to.resource.iter().filter(|(kri, rule)| {
+            let mut origins = rule.origins.iter();
+            origins.any(|origin| self.is_own(&origin.policy))
+                && (kri.kind == Kind::Mesh || traffic.includes(&kri.name))
         });
+        let mut ruled = other.to.resource.keys();
+        let has_rules_for_services = ruled.any(|kri| kri.kind.descriptor().is_destination());
         for (kri, rule) in rules.take(DESTINATIONS) {
             // The rules for the service of a route come before those for the mesh, and that service
             // is not known here.
             let is_unsure = kri.kind == Kind::MeshHTTPRoute
                 && !other.to.resource.contains_key(kri)
-                && other
-                    .to
-                    .resource
-                    .keys()
-                    .any(|k| k.kind.descriptor().is_destination());
+                && (traffic.destinations.is_some() || has_rules_for_services);
             let found = other
                 .to
                 .resource_context(None, Some(kri), self.check.mesh_name)
@@ -417,11 +511,7 @@ impl<'a> Search<'_, 'a> {
     fn timeouts(&self) {
         let longest = limits(self.spec, &[REQUEST]).max().unwrap_or_default();
         for proxy in self.proxies_with_shorter(Kind::MeshRetry, &PER_TRY, longest) {
-            for to in self.destinations(
-                &proxy,
-                &self.matched(&proxy, Kind::MeshTimeout),
-                &self.matched(&proxy, Kind::MeshRetry),
-            ) {
+            for to in self.destinations_with(&proxy, Kind::MeshRetry) {
                 let field = format!("/{}/perTryTimeout", to.part);
                 let retries = setting(&to.other, &format!("/{}/numRetries", to.part))
                     .is_none_or(|number| *number.value != 0);
@@ -446,7 +536,7 @@ impl<'a> Search<'_, 'a> {
             .filter_map(|conf| limit(conf.pointer(STREAM_IDLE)?))
             .fold(longest, Duration::max);
         for proxy in self.proxies_with_shorter(Kind::MeshTimeout, &[STREAM_IDLE], longest) {
-            let own = self.matched(&proxy, Kind::MeshTimeout);
+            let own = self.own_rules(&proxy);
             let place = if proxy.gateway.is_some() {
                 " on gateways"
             } else {
@@ -469,9 +559,10 @@ impl<'a> Search<'_, 'a> {
                 );
             }
             // The timeout of a gateway's route replaces that of its listener.
-            for (key, rules) in own.gateway.by_listener.iter().take(DESTINATIONS) {
+            for (key, rules) in own.rules.gateway.by_listener.iter().take(DESTINATIONS) {
                 let listener = incoming(
-                    own.inbound
+                    own.rules
+                        .inbound
                         .get(key)
                         .map_or(&[][..], |rules| rules.as_slice()),
                 );
@@ -495,11 +586,7 @@ impl<'a> Search<'_, 'a> {
             return;
         };
         for proxy in self.proxies_with_shorter(Kind::MeshTimeout, &[REQUEST], longest) {
-            for to in self.destinations(
-                &proxy,
-                &self.matched(&proxy, Kind::MeshRetry),
-                &self.matched(&proxy, Kind::MeshTimeout),
-            ) {
+            for to in self.destinations_with(&proxy, Kind::MeshTimeout) {
                 let pointer = format!("/{}/perTryTimeout", to.part);
                 let own = setting(&to.own, &pointer)
                     .filter(|own| limit(own.value) != Some(Duration::MAX));
@@ -522,15 +609,22 @@ impl<'a> Search<'_, 'a> {
         let mut is_told = false;
         let is_own =
             |source: &Source| matches!(source, Source::Resource(policy) if self.is_own(policy));
-        for proxy in self.proxies(kind, |_| true) {
-            let own = self.matched(&proxy, kind);
+        let may_win = |rival: &Resource, spec: &PolicySpec| {
+            !order::is_always_weaker(
+                (rival, &spec.target_ref),
+                (&self.own, &self.spec.target_ref),
+            )
+        };
+        for proxy in self.proxies(kind, may_win) {
+            let own = self.own_rules(&proxy);
             is_told |= proxy.gateway.is_some();
             let outgoing = self
                 .destinations(&proxy, &own, &TypedMatch::default())
                 .into_iter()
                 .map(|to| to.own);
             for layers in outgoing.chain(
-                own.inbound
+                own.rules
+                    .inbound
                     .values()
                     .take(DESTINATIONS)
                     .map(|rules| incoming(rules)),
