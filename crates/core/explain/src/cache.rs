@@ -9,7 +9,10 @@ use std::{
     any::{Any, TypeId},
     collections::HashMap,
     ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 /// An answer compares two worlds of a zone, and each needs a cache of its own.
@@ -70,9 +73,25 @@ impl AnswerCache {
         lock(&self.0).by_name.is_empty()
     }
 
-    /// Lends a cache to one world. A memo that alternated between two would keep little.
-    pub(crate) fn lend(self: &Arc<Self>, zone: &str) -> CacheLoan {
-        let spare = lock(&self.0).entry(zone).and_then(|zone| zone.spare.pop());
+    /// Lends a cache to one world. A memo that alternated between two would keep little, so a world
+    /// gets the one that it had last.
+    pub(crate) fn lend(self: &Arc<Self>, zone: &str, world: &World) -> CacheLoan {
+        let loan = self.lend_preferring(zone, |cache| cache.lent_to.load(Relaxed) == world.index());
+        loan.lent_to.store(world.index(), Relaxed);
+        loan
+    }
+
+    fn lend_preferring(
+        self: &Arc<Self>,
+        zone: &str,
+        is_preferred: impl Fn(&ZoneCache) -> bool,
+    ) -> CacheLoan {
+        let spare = lock(&self.0).entry(zone).and_then(|zone| {
+            match zone.spare.iter().rposition(|cache| is_preferred(cache)) {
+                Some(at) => Some(zone.spare.remove(at)),
+                None => zone.spare.pop(),
+            }
+        });
         CacheLoan {
             cache: spare.unwrap_or_default(),
             lender: Some((Arc::clone(self), zone.to_owned())),
@@ -99,10 +118,18 @@ pub(crate) struct CacheLoan {
 }
 
 impl CacheLoan {
+    /// The same cache, for a world that differs little and is dropped before this loan.
+    pub(crate) fn shared(&self) -> CacheLoan {
+        CacheLoan {
+            cache: Arc::clone(&self.cache),
+            lender: None,
+        }
+    }
+
     /// A cache for another world of the same zone.
     pub(crate) fn another(&self) -> CacheLoan {
         match &self.lender {
-            Some((lender, zone)) => lender.lend(zone),
+            Some((lender, zone)) => lender.lend_preferring(zone, |_| false),
             None => CacheLoan::default(),
         }
     }
@@ -140,6 +167,8 @@ impl Drop for CacheLoan {
 pub(crate) struct ZoneCache {
     pub(crate) memo: Memo,
     indexes: Mutex<ZoneIndexes>,
+    /// The log index of the world that has last borrowed it.
+    lent_to: AtomicU64,
 }
 
 #[derive(Default)]

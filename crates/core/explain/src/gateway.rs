@@ -5,7 +5,7 @@ use ikada_api_types::effective::{GatewayRoute, GatewayRoutes, RoutedListener};
 use ikada_envoy::{route_kind, virtual_hosts};
 use ikada_model::{Dataplane, Kind, Resource, kinds::mesh_gateway::MeshGateway};
 use ikada_policy::{
-    MatchOptions, Proxy, budget,
+    MatchOptions, PolicyScope, Proxy, budget,
     gateway::{Host, ordered, ports},
     match_proxy,
 };
@@ -20,11 +20,10 @@ pub fn gateway_routes(
     gateway: &Arc<Resource>,
     proxy: &Resource,
 ) -> Option<GatewayRoutes> {
-    let matched = match_proxy(
-        world,
-        &Proxy::served_by(proxy, Some(gateway))?,
-        &MatchOptions::default(),
-    );
+    let served = Proxy::served_by(proxy, Some(gateway))?;
+    let scope = PolicyScope::whole(world, &served);
+    let matched = match_proxy(world, &served, &scope, &MatchOptions::default());
+
     let older: Vec<&Arc<Resource>> = world
         .list_in(Kind::MeshGatewayRoute, gateway.mesh())
         .collect();

@@ -8,6 +8,7 @@
 pub mod adoption;
 mod affected;
 mod cache;
+mod directory;
 mod effective;
 mod envoy_names;
 mod gateway;
@@ -15,6 +16,7 @@ mod host_names;
 mod impact;
 pub mod least_privilege;
 mod matchers;
+mod name_index;
 mod path;
 mod permission;
 mod protection;

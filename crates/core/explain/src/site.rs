@@ -1,12 +1,16 @@
 //! One mesh in one zone, with the configurations of its proxies.
 
-use crate::{reader::ProxyConfig, why::ports::SitePorts, zone::Zone};
+use crate::{
+    reader::ProxyConfig,
+    why::{alike_servers::AlikeServers, ports::SitePorts},
+    zone::Zone,
+};
 use ikada_envoy::{
     GenerateError, Generated, listed,
     partial::{self, DnsTable},
 };
 use ikada_model::{Dataplane, Key, Kind, Resource};
-use ikada_policy::{MatchOptions, Proxy, legacy, match_kind};
+use ikada_policy::{MatchOptions, Proxy, index::candidate_policies, legacy, match_kind};
 use ikada_topology::{AddressOwner, Topology};
 use ikada_world::{Expect, Op};
 use std::{
@@ -31,6 +35,7 @@ pub(crate) struct MeshSite {
     pub(crate) zone: Rc<Zone>,
     pub(crate) mesh: String,
     configs: RefCell<HashMap<ConfigKey, Rc<ProxyConfig>>>,
+    pub(crate) alike_servers: AlikeServers,
     /// The service of the outbound at each address, for the clients that are generated in parts.
     outbounds: OnceCell<HashMap<SocketAddr, String>>,
     /// The same site without its patches.
@@ -43,6 +48,7 @@ impl MeshSite {
             zone,
             mesh: mesh.to_owned(),
             configs: RefCell::default(),
+            alike_servers: AlikeServers::default(),
             outbounds: OnceCell::new(),
             unpatched: OnceCell::new(),
         }
@@ -138,7 +144,7 @@ impl MeshSite {
         } else {
             let ports = SitePorts::of(self);
             let instances = ports.instances_for(client, address);
-            let listing = instances.into_iter().filter(|it| it.is_listed);
+            let listing = instances.iter().filter(|it| it.is_listed);
             let owners = Vec::from_iter(listing.filter_map(AddressOwner::instance));
             self.zone.with_context(client, |context, memo| {
                 listed::generate_call(context, memo, address, &owners)
@@ -151,14 +157,15 @@ impl MeshSite {
     }
 
     /// The MeshProxyPatches and the ProxyTemplate that select a proxy.
-    fn patches(&self, proxy: &Resource) -> Vec<Arc<Resource>> {
+    pub(crate) fn patches(&self, proxy: &Resource) -> Vec<Arc<Resource>> {
         let world = &self.zone.world;
-        let [patches, templates] = PATCH_KINDS.map(|kind| world.list_in(kind, &self.mesh));
         let Some((selected, dataplane)) = Proxy::new(world, proxy).zip(proxy.view::<Dataplane>())
         else {
             return Vec::new();
         };
 
+        let patches = candidate_policies(world, Kind::MeshProxyPatch, &selected);
+        let templates = world.list_in(Kind::ProxyTemplate, &self.mesh);
         let mut all = match_kind(world, &selected, patches, &MatchOptions::default()).policies;
         all.extend(legacy::for_proxy(templates, dataplane).cloned());
         all

@@ -23,7 +23,7 @@ use ikada_zone_state::{
     sync::view::{ZoneView, original_key},
 };
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, value::RawValue};
 use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
@@ -61,6 +61,19 @@ struct InsightMetadata {
     metadata: Value,
 }
 
+/// The same without reading the values.
+#[derive(Deserialize)]
+struct MetadataFields<'a> {
+    #[serde(borrow, default)]
+    metadata: BTreeMap<&'a str, &'a RawValue>,
+}
+
+/// Whether the proxy of an insight generates its outbounds from the catalogue.
+fn has_catalogue(insight: &Resource) -> bool {
+    let text = insight.spec.text();
+    text.contains(ikada_first_use::FEATURE) && !text.contains("\"noCatalogue\"")
+}
+
 impl Explainer {
     /// The zones that have proxies in this world.
     pub(crate) fn zone_names(&self, world: &World) -> BTreeSet<String> {
@@ -94,7 +107,7 @@ impl Explainer {
 
     pub(crate) fn zone(&self, world: &World, name: &str) -> Zone {
         let mut zone = self.zone_without_view(world, name);
-        zone.cache = self.cache.lend(name);
+        zone.cache = self.cache.lend(name, world);
 
         if self.is_global {
             let view = self.settled_view(world, name);
@@ -124,6 +137,8 @@ impl Explainer {
             zone.world = view.world;
             zone.stored_keys = Arc::new(view.stored_keys);
             zone.notes = Arc::new(view.notes);
+        } else {
+            zone.cache = self.cache.lend(name, world);
         }
         zone
     }
@@ -196,14 +211,19 @@ impl Zone {
 
     /// The same zone after some writes that have no preconditions.
     pub(crate) fn edited(&self, ops: Vec<Op>) -> Zone {
-        self.with_world(zone_view::edited(&self.world, ops))
+        self.with_world(zone_view::edited(&self.world, ops), self.cache.another())
     }
 
-    fn with_world(&self, world: World) -> Zone {
+    /// The same for one generation after a few writes. It finds the services in this zone's cache.
+    pub(crate) fn edited_briefly(&self, ops: Vec<Op>) -> Zone {
+        self.with_world(zone_view::edited(&self.world, ops), self.cache.shared())
+    }
+
+    fn with_world(&self, world: World, cache: CacheLoan) -> Zone {
         Zone {
             world,
             settings: self.settings.clone(),
-            cache: self.cache.another(),
+            cache,
             generates_whole: self.generates_whole,
             last_metadata: Mutex::default(),
             stored_keys: self.stored_keys.clone(),
@@ -220,7 +240,7 @@ impl Zone {
         };
         self.settings.auto_reachable_services.then(|| Zone {
             settings,
-            ..self.with_world(self.world.clone())
+            ..self.with_world(self.world.clone(), self.cache.another())
         })
     }
 
@@ -291,11 +311,7 @@ impl Zone {
         proxy: &Resource,
         work: impl FnOnce(&ProxyContext<'_>, &Memo) -> Option<T>,
     ) -> Option<T> {
-        let insight = self.insight(proxy);
-        let has_catalogue = insight.map(|it| it.spec.text()).is_none_or(|text| {
-            text.contains(ikada_first_use::FEATURE) && !text.contains("\"noCatalogue\"")
-        });
-        if self.generates_whole || !has_catalogue {
+        if self.generates_whole || !self.insight(proxy).is_none_or(|it| has_catalogue(it)) {
             return None;
         }
         self.with_context(proxy, work)
@@ -351,6 +367,28 @@ impl Zone {
             metadata: Arc::new(self.metadata(insight)),
         });
         read.metadata.clone()
+    }
+
+    /// Equal for proxies that have said the same about themselves, apart from their names.
+    pub(crate) fn metadata_without_names(&self, proxy: &Resource) -> u64 {
+        let Some(insight) = self.insight(proxy) else {
+            return 0;
+        };
+        let Ok(MetadataFields { mut metadata }) = serde_json::from_str(insight.spec.text()) else {
+            return partial::fingerprint(insight.spec.text());
+        };
+
+        // Paths and the copy of the Dataplane contain the proxy's name. The node adds receipts.
+        let socket = metadata.remove("dataplane.admin.socketPath");
+        let fields = metadata
+            .into_iter()
+            .filter(|(name, _)| !matches!(*name, "workdir" | "dataplane.resource"))
+            .filter(|(name, _)| !name.starts_with("ikada."));
+        partial::fingerprint((
+            Vec::from_iter(fields.map(|(name, value)| (name, value.get()))),
+            socket.is_some_and(|path| path.get() != "\"\""),
+            has_catalogue(insight),
+        ))
     }
 
     /// Does some work with the inputs of a proxy's generation.

@@ -15,7 +15,10 @@ pub use strict::StrictRequest;
 
 use crate::least_privilege::Edits;
 use ikada_api_types::adoption::PlainTextCall;
-use ikada_model::{Dataplane, Resource, Timestamp, plain_text::PlainTextCaller};
+use ikada_model::{
+    Dataplane, Kind, Labels, Resource, Timestamp, labels::WORKLOAD, plain_text::PlainTextCaller,
+};
+use ikada_policy::deadline;
 use ikada_traffic::plain_text::{PlainTextView, is_known, service_at, services_of};
 use ikada_world::World;
 use std::{collections::BTreeMap, sync::Arc};
@@ -93,7 +96,8 @@ impl<'a> MeshAdoption<'a> {
     /// The instances of all services, or of the named one.
     fn services(&self, only: Option<&str>) -> BTreeMap<String, Vec<Instance<'a>>> {
         let mut all = BTreeMap::<String, Vec<Instance<'a>>>::new();
-        for proxy in self.view_of(self.world).proxies() {
+        for proxy in self.candidates(only) {
+            deadline::check();
             for (service, ports) in ports_by_service(proxy) {
                 if only.is_none_or(|name| name == service) {
                     all.entry(service)
@@ -103,6 +107,28 @@ impl<'a> MeshAdoption<'a> {
             }
         }
         all
+    }
+
+    /// At least the proxies of all services or of the named one, ordered by name.
+    fn candidates(&self, only: Option<&str>) -> Vec<&'a Arc<Resource>> {
+        let MeshAdoption { world, mesh, .. } = *self;
+        let Some(service) = only else {
+            return world.list_in(Kind::Dataplane, mesh).collect();
+        };
+
+        let mut all = Vec::from_iter(world.dataplanes_of_service(mesh, service));
+        all.extend(self.of_workload(service));
+        all.extend(world.with_display_name(Kind::Dataplane, mesh, service));
+        all.sort_by_key(|proxy| proxy.name());
+        all.dedup_by_key(|proxy| proxy.name());
+        all
+    }
+
+    fn of_workload(&self, name: &str) -> Vec<&'a Arc<Resource>> {
+        let label = Labels::from([(WORKLOAD.to_owned(), name.to_owned())]);
+        self.world
+            .dataplanes_with_labels(self.mesh, &label)
+            .collect()
     }
 
     fn instances(&self, service: &str) -> Vec<Instance<'a>> {

@@ -74,8 +74,8 @@ impl MeshAdoption<'_> {
             let mut services = ports_by_service(proxy).into_iter();
             services.any(|(name, ports)| name != service && !ports.is_empty())
         };
-        let mut proxies = self.view_of(self.world).proxies();
-        let label_is_own = !proxies.any(|proxy| has_label(proxy) && serves_others(proxy));
+        let mut labelled = self.of_workload(service).into_iter();
+        let label_is_own = !labelled.any(|proxy| serves_others(proxy));
 
         let mut all = Vec::from_iter(label_is_own.then(|| selector_of_joined(service)));
         let others = instances
@@ -95,8 +95,8 @@ impl MeshAdoption<'_> {
             return Vec::new();
         }
         let directory = Directory::of(self.world, self.mesh, self.own_zone);
-        let selectors = Selectors::new(&directory);
         let ports = BTreeMap::from_iter(instances.iter().map(|it| (&it.proxy.key, &it.ports)));
+        let selectors = Selectors::among(&directory, |it| ports.contains_key(&it.resource.key));
 
         let mut all = Vec::new();
         for (index, proxy) in directory.proxies.iter().enumerate() {

@@ -48,6 +48,7 @@ impl MeshAdoption<'_> {
         let max_callers = service.map_or(MAX_CALLERS, |_| MAX_CALLERS_OF_NAMED);
         let mut services = Vec::with_capacity(instances.len());
         for (name, instances) in instances {
+            ikada_policy::deadline::check();
             let progress = self.progress(&view, &instances);
             services.push(self.describe(name, progress, max_callers));
         }

@@ -7,10 +7,10 @@ use super::{
 };
 use crate::{Explainer, permission::Form};
 use ikada_api_types::{explain::Verdict, service_map::NodeKind};
-use ikada_model::{Kind, Resource};
-use ikada_policy::spec::is_shadow;
+use ikada_model::{Dataplane, Kind, Resource, labels::WORKLOAD};
+use ikada_policy::{PolicySpec, spec::is_shadow};
 use ikada_traffic::{
-    Directory,
+    Directory, Proxy,
     permissions::{Selector, Selectors, allow_by_from, allow_by_rules},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +93,14 @@ fn clients_named(directory: &Directory, name: &str) -> Vec<usize> {
     proxies.map(|(index, _)| index).collect()
 }
 
+/// Inbounds with the same selector belong to proxies that share one of these names.
+fn selected_names(proxy: &Resource) -> impl Iterator<Item = &str> {
+    let dataplane = proxy.view::<Dataplane>();
+    let inbounds = dataplane.into_iter().flat_map(|it| &it.networking.inbound);
+    let workload = proxy.label(WORKLOAD).unwrap_or(proxy.display_name());
+    inbounds.filter_map(|it| it.service()).chain([workload])
+}
+
 impl Explainer {
     /// The write that allows a call. It has the form that the service's permissions have, because
     /// `rules` would displace `from`.
@@ -117,10 +125,16 @@ impl Explainer {
             return Err(AllowError::NotFound(service.to_owned()));
         }
         let resource = |proxy: usize| &*directory.proxies[proxy].resource;
-        let selectors = Selectors::new(directory);
-        let mut groups = BTreeMap::<String, (&Selector, Vec<Server>)>::new();
         // A selector also selects the service's instances in other zones, whose form matters too.
-        for server in distinct(directory, &selectors, all_inbounds(directory)) {
+        let called = directory.proxies.iter();
+        let called = called.filter(|it| it.inbound_nodes.iter().any(|node| nodes.contains(node)));
+        let names = BTreeSet::from_iter(called.flat_map(|it| selected_names(&it.resource)));
+        let is_related = |it: &Proxy| selected_names(&it.resource).any(|name| names.contains(name));
+        let selectors = Selectors::among(directory, is_related);
+        let related = all_inbounds(directory).filter(|(it, _)| is_related(&directory.proxies[*it]));
+
+        let mut groups = BTreeMap::<String, (&Selector, Vec<Server>)>::new();
+        for server in distinct(directory, &selectors, related) {
             let selector = selectors.of(server);
             groups
                 .entry(selector.target.to_string())
@@ -135,7 +149,10 @@ impl Explainer {
         if groups.is_empty() {
             return Err(AllowError::NoServers);
         }
-        let has_rules = |permission: &Resource| !permission.spec.parsed()["rules"][0].is_null();
+        let has_rules = |permission: &Resource| {
+            let spec = permission.view::<PolicySpec>();
+            spec.is_some_and(|spec| !spec.rules.is_empty())
+        };
         let in_force = || {
             subject
                 .world

@@ -149,7 +149,7 @@ impl PathProxy<'_> {
         let owners = owners
             .into_iter()
             .filter(|owner| owner.is_listed == has_listed);
-        owners.take(MAX_LISTED).cloned().collect()
+        owners.take(MAX_LISTED).collect()
     }
 
     pub(super) fn endpoints_at(&self, address: SocketAddr) -> Vec<CallEndpoint> {

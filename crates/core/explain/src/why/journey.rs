@@ -25,7 +25,7 @@ use ikada_api_types::{
 use ikada_envoy::type_urls;
 use ikada_health::{ProxyHealth, tunnels::TunnelHealth};
 use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound};
-use ikada_policy::gateway::cross_mesh::is_offered;
+use ikada_policy::{deadline, gateway::cross_mesh::is_offered};
 use ikada_topology::source_ips;
 use std::{cell::LazyCell, net::IpAddr, rc::Rc};
 
@@ -164,7 +164,14 @@ impl PreviousHop<'_> {
         port: &ProxyPort,
         proxied: &ProxiedCall,
     ) -> Vec<PermissionDecision> {
-        let config = match site.own_config(&port.proxy) {
+        // A survey enters one instance of each service.
+        let is_one_of_many = !self.inquiry.is_survey && !self.inquiry.explainer.generates_whole;
+        let config = if is_one_of_many && self.has_identity && proxied.tls.is_some() {
+            site.alike_servers.config(site, &port.proxy)
+        } else {
+            site.own_config(&port.proxy)
+        };
+        let config = match config {
             Ok(config) => config,
             Err(e) => {
                 return vec![plain(
@@ -473,6 +480,7 @@ impl PathProxy<'_> {
         let mut ends = Vec::new();
 
         for endpoint in endpoints {
+            deadline::check();
             if self.inquiry.is_late() {
                 ends.insert(0, self.unknown(TOO_LATE.to_owned()));
                 break;
@@ -630,7 +638,7 @@ impl PathProxy<'_> {
             return Ok(gateway);
         }
 
-        let zone = match found {
+        let zone = match &found {
             Some(owner) if !owner.zone.is_empty() && owner.zone != here => owner.zone.as_str(),
             Some(owner) => return Ok((Rc::clone(self.site), ProxyPort::of_owner(owner))),
             None if !endpoint.zone.is_empty() && endpoint.zone != here => endpoint.zone.as_str(),

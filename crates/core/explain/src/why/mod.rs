@@ -10,9 +10,10 @@
 //! `plain_text` one that has an address in place of a client.
 //!
 //! The client is generated with only the outbounds that `outbound` finds for the question, and each
-//! later proxy with none.
+//! later proxy with none. Of `alike_servers`, only the first is generated.
 
 pub(crate) mod address;
+pub(crate) mod alike_servers;
 mod calls;
 mod chain;
 mod client;

@@ -2,12 +2,15 @@
 
 use super::label_references;
 use crate::{reader::ListenerView, site::MeshSite};
-use ikada_envoy::{match_shared, service_name};
+use ikada_envoy::service_name;
 use ikada_model::{Kind, Kri, Resource, labels::TAG_SERVICE};
-use ikada_policy::{PolicySpec, find_by_kri, resource::ports, spec::tags_of};
+use ikada_policy::{
+    MatchOptions, PolicySpec, Proxy, budget, find_by_kri, index::candidate_policies, match_kind,
+    resource::ports, spec::tags_of,
+};
 use ikada_traffic::DESTINATION_KINDS;
 use ikada_world::World;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What an outbound of a client leads to.
 pub(crate) struct OutboundTarget {
@@ -86,31 +89,28 @@ pub(super) fn services_leading_to(
     if world.has_any(Kind::TrafficRoute, &site.mesh) {
         return None;
     }
-    let matched = site.zone.with_context(client, match_shared).ok()?;
+    let proxy = Proxy::new(world, client)?;
     let backends = resources_named(world, &site.mesh, name);
 
     let mut services = services_named(site, name);
-    for routes in [Kind::MeshHTTPRoute, Kind::MeshTCPRoute].map(|kind| matched.of(kind)) {
-        let leading = routes.policies.iter().filter(|route| {
+    for kind in [Kind::MeshHTTPRoute, Kind::MeshTCPRoute] {
+        let mut leading = candidate_policies(world, kind, &proxy);
+        leading.retain(|route| {
             route.spec.text().contains(name) || label_references::refers_by_labels(route, &backends)
         });
-        let leading = BTreeMap::from_iter(leading.map(|route| (&route.key, route)));
+        let routes = budget::run(site.zone.settings.budget, || {
+            match_kind(world, &proxy, leading, &MatchOptions::default())
+        });
+        let routes = routes.ok()?;
 
-        for route in leading.values() {
+        for route in &routes.policies {
             let items = route.view::<PolicySpec>()?.to.iter();
             for tags in items.filter_map(|item| tags_of(&item.target_ref)) {
                 services.extend(services_named(site, tags.get(TAG_SERVICE)?));
             }
         }
-        for rule in routes.to.resource.values() {
-            if rule
-                .origins
-                .iter()
-                .any(|it| leading.contains_key(&it.policy.key))
-            {
-                services.insert(service_name(&rule.resource));
-            }
-        }
+        let rules = routes.to.resource.values();
+        services.extend(rules.map(|rule| service_name(&rule.resource)));
     }
     Some(services)
 }

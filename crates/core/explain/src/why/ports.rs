@@ -122,9 +122,9 @@ impl SitePorts {
 
     /// The owner of an endpoint of this zone's proxies. Zones may use the same private addresses,
     /// so one that the endpoint cannot mean comes last.
-    pub(super) fn owner(&self, endpoint: &EndpointView) -> Option<&AddressOwner> {
+    pub(super) fn owner(&self, endpoint: &EndpointView) -> Option<AddressOwner> {
         let owners = self.addresses.owners(&endpoint.address());
-        owners.iter().max_by_key(|owner| {
+        owners.into_iter().max_by_key(|owner| {
             if let Some(closed_zone) = &owner.closed_zone {
                 endpoint.zone.is_empty() || endpoint.zone == **closed_zone
             } else if owner.zone == self.zone {
@@ -136,15 +136,14 @@ impl SitePorts {
     }
 
     /// The inbounds of this zone at which a connection to an address can arrive, listed or not.
-    fn instances_at(&self, address: SocketAddr) -> impl Iterator<Item = &AddressOwner> {
-        let owners = match self.addresses.claimants(address) {
-            // No instance claims a loopback address, or one that its name resolves to.
-            [] => self.addresses.owners(&address.to_string()),
-            claimants => claimants,
-        };
+    fn instances_at(&self, address: SocketAddr) -> Vec<AddressOwner> {
+        let mut owners = self.addresses.claimants(address);
+        // No instance claims a loopback address, or one that its name resolves to.
+        if owners.is_empty() {
+            owners = self.addresses.owners(&address.to_string());
+        }
+        owners.retain(|owner| owner.zone == self.zone && owner.instance().is_some());
         owners
-            .iter()
-            .filter(|owner| owner.zone == self.zone && owner.instance().is_some())
     }
 
     /// The same for the connections of one client. At a local address of its machine, those are
@@ -153,8 +152,8 @@ impl SitePorts {
         &self,
         client: &Resource,
         address: SocketAddr,
-    ) -> Vec<&AddressOwner> {
-        let direct = Vec::from_iter(self.instances_at(address));
+    ) -> Vec<AddressOwner> {
+        let direct = self.instances_at(address);
         let local_ips = local_ips(client);
         if !local_ips.contains(&address.ip()) || direct.iter().any(|owner| owner.is_listed) {
             return direct;
@@ -202,9 +201,9 @@ impl SitePorts {
     /// The zone's ingress with this address. Any other address is taken for a MeshZoneAddress,
     /// which leads to the listener of a Dataplane.
     pub(super) fn ingress(&self, address: &str) -> Option<ProxyPort> {
-        let mut owners = self.addresses.owners(address).iter();
+        let mut owners = self.addresses.owners(address).into_iter();
         if let Some(owner) = owners.rfind(|it| it.role == INGRESS && it.zone == self.zone) {
-            return Some(ProxyPort::of_owner(owner));
+            return Some(ProxyPort::of_owner(&owner));
         }
 
         let own = self.zone_proxies.iter();

@@ -11,16 +11,17 @@ use crate::{
     site::MeshSite,
 };
 use ikada_api_types::{batch::ResourceId, explain::CallRoute};
-use ikada_envoy::{match_shared, route_kind, virtual_hosts};
+use ikada_envoy::{match_shared, partial, route_kind, virtual_hosts};
 use ikada_model::{
     Dataplane, Json, Key, Kind, Kri, Resource, Tags, TargetRefKind, dataplane::Inbound,
     kinds::mesh_gateway::MeshGateway,
 };
 use ikada_policy::{
-    InboundKey, Matched, PolicySpec, ToRules,
+    InboundKey, MatchOptions, Matched, PolicySpec, Proxy, ToRules,
     gateway::{ordered, ports},
     http_route::RULE_MATCHES_HASH_TAG,
-    legacy,
+    index::candidate_policies,
+    legacy, match_kind,
     select::selected_gateway,
 };
 use ikada_world::{Op, Put};
@@ -121,7 +122,7 @@ impl SettingTracer {
             }));
         }
         SettingTracer {
-            site: Rc::new(site.with(site.zone.edited(ops))),
+            site: Rc::new(site.with(site.zone.edited_briefly(ops))),
             policies,
             settings,
             fallback: OnceCell::new(),
@@ -229,7 +230,12 @@ impl PathProxy<'_> {
     ) -> Vec<ResourceId> {
         let PathProxy { site, proxy, .. } = *self;
         let zone = &site.zone;
-        let matched = zone.with_context(proxy, match_shared).ok();
+        let matched = match &self.config.only_services {
+            Some(services) => zone.in_parts(proxy, |context, memo| {
+                partial::match_services(context, memo, services)
+            }),
+            None => zone.with_context(proxy, match_shared).ok(),
+        };
         let target = OutboundTarget::of(&zone.world, listener);
 
         let (defining, mut all) = match (&matched, &target) {
@@ -473,8 +479,11 @@ pub(super) fn rate_limits(
             .to_owned(),
         port: inbound.port,
     };
-    let matched = site.zone.with_context(server, match_shared).ok()?;
-    let rules = matched.of(Kind::MeshGlobalRateLimit).inbound.get(&key)?;
+    let world = &site.zone.world;
+    let proxy = Proxy::new(world, server)?;
+    let policies = candidate_policies(world, Kind::MeshGlobalRateLimit, &proxy);
+    let matched = match_kind(world, &proxy, policies, &MatchOptions::default());
+    let rules = matched.inbound.get(&key)?;
     let names = BTreeSet::from_iter(rules.iter().map(|rule| rule.origin.policy.display_name()));
 
     let effect = if limit.only_counts {

@@ -40,15 +40,17 @@ fn needed_hops<'a>(proxy: &PathProxy<'a>, cluster: &'a str) -> Option<BTreeSet<Z
     let paths = if let Some(Destination::Resource { kri, .. }) = known.0.of_cluster(cluster).first()
     {
         let target = CallTarget::Resource(find_by_kri(world, kri)?);
-        site.topology().paths(here, target)
+        let topology = site.topology();
+        topology.paths(&topology.closed_zones(), here, target)
     } else {
         // The cluster of a `kuma.io/service` has its name, with a hash if it is a subset.
         let without_hash = cluster.rsplit_once('-').map(|(name, _)| name);
         // A global also knows the zones of a service that no ingress offers.
         let stored = proxy.inquiry.topology(&site.mesh);
+        let closed = stored.closed_zones();
         std::iter::once(cluster)
             .chain(without_hash)
-            .map(|service| stored.paths(here, CallTarget::Tag(service)))
+            .map(|service| stored.paths(&closed, here, CallTarget::Tag(service)))
             .find(|paths| !paths.is_empty())?
     };
     Some(paths.into_iter().flatten().collect())

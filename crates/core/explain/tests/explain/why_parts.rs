@@ -16,6 +16,10 @@ const ROUNDS: usize = 3;
 const SERVICES: [&str; 4] = ["web", "api", "api-v2", "db"];
 /// A MeshService that has no virtual IP, so that only a route leads to it.
 const HIDDEN: &str = "canary";
+/// A MeshMultiZoneService, which inherits the policies for its member `api`.
+const MULTI_ZONE: &str = "anywhere";
+/// Only this label tells most instances of a service apart.
+const VERSIONS: [&str; 2] = ["v1", "v2"];
 
 struct RandomMesh {
     random: StdRng,
@@ -29,7 +33,12 @@ impl RandomMesh {
 
     fn proxy(&mut self, service: &str, host: u8) -> Value {
         let mut proxy = sidecar(&format!("{service}-{host}"), service, host);
+        proxy["labels"]["version"] = self.pick(&VERSIONS).into();
         let networking = &mut proxy["networking"];
+        if self.random.random_bool(0.8) {
+            let tags = networking["inbound"][0]["tags"].as_object_mut().unwrap();
+            tags.remove("instance");
+        }
         networking["outbound"] = json!([]);
         networking["transparentProxying"] =
             json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
@@ -46,11 +55,14 @@ impl RandomMesh {
     fn world(&mut self) -> World {
         let mut mesh = mesh(self.random.random_bool(0.8));
         mesh["meshServices"] = json!({"mode": self.mode});
-        let proxies = SERVICES
-            .iter()
-            .zip(1..)
-            .map(|(service, host)| self.proxy(service, host));
-        let world = with(&World::empty(), proxies.chain([mesh]));
+        let services = SERVICES.iter().cycle().zip(1..10);
+        let proxies = services.map(|(service, host)| self.proxy(service, host));
+        let spec = json!({
+            "selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "api"}}},
+            "ports": [{"port": 8080, "appProtocol": "http"}],
+        });
+        let multi_zone = policy("MeshMultiZoneService", MULTI_ZONE, spec);
+        let world = with(&World::empty(), proxies.chain([mesh, multi_zone]));
 
         let spec = json!({
             "selector": {"dataplaneTags": {"kuma.io/service": "api-v2"}},
@@ -134,6 +146,9 @@ impl RandomMesh {
         if self.random.random_bool(0.3) {
             let labels = json!({"app": self.pick(&SERVICES)});
             spec["targetRef"] = json!({"kind": "Dataplane", "labels": labels});
+        } else if self.random.random_bool(0.3) {
+            let labels = json!({"version": self.pick(&VERSIONS)});
+            spec["targetRef"] = json!({"kind": "Dataplane", "labels": labels});
         }
         policy(kind, self.pick(&["first", "second", "third"]), spec)
     }
@@ -177,7 +192,7 @@ fn compare_answers(seed: u64) -> Vec<CallPath> {
             ..Explainer::default()
         };
 
-        for service in SERVICES.into_iter().chain([HIDDEN, "absent"]) {
+        for service in SERVICES.into_iter().chain([HIDDEN, MULTI_ZONE, "absent"]) {
             let question = mesh.question(service);
             let [actual, expected] =
                 [&in_parts, &whole].map(|it| it.why(&world, &question).map_err(|e| e.to_string()));
@@ -202,6 +217,14 @@ fn why_answers_as_it_does_from_whole_generation() {
     ] {
         assert!(calls.iter().any(|it| it.verdict == verdict), "{verdict:?}");
     }
+    let decisions = Vec::from_iter(calls.iter().map(|call| &call.permissions));
+    assert!(decisions.iter().any(|of_call| of_call.len() > 1));
+    assert!(
+        decisions
+            .into_iter()
+            .flatten()
+            .any(|it| it.proxies.len() > 1)
+    );
     let routes = Vec::from_iter(calls.iter().flat_map(|call| &call.route));
     assert!(routes.iter().any(|route| route.timeout_policy.is_some()));
     assert!(routes.iter().any(|route| route.retry_policy.is_some()));

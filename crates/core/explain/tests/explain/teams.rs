@@ -1,0 +1,380 @@
+//! `diff` in meshes where teams and services have policies of their own. The answer for all proxies
+//! together must say what the answers for each single proxy say, which is generated whole.
+
+use crate::{mesh, policy, with};
+use ikada_api_types::explain::{Impact, Verdict};
+use ikada_controllers::{ServiceOptions, settle};
+use ikada_explain::{Explainer, Scope};
+use ikada_model::{Key, Kind};
+use ikada_policy::deadline::Waiter;
+use ikada_world::World;
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use serde_json::{Value, json};
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
+
+const SERVICES: usize = 6;
+const INSTANCES: usize = 2;
+const TEAM_SIZE: usize = 2;
+const ALL: Scope<'_> = Scope {
+    includes: &|_| true,
+    shows_content: &|_| true,
+};
+
+fn explainer(max_listed_pairs: usize) -> Explainer {
+    Explainer {
+        max_listed_pairs,
+        time_limit: Duration::from_secs(600),
+        ..Explainer::default()
+    }
+}
+
+fn instance(service: usize, number: usize) -> Value {
+    let tags = json!({"kuma.io/service": format!("s{service}"), "kuma.io/protocol": "http"});
+    json!({
+        "type": "Dataplane",
+        "name": format!("s{service}-{number}"),
+        "labels": {
+            "app": format!("s{service}"),
+            "team": format!("t{}", service / TEAM_SIZE),
+            "host": format!("h{service}-{number}"),
+        },
+        "networking": {
+            "address": format!("10.0.{number}.{}", service + 1),
+            "inbound": [{"port": 8080, "tags": tags}],
+            "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001},
+        },
+    })
+}
+
+fn company(services: usize, policies: impl IntoIterator<Item = Value>) -> World {
+    let mut exclusive = mesh(true);
+    exclusive["meshServices"] = json!({"mode": "Exclusive"});
+    let instances = (0..services).flat_map(|it| (0..INSTANCES).map(move |n| instance(it, n)));
+
+    let stored = with(&World::empty(), instances.chain([exclusive]));
+    with(&settle(stored, &ServiceOptions::default()), policies)
+}
+
+fn selector(label: &str, value: String) -> Value {
+    json!({"kind": "Dataplane", "labels": {label: value}})
+}
+
+fn service(number: usize) -> Value {
+    json!({"kind": "MeshService", "labels": {"kuma.io/display-name": format!("s{number}")}})
+}
+
+fn ids(clients: impl IntoIterator<Item = usize>) -> Vec<Value> {
+    let id = |client| json!({"type": "Exact", "value": format!("spiffe://default/s{client}")});
+    let items = clients.into_iter().map(|it| json!({"spiffeID": id(it)}));
+    items.collect()
+}
+
+fn permission(name: &str, target: Value, conf: Value) -> Value {
+    let spec = json!({"targetRef": target, "rules": [{"default": conf}]});
+    policy("MeshTrafficPermission", name, spec)
+}
+
+fn outbound_policy(kind: &str, name: &str, [target, to]: [Value; 2], conf: Value) -> Value {
+    let spec = json!({"targetRef": target, "to": [{"targetRef": to, "default": conf}]});
+    policy(kind, name, spec)
+}
+
+struct RandomPolicies(StdRng);
+
+impl RandomPolicies {
+    fn below(&mut self, end: usize) -> usize {
+        self.0.random_range(..end)
+    }
+
+    fn target(&mut self) -> Value {
+        let service = self.below(SERVICES);
+        match self.below(12) {
+            0..4 => json!({"kind": "Mesh"}),
+            4..7 => selector("team", format!("t{}", service / TEAM_SIZE)),
+            7..10 => selector("app", format!("s{service}")),
+            10 => selector("host", format!("h{service}-1")),
+            _ => json!({"kind": "Dataplane", "name": format!("s{service}-0")}),
+        }
+    }
+
+    /// Most policies are for one service and all clients, or for all services and some clients.
+    fn ends(&mut self) -> [Value; 2] {
+        let target = self.target();
+        let is_for_one = (target["kind"] == "Mesh") == (self.below(5) > 0);
+        if is_for_one {
+            [target, service(self.below(SERVICES))]
+        } else {
+            [target, json!({"kind": "Mesh"})]
+        }
+    }
+
+    /// The few lengths often coincide, also with the defaults.
+    fn timeouts(&mut self) -> Value {
+        let length = ["0s", "5s", "15s", "20s"].choose(&mut self.0).copied();
+        match self.below(4) {
+            0 => json!({"idleTimeout": length}),
+            1 => json!({"http": {"streamIdleTimeout": length}}),
+            _ => json!({"http": {"requestTimeout": length}}),
+        }
+    }
+
+    fn route(&mut self, name: &str) -> Value {
+        // One of the backends does not exist.
+        let mut backend = service(self.below(SERVICES + 1));
+        backend["port"] = 8080.into();
+        let mut conf = json!({"backendRefs": [backend]});
+        if self.below(3) == 0 {
+            conf["timeouts"] = json!({"request": "20s"});
+        }
+
+        let rule =
+            json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": conf});
+        let to = json!([{"targetRef": service(self.below(SERVICES)), "rules": [rule]}]);
+        policy(
+            "MeshHTTPRoute",
+            name,
+            json!({"targetRef": self.target(), "to": to}),
+        )
+    }
+
+    /// The few names make it replace an earlier policy at times.
+    fn policy(&mut self) -> Value {
+        let name = format!("p{}", self.below(10));
+        let number = 1 + self.below(2);
+        match self.below(10) {
+            0 => self.route(&name),
+            1 => {
+                let conf = json!({"http": {"numRetries": number}});
+                outbound_policy("MeshRetry", &name, self.ends(), conf)
+            }
+            2 => {
+                let conf = json!({"connectionLimits": {"maxConnections": number}});
+                outbound_policy("MeshCircuitBreaker", &name, self.ends(), conf)
+            }
+            3 | 4 => {
+                let list = ["allow", "deny"][number - 1];
+                let clients = ids([self.below(SERVICES), self.below(SERVICES)]);
+                permission(&name, self.target(), json!({list: clients}))
+            }
+            _ => outbound_policy("MeshTimeout", &name, self.ends(), self.timeouts()),
+        }
+    }
+}
+
+/// All that does not depend on which proxy or service is the example.
+fn conclusions(impact: &Impact) -> BTreeSet<String> {
+    assert!(impact.is_complete(), "{impact:?}");
+
+    let mut lines = BTreeSet::new();
+    for proxy in &impact.proxies {
+        let name = &proxy.id.name;
+        for change in proxy.changes.iter().map(|at| &impact.changes[*at]) {
+            let side = change
+                .name
+                .split(':')
+                .next()
+                .filter(|_| change.kind == "Listener");
+            lines.insert(format!(
+                "{name}: {:?} {} {side:?}",
+                change.outcome, change.kind
+            ));
+        }
+        lines.extend(
+            proxy
+                .drains
+                .iter()
+                .map(|it| format!("{name}: {}", it.reason)),
+        );
+    }
+    for call in &impact.permissions {
+        lines.insert(format!(
+            "{} -> {}: {:?}",
+            call.client, call.service, call.after
+        ));
+    }
+    for call in impact.unreachable.iter().flat_map(|found| &found.calls) {
+        lines.insert(format!("{} loses {}", call.client, call.destination));
+    }
+    lines
+}
+
+fn conclusions_one_by_one(before: &World, after: &World) -> BTreeSet<String> {
+    let whole = Explainer {
+        generates_whole: true,
+        ..explainer(usize::MAX)
+    };
+
+    let mut lines = BTreeSet::new();
+    for proxy in after.list(Kind::Dataplane) {
+        let scope = Scope {
+            includes: &|key| *key == proxy.key,
+            shows_content: &|_| false,
+        };
+        lines.extend(conclusions(&whole.impact(before, after, &scope)));
+    }
+    lines
+}
+
+fn run(seed: u64) {
+    let mut random = RandomPolicies(StdRng::seed_from_u64(seed));
+    let open = permission("open", json!({"kind": "Mesh"}), json!({"allow": ids(0..4)}));
+    let mut world = company(SERVICES, [open]);
+    for _ in 0..16 {
+        world = with(&world, [random.policy()]);
+    }
+
+    let explainers = [0, 20, 2500].map(explainer);
+    for _ in 0..3 {
+        let before = world.clone();
+        let written = Vec::from_iter((0..=random.below(3)).map(|_| random.policy()));
+        for policy in &written {
+            world = with(&world, [policy.clone()]);
+        }
+
+        let expected = conclusions_one_by_one(&before, &world);
+        for explainer in &explainers {
+            let actual = conclusions(&explainer.impact(&before, &world, &ALL));
+            assert!(
+                actual == expected,
+                "seed {seed}, {} pairs, {}\nmissing: {:#?}\nextra: {:#?}",
+                explainer.max_listed_pairs,
+                json!(written),
+                &expected - &actual,
+                &actual - &expected,
+            );
+        }
+    }
+}
+
+#[test]
+fn groups_of_proxies_conclude_what_single_proxies_do() {
+    let first = ikada_testkit::seed();
+    (first..first + 2).for_each(run);
+}
+
+#[test]
+#[ignore = "soak"]
+fn groups_of_proxies_conclude_the_same_for_many_seeds() {
+    let first = ikada_testkit::seed();
+    (first..first + 500).for_each(run);
+}
+
+/// Each team has another idle timeout, and each service a timeout for the calls to it.
+fn timeouts_of(services: usize) -> Vec<Value> {
+    let mut all = Vec::new();
+    for number in 0..services {
+        all.push(request_timeout(number, "10s"));
+    }
+    for team in 0..services / TEAM_SIZE {
+        let ends = [
+            selector("team", format!("t{team}")),
+            json!({"kind": "Mesh"}),
+        ];
+        let conf = json!({"idleTimeout": format!("{}s", 600 + team)});
+        all.push(outbound_policy(
+            "MeshTimeout",
+            &format!("t{team}"),
+            ends,
+            conf,
+        ));
+    }
+    all
+}
+
+fn request_timeout(number: usize, length: &str) -> Value {
+    let ends = [json!({"kind": "Mesh"}), service(number)];
+    let conf = json!({"http": {"requestTimeout": length}});
+    outbound_policy("MeshTimeout", &format!("s{number}"), ends, conf)
+}
+
+#[test]
+fn a_large_answer_generates_one_client_for_teams_with_other_timeouts() {
+    let before = company(20, timeouts_of(20));
+    let after = with(&before, (0..10).map(|it| request_timeout(it, "9s")));
+
+    let impact = explainer(50).impact(&before, &after, &ALL);
+
+    assert!(impact.is_complete());
+    assert_eq!(impact.proxies.len(), 20 * INSTANCES);
+    assert_eq!(impact.evaluated, 1);
+}
+
+#[test]
+fn a_team_whose_own_timeout_equals_the_new_one_stands_for_no_other() {
+    let of_team = |team: usize, length: &str| {
+        let ends = [
+            selector("team", format!("t{team}")),
+            json!({"kind": "Mesh"}),
+        ];
+        let conf = json!({"http": {"requestTimeout": length}});
+        outbound_policy("MeshTimeout", &format!("t{team}"), ends, conf)
+    };
+    let before = company(4, [of_team(0, "9s"), of_team(1, "8s")]);
+    let mut stronger = request_timeout(3, "9s");
+    stronger["spec"]["targetRef"] =
+        json!({"kind": "MeshSubset", "tags": {"kuma.io/protocol": "http"}});
+
+    let impact = explainer(0).impact(&before, &with(&before, [stronger]), &ALL);
+
+    let names = Vec::from_iter(impact.proxies.iter().map(|it| it.id.name.as_str()));
+    assert_eq!(names, ["s2-0", "s2-1", "s3-0", "s3-1"]);
+}
+
+#[test]
+fn a_long_denial_changes_exactly_the_clients_that_it_names() {
+    let target = selector("app", "s0".to_owned());
+    let everyone = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}]);
+    let before = company(
+        SERVICES,
+        [permission(
+            "open",
+            target.clone(),
+            json!({"allow": everyone}),
+        )],
+    );
+    let denied = (1..400).step_by(2);
+    let after = with(
+        &before,
+        [permission(
+            "closed",
+            target,
+            json!({"deny": ids(denied.clone())}),
+        )],
+    );
+
+    let impact = explainer(2500).impact(&before, &after, &ALL);
+
+    assert!(impact.is_complete());
+    assert!(
+        impact
+            .permissions
+            .iter()
+            .all(|it| it.after == Verdict::Denied)
+    );
+    let numbers = impact
+        .permissions
+        .iter()
+        .filter_map(|it| it.client.rsplit('s').next()?.parse().ok());
+    assert_eq!(BTreeSet::from_iter(numbers), BTreeSet::from_iter(denied));
+}
+
+#[test]
+fn a_preview_ends_when_nobody_waits_for_it() {
+    let before = company(SERVICES, []);
+    let after = with(&before, [request_timeout(0, "9s")]);
+    let waiter = Waiter::default();
+    let work = waiter.awaited_work();
+    let waiter = Cell::new(Some(waiter));
+    let leaves = |_: &Key| {
+        waiter.take();
+        true
+    };
+    let scope = Scope {
+        includes: &leaves,
+        shows_content: &|_| panic!("it has gone on"),
+    };
+
+    let impact = work.run(|| explainer(2500).impact(&before, &after, &scope));
+
+    assert_eq!(impact, None);
+}
