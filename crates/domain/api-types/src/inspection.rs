@@ -26,7 +26,7 @@ pub struct ResourceMeta {
 pub struct SelectedDataplanes {
     /// The proxies of this page.
     pub items: Vec<ResourceMeta>,
-    /// The `offset` of the next page, if there is one.
+    /// The URL of the next page, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
     /// The number of proxies on all pages.

@@ -126,6 +126,7 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
         .flat_map(|kind| world.list(kind))
         .filter(|resource| is_intended(resource, mode) && !awaits_first_proxy(world, resource))
     {
+        ikada_policy::deadline::check();
         let workload = workload(resource);
         if workload
             .as_ref()

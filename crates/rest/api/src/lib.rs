@@ -16,6 +16,7 @@ mod router;
 pub use base::{
     audit::is_recorded_when_allowed,
     auth,
+    awaited::while_awaited,
     backends::{
         ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyError, EnvoyPage,
         EnvoyQuestion, Envoys, GlobalProber, InspectError, KeyHolders, ProbeError,

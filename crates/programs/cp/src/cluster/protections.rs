@@ -53,7 +53,10 @@ impl Round {
             let left = TIME_LIMIT.saturating_sub(started.elapsed());
             let share = left / u32::try_from(meshes.len() - done).unwrap_or(u32::MAX);
             explainer.time_limit = share.max(MIN_SHARE).min(left);
-            match catch_unwind(AssertUnwindSafe(|| explainer.protection(world, mesh))) {
+            let found = catch_unwind(AssertUnwindSafe(|| explainer.protection(world, mesh)));
+            // A round that nobody waits for any more must not be kept as one that has failed.
+            ikada_policy::deadline::check();
+            match found {
                 Ok(found) => {
                     all.gaps.extend(found.gaps);
                     all.unknown.extend(found.unknown);

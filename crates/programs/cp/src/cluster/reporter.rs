@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{envoy_admin::GlobalRollouts, tls::Identity};
 use async_trait::async_trait;
-use ikada_api::{ApiState, SampleDepth};
+use ikada_api::{ApiState, SampleDepth, while_awaited};
 use ikada_api_types::{
     cause::Cause,
     check::{CheckReport, Finding, Severity},
@@ -501,7 +501,7 @@ impl ikada_api::Checker for Reporter {
                 "Report this with the node's log.",
             )]
         };
-        match tokio::task::spawn_blocking(of_state).await {
+        match while_awaited(of_state).await {
             Ok(Some((found, of_state))) => {
                 findings.extend(found);
                 notes.extend(of_state);

@@ -1,10 +1,12 @@
 //! Runs expensive reads on the blocking pool, a few at a time, so that no caller can keep the
 //! others waiting.
 
-use crate::base::error::{ApiError, title};
+use crate::base::{
+    awaited::while_awaited,
+    error::{ApiError, title},
+};
 use http::StatusCode;
 use ikada_shares::{Holder, Pool};
-use tokio_util::sync::CancellationToken;
 
 /// The queue of one kind of work.
 pub struct FairQueue {
@@ -22,28 +24,24 @@ impl FairQueue {
         }
     }
 
-    /// Runs `work` when it is the caller's turn. Its token is cancelled when nobody waits for the
-    /// result any more.
+    /// Runs `work` when it is the caller's turn. It is [interrupted](ikada_policy::deadline) when
+    /// nobody waits for the result any more.
     ///
     /// # Errors
     /// The caller has too many requests in the queue, or the work panicked.
     pub async fn run<T: Send + 'static>(
         &'static self,
         caller: Holder,
-        work: impl FnOnce(&CancellationToken) -> T + Send + 'static,
+        work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         self.check_demand(&caller)?;
         let worker = self.workers.acquire(caller).await;
-        let abandoned = CancellationToken::new();
-        let _on_drop = abandoned.clone().drop_guard();
         let work = move || {
             // The permit lasts as long as the work, even if the client has gone.
             let _worker = worker;
-            work(&abandoned)
+            work()
         };
-        ikada_shares::spawn_blocking(work)
-            .await
-            .map_err(|e| ApiError::internal(title::GET, e))
+        while_awaited(work).await
     }
 
     fn check_demand(&self, caller: &Holder) -> Result<(), ApiError> {
@@ -75,12 +73,15 @@ mod tests {
         let order = Arc::new(Mutex::new(Vec::new()));
         let request = |caller: &str, name: &'static str| {
             let order = order.clone();
-            Box::pin(QUEUE.run(Holder::Tenant(caller.into()), move |_| {
+            Box::pin(QUEUE.run(Holder::Tenant(caller.into()), move || {
                 order.lock().push(name)
             }))
         };
-        let mut running = Box::pin(QUEUE.run(Holder::Tenant("eve".into()), |abandoned| {
-            futures::executor::block_on(abandoned.cancelled())
+        let mut running = Box::pin(QUEUE.run::<()>(Holder::Tenant("eve".into()), || {
+            loop {
+                ikada_policy::deadline::check();
+                std::thread::sleep(std::time::Duration::from_millis(1));
+            }
         }));
         assert!(poll!(&mut running).is_pending());
         let mut waiting = vec![

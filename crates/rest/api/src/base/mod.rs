@@ -6,6 +6,7 @@
 pub mod admission;
 pub mod audit;
 pub mod auth;
+pub mod awaited;
 pub mod backends;
 pub mod body;
 pub mod call;

@@ -10,11 +10,13 @@ mod memory;
 mod mesh;
 mod requests;
 
+use http::Method;
 use ikada_api::endpoints;
 use ikada_envoy::generation_steps;
-use mesh::{MeshLayout, ServedMesh};
+use mesh::{MeshLayout, SUBJECT, ServedMesh};
 use parking_lot::Mutex;
 use requests::{AllowedGrowth, RequestPlan, SampleRequest};
+use serde_json::Value;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{runtime::Builder, time::sleep};
 
@@ -161,4 +163,36 @@ fn no_answer_of_a_zone_grows_faster_than_its_subject() {
 #[ignore = "long"]
 fn no_answer_of_a_global_grows_faster_than_its_subject() {
     assert_growth_is_allowed(&["east", "west"]);
+}
+
+#[test]
+fn why_generates_one_of_the_alike_instances_of_a_service() {
+    let layout = MeshLayout {
+        services: 10,
+        zones: &["default"],
+    };
+    let steps_with = |instances: usize| {
+        run_alone(async {
+            let mesh = ServedMesh::start(layout).await;
+            for number in 0..instances {
+                let mut instance = layout.instance(0);
+                instance["name"] = format!("further-{number}").into();
+                instance["networking"]["address"] = format!("10.9.0.{}", number + 1).into();
+                let uri = format!("/meshes/default/dataplanes/further-{number}");
+                let (status, text) = mesh.send(&Method::PUT, &uri, &instance).await;
+                assert!(status.is_success(), "{text}");
+            }
+
+            let before = generation_steps();
+            let uri = format!("/meshes/default/_why?client=service-1&service={SUBJECT}");
+            let (_, text) = mesh.send(&Method::GET, &uri, &Value::Null).await;
+            assert!(
+                text.contains(&format!("further-{}", instances - 1)),
+                "{text}"
+            );
+            generation_steps() - before
+        })
+    };
+
+    assert_eq!(steps_with(20), steps_with(2));
 }

@@ -983,3 +983,25 @@ async fn an_answer_that_repeats_a_conf_for_each_outbound_is_bounded() {
     );
     assert_eq!(app.get("/meshes/m/dataplanes/web/rules").await.status, 200);
 }
+
+#[tokio::test]
+async fn the_next_page_of_a_policys_proxies_is_a_link() {
+    let app = mesh_with_a_proxy("Disabled").await;
+    store_policies(&app).await;
+    let networking = json!({
+        "address": "10.0.0.3",
+        "inbound": [{"port": 80, "tags": {"kuma.io/service": "db"}}],
+    });
+    let db = json!({"type": "Dataplane", "mesh": "m", "name": "db", "networking": networking});
+    app.store("/meshes/m/dataplanes/db", &db).await;
+    let path = "/meshes/m/meshtimeouts/t/_resources/dataplanes";
+
+    let first = app.get(&format!("{path}?size=1")).await.json();
+    let (url, query) = first["next"].as_str().unwrap().split_once('?').unwrap();
+    let second = app.get(&format!("{path}?{query}")).await.json();
+
+    assert!(url.ends_with(path), "{url}");
+    assert_eq!(first["items"][0]["name"], "db");
+    assert_eq!(second["items"][0]["name"], "web");
+    assert_eq!(second["next"], Value::Null);
+}

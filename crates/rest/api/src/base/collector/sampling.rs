@@ -1,11 +1,11 @@
 //! Diagnoses whole meshes from a sample of their proxies, for the checks and the metrics.
 
 use super::{MeshScope, ProxyReadings, ReadPace, TrafficCollector, policies, round::MIN_INTERVAL};
+use crate::base::awaited::while_awaited;
 use futures::future::join_all;
 use ikada_explain::Explainer;
 use ikada_health::{ProxyHealth, Visibility};
 use ikada_model::Kind;
-use ikada_shares::spawn_blocking;
 use ikada_traffic::diagnosis::{MeshCalls, MeshDiagnosis};
 use ikada_world::World;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -75,7 +75,7 @@ impl TrafficCollector {
         explainer: &Explainer,
         depth: SampleDepth,
     ) -> Option<Vec<MeshCalls>> {
-        let scopes = spawn_blocking(move || {
+        let scopes = while_awaited(move || {
             let meshes = world.list(Kind::Mesh).map(|mesh| mesh.name());
             let used = meshes.filter(|mesh| world.list_in(Kind::Dataplane, mesh).next().is_some());
             Vec::from_iter(used.map(|mesh| MeshScope::whole(world.clone(), &visibility, mesh)))
@@ -118,7 +118,7 @@ impl TrafficCollector {
             let collector = self.clone();
             let shared = scope.clone();
             let (diagnosis, readings) =
-                spawn_blocking(move || (collector.diagnose(&shared, &readings), readings))
+                while_awaited(move || (collector.diagnose(&shared, &readings), readings))
                     .await
                     .ok()?;
 
@@ -159,7 +159,7 @@ impl TrafficCollector {
                 diagnosis,
             }
         };
-        spawn_blocking(finish).await.ok()
+        while_awaited(finish).await.ok()
     }
 
     /// Up to half of a sample are the proxies of known faults. The others take turns.

@@ -110,6 +110,7 @@ impl MeshScope {
             .map(|proxy| scoped(&proxy.resource, &proxy.zone, None))
             .collect();
         for index in focus.proxies(&directory) {
+            ikada_policy::deadline::check();
             let proxy = &directory.proxies[index];
             proxies.push(scoped(
                 &proxy.resource,

@@ -11,7 +11,7 @@ use crate::{
     handlers::{
         inspection::{
             explain,
-            permissions::{batch_of, directory, observing, seconds},
+            permissions::{batch_of, observing, seconds},
         },
         writes::batch::is_local,
     },
@@ -55,7 +55,7 @@ static READERS: Pool = Pool::with_share(4, 2);
 
 /// The calls with mTLS, which only their clients count.
 struct MtlsCalls {
-    directory: Directory,
+    directory: Arc<Directory>,
     observed: Observed,
     /// The time ran out before all connected proxies were asked.
     is_cut_short: bool,
@@ -68,6 +68,7 @@ enum Step {
 }
 
 /// What both answers are computed from.
+#[derive(Clone)]
 struct Inputs {
     world: Arc<World>,
     visibility: Visibility,
@@ -188,18 +189,16 @@ async fn read_calls(
         ));
     };
 
-    let state = call.state.clone();
-    let world = inputs.world.clone();
-    let (directory, order) = explain::queued(call, move |_| {
-        let directory = directory(&state, &world, &mesh);
-        let order = reading_order(&directory, service.as_deref());
-        (directory, order)
+    let inputs = inputs.clone();
+    let (directory, connected) = explain::queued(call, move |explainer| {
+        let directory = explainer.directory(&inputs.world, &mesh);
+        let order = reading_order(&directory, service.as_deref()).into_iter();
+        let all = order.map(|index| (index, &directory.proxies[index].resource));
+        let connected = all.filter(|(_, proxy)| inputs.is_connected(proxy));
+        let connected = Vec::from_iter(connected.map(|(index, it)| (index, Arc::clone(it))));
+        (directory, connected)
     })
     .await?;
-    let all = order
-        .into_iter()
-        .map(|index| (index, directory.proxies[index].resource.clone()));
-    let connected = Vec::from_iter(all.filter(|(_, it)| inputs.is_connected(it)));
     let count = connected.len();
 
     let mut observed = Observed::default();

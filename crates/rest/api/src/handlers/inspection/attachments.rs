@@ -7,7 +7,10 @@ use crate::{
         inspection_budget::charged,
         reply::Json,
     },
-    handlers::inspection::{gateway_policies::Gateway, inspect::find},
+    handlers::inspection::{
+        gateway_policies::Gateway,
+        inspect::{candidates, find},
+    },
 };
 use ikada_model::{
     Dataplane, JsonExt, Kind, Resource,
@@ -90,6 +93,7 @@ pub fn of_policy(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
     };
     let older = OlderPolicies::of(world, mesh, call.state.options.service_names.1);
     let shown = |dp: &Arc<Resource>| {
+        ikada_policy::deadline::check();
         let view = dp.view::<Dataplane>()?;
         if view.is_builtin_gateway() {
             if !kind.is_target_ref_policy() {
@@ -130,8 +134,7 @@ pub fn of_policy(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
         })
     };
     Ok(Json(listed(
-        world
-            .list_in(Kind::Dataplane, mesh)
+        candidates(world, policy)
             .filter(|dp| call.caller.reads(&dp.key))
             .filter_map(shown)
             .collect(),

@@ -90,7 +90,8 @@ fn referred<'w>(
     }
     let site = CallSite::of_outbound(world.mesh_behaviour(mesh), dataplane.zone());
     let port = r.port.to_string();
-    nearest_with_labels(world.list_in(kind, mesh), &r.labels, &port, site)
+    let candidates = world.candidates(kind, mesh, &r.labels);
+    nearest_with_labels(candidates, &r.labels, &port, site)
 }
 
 /// Whether the proxy can reach a port: what its outbounds refer to (`named`), and without such

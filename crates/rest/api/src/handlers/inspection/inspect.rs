@@ -3,7 +3,6 @@
 use crate::base::{
     call::Call,
     error::{ApiError, title},
-    inspection_budget::charged,
     list::Page,
     reply::Json,
     require::require_mesh,
@@ -12,22 +11,17 @@ use ikada_api_types::inspection::{
     InboundPolicies, InboundPolicy, InboundPolicyRule, MergedPolicies, MergedPolicy, MergedRoutes,
     OutboundRoutes, PolicyOrigin, ResourceMeta, RouteRule, SelectedDataplanes,
 };
-use ikada_model::{Dataplane, JsonExt, Kind, Kri, Labels, MeshService, Resource};
+use ikada_model::{
+    Dataplane, JsonExt, Kind, Kri, Labels, MeshService, Resource, mesh_service::SelectorRule,
+};
 use ikada_policy::{
-    InboundKey, MatchOptions, Matched, ResourceRule, http_route::matches_hash, legacy::Selectors,
-    match_policies, selection,
+    InboundKey, MatchOptions, Matched, PolicyScope, Proxy, ResourceRule, http_route::matches_hash,
+    index::candidate_proxies, legacy::Selectors, match_proxy, selection,
 };
 use ikada_traffic::insights::is_exclusive;
-use ikada_world::World;
+use ikada_world::{ResourceIter, World};
 use serde_json::{Value, json};
 use std::sync::Arc;
-
-/// `Meta` of inspection: no times, labels always.
-pub(crate) fn meta(r: &Resource) -> Value {
-    charged(
-        json!({"type": r.kind().name(), "mesh": r.mesh(), "name": r.name(), "labels": r.labels}),
-    )
-}
 
 pub(super) fn resource_meta(r: &Resource) -> ResourceMeta {
     ResourceMeta {
@@ -52,6 +46,17 @@ pub(crate) fn find<'a>(call: &Call, world: &'a World) -> Result<&'a Arc<Resource
         .ok_or_else(|| ApiError::not_found(title))
 }
 
+/// At least the Dataplanes that a policy or a MeshService selects, ordered by name.
+pub(super) fn candidates<'w>(world: &'w World, selecting: &Resource) -> ResourceIter<'w> {
+    let mesh = selecting.mesh();
+    match selecting.view::<MeshService>().map(|it| it.selector.rule()) {
+        Some(SelectorRule::Tags(tags)) => world.candidates(Kind::Dataplane, mesh, tags),
+        Some(SelectorRule::Labels(it)) => world.candidates(Kind::Dataplane, mesh, &it.match_labels),
+        None if selecting.kind().is_target_ref_policy() => candidate_proxies(world, selecting),
+        _ => Box::new(world.list_in(Kind::Dataplane, mesh)),
+    }
+}
+
 /// `GET …/{policies or meshservices}/{name}/_resources/dataplanes`: the dataplanes that a policy or
 /// MeshService selects.
 pub fn dataplanes(call: &Call, world: &World) -> Result<Json<SelectedDataplanes>, ApiError> {
@@ -72,11 +77,13 @@ pub fn dataplanes(call: &Call, world: &World) -> Result<Json<SelectedDataplanes>
                 },
             }
     };
-    let all = world.list_in(Kind::Dataplane, r.mesh()).filter(selected);
+    let all = candidates(world, r).filter(selected);
     let (total, shown) = page.of(all.filter(|dp| call.caller.reads(&dp.key)));
     Ok(Json(SelectedDataplanes {
         items: shown.into_iter().map(|dp| resource_meta(dp)).collect(),
-        next: page.next(total).map(|offset| offset.to_string()),
+        next: page
+            .next(total)
+            .map(|offset| query.link(&call.url(), offset)),
         total,
     }))
 }
@@ -128,7 +135,8 @@ fn section_key(dp: &Dataplane, section: &str) -> Option<InboundKey> {
         })
 }
 
-/// The Dataplane of the path, and its policies.
+/// The Dataplane of the path, and its policies. Of its outbounds and routes, only those that the
+/// path names have all their rules.
 fn matched<'w>(call: &Call, world: &'w World) -> Result<(&'w Arc<Resource>, Matched), ApiError> {
     let r = find(call, world)?;
     if !world.mesh(r.mesh()).is_some_and(|mesh| is_exclusive(mesh)) {
@@ -136,7 +144,17 @@ fn matched<'w>(call: &Call, world: &'w World) -> Result<(&'w Arc<Resource>, Matc
             "bad request: can't use _policies endpoint without meshService enabled",
         ));
     }
-    Ok((r, match_policies(world, r, &MatchOptions::default())))
+    let Some(proxy) = Proxy::new(world, r) else {
+        return Ok((r, Matched::default()));
+    };
+
+    let named = ["outbound", "route"].map(|it| call.target.param(it).parse::<Kri>());
+    let names = named.iter().flatten().map(|kri| kri.name.as_str());
+    let scope = PolicyScope::of_destinations(world, &proxy, names);
+    Ok((
+        r,
+        match_proxy(world, &proxy, &scope, &MatchOptions::default()),
+    ))
 }
 
 fn merged(rule: &ResourceRule, kind: Kind) -> MergedPolicy {

@@ -297,7 +297,7 @@ pub async fn allow(call: Call) -> Result<Json<AboutZones<CallPermission>>, ApiEr
         let subject = Subject {
             world: &world,
             mesh: &mesh,
-            directory: &directory(&call.state, &world, &mesh),
+            directory: &explainer.directory(&world, &mesh),
             is_local: &is_local,
         };
         match explainer.allow_call(&subject, &client, &service) {

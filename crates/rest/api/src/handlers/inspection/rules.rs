@@ -1,7 +1,8 @@
 //! What policies say about a proxy.
 //!
 //! Many inbounds may have the same thousands of rules. They are made and written once, and go into
-//! the answer as often as it takes without being copied.
+//! the answer as often as it takes without being copied. The other rules are written straight from
+//! the matched ones, because a mesh may have some for each service.
 
 use crate::{
     base::{
@@ -11,54 +12,141 @@ use crate::{
         inspection_budget::ChargedText,
         reply::{self, Prepared},
     },
-    handlers::inspection::inspect::{find, meta},
+    handlers::inspection::inspect::find,
 };
 use axum::body::Body;
 use bytes::Bytes;
 use http::StatusCode;
 use ikada_model::{
-    Dataplane, Json, JsonExt, Key, Kind, Resource, kinds::mesh_gateway::MeshGateway,
+    Dataplane, Json, JsonExt, Key, Kind, Labels, Resource, kinds::mesh_gateway::MeshGateway,
 };
 use ikada_policy::{
-    InboundKey, InboundRule, MatchOptions, Matched, RuleOrigin, SubsetRule, TypedMatch, budget,
-    http_route::matches_hash, match_proxy, select::Proxy,
+    InboundKey, InboundRule, MatchOptions, Matched, PolicyScope, ResourceRule, RuleOrigin,
+    SubsetRule, SubsetTag, TypedMatch, http_route::matches_hash, match_proxy, select::Proxy,
 };
 use ikada_traffic::insights::is_exclusive;
 use ikada_world::World;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json, value::RawValue};
-use std::{collections::HashMap, io};
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+    sync::Arc,
+};
 
-fn origins(all: &[RuleOrigin]) -> Vec<Value> {
-    all.iter()
-        .map(|o| json!({"resourceMeta": meta(&o.policy), "ruleIndex": o.index}))
-        .collect()
+/// A resource without its times.
+#[derive(Serialize)]
+struct ShownResource<'a> {
+    labels: &'a Labels,
+    mesh: &'a str,
+    name: &'a str,
+    r#type: &'static str,
 }
 
-fn subset_rule(r: &SubsetRule) -> Value {
-    let matchers: Vec<_> = r
-        .subset
-        .iter()
-        .map(|t| json!({"key": t.key, "value": t.value, "not": t.not}))
-        .collect();
-    json!({
-        "matchers": matchers,
-        "conf": *r.conf,
-        "origin": r.origins.iter().map(|o| meta(o)).collect::<Vec<_>>(),
-    })
-}
-
-fn inbound_rule(r: &InboundRule) -> Value {
-    let mut v =
-        json!({"conf": [*r.conf.tree()], "origin": origins(std::slice::from_ref(&r.origin))});
-    if let Some(m) = r
-        .r#match
-        .as_ref()
-        .and_then(|m| serde_json::to_value(m).ok())
-    {
-        v["match"] = m;
+impl<'a> ShownResource<'a> {
+    fn of(resource: &'a Resource) -> Self {
+        ShownResource {
+            labels: &resource.labels,
+            mesh: resource.mesh(),
+            name: resource.name(),
+            r#type: resource.kind().name(),
+        }
     }
-    v
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ShownOrigin<'a> {
+    resource_meta: ShownResource<'a>,
+    rule_index: usize,
+}
+
+impl<'a> ShownOrigin<'a> {
+    fn of(origin: &'a RuleOrigin) -> Self {
+        ShownOrigin {
+            resource_meta: ShownResource::of(&origin.policy),
+            rule_index: origin.index,
+        }
+    }
+}
+
+/// A list whose items get their shown form only while they are written.
+struct ShownList<'a, T, Shown>(&'a [T], fn(&'a T) -> Shown);
+
+impl<T, Shown: Serialize> Serialize for ShownList<'_, T, Shown> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().map(self.1))
+    }
+}
+
+#[derive(Serialize)]
+struct ShownTag<'a> {
+    key: &'a str,
+    not: bool,
+    value: &'a str,
+}
+
+#[derive(Serialize)]
+struct ShownSubsetRule<'a> {
+    conf: &'a Value,
+    /// The rule for the proxy as a whole has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    matchers: Option<ShownList<'a, SubsetTag, ShownTag<'a>>>,
+    origin: ShownList<'a, Arc<Resource>, ShownResource<'a>>,
+}
+
+impl<'a> ShownSubsetRule<'a> {
+    fn of(rule: &'a SubsetRule) -> Self {
+        let matchers = ShownList(&rule.subset[..], |tag| ShownTag {
+            key: &tag.key,
+            not: tag.not,
+            value: &tag.value,
+        });
+        ShownSubsetRule {
+            conf: &rule.conf,
+            matchers: Some(matchers),
+            origin: ShownList(&rule.origins[..], |policy| ShownResource::of(policy)),
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ShownResourceRule<'a> {
+    conf: ShownList<'a, Arc<Value>, &'a Value>,
+    origin: ShownList<'a, RuleOrigin, ShownOrigin<'a>>,
+    resource_meta: ShownResource<'a>,
+    resource_section_name: &'a str,
+}
+
+impl<'a> ShownResourceRule<'a> {
+    fn of(rule: &'a ResourceRule) -> Self {
+        ShownResourceRule {
+            conf: ShownList(&rule.conf[..], |conf| &**conf),
+            origin: ShownList(&rule.origins[..], ShownOrigin::of),
+            resource_meta: ShownResource::of(&rule.resource),
+            resource_section_name: &rule.section,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct ShownInboundRule<'a> {
+    conf: [Value; 1],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#match: Option<Value>,
+    origin: [ShownOrigin<'a>; 1],
+}
+
+impl<'a> ShownInboundRule<'a> {
+    fn of(rule: &'a InboundRule) -> Self {
+        let matcher = rule.r#match.as_ref();
+        ShownInboundRule {
+            conf: [Arc::unwrap_or_clone(rule.conf.tree())],
+            r#match: matcher.and_then(|it| serde_json::to_value(it).ok()),
+            origin: [ShownOrigin::of(&rule.origin)],
+        }
+    }
 }
 
 /// The inbound that a key means, as rules show it.
@@ -84,33 +172,37 @@ fn inbound(dp: &Dataplane, key: &InboundKey) -> Value {
 }
 
 /// A list of rules as text, by the list's place in memory.
-type Texts = HashMap<usize, Bytes>;
+type Texts = HashMap<usize, WrittenRules>;
+
+struct WrittenRules {
+    text: Bytes,
+    /// Several inbounds have them.
+    is_shared: bool,
+}
 
 /// Spaces in front of the end of a list of rules, see [`Inbound`].
 const INDENT: &str = "\n     ";
 
-struct Each<'a, T>(&'a [T], fn(&T) -> Value);
-
-impl<T> Serialize for Each<'_, T> {
-    fn serialize<S: serde::Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        s.collect_seq(self.0.iter().map(|item| budget::temporary(|| self.1(item))))
-    }
-}
-
 /// Writes lists that are not written yet.
-fn write_lists<'a, T: 'a>(
+fn write_lists<'a, T: 'a, Shown: Serialize>(
     texts: &mut Texts,
     lists: impl Iterator<Item = &'a [T]>,
-    show: fn(&T) -> Value,
+    show: fn(&'a T) -> Shown,
 ) -> serde_json::Result<()> {
     for list in lists.filter(|l| !l.is_empty()) {
-        if let std::collections::hash_map::Entry::Vacant(place) = texts.entry(list.as_ptr().addr())
-        {
-            let mut text = ChargedText::default();
-            body::pretty_to(&mut text, &Each(list, show))?;
-            let text = String::from_utf8(text.0).map_err(serde::ser::Error::custom)?;
-            place.insert(text.trim_end().replace('\n', INDENT).into());
+        if let Some(known) = texts.get_mut(&list.as_ptr().addr()) {
+            known.is_shared = true;
+            continue;
         }
+
+        let mut text = ChargedText::default();
+        body::pretty_to(&mut text, &ShownList(list, show))?;
+        let text = String::from_utf8(text.0).map_err(serde::ser::Error::custom)?;
+        let written = WrittenRules {
+            text: text.trim_end().replace('\n', INDENT).into(),
+            is_shared: false,
+        };
+        texts.insert(list.as_ptr().addr(), written);
     }
     Ok(())
 }
@@ -128,7 +220,8 @@ fn by_inbound<'a, T: 'a>(
     texts: &'a Texts,
     rules: impl Iterator<Item = (&'a InboundKey, &'a [T])>,
 ) -> Vec<Inbound<'a>> {
-    let written = |rules: &[T]| serde_json::from_slice(texts.get(&rules.as_ptr().addr())?).ok();
+    let written =
+        |rules: &[T]| serde_json::from_slice(&texts.get(&rules.as_ptr().addr())?.text).ok();
     let mut all: Vec<_> = rules.filter(|(_, rules)| !rules.is_empty()).collect();
     all.sort_by_key(|(k, _)| k.port);
     all.into_iter()
@@ -148,9 +241,9 @@ struct Entry<'a> {
     from_rules: Vec<Inbound<'a>>,
     inbound_rules: Vec<Inbound<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    proxy_rule: Option<Value>,
-    to_resource_rules: Vec<Value>,
-    to_rules: Vec<Value>,
+    proxy_rule: Option<ShownSubsetRule<'a>>,
+    to_resource_rules: Vec<ShownResourceRule<'a>>,
+    to_rules: Vec<ShownSubsetRule<'a>>,
     r#type: &'static str,
     warnings: &'a [String],
 }
@@ -166,32 +259,22 @@ impl<'a> Entry<'a> {
     ) -> Option<Self> {
         let mut resources: Vec<_> = t.to.resource.values().collect();
         resources.sort_by(|a, b| a.resource.name().cmp(b.resource.name()));
-        let resource = |r: &ikada_policy::ResourceRule| {
-            json!({
-                "resourceMeta": meta(&r.resource),
-                "resourceSectionName": r.section,
-                "conf": r.conf.iter().map(|c| (**c).clone()).collect::<Vec<_>>(),
-                "origin": origins(&r.origins),
-            })
+        let single = |rule| ShownSubsetRule {
+            matchers: None,
+            ..ShownSubsetRule::of(rule)
         };
-        let single = |s: &SubsetRule| {
-            json!({
-                "conf": *s.conf,
-                "origin": s.origins.iter().map(|o| meta(o)).collect::<Vec<_>>(),
-            })
-        };
+        // Reading these rules merges them.
+        let mut to_rules = Vec::new();
+        if !exclusive {
+            to_rules.extend(t.to.subset.iter().map(ShownSubsetRule::of));
+        }
+
         let entry = Entry {
             from_rules: by_inbound(dp, texts, t.from.iter().map(|(k, r)| (k, &*r.subsets))),
             inbound_rules: by_inbound(dp, texts, t.inbound.iter().map(|(k, r)| (k, &***r))),
             proxy_rule: t.single.as_ref().map(single),
-            to_resource_rules: resources.into_iter().map(resource).collect(),
-            to_rules: t
-                .to
-                .subset
-                .iter()
-                .filter(|_| !exclusive)
-                .map(subset_rule)
-                .collect(),
+            to_resource_rules: resources.into_iter().map(ShownResourceRule::of).collect(),
+            to_rules,
             r#type: kind.name(),
             warnings: &t.warnings,
         };
@@ -208,39 +291,35 @@ impl<'a> Entry<'a> {
 #[serde(rename_all = "camelCase")]
 struct Answer<'a> {
     http_matches: Vec<Value>,
-    resource: Value,
+    resource: ShownResource<'a>,
     rules: Vec<Entry<'a>>,
 }
 
-/// Takes text as a list of pieces. Lists of rules that are written already are pieces of their own.
+/// Takes text as a list of pieces. Each list of rules that inbounds share is a piece of its own.
 struct Pieces {
-    known: HashMap<usize, Bytes>,
+    /// These are keyed by their place in memory.
+    shared: BTreeMap<usize, Bytes>,
     done: Vec<Bytes>,
-    text: Vec<u8>,
+    text: ChargedText,
 }
 
 impl Pieces {
     fn end_text(&mut self) {
-        if !self.text.is_empty() {
-            self.done.push(std::mem::take(&mut self.text).into());
+        if !self.text.0.is_empty() {
+            self.done.push(std::mem::take(&mut self.text).0.into());
         }
     }
 }
 
 impl io::Write for Pieces {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        match self
-            .known
-            .get(&text.as_ptr().addr())
-            .filter(|known| known.len() == text.len())
-            .cloned()
-        {
-            Some(known) => {
-                self.end_text();
-                self.done.push(known);
-            }
-            None => self.text.extend_from_slice(text),
-        }
+        let shared = self.shared.get(&text.as_ptr().addr());
+        let Some(shared) = shared.filter(|it| it.len() == text.len()).cloned() else {
+            return self.text.write(text);
+        };
+
+        self.end_text();
+        self.done.push(shared);
         Ok(text.len())
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -268,7 +347,7 @@ fn http_matches(matched: &Matched) -> Vec<Value> {
 }
 
 fn write(
-    resource: Value,
+    resource: &Resource,
     matched: &Matched,
     dp: &Dataplane,
     exclusive: bool,
@@ -278,28 +357,31 @@ fn write(
         write_lists(
             &mut texts,
             t.from.values().map(|r| &*r.subsets),
-            subset_rule,
+            ShownSubsetRule::of,
         )?;
-        write_lists(&mut texts, t.inbound.values().map(|r| &***r), inbound_rule)?;
+        write_lists(
+            &mut texts,
+            t.inbound.values().map(|r| &***r),
+            ShownInboundRule::of,
+        )?;
     }
     let rules = matched
         .iter()
         .filter_map(|(kind, t)| Entry::new(kind, t, dp, exclusive, &texts))
         .collect();
-    let known = texts
-        .values()
-        .map(|text| (text.as_ptr().addr(), text.clone()))
-        .collect();
+
+    let shared = texts.values().filter(|it| it.is_shared);
+    let shared = shared.map(|it| (it.text.as_ptr().addr(), it.text.clone()));
     let mut pieces = Pieces {
-        known,
+        shared: shared.collect(),
         done: Vec::new(),
-        text: Vec::new(),
+        text: ChargedText::default(),
     };
     body::pretty_to(
         &mut pieces,
         &Answer {
             http_matches: http_matches(matched),
-            resource,
+            resource: ShownResource::of(resource),
             rules,
         },
     )?;
@@ -356,17 +438,26 @@ pub fn answer(
         Proxy::new(world, proxy)
     };
     let matched = read
-        .map(|proxy| match_proxy(world, &proxy, &MatchOptions::default()))
+        .map(|proxy| {
+            let scope = PolicyScope::whole(world, &proxy);
+            match_proxy(world, &proxy, &scope, &MatchOptions::default())
+        })
         .unwrap_or_default();
     let pieces = write(
-        meta(r),
+        r,
         &matched,
         proxy.view::<Dataplane>().unwrap_or(&unset),
         exclusive,
     )
     .map_err(|e| ApiError::internal(title::GET, e))?;
-    let pieces = tokio_stream::iter(pieces.into_iter().map(Ok::<Bytes, !>));
-    let text = Body::from_stream(pieces);
+
+    // The router searches a stream for keys much more slowly than a whole body.
+    let text = match <[Bytes; 1]>::try_from(pieces) {
+        Ok([whole]) => Body::from(whole),
+        Err(pieces) => {
+            Body::from_stream(tokio_stream::iter(pieces.into_iter().map(Ok::<Bytes, !>)))
+        }
+    };
     Ok(body::with_type(StatusCode::OK, "application/json", text).into())
 }
 
@@ -375,7 +466,6 @@ mod tests {
     use super::*;
     use ikada_policy::match_policies;
     use ikada_world::{Command, EntryMeta, Op, Put};
-    use std::{collections::BTreeMap, sync::Arc};
 
     #[test]
     fn equal_rules_of_many_inbounds_are_written_once() {
@@ -415,7 +505,7 @@ mod tests {
         );
         done.unwrap();
         let matched = match_policies(&world, &dp, &MatchOptions::default());
-        let pieces = write(meta(&dp), &matched, dp.view().unwrap(), false).unwrap();
+        let pieces = write(&dp, &matched, dp.view().unwrap(), false).unwrap();
         let distinct: BTreeMap<usize, usize> = pieces
             .iter()
             .map(|p| (p.as_ptr().addr(), p.len()))

@@ -37,9 +37,9 @@ pub(super) async fn find(
     let asked = call.clone();
     let client = client.clone();
     let end = end.clone();
-    let scope = ikada_shares::spawn_blocking(move || {
+    let scope = crate::base::awaited::while_awaited(move || {
         let world = asked.world();
-        let directory = permissions::directory(&asked.state, &world, client.mesh());
+        let directory = explain::explainer(&asked.state).directory(&world, client.mesh());
         let mut proxies = directory.proxies.iter();
         let index = proxies.position(|it| it.resource.key == client.key)?;
 
@@ -54,8 +54,7 @@ pub(super) async fn find(
         let service = &directory.nodes[directory.target(&destination)?.node].id;
         let focus = Focus::new(&directory, Some(service), Some(client.name()), None).ok()?;
 
-        let mut scope =
-            top::scope_of_caller(&asked, world, &visibility, Arc::new(directory), focus);
+        let mut scope = top::scope_of_caller(&asked, world, &visibility, directory, focus);
         scope.sent = Some(FailedCall {
             route: Route {
                 client: index,

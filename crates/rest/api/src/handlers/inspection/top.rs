@@ -11,7 +11,7 @@ use crate::{
         reply::Json,
         require::require_mesh,
     },
-    handlers::inspection::{explain, health, outages, permissions},
+    handlers::inspection::{explain, outages},
 };
 use http::StatusCode;
 use ikada_api_types::top::{SilentProxy, Top};
@@ -74,14 +74,14 @@ pub async fn answer(call: Call) -> Result<Json<Top>, ApiError> {
 
     let holder = call.caller.holder();
     let _turn = REQUESTS.acquire(holder.clone()).await;
-    let visibility = health::survey(&call).await?.visibility.clone();
+    let visibility = call.state.visibility().await;
     let explainer = Explainer {
         visibility: Some(visibility.clone()),
         ..explain::explainer(&call.state)
     };
     let asked = call.clone();
     let known = visibility.clone();
-    let scope = QUEUE.run(holder.clone(), move |_: &_| {
+    let scope = QUEUE.run(holder.clone(), move || {
         scope_of_query(&asked, world, &known)
     });
     let scope = Arc::new(scope.await??);
@@ -94,7 +94,7 @@ pub async fn answer(call: Call) -> Result<Json<Top>, ApiError> {
         let world = scope.world.clone();
         let directory = scope.directory.clone();
         let focus = scope.focus.without_client();
-        let wider = QUEUE.run(holder.clone(), move |_: &_| {
+        let wider = QUEUE.run(holder.clone(), move || {
             Arc::new(scope_of_caller(
                 &asked,
                 world,
@@ -106,7 +106,7 @@ pub async fn answer(call: Call) -> Result<Json<Top>, ApiError> {
         (_, diagnosis) = diagnose(&call, &collector, &wider.await?).await?;
     }
 
-    let summarize = move |_: &_| {
+    let summarize = move || {
         let mut top = summarize(&explainer, &scope, &readings, diagnosis, limit);
         let first = top.services.iter().take(SERVICES_WITH_HISTORY);
         if scope.focus.has_all_clients() {
@@ -137,7 +137,7 @@ async fn diagnose(
 
     let collector = collector.clone();
     let scope = scope.clone();
-    let diagnose = move |_: &_| {
+    let diagnose = move || {
         let diagnosis = collector.diagnose(&scope, &readings);
         (readings, diagnosis)
     };
@@ -149,18 +149,12 @@ fn scope_of_query(
     world: Arc<World>,
     visibility: &Visibility,
 ) -> Result<MeshScope, ApiError> {
-    let directory = permissions::directory(&call.state, &world, call.target.mesh());
+    let directory = explain::explainer(&call.state).directory(&world, call.target.mesh());
     let text = |name| call.query.non_empty(name);
     let focus = Focus::new(&directory, text("service"), text("client"), text("zone"))
         .map_err(|error| ApiError::new(StatusCode::NOT_FOUND, TITLE, error.to_string()))?;
 
-    Ok(scope_of_caller(
-        call,
-        world,
-        visibility,
-        Arc::new(directory),
-        focus,
-    ))
+    Ok(scope_of_caller(call, world, visibility, directory, focus))
 }
 
 /// The proxies of a focus, with the zone proxies and pages that the caller may view. It blocks.
@@ -195,7 +189,8 @@ fn summarize(
     let mut rows = scope.rows(readings, limit);
     policies::explain(explainer, scope, &mut rows, &mut diagnosis.faults);
 
-    let (machines, omitted_machines) = shared_machines(&scope.directory, &scope.focus, limit);
+    let (machines, omitted_machines) =
+        shared_machines(&scope.directory, &scope.world, &scope.focus, limit);
     let (plain_text, omitted_plain_text) =
         current_callers(&scope.directory, &scope.world, &scope.focus, limit, now());
 

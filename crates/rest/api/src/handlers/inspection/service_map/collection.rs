@@ -7,7 +7,7 @@ use crate::{
         error::ApiError,
         state::ApiState,
     },
-    handlers::inspection::permissions,
+    handlers::inspection::explain::explainer,
 };
 use http::StatusCode;
 use ikada_api_types::service_map::{MapStatistics, NodeKind, ServiceMap, ZoneCoverage};
@@ -304,7 +304,7 @@ impl Collection {
         let world = &self.world;
 
         if self.revision.replace(world.revision()) != Some(world.revision()) {
-            self.directory = Arc::new(permissions::directory(&self.state, world, &self.mesh));
+            self.directory = explainer(&self.state).directory(world, &self.mesh);
         }
         let is_online = |proxy: &Proxy| {
             self.survey.as_ref().is_some_and(|survey| {
@@ -380,7 +380,7 @@ impl Collection {
             .collect();
         let mut graph = Graph::new(&self.directory, &self.is_online, &meters, MAX_EDGES);
         if with_verdicts {
-            let explainer = crate::handlers::inspection::explain::explainer(&self.state);
+            let explainer = explainer(&self.state);
             let turns = self.state.handler_state::<ServiceMaps>().evaluating.clone();
             self.verdicts.update(
                 explainer,
