@@ -123,18 +123,23 @@ async fn a_node_with_1_gib_rejects_millions_of_empty_rules_on_every_way_in() -> 
     let batch = format!(r#"{{"resources":[{large}]}}"#);
     let nested = format!(r#"{{"batch":{batch}}}"#);
     let small = vec![shape.with_copies(1000); 500].join(",");
+    let many = format!(r#"{{"resources":[{small}]}}"#);
 
     let path = path_of(&policy)?;
     assert_rejected_unread(&node, "PUT", &path, shape.with_bytes(HUGE_BYTES)).await?;
     for (path, body) in [
         ("/_batch", batch.clone()),
-        ("/_batch", format!(r#"{{"resources":[{small}]}}"#)),
+        ("/_import", many.clone()),
         ("/_import", batch),
         ("/_preview", nested.clone()),
         ("/_batch/watch", nested),
         ("/auth/can-i", shape.with_bytes(1000 << 10)),
     ] {
         assert_rejected_unread(&node, "POST", path, body).await?;
+    }
+    // A batch decodes one resource at a time.
+    for (status, text) in send_at_once(&node, "POST", "/_batch", many).await? {
+        ensure!(matches!(status, 400 | 503), "{status} {text:.500}");
     }
 
     let token = node.api.dataplane_token("default", "web").await?;

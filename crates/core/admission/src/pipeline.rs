@@ -188,8 +188,15 @@ impl Draft<'_> {
         Ok(())
     }
 
+    fn is_stored(&self) -> bool {
+        self.current
+            .is_some_and(|stored| stored.spec == *self.encoded() && stored.labels == *self.labels)
+    }
+
     fn needs_envoy_trial(&self) -> bool {
-        !self.request.origin.is_in(table::ENVOY_TRIAL) && !self.has_unknown_key()
+        let origin = self.request.origin;
+        let is_repeated = origin.is_in(table::ENVOY_TRIAL_IF_STORED) && self.is_stored();
+        !origin.is_in(table::ENVOY_TRIAL) && !is_repeated && !self.has_unknown_key()
     }
 
     fn rego_trials(&self) -> Result<Vec<crate::opa::Trial>, AdmissionError> {

@@ -161,6 +161,9 @@ pub(crate) static CONTENT: &[Rule] = &[
 /// The exemptions from the last rule, which is slow: Envoy's types accept the spec, and a proxy can
 /// be generated from it within the budget.
 pub(crate) const ENVOY_TRIAL: Origins = LEFT_TO_SERVER;
+/// These are exempt from it if the resource is stored exactly so, because they do not write it
+/// again.
+pub(crate) const ENVOY_TRIAL_IF_STORED: Origins = BATCH;
 /// The exemptions from another slow rule: the Rego modules of an OPA policy compile. A copy is
 /// stored even so, and its proxies fail closed.
 pub(crate) const REGO_TRIAL: Origins = COPY | LEFT_TO_SERVER;

@@ -1,8 +1,9 @@
 //! Atomic writes, rollbacks, and their way to the proxies.
 
+use crate::explain::Impact;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, value::RawValue};
 use sha2::{Digest, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +12,7 @@ use std::{
 
 /// Names one resource.
 #[derive(
-    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
 )]
 pub struct ResourceId {
     /// The resource's type, such as `MeshTimeout`.
@@ -85,12 +86,17 @@ pub struct Precondition {
     pub etag: Option<String>,
 }
 
+/// A resource of a request that is not parsed. A large folder takes many times more memory as
+/// trees, so `ikadactl` and a node parse one resource at a time.
+pub type ResourceText = Box<RawValue>;
+
 /// Writes and deletions that take effect together or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub struct BatchRequest {
+#[schemars(bound = "R: Default + JsonSchema + Serialize")]
+pub struct BatchRequest<R = Value> {
     /// The resources to create or replace, each as in a PUT. Their order does not matter.
-    pub resources: Vec<Value>,
+    pub resources: Vec<R>,
     /// The resources to delete. One that does not exist is reported as unchanged.
     pub delete: Vec<ResourceId>,
     /// Also deletes the resources with these labels that are not among `resources`.
@@ -189,6 +195,10 @@ pub struct BatchResult {
     /// or none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preview_id: Option<String>,
+    /// The proxies that drain a listener, and the affected callers in plain text. It needs the
+    /// parameter `forecast`, and is absent if nothing changes or the node had no time for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forecast: Option<Box<Impact>>,
 }
 
 pub(crate) fn is_zero(count: &usize) -> bool {

@@ -11,10 +11,12 @@ use serde_json::Value;
 /// A change to preview. Exactly one of `batch` and `rollback` is set.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub struct PreviewRequest {
+#[serde(bound(deserialize = "R: Default + Deserialize<'de>"))]
+#[schemars(bound = "R: Default + JsonSchema + Serialize")]
+pub struct PreviewRequest<R = Value> {
     /// Writes and deletions.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub batch: Option<BatchRequest>,
+    pub batch: Option<BatchRequest<R>>,
     /// A rollback.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackRequest>,
@@ -65,7 +67,7 @@ pub struct PreviewedResource {
 }
 
 /// The effect of a change on proxies and permissions.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Impact {
     /// The number of proxies that the answer covers.
@@ -197,7 +199,7 @@ pub enum EnvoyOutcome {
 }
 
 /// A change to one Envoy resource.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvoyChange {
     /// Envoy's type, such as `Listener` or `Cluster`.
     #[serde(rename = "type")]
@@ -225,7 +227,7 @@ fn is_zero(number: &usize) -> bool {
 }
 
 /// A setting that traffic meets, and that differs between two versions of an Envoy resource.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficChange {
     /// The service of the listener or cluster, if it has one.
     pub service: String,
@@ -248,7 +250,7 @@ pub struct TrafficChange {
 }
 
 /// A changed field of an Envoy resource.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FieldChange {
     /// A JSON Pointer to the field.
     pub path: String,

@@ -3,13 +3,16 @@
 use crate::batch::{BatchRequest, BatchResult, Rollout};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// A write, and how to watch it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-pub struct WatchRequest {
+#[serde(bound(deserialize = "R: Default + Deserialize<'de>"))]
+#[schemars(bound = "R: Default + JsonSchema + Serialize")]
+pub struct WatchRequest<R = Value> {
     /// The write. It cannot be a dry run.
-    pub batch: BatchRequest,
+    pub batch: BatchRequest<R>,
     /// For how long to watch after the proxies have acknowledged the write, from 1 to 3600 seconds.
     pub seconds: u64,
     /// For how long to wait for those acknowledgements, up to 3600 seconds. The default is 120.

@@ -124,12 +124,7 @@ fn read(kind: Kind, body: Value, unknown: Unknown) -> Result<Decoded, DecodeErro
     let spec = known.read(body)?;
     // What the schema says about meta data comes first.
     let meta = meta.map_err(|e| known.malformed(&e))?;
-    let mesh = match meta.mesh {
-        None if kind.is_mesh_scoped() && kind.descriptor().is_plugin() => {
-            Some(DEFAULT_MESH.to_owned())
-        }
-        mesh => mesh,
-    };
+    let mesh = mesh_or_default(kind, meta.mesh);
     unheeded.extend(known.only_stored(&spec));
     Ok(Decoded {
         type_name: meta.type_name,
@@ -143,6 +138,13 @@ fn read(kind: Kind, body: Value, unknown: Unknown) -> Result<Decoded, DecodeErro
 
 /// Mesh of a body that names none, for kinds with `spec` (a default of their schema).
 pub const DEFAULT_MESH: &str = "default";
+
+/// The mesh of a body that has this field `mesh`.
+pub fn mesh_or_default(kind: Kind, mesh: Option<String>) -> Option<String> {
+    let has_default = kind.is_mesh_scoped() && kind.descriptor().is_plugin();
+    mesh.filter(|mesh| !mesh.is_empty())
+        .or_else(|| has_default.then(|| DEFAULT_MESH.to_owned()))
+}
 
 /// Defaults that the control plane fills into a canonical spec before it validates and stores it
 /// (step 7). Kinds whose defaults come from their schema are complete after [`decode`] already.

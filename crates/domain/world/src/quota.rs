@@ -11,7 +11,7 @@ use crate::{
     Op, Put, World,
     size::{estimate, resource_size},
 };
-use ikada_model::{Key, Kind, Resource};
+use ikada_model::{Json, Key, Kind, Resource};
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -75,11 +75,15 @@ pub(crate) fn is_protective(key: &Key) -> bool {
     }
 }
 
+/// Whether the spec of a MeshTrafficPermission denies any client.
+pub fn has_denial(spec: &Json) -> bool {
+    // The text is canonical, and a quote within a string is escaped.
+    spec.text().contains(r#""deny":[{"#) || spec.text().contains(r#""action":"Deny""#)
+}
+
 impl WriteClass {
     fn of(put: &Put, exists: bool) -> WriteClass {
-        // The text is canonical, and a quote within a string is escaped.
         let text = put.spec.text();
-        let denies = || text.contains(r#""deny":[{"#) || text.contains(r#""action":"Deny""#);
         let allows = || text.contains(r#"{"allow"#) || text.contains(r#""action":"Allow"#);
         let is_data = !is_protective(&put.key);
         match put.key.kind {
@@ -87,7 +91,7 @@ impl WriteClass {
                 WriteClass::Renewal
             }
             _ if is_data => WriteClass::Data,
-            Kind::MeshTrafficPermission if denies() => match (exists, allows()) {
+            Kind::MeshTrafficPermission if has_denial(&put.spec) => match (exists, allows()) {
                 (true, _) => WriteClass::Denial,
                 (false, false) => WriteClass::NewDenial,
                 (false, true) => WriteClass::Protection,

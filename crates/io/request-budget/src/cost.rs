@@ -8,11 +8,15 @@
 mod json;
 pub(crate) mod protobuf;
 
-pub use json::{JsonCost, Oversized, of_json, of_resources};
+pub use json::{JsonCost, Oversized, of_json, of_kept_resource, of_resources};
 pub use protobuf::{Fields, of_protobuf};
 
 /// The most that a written resource may cost, in bytes. It fits the budget of a node with 1 GiB.
 pub const MAX_RESOURCE_COST: usize = 448 << 20;
+/// What [`JsonCost::bytes_as_texts`] includes for the resources that are kept, besides the largest.
+pub const PREPAID_BYTES: usize = 4 << 20;
+/// What a resource that is held as text takes besides that, for its key and its part of the answer.
+const TEXT_OVERHEAD_BYTES: usize = 1200;
 
 /// How many there are of each part of a document, or what each takes in bytes.
 #[derive(Clone, Copy, Default)]
@@ -49,6 +53,11 @@ const CHECKED: Parts = Parts {
     entries: 300,
 };
 
+/// The most bytes of a text that has at most this estimate.
+pub fn longest_text(cost: usize) -> usize {
+    cost / HELD.bytes
+}
+
 impl Parts {
     fn cost(self, each: Parts) -> usize {
         [
@@ -63,6 +72,12 @@ impl Parts {
         .fold(0, |sum, (count, bytes)| {
             count.saturating_mul(bytes).saturating_add(sum)
         })
+    }
+
+    /// What these parts of a resource no longer take if it is held as text.
+    fn saving_as_text(self) -> usize {
+        let tree = Parts { bytes: 0, ..self };
+        tree.cost(HELD).saturating_sub(TEXT_OVERHEAD_BYTES)
     }
 
     /// That of a single resource.

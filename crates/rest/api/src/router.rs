@@ -38,6 +38,7 @@ use ikada_access::audit::{Activity, Outcome, Record};
 use ikada_model::Kind;
 use route::Route;
 use std::{sync::Arc, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 /// Answers a request to any endpoint. The server has to insert
 /// [`ConnectInfo`](axum::extract::ConnectInfo) of the peer or [`OverSocket`] (without either nobody
@@ -84,8 +85,10 @@ async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
         || method == Method::POST
             && route::find(&state.options, &method, &path)
                 .is_some_and(|route| route.endpoint.only_reads && route.endpoint.method == method);
+    let abandoned = CancellationToken::new();
+    let _on_drop = abandoned.clone().drop_guard();
     let mut response = Guarded::new(
-        Box::pin(answer(state.in_current_mode(), request)),
+        Box::pin(answer(state.in_current_mode(), request, abandoned)),
         !only_reads,
     )
     .await;
@@ -98,7 +101,7 @@ async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
     response
 }
 
-async fn answer(state: Arc<ApiState>, request: Request) -> Response {
+async fn answer(state: Arc<ApiState>, request: Request, abandoned: CancellationToken) -> Response {
     let (parts, body) = request.into_parts();
     let Some(Route {
         endpoint,
@@ -189,6 +192,8 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
         reading: Reading::default(),
         endpoint,
         awaited: None,
+        reserved_bytes: 0,
+        abandoned,
     };
     // Every response leaves here, so no endpoint has to think of revoked tokens or of keys.
     let mut response = caller

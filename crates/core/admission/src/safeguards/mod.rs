@@ -78,6 +78,11 @@ fn is_concerned(key: &Key) -> bool {
     matches!(key.kind, Kind::Mesh | Kind::MeshIdentity | Kind::Secret)
 }
 
+/// Whether [`find_harm`] has to look at a write that has this operation.
+pub fn may_harm(op: &Op) -> bool {
+    !matches!(op, Op::Require { .. }) && is_concerned(op.key())
+}
+
 /// Finds the harm of the admitted operations of one write.
 ///
 /// # Errors
@@ -87,19 +92,28 @@ pub async fn find_harm(
     ops: &[Op],
     intent: Intent,
 ) -> Result<Option<Harm>, AdmissionError> {
-    let is_relevant = |op: &Op| !matches!(op, Op::Require { .. }) && is_concerned(op.key());
-    if !ops.iter().any(is_relevant) {
+    if !ops.iter().any(may_harm) {
         return Ok(None);
     }
 
-    let settings = cx.settings.clone();
-    let before = cx.world.clone();
     let ops = ops.to_vec();
     let now = cx.now;
-    let compare = move || {
-        let after = applied(&before, ops, now);
-        harm_between(&settings, &before, &after, intent, now)
-    };
+    find_harm_in(cx, move |before| applied(before, ops, now), intent).await
+}
+
+/// [`find_harm`] for a write whose result `after` makes of the context's world.
+///
+/// # Errors
+/// As [`find_harm`].
+pub async fn find_harm_in(
+    cx: Context<'_>,
+    after: impl FnOnce(&World) -> World + Send + 'static,
+    intent: Intent,
+) -> Result<Option<Harm>, AdmissionError> {
+    let settings = cx.settings.clone();
+    let before = cx.world.clone();
+    let now = cx.now;
+    let compare = move || harm_between(&settings, &before, &after(&before), intent, now);
     ikada_shares::spawn_blocking(compare)
         .await
         .map_err(|error| AdmissionError::Failed(error.to_string()))

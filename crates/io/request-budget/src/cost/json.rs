@@ -1,11 +1,13 @@
 //! Measures a JSON text and the resources in it, in one pass that allocates nothing.
 
-use super::{CHECKED, EmbeddedDocument, HELD, MAX_RESOURCE_COST, Parts};
+use super::{CHECKED, EmbeddedDocument, HELD, MAX_RESOURCE_COST, PREPAID_BYTES, Parts};
 
 /// A body may exceed the limit of a stored resource by this many bytes, for its type and times.
 const ENVELOPE_BYTES: usize = 20 << 10;
 /// A client sends these fields of a resource back, but they are not stored with its spec.
 const UNMEASURED_FIELDS: [&[u8]; 3] = [b"status", b"snis", b"metadata"];
+/// The field of a batch that lists its resources.
+const RESOURCES_FIELD: &[u8] = b"resources";
 /// After this many fields without an object or a list between them, the rest count as a map.
 const FEW_FIELDS: usize = 4;
 /// The most bytes of a name that an error repeats.
@@ -16,7 +18,10 @@ const MAX_NAME_BYTES: usize = 253;
 pub struct JsonCost<'a> {
     /// The memory that the request takes, in bytes.
     pub bytes: usize,
-    /// The part of that which is needed only while one resource is checked.
+    /// The same if the items of `resources` stay text, and are parsed one at a time. Whoever keeps
+    /// more of them than [`PREPAID_BYTES`] cover must reserve [`of_kept_resource`] for each.
+    pub bytes_as_texts: usize,
+    /// The part of each which is needed only while one resource is checked.
     checked: usize,
     longest: Resource<'a>,
     costliest: Resource<'a>,
@@ -105,39 +110,26 @@ impl JsonCost<'_> {
 /// Estimates a text whose resources are nested in `depth` objects and lists. With 0, the text is
 /// one resource. A malformed text is counted to its end, which is further than a parser gets.
 pub fn of_json(text: &[u8], depth: usize) -> JsonCost<'_> {
-    let mut scan = Scan {
-        resource_depth: depth,
-        ..Scan::default()
-    };
-
-    let mut at = 0;
-    while at < text.len() {
-        let byte = text[at];
-        at += 1;
-        match byte {
-            b' ' | b'\t' | b'\n' | b'\r' => continue,
-            b'"' => at += scan.string(&text[at..]),
-            b'{' | b'[' => scan.open(byte),
-            b'}' | b']' => scan.close(),
-            b',' => scan.parts.values += 1,
-            b':' => scan.field(),
-            _ => {}
-        }
-        scan.parts.bytes += 1;
-        scan.previous = byte;
-    }
-    scan.end_resource();
+    let scan = Scan::of(text, depth);
 
     let held = Parts {
         bytes: text.len(),
         ..scan.parts
     };
+    let bytes = held.cost(HELD).saturating_add(scan.most_checked);
+    let saving = scan.savings - scan.largest_saving;
     JsonCost {
-        bytes: held.cost(HELD).saturating_add(scan.most_checked),
+        bytes,
+        bytes_as_texts: bytes - saving.saturating_sub(PREPAID_BYTES),
         checked: scan.most_checked,
         longest: scan.longest,
         costliest: scan.costliest,
     }
+}
+
+/// The bytes that a resource of a batch takes beyond its text, if it is kept after its check.
+pub fn of_kept_resource(text: &str) -> usize {
+    Scan::of(text.as_bytes(), 0).parts.saving_as_text()
 }
 
 /// The bytes that a batch of these resources takes. Each is a JSON text.
@@ -165,6 +157,11 @@ struct Scan<'a> {
     costliest: Resource<'a>,
     /// The most that checking one resource adds.
     most_checked: usize,
+    /// The last name of a field of the batch itself.
+    outer_field: &'a [u8],
+    /// What its resources save as text, together and at most.
+    savings: usize,
+    largest_saving: usize,
 }
 
 #[derive(Default)]
@@ -190,6 +187,32 @@ impl OpenResource<'_> {
 }
 
 impl<'a> Scan<'a> {
+    fn of(text: &'a [u8], depth: usize) -> Self {
+        let mut scan = Scan {
+            resource_depth: depth,
+            ..Scan::default()
+        };
+
+        let mut at = 0;
+        while at < text.len() {
+            let byte = text[at];
+            at += 1;
+            match byte {
+                b' ' | b'\t' | b'\n' | b'\r' => continue,
+                b'"' => at += scan.string(&text[at..]),
+                b'{' | b'[' => scan.open(byte),
+                b'}' | b']' => scan.close(),
+                b',' => scan.parts.values += 1,
+                b':' => scan.field(),
+                _ => {}
+            }
+            scan.parts.bytes += 1;
+            scan.previous = byte;
+        }
+        scan.end_resource();
+        scan
+    }
+
     fn field(&mut self) {
         self.fields_in_row += 1;
         self.parts.entries += usize::from(self.fields_in_row > FEW_FIELDS);
@@ -235,6 +258,10 @@ impl<'a> Scan<'a> {
             cost: parts.cost(HELD).saturating_add(checked),
         };
 
+        if self.outer_field == RESOURCES_FIELD {
+            self.savings += parts.saving_as_text();
+            self.largest_saving = self.largest_saving.max(parts.saving_as_text());
+        }
         self.most_checked = self.most_checked.max(checked);
         if resource.size > self.longest.size {
             self.longest = resource;
@@ -268,6 +295,8 @@ impl<'a> Scan<'a> {
             } else if is_own && open.field == b"name" {
                 open.name = &rest[..end];
             }
+        } else if self.depth < self.resource_depth && self.previous != b':' {
+            self.outer_field = &rest[..end];
         }
         end + 1
     }
@@ -327,6 +356,25 @@ mod tests {
         let cost = of_json(batch.as_bytes(), 1).bytes;
 
         assert!(cost < of_json(batch.as_bytes(), 0).bytes * 2 / 3);
+    }
+
+    #[test]
+    fn only_the_resources_of_a_batch_cost_less_as_text() {
+        let resource = format!(r#"{{"rules":[{}{{}}]}}"#, "{},".repeat(100));
+        let items = [resource.as_str(); 1000].join(",");
+        let costs = |start: &str| {
+            let batch = format!("{{{start}:[{items}]}}");
+            let cost = of_json(batch.as_bytes(), 2);
+            (cost.bytes_as_texts, cost.bytes)
+        };
+
+        let (as_texts, as_trees) = costs(r#""resources""#);
+        assert!(as_texts < as_trees / 10);
+        assert!(as_texts > PREPAID_BYTES + of_json(resource.as_bytes(), 0).bytes);
+        for other in [r#""delete""#, r#""resources":[],"delete""#] {
+            let (as_texts, as_trees) = costs(other);
+            assert_eq!(as_texts, as_trees, "{other}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::base::{
 use http::{header, request::Parts};
 use ikada_world::World;
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// A request whose caller has the permission of its endpoint.
 pub struct Call {
@@ -25,6 +26,11 @@ pub struct Call {
     /// The row of the table.
     pub endpoint: &'static Endpoint,
     pub(crate) awaited: Option<Arc<World>>,
+    /// The estimate with which its handler runs, in bytes.
+    pub(crate) reserved_bytes: usize,
+    /// It is cancelled when nobody waits for the response any more. The router ends only reads
+    /// then.
+    pub(crate) abandoned: CancellationToken,
 }
 
 impl Call {

@@ -22,6 +22,8 @@ use std::sync::Arc;
 
 /// The default limit of a request body, in bytes.
 const SMALL_REQUEST: usize = 1 << 20;
+/// The limit of a body with a batch, in bytes.
+const MAX_BATCH_BYTES: usize = 128 << 20;
 
 /// The queue of [`Cost::Large`]. Waiting reads wake together, so a caller may have as many in it as
 /// the API allows to wait.
@@ -149,6 +151,7 @@ pub struct Endpoint {
     pub(crate) validate: fn(&Call) -> Result<(), ApiError>,
     pub(crate) max_body: usize,
     pub(crate) resource_depth: Option<usize>,
+    pub(crate) takes_batch: bool,
     pub(crate) runs: Cost,
     pub(crate) handler: Handler,
 }
@@ -196,6 +199,7 @@ impl Endpoint {
             validate: |_| Ok(()),
             max_body: SMALL_REQUEST,
             resource_depth: None,
+            takes_batch: false,
             runs: Cost::Large,
             handler,
         }
@@ -289,7 +293,7 @@ impl Endpoint {
                 };
                 match cost {
                     Cost::Small => work(),
-                    Cost::Large => LARGE_VIEWS.run(caller, move |_| work()).await?,
+                    Cost::Large => LARGE_VIEWS.run(caller, work).await?,
                     Cost::Budgeted => crate::base::inspection_budget::run(caller, work).await,
                 }
             })
@@ -401,6 +405,14 @@ impl Endpoint {
     /// Sets the limit of the request body in bytes.
     pub(crate) fn body_limit(self, max_body: usize) -> Self {
         Endpoint { max_body, ..self }
+    }
+    /// As [`Endpoint::resources_at`] for the resources of a batch. Its handler must keep them as
+    /// text, because the body may be a whole folder.
+    pub(crate) fn batch_at(self, depth: usize) -> Self {
+        Endpoint {
+            takes_batch: true,
+            ..self.resources_at(depth).body_limit(MAX_BATCH_BYTES)
+        }
     }
     /// Says in how many objects and lists the resources of the body are nested. Their limits are
     /// then checked before the body is decoded.

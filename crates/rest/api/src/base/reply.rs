@@ -105,16 +105,17 @@ impl<T: Serialize + JsonSchema + Send + 'static> Reply for Json<T> {
     }
 }
 
+/// Decodes a JSON request body. `title` is the title of the error.
+pub fn read_json<T: DeserializeOwned>(bytes: &[u8], title: &str) -> Result<T, ApiError> {
+    serde_json::from_slice(if bytes.is_empty() { b"{}" } else { bytes }).map_err(|e| {
+        let detail = format!("the body cannot be read: {e}");
+        ApiError::new(StatusCode::BAD_REQUEST, title, detail)
+    })
+}
+
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> RequestBody for Json<T> {
     fn read(bytes: Bytes, title: &str) -> Result<Self, ApiError> {
-        let parsed = serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes[..] });
-        parsed.map(Json).map_err(|e| {
-            ApiError::new(
-                StatusCode::BAD_REQUEST,
-                title,
-                format!("the body cannot be read: {e}"),
-            )
-        })
+        read_json(&bytes, title).map(Json)
     }
     fn describe_request(schemas: &mut Schemas) -> Vec<Content> {
         Self::describe(schemas)

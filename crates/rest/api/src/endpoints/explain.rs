@@ -21,9 +21,9 @@ const MIN_OBSERVED: Param = Param::number(
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
         Endpoint::post("/_preview", Permission::PerItem(None), explain::preview)
-            .resources_at(3)
+            .batch_at(3)
             .reading_only()
-            .body_limit(batch::MAX_BODY)
+            .query(&[batch::IN_PARTS])
             .doc(
                 "previewChange",
                 "Shows what a batch or a rollback would do to resources, to Envoy configuration \

@@ -18,19 +18,17 @@ use ikada_model::{Kind, kinds::access::Access};
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
         Endpoint::post("/_batch", Permission::PerItem(None), batch::post)
-            .resources_at(2)
+            .batch_at(2)
             .denied_as(Access::Update)
-            .body_limit(batch::MAX_BODY)
-            .query(&[batch::PREVIEW_ID])
+            .query(&[batch::PREVIEW_ID, batch::IN_PARTS, batch::FORECAST])
             .doc(
                 "applyBatch",
                 "Writes and deletes several resources atomically. The caller needs the permission \
                  for each of them.",
             ),
         Endpoint::post("/_batch/watch", Permission::PerItem(None), watched::post)
-            .resources_at(3)
+            .batch_at(3)
             .denied_as(Access::Update)
-            .body_limit(batch::MAX_BODY)
             .dialing_out()
             .query(&[batch::PREVIEW_ID])
             .doc(
@@ -41,7 +39,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             ),
         Endpoint::post("/_rollback", Permission::PerItem(None), rollback::post)
             .denied_as(Access::Update)
-            .query(&[batch::PREVIEW_ID])
+            .query(&[batch::PREVIEW_ID, batch::IN_PARTS])
             .doc(
                 "rollBack",
                 "Returns a resource or a mesh to an earlier revision, in one atomic write. The \

@@ -221,9 +221,9 @@ async fn a_batch_with_any_mistake_writes_nothing_and_names_each() {
             &["limit is 500"],
         ),
         (
-            json!({"delete": vec![id("MeshRetry", "default", "r"); 50_001]}),
+            json!({"resources": vec![0; 250_001]}),
             400,
-            &["limit is 50000"],
+            &["limit is 250000", "split the files"],
         ),
     ] {
         let answer = post(&app, "/_batch", request).await;

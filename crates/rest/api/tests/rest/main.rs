@@ -10,6 +10,7 @@ mod events;
 mod history;
 mod inspect;
 mod kubernetes_owned;
+mod large_batches;
 mod later_changes;
 mod live;
 mod login;

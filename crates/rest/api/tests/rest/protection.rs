@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 const WEAKENED: &str = "this change weakens MeshRateLimit default/slow";
 
-fn proxy(name: &str, protocol: &str) -> Value {
+pub fn proxy(name: &str, protocol: &str) -> Value {
     let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": protocol});
     json!({
         "type": "Dataplane",
@@ -30,7 +30,7 @@ fn limit(name: &str) -> Value {
     json!({"type": "MeshRateLimit", "mesh": "default", "name": name, "spec": spec})
 }
 
-async fn mesh_with(resources: &[Value]) -> App {
+pub async fn mesh_with(resources: &[Value]) -> App {
     let app = App::started(ApiOptions::default()).await;
     for resource in resources {
         app.store(&path(resource), resource).await;
@@ -109,7 +109,7 @@ async fn the_only_identity_of_strict_proxies_is_not_deleted() {
     assert_eq!(app.get(&path(&identity)).await.status, 200);
 }
 
-fn secured(mode: &str) -> Value {
+pub fn secured(mode: &str) -> Value {
     let backend = json!({"name": "ca", "type": "builtin", "mode": mode});
     json!({
         "type": "Mesh",
@@ -119,13 +119,13 @@ fn secured(mode: &str) -> Value {
     })
 }
 
-fn permission(name: &str, list: &str, prefix: &str) -> Value {
+pub fn permission(name: &str, list: &str, prefix: &str) -> Value {
     let clients = json!([{"spiffeID": {"type": "Prefix", "value": prefix}}]);
     let spec = json!({"rules": [{"default": {list: clients}}]});
     json!({"type": "MeshTrafficPermission", "mesh": "default", "name": name, "spec": spec})
 }
 
-fn identity() -> Value {
+pub fn identity() -> Value {
     let bundled = json!({"autogenerate": {"enabled": true}, "insecureAllowSelfSigned": true});
     json!({"type": "MeshIdentity", "mesh": "default", "name": "all", "spec": {
         "selector": {"dataplane": {"matchLabels": {}}},

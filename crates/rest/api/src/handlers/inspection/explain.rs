@@ -7,7 +7,7 @@ use crate::{
         error::{ApiError, title},
         fair_queue::FairQueue,
         path::Target,
-        reply::{Json, RequestBody, Unparsed},
+        reply::{Json, Unparsed, read_json},
         require::require_mesh,
         stale_zones::with_stale_zones,
         state::ApiState,
@@ -23,7 +23,7 @@ use crate::{
 };
 use http::StatusCode;
 use ikada_api_types::{
-    batch::{BatchItem, ItemOutcome},
+    batch::{BatchItem, ItemOutcome, ResourceText},
     explain::{Impact, PermissionsOutcome, Preview, PreviewRequest, PreviewedResource, Why},
     reachable::{ReachableProposals, ReachableRequest},
     zone::AboutZones,
@@ -32,8 +32,7 @@ use ikada_explain::{CallExplainer, Explainer, Question, Request, Scope, WhyError
 use ikada_model::{Key, Kind, Mode, rest};
 use ikada_world::World;
 use serde_json::Value;
-use std::{cell::Cell, time::Duration};
-use tokio_util::sync::CancellationToken;
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 /// Each answer generates the configuration of many proxies, so few are computed at a time.
 static QUEUE: FairQueue = FairQueue::new(2, 64);
@@ -73,7 +72,7 @@ pub(crate) async fn compute<T: Send + 'static>(
     call: Call,
     answer: impl FnOnce(&Call, &Explainer) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<Json<AboutZones<T>>, ApiError> {
-    let work = QUEUE.run(call.caller.holder(), move |_| {
+    let work = QUEUE.run(call.caller.holder(), move || {
         answer(&call, &explainer(&call.state)).map(|answer| with_stale_zones(&call, answer))
     });
     work.await?
@@ -86,7 +85,7 @@ pub(crate) async fn queued<T: Send + 'static>(
 ) -> Result<T, ApiError> {
     let explainer = explainer(&call.state);
     QUEUE
-        .run(call.caller.holder(), move |_| work(&explainer))
+        .run(call.caller.holder(), move || work(&explainer))
         .await
 }
 
@@ -96,8 +95,8 @@ pub async fn preview(
     body: Unparsed<Json<PreviewRequest>>,
 ) -> Result<Json<AboutZones<Preview>>, ApiError> {
     let before = call.fresh_world().await?;
-    let Json(mut asked) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
-    // `apply` asks this before each write, whose own denial is recorded.
+    let mut asked = read_json::<PreviewRequest<ResourceText>>(&body.0, title::PROCESS)?;
+    // `ikadactl` asks this before a write, whose own denial is recorded.
     if asked.drains_only {
         call.caller.only_ask();
     }
@@ -116,7 +115,7 @@ pub async fn preview(
     };
     let Checked { after, result, .. } = checked;
 
-    let answer = QUEUE.run(call.caller.holder(), move |abandoned| {
+    let answer = QUEUE.run(call.caller.holder(), move || {
         let preview = Preview {
             resources: shown_items(&call, [&*before, &after], &asked, result.items)
                 .into_iter()
@@ -128,7 +127,7 @@ pub async fn preview(
             impact: if asked.skip_impact {
                 Impact::default()
             } else {
-                impact(&call, [&*before, &after], &asked, abandoned)
+                impact(&call, [&*before, &after], &asked)
             },
         };
         with_stale_zones(&call, preview)
@@ -136,11 +135,26 @@ pub async fn preview(
     answer.await
 }
 
+/// The impact of a write, as a preview with `drainsOnly` has it.
+pub(crate) async fn forecast(
+    call: Arc<Call>,
+    before: World,
+    after: World,
+) -> Result<Impact, ApiError> {
+    let asked = PreviewRequest {
+        drains_only: true,
+        ..PreviewRequest::default()
+    };
+    let holder = call.caller.holder();
+    let search = move || impact(&call, [&before, &after], &asked);
+    QUEUE.run(holder, search).await
+}
+
 /// The items of a preview, with the warnings about protections that the write would get.
 fn shown_items(
     call: &Call,
     [before, after]: [&World; 2],
-    asked: &PreviewRequest,
+    asked: &PreviewRequest<ResourceText>,
     mut items: Vec<BatchItem>,
 ) -> Vec<BatchItem> {
     if asked.drains_only {
@@ -161,8 +175,7 @@ fn shown_items(
 fn impact(
     call: &Call,
     [before, after]: [&World; 2],
-    asked: &PreviewRequest,
-    abandoned: &CancellationToken,
+    asked: &PreviewRequest<ResourceText>,
 ) -> Impact {
     let name = &asked.proxy;
     let may_inspect = |mesh: &str| {
@@ -180,7 +193,7 @@ fn impact(
             &hides_meshes
         };
         is_hiding.set(is_hiding.get() || !is_allowed);
-        is_allowed && proxy.name.contains(name) && !abandoned.is_cancelled()
+        is_allowed && proxy.name.contains(name)
     };
     let shows_content = |proxy: &Key| {
         call.caller.may(Action::ConfigDump {
@@ -210,7 +223,7 @@ fn impact(
     // changes on them.
     let zone_proxies_matter = || {
         let scope = Scope {
-            includes: &|proxy| proxy.mesh.is_empty() && !abandoned.is_cancelled(),
+            includes: &|proxy| proxy.mesh.is_empty(),
             shows_content: &|_| false,
         };
         let mut for_hidden = explainer(&call.state);

@@ -2,40 +2,57 @@
 //!
 //! A request becomes a [`Plan`], and [`check`] turns that into operations without proposing them.
 //! Rollbacks and previews use the same steps, and [`outcome`] holds a write to its preview.
+//!
+//! A request may be a whole folder of which little changes. So its resources stay text, and are
+//! decoded one at a time. Only those that change count towards the limits of [`parts`] and
+//! [`memory`].
 
 mod check;
+mod draft;
+mod forecast;
+mod memory;
 mod outcome;
+mod parts;
 mod plan;
+mod warnings;
 
 pub use check::{Checked, check_plan};
+pub use forecast::FORECAST;
 pub use outcome::{PREVIEW_ID, preview_id, previewed, require_previewed};
-pub use plan::{Plan, Purpose, is_local, key_of};
+pub use parts::IN_PARTS;
+pub use plan::{Plan, PlannedPut, Purpose, is_local, key_of};
 
 use crate::{
     base::{
         call::Call,
+        caller::Caller,
         error::{ApiError, title},
         headers::etag,
-        reply::{Json, RequestBody, Unparsed},
+        reply::{Json, Unparsed, read_json},
     },
     handlers::writes::{
-        protection::{Examination, add_to_items},
+        protection::add_to_items,
         write::{ATTEMPTS, is_race},
     },
 };
+use forecast::PendingForecast;
 use http::StatusCode;
-use ikada_api_types::batch::{BatchRequest, BatchResult, Precondition, ResourceId};
+use ikada_api_types::batch::{BatchRequest, BatchResult, Precondition, ResourceId, ResourceText};
 use ikada_model::Key;
-use ikada_world::{Via, World, versions::Edit};
+use ikada_world::{Op, ProposeError, Via, World, versions::Edit};
+use parking_lot::Mutex;
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 /// The title of errors.
 pub const TITLE: &str = "Nothing was written";
-/// The limit of a request body, in bytes.
-pub const MAX_BODY: usize = 16 << 20;
+/// The way out for a request that exceeds its own limits.
+pub const SPLIT_FOLDER: &str = "split the files into folders, each with its own value for --prune";
+/// The title of the error of a commit.
+const COMMIT_TITLE: &str = "Could not write the resources";
 /// The limit of a message, in bytes.
 const MAX_MESSAGE: usize = 500;
 /// Begins the history's message of a rollback, before the revision.
@@ -49,7 +66,7 @@ const ROLLBACK_NOTE: &str = "rollback to revision ";
 pub async fn check(
     call: &Call,
     world: &World,
-    request: &BatchRequest,
+    request: &BatchRequest<ResourceText>,
     purpose: Purpose,
 ) -> Result<Checked, ApiError> {
     let checked = check_plan(
@@ -89,9 +106,13 @@ fn is_own_edit(call: &Call, edit: &Edit, wanted: Option<&str>) -> bool {
 fn check_preconditions(
     call: &Call,
     world: &World,
-    request: &BatchRequest,
+    request: &BatchRequest<ResourceText>,
     result: &BatchResult,
 ) -> Result<(), ApiError> {
+    if request.preconditions.is_empty() {
+        return Ok(());
+    }
+
     let own: BTreeSet<&ResourceId> = result.items.iter().map(|item| &item.id).collect();
     let is_done = !result.has_changes();
     let latest_edits = LazyCell::new(|| {
@@ -145,7 +166,62 @@ pub fn rolled_back_to(edit: &Edit) -> Option<u64> {
     rest.split(':').next()?.parse().ok()
 }
 
+/// The message of a write in the history.
+fn history_note(to_revision: Option<u64>, message: &str) -> String {
+    match (to_revision, message) {
+        (Some(revision), "") => format!("{ROLLBACK_NOTE}{revision}"),
+        (Some(revision), _) => format!("{ROLLBACK_NOTE}{revision}: {message}"),
+        // Only a rollback may read like one.
+        (None, _) if message.starts_with(ROLLBACK_NOTE) => format!("\"{message}\""),
+        (None, _) => message.to_owned(),
+    }
+}
+
+/// A part that was not committed.
+struct FailedPart {
+    error: ProposeError,
+    /// The revisions of the parts before it.
+    written: Vec<u64>,
+    /// The number of all parts.
+    count: usize,
+}
+
+impl From<FailedPart> for ApiError {
+    fn from(failed: FailedPart) -> ApiError {
+        let mut error = ApiError::from_store(COMMIT_TITLE, &failed.error);
+        if let Some(revision) = failed.written.last() {
+            error.detail += &format!(
+                ". The first {} of {} parts stay written, up to revision {revision}: repeat the \
+                 command to write the rest",
+                failed.written.len(),
+                failed.count
+            );
+        }
+        error
+    }
+}
+
+/// Commits the parts in turn, and returns the revision of the last.
+async fn commit_parts(call: &Call, caller: Caller, parts: Vec<Vec<Op>>) -> Result<u64, FailedPart> {
+    let count = parts.len();
+    let mut written = Vec::new();
+    for ops in parts {
+        match caller.commit(call.state.replicator.new_id(), ops).await {
+            Ok(applied) => written.push(applied.index),
+            Err(error) => {
+                return Err(FailedPart {
+                    error,
+                    written,
+                    count,
+                });
+            }
+        }
+    }
+    Ok(written.pop().unwrap_or_default())
+}
+
 /// Commits what `checked` makes of the newest world, and starts over if another write came first.
+/// A dry run ends when its client leaves.
 pub async fn commit<F>(
     call: &Call,
     dry_run: bool,
@@ -156,49 +232,63 @@ where
     F: Future<Output = Result<Checked, ApiError>>,
 {
     check_message(message)?;
+    let attempts = Box::pin(attempt_commit(call, dry_run, message, checked));
+    if dry_run {
+        let answer = call.abandoned.run_until_cancelled(attempts).await;
+        answer.unwrap_or_else(|| Err(ApiError::bad_request("the client has left")))
+    } else {
+        attempts.await
+    }
+}
+
+async fn attempt_commit<F>(
+    call: &Call,
+    dry_run: bool,
+    message: &str,
+    checked: impl Fn(World) -> F,
+) -> Result<BatchResult, ApiError>
+where
+    F: Future<Output = Result<Checked, ApiError>>,
+{
     let mut attempt = 0;
     loop {
         let world = World::clone(&*call.fresh_world().await?);
-        let Checked {
-            ops,
-            after,
-            mut result,
-        } = checked(world.clone()).await?;
-        if dry_run {
-            let fits = call.state.replicator.quota().check(&world, &ops);
+        let checked = checked(world.clone()).await?;
+        // Each commit asks the quota only for itself.
+        if dry_run || checked.parts.len() > 1 {
+            let quota = call.state.replicator.quota();
+            let fits = quota.check(&world, &checked.parts.concat());
             fits.map_err(|e| ApiError::from_store(title::PROCESS, &e.into()))?;
         }
-        let examination = Examination::start(call, &world, &ops);
+
+        let examination = checked.examine(call, &world);
+        let Checked {
+            parts,
+            after,
+            mut result,
+            charge: _charge,
+        } = checked;
         // A write that waits for the store keeps no world alive.
         drop((world, after));
-        if dry_run || ops.is_empty() {
-            add_to_items(&call.caller, &mut result.items, examination.finish().await);
-            return Ok(result);
-        }
-        let note = match (result.to_revision, message) {
-            (Some(revision), "") => format!("{ROLLBACK_NOTE}{revision}"),
-            (Some(revision), _) => format!("{ROLLBACK_NOTE}{revision}: {message}"),
-            // Only a rollback may read like one.
-            (None, _) if message.starts_with(ROLLBACK_NOTE) => format!("\"{message}\""),
-            (None, _) => message.to_owned(),
-        };
+
         attempt += 1;
-        match call
-            .caller
-            .clone()
-            .with_note(note)
-            .commit(call.state.replicator.new_id(), ops)
-            .await
-        {
-            Ok(applied) => {
-                result.written = true;
-                result.revision = applied.index;
-                add_to_items(&call.caller, &mut result.items, examination.finish().await);
-                return Ok(result);
+        if !dry_run && !parts.is_empty() {
+            let note = history_note(result.to_revision, message);
+            match commit_parts(call, call.caller.clone().with_note(note), parts).await {
+                Ok(revision) => {
+                    result.written = true;
+                    result.revision = revision;
+                }
+                // After a written part, another attempt would report its changes as none.
+                Err(e) if is_race(&e.error) && e.written.is_empty() && attempt < ATTEMPTS => {
+                    continue;
+                }
+                Err(e) => return Err(e.into()),
             }
-            Err(e) if is_race(&e) && attempt < ATTEMPTS => {}
-            Err(e) => return Err(ApiError::from_store("Could not write the resources", &e)),
         }
+
+        add_to_items(&call.caller, &mut result.items, examination.finish().await);
+        return Ok(result);
     }
 }
 
@@ -207,12 +297,22 @@ pub async fn post(
     call: Call,
     body: Unparsed<Json<BatchRequest>>,
 ) -> Result<Json<BatchResult>, ApiError> {
-    let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
-    let call = &call;
-    let request = &request;
-    let purpose = Purpose::of(request.dry_run);
-    let checked = |world: World| async move { check(call, &world, request, purpose).await };
+    let request = &read_json::<BatchRequest<ResourceText>>(&body.0, title::PROCESS)?;
+    let call = &Arc::new(call);
+    let wants_forecast = call.flag(FORECAST.name, false)?;
 
-    let result = commit(call, request.dry_run, &request.message, checked);
-    Box::pin(result).await.map(Json)
+    let forecast = &Mutex::new(PendingForecast::default());
+    let checked = |world: World| async move {
+        let checked = check(call, &world, request, Purpose::of(request.dry_run)).await?;
+        if wants_forecast {
+            *forecast.lock() = PendingForecast::start(call, &world, &checked);
+        }
+        Ok(checked)
+    };
+    let mut result = commit(call, request.dry_run, &request.message, checked).await?;
+
+    let pending = std::mem::take(&mut *forecast.lock());
+    let found = call.abandoned.run_until_cancelled(pending.finish()).await;
+    result.forecast = found.flatten();
+    Ok(Json(result))
 }

@@ -12,14 +12,17 @@ use crate::{
     },
     handlers::inspection::{explain::explainer, gaps},
 };
-use ikada_admission::safeguards::{Harm, Intent, find_harm, preconditions};
+use ikada_admission::{
+    applied,
+    safeguards::{Harm, Intent, find_harm, preconditions},
+};
 use ikada_api_types::{
     batch::{BatchItem, ItemOutcome, ResourceId},
     protection::{Gap, ProtectionChange},
 };
 use ikada_explain::may_change_protection;
 use ikada_model::{Key, Kind, now};
-use ikada_world::{Command, EntryMeta, Op, World};
+use ikada_world::{Op, World};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
@@ -27,21 +30,6 @@ use tokio::task::JoinSet;
 const NAMED: usize = 5;
 const HIDDEN: &str = "this change weakens a protection that you may not read. Ask an \
                       administrator to run `ikadactl check`";
-
-/// The harm that operations would do, which were built from this world. It adds the preconditions
-/// under which that answer holds.
-pub async fn harm_of(
-    call: &Call,
-    world: &World,
-    ops: &mut Vec<Op>,
-    intent: Intent,
-    title: &str,
-) -> Result<Option<Harm>, ApiError> {
-    let admission = Admission::of(&call.state);
-    let found = find_harm(admission.context(world), ops, intent).await;
-    ops.extend(preconditions(world, ops));
-    found.map_err(|error| rejected(title, error))
-}
 
 /// The error names a permission or a proxy only to a caller who may read them all.
 pub fn rejection(caller: &Caller, title: &str, harm: Harm) -> ApiError {
@@ -51,45 +39,60 @@ pub fn rejection(caller: &Caller, title: &str, harm: Harm) -> ApiError {
     rejected(title, harm.into_error(reads_mesh))
 }
 
-/// Rejects the PUT or DELETE of one resource if it would do harm.
+/// Rejects the PUT or DELETE of one resource if it would do harm. It adds the preconditions under
+/// which that answer holds.
 pub async fn require_harmless(
     call: &Call,
     world: &World,
     ops: &mut Vec<Op>,
     title: &str,
 ) -> Result<(), ApiError> {
-    let harm = harm_of(call, world, ops, Intent::Change, title).await?;
+    let admission = Admission::of(&call.state);
+    let found = find_harm(admission.context(world), ops, Intent::Change).await;
+    ops.extend(preconditions(world, ops));
+
+    let harm = found.map_err(|error| rejected(title, error))?;
     harm.map_or(Ok(()), |harm| Err(rejection(&call.caller, title, harm)))
 }
 
 /// The examination of a write. It runs beside the commit, so proxies never wait for it, and a write
 /// that waits long for the store keeps no world alive.
+#[derive(Default)]
 pub struct Examination(JoinSet<ProtectionChange>);
 
 impl Examination {
+    /// Whether these operations can change a protection.
+    pub fn is_needed(ops: &[Op]) -> bool {
+        let mut written = ops.iter().filter(|op| !matches!(op, Op::Require { .. }));
+        written.any(|op| may_change_protection(op.key().kind))
+    }
+
     /// Starts to examine operations that were built from this world.
     pub fn start(call: &Call, before: &World, ops: &[Op]) -> Examination {
-        let mut task = JoinSet::new();
-        let matters =
-            |op: &Op| !matches!(op, Op::Require { .. }) && may_change_protection(op.key().kind);
-        if ops.iter().any(matters) {
-            let examiner = call.state.handler_state::<WriteExaminer>();
-            let writer = call.caller.holder();
-            let explainer = explainer(&call.state);
-            let before = before.clone();
-            let entry = EntryMeta {
-                index: before.index() + 1,
-                time: now(),
-            };
-            let command = Command {
-                id: call.state.replicator.new_id(),
-                ops: ops.to_vec(),
-            };
-            task.spawn(async move {
-                let (after, ..) = before.apply(entry, &command);
-                examiner.examine(writer, explainer, before, after).await
-            });
+        if !Examination::is_needed(ops) {
+            return Examination::default();
         }
+
+        let ops = ops.to_vec();
+        Examination::of_result(call, before, |before| applied(before, ops, now()))
+    }
+
+    /// Starts to examine a write whose result `after` makes of this world.
+    pub fn of_result(
+        call: &Call,
+        before: &World,
+        after: impl FnOnce(&World) -> World + Send + 'static,
+    ) -> Examination {
+        let examiner = call.state.handler_state::<WriteExaminer>();
+        let writer = call.caller.holder();
+        let explainer = explainer(&call.state);
+        let before = before.clone();
+
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let after = after(&before);
+            examiner.examine(writer, explainer, before, after).await
+        });
         Examination(task)
     }
 

@@ -5,7 +5,7 @@ use crate::{
     base::{auth::Action, call::Call, error::ApiError, reply::Json},
     handlers::{
         reads::versions::{require_versioned, uncovered},
-        writes::batch::{self, Checked, Plan, TITLE, is_local, key_of},
+        writes::batch::{self, Checked, Plan, PlannedPut, TITLE, is_local, key_of},
     },
 };
 use http::StatusCode;
@@ -143,8 +143,8 @@ fn of_mesh(
 }
 
 /// A stored resource as the request that writes it.
-pub(super) fn as_request(version: &Resource) -> Decoded {
-    Decoded {
+pub(super) fn as_request(version: &Resource) -> PlannedPut<'static> {
+    PlannedPut::Version(Decoded {
         type_name: version.kind().name().to_owned(),
         name: version.name().to_owned(),
         mesh: version
@@ -154,7 +154,7 @@ pub(super) fn as_request(version: &Resource) -> Decoded {
         labels: ikada_model::Labels::clone(&version.labels),
         spec: version.spec.clone(),
         unheeded: Vec::new(),
-    }
+    })
 }
 
 /// Checks access and validity of a rollback against a world. Nothing is proposed.
@@ -198,6 +198,7 @@ pub async fn check(
     });
 
     let mut skipped = Vec::new();
+    let mut restored = Vec::new();
     for (key, target) in targets {
         let id = ResourceId::from(&key);
         let current = world.current_version(&key);
@@ -233,7 +234,10 @@ pub async fn check(
             continue;
         }
         match target {
-            Some(version) => drop(plan.puts.insert(key, as_request(&version))),
+            Some(version) => {
+                plan.puts.insert(key, as_request(&version));
+                restored.push(version);
+            }
             None if key.kind == Kind::Mesh => {
                 return Err(refused(format!(
                     "{id} did not exist at revision {revision}, and a rollback deletes no mesh"
@@ -243,7 +247,7 @@ pub async fn check(
         }
     }
 
-    let specs = plan.puts.values().map(|version| version.spec.text());
+    let specs = restored.iter().map(|version| version.spec.text());
     let cost = cost::of_resources(specs);
     let _charge = call.state.load.reserve(cost).await?;
     let mut checked = batch::check_plan(call, world, plan).await?;

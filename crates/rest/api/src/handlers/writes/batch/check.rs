@@ -1,309 +1,182 @@
-//! Admits the resources of a batch one after another on a copy of the world, so that each sees the
-//! ones before it.
+//! Checks a batch as a whole, after [`Draft`] has admitted each of its resources.
 
 use super::{
     Plan, Purpose, TITLE,
+    draft::{Draft, DraftItem, UntriedCa, advance},
+    memory::ChangeCharge,
     outcome::{Outcome, is_authored},
-    plan::{Mistakes, is_selected, naming},
+    parts::{self, IN_PARTS, Stage},
+    plan::{Mistakes, is_selected},
+    warnings::{add_to_first_change, warned_items},
 };
 use crate::base::{
-    admission::{Admission, WarningTexts, put_title, rejected},
-    auth::Action,
+    admission::{Admission, put_title, rejected},
     call::Call,
     error::{ApiError, title},
 };
-use crate::handlers::writes::{external_ca, protection};
-use http::StatusCode;
+use crate::handlers::writes::{
+    external_ca,
+    protection::{self, Examination},
+};
 use ikada_admission::{
-    Origin, Settings, Warning, WriteRequest, admit, admit_deletion, owned_by_kubernetes,
+    Settings,
+    safeguards::{Harm, Intent, find_harm_in, may_harm, preconditions},
 };
-use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId};
-use ikada_issuers::ConfiguredCa;
-use ikada_model::{Decoded, Key, Kind, Resource, labels, now};
+use ikada_api_types::batch::{BatchResult, ItemOutcome, ResourceId};
+use ikada_model::{Key, Kind};
 use ikada_world::{
-    Command, EntryMeta, Expect, Op, ProposeError, Put, World,
-    versions::{Edit, is_same_spec, is_versioned_kind},
+    Expect, Op, World,
+    versions::{Edit, is_versioned_kind},
 };
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::collections::HashSet;
 
 /// The most meshes that one batch creates. Each needs new keys.
 const MAX_NEW_MESHES: usize = 32;
-/// The size limit of a batch. It is below that of a Raft entry, so that a dry run fails when the
-/// write would.
-const MAX_BYTES: usize = 1_900_000;
-/// How long a batch looks for policies without effect, each of which may be matched against all
-/// proxies. The rest get the warnings of a PUT.
-const IDLE_SEARCH_TIME: Duration = Duration::from_secs(1);
 const UNTRIED: &str = "its external CA was not called: only the write shows whether it can issue";
+const ALLOW_PARTS: &str = "add --in-parts (inParts) to write them in parts, with the denials \
+                           first. Unchanged resources do not count";
 
 /// A batch that passed all checks and is not proposed yet.
 pub struct Checked {
-    /// The operations, with preconditions on the world that they were built from. It is empty if
-    /// nothing has to change.
-    pub ops: Vec<Op>,
+    /// The operations of each command, with preconditions on the world that they were built from.
+    /// There is none if nothing has to change, and more than one only with [`IN_PARTS`].
+    pub parts: Vec<Vec<Op>>,
     /// That world with the operations applied.
     pub after: World,
     /// What the batch does to each resource.
     pub result: BatchResult,
+    /// The reservation for all this.
+    pub charge: ChangeCharge,
 }
 
-/// The operations so far, and the world that they lead to.
-struct Draft<'a> {
-    call: &'a Call,
-    admission: &'a Admission,
-    base: &'a World,
-    world: World,
-    ops: Vec<Op>,
-    touched: BTreeSet<Key>,
-    /// The resources whose external CA only the write will try.
-    untried: BTreeSet<Key>,
-}
-
-/// Applies operations to a copy of a world.
-fn advance(world: &mut World, ops: Vec<Op>, call: &Call) -> Result<Vec<Op>, ApiError> {
-    let command = Command {
-        id: call.state.replicator.new_id(),
-        ops,
-    };
-    let (_, outcome) = world.advance(
-        EntryMeta {
-            index: world.index() + 1,
-            time: now(),
-        },
-        &command,
-    );
-    outcome
-        .map(|_| command.ops)
-        .map_err(|rejection| ApiError::from_store(TITLE, &ProposeError::Rejected(rejection)))
-}
-
-/// The stored resource, if Kubernetes owns it and the plan only shows what kubectl would do to it.
-fn previewed_object<'w>(world: &'w World, plan: &Plan, key: &Key) -> Option<&'w Resource> {
-    world
-        .get(key)
-        .map(|stored| &**stored)
-        .filter(|stored| plan.purpose == Purpose::Preview && stored.kubernetes_uid().is_some())
-}
-
-impl Draft<'_> {
-    /// Adds operations. Admission has built their preconditions from the copy, whose versions the
-    /// store will never have. So the first operation on a key demands the stored version, and later
-    /// ones demand nothing.
-    fn add(&mut self, mut ops: Vec<Op>) -> Result<(), ApiError> {
-        for op in &mut ops {
-            if let Op::Put(Put { key, expect, .. })
-            | Op::Delete { key, expect }
-            | Op::Require { key, expect } = op
-            {
-                let stored = self
-                    .base
-                    .get(key)
-                    .map_or(Expect::Absent, |r| Expect::Version(r.version));
-                *expect = if self.touched.insert(key.clone()) {
-                    stored
-                } else {
-                    Expect::Any
-                };
-            }
+impl Checked {
+    /// Starts to examine the protections. `before` is the world that it was checked against.
+    pub(super) fn examine(&self, call: &Call, before: &World) -> Examination {
+        if !self.parts.iter().any(|ops| Examination::is_needed(ops)) {
+            return Examination::default();
         }
-        self.ops.extend(advance(&mut self.world, ops, self.call)?);
-        Ok(())
-    }
 
-    /// The world in which a Mesh is admitted. It already has the batch's Secrets of that mesh,
-    /// which may hold its CA.
-    fn with_secrets(&self, mesh: &str, plan: &Plan) -> Result<World, ApiError> {
-        let secrets = plan
-            .puts
-            .iter()
-            .filter(|(key, _)| key.kind == Kind::Secret && *key.mesh == *mesh);
-        let ops = secrets
-            .map(|(key, secret)| {
-                Op::Put(Put::new(
-                    key.clone(),
-                    secret.labels.clone(),
-                    secret.spec.clone(),
-                ))
-            })
-            .collect();
-        let mut world = self.world.clone();
-        advance(&mut world, ops, self.call)?;
-        Ok(world)
-    }
-
-    async fn put(
-        &mut self,
-        key: &Key,
-        decoded: &Decoded,
-        plan: &Plan,
-    ) -> Result<ItemOutcome, ApiError> {
-        let world = if key.kind == Kind::Mesh {
-            self.with_secrets(&key.name, plan)?
-        } else {
-            self.world.clone()
-        };
-        let of_kubernetes = previewed_object(self.base, plan, key)
-            .and_then(Resource::kubernetes_uid)
-            .map(|uid| {
-                let mut decoded = decoded.clone();
-                decoded
-                    .labels
-                    .insert(labels::KUBERNETES_UID.to_owned(), uid.to_owned());
-                decoded
-            });
-        let (origin, decoded) = of_kubernetes
-            .as_ref()
-            .map_or((Origin::Batch, decoded), |decoded| {
-                (Origin::Kubernetes, decoded)
-            });
-        let admitted = admit(
-            self.admission.context(&world),
-            WriteRequest::decoded(origin, key, decoded).stored_before(plan.to_revision.is_some()),
-        )
-        .await;
-        let title = put_title(world.get(key).map(|r| &**r));
-        let admitted = admitted.map_err(|e| rejected(title, e))?;
-        let site = external_ca::site(&self.admission.settings);
-        if let Some(ca) = ConfiguredCa::changed_by(&world, site, &admitted.put) {
-            let outcome = if plan.purpose == Purpose::Write {
-                Box::pin(ca.try_out(&world)).await
-            } else {
-                self.untried.insert(key.clone());
-                ca.check(&world)
-            };
-            outcome.map_err(|violation| rejected(title, external_ca::invalid(violation)))?;
-        }
-        let mut ops = admitted.into_ops();
-        if key.kind.is_mesh_scoped() && world.mesh(&key.mesh).is_none() {
-            // A mesh of the batch that is missing here has mistakes of its own.
-            if plan.puts.contains_key(&Key::new(Kind::Mesh, "", &key.mesh)) {
-                return Ok(ItemOutcome::Created);
-            }
-            return Err(ApiError::bad_request(format!(
-                "there is no mesh {:?}",
-                key.mesh
-            )));
-        }
-        drop(world);
-        if plan.to_revision.is_some() {
-            // A mesh that comes back gets the policies that it had, not the defaults of a new one.
-            ops.retain(|op| op.key() == key || !is_versioned_kind(op.key().kind));
-        }
-        let is_same = |r: &Resource| {
-            matches!(
-                ops.as_slice(),
-                [Op::Put(put)] if is_same_spec(key.kind, &put.spec, &r.spec) && r.labels == put.labels
-            )
-        };
-        let outcome = match self.base.get(key) {
-            None => ItemOutcome::Created,
-            Some(stored) if is_same(stored) && !self.touched.contains(key) => {
-                ItemOutcome::Unchanged
-            }
-            Some(_) => ItemOutcome::Updated,
-        };
-        self.add(if outcome == ItemOutcome::Unchanged {
-            vec![Op::Require {
-                key: key.clone(),
-                expect: Expect::Any,
-            }]
-        } else {
-            ops
-        })?;
-        Ok(outcome)
-    }
-
-    fn delete(&mut self, key: &Key, plan: &Plan) -> Result<(ItemOutcome, Vec<Warning>), ApiError> {
-        let mut warnings = Vec::new();
-        if let Some(current) = self.world.get(key) {
-            let origin = previewed_object(self.base, plan, key)
-                .map_or(Origin::Batch, |_| Origin::Kubernetes);
-            let deletion = admit_deletion(self.admission.context(&self.world), origin, current);
-            let deletion = deletion.map_err(|e| rejected(title::DELETE, e))?;
-            self.add(deletion.ops)?;
-            warnings = deletion.warnings;
-        }
-        Ok((
-            if self.base.get(key).is_some() {
-                ItemOutcome::Deleted
-            } else {
-                ItemOutcome::Unchanged
-            },
-            warnings,
-        ))
+        let after = self.after.clone();
+        Examination::of_result(call, before, |_| after)
     }
 }
 
-/// Writes go in this order, and deletions in the reverse.
-fn rank(kind: Kind) -> u8 {
-    match kind {
-        Kind::Mesh => 0,
-        Kind::Secret | Kind::GlobalSecret => 1,
-        _ => 2,
+fn limit_new_meshes(world: &World, plan: &Plan<'_>) -> Result<(), ApiError> {
+    let is_new_mesh = |key: &&Key| key.kind == Kind::Mesh && world.get(key).is_none();
+    if plan.puts.keys().filter(is_new_mesh).count() > MAX_NEW_MESHES {
+        return Err(ApiError::bad_request(format!(
+            "bad request: one batch creates at most {MAX_NEW_MESHES} meshes"
+        )));
     }
+    Ok(())
 }
 
-/// An upper bound of the operations' size in the log.
-fn encoded_size(ops: &[Op]) -> usize {
-    let key = |key: &Key| key.kind.name().len() + key.mesh.len() + key.name.len() + 24;
-    let content = |put: &Put| {
-        put.spec.text().len()
-            + put
-                .labels
-                .iter()
-                .map(|(k, v)| k.len() + v.len() + 4)
-                .sum::<usize>()
-    };
-    let size = |op: &Op| {
-        key(op.key())
-            + if let Op::Put(put) = op {
-                content(put) + put.owner.as_ref().map_or(0, key)
-            } else {
-                0
-            }
-    };
-    ops.iter().map(size).sum()
+fn reject(key: &Key, error: ApiError) -> Result<(), ApiError> {
+    let mut mistakes = Mistakes::default();
+    mistakes.add(ResourceId::from(key), error)?;
+    mistakes.finish()
 }
 
-/// Preconditions for the policies and Secrets that the store deletes with their owner, so that none
-/// changes between the check and the write.
-fn owned_versions(outcome: &Outcome<'_>, touched: &BTreeSet<Key>) -> Vec<Op> {
-    outcome
+/// Rejects operations that lock the administrators out or lift a protection. They lead from one of
+/// the worlds to the other.
+async fn require_safe(
+    call: &Call,
+    admission: &Admission,
+    [before, after]: [&World; 2],
+    ops: &[Op],
+    intent: Intent,
+) -> Result<(), ApiError> {
+    call.caller.check_lock_out(before, ops)?;
+    if !ops.iter().any(may_harm) {
+        return Ok(());
+    }
+
+    let after = after.clone();
+    let found = find_harm_in(admission.context(before), |_| after, intent).await;
+    let harm: Option<Harm> = found.map_err(|error| rejected(TITLE, error))?;
+    harm.map_or(Ok(()), |harm| {
+        let key = harm.key.clone();
+        reject(&key, protection::rejection(&call.caller, TITLE, harm))
+    })
+}
+
+/// Checks each part as a write of its own, because a later one may fail, and adds the
+/// preconditions under which that holds.
+async fn require_safe_parts(
+    call: &Call,
+    admission: &Admission,
+    base: &World,
+    parts: &mut [Vec<Op>],
+    intent: Intent,
+) -> Result<(), ApiError> {
+    let matters = |op: &Op| may_harm(op) || op.key().kind.is_access_control();
+    let last = parts.iter().rposition(|part| part.iter().any(matters));
+
+    let mut world = base.clone();
+    for part in parts.iter_mut().take(last.map_or(0, |last| last + 1)) {
+        let before = world.clone();
+        *part = advance(&mut world, std::mem::take(part), call)?;
+        require_safe(call, admission, [&before, &world], part, intent).await?;
+
+        // The store gives other versions to what the earlier parts write.
+        let mut guards = preconditions(&before, part);
+        guards.retain(|guard| before.get(guard.key()) == base.get(guard.key()));
+        part.extend(guards);
+    }
+    Ok(())
+}
+
+fn require_stored_version(world: &World, key: &Key) -> Option<Op> {
+    Some(Op::Require {
+        key: key.clone(),
+        expect: Expect::Version(world.get(key)?.version),
+    })
+}
+
+/// Adds the preconditions that a write has only if there is room for them.
+fn add_guards(
+    ops: &mut Vec<Op>,
+    world: &World,
+    outcome: &Outcome<'_>,
+    items: &[DraftItem<'_>],
+    touched: &HashSet<Key>,
+) {
+    // Without them, a simultaneous write of what the batch leaves as it is counts as the later one.
+    let unchanged = items
+        .iter()
+        .filter(|item| item.outcome == ItemOutcome::Unchanged && item.stage != Stage::Deletions)
+        .filter_map(|item| require_stored_version(world, item.key));
+    // The store deletes these with their owner. A mesh with too many must still be deletable.
+    let owned = outcome
         .deleted()
         .filter(|stored| is_authored(stored) && !touched.contains(&stored.key))
-        .map(|stored| Op::Require {
-            key: stored.key.clone(),
-            expect: Expect::Version(stored.version),
-        })
-        .collect()
+        .filter_map(|stored| require_stored_version(world, &stored.key));
+
+    parts::prepend_if_room(ops, owned);
+    parts::prepend_if_room(ops, unchanged);
 }
 
-fn require_writes(
-    call: &Call,
+/// Calls the external CAs that a batch sets, and those whose Secrets it replaces.
+async fn try_external_cas(
     settings: &Settings,
-    world: &World,
-    plan: &Plan,
+    [before, after]: [&World; 2],
+    untried: &[UntriedCa<'_>],
+    parts: &[Vec<Op>],
 ) -> Result<(), ApiError> {
-    plan.require_access(call)?;
-    for (key, decoded) in plan
-        .puts
-        .iter()
-        .map(|(key, decoded)| (key, Some(decoded)))
-        .chain(plan.deletes.iter().map(|key| (key, None)))
-    {
-        let new = decoded.map(|decoded| {
-            WriteRequest::decoded(Origin::Batch, key, decoded).resource(settings, world)
-        });
-        call.caller
-            .require(Action::Write {
-                key,
-                stored: world.get(key).map(|r| &**r),
-                new: new.as_ref(),
-            })
-            .map_err(|e| naming(key, e))?;
+    let mut mistakes = Mistakes::default();
+    for UntriedCa { key, ca, world } in untried {
+        if let Err(violation) = ca.try_out(world).await {
+            let title = put_title(before.get(key).map(|stored| &**stored));
+            let error = rejected(title, external_ca::invalid(violation));
+            mistakes.add(ResourceId::from(*key), error)?;
+        }
+    }
+    mistakes.finish()?;
+
+    for ops in parts {
+        if let Err((key, error)) = external_ca::try_secrets(before, after, settings, ops).await {
+            return reject(&key, rejected(title::UPDATE, error));
+        }
     }
     Ok(())
 }
@@ -311,7 +184,7 @@ fn require_writes(
 /// The revision that last changed one of the plan's resources, for which a repeated batch waits.
 /// The history is asked first, because a stored version also moves when a controller updates what
 /// it derives.
-fn latest_change(world: &World, plan: &Plan) -> u64 {
+fn latest_change(world: &World, plan: &Plan<'_>) -> u64 {
     let was_pruned = |edit: &Edit| {
         let before = plan.prune.as_ref().zip(edit.before.as_deref());
         before.is_some_and(|(prune, before)| is_selected(prune, before))
@@ -337,143 +210,74 @@ fn latest_change(world: &World, plan: &Plan) -> u64 {
 /// # Errors
 /// The caller may not write one of the resources, some of them are not valid, or the batch is too
 /// large.
-pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checked, ApiError> {
+pub async fn check_plan(call: &Call, world: &World, plan: Plan<'_>) -> Result<Checked, ApiError> {
     let admission = &Admission::of(&call.state);
-    require_writes(call, &admission.settings, world, &plan)?;
-    if plan
-        .puts
-        .keys()
-        .filter(|key| key.kind == Kind::Mesh && world.get(key).is_none())
-        .count()
-        > MAX_NEW_MESHES
-    {
-        return Err(ApiError::bad_request(format!(
-            "bad request: one batch creates at most {MAX_NEW_MESHES} meshes"
-        )));
-    }
-    let mut puts = Vec::from_iter(&plan.puts);
-    let mut deletes = Vec::from_iter(&plan.deletes);
-    puts.sort_by_key(|(key, _)| rank(key.kind));
-    deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
+    let may_split = call.flag(IN_PARTS.name, false)?;
+    plan.require_access(call)?;
+    limit_new_meshes(world, &plan)?;
 
-    let mut draft = Draft {
-        call,
-        admission,
-        base: world,
-        world: world.clone(),
-        ops: Vec::new(),
-        touched: BTreeSet::new(),
-        untried: BTreeSet::new(),
-    };
-    let mut outcomes = Vec::new();
-    let mut mistakes = Mistakes::default();
-    for (key, decoded) in puts {
-        match draft.put(key, decoded, &plan).await {
-            Ok(outcome) => outcomes.push((key, outcome, Vec::new())),
-            Err(e) => mistakes.add(ResourceId::from(key), e)?,
-        }
-        tokio::task::yield_now().await;
-    }
-    for key in deletes {
-        match draft.delete(key, &plan) {
-            Ok((outcome, warnings)) => outcomes.push((key, outcome, warnings)),
-            Err(e) => mistakes.add(ResourceId::from(key), e)?,
-        }
-    }
-    mistakes.finish()?;
     let Draft {
         world: after,
         mut ops,
+        steps,
         touched,
+        items,
         untried,
+        charge,
         ..
-    } = draft;
-    if outcomes
-        .iter()
-        .all(|(_, outcome, _)| *outcome == ItemOutcome::Unchanged)
-    {
-        ops.clear();
-    }
-    call.caller.check_lock_out(world, &ops)?;
-    if let Some(harm) = protection::harm_of(call, world, &mut ops, plan.intent, TITLE).await? {
-        let id = ResourceId::from(&harm.key);
-        mistakes.add(id, protection::rejection(&call.caller, TITLE, harm))?;
-        mistakes.finish()?;
-    }
-    if encoded_size(&ops) > MAX_BYTES {
-        // A simultaneous write of what the batch leaves as it is then counts as the later one.
-        let unchanged = outcomes.iter().filter(|it| it.1 == ItemOutcome::Unchanged);
-        let unchanged = BTreeSet::from_iter(unchanged.map(|it| it.0));
-        ops.retain(|op| !matches!(op, Op::Require { key, .. } if unchanged.contains(key)));
-    }
-    let size = encoded_size(&ops);
-    if size > MAX_BYTES {
-        let detail = format!(
-            "the changes have {size} bytes, and one atomic write may have {MAX_BYTES}: write them \
-             in parts, with the denials first. Unchanged resources do not count"
-        );
-        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, TITLE, detail));
-    }
+    } = Draft::of(call, admission, world, &plan).await?;
+    require_safe(call, admission, [world, &after], &ops, plan.intent).await?;
+    ops.extend(preconditions(world, &ops));
 
     let outcome = Outcome::of(&plan, world, &after);
-    let guards = owned_versions(&outcome, &touched);
-    // A mesh that is too large for them must still be deletable.
-    if size + encoded_size(&guards) <= MAX_BYTES {
-        ops.splice(..0, guards);
-    }
-    let (companions, unlisted_companions) = outcome.companions(&call.caller);
-    let preview_id = Some(outcome.id(&call.caller));
-
-    if plan.purpose == Purpose::Write {
-        let tried = external_ca::try_secrets(world, &after, &admission.settings, &ops);
-        if let Err((key, error)) = Box::pin(tried).await {
-            let mut mistakes = Mistakes::default();
-            mistakes.add(ResourceId::from(&key), rejected(title::UPDATE, error))?;
-            mistakes.finish()?;
+    let mut parts = Vec::new();
+    if !parts::fits_one_write(&ops) {
+        if !may_split {
+            return Err(parts::too_large(&ops, ALLOW_PARTS));
         }
+        parts = parts::split(ops, &steps);
+        require_safe_parts(call, admission, world, &mut parts, plan.intent).await?;
+        if let Some(part) = parts.iter().find(|part| !parts::fits_one_write(part)) {
+            let way_out = "they cannot be split, so make the largest resource smaller";
+            return Err(parts::too_large(part, way_out));
+        }
+    } else if !ops.is_empty() {
+        add_guards(&mut ops, world, &outcome, &items, &touched);
+        parts.push(ops);
     }
 
-    let mut items = Vec::new();
-    let start = Instant::now();
-    for (key, outcome, mut warnings) in outcomes {
-        if let Some(decoded) = plan.puts.get(key) {
-            let origin = if start.elapsed() < IDLE_SEARCH_TIME {
-                Origin::Batch
-            } else {
-                Origin::Rest
-            };
-            warnings = ikada_admission::warnings(
-                admission.context(world),
-                WriteRequest::decoded(origin, key, decoded),
-                Some(&after),
-            );
-        }
-        let mut warnings = WarningTexts::of(&call.caller, key.kind, warnings).all();
-        warnings.extend(
-            previewed_object(world, &plan, key)
-                .filter(|_| outcome != ItemOutcome::Unchanged)
-                .map(owned_by_kubernetes),
+    let mut items = warned_items(call, admission, &plan, [world, &after], items).await;
+    if parts.len() > 1 {
+        let warning = format!(
+            "this change exceeds one atomic write, so it takes {} writes (--in-parts)",
+            parts.len()
         );
-        warnings.extend(untried.contains(key).then(|| UNTRIED.to_owned()));
-        items.push(BatchItem {
-            id: ResourceId::from(key),
-            outcome,
-            warnings,
-        });
-        tokio::task::yield_now().await;
+        add_to_first_change(&mut items, warning);
     }
-    let revision = latest_change(world, &plan);
+    if plan.purpose == Purpose::Write {
+        let tried = try_external_cas(&admission.settings, [world, &after], &untried, &parts);
+        Box::pin(tried).await?;
+    } else {
+        let ids = HashSet::<ResourceId>::from_iter(untried.iter().map(|it| it.key.into()));
+        for item in items.iter_mut().filter(|item| ids.contains(&item.id)) {
+            item.warnings.push(UNTRIED.to_owned());
+        }
+    }
+
+    let (companions, unlisted_companions) = outcome.companions(&call.caller);
+    let result = BatchResult {
+        revision: latest_change(world, &plan),
+        to_revision: plan.to_revision,
+        items,
+        companions,
+        unlisted_companions,
+        preview_id: Some(outcome.id(&call.caller)),
+        ..BatchResult::default()
+    };
     Ok(Checked {
-        ops,
+        parts,
         after,
-        result: BatchResult {
-            written: false,
-            revision,
-            to_revision: plan.to_revision,
-            items,
-            companions,
-            unlisted_companions,
-            preview_id,
-        },
+        result,
+        charge,
     })
 }

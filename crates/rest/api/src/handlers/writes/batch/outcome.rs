@@ -7,7 +7,7 @@
 use super::{Checked, Plan, TITLE};
 use crate::{
     base::{call::Call, caller::Caller, endpoint::Param, error::ApiError},
-    handlers::writes::protection::{Examination, add_to_items},
+    handlers::writes::protection::add_to_items,
 };
 use digest_io::IoWrapper;
 use http::StatusCode;
@@ -59,12 +59,12 @@ fn shown_content(caller: &Caller, resource: &Resource) -> Option<State> {
 
 /// What a batch changes in the store.
 pub(super) struct Outcome<'a> {
-    plan: &'a Plan,
+    plan: &'a Plan<'a>,
     changes: Vec<Change>,
 }
 
 impl<'a> Outcome<'a> {
-    pub(super) fn of(plan: &'a Plan, before: &World, after: &World) -> Self {
+    pub(super) fn of(plan: &'a Plan<'a>, before: &World, after: &World) -> Self {
         let mut changes = after.changes_since(before).policy;
         changes.retain(Change::is_material);
         Outcome { plan, changes }
@@ -166,7 +166,7 @@ pub async fn previewed(
     mut checked: Checked,
 ) -> Result<Checked, ApiError> {
     if is_outdated(call, &checked.result) {
-        let examination = Examination::start(call, world, &checked.ops);
+        let examination = checked.examine(call, world);
         let change = examination.finish().await;
         add_to_items(&call.caller, &mut checked.result.items, change);
     }

@@ -1,6 +1,6 @@
-//! Decodes a batch request into the resources to write and to delete.
+//! Reads from a batch request which resources to write and to delete.
 
-use super::TITLE;
+use super::{SPLIT_FOLDER, TITLE};
 use crate::{
     base::{
         auth::Action,
@@ -12,25 +12,57 @@ use crate::{
     handlers::writes::write::decode_error,
 };
 use ikada_admission::safeguards::Intent;
-use ikada_api_types::batch::{BatchRequest, Prune, ResourceId};
+use ikada_api_types::batch::{BatchRequest, Prune, ResourceId, ResourceText};
 use ikada_model::{Decoded, JsonExt, Key, Kind, Mode, Resource, decode, labels};
 use ikada_world::{
     World,
     versions::{is_versioned, is_versioned_kind, mesh_of},
 };
-use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use serde::Deserialize;
+use serde_json::{Value, value::RawValue};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 /// The most resources that a request may name.
-const MAX_ITEMS: usize = 50_000;
+const MAX_ITEMS: usize = 250_000;
 /// The most mistakes that an error lists.
 const MAX_MISTAKES: usize = 100;
 
+/// A resource to create or replace.
+pub enum PlannedPut<'a> {
+    /// The request has it at this position. It is decoded whenever it is needed.
+    Text { position: usize, text: &'a RawValue },
+    /// It is an earlier version.
+    Version(Decoded),
+}
+
+impl PlannedPut<'_> {
+    pub(super) fn decode(&self, kind: Kind) -> Result<Decoded, ApiError> {
+        match self {
+            PlannedPut::Text { text, .. } => {
+                decode::from_bytes(kind, text.get().as_bytes()).map_err(decode_error)
+            }
+            PlannedPut::Version(decoded) => Ok(decoded.clone()),
+        }
+    }
+
+    /// What an error calls it if it does not decode.
+    pub(super) fn place(&self, key: &Key) -> String {
+        match self {
+            PlannedPut::Text { position, .. } => place_in_request(*position),
+            PlannedPut::Version(_) => ResourceId::from(key).to_string(),
+        }
+    }
+}
+
+fn place_in_request(position: usize) -> String {
+    format!("resources[{position}]")
+}
+
 /// What a batch wants.
 #[derive(Default)]
-pub struct Plan {
+pub struct Plan<'a> {
     /// The resources to create or replace.
-    pub puts: BTreeMap<Key, Decoded>,
+    pub puts: BTreeMap<Key, PlannedPut<'a>>,
     /// The resources to delete.
     pub deletes: BTreeSet<Key>,
     /// What has selected some of them.
@@ -135,15 +167,36 @@ pub fn key_of(id: &ResourceId) -> Result<Key, ApiError> {
     Ok(Key::new(kind, &id.mesh, &id.name))
 }
 
-fn decode_resource(body: &Value) -> Result<(Key, Decoded), ApiError> {
+/// The fields of a resource that name it. Admission rejects a body that decodes to other names.
+#[derive(Deserialize)]
+struct WrittenNames {
+    #[serde(rename = "type")]
+    kind: String,
+    mesh: Option<String>,
+    name: String,
+}
+
+fn unreadable(error: serde_json::Error) -> ApiError {
+    ApiError::bad_request(format!("the resource cannot be read: {error}"))
+}
+
+/// The key of a resource, whose other fields are skipped.
+fn written_key(text: &RawValue) -> Result<Key, ApiError> {
+    let WrittenNames { kind, mesh, name } = serde_json::from_str(text.get()).map_err(unreadable)?;
+    let mesh = decode::mesh_or_default(kind_of(&kind)?, mesh).unwrap_or_default();
+    key_of(&ResourceId { kind, mesh, name })
+}
+
+/// The key of a resource that decodes.
+fn decoded_key(text: &RawValue) -> Result<Key, ApiError> {
+    let body: Value = serde_json::from_str(text.get()).map_err(unreadable)?;
     let kind = kind_of(body["type"].text())?;
-    let decoded = decode::decode(kind, body).map_err(decode_error)?;
-    let id = ResourceId {
+    let decoded = decode::decode(kind, &body).map_err(decode_error)?;
+    key_of(&ResourceId {
         kind: kind.name().to_owned(),
-        mesh: decoded.mesh.clone().unwrap_or_default(),
-        name: decoded.name.clone(),
-    };
-    Ok((key_of(&id)?, decoded))
+        mesh: decoded.mesh.unwrap_or_default(),
+        name: decoded.name,
+    })
 }
 
 /// Whether this control plane owns a resource, as opposed to holding a copy that KDS or Kubernetes
@@ -172,7 +225,7 @@ pub(super) fn is_selected(prune: &Prune, resource: &Resource) -> bool {
 
 /// A folder owns its label only in the meshes that the request names. In another one, the label may
 /// be that of another folder.
-fn check_pruned_meshes(plan: &Plan, prune: &Prune, pruned: &[Key]) -> Result<(), ApiError> {
+fn check_pruned_meshes(plan: &Plan<'_>, prune: &Prune, pruned: &[Key]) -> Result<(), ApiError> {
     let mut named = BTreeSet::from_iter(plan.puts.keys().map(mesh_of));
     named.extend(prune.mesh.iter().chain(&prune.meshes).map(String::as_str));
 
@@ -192,7 +245,12 @@ fn check_pruned_meshes(plan: &Plan, prune: &Prune, pruned: &[Key]) -> Result<(),
 }
 
 /// The stored resources that a selector prunes, as far as the caller can see them.
-fn pruned(call: &Call, world: &World, prune: &Prune) -> Result<Vec<Key>, ApiError> {
+fn pruned(
+    call: &Call,
+    world: &World,
+    plan: &Plan<'_>,
+    prune: &Prune,
+) -> Result<Vec<Key>, ApiError> {
     // The control plane sets these on everything, so they would select resources that nobody
     // labelled.
     if prune
@@ -215,6 +273,7 @@ fn pruned(call: &Call, world: &World, prune: &Prune) -> Result<Vec<Key>, ApiErro
         .filter(|kind| *kind != Kind::Mesh && (is_versioned_kind(*kind) || is_secret(*kind)));
     let selected = kinds
         .flat_map(|kind| world.list(kind))
+        .filter(|r| !plan.puts.contains_key(&r.key))
         .filter(|r| is_selected(prune, r) && (is_versioned(r) || is_secret(r.kind())));
     Ok(selected
         .filter(|r| is_local(&call.state, r) && call.caller.reads(&r.key))
@@ -222,28 +281,55 @@ fn pruned(call: &Call, world: &World, prune: &Prune) -> Result<Vec<Key>, ApiErro
         .collect())
 }
 
-impl Plan {
-    pub(super) fn of(call: &Call, world: &World, request: &BatchRequest) -> Result<Plan, ApiError> {
+impl<'a> Plan<'a> {
+    pub(super) fn of(
+        call: &Call,
+        world: &World,
+        request: &'a BatchRequest<ResourceText>,
+    ) -> Result<Plan<'a>, ApiError> {
         let count = request.resources.len() + request.delete.len();
         if count > MAX_ITEMS {
             return Err(ApiError::bad_request(format!(
-                "bad request: the batch names {count} resources, the limit is {MAX_ITEMS}"
+                "bad request: the batch names {count} resources, the limit is {MAX_ITEMS}: \
+                 {SPLIT_FOLDER}"
             )));
         }
         if count == 0 {
             // Otherwise the permission for each resource is asked for.
             call.caller.require(Action::list(Kind::Mesh, None))?;
         }
+
+        // An error names the resources that do not decode too, in the words of a PUT.
+        let mut plan = Plan::named(call, world, request, written_key)
+            .or_else(|_| Plan::named(call, world, request, decoded_key))?;
+        if let Some(prune) = &request.prune {
+            let pruned = pruned(call, world, &plan, prune)?;
+            check_pruned_meshes(&plan, prune, &pruned)?;
+            plan.deletes.extend(pruned);
+            plan.prune = Some(prune.clone());
+        }
+        Ok(plan)
+    }
+
+    /// The resources that a request names itself.
+    fn named(
+        call: &Call,
+        world: &World,
+        request: &'a BatchRequest<ResourceText>,
+        key_of_text: fn(&RawValue) -> Result<Key, ApiError>,
+    ) -> Result<Plan<'a>, ApiError> {
         let mut plan = Plan::default();
         let mut mistakes = Mistakes::default();
         let twice = || ApiError::bad_request("the batch names this resource twice");
-        for (i, body) in request.resources.iter().enumerate() {
-            match decode_resource(body) {
-                Ok((key, _)) if plan.puts.contains_key(&key) => {
-                    mistakes.add(ResourceId::from(&key), twice())?
+        for (position, text) in request.resources.iter().enumerate() {
+            match key_of_text(text).map(|key| plan.puts.entry(key)) {
+                Ok(Entry::Occupied(named)) => {
+                    mistakes.add(ResourceId::from(named.key()), twice())?;
                 }
-                Ok((key, decoded)) => drop(plan.puts.insert(key, decoded)),
-                Err(e) => mistakes.add(format!("resources[{i}]"), e)?,
+                Ok(Entry::Vacant(free)) => {
+                    free.insert(PlannedPut::Text { position, text });
+                }
+                Err(e) => mistakes.add(place_in_request(position), e)?,
             }
         }
         for (i, id) in request.delete.iter().enumerate() {
@@ -253,29 +339,39 @@ impl Plan {
                 Err(e) => mistakes.add(format!("delete[{i}]"), e)?,
             }
         }
-        for key in plan.puts.keys().filter(|key| {
-            key.kind.is_mesh_scoped() && plan.deletes.contains(&Key::new(Kind::Mesh, "", &key.mesh))
-        }) {
-            mistakes.add(
-                ResourceId::from(key),
-                ApiError::bad_request("the batch deletes the mesh of this resource"),
-            )?;
+
+        plan.check_deleted_meshes(&mut mistakes)?;
+        if let Some(prune) = request.prune.as_ref().filter(|prune| !prune.take_over) {
+            plan.check_other_folders(call, world, prune, &mut mistakes)?;
         }
-        for (label, value) in request
-            .prune
-            .iter()
-            .filter(|prune| !prune.take_over)
-            .flat_map(|prune| &prune.labels)
-        {
-            // A caller who may not read a resource learns nothing about it here, and cannot write
-            // it either unless a role says so.
-            for stored in plan
-                .puts
-                .keys()
-                .filter_map(|key| world.get(key))
-                .filter(|stored| call.caller.reads(&stored.key))
-            {
-                if let Some(other) = stored.label(label).filter(|other| other != value) {
+        mistakes.finish()?;
+        Ok(plan)
+    }
+
+    fn check_deleted_meshes(&self, mistakes: &mut Mistakes) -> Result<(), ApiError> {
+        let meshes = self.deletes.iter().filter(|key| key.kind == Kind::Mesh);
+        let meshes = BTreeSet::from_iter(meshes.map(|key| &key.name));
+        for key in self.puts.keys().filter(|key| meshes.contains(&key.mesh)) {
+            let error = ApiError::bad_request("the batch deletes the mesh of this resource");
+            mistakes.add(ResourceId::from(key), error)?;
+        }
+        Ok(())
+    }
+
+    fn check_other_folders(
+        &self,
+        call: &Call,
+        world: &World,
+        prune: &Prune,
+        mistakes: &mut Mistakes,
+    ) -> Result<(), ApiError> {
+        for (label, value) in &prune.labels {
+            for stored in self.puts.keys().filter_map(|key| world.get(key)) {
+                // A caller who may not read a resource learns nothing about it here, and cannot
+                // write it either unless a role says so.
+                if let Some(other) = stored.label(label).filter(|other| other != value)
+                    && call.caller.reads(&stored.key)
+                {
                     let detail = format!(
                         "it belongs to another folder, {label}={other}: remove it there, or take \
                          it over (--take-over, prune.takeOver)"
@@ -284,15 +380,7 @@ impl Plan {
                 }
             }
         }
-        mistakes.finish()?;
-        if let Some(prune) = &request.prune {
-            let mut pruned = pruned(call, world, prune)?;
-            pruned.retain(|key| !plan.puts.contains_key(key));
-            check_pruned_meshes(&plan, prune, &pruned)?;
-            plan.deletes.extend(pruned);
-            plan.prune = Some(prune.clone());
-        }
-        Ok(plan)
+        Ok(())
     }
 
     /// Refuses the whole batch if one of its resources cannot be written here, or not by this

@@ -12,7 +12,7 @@ use crate::{
         body,
         call::Call,
         error::{ApiError, title},
-        reply::{Content, Describe, Json, Prepared, RequestBody, Schemas, Unparsed},
+        reply::{Content, Describe, Json, Prepared, Schemas, Unparsed, read_json},
     },
     handlers::writes::{
         batch::{self, TITLE},
@@ -24,10 +24,11 @@ use calls::Calls;
 use http::StatusCode;
 use ikada_api_types::{
     adoption::PlainTextCall,
-    batch::{BatchResult, PendingProxy, ProxyState, ResourceId, Rollout, ZoneRolloutState},
+    batch::{
+        BatchResult, PendingProxy, ProxyState, ResourceId, ResourceText, Rollout, ZoneRolloutState,
+    },
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
-use ikada_request_budget::cost;
 use ikada_shares::Pool;
 use ikada_traffic::MIN_CALLS;
 use ikada_world::World;
@@ -517,10 +518,10 @@ impl Watch {
 /// form takes memory from the budget of all requests.
 async fn write(call: Arc<Call>, body: Bytes) -> Result<(BatchResult, Undo), ApiError> {
     let load = call.state.load.clone();
-    let cost = cost::of_json(&body, call.endpoint.resource_depth.unwrap_or(0)).bytes;
+    let cost = call.reserved_bytes;
 
     let written = Box::pin(async move {
-        let Json(request) = Json::<WatchRequest>::read(body, title::PROCESS)?;
+        let request = read_json::<WatchRequest<ResourceText>>(&body, title::PROCESS)?;
         let call = &*call;
         let request = &request.batch;
         let undo = &Mutex::new(Undo::default());
@@ -537,9 +538,12 @@ async fn write(call: Arc<Call>, body: Bytes) -> Result<(BatchResult, Undo), ApiE
     load.work(cost, written).await?
 }
 
-fn check_limits(request: &WatchRequest) -> Result<(), ApiError> {
+fn check_limits(call: &Call, request: &WatchRequest<ResourceText>) -> Result<(), ApiError> {
     let problem = match request {
         _ if request.batch.dry_run => "a dry run cannot be watched".to_owned(),
+        _ if call.flag(batch::IN_PARTS.name, false)? => {
+            "a write in parts cannot be watched".to_owned()
+        }
         _ if !(1..=MAX_SECONDS).contains(&request.seconds) => {
             format!("the watch must last from 1 to {MAX_SECONDS} seconds")
         }
@@ -560,10 +564,10 @@ pub async fn post(
     body: Unparsed<Json<WatchRequest>>,
 ) -> Result<Prepared<States>, ApiError> {
     let state = call.state.clone();
-    let Json(request) = Json::<WatchRequest>::read(body.0.clone(), title::PROCESS)?;
+    let request = read_json::<WatchRequest<ResourceText>>(&body.0, title::PROCESS)?;
     let before = call.fresh_world().await?;
     let checked = batch::check(&call, &before, &request.batch, batch::Purpose::DryRun).await?;
-    check_limits(&request)?;
+    check_limits(&call, &request)?;
     if request.rollback_on_error {
         Undo::of(&before, &checked)
             .check(&call, &checked.after)

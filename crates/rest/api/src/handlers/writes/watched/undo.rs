@@ -52,7 +52,7 @@ impl Undo {
         )
     }
 
-    fn plan(&self, to_revision: u64) -> Plan {
+    fn plan(&self, to_revision: u64) -> Plan<'static> {
         let mut plan = Plan {
             to_revision: Some(to_revision),
             intent: Intent::UndoOfFailure,

@@ -1,0 +1,95 @@
+//! The items of a batch's answer, with admission's warnings.
+//!
+//! A warning compares a resource with others, which costs several times as much as admitting it.
+//! So only a bounded number of resources get them, in the order in which they matter.
+
+use super::{
+    Plan,
+    draft::{DraftItem, previewed_object},
+    parts::Stage,
+};
+use crate::base::{
+    admission::{Admission, WarningTexts},
+    call::Call,
+};
+use ikada_admission::{Origin, WriteRequest, owned_by_kubernetes};
+use ikada_api_types::batch::{BatchItem, ResourceId};
+use ikada_world::World;
+use std::time::{Duration, Instant};
+
+/// The most written resources that get warnings. The answer says how many have got none.
+const MAX_CHANGED: usize = 5000;
+/// In a batch with more unchanged resources, those get no warnings. They got them when they were
+/// written.
+const MAX_UNCHANGED: usize = 500;
+/// How long a batch looks for policies without effect, each of which may be matched against all
+/// proxies. The rest get the warnings of a PUT.
+const IDLE_SEARCH_TIME: Duration = Duration::from_secs(1);
+
+/// Adds a warning about the whole batch to the first resource that it changes.
+pub(super) fn add_to_first_change(items: &mut [BatchItem], warning: String) {
+    if let Some(item) = items.iter_mut().find(|item| item.outcome.is_change()) {
+        item.warnings.push(warning);
+    }
+}
+
+/// The positions of the items that get warnings, and the number of written ones that get none.
+fn warned_positions(items: &[DraftItem<'_>]) -> (Vec<usize>, usize) {
+    let puts = (0..items.len()).filter(|at| items[*at].stage != Stage::Deletions);
+    let (mut warned, unchanged): (Vec<_>, Vec<_>) =
+        puts.partition(|at| items[*at].outcome.is_change());
+
+    warned.sort_by_key(|at| items[*at].stage);
+    let omitted = warned.len().saturating_sub(MAX_CHANGED);
+    warned.truncate(MAX_CHANGED);
+    if unchanged.len() <= MAX_UNCHANGED {
+        warned.extend(unchanged);
+    }
+    (warned, omitted)
+}
+
+pub(super) async fn warned_items(
+    call: &Call,
+    admission: &Admission,
+    plan: &Plan<'_>,
+    [before, after]: [&World; 2],
+    mut drafted: Vec<DraftItem<'_>>,
+) -> Vec<BatchItem> {
+    let (positions, omitted) = warned_positions(&drafted);
+    let start = Instant::now();
+    for at in positions {
+        let DraftItem { key, warnings, .. } = &mut drafted[at];
+        let origin = if start.elapsed() < IDLE_SEARCH_TIME {
+            Origin::Batch
+        } else {
+            Origin::Rest
+        };
+        if let Some(Ok(decoded)) = plan.puts.get(*key).map(|put| put.decode(key.kind)) {
+            let request = WriteRequest::decoded(origin, key, &decoded);
+            *warnings = ikada_admission::warnings(admission.context(before), request, Some(after));
+        }
+        tokio::task::yield_now().await;
+    }
+
+    let answered = drafted.into_iter().map(|item| {
+        let mut warnings = WarningTexts::of(&call.caller, item.key.kind, item.warnings).all();
+        if item.outcome.is_change() {
+            warnings.extend(previewed_object(before, plan, item.key).map(owned_by_kubernetes));
+        }
+        BatchItem {
+            id: ResourceId::from(item.key),
+            outcome: item.outcome,
+            warnings,
+        }
+    });
+    let mut items = Vec::from_iter(answered);
+
+    if omitted > 0 {
+        let warning = format!(
+            "only {MAX_CHANGED} resources of this change were searched for warnings, and {omitted} \
+             were not: run `ikadactl validate` on the files, and `ikadactl check` after the write"
+        );
+        add_to_first_change(&mut items, warning);
+    }
+    items
+}
