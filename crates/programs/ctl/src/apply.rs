@@ -1,26 +1,28 @@
 //! `apply`.
 
+mod files;
+mod folder;
 mod kuma;
 mod objects;
 mod read;
 mod sources;
 mod watch;
 
-pub use read::{PreparedResource, gather, print_resources};
+pub use files::{Files, gather};
+pub use folder::FolderBatch;
+pub use read::{PreparedResource, print_resources};
 
 use crate::base::{
     args::Root,
-    batch::{self, WriteFlags},
+    batch::{self, PartsFlag, WriteFlags, WriteRoute},
     client::Client,
     consent::ConsentFlags,
-    drains::Forecast,
 };
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use clap::Args;
-use ikada_api_types::batch::{BatchRequest, Prune};
+use ikada_api_types::batch::Prune;
 use ikada_cli::Pairs;
-use serde_json::Value;
-use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+use std::{process::ExitCode, time::Duration};
 
 /// `apply`.
 #[derive(Debug, Args)]
@@ -59,8 +61,10 @@ pub struct Apply {
     pub consent: ConsentFlags,
     /// Fail if the control plane is Kuma's, which has no atomic writes. --prune, --wait, --watch
     /// and --message imply it
-    #[arg(long)]
+    #[arg(long, conflicts_with = "in_parts")]
     pub atomic: bool,
+    #[command(flatten)]
+    pub parts: PartsFlag,
     /// Set this label on the resources, and delete those that have it and are not among them. It
     /// fails if one of those is in a mesh that the files do not name
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
@@ -75,7 +79,7 @@ pub struct Apply {
     pub write: WriteFlags,
     /// After the proxies have acknowledged the change, compare the affected calls with the time
     /// before, for this long (up to 1h). The proxies get 2 minutes, unless you add --wait --timeout
-    #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with_all = ["dry_run", "require_all"])]
+    #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with_all = ["dry_run", "require_all", "in_parts"])]
     pub watch: Option<Duration>,
     /// With --watch, undo the change if a proxy rejects it or clearly more calls fail
     #[arg(long, requires = "watch")]
@@ -102,12 +106,16 @@ impl Apply {
 ///
 /// # Errors
 /// A document is wrong, or the control plane rejects the write. Nothing is stored then, except by
-/// Kuma's control plane.
+/// Kuma's control plane, or if a later part of `--in-parts` fails.
 pub async fn run(root: &Root, args: &Apply) -> Result<ExitCode> {
-    let resources = gather(Some(root), &args.file, &args.vars, &args.mesh).await?;
-    let client = Client::new(root)?;
-
-    if args.is_kumactl_command() && !batch::is_supported(&client).await? {
+    let files = Files::open(Some(root), &args.file, &args.vars, &args.mesh).await?;
+    let client = files.or_mistakes(Client::new(root)).await?;
+    if args.is_kumactl_command()
+        && !files
+            .or_mistakes(batch::is_supported(&client).await)
+            .await?
+    {
+        let resources = files.all().await?;
         if args.consent.dry_run {
             kuma::dry_run(&resources)?;
         } else {
@@ -116,32 +124,29 @@ pub async fn run(root: &Root, args: &Apply) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let prune = pruning(
-        args.prune.as_ref(),
-        args.take_over,
-        &args.file,
-        &args.prune_mesh,
-    )?;
-    let request = BatchRequest {
-        dry_run: args.consent.dry_run,
-        message: args.write.message.clone().unwrap_or_default(),
-        ..batch_request(&resources, prune)?
+    let named = &args.prune_mesh;
+    let prune = pruning(args.prune.as_ref(), args.take_over, &args.file, named)?;
+    let FolderBatch { mut request, keys } = FolderBatch::read(&files, prune).await?;
+    request.message = args.write.message.clone().unwrap_or_default();
+    let route = WriteRoute {
+        forecasts: true,
+        ..args.parts.route("/_batch")
     };
-    let forecast = Forecast::ask(&client, request.clone()).await;
-    forecast.warn_of_drains();
-    forecast.warn_of_lockouts();
 
-    let mut code = ExitCode::SUCCESS;
     if let Some(duration) = args.watch {
-        code = watch::run(&client, request, duration, args).await?;
-    } else if args.is_kumactl_command() && !args.consent.dry_run {
-        let result = batch::send(&client, "/_batch", &request, args.consent, &args.write).await?;
-        kuma::print_result(&resources, &result)?;
-    } else {
-        batch::write(&client, "/_batch", &request, args.consent, &args.write).await?;
+        let preview = batch::dry_run(&client, route, &request).await;
+        let preview = files.or_mistakes(preview).await?;
+        return watch::run(&client, request, &preview, duration, args).await;
     }
-    forecast.warn_if_incomplete();
-    Ok(code)
+
+    let sent = batch::send(&client, route, &request, args.consent, &args.write).await;
+    let sent = files.or_mistakes(sent).await?;
+    if args.is_kumactl_command() && !args.consent.dry_run {
+        kuma::print_result(&keys, &sent.result)?;
+    } else {
+        sent.report(&client, args.consent, &args.write).await?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// What `--prune` selects.
@@ -166,48 +171,4 @@ pub fn pruning(
         meshes: meshes.to_vec(),
         take_over,
     }))
-}
-
-/// The documents, each resource once. Several files may repeat one, such as their Mesh.
-fn distinct(resources: &[PreparedResource]) -> Result<Vec<Value>> {
-    let mut seen = BTreeMap::new();
-    let mut documents = Vec::new();
-    for resource in resources {
-        match seen.insert(resource.key(), &resource.body) {
-            None => documents.push(resource.body.clone()),
-            Some(earlier) if *earlier == resource.body => {}
-            Some(_) => bail!(
-                "nothing was written: the files have two different versions of {}",
-                resource.key()
-            ),
-        }
-    }
-    Ok(documents)
-}
-
-/// The resources as one atomic write. With `--prune`, each gets the labels by which a later run
-/// finds it.
-pub fn batch_request(resources: &[PreparedResource], prune: Option<Prune>) -> Result<BatchRequest> {
-    let mut resources = distinct(resources)?;
-    for (label, value) in prune.iter().flat_map(|prune| &prune.labels) {
-        for resource in &mut resources {
-            if let Some(other) = resource["labels"][label]
-                .as_str()
-                .filter(|other| *other != value.as_str())
-            {
-                bail!(
-                    "nothing was written: {} {} has the label {label}={other}, but --prune says \
-                     {value}",
-                    resource["type"],
-                    resource["name"]
-                );
-            }
-            resource["labels"][label] = value.as_str().into();
-        }
-    }
-    Ok(BatchRequest {
-        resources,
-        prune,
-        ..BatchRequest::default()
-    })
 }

@@ -1,13 +1,13 @@
 //! `delete`.
 
 use crate::{
-    apply::gather,
+    apply::Files,
     base::{
         args::{Root, types},
-        batch::{self, WriteFlags},
-        client::{Client, item},
+        batch::{self, PartsFlag, WriteFlags, WriteRoute},
+        client::Client,
         consent::ConsentFlags,
-        drains::{Forecast, decides_about_plain_text},
+        drains::{self, Forecast, decides_about_plain_text},
         effect::split_warnings,
         names::{absence, locate, require_mesh, subject},
         output,
@@ -15,9 +15,10 @@ use crate::{
 };
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use ikada_api_types::batch::{BatchRequest, ResourceId};
+use ikada_api_types::batch::{BatchRequest, ItemOutcome, ResourceId};
 use ikada_cli::Pairs;
 use ikada_model::{Key, Kind};
+use std::collections::{BTreeSet, HashSet};
 
 const EXAMPLES: &str = "The resources of files are deleted together, or none of them is.
 On a terminal, deleting a mesh first shows what it holds, and asks.
@@ -59,75 +60,109 @@ pub struct Delete {
     pub ignore_not_found: bool,
     #[command(flatten)]
     pub write: WriteFlags,
+    #[command(flatten)]
+    pub parts: PartsFlag,
 }
 
 impl Delete {
-    /// `meshes` are deleted by the same command, so they may be gone too. Any other missing mesh
-    /// may be misspelt.
-    async fn missing(&self, client: &Client, key: &Key, meshes: &[String]) -> Result<()> {
-        if self.ignore_not_found {
-            let needs_mesh =
-                key.kind.is_mesh_scoped() && !meshes.iter().any(|mesh| **mesh == *key.mesh);
-            return if needs_mesh {
-                require_mesh(client, &key.mesh).await
-            } else {
-                Ok(())
-            };
+    /// Decides about resources that do not exist. `named` has all of the command. A mesh among
+    /// those may be gone too, but any other missing mesh may be misspelt.
+    async fn missing(&self, client: &Client, absent: &[Key], named: &[Key]) -> Result<()> {
+        if let Some(key) = absent.first().filter(|_| !self.ignore_not_found) {
+            bail!(
+                "there is no {} with name {:?}{}",
+                key.kind,
+                &*key.name,
+                absence(client, key.kind, &key.mesh, &key.name).await
+            );
         }
-        bail!(
-            "there is no {} with name {:?}{}",
-            key.kind,
-            &*key.name,
-            absence(client, key.kind, &key.mesh, &key.name).await
-        )
+
+        let in_mesh = absent.iter().filter(|key| key.kind.is_mesh_scoped());
+        let mut meshes = BTreeSet::from_iter(in_mesh.map(|key| &key.mesh));
+        for deleted in named.iter().filter(|key| key.kind == Kind::Mesh) {
+            meshes.remove(&deleted.name);
+        }
+        for mesh in meshes {
+            require_mesh(client, mesh).await?;
+        }
+        Ok(())
     }
 
-    /// Deletes resources in one atomic write.
-    async fn together(&self, client: &Client, all: Vec<(Key, String)>) -> Result<()> {
-        let meshes = Vec::from_iter(
-            all.iter()
-                .filter(|(key, _)| key.kind == Kind::Mesh)
-                .map(|(key, _)| key.name.to_string()),
-        );
-        let mut delete = Vec::new();
-        for (key, path) in all {
-            let answer = client.get(&path).await?;
-            if answer.is_absent() {
-                self.missing(client, &key, &meshes).await?;
-                // An earlier run may have deleted it without a confirmation.
-                if self.write.wait {
-                    delete.push(ResourceId::from(&key));
-                }
-            } else {
-                // A synced resource is stored under another name. Whoever may not read it can still
-                // delete it by that name.
-                let stored = answer.ok().and_then(|answer| answer.decode::<ResourceId>());
-                delete.push(stored.unwrap_or_else(|_| ResourceId::from(&key)));
-            }
+    /// Deletes the resources of files. A dry run says which of them exist.
+    async fn of_files(&self, client: &Client, keys: &[Key]) -> Result<()> {
+        let mut request = deletion(keys.iter().map(ResourceId::from).collect());
+        let route = WriteRoute {
+            forecasts: keys.iter().any(|key| may_lock_out(key.kind)),
+            ..self.parts.route("/_batch")
+        };
+        let preview = batch::dry_run(client, route, &request).await?;
+
+        let unchanged = preview.items.iter();
+        let unchanged = unchanged.filter(|item| item.outcome == ItemOutcome::Unchanged);
+        let absent_ids: HashSet<&ResourceId> = unchanged.map(|item| &item.id).collect();
+        let named = keys.iter().zip(&request.delete);
+        let absent = named.filter(|(_, id)| absent_ids.contains(id));
+        let absent = Vec::from_iter(absent.map(|(key, _)| key.clone()));
+        self.missing(client, &absent, keys).await?;
+        if let Some(impact) = &preview.forecast {
+            drains::warn_of_lockouts(impact);
         }
-        if delete.is_empty() {
+
+        // An earlier run may have deleted them without a confirmation.
+        if !self.write.wait {
+            request.delete.retain(|id| !absent_ids.contains(id));
+        }
+        self.together(client, request).await
+    }
+
+    /// Deletes the resource at a path through a batch.
+    async fn of_path(&self, client: &Client, key: Key, path: &str) -> Result<()> {
+        let answer = client.get(path).await?;
+        let mut delete = vec![ResourceId::from(&key)];
+        if answer.is_absent() {
+            self.missing(client, &[key], &[]).await?;
+            // An earlier run may have deleted it without a confirmation.
+            if !self.write.wait {
+                delete.clear();
+            }
+        } else if let Ok(stored) = answer.ok().and_then(|answer| answer.decode()) {
+            // A synced resource is stored under another name. Whoever may not read it can still
+            // delete it by that name.
+            delete = vec![stored];
+        }
+
+        warn_of_lockouts(client, &delete).await;
+        self.together(client, deletion(delete)).await
+    }
+
+    async fn together(&self, client: &Client, mut request: BatchRequest) -> Result<()> {
+        if request.delete.is_empty() {
             return output::line("Nothing had to change.");
         }
-        warn_of_lockouts(client, &delete).await;
 
-        let request = BatchRequest {
-            delete,
-            message: self.write.message.clone().unwrap_or_default(),
-            ..Default::default()
-        };
-        batch::write(client, "/_batch", &request, self.consent, &self.write).await
+        request.message = self.write.message.clone().unwrap_or_default();
+        let route = self.parts.route("/_batch");
+        batch::write(client, route, &request, self.consent, &self.write).await
     }
 }
 
+fn deletion(delete: Vec<ResourceId>) -> BatchRequest {
+    BatchRequest {
+        delete,
+        ..BatchRequest::default()
+    }
+}
+
+/// The sidecars of a deleted mesh reject nobody.
+fn may_lock_out(kind: Kind) -> bool {
+    kind != Kind::Mesh && decides_about_plain_text(kind)
+}
+
 async fn warn_of_lockouts(client: &Client, delete: &[ResourceId]) {
-    // The sidecars of a deleted mesh reject nobody.
     let mut kinds = delete.iter().filter_map(|id| Kind::by_name(&id.kind));
-    if kinds.any(|kind| kind != Kind::Mesh && decides_about_plain_text(kind)) {
-        let request = BatchRequest {
-            delete: delete.to_vec(),
-            ..BatchRequest::default()
-        };
-        Forecast::ask(client, request).await.warn_of_lockouts();
+    if kinds.any(may_lock_out) {
+        let forecast = Forecast::ask(client, deletion(delete.to_vec())).await;
+        forecast.warn_of_lockouts();
     }
 }
 
@@ -137,12 +172,10 @@ async fn warn_of_lockouts(client: &Client, delete: &[ResourceId]) {
 /// The type or a resource does not exist, or the deletion is refused.
 pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     let Some(kind) = &args.kind else {
-        let all = gather(Some(root), &args.file, &args.vars, &args.mesh).await?;
-        let all = all
-            .iter()
-            .map(|r| (r.key(), item(r.kind, &r.mesh, &r.name)))
-            .collect();
-        return args.together(&Client::new(root)?, all).await;
+        let files = Files::open(Some(root), &args.file, &args.vars, &args.mesh).await?;
+        let mut keys = Vec::new();
+        files.read(|resource| keys.push(resource.key())).await?;
+        return args.of_files(&Client::new(root)?, &keys).await;
     };
     let (kind, name) = subject(kind, args.name.as_deref())?;
     let name =
@@ -155,13 +188,13 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
         args.consent.dry_run || write.wait || write.message.is_some() || write.preview_id.is_some();
     let shows_contents = kind == Kind::Mesh && args.consent.can_ask();
     if needs_batch || (shows_contents && batch::is_supported(&client).await?) {
-        return args.together(&client, vec![(key, path)]).await;
+        return args.of_path(&client, key, &path).await;
     }
     warn_of_lockouts(&client, &[ResourceId::from(&key)]).await;
 
     let answer = client.delete(&path).await?;
     if answer.is_absent() {
-        return args.missing(&client, &key, &[]).await;
+        return args.missing(&client, &[key], &[]).await;
     }
     let answer = answer.ok()?;
     let of_body = answer.body_warnings();

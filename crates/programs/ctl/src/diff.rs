@@ -1,7 +1,7 @@
 //! `diff`: what an `apply` or a `rollback` would change.
 
 use crate::{
-    apply,
+    apply::{self, Files, FolderBatch},
     base::{
         args::{Format, Root},
         client::{self, Client},
@@ -14,8 +14,8 @@ use crate::{
 use anyhow::ensure;
 use clap::Args;
 use ikada_api_types::{
-    batch::{ItemOutcome, ResourceId, RollbackRequest},
-    explain::{PreviewRequest, PreviewedResource},
+    batch::{ItemOutcome, ResourceId, ResourceText, RollbackRequest},
+    explain::{Preview, PreviewRequest, PreviewedResource},
     findings::PreviewFindings,
 };
 use ikada_cli::Pairs;
@@ -87,18 +87,14 @@ pub struct Diff {
     pub output: Format,
 }
 
-/// `ikadactl diff`.
-///
-/// # Errors
-/// A document is not valid, the control plane would reject the change, or calls would become
-/// unreachable.
-pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
+async fn ask(root: &Root, args: &Diff) -> anyhow::Result<Preview> {
     let mut request = PreviewRequest {
         proxy: args.proxy.clone().unwrap_or_default(),
         skip_impact: args.no_impact,
-        ..PreviewRequest::default()
+        ..PreviewRequest::<ResourceText>::default()
     };
     let mesh = args.mesh.as_str();
+
     if args.revision.is_some() {
         let kind = args.kind.as_deref().map(client::kind).transpose()?;
         let resource = kind
@@ -111,13 +107,25 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
             revision: args.revision,
             ..RollbackRequest::default()
         });
-    } else {
-        let resources = apply::gather(Some(root), &args.file, &args.vars, mesh).await?;
-        let named = &args.prune_mesh;
-        let prune = apply::pruning(args.prune.as_ref(), args.take_over, &args.file, named)?;
-        request.batch = Some(apply::batch_request(&resources, prune)?);
+        return preview(&Client::new(root)?, &request).await;
     }
-    let mut preview = preview(&Client::new(root)?, &request).await?;
+
+    let files = Files::open(Some(root), &args.file, &args.vars, mesh).await?;
+    let named = &args.prune_mesh;
+    let prune = apply::pruning(args.prune.as_ref(), args.take_over, &args.file, named)?;
+    request.batch = Some(FolderBatch::read(&files, prune).await?.request);
+
+    let client = files.or_mistakes(Client::new(root)).await?;
+    files.or_mistakes(preview(&client, &request).await).await
+}
+
+/// `ikadactl diff`.
+///
+/// # Errors
+/// A document is not valid, the control plane would reject the change, or calls would become
+/// unreachable.
+pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
+    let mut preview = ask(root, args).await?;
     // The output often goes into the log of a CI job.
     for value in preview
         .resources

@@ -2,7 +2,7 @@
 
 use crate::base::{
     args::{Format, Root},
-    batch::{self, WriteFlags},
+    batch::{self, PartsFlag, WriteFlags},
     client::{self, Client, encode},
     consent::ConsentFlags,
     drains::Forecast,
@@ -90,6 +90,8 @@ pub struct Rollback {
     pub consent: ConsentFlags,
     #[command(flatten)]
     pub write: WriteFlags,
+    #[command(flatten)]
+    pub parts: PartsFlag,
 }
 
 fn row(entry: &HistoryEntry) -> Vec<String> {
@@ -217,5 +219,6 @@ pub async fn rollback(root: &Root, args: &Rollback) -> anyhow::Result<()> {
     let forecast = Forecast::ask_about_rollback(&client, request.clone()).await;
     forecast.warn_of_lockouts();
 
-    batch::write(&client, "/_rollback", &request, args.consent, &args.write).await
+    let route = args.parts.route("/_rollback");
+    batch::write(&client, route, &request, args.consent, &args.write).await
 }

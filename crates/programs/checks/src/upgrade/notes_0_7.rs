@@ -108,7 +108,7 @@ pub const NOTES: &[UpgradeNote] = &[
     },
     UpgradeNote {
         id: "atomic-apply",
-        fix: "Split a folder whose changes exceed one write. Render templates with `validate \
+        fix: "Add --in-parts if changes exceed one write. Render templates with `validate \
               --print`, and give --prune-mesh to a prune that empties a mesh.",
         detector: Missing {
             reason: "the cluster does not know your scripts",

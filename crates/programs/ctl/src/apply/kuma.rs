@@ -3,40 +3,46 @@
 
 use super::read::{PreparedResource, print_resources};
 use crate::base::{
+    batch::ItemLines,
     client::{Client, item},
-    effect::warn_of_parts,
     output::{self, warn},
+    progress::Step,
 };
 use anyhow::{Result, anyhow};
-use ikada_api_types::batch::{BatchResult, ItemOutcome, ResourceId};
+use ikada_api_types::batch::{BatchResult, ItemOutcome};
+use ikada_model::Key;
 use reqwest::StatusCode;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
-fn subject(resource: &PreparedResource) -> String {
+fn subject(key: &Key) -> String {
     format!(
         "resource type={:?} mesh={:?} name={:?}",
-        resource.kind.name(),
-        resource.mesh,
-        resource.name
+        key.kind.name(),
+        key.mesh,
+        key.name
     )
 }
 
-fn print_line(resource: &PreparedResource, is_created: bool) -> Result<()> {
+fn line(key: &Key, is_created: bool) -> String {
     let outcome = if is_created { "Created" } else { "Updated" };
-    output::line(&format!("{} {outcome}", subject(resource)))
+    format!("{} {outcome}", subject(key))
 }
 
-/// Prints the result of a batch in the order of the files.
-pub fn print_result(resources: &[PreparedResource], result: &BatchResult) -> Result<()> {
-    let items = BTreeMap::from_iter(result.items.iter().map(|item| (&item.id, item)));
-    for resource in resources {
-        let Some(item) = items.get(&ResourceId::from(&resource.key())) else {
+/// Prints the result of a batch for these resources, in their order.
+pub fn print_result(keys: &[Key], result: &BatchResult) -> Result<()> {
+    let items = result.items.iter();
+    let items: HashMap<Key, _> = items.filter_map(|it| Some((it.id.key()?, it))).collect();
+    let mut lines = ItemLines::default();
+    for key in keys {
+        let Some(item) = items.get(key) else {
             continue;
         };
-        let warnings = item.warnings.iter().map(String::as_str);
-        warn_of_parts(resource.kind, &resource.name, warnings);
-        print_line(resource, item.outcome == ItemOutcome::Created)?;
+        for warning in &item.warnings {
+            lines.warn(&format!("{} {:?}: {warning}", key.kind, key.name))?;
+        }
+        lines.push(&line(key, item.outcome == ItemOutcome::Created));
     }
+    lines.flush()?;
 
     let companions = result.companions.iter();
     for deleted in companions.filter(|item| item.outcome == ItemOutcome::Deleted) {
@@ -56,25 +62,28 @@ pub fn dry_run(resources: &[PreparedResource]) -> Result<()> {
 
 /// Writes the resources in turn, up to the first that is rejected.
 pub async fn write_one_by_one(client: &Client, resources: &[PreparedResource]) -> Result<()> {
+    let step = Step::counted("Applying", resources.len());
     for (written, resource) in resources.iter().enumerate() {
         write(client, resource).await.inspect_err(|_| {
             if resources.len() > 1 {
                 warn(&progress(resources.split_at(written).0, resources.len()));
             }
         })?;
+        step.advance(1);
     }
     Ok(())
 }
 
 async fn write(client: &Client, resource: &PreparedResource) -> Result<()> {
+    let key = resource.key();
     let path = item(resource.kind, &resource.mesh, &resource.name);
     let answer = client.put(&path, &resource.body).await?;
     let answer = answer
         .ok()
-        .map_err(|e| anyhow!("{}: failed server side: {e:#}", subject(resource)))?;
+        .map_err(|e| anyhow!("{}: failed server side: {e:#}", subject(&key)))?;
 
     answer.body_warnings().iter().for_each(|text| warn(text));
-    print_line(resource, answer.status == StatusCode::CREATED)
+    output::line(&line(&key, answer.status == StatusCode::CREATED))
 }
 
 /// What has become of resources when one fails.

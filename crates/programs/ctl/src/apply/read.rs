@@ -1,24 +1,15 @@
-//! Reads the resources of files, and checks them as far as that needs no control plane.
+//! Reads the resources of one document, and checks them as far as that needs no control plane.
 
-use super::{
-    objects::{self, Converted, Destination},
-    sources,
-};
-use crate::base::{
-    args::Root,
-    fields::meta,
-    output::{self, warn},
-};
-use anyhow::bail;
+use crate::base::{fields::meta, output};
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
-use ikada_cli::{MustacheError, Pairs, render_checked, text_field, variables};
-use ikada_k8s_resources::{is_object, kind_of};
+use ikada_cli::{MustacheError, render_checked, text_field};
+use ikada_k8s_resources::kind_of;
 use ikada_model::{
     DecodeError, Key, Kind, Violation, blame, decode, go,
     yaml::{AliasBudget, Document},
 };
 use serde_json::Value;
-use std::cell::LazyCell;
+use std::borrow::Cow;
 
 /// A resource ready to be sent.
 pub struct PreparedResource {
@@ -46,42 +37,53 @@ pub fn print_resources(all: &[PreparedResource]) -> anyhow::Result<()> {
 }
 
 /// Why a document cannot be read, with the line of the mistake where it is known.
-struct Unreadable {
-    line: Option<usize>,
-    text: String,
+pub(super) struct Unreadable {
+    pub line: Option<usize>,
+    pub text: String,
 }
 
-/// A document with its variables filled in, and its resources.
-fn resources(
-    document: &Document,
+/// A document with its variables filled in, and the name of one that has no value.
+fn rendered<'d>(
+    document: &'d Document,
     vars: &Value,
-    aliases: &mut AliasBudget,
-) -> Result<(Document, Vec<Value>), Unreadable> {
-    let mut document = document.clone();
+) -> Result<(Cow<'d, Document>, Option<String>), Unreadable> {
     let rendered = render_checked(&document.text, vars);
     // Without -v nothing is rendered, as in kumactl. A name with a leading dot is then part of a Go
     // template, such as a MeshIdentity's. Other punctuation is code, such as a set of sets in Rego.
-    let undefined = rendered
-        .as_ref()
-        .ok()
-        .and_then(|text| text.undefined.clone())
-        .filter(|name| !vars.is_null() || is_variable_name(name));
-    if !vars.is_null() {
-        let failed = |e: MustacheError| Unreadable {
-            line: Some(document.line + e.line - 1),
-            text: format!("template: {}", e.reason),
-        };
-        document.text = rendered.map_err(failed)?.text;
+    if vars.is_null() {
+        let undefined = rendered.ok().and_then(|text| text.undefined);
+        let variable = undefined.filter(|name| is_variable_name(name));
+        return Ok((Cow::Borrowed(document), variable));
     }
+
+    let rendered = rendered.map_err(|e: MustacheError| Unreadable {
+        line: Some(document.line + e.line - 1),
+        text: format!("template: {}", e.reason),
+    })?;
+    let filled = Document {
+        line: document.line,
+        text: rendered.text,
+    };
+    Ok((Cow::Owned(filled), rendered.undefined))
+}
+
+/// A document with its variables filled in, and its resources.
+pub(super) fn resources<'d>(
+    document: &'d Document,
+    vars: &Value,
+    aliases: &mut AliasBudget,
+) -> Result<(Cow<'d, Document>, Vec<Value>), Unreadable> {
+    let (document, undefined) = rendered(document, vars)?;
     let all = document.resources_within(aliases).map_err(|e| Unreadable {
         line: e.line,
         text: invalid(&format!("error converting YAML to JSON: {e}")),
     })?;
-    let security_kind = all
-        .iter()
-        .filter_map(|body| kind_of(body).or_else(|| Kind::by_name(&meta(body).r#type)))
-        .find(|kind| decides_access(*kind));
-    if let Some((name, kind)) = undefined.zip(security_kind) {
+
+    let kind_of_body = |body| kind_of(body).or_else(|| Kind::by_name(&meta(body).r#type));
+    let mut kinds = all.iter().filter_map(kind_of_body);
+    if let Some(name) = undefined
+        && let Some(kind) = kinds.find(|kind| decides_access(*kind))
+    {
         return Err(Unreadable {
             line: None,
             text: format!(
@@ -119,7 +121,7 @@ fn decides_access(kind: Kind) -> bool {
 }
 
 /// Begins what is said of a resource that does not decode.
-const UNPARSED: &str = "failed to parse resource: ";
+pub(super) const UNPARSED: &str = "failed to parse resource: ";
 
 fn invalid(e: &str) -> String {
     format!("{UNPARSED}invalid meta type: {}", go::quote(e))
@@ -152,8 +154,11 @@ fn described(kind: Kind, body: &Value, violations: &[Violation]) -> Vec<String> 
         .collect()
 }
 
-/// Checks a resource as kumactl does before it sends one. Each mistake is one line.
-fn prepare(mut body: Value, default_mesh: &str) -> Result<PreparedResource, Vec<String>> {
+/// Reads the type, mesh and name of a resource. Each mistake is one line.
+pub(super) fn identify(
+    mut body: Value,
+    default_mesh: &str,
+) -> Result<PreparedResource, Vec<String>> {
     let one = |line: String| vec![line];
     let Some(fields) = body.as_object_mut() else {
         return Err(one(invalid("a resource must be an object")));
@@ -189,163 +194,39 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<PreparedResource, Vec<
         .to_owned();
         fields.insert("mesh".to_owned(), Value::String(mesh.clone()));
     }
-    let warnings = match decode::decode(kind, &body) {
-        Ok(decoded) => {
-            let admitted = admit_blocking(
-                Context::offline(),
-                WriteRequest::decoded(Origin::Preflight, &Key::new(kind, &mesh, &name), &decoded),
-            );
-            let admitted = admitted.map_err(|e| described(kind, &body, &e.into_violations()))?;
-            admitted
-                .warnings
-                .into_iter()
-                .map(|warning| warning.message)
-                .collect()
-        }
-        Err(DecodeError::Malformed(reason)) => {
-            return Err(one(format!(
-                "{UNPARSED}{}",
-                blame::with_field(kind, &body, &reason)
-            )));
-        }
-        Err(DecodeError::Invalid(violations)) => return Err(described(kind, &body, &violations)),
-    };
     Ok(PreparedResource {
         kind,
         mesh,
         name,
         body,
-        warnings,
+        warnings: Vec::new(),
         is_object: false,
     })
 }
 
-/// Every resource of the sources, checked. What is wrong is printed with its place, numbered as
-/// kumactl does. Objects of Kubernetes are read for the control plane of `root`, which is asked
-/// only if there are any.
-///
-/// # Errors
-/// A source cannot be read, or anything is wrong.
-pub async fn gather(
-    root: Option<&Root>,
-    files: &[String],
-    vars: &[Pairs],
-    mesh: &str,
-) -> anyhow::Result<Vec<PreparedResource>> {
-    if let Err(unread) = sources::check_complete(files) {
-        warn(&unread.to_string());
-    }
-    let mut all = Vec::new();
-    for source in files {
-        all.extend(sources::read(source).await?);
-    }
-    if all.is_empty() {
-        let names = Vec::from_iter(files.iter().map(|file| {
-            if file == "-" {
-                "standard input"
-            } else {
-                file.as_str()
-            }
-        }));
-        bail!("there are no resources in {}", names.join(", "));
-    }
-    vars.iter()
-        .filter_map(|v| v.split_note("--var"))
-        .for_each(|note| warn(&note));
-    let vars = match vars {
-        [] => Value::Null,
-        given => variables(Pairs::all(given)),
-    };
-    let mut ready = Vec::new();
-    let mut number = 0;
-    let mut failed = false;
-    let mut aliases = AliasBudget::default();
-    let mut destination = None;
-    let mut skipped = Vec::new();
-    for written in &all {
-        let first = written.document.first_line();
-        let mut complain = |number: usize, line: usize, item: &str, text: &str| {
-            failed = true;
-            output::note(format_args!(
-                "resource[{number}]: {} ({}, line {line}{item})\n",
-                output::shown(text),
-                output::shown(&written.source)
-            ));
-        };
-        match resources(&written.document, &vars, &mut aliases) {
-            Err(e) => {
-                complain(number, e.line.unwrap_or(first), "", &e.text);
-                number += 1;
-            }
-            Ok((document, bodies)) => {
-                if destination.is_none() && bodies.iter().any(is_object) {
-                    destination = Some(Destination::of(root).await?);
-                }
-                let lines = LazyCell::new(|| document.lines());
-                let many = bodies.len() > 1;
-                for (i, body) in bodies.into_iter().enumerate() {
-                    let item = if many {
-                        format!(", item {}", i + 1)
-                    } else {
-                        String::new()
-                    };
-                    let prepared = match destination
-                        .as_ref()
-                        .filter(|_| is_object(&body))
-                        .map(|destination| destination.convert(&body))
-                    {
-                        None => prepare(body, mesh),
-                        Some(Ok(Converted::Resource(body, warning))) => {
-                            prepare(body, mesh).map(|resource| {
-                                warning.iter().for_each(|text| {
-                                    warn(&format!("{} {:?}: {text}", resource.kind, resource.name))
-                                });
-                                PreparedResource {
-                                    is_object: true,
-                                    ..resource
-                                }
-                            })
-                        }
-                        Some(Ok(Converted::Skipped(name))) => {
-                            skipped.push(name);
-                            number += 1;
-                            continue;
-                        }
-                        Some(Err(texts)) => Err(texts),
-                    };
-                    match prepared {
-                        Ok(resource) => ready.push(resource),
-                        Err(texts) => {
-                            let line = |text: &str| {
-                                lines.get(i).map_or(first, |l| {
-                                    l.of(text.strip_prefix(UNPARSED).unwrap_or(text))
-                                })
-                            };
-                            texts
-                                .iter()
-                                .for_each(|text| complain(number, line(text), &item, text));
-                        }
-                    }
-                    number += 1;
-                }
-            }
+/// Checks a resource as kumactl does before it sends one, and returns its warnings. Each mistake is
+/// one line.
+pub(super) fn validate(resource: &PreparedResource) -> Result<Vec<String>, Vec<String>> {
+    let PreparedResource { kind, body, .. } = resource;
+    let decoded = decode::decode(*kind, body).map_err(|error| match error {
+        DecodeError::Malformed(reason) => {
+            let reason = blame::with_field(*kind, body, &reason);
+            vec![format!("{UNPARSED}{reason}")]
         }
-    }
-    if !skipped.is_empty() {
-        output::note_line(&objects::skipped_note(&skipped));
-    }
-    if failed {
-        bail!("failed to validate some resources");
-    }
-    if root.is_some() && ready.is_empty() && !skipped.is_empty() {
-        bail!("the files have no resource of a mesh");
-    }
-    Ok(ready)
+        DecodeError::Invalid(violations) => described(*kind, body, &violations),
+    })?;
+
+    let key = resource.key();
+    let request = WriteRequest::decoded(Origin::Preflight, &key, &decoded);
+    let admitted = admit_blocking(Context::offline(), request)
+        .map_err(|error| described(*kind, body, &error.into_violations()))?;
+    Ok(admitted.warnings.into_iter().map(|it| it.message).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_cli::variables;
     use serde_json::json;
 
     fn read(text: &str, vars: &Value) -> Result<Vec<Value>, Unreadable> {
@@ -363,7 +244,9 @@ mod tests {
     fn ready(text: &str, mesh: &str) -> Result<PreparedResource, Vec<String>> {
         let mut all = read(text, &Value::Null).map_err(|e| vec![e.text])?;
         assert_eq!(all.len(), 1);
-        prepare(all.remove(0), mesh)
+        let mut resource = identify(all.remove(0), mesh)?;
+        resource.warnings = validate(&resource)?;
+        Ok(resource)
     }
 
     fn errors(text: &str) -> Vec<String> {

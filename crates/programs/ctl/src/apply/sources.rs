@@ -55,7 +55,7 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<SourceDocument>> {
         const STDIN: &str = "standard input";
         return Ok(split(
             STDIN,
-            &read_bounded(std::io::stdin().lock(), STDIN, MAX_INPUT)?,
+            &read_bounded(crate::base::input::stdin(), STDIN, MAX_INPUT)?,
         ));
     }
     if source.starts_with("http://") || source.starts_with("https://") {
@@ -151,7 +151,8 @@ pub fn check_complete(sources: &[String]) -> Result<(), Unread> {
             if entries > MAX_ENTRIES {
                 return Err(Unread::TooLarge(directory));
             }
-            if entry.file_name().as_encoded_bytes().starts_with(b".") {
+            let is_read = is_given && entry.file_type().is_ok_and(|it| it.is_file());
+            if is_read || entry.file_name().as_encoded_bytes().starts_with(b".") {
                 continue;
             }
             let path = entry.path();

@@ -4,17 +4,16 @@ use super::Apply;
 use crate::base::{
     batch,
     client::{Client, take_lines},
-    exit,
+    drains, exit,
     output::{self, warn},
     rollout::{RolloutWait, pending_list},
     table,
 };
 use anyhow::{Context, Result, bail, ensure};
 use ikada_api_types::{
-    batch::{BatchRequest, BatchResult},
+    batch::{BatchRequest, BatchResult, ResourceText},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
-use reqwest::Method;
 use std::{process::ExitCode, time::Duration};
 
 /// The control plane previews the write before it answers.
@@ -122,15 +121,16 @@ async fn confirm(client: &Client, result: Option<&BatchResult>, args: &Apply) ->
     wait.run().await
 }
 
-/// Writes a batch, and follows the watch to its end.
+/// Writes a batch that has this dry run, and follows the watch to its end.
 pub async fn run(
     client: &Client,
-    batch: BatchRequest,
+    batch: BatchRequest<ResourceText>,
+    preview: &BatchResult,
     duration: Duration,
     args: &Apply,
 ) -> Result<ExitCode> {
-    let query = batch::agreed_query(client, &batch, args.consent, &args.write).await?;
-    let path = format!("/_batch/watch{query}");
+    drains::warn_of_forecast(preview);
+    let path = batch::agreed_path("/_batch/watch", &batch, preview, args.consent, &args.write)?;
     let timeout_seconds = Some(args.write.timeout.as_secs().max(1));
     let request = WatchRequest {
         batch,
@@ -138,9 +138,8 @@ pub async fn run(
         timeout_seconds,
         rollback_on_error: args.rollback_on_error,
     };
-    let body = serde_json::to_value(request)?;
     let mut response = client
-        .slow_call(Method::POST, &path, Some(&body), PREVIEW_TIME)
+        .slow_post(&path, &request, PREVIEW_TIME)
         .await
         .context("cannot start the watch")?;
     let mut buffer = Vec::new();

@@ -6,7 +6,9 @@ use crate::base::{
     client::{Answer, Client},
     confirmed,
     consent::ConsentFlags,
+    drains,
     output::{self, warn},
+    progress::Step,
     rollout::RolloutWait,
 };
 use anyhow::{Context, bail};
@@ -15,9 +17,8 @@ use ikada_api_types::batch::{
     BatchItem, BatchRequest, BatchResult, ItemOutcome, RollbackRequest, Rollout, ZoneRolloutState,
 };
 use ikada_model::Kind;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value;
 use std::time::Duration;
 
 /// The flags of commands that make an atomic write.
@@ -42,13 +43,77 @@ pub struct WriteFlags {
     pub timeout: Duration,
 }
 
+/// The flag of commands whose changes may exceed one atomic write.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct PartsFlag {
+    /// If the changes exceed one atomic write, check them together and write them in parts, with
+    /// the denials first. If a part fails, the earlier ones stay
+    #[arg(long, conflicts_with = "wait")]
+    pub in_parts: bool,
+}
+
+impl PartsFlag {
+    pub fn route(self, path: &'static str) -> WriteRoute {
+        WriteRoute {
+            in_parts: self.in_parts,
+            ..path.into()
+        }
+    }
+}
+
+/// The endpoint of a batch or a rollback, and its parameters.
+#[derive(Clone, Copy)]
+pub struct WriteRoute {
+    pub path: &'static str,
+    pub in_parts: bool,
+    /// Whether it asks which connections the write closes.
+    pub forecasts: bool,
+}
+
+impl From<&'static str> for WriteRoute {
+    fn from(path: &'static str) -> WriteRoute {
+        WriteRoute {
+            path,
+            in_parts: false,
+            forecasts: false,
+        }
+    }
+}
+
+impl WriteRoute {
+    fn path_and_query(self) -> String {
+        let query = match (self.in_parts, self.forecasts) {
+            (false, false) => "",
+            (true, false) => "?inParts=true",
+            (false, true) => "?forecast=true",
+            (true, true) => "?inParts=true&forecast=true",
+        };
+        format!("{}{query}", self.path)
+    }
+
+    fn warn_of_forecast(self, result: &BatchResult) {
+        if self.forecasts {
+            drains::warn_of_forecast(result);
+        }
+    }
+}
+
 /// A batch or a rollback.
 pub trait AtomicWrite: Serialize {
+    /// A copy with this value of `dryRun`.
+    fn with_dry_run(&self, dry_run: bool) -> Self;
     /// Whether it changes resources that the control plane has selected.
     fn reaches_unnamed(&self, preview: &BatchResult) -> bool;
 }
 
-impl AtomicWrite for BatchRequest {
+impl<R: Clone + Serialize> AtomicWrite for BatchRequest<R> {
+    fn with_dry_run(&self, dry_run: bool) -> Self {
+        BatchRequest {
+            dry_run,
+            ..self.clone()
+        }
+    }
+
     fn reaches_unnamed(&self, preview: &BatchResult) -> bool {
         let is_deleted = |item: &BatchItem| item.outcome == ItemOutcome::Deleted;
         let may_delete_more = self.prune.is_some() || preview.unlisted_companions > 0;
@@ -59,6 +124,13 @@ impl AtomicWrite for BatchRequest {
 }
 
 impl AtomicWrite for RollbackRequest {
+    fn with_dry_run(&self, dry_run: bool) -> Self {
+        RollbackRequest {
+            dry_run,
+            ..self.clone()
+        }
+    }
+
     fn reaches_unnamed(&self, preview: &BatchResult) -> bool {
         (self.mesh.is_some() && preview.has_changes()) || !preview.companions.is_empty()
     }
@@ -84,10 +156,9 @@ pub async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Re
 pub async fn post<T: DeserializeOwned>(
     client: &Client,
     path: &str,
-    body: &Value,
+    body: &impl Serialize,
 ) -> anyhow::Result<T> {
-    let answer = client.call(Method::POST, path, Some(body)).await?;
-    decode(client, path, answer)
+    decode(client, path, client.post(path, body).await?)
 }
 
 fn decode<T: DeserializeOwned>(client: &Client, path: &str, answer: Answer) -> anyhow::Result<T> {
@@ -96,29 +167,38 @@ fn decode<T: DeserializeOwned>(client: &Client, path: &str, answer: Answer) -> a
     serde_json::from_str(&answer.body).context("the control plane's answer cannot be read")
 }
 
-/// The preview that a write is held to: that of `--preview-id`, or the one for a person at a
-/// terminal.
-async fn binding_preview(
+/// Asks what a batch or a rollback would do.
+///
+/// # Errors
+/// The write would be rejected.
+pub async fn dry_run(
     client: &Client,
-    path: &str,
+    route: WriteRoute,
     request: &impl AtomicWrite,
-    consent: ConsentFlags,
-    flags: &WriteFlags,
-) -> anyhow::Result<Option<BatchResult>> {
-    if consent.dry_run || (flags.preview_id.is_none() && !consent.can_ask()) {
-        return Ok(None);
-    }
+) -> anyhow::Result<BatchResult> {
+    let _step = Step::new("Waiting for the dry run");
+    post(client, &route.path_and_query(), &request.with_dry_run(true)).await
+}
 
-    let mut body = serde_json::to_value(request)?;
-    body["dryRun"] = true.into();
-    let preview: BatchResult = post(client, path, &body).await?;
+/// Whether a write is held to a preview: that of `--preview-id`, or the one for a person at a
+/// terminal.
+fn needs_preview(consent: ConsentFlags, flags: &WriteFlags) -> bool {
+    flags.preview_id.is_some() || consent.can_ask()
+}
+
+/// Whether a write that needs a preview can be held to this one.
+fn is_binding(
+    request: &impl AtomicWrite,
+    preview: &BatchResult,
+    flags: &WriteFlags,
+) -> anyhow::Result<bool> {
     match (&flags.preview_id, &preview.preview_id) {
         (Some(wanted), Some(id)) if wanted != id && preview.has_changes() => {
-            confirmed::refuse_outdated(&preview)
+            confirmed::refuse_outdated(preview)
         }
-        // There is no question, and the control plane has no use for the preview.
-        (None, None) if !request.reaches_unnamed(&preview) => Ok(None),
-        _ => Ok(Some(preview)),
+        // Otherwise there is no question, and the control plane has no use for the preview.
+        (None, None) => Ok(request.reaches_unnamed(preview)),
+        _ => Ok(true),
     }
 }
 
@@ -142,46 +222,60 @@ fn agree(
     consent.ask("Make these changes?")
 }
 
-/// Gets the consent that [`write`] would, and returns the query for another endpoint of batches. It
-/// is empty if there was no preview.
+/// Gets the consent that [`write`] would for a batch with this dry run, and returns the path for
+/// another endpoint of batches.
 ///
 /// # Errors
-/// The write would be rejected, or is not what the user has agreed to.
-pub async fn agreed_query(
-    client: &Client,
-    request: &BatchRequest,
+/// The write is not what the user has agreed to.
+pub fn agreed_path(
+    path: &str,
+    request: &impl AtomicWrite,
+    preview: &BatchResult,
     consent: ConsentFlags,
     flags: &WriteFlags,
 ) -> anyhow::Result<String> {
-    let Some(preview) = binding_preview(client, "/_batch", request, consent, flags).await? else {
-        return Ok(String::new());
-    };
-    let query = confirmed::query(&preview)?;
-    agree(request, &preview, with_flags(consent, flags))?;
-    Ok(query)
+    if !needs_preview(consent, flags) || !is_binding(request, preview, flags)? {
+        return Ok(path.to_owned());
+    }
+
+    let path = confirmed::held_path(path, preview)?;
+    agree(request, preview, with_flags(consent, flags))?;
+    Ok(path)
 }
 
 /// Posts a batch or a rollback with its user's consent.
-///
-/// # Errors
-/// The write is rejected, or is not what the user has agreed to.
-pub async fn send(
+async fn post_agreed(
     client: &Client,
-    path: &str,
+    mut route: WriteRoute,
     request: &impl AtomicWrite,
     consent: ConsentFlags,
     flags: &WriteFlags,
 ) -> anyhow::Result<BatchResult> {
-    let mut body = serde_json::to_value(request)?;
-    body["dryRun"] = consent.dry_run.into();
-    let Some(preview) = binding_preview(client, path, request, consent, flags).await? else {
-        return post(client, path, &body).await;
+    let mut binding = None;
+    if consent.dry_run || needs_preview(consent, flags) {
+        let preview = dry_run(client, route, request).await?;
+        route.warn_of_forecast(&preview);
+        // A write that changes nothing has the answer of its dry run.
+        if consent.dry_run || !preview.has_changes() {
+            return Ok(preview);
+        }
+        route.forecasts = false;
+        binding = is_binding(request, &preview, flags)?.then_some(preview);
+    }
+
+    let _step = Step::new("Writing");
+    let path = route.path_and_query();
+    let body = request.with_dry_run(false);
+    let Some(preview) = binding else {
+        let result = post(client, &path, &body).await?;
+        route.warn_of_forecast(&result);
+        return Ok(result);
     };
 
     let consent = with_flags(consent, flags);
     let ask = |preview: &BatchResult| agree(request, preview, consent);
-    let answer = confirmed::send(client, path, &body, preview, consent, ask).await?;
-    let result: BatchResult = decode(client, path, answer)?;
+    let answer = confirmed::send(client, &path, &body, preview, consent, ask).await?;
+    let result: BatchResult = decode(client, &path, answer)?;
     if result.preview_id.is_none() {
         warn(
             "a node of an earlier version took the write, and did not compare it with the \
@@ -191,45 +285,83 @@ pub async fn send(
     Ok(result)
 }
 
-/// Posts a batch or a rollback, prints the result, and waits if the flags say so.
+/// A batch or a rollback that the control plane has accepted.
+pub struct AcceptedWrite {
+    pub result: BatchResult,
+    /// With `--wait`, the control plane's revision before the write.
+    revision_before: Option<u64>,
+}
+
+/// Posts a batch or a rollback with its user's consent.
 ///
 /// # Errors
-/// The write is rejected, or the wait fails. After a failed wait the write stays in effect.
-pub async fn write(
+/// The write is rejected, is not what the user has agreed to, or could not be waited for.
+pub async fn send(
     client: &Client,
-    path: &str,
+    route: WriteRoute,
     request: &impl AtomicWrite,
     consent: ConsentFlags,
     flags: &WriteFlags,
-) -> anyhow::Result<()> {
-    let mut since = None;
+) -> anyhow::Result<AcceptedWrite> {
+    let mut revision_before = None;
     if flags.wait {
-        since = prepare_wait(client)
+        revision_before = prepare_wait(client)
             .await
             .context("nothing was written, because --wait cannot work here")?;
     }
 
-    let result = send(client, path, request, consent, flags).await?;
-    if consent.dry_run {
-        return print_preview(&result);
-    }
+    Ok(AcceptedWrite {
+        result: post_agreed(client, route, request, consent, flags).await?,
+        revision_before,
+    })
+}
 
-    print(&result, false)?;
-    if !flags.wait {
-        return Ok(());
-    }
+impl AcceptedWrite {
+    /// Prints the result, and waits if the flags say so.
+    ///
+    /// # Errors
+    /// The wait fails. The write stays in effect then.
+    pub async fn report(
+        &self,
+        client: &Client,
+        consent: ConsentFlags,
+        flags: &WriteFlags,
+    ) -> anyhow::Result<()> {
+        let result = &self.result;
+        if consent.dry_run {
+            return print_preview(result);
+        }
 
-    if result.written {
-        since = Some(result.revision);
+        print(result, false)?;
+        if !flags.wait {
+            return Ok(());
+        }
+
+        let written = result.written.then_some(result.revision);
+        let wait = RolloutWait {
+            client,
+            result,
+            since: written.or(self.revision_before),
+            timeout: flags.timeout,
+            requires_all: flags.require_all,
+        };
+        wait.run().await
     }
-    let wait = RolloutWait {
-        client,
-        result: &result,
-        since,
-        timeout: flags.timeout,
-        requires_all: flags.require_all,
-    };
-    wait.run().await
+}
+
+/// Posts a batch or a rollback, prints the result, and waits if the flags say so.
+///
+/// # Errors
+/// As [`send`] and [`AcceptedWrite::report`].
+pub async fn write(
+    client: &Client,
+    route: impl Into<WriteRoute>,
+    request: &impl AtomicWrite,
+    consent: ConsentFlags,
+    flags: &WriteFlags,
+) -> anyhow::Result<()> {
+    let accepted = send(client, route.into(), request, consent, flags).await?;
+    accepted.report(client, consent, flags).await
 }
 
 /// Checks that the control plane can follow a rollout, and returns its revision before the write.
@@ -249,30 +381,53 @@ async fn prepare_wait(client: &Client) -> anyhow::Result<Option<u64>> {
     Ok(revision)
 }
 
+/// Collects the lines about many resources, so that each does not take a system call.
+#[derive(Default)]
+pub struct ItemLines(String);
+
+impl ItemLines {
+    pub fn push(&mut self, line: &str) {
+        self.0.extend([line, "\n"]);
+    }
+
+    /// Prints a warning after the lines so far.
+    pub fn warn(&mut self, text: &str) -> anyhow::Result<()> {
+        self.flush()?;
+        warn(text);
+        Ok(())
+    }
+
+    pub fn flush(&mut self) -> anyhow::Result<()> {
+        output::write(std::mem::take(&mut self.0).as_bytes())
+    }
+}
+
 /// Prints what a write did, or would do.
 ///
 /// # Errors
 /// The output cannot be written.
 pub fn print(result: &BatchResult, dry_run: bool) -> anyhow::Result<()> {
+    let mut lines = ItemLines::default();
     for item in &result.items {
-        item.warnings
-            .iter()
-            .for_each(|text| warn(&format!("{}: {text}", item.id)));
-        output::line(&item_line(item, dry_run))?;
+        for text in &item.warnings {
+            lines.warn(&format!("{}: {text}", item.id))?;
+        }
+        lines.push(&item_line(item, dry_run));
     }
 
     // What a new mesh was given is of no interest afterwards, and what was lost is.
     let is_shown = |item: &&BatchItem| dry_run || item.outcome != ItemOutcome::Created;
     for item in result.companions.iter().filter(is_shown) {
-        output::line(&format!("  and {}", item_line(item, dry_run)))?;
+        lines.push(&format!("  and {}", item_line(item, dry_run)));
     }
     if dry_run && result.unlisted_companions > 0 {
         let more = counted(result.unlisted_companions, "resource", "resources");
-        output::line(&format!(
+        lines.push(&format!(
             "  and {more} that you may not read, or that do not fit here"
-        ))?;
+        ));
     }
-    output::line(&summary(result, dry_run))
+    lines.push(&summary(result, dry_run));
+    lines.flush()
 }
 
 /// Prints a dry run, with the ID that holds the write to it.

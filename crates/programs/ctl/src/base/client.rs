@@ -10,6 +10,7 @@ use ikada_api_types::common::ErrorBody;
 use ikada_cli::{ServerTrust, http_client};
 use ikada_model::{Kind, Scope, escape::escape};
 use reqwest::{Method, StatusCode};
+use serde::Serialize;
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -293,7 +294,19 @@ impl Client {
         path: &str,
         body: Option<&Value>,
     ) -> anyhow::Result<Answer> {
-        let request = self.request(method, path, body);
+        self.send(self.request(method, path, body)).await
+    }
+
+    /// Sends a POST. Every status is an answer.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn post(&self, path: &str, body: &impl Serialize) -> anyhow::Result<Answer> {
+        let request = self.request(Method::POST, path, None).json(body);
+        self.send(request).await
+    }
+
+    async fn send(&self, request: reqwest::RequestBuilder) -> anyhow::Result<Answer> {
         self.answer(request.send().await.map_err(|e| self.unreachable(e))?)
             .await
     }
@@ -319,6 +332,20 @@ impl Client {
         longer: Duration,
     ) -> anyhow::Result<reqwest::Response> {
         self.open(self.request(method, path, body), longer).await
+    }
+
+    /// [`slow_call`](Self::slow_call) for a POST.
+    ///
+    /// # Errors
+    /// As [`stream`](Self::stream).
+    pub async fn slow_post(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        longer: Duration,
+    ) -> anyhow::Result<reqwest::Response> {
+        let request = self.request(Method::POST, path, None).json(body);
+        self.open(request, longer).await
     }
 
     async fn open(

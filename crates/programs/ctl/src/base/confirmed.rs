@@ -8,22 +8,23 @@ use crate::base::{
 };
 use anyhow::{Context, Result, bail};
 use ikada_api_types::{batch::BatchResult, common::ErrorBody};
-use reqwest::{Method, StatusCode};
-use serde_json::Value;
+use reqwest::StatusCode;
+use serde::Serialize;
 
 /// How many previews in a row may be outdated before the command gives up.
 const ATTEMPTS: u32 = 5;
 
-/// The query that holds a write to this preview.
+/// The path of a write that is held to this preview.
 ///
 /// # Errors
 /// The preview is from a control plane that would ignore the parameter.
-pub fn query(preview: &BatchResult) -> Result<String> {
+pub fn held_path(path: &str, preview: &BatchResult) -> Result<String> {
     let id = preview.preview_id.as_deref().context(
         "nothing was changed: the control plane is an earlier version, which cannot hold a write \
          to its preview. To write whatever it finds, use --yes without --preview-id",
     )?;
-    Ok(format!("?previewId={}", encode(id)))
+    let separator = if path.contains('?') { '&' } else { '?' };
+    Ok(format!("{path}{separator}previewId={}", encode(id)))
 }
 
 /// Shows what the write would do now.
@@ -52,15 +53,15 @@ fn new_preview(answer: &Answer) -> Option<BatchResult> {
 pub async fn send(
     client: &Client,
     path: &str,
-    body: &Value,
+    body: &impl Serialize,
     mut preview: BatchResult,
     consent: ConsentFlags,
     agree: impl Fn(&BatchResult) -> Result<()>,
 ) -> Result<Answer> {
     for _ in 0..ATTEMPTS {
-        let path = format!("{path}{}", query(&preview)?);
+        let path = held_path(path, &preview)?;
         agree(&preview)?;
-        let answer = client.call(Method::POST, &path, Some(body)).await?;
+        let answer = client.post(&path, body).await?;
         let Some(new) = new_preview(&answer) else {
             return Ok(answer);
         };

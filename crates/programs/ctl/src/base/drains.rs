@@ -4,10 +4,10 @@
 use crate::base::{
     client::Client,
     output::{and_more, first_names, warn},
-    preview::plain_text_line,
+    preview::{PREVIEW_PATH, plain_text_line},
 };
 use ikada_api_types::{
-    batch::{BatchRequest, RollbackRequest},
+    batch::{BatchRequest, BatchResult, RollbackRequest},
     explain::{AffectedProxy, Drain, Impact, PlainTextEffect, Preview, PreviewRequest},
 };
 use ikada_model::Kind;
@@ -59,7 +59,8 @@ pub fn decides_about_plain_text(kind: Kind) -> bool {
     )
 }
 
-/// What a write is about to drain. It is `None` if the control plane has not said.
+/// The impact of a write that has no forecast of its own. It is `None` if the control plane has not
+/// said.
 pub struct Forecast(Option<Impact>);
 
 impl Forecast {
@@ -82,7 +83,7 @@ impl Forecast {
     async fn of(client: &Client, mut request: PreviewRequest) -> Forecast {
         request.drains_only = true;
         let ask = async {
-            let answer = client.post("/_preview", &request).await.ok()?;
+            let answer = client.post(PREVIEW_PATH, &request).await.ok()?;
             // Kuma does not know the question.
             if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) {
                 return Some(Impact::default());
@@ -92,41 +93,44 @@ impl Forecast {
         Forecast(tokio::time::timeout(TIMEOUT, ask).await.ok().flatten())
     }
 
-    /// Call this before the write, whose wait may be long.
-    pub fn warn_of_drains(&self) {
-        for line in self.0.iter().flat_map(|impact| lines(impact, NAMED)) {
+    /// Call this before the write.
+    pub fn warn_of_lockouts(&self) {
+        self.0.iter().for_each(warn_of_lockouts);
+    }
+}
+
+/// Names the callers in plain text that a change locks out.
+pub fn warn_of_lockouts(impact: &Impact) {
+    let callers = impact.plain_text.iter();
+    let mut callers = callers.filter(|it| it.effect == PlainTextEffect::LockedOut);
+    for caller in callers.by_ref().take(NAMED) {
+        warn(&format!(
+            "this change locks out a caller in plain text: {}",
+            plain_text_line(caller)
+        ));
+    }
+    if callers.next().is_some() {
+        warn("it locks out further callers, which `ikadactl adopt status` lists");
+    }
+}
+
+/// Prints the forecast of a batch that has asked for one.
+pub fn warn_of_forecast(result: &BatchResult) {
+    let forecast = result.forecast.as_deref();
+    if let Some(impact) = forecast {
+        for line in lines(impact, NAMED) {
             warn(&format!(
                 "this change drains and then closes connections of {line}"
             ));
         }
+        warn_of_lockouts(impact);
     }
 
-    /// Call this before the write too.
-    pub fn warn_of_lockouts(&self) {
-        let callers = self.0.iter().flat_map(|impact| &impact.plain_text);
-        let mut callers = callers.filter(|it| it.effect == PlainTextEffect::LockedOut);
-        for caller in callers.by_ref().take(NAMED) {
-            warn(&format!(
-                "this change locks out a caller in plain text: {}",
-                plain_text_line(caller)
-            ));
-        }
-        if callers.next().is_some() {
-            warn("it locks out further callers, which `ikadactl adopt status` lists");
-        }
-    }
-
-    /// Call this once the write has succeeded. A rejected change has no forecast either.
-    pub fn warn_if_incomplete(&self) {
-        if self
-            .0
-            .as_ref()
-            .is_none_or(|impact| !impact.changed_proxies().is_complete())
-        {
-            warn(
-                "for some proxies it is unknown whether this change closes connections; run \
-                 `ikadactl diff` before such a change to find out",
-            );
-        }
+    let is_complete = forecast.is_some_and(|impact| impact.changed_proxies().is_complete());
+    if result.has_changes() && !is_complete {
+        warn(
+            "for some proxies it is unknown whether this change closes connections; run `ikadactl \
+             diff` before such a change to find out",
+        );
     }
 }

@@ -1,16 +1,21 @@
 //! Asks the control plane what a change would do, and describes the impact on proxies. `diff` and
 //! `convert` share it.
 
-use crate::base::{batch, client::Client, drains, fields::hide_keys, output::first_names};
+use crate::base::{
+    batch, client::Client, drains, fields::hide_keys, output::first_names, progress::Step,
+};
 use ikada_api_types::explain::{
     AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, PermissionChange, PlainTextChange,
     PlainTextEffect, Preview, PreviewRequest, Verdict,
 };
 use ikada_api_types::{findings::PreviewFindings, unreachable::UnreachableCall};
 use ikada_traffic::plain_text::last_seen;
+use serde::Serialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
 
+/// A change that exceeds one write is shown too, with a warning.
+pub const PREVIEW_PATH: &str = "/_preview?inParts=true";
 /// Without `--full`, this many groups of proxies, changes of a group, fields of a change and names
 /// of a group are shown.
 const SHOWN: usize = 10;
@@ -21,9 +26,12 @@ const VALUE_WIDTH: usize = 100;
 ///
 /// # Errors
 /// The call fails, or the control plane would reject the change.
-pub async fn preview(client: &Client, request: &PreviewRequest) -> anyhow::Result<Preview> {
-    let body = serde_json::to_value(request)?;
-    batch::post(client, "/_preview", &body).await
+pub async fn preview(
+    client: &Client,
+    request: &PreviewRequest<impl Serialize>,
+) -> anyhow::Result<Preview> {
+    let _step = Step::new("Waiting for the preview");
+    batch::post(client, PREVIEW_PATH, request).await
 }
 
 /// Removes the keys from an impact, because the output often goes into the log of a CI job.

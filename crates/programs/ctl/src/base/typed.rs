@@ -7,11 +7,10 @@ use crate::base::{
     args::Format,
     client::{Answer, Client},
     lenient, output,
-    pages::print_list,
+    pages::{Page, print_list},
 };
 use anyhow::{Context, Result};
 use ikada_api_types::common::WriteResult;
-use reqwest::Method;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, value::RawValue};
 
@@ -40,12 +39,6 @@ impl Client {
     /// The answer to a GET, which has to succeed.
     pub async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.get(path).await?.ok()?.decode()
-    }
-
-    /// Sends a POST. Every status is an answer.
-    pub async fn post(&self, path: &str, body: &impl Serialize) -> Result<Answer> {
-        self.call(Method::POST, path, Some(&serde_json::to_value(body)?))
-            .await
     }
 }
 
@@ -106,10 +99,12 @@ pub fn print_items<T: DeserializeOwned>(
     format: Format,
     table: impl Fn(&[T]) -> String,
 ) -> Result<()> {
-    if format == Format::Table {
-        return output::write(table(&decode_items(&items)?).as_bytes());
-    }
-    print_list(total, items, None, format, |_| String::new())
+    let page = Page {
+        total,
+        items,
+        next: None,
+    };
+    print_list(&page, format, |items| Ok(table(&decode_items(items)?)))
 }
 
 /// Decodes an example in a test.

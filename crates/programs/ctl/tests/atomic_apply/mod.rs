@@ -1,10 +1,11 @@
 //! `apply` stores all of its files or nothing, and `--prune` stays within their meshes.
 
 use crate::support::{ApiServer, App, ikadactl, serve, text};
-use axum::{http::StatusCode, routing::any};
+use axum::{extract::Request, http::StatusCode, middleware::map_request, routing::any};
 use ikada_api::ApiOptions;
 use ikada_model::Kind;
 use ikada_world::Replicator;
+use std::sync::mpsc;
 
 fn permission(mesh: &str, name: &str, list: &str) -> String {
     format!(
@@ -22,11 +23,15 @@ async fn ikada() -> ApiServer {
     serve(App::started(ApiOptions::default()).await).await
 }
 
-/// Applies a file. Returns whether that succeeded, and all output.
 async fn apply(server: &ApiServer, flags: &str, file: &str) -> (bool, String) {
+    run(server, &format!("apply {flags}"), file).await
+}
+
+/// Runs a command with a file. Returns whether it succeeded, and all output.
+async fn run(server: &ApiServer, command: &str, file: &str) -> (bool, String) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("f.yaml"), file).unwrap();
-    let line = format!("apply -f f.yaml --address {} {flags}", server.url);
+    let line = format!("{command} -f f.yaml --address {}", server.url);
     let words = Vec::from_iter(line.split_whitespace().map(str::to_owned));
 
     let output = ikadactl(dir.path(), &words).await;
@@ -95,7 +100,7 @@ async fn only_the_changes_of_a_large_folder_must_fit_into_one_write() {
     let folder = String::from_iter((0..5).map(part));
 
     let (is_ok, printed) = apply(&server, "", &folder).await;
-    assert!(!is_ok && printed.contains("in parts"), "{printed}");
+    assert!(!is_ok && printed.contains("--in-parts"), "{printed}");
     assert!(!has(&server, Kind::Secret, "default", "part-0"));
 
     for number in 0..4 {
@@ -104,6 +109,66 @@ async fn only_the_changes_of_a_large_folder_must_fit_into_one_write() {
     let (is_ok, printed) = apply(&server, "", &folder).await;
     assert!(is_ok, "{printed}");
     assert!(has(&server, Kind::Secret, "default", "part-4"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_that_exceed_one_write_are_shown_and_can_be_written_in_parts() {
+    let server = ikada().await;
+    let folder = secret("default", "first", 1 << 20) + &secret("default", "second", 1 << 20);
+
+    let (is_ok, printed) = run(&server, "diff --no-impact", &folder).await;
+    assert!(is_ok && printed.contains("takes 2 writes"), "{printed}");
+
+    let (is_ok, printed) = apply(&server, "--in-parts --prune repo=shop", &folder).await;
+    assert!(
+        is_ok && printed.contains("changed 2 resources"),
+        "{printed}"
+    );
+    assert!(has(&server, Kind::Secret, "default", "second"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_number_of_requests_does_not_depend_on_the_files() {
+    let (sender, requests) = mpsc::channel();
+    let mut app = App::started(ApiOptions::default()).await;
+    app.router = app.router.layer(map_request(move |request: Request| {
+        sender.send(request.method().clone()).ok();
+        async { request }
+    }));
+    let server = serve(app).await;
+    let folder = String::from_iter((0..30).map(|n| secret("default", &format!("s-{n}"), 4)));
+
+    for (command, methods) in [
+        ("apply", &["GET", "POST"][..]),
+        ("apply --prune repo=shop", &["POST"]),
+        ("diff", &["POST"]),
+        ("delete", &["POST", "POST"]),
+        ("delete --ignore-not-found", &["POST", "GET"]),
+    ] {
+        let (is_ok, printed) = run(&server, command, &folder).await;
+
+        assert!(is_ok, "{command}: {printed}");
+        assert_eq!(Vec::from_iter(requests.try_iter()), methods, "{command}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_mistake_of_the_files_is_named_with_its_line() {
+    let server = ikada().await;
+    let misspelt = permission("default", "misspelt", "dney");
+    let wrong_labels = "---\n{type: Secret, name: s, labels: [a]}\n";
+
+    for command in ["apply", "apply --prune a=b", "apply --watch 1s", "diff"] {
+        for second in [wrong_labels, "---\n{type: Secret}\n"] {
+            let (is_ok, printed) = run(&server, command, &format!("{misspelt}{second}")).await;
+
+            let lines = Vec::from_iter(printed.lines());
+            assert!(!is_ok, "{command}: {printed}");
+            assert!(lines[0].ends_with("(f.yaml, line 2)"), "{printed}");
+            assert!(lines[1].ends_with("(f.yaml, line 4)"), "{printed}");
+            assert_eq!(lines.len(), 3, "{printed}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
