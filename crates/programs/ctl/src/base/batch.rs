@@ -256,7 +256,8 @@ async fn post_agreed(
         let preview = dry_run(client, route, request).await?;
         route.warn_of_forecast(&preview);
         // A write that changes nothing has the answer of its dry run.
-        if consent.dry_run || !preview.has_changes() {
+        let is_done = !preview.has_changes() && preview.preview_id.is_some();
+        if consent.dry_run || is_done {
             return Ok(preview);
         }
         route.forecasts = false;

@@ -164,9 +164,9 @@ async fn every_mistake_of_the_files_is_named_with_its_line() {
 
             let lines = Vec::from_iter(printed.lines());
             assert!(!is_ok, "{command}: {printed}");
-            assert!(lines[0].ends_with("(f.yaml, line 2)"), "{printed}");
-            assert!(lines[1].ends_with("(f.yaml, line 4)"), "{printed}");
-            assert_eq!(lines.len(), 3, "{printed}");
+            assert!(lines[1].ends_with("is known (f.yaml, line 2)"), "{printed}");
+            assert!(lines[2].ends_with("(f.yaml, line 4)"), "{printed}");
+            assert_eq!(lines.len(), 4, "{printed}");
         }
     }
 }
