@@ -62,9 +62,36 @@ impl Hash for Content {
 #[derive(PartialEq, Eq, Hash)]
 struct SharedKey(ByWeak<SharedResources>, Surroundings);
 
-/// Finds it after endpoints have changed, or after a patch.
+/// Finds the marked clusters after endpoints or listeners have changed, or after a patch.
 #[derive(PartialEq, Eq, Hash)]
-struct ListKey(Vec<Content>, Surroundings);
+struct ClustersKey {
+    clusters: Vec<Content>,
+    secrets: Vec<Arc<str>>,
+}
+
+struct MarkedClusters {
+    /// Those that cannot wait, whichever listeners need them, have no mark.
+    clusters: Box<[Generated]>,
+    /// The names of those that are slow to warm.
+    slow: BTreeSet<Arc<str>>,
+}
+
+/// Finds the marked listeners. It has only what they depend on of the clusters.
+#[derive(PartialEq, Eq, Hash)]
+struct ListenersKey {
+    listeners: Vec<Content>,
+    clusters: Vec<Arc<str>>,
+    slow: BTreeSet<Arc<str>>,
+    around: Surroundings,
+}
+
+struct MarkedListeners {
+    listeners: Box<[Generated]>,
+    /// How many of them have a mark.
+    count: usize,
+    /// The clusters that the others need.
+    needed_at_once: BTreeSet<Arc<str>>,
+}
 
 /// Keeps the bytes of a marked resource the same when others change.
 #[derive(PartialEq, Eq, Hash)]
@@ -81,11 +108,19 @@ impl Remembered for SharedKey {
     }
 }
 
-impl Remembered for ListKey {
-    type Value = Marked;
+impl Remembered for ClustersKey {
+    type Value = Arc<MarkedClusters>;
     const NAME: &'static str = "marked_lists";
-    fn weight(&self, marked: &Marked) -> usize {
-        weight::of_slice(&self.0) + marked.resources.weight()
+    fn weight(&self, marked: &Self::Value) -> usize {
+        weight::of_slice(&self.clusters) + weight::of_slice(&marked.clusters)
+    }
+}
+
+impl Remembered for ListenersKey {
+    type Value = Arc<MarkedListeners>;
+    const NAME: &'static str = "marked_lists";
+    fn weight(&self, marked: &Self::Value) -> usize {
+        weight::of_slice(&self.listeners) + weight::of_slice(&marked.listeners)
     }
 }
 
@@ -123,41 +158,43 @@ pub(super) fn mark_shared(
     shared: &Arc<SharedResources>,
     around: &Surroundings,
 ) -> Marked {
-    memo.intern(
-        SharedKey(ByWeak(Arc::downgrade(shared)), around.clone()),
-        || {
-            let Marked {
-                resources,
-                listeners,
-            } = mark(memo, shared, around);
-            let clusters = resources.clusters.clone();
-            let endpoints = shared.endpoints.clone();
-            let resources = SharedResources {
-                clusters,
-                endpoints,
-                listeners: resources.listeners.clone(),
-                uses_mesh_secrets: shared.uses_mesh_secrets,
-            };
-            Marked {
-                resources: Arc::new(resources),
-                listeners,
-            }
-        },
-    )
+    let key = SharedKey(ByWeak(Arc::downgrade(shared)), around.clone());
+    memo.intern(key, || mark(memo, shared, around))
 }
 
-/// Marks clusters and listeners. The result has no endpoints.
+/// Marks clusters and listeners, and keeps the endpoints.
 pub(super) fn mark(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Marked {
-    let contents = shared
-        .clusters
-        .iter()
-        .chain(&shared.listeners)
-        .cloned()
-        .map(Content)
-        .collect();
-    memo.intern(ListKey(contents, around.clone()), || {
-        mark_all(memo, shared, around)
-    })
+    let contents = |all: &[Generated]| all.iter().cloned().map(Content).collect();
+    let key = ClustersKey {
+        clusters: contents(&shared.clusters),
+        secrets: around.secrets.clone(),
+    };
+    let of_clusters = memo.intern(key, || mark_clusters(memo, &shared.clusters, around).into());
+
+    let slow = &of_clusters.slow;
+    let key = ListenersKey {
+        listeners: contents(&shared.listeners),
+        clusters: shared.clusters.iter().map(|it| it.name.clone()).collect(),
+        slow: slow.clone(),
+        around: around.clone(),
+    };
+    let of_listeners = memo.intern(key, || mark_listeners(memo, shared, slow, around).into());
+
+    let mut clusters = of_clusters.clusters.clone();
+    for (cluster, unmarked) in clusters.iter_mut().zip(&shared.clusters) {
+        if of_listeners.needed_at_once.contains(&cluster.name) {
+            *cluster = unmarked.clone();
+        }
+    }
+    Marked {
+        resources: Arc::new(SharedResources {
+            clusters,
+            endpoints: shared.endpoints.clone(),
+            listeners: of_listeners.listeners.clone(),
+            uses_mesh_secrets: shared.uses_mesh_secrets,
+        }),
+        listeners: of_listeners.count,
+    }
 }
 
 fn secrets_in(resource: &Generated, around: &Surroundings) -> Vec<String> {
@@ -188,92 +225,109 @@ pub(crate) fn mark_one(
         needs.clusters = named.map(|cluster| cluster.name.to_string()).collect();
         needs.addresses = vec![address.to_string()];
     }
-    let marked = ikada_first_use::mark(&resource.bytes, &needs);
+    add_mark(&resource, &needs)
+}
+
+/// Returns a listener whose bytes are the beginning of its marked form, which it leaves in the
+/// cache. The two then take the memory of one, unless [`mark`] finds that it needs something else.
+pub(crate) fn share_with_marked(
+    memo: &Memo,
+    listener: Generated,
+    address: SocketAddr,
+    clusters: BTreeSet<String>,
+) -> Generated {
+    let needs = Needs {
+        addresses: vec![address.to_string()],
+        clusters: clusters.into_iter().collect(),
+        secrets: Vec::new(),
+    };
+    let beginning_of = |marked: &Generated| Generated {
+        bytes: marked.bytes.slice(..listener.bytes.len()),
+        ..listener.clone()
+    };
+
+    let marked = add_mark(&listener, &needs);
+    let key = ResourceKey(Content(beginning_of(&marked)), needs);
+    beginning_of(&memo.intern(key, || charged(marked)))
+}
+
+fn add_mark(resource: &Generated, needs: &Needs) -> Generated {
+    let marked = ikada_first_use::mark(&resource.bytes, needs);
     of_bytes(resource.type_url, &resource.name, marked)
 }
 
-fn mark_all(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Marked {
+fn charged(marked: Generated) -> Generated {
+    budget::bytes(marked.bytes.len());
+    marked
+}
+
+/// Adds the secrets to what a resource `needs`, and marks it with that.
+fn marked(memo: &Memo, resource: &Generated, mut needs: Needs, around: &Surroundings) -> Generated {
+    needs.secrets = secrets_in(resource, around);
+    let key = ResourceKey(Content(resource.clone()), needs.clone());
+    memo.intern(key, || charged(add_mark(resource, &needs)))
+}
+
+fn mark_clusters(memo: &Memo, clusters: &[Generated], around: &Surroundings) -> MarkedClusters {
     let is_slow = |cluster: &&Generated| {
         !Checks::decode(&*cluster.bytes).is_ok_and(|checks| checks.health_checks.is_empty())
     };
-    let slow: BTreeSet<&str> = shared
-        .clusters
-        .iter()
-        .filter(is_slow)
-        .map(|cluster| &*cluster.name)
-        .collect();
-    let mut at_once = slow.clone();
+    let slow = clusters.iter().filter(is_slow);
+    let slow: BTreeSet<Arc<str>> = slow.map(|cluster| cluster.name.clone()).collect();
+
     // A cluster cannot say that it needs another one.
-    for cluster in &shared.clusters {
-        at_once.extend(
-            named_in(cluster, &shared.clusters)
-                .into_iter()
-                .map(|other| &*other.name)
-                .filter(|other| **other != *cluster.name),
-        );
+    let mut at_once = slow.clone();
+    for cluster in clusters {
+        let named = named_in(cluster, clusters).into_iter();
+        let others = named.filter(|other| other.name != cluster.name);
+        at_once.extend(others.map(|other| other.name.clone()));
     }
-    let marked = |resource: &Generated, mut needs: Needs| {
-        needs.secrets = secrets_in(resource, around);
-        memo.intern(
-            ResourceKey(Content(resource.clone()), needs.clone()),
-            || {
-                budget::bytes(resource.bytes.len() + needs.encoded_len());
-                of_bytes(
-                    resource.type_url,
-                    &resource.name,
-                    ikada_first_use::mark(&resource.bytes, &needs),
-                )
-            },
-        )
+
+    let mark = |cluster: &Generated| {
+        if at_once.contains(&cluster.name) {
+            cluster.clone()
+        } else {
+            marked(memo, cluster, Needs::default(), around)
+        }
     };
+    MarkedClusters {
+        clusters: clusters.iter().map(mark).collect(),
+        slow,
+    }
+}
+
+fn mark_listeners(
+    memo: &Memo,
+    shared: &SharedResources,
+    slow: &BTreeSet<Arc<str>>,
+    around: &Surroundings,
+) -> MarkedListeners {
     let mut listeners = Vec::with_capacity(shared.listeners.len());
     let mut count = 0;
+    let mut needed_at_once = BTreeSet::new();
+
     for listener in &shared.listeners {
-        let clusters: Vec<&str> = named_in(listener, &shared.clusters)
-            .into_iter()
-            .map(|cluster| &*cluster.name)
-            .collect();
-        match around
-            .detour
-            .held_address(listener)
-            .filter(|_| clusters.iter().all(|name| !slow.contains(name)))
+        let clusters = named_in(listener, &shared.clusters);
+        let names = clusters.iter().map(|cluster| &cluster.name);
+        if let Some(address) = around.detour.held_address(listener)
+            && !names.clone().any(|name| slow.contains(name))
         {
-            Some(address) => {
-                let addresses = vec![address.to_string()];
-                let clusters = clusters.into_iter().map(str::to_owned).collect();
-                listeners.push(marked(
-                    listener,
-                    Needs {
-                        addresses,
-                        clusters,
-                        ..Needs::default()
-                    },
-                ));
-                count += 1;
-            }
-            None => {
-                at_once.extend(clusters);
-                listeners.push(listener.clone());
-            }
+            let needs = Needs {
+                addresses: vec![address.to_string()],
+                clusters: names.map(ToString::to_string).collect(),
+                ..Needs::default()
+            };
+            listeners.push(marked(memo, listener, needs, around));
+            count += 1;
+        } else {
+            needed_at_once.extend(names.cloned());
+            listeners.push(listener.clone());
         }
     }
-    let clusters = shared
-        .clusters
-        .iter()
-        .map(|c| {
-            if at_once.contains(&*c.name) {
-                c.clone()
-            } else {
-                marked(c, Needs::default())
-            }
-        })
-        .collect();
-    Marked {
-        resources: Arc::new(SharedResources {
-            clusters,
-            listeners: listeners.into(),
-            ..SharedResources::default()
-        }),
-        listeners: count,
+
+    MarkedListeners {
+        listeners: listeners.into(),
+        count,
+        needed_at_once,
     }
 }

@@ -64,6 +64,10 @@ impl Outbound {
         if self.bind || !has_cluster_ip(resource) {
             return None;
         }
+        self.socket()
+    }
+
+    pub(crate) fn socket(&self) -> Option<SocketAddr> {
         Some(SocketAddr::new(
             self.address.parse().ok()?,
             self.port.try_into().ok()?,

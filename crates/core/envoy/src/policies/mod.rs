@@ -83,8 +83,10 @@ pub struct Policy {
     zone_listener: OnZoneListeners,
     /// What it does on a builtin gateway.
     gateway: OnGateways,
-    /// Fields of a conf that no listener depends on, of a kind that edits both.
+    /// JSON pointers to the fields of a conf that no listener depends on, if the kind edits both.
     cluster_fields: &'static [&'static str],
+    /// The same for the fields that no cluster depends on.
+    chain_fields: &'static [&'static str],
     /// Whether a conf has destinations told who the client is: what is made for them is not the
     /// same for all proxies.
     names_client: Option<fn(&Value) -> bool>,
@@ -133,6 +135,7 @@ const fn policy(kind: Kind) -> Policy {
         zone_listener: OnZoneListeners::Nothing,
         gateway: OnGateways::NOTHING,
         cluster_fields: &[],
+        chain_fields: &[],
         names_client: None,
     }
 }
@@ -209,7 +212,8 @@ pub const POLICIES: &[Policy] = &[
     Policy {
         own: Some(timeout::own),
         outbound: timeout::OUTBOUND,
-        cluster_fields: &["connectionTimeout"],
+        cluster_fields: timeout::CLUSTER_FIELDS,
+        chain_fields: timeout::CHAIN_FIELDS,
         zone_listener: OnZoneListeners::AsInbounds(zone_listener::of_chain),
         gateway: OnGateways::listener(timeout::gateway)
             .routes(timeout::gateway_routes)
@@ -358,9 +362,11 @@ impl<'a> Outgoing<'a> {
                     rules.resource.contains_key(&kri.without_section())
                 })
                 .ok()?;
-                rules
-                    .resource_context(Some(&route), Some(service), self.mesh)
-                    .map(|rule| conf::read(rule.first()))
+                match rules.resource_context(Some(&route), Some(service), self.mesh) {
+                    Some(rule) => Some(conf::read(rule.first())),
+                    // These rules lack the one for the whole mesh.
+                    None => self.conf(),
+                }
             }
             None => rules
                 .for_route(service_of(self.destination)?, route)

@@ -20,7 +20,7 @@ use crate::{
         tls,
     },
     view::{MeshView, ProxyView},
-    wire::tls::Limits,
+    wire::{resources::Protocol, tls::Limits},
 };
 use ikada_model::{
     Key, Kind, Kri, Tags, TargetRefKind, kinds::mesh_load_balancing_strategy, labels::TAG_SERVICE,
@@ -162,13 +162,20 @@ pub(crate) struct Parts {
 impl Effective {
     fn parts(&self, memo: &Memo) -> Parts {
         let of_chain = |i: usize| {
-            Some(without(
-                self.confs[i]
-                    .as_ref()
-                    .filter(|_| POLICIES[i].shapes_chains())?,
-                POLICIES[i].cluster_fields,
-            ))
+            let policy = &POLICIES[i];
+            let conf = self.confs[i].as_ref()?;
+            policy
+                .shapes_chains()
+                .then(|| without(conf, policy.cluster_fields))
         };
+        let of_cluster = |i: usize| {
+            let policy = &POLICIES[i];
+            let conf = self.confs[i].as_ref()?;
+            policy
+                .shapes_clusters()
+                .then(|| without(conf, policy.chain_fields))
+        };
+
         let chain = Effective {
             confs: array::from_fn(of_chain),
             routes: self.routes.clone(),
@@ -176,11 +183,7 @@ impl Effective {
             has_initial_retries: self.has_initial_retries,
         };
         let cluster = Effective {
-            confs: array::from_fn(|i| {
-                self.confs[i]
-                    .clone()
-                    .filter(|_| POLICIES[i].shapes_clusters())
-            }),
+            confs: array::from_fn(of_cluster),
             routes: None,
             chosen_limits: self.chosen_limits,
             has_initial_retries: false,
@@ -202,6 +205,8 @@ impl Effective {
 pub(crate) struct OutboundPolicies {
     lists: Lists,
     pub(crate) client: Client,
+    /// Whether the proxy has asked for the marks of [`crate::first_use`].
+    pub(crate) gets_marks: bool,
 }
 
 /// All that outbounds depend on of the proxy that has them. What no policy asks for is left out, so
@@ -326,6 +331,7 @@ impl OutboundPolicies {
                 closed: ClosedServers::default(),
             },
             lists,
+            gets_marks: proxy.context.metadata.has_feature(ikada_first_use::FEATURE),
         }
     }
     /// For a client that [`Client::for_any_policy`] has described.
@@ -335,7 +341,11 @@ impl OutboundPolicies {
             rules: ByPtr(Arc::new(lists.id())),
             ..client.clone()
         };
-        OutboundPolicies { lists, client }
+        OutboundPolicies {
+            lists,
+            client,
+            gets_marks: false,
+        }
     }
 
     /// The same with the legacy policies, which apply only to the outbounds of a sidecar.
@@ -394,7 +404,7 @@ impl OutboundPolicies {
     pub(crate) fn parts(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Parts {
         let key = PartsKey {
             rules: self.client.rules.clone(),
-            destination: ByPtr(destination.clone()),
+            destination: self.lists.class_of(destination),
         };
         mesh_view.memo.intern(key, || {
             self.lists
@@ -483,11 +493,20 @@ impl Remembered for ListsId {
     }
 }
 
-/// A destination of the proxies that have these rules.
+/// The destinations about which some rules say the same.
+#[derive(PartialEq, Eq, Hash)]
+enum DestinationClass {
+    /// One that may have rules of its own.
+    Named(ByPtr<Destination>),
+    /// Those with this protocol that have only the rules for the whole mesh.
+    Unnamed(Protocol),
+}
+
+/// Some destinations of the proxies that have these rules.
 #[derive(PartialEq, Eq, Hash)]
 struct PartsKey {
     rules: ByPtr<ListsId>,
-    destination: ByPtr<Destination>,
+    destination: DestinationClass,
 }
 
 impl Remembered for PartsKey {
@@ -514,19 +533,18 @@ impl Remembered for Effective {
     }
 }
 
+/// A conf without the fields at these JSON pointers.
 fn without(conf: &Arc<Value>, fields: &[&str]) -> Arc<Value> {
-    match conf
-        .as_object()
-        .filter(|all| fields.iter().any(|field| all.contains_key(*field)))
-    {
-        Some(all) => Arc::new(
-            all.iter()
-                .filter(|(field, _)| !fields.contains(&field.as_str()))
-                .map(|(k, v)| (k.clone(), v.clone()))
-                .collect(),
-        ),
-        None => conf.clone(),
+    let mut conf = conf.clone();
+    for field in fields {
+        if conf.pointer(field).is_some()
+            && let Some((parent, name)) = field.rsplit_once('/')
+            && let Some(Value::Object(object)) = Arc::make_mut(&mut conf).pointer_mut(parent)
+        {
+            object.remove(name);
+        }
     }
+    conf
 }
 
 fn conf_of(rule: &ResourceRule) -> Arc<Value> {
@@ -534,6 +552,25 @@ fn conf_of(rule: &ResourceRule) -> Arc<Value> {
 }
 
 impl Lists {
+    /// It has all that [`Lists::look_up`] reads of a destination.
+    fn class_of(&self, destination: &Arc<Destination>) -> DestinationClass {
+        let is_named = destination.kri.as_ref().is_none_or(|kri| {
+            // The rules of a resource's sections follow its own.
+            let whole = kri.without_section();
+            let mut next = self
+                .0
+                .iter()
+                .filter_map(|rules| rules.resource.range::<Kri, _>(&whole..).next());
+            next.any(|(key, _)| key.name == whole.name)
+        });
+
+        if is_named {
+            DestinationClass::Named(ByPtr(destination.clone()))
+        } else {
+            DestinationClass::Unnamed(destination.protocol)
+        }
+    }
+
     fn look_up(&self, destination: &Destination, mesh: &str) -> Effective {
         let of_service = |rules: &ToRules| {
             service_of(destination)

@@ -1,5 +1,8 @@
 //! The rules that the routes of one destination are made from, and no others: a policy about
 //! another destination leaves them as they are.
+//!
+//! Only the kinds that route have their rule for the whole mesh here. For the others that is the
+//! destination's own conf, which has just the fields that a listener reads.
 
 use crate::{
     destination::Destination,
@@ -7,7 +10,7 @@ use crate::{
     policies::{POLICIES, http_route::service_of},
 };
 use ikada_model::{Kind, Kri, Resource, labels::TAG_SERVICE};
-use ikada_policy::{SubsetRule, SubsetTag, ToRules, budget, rules::mesh_kri};
+use ikada_policy::{ResourceRule, SubsetRule, SubsetTag, ToRules, budget, rules::mesh_kri};
 use serde_json::Value;
 use std::{
     array,
@@ -39,7 +42,7 @@ impl RouteRules {
         let mut about = Vec::new();
         if let Some(kri) = &destination.kri {
             about.extend(
-                [kri.clone(), kri.without_section(), mesh_kri(mesh)]
+                [kri.clone(), kri.without_section()]
                     .into_iter()
                     .chain(destination.section_kri.clone()),
             );
@@ -54,6 +57,7 @@ impl RouteRules {
                     .map(|origin| Kri::of(&origin.policy)),
             );
         }
+        let of_mesh = destination.kri.as_ref().map(|_| mesh_kri(mesh));
         let service = service_of(destination);
         let may_hold = |rule: &SubsetRule, service| {
             rule.subset
@@ -73,19 +77,19 @@ impl RouteRules {
             if !POLICIES[i].shapes_chains() {
                 return ToRules::default();
             }
+            let of_mesh = of_mesh.as_ref().filter(|_| POLICIES[i].routes());
+            let keys = about.iter().chain(of_mesh);
+            let found: Vec<_> = keys
+                .filter_map(|kri| all[i].resource.get_key_value(kri))
+                .collect();
             budget::for_kind(POLICIES[i].kind, || {
-                charge(&all[i], &about, service.is_some(), |rule| {
+                charge(&all[i], &found, service.is_some(), |rule| {
                     service.is_some_and(|s| may_hold(rule, s))
                 })
             });
-            let resource = about
-                .iter()
-                .filter_map(|kri| {
-                    all[i]
-                        .resource
-                        .get(kri)
-                        .map(|rule| (kri.clone(), rule.clone()))
-                })
+            let resource = found
+                .into_iter()
+                .map(|(kri, rule)| (kri.clone(), rule.clone()))
                 .collect();
             ToRules {
                 subset: service
@@ -126,8 +130,13 @@ impl RouteRules {
 }
 
 /// Charges the rules that are copied and hashed for one destination.
-fn charge(rules: &ToRules, about: &[Kri], is_legacy: bool, may_hold: impl Fn(&SubsetRule) -> bool) {
-    for rule in about.iter().filter_map(|kri| rules.resource.get(kri)) {
+fn charge(
+    rules: &ToRules,
+    found: &[(&Kri, &ResourceRule)],
+    is_legacy: bool,
+    may_hold: impl Fn(&SubsetRule) -> bool,
+) {
+    for (_, rule) in found {
         budget::bytes(32 * rule.origins.len() + 128 * rule.origin_by_matches.len());
         rule.conf.iter().for_each(|conf| budget::read(conf));
     }

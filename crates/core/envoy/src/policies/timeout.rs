@@ -32,6 +32,19 @@ pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
     cluster: Some(outbound_cluster),
 };
 
+/// Only [`outbound_cluster`] reads these fields of an outbound's conf.
+pub(super) const CLUSTER_FIELDS: &[&str] = &[
+    "/connectionTimeout",
+    "/http/maxStreamDuration",
+    "/http/maxConnectionDuration",
+];
+/// Only [`outbound_chain`] reads these.
+pub(super) const CHAIN_FIELDS: &[&str] = &[
+    "/http/requestTimeout",
+    "/http/streamIdleTimeout",
+    "/http/requestHeadersTimeout",
+];
+
 pub(super) const BY_CLIENT: ByClient<Conf> = ByClient {
     id_key: "kuma.mesh_timeout.match.spiffe_id",
     sni_key: "kuma.mesh_timeout.match.sni",

@@ -4,6 +4,7 @@ use crate::{
     clusters,
     context::{Generated, type_urls},
     destination::{Destination, assignments::Made, kubernetes},
+    first_use::marks,
     memo::{ByPtr, Overrun, Remembered, measure, weight},
     parts::{
         delivery, http10, isolation, limits,
@@ -77,6 +78,7 @@ pub(crate) struct TrafficPathKey {
 impl Remembered for EncodedOutboundKey {
     type Value = Arc<EncodedOutbound>;
     const NAME: &'static str = "outbound_listeners";
+    const OVERRUN: Overrun = Overrun::UntilInputsChange;
     fn weight(&self, outbound: &Arc<EncodedOutbound>) -> usize {
         size_of::<EncodedOutbound>() + weight::of_resources(&outbound.listener)
     }
@@ -189,41 +191,74 @@ fn ready(
         is_alias: outbound.is_alias,
         tags: outbound.tags.clone(),
     };
+    let make = |mesh_view: &MeshView<'_>| {
+        budget::temporary(|| make_way(mesh_view, said, &effective, outbound, legacy.as_deref()))
+    };
+
+    // No other proxy could use its chains, so they are kept only as a part of its listener.
+    if key.way.reporter.is_some() {
+        return mesh_view.remembered(key, |mesh_view| {
+            let mut own = at_address(mesh_view, said, outbound, &*make(mesh_view)?);
+            if said.gets_marks {
+                own.share_with_marked(mesh_view, outbound);
+            }
+            Ok(Arc::new(own))
+        });
+    }
+
     if let Some((known, trace)) = mesh_view.memo.get(mesh_view.tick, &key) {
         mesh_view.world.note_all(trace);
         return Ok(known);
     }
     // The same destination has another port on most proxies. The rest of a listener reads nothing
     // of the world.
-    let make = |mesh_view: &MeshView<'_>| {
-        budget::temporary(|| make_way(mesh_view, said, &effective, outbound, legacy.as_deref()))
-    };
     let (made, effort) = measure(|| {
         let (way, trace) = mesh_view.traced(key.way.clone(), make)?;
-        let listener = way.chains.as_ref().map(|chains| {
-            let listener = message!(Listener {
-                drain_type: said.client.resilience.drain_type(),
-                ..listener(mesh_view, outbound)
-            });
-            of_bytes(
-                type_urls::LISTENER,
-                &listener.name,
-                joined(&encode(&listener), chains),
-            )
-        });
-        Ok((
-            Arc::new(EncodedOutbound {
-                listener,
-                leads_to: way.leads_to.clone(),
-                hops: way.hops.clone(),
-            }),
-            trace,
-        ))
+        Ok((Arc::new(at_address(mesh_view, said, outbound, &way)), trace))
     });
     let (made, trace) = made?;
     mesh_view.memo.put(key, made.clone(), trace.clone(), effort);
     mesh_view.world.note_all(trace);
     Ok(made)
+}
+
+fn at_address(
+    mesh_view: &MeshView<'_>,
+    said: &OutboundPolicies,
+    outbound: &Outbound,
+    way: &TrafficPath,
+) -> EncodedOutbound {
+    let listener = way.chains.as_ref().map(|chains| {
+        let listener = message!(Listener {
+            drain_type: said.client.resilience.drain_type(),
+            ..listener(mesh_view, outbound)
+        });
+        of_bytes(
+            type_urls::LISTENER,
+            &listener.name,
+            joined(&encode(&listener), chains),
+        )
+    });
+    EncodedOutbound {
+        listener,
+        leads_to: way.leads_to.clone(),
+        hops: way.hops.clone(),
+    }
+}
+
+impl EncodedOutbound {
+    fn share_with_marked(&mut self, mesh_view: &MeshView<'_>, outbound: &Outbound) {
+        if let Some(address) = outbound.socket().filter(|_| !outbound.bind)
+            && let Some(listener) = self.listener.take()
+        {
+            let hops = self.hops.iter().map(|hop| &hop.destination);
+            let destinations = self.leads_to.iter().chain(hops);
+            let clusters = destinations.map(|it| it.cluster.clone()).collect();
+            self.listener = Some(budget::temporary(|| {
+                marks::share_with_marked(mesh_view.memo, listener, address, clusters)
+            }));
+        }
+    }
 }
 
 fn make_way(

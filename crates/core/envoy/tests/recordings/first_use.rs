@@ -470,3 +470,23 @@ fn envoy_accepts_the_detour_beside_every_policy() {
     w.delete(Kind::MeshProxyPatch, "meshproxypatch");
     assert_eq!(marks(&w, &memo).listeners.len(), 4);
 }
+
+#[test]
+fn a_listener_that_logs_shares_its_bytes_with_its_marked_form() {
+    let mut w = four_services();
+    let conf = json!({"backends": [{"type": "File", "file": {"path": "/dev/stdout"}}]});
+    let item = json!({"targetRef": {"kind": "Mesh"}, "default": conf});
+    policy(&mut w, "MeshAccessLog", &json!({"to": [item]}));
+    let memo = Memo::default();
+    let address_of_listener = |features| {
+        let (all, _) = generated(&w, &memo, features);
+        let listener = all.iter().find(|it| &*it.name == "outbound:241.0.0.1:80");
+        listener.unwrap().bytes.as_ptr()
+    };
+
+    let marked = address_of_listener(&[FEATURE]);
+    let unmarked = address_of_listener(&[]);
+
+    assert_eq!(marked, unmarked);
+    assert_eq!(marks(&w, &memo).listeners.len(), 4);
+}

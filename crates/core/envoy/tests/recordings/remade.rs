@@ -113,7 +113,42 @@ fn a_policy_makes_anew_only_what_it_speaks_about() {
         ),
         [cluster, listener]
     );
+    let conf = json!({"idleTimeout": "2s", "http": {"requestTimeout": "1s"}});
+    remade("MeshTimeout", "a", json!({"default": conf}));
+    let conf = json!({"idleTimeout": "2s", "http": {"requestTimeout": "2s"}});
+    assert_eq!(
+        remade("MeshTimeout", "a", json!({"default": conf})),
+        [listener]
+    );
     assert_eq!(remade("MeshHTTPRoute", "a", rules), [listener]);
+}
+
+#[test]
+fn a_mesh_wide_connection_timeout_leaves_a_listener_with_routes_as_it_is() {
+    let mut w = mesh();
+    let memo = Memo::default();
+    let mut apply = |kind: &str, item: Value| {
+        w.put(&json!({"type": kind, "mesh": "default", "name": "p", "spec": {"to": [item]}}));
+        let mut all = generate(&w, &memo, &[]);
+        all.retain(|it| &*it.name == "outbound:127.0.0.1:1");
+        all.remove(0)
+    };
+    let timeout = |connection: &str, request: &str| {
+        let conf = json!({"connectionTimeout": connection, "http": {"requestTimeout": request}});
+        json!({"targetRef": {"kind": "Mesh"}, "default": conf})
+    };
+    let route = json!({
+        "targetRef": {"kind": "MeshService", "name": "a"},
+        "rules": [{"matches": [{"method": "PUT"}], "default": {}}],
+    });
+    apply("MeshHTTPRoute", route);
+
+    let first = apply("MeshTimeout", timeout("1s", "1s"));
+    let second = apply("MeshTimeout", timeout("2s", "1s"));
+    let third = apply("MeshTimeout", timeout("2s", "2s"));
+
+    assert_eq!(first.bytes.as_ptr(), second.bytes.as_ptr());
+    assert_ne!(second.bytes, third.bytes);
 }
 
 #[test]
