@@ -65,6 +65,11 @@ impl Typed {
         pages.get(at.ok()?).cloned()
     }
 
+    fn unreleased_pages(&self) -> Vec<Arc<Page>> {
+        let pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
+        pages.to_vec()
+    }
+
     pub(crate) fn release_pages(&self) {
         *self.pages.lock().unwrap_or_else(PoisonError::into_inner) = Box::default();
     }
@@ -85,6 +90,17 @@ impl Typed {
                 .zip(entries)
                 .all(|(a, b)| Arc::ptr_eq(a, b))
     }
+}
+
+/// The entry of a page, which has no body.
+fn entry_of(interner: &Interner, page: &Page) -> Arc<Encoded> {
+    let entry = Resource {
+        name: page.name().clone(),
+        type_url: CATALOGUE,
+        version: page.version(),
+        body: Bytes::new(),
+    };
+    interner.encoded(&entry, entry.version)
 }
 
 /// Equal names are mostly one text, which need not be read then.
@@ -180,19 +196,36 @@ impl Snapshot {
                 entries.push(same.clone());
                 continue;
             }
-            let entry = Resource {
-                name: page.name().clone(),
-                type_url: CATALOGUE,
-                version: page.version(),
-                body: Bytes::new(),
-            };
-            entries.push(interner.encoded(&entry, entry.version));
+            entries.push(entry_of(interner, page));
         }
         let at = entries.partition_point(|e| e.name() < manifest.name());
         entries.insert(at, manifest.clone());
         let typed = Typed {
             pages: Mutex::new(pages.into()),
             ..Typed::new(entries.into())
+        };
+        Some(self.with_type(CATALOGUE, &Arc::new(typed)))
+    }
+
+    /// The same with later versions of some of its pages, or `None` if it lacks one of them.
+    pub fn with_later_pages(&self, interner: &Interner, later: &[Arc<Page>]) -> Option<Snapshot> {
+        let before = self.typed(CATALOGUE)?;
+        let mut entries = before.entries.clone();
+        // The client has those that were released.
+        let mut pages = before.unreleased_pages();
+
+        for page in later {
+            let at = entries.binary_search_by(|entry| by_name(entry.name(), page.name()));
+            *entries.get_mut(at.ok()?)? = entry_of(interner, page);
+            match pages.binary_search_by(|known| by_name(known.name(), page.name())) {
+                Ok(at) => *pages.get_mut(at)? = page.clone(),
+                Err(at) => pages.insert(at, page.clone()),
+            }
+        }
+
+        let typed = Typed {
+            pages: Mutex::new(pages.into()),
+            ..Typed::new(entries)
         };
         Some(self.with_type(CATALOGUE, &Arc::new(typed)))
     }

@@ -210,6 +210,11 @@ impl Schedule {
             now + (now.duration_since(self.began) * PAUSE_FACTOR).min(LONGEST_PAUSE);
     }
 
+    /// Lets no pause follow the batch.
+    pub(super) fn skip_pause(&mut self) {
+        self.paused_until = self.began;
+    }
+
     /// Lengthens the pause after a batch for this many proxies.
     pub(super) fn pace(&mut self, proxies: usize) {
         let paced = u32::try_from(proxies.saturating_sub(UNPACED_PROXIES)).unwrap_or(u32::MAX);

@@ -24,6 +24,8 @@ const OTHERS: usize = 4;
 /// What may have changed for a proxy since its last generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Changed {
+    /// Only the pages of its catalogue with further instances of services that it uses.
+    GainedPages,
     /// The pages of its catalogue.
     Pages,
     /// New Dataplanes of its mesh. It loses no request while it lacks them.

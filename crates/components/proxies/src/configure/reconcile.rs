@@ -431,8 +431,19 @@ impl Proxies {
 
     /// Publishes a snapshot, and returns whether it differs from the last one.
     pub(super) fn publish(&self, inputs: &Inputs, proxy: &Proxy, snapshot: Snapshot) -> bool {
+        self.publish_as_of(inputs.world.index(), inputs, proxy, snapshot)
+    }
+
+    /// The same for a snapshot that is complete only up to the world at `index`.
+    pub(super) fn publish_as_of(
+        &self,
+        index: u64,
+        inputs: &Inputs,
+        proxy: &Proxy,
+        snapshot: Snapshot,
+    ) -> bool {
         let digest = snapshot.digest();
-        let changed = self.generated(proxy, inputs.world.index(), Some(digest));
+        let changed = self.generated(proxy, index, Some(digest));
         if changed {
             self.metrics.snapshot(&snapshot);
         }
@@ -449,7 +460,7 @@ impl Proxies {
         if self.is_store_complete(&inputs.world) {
             proxy.is_configured.store(true, Ordering::Relaxed);
         }
-        proxy.answer_report(inputs.world.index());
+        proxy.answer_report(index);
         proxy.certificates.published(digest);
         self.report_trust(proxy);
         changed

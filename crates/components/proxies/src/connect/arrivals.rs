@@ -253,6 +253,11 @@ impl Arrivals {
         state.has_many_arrivals() || is_within(state.crowded_at, LONGEST_WAIT)
     }
 
+    /// How long the first stream in the line has waited.
+    pub(crate) fn longest_wait(&self) -> Duration {
+        self.state.lock().line.longest_wait()
+    }
+
     /// Whether a node with this many proxies has no memory for another. It can always replace one
     /// that has left, and it takes one round of permits even if its store alone fills the memory.
     fn is_full(&self, connected: usize) -> bool {

@@ -4,6 +4,7 @@ use super::{
     batches::{NEVER, ack, cluster, has, put},
     *,
 };
+use crate::connect::arrivals::Arrival;
 use envoy_types::pb::google::protobuf::{ListValue, Value as Pb, value::Kind as PbKind};
 use ikada_api_types::batch::{ProxyDigest, ProxyState};
 use ikada_envoy::catalogue::GENERATOR;
@@ -14,6 +15,11 @@ use ikada_first_use::{
 use ikada_message::message;
 use prost::Message;
 use session::ProxySession;
+use std::cell::RefCell;
+use tokio::sync::oneshot;
+
+/// The streams of many arriving proxies.
+type Crowd = Vec<(Arrival, oneshot::Receiver<()>)>;
 
 fn report(services: &[&str]) -> Report {
     Report {
@@ -55,6 +61,13 @@ fn has_cluster(session: &ProxySession, service: &str) -> bool {
         .unwrap()
         .get(&cluster(service))
         .is_some()
+}
+
+/// Writes an instance of the service `by-tag`.
+fn instance(address: &str) -> Op {
+    let mut spec = json!({"networking": resource("by-tag")["networking"]});
+    spec["networking"]["address"] = address.into();
+    Op::Put(put(Kind::Dataplane, &address.replace('.', "-"), &[], &spec))
 }
 
 async fn ask(session: &ProxySession, report: Report) {
@@ -125,18 +138,50 @@ impl Bench {
 
     /// Adds an instance to the service `by-tag`, and returns the revision.
     async fn add_instance(&self, address: &str) -> u64 {
-        let mut instance = json!({"networking": resource("by-tag")["networking"]});
-        instance["networking"]["address"] = address.into();
-        let name = address.replace('.', "-");
-        self.apply(vec![Op::Put(put(Kind::Dataplane, &name, &[], &instance))])
-            .await;
+        self.apply(vec![instance(address)]).await;
         self.store.world().index()
     }
 
     /// Streams that take all permits, and others that wait, until the result is dropped.
-    fn crowd(&self) -> Vec<impl Sized + use<>> {
+    fn crowd(&self) -> Crowd {
         let client = ([192, 0, 2, 1], 40_000).into();
         Vec::from_iter((0..300).map(|_| self.proxies.connect.arrivals.enter(client)))
+    }
+
+    /// A crowd that has waited for so long that further instances come only once a minute.
+    async fn overload(&self) -> Crowd {
+        let crowd = self.crowd();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(10)).await;
+        tokio::time::resume();
+        crowd
+    }
+
+    /// Connects a user of `by-tag` to an overloaded node, and begins the pauses of its pushes.
+    async fn paused_user(&self) -> (ProxySession, Crowd) {
+        let user = self.sidecar("user", &["by-tag"]).await;
+        let crowd = self.overload().await;
+        self.add_instance("10.5.0.1").await;
+        eventually("the push before the pause", LIMIT, || {
+            knows(&user, "10.5.0.1")
+        })
+        .await;
+        ack(&user);
+        (user, crowd)
+    }
+
+    /// Waits for a text in the proxy's pages. The crowd lasts, but nobody waits long in it.
+    async fn until_known_in_short_crowd(
+        &self,
+        crowd: &RefCell<Crowd>,
+        session: &ProxySession,
+        text: &str,
+    ) {
+        eventually(text, LIMIT, || {
+            crowd.replace(self.crowd());
+            knows(session, text)
+        })
+        .await;
     }
 
     fn pending_states(&self, revision: u64) -> Vec<ProxyState> {
@@ -310,14 +355,7 @@ async fn a_proxy_that_leaves_without_an_ack_has_not_confirmed_a_revision() {
 #[tokio::test]
 async fn in_a_storm_urgent_changes_go_first_then_new_proxies_and_then_new_instances() {
     let (b, _running) = Bench::with_services(NEVER).await;
-    let user = b.sidecar("user", &["by-tag"]).await;
-    let crowd = b.crowd();
-    b.add_instance("10.5.0.1").await;
-    eventually("the push before the pause", LIMIT, || {
-        knows(&user, "10.5.0.1")
-    })
-    .await;
-    ack(&user);
+    let (user, crowd) = b.paused_user().await;
 
     for n in 10..30 {
         let revision = b.add_instance(&format!("10.2.0.{n}")).await;
@@ -337,6 +375,79 @@ async fn in_a_storm_urgent_changes_go_first_then_new_proxies_and_then_new_instan
     b.add_instance("10.6.0.1").await;
     drop(crowd);
     eventually("the end of the pause", LIMIT, || knows(&user, "10.6.0.1")).await;
+}
+
+#[tokio::test]
+async fn in_a_storm_a_user_soon_gets_a_further_instance_and_nothing_else() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let idle = b.sidecar("idle", &[]).await;
+    let (user, crowd) = b.paused_user().await;
+    let crowd = RefCell::new(crowd);
+
+    b.move_instance("by-name", "10.7.0.1").await;
+    let revision = b.add_instance("10.6.0.1").await;
+    b.until_known_in_short_crowd(&crowd, &user, "10.6.0.1")
+        .await;
+    ack(&user);
+
+    assert!(!knows(&user, "10.7.0.1"));
+    assert!(!knows(&idle, "10.6.0.1"));
+    assert!(b.proxy("user").sync.lock().generated_from() < revision);
+
+    drop(crowd);
+    eventually("the other pages", LIMIT, || knows(&user, "10.7.0.1")).await;
+}
+
+#[tokio::test]
+async fn a_further_instance_does_not_go_ahead_of_a_policy() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let (user, crowd) = b.paused_user().await;
+    let conf = json!({"connectionTimeout": "47s"});
+    b.outbound_policy(Kind::MeshTimeout, Some("by-name"), conf)
+        .await;
+
+    b.add_instance("10.6.0.1").await;
+    b.until_known_in_short_crowd(&RefCell::new(crowd), &user, "10.6.0.1")
+        .await;
+
+    assert!(knows(&user, "47s"));
+}
+
+#[tokio::test]
+async fn an_overloaded_node_does_not_postpone_the_first_instance_of_a_service() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let (user, _crowd) = b.paused_user().await;
+    let deletions = ["by-tag", "10-5-0-1"].map(|name| Op::Delete {
+        key: b.id(name).key(),
+        expect: Expect::Any,
+    });
+    b.apply(deletions.into()).await;
+    eventually("the removal", LIMIT, || !knows(&user, "10.5.0.1")).await;
+
+    b.add_instance("10.6.0.1").await;
+
+    eventually("the push", LIMIT, || knows(&user, "10.6.0.1")).await;
+}
+
+#[tokio::test]
+async fn a_policy_or_an_address_does_not_wait_for_an_instance_that_comes_with_it() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let (user, _crowd) = b.paused_user().await;
+    let item = json!({"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "47s"}});
+    let policy = put(Kind::MeshTimeout, "all", &[], &json!({"to": [item]}));
+    let spec = json!({"ports": [{"port": 80, "appProtocol": "tcp"}]});
+    let service = Put {
+        status: Some(Json::from_value(&json!({"vips": [{"ip": "241.0.0.77"}]}))),
+        ..put(Kind::MeshService, "new", &[], &spec)
+    };
+
+    for (address, change, text) in [
+        ("10.6.0.1", policy, "47s"),
+        ("10.6.0.2", service, "241.0.0.77"),
+    ] {
+        b.apply(vec![instance(address), Op::Put(change)]).await;
+        eventually(text, LIMIT, || knows(&user, text)).await;
+    }
 }
 
 #[tokio::test]

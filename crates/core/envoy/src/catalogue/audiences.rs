@@ -262,11 +262,13 @@ pub enum Effect {
 pub struct Changes {
     /// The services whose rows have changed.
     pub services: BTreeSet<String>,
-    /// Those of them that have not merely gained instances. Requests can fail until their clients
-    /// know.
+    /// Those of them that have not merely gained instances beside ready ones. Requests can fail
+    /// until their clients know.
     pub pressing: BTreeSet<String>,
     /// Whether an address or a DNS name has changed.
     pub has_addresses: bool,
+    /// Whether a row of a policy has changed.
+    pub has_policies: bool,
     on_everybody: Option<Effect>,
     /// Each effect is on the proxies that its policy selects.
     on_audiences: Vec<(Arc<Resource>, Effect)>,

@@ -31,6 +31,7 @@ struct Written {
     /// The hashes of the inputs that it has read.
     inputs: Vec<u64>,
     legacy: BTreeSet<Arc<Tags>>,
+    lacks_instances: bool,
     notes: Notes,
 }
 
@@ -40,7 +41,7 @@ struct Step {
     outdated: BTreeSet<Arc<Unit>>,
     /// Those of them for which nothing has changed but that there are new Dataplanes.
     gaining: BTreeSet<Arc<Unit>>,
-    /// The services in the rows of the other units.
+    /// The services in the rows of the other units, and of those that had no instance.
     pressing: BTreeSet<String>,
     /// The rows to write and to remove, by their table and page.
     rows: BTreeMap<(Table, String), Vec<Row>>,
@@ -224,7 +225,7 @@ impl Builder {
         }
         step.has_other_notes |= output.notes != before.notes;
         self.count_legacy_users(&before.legacy, &output.legacy, step);
-        if !step.gaining.contains(&unit) {
+        if before.lacks_instances || !step.gaining.contains(&unit) {
             let rows = before.rows.iter().chain(&output.rows);
             step.pressing
                 .extend(rows.map(|(_, row)| row.service.clone()));
@@ -247,6 +248,7 @@ impl Builder {
             rows,
             inputs,
             legacy: output.legacy,
+            lacks_instances: output.lacks_instances,
             notes: output.notes,
         };
         self.units.insert(unit, written);
@@ -286,6 +288,7 @@ impl Builder {
                 continue;
             };
             changes.has_addresses |= table == Table::Addresses && !services.is_empty();
+            changes.has_policies |= matches!(table, Table::Policies(_)) && !services.is_empty();
             for service in services {
                 match table {
                     Table::Policies(audience) if service == EVERY_SERVICE => {

@@ -259,3 +259,38 @@ fn a_rejected_listener_keeps_no_cluster_from_moving_to_the_catalogue() {
     sidecar.answer(&removal, None);
     assert_eq!(sidecar.expect(CLUSTER).removed, ["moving".into()]);
 }
+
+#[test]
+fn a_later_page_is_sent_with_just_the_others_that_the_client_lacks() {
+    for is_synced in [false, true] {
+        let first = first_page();
+        let other = changed(&Page::empty("destinations/1"), 0..1);
+        let interner = Interner::default();
+        let mut sidecar = Sidecar::subscribed(&[CLUSTER, LISTENER, CATALOGUE]);
+        sidecar.publish(&["in"], Some(&first));
+        let snapshot = sidecar.machine.snapshot.clone().unwrap();
+        let pages = vec![first.clone(), other];
+        let snapshot = Arc::new(snapshot.with_pages(&interner, pages).unwrap());
+        sidecar.machine.on_snapshot(snapshot.clone());
+        if is_synced {
+            sidecar.accept_all();
+            assert!(sidecar.machine.synced().is_some());
+        }
+
+        let second = changed(&first, 200..201);
+        let later = snapshot.with_later_pages(&interner, std::slice::from_ref(&second));
+        sidecar.machine.on_snapshot(Arc::new(later.unwrap()));
+        let mut sent = 0;
+        while let Some(out) = sidecar.receive() {
+            sidecar.answer(&out, None);
+            let names = out.resources.iter().map(|entry| entry.name());
+            sent += names
+                .filter(|name| name.starts_with("destinations"))
+                .count();
+        }
+
+        assert_eq!(sent, if is_synced { 1 } else { 2 });
+        let versions = Vec::from_iter(sidecar.replica.versions());
+        assert_eq!(versions, [(PAGE, second.version())]);
+    }
+}

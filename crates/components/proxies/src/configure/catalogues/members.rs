@@ -3,7 +3,7 @@
 use super::usage::{ServiceHash, Turn};
 use crate::{Proxy, ProxyId};
 use ikada_envoy::catalogue::{Changes, Edition, Effect};
-use ikada_first_use::catalogue::EVERY_SERVICE;
+use ikada_first_use::catalogue::{EVERY_SERVICE, Table};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +18,8 @@ struct Member {
     services: Arc<[ServiceHash]>,
     /// The value of [`Members::version`] at its last turn.
     version: u64,
+    /// The pages in which services that it uses have gained instances since it got them.
+    gained_pages: BTreeSet<Arc<str>>,
 }
 
 /// Waiting streams. They are taken in a circle, so one that returns at once starves no other.
@@ -35,11 +37,19 @@ impl Line {
     }
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PushUrgency {
     Prompt,
-    /// The proxy only lacks new instances, or changes of services that it does not use.
+    /// The proxy gets only the pages with further instances of services that it uses. It keeps
+    /// waiting for the others.
+    Instances,
+    /// It only lacks further instances, or changes of services that it does not use.
     Deferrable,
+}
+
+impl PushUrgency {
+    /// The most urgent one is first.
+    pub(super) const ALL: [PushUrgency; 3] = [Self::Prompt, Self::Instances, Self::Deferrable];
 }
 
 /// A batch that has begun.
@@ -55,10 +65,14 @@ pub(super) struct Members {
     users: BTreeSet<(ServiceHash, StreamId)>,
     /// Counts the changes of the catalogues.
     version: u64,
+    /// The value of `version` after the last change of anything but destinations.
+    general_version: u64,
     /// The users of changed services. They do not wait behind a change that affects everybody.
     pressing: Line,
-    /// The users of services that have only gained instances. In a storm, that is everybody.
+    /// The users of services that have only gained further instances. In a storm, that is everybody.
     gaining: Line,
+    /// Those that have [`Member::gained_pages`].
+    lacking_instances: Line,
     many: Line,
     batch: Option<Batch>,
 }
@@ -81,9 +95,18 @@ impl Members {
             edition,
             services: turn.services.clone(),
             version: self.version,
+            gained_pages: BTreeSet::new(),
         };
         self.all.insert(stream, member);
         self.stop_waiting(stream);
+    }
+
+    /// Takes the names of the pages with further instances for a proxy. It is `None` if those may
+    /// not fit the other pages that it has.
+    pub(super) fn take_gained_pages(&mut self, proxy: &Proxy) -> Option<BTreeSet<Arc<str>>> {
+        let member = self.all.get_mut(&proxy.stream_id)?;
+        self.lacking_instances.streams.remove(&proxy.stream_id);
+        (member.version >= self.general_version).then(|| std::mem::take(&mut member.gained_pages))
     }
 
     pub(super) fn remove(&mut self, stream: StreamId) {
@@ -98,6 +121,7 @@ impl Members {
     fn stop_waiting(&mut self, stream: StreamId) {
         self.pressing.streams.remove(&stream);
         self.gaining.streams.remove(&stream);
+        self.lacking_instances.streams.remove(&stream);
         self.many.streams.remove(&stream);
     }
 
@@ -109,13 +133,30 @@ impl Members {
         Some(self.all.get(&proxy.stream_id)?.edition.clone())
     }
 
-    fn users_of(&self, services: &BTreeSet<String>) -> BTreeSet<StreamId> {
-        let any = (!services.is_empty()).then_some(ServiceHash::ANY);
-        let hashes = services.iter().map(|name| ServiceHash::of(name)).chain(any);
+    fn users_of<'s>(&self, services: impl IntoIterator<Item = &'s String>) -> BTreeSet<StreamId> {
+        let mut services = services.into_iter().peekable();
+        let any = services.peek().map(|_| ServiceHash::ANY);
+        let hashes = services.map(|name| ServiceHash::of(name)).chain(any);
         hashes
             .flat_map(|hash| self.users.range((hash, 0)..=(hash, StreamId::MAX)))
             .map(|(_, stream)| *stream)
             .collect()
+    }
+
+    /// Lines up the users of the services that have only gained further instances.
+    fn note_gains(&mut self, edition: &Arc<Edition>, changes: &Changes) {
+        for service in changes.services.difference(&changes.pressing) {
+            let page: Arc<str> = Table::Destinations.page_of(service).into();
+            for stream in self.users_of([service]) {
+                if let Some(member) = self.all.get_mut(&stream)
+                    && Arc::ptr_eq(&member.edition, edition)
+                    && member.proxy.has_pages()
+                {
+                    member.gained_pages.insert(page.clone());
+                    self.lacking_instances.streams.insert(stream);
+                }
+            }
+        }
     }
 
     /// Lines up the proxies that must get these changes at once, and returns them. Of those that
@@ -128,6 +169,11 @@ impl Members {
         world: &World,
     ) -> Vec<Arc<Proxy>> {
         self.version += 1;
+        if changes.has_addresses || changes.has_policies || changes.has_effects() {
+            self.general_version = self.version;
+        }
+        self.note_gains(edition, changes);
+
         let users = self.users_of(&changes.services);
         let pressed = self.users_of(&changes.pressing);
         let for_all = changes
@@ -152,9 +198,8 @@ impl Members {
             let proxy = &member.proxy;
             let own = has_effects.then(|| changes.effect_on(world, world.get(&proxy.id.key())?));
             let effect = own.flatten().or(for_all);
-            let is_user = users.contains(&proxy.stream_id);
-            let is_used = is_user || effect.is_some();
-            if !is_used && !changes.has_addresses {
+            let is_general = effect.is_some() || changes.has_addresses;
+            if !is_general && !users.contains(&proxy.stream_id) {
                 continue;
             }
             if effect == Some(Effect::Generation) {
@@ -162,10 +207,10 @@ impl Members {
             }
             let line = if pressed.contains(&proxy.stream_id) {
                 &mut self.pressing
-            } else if is_user {
-                &mut self.gaining
-            } else {
+            } else if is_general {
                 &mut self.many
+            } else {
+                &mut self.gaining
             };
             let is_news = effect.is_some() || !line.streams.contains(&proxy.stream_id);
             if is_news && proxy.depends_on_catalogue() {
@@ -179,6 +224,7 @@ impl Members {
     /// Lines up all proxies of an edition for a generation, and returns them.
     pub(super) fn outdate(&mut self, edition: &Arc<Edition>) -> Vec<Arc<Proxy>> {
         self.version += 1;
+        self.general_version = self.version;
         let members = self
             .all
             .values()
@@ -207,6 +253,7 @@ impl Members {
             PushUrgency::Prompt => {
                 !self.pressing.streams.is_empty() || !self.many.streams.is_empty()
             }
+            PushUrgency::Instances => !self.lacking_instances.streams.is_empty(),
             PushUrgency::Deferrable => self.is_in_batch() || !self.gaining.streams.is_empty(),
         }
     }
@@ -229,6 +276,7 @@ impl Members {
         while taken.len() < count && self.are_waiting(urgency) {
             let streams = match urgency {
                 PushUrgency::Prompt => [self.pressing.pop(), self.many.pop()],
+                PushUrgency::Instances => [self.lacking_instances.pop(), None],
                 PushUrgency::Deferrable => [self.gaining.pop(), self.pop_batch()],
             };
             let members = streams

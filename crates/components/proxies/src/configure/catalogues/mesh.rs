@@ -3,16 +3,17 @@
 use super::{
     Turn,
     members::{Members, PushUrgency},
+    pace::{Crowd, PushPace},
 };
 use crate::{
     Proxies, Proxy, ProxyId,
-    configure::{deferred::Schedule, reconcile::Inputs},
-    connect::arrivals::MAX_DELAY,
+    configure::{deferred::Schedule, queue::Changed, reconcile::Inputs},
 };
 use ikada_envoy::{
     Settings,
     catalogue::{Builder, Catalogue, Changes, Edition},
 };
+use ikada_first_use::catalogue::Page;
 use std::{
     collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -26,9 +27,6 @@ const RETRY: Duration = Duration::from_secs(5);
 const KEEP_UNUSED: Duration = Duration::from_secs(300);
 /// The most catalogues without members in a mesh. Proxies choose their editions.
 const MAX_UNUSED: usize = 4;
-/// While many proxies arrive, the pushes that can wait reach every proxy once in this time. Each
-/// new proxy is a new instance, so without a pause they would leave no time for the others.
-const CROWDED_CIRCLE: Duration = Duration::from_secs(60);
 
 enum Build {
     Current(Box<Builder>),
@@ -94,8 +92,9 @@ pub(crate) struct MeshCatalogues {
     index: u64,
     settings: Arc<Settings>,
     schedule: Schedule,
-    /// The end of the pause between deferrable pushes.
-    deferrable_at: Instant,
+    pace: PushPace,
+    /// Whether a crowd has slowed the last batch. That takes the place of the pause after it.
+    is_batch_slowed: bool,
     /// The last finished batch has covered this revision.
     delivered: u64,
     /// What the catalogues have added to the metric of their size.
@@ -115,7 +114,8 @@ impl MeshCatalogues {
             index,
             settings: inputs.settings.clone(),
             schedule: Schedule::default(),
-            deferrable_at: Instant::now(),
+            pace: PushPace::default(),
+            is_batch_slowed: false,
             delivered: index,
             bytes: 0,
         }
@@ -214,6 +214,17 @@ impl MeshCatalogues {
         Some(catalogue)
     }
 
+    /// Returns the pages with further instances for a member, if those can go ahead of the others.
+    pub(super) fn take_gained_pages(&mut self, proxy: &Proxy) -> Option<Vec<Arc<Page>>> {
+        let edition = self.members.edition_of(proxy)?;
+        let catalogue = self.editions.get(&edition)?.catalogue()?;
+        let names = self.members.take_gained_pages(proxy)?;
+
+        let pages = catalogue.pages().iter();
+        let gained = pages.filter(|page| names.contains(page.name()));
+        Some(gained.cloned().collect())
+    }
+
     pub(super) fn leave(&mut self, proxy: &Proxy) {
         self.members.remove(proxy.stream_id);
     }
@@ -255,54 +266,82 @@ impl MeshCatalogues {
 
     /// When [`MeshCatalogues::next_pushes`] has work next.
     pub(super) fn push_due(&self, now: Instant) -> Option<Instant> {
-        if self.members.are_waiting(PushUrgency::Prompt) {
-            return Some(now);
-        }
-        if self.members.are_waiting(PushUrgency::Deferrable) {
-            return Some(self.deferrable_due(now));
-        }
-        self.schedule
-            .due(self.proxies.configure.deferred_pages.awaited(&self.mesh))
+        let crowd = self.crowd();
+        let waiting = self
+            .waiting(crowd)
+            .map(|urgency| self.pace.due(urgency, crowd, now));
+
+        let awaited = self.proxies.configure.deferred_pages.awaited(&self.mesh);
+        let next_batch = if self.members.is_in_batch() {
+            None
+        } else {
+            self.schedule.due(awaited)
+        };
+        waiting.chain(next_batch).min()
+    }
+
+    /// The urgencies with waiting proxies. Without a crowd no page has to go ahead of the others.
+    fn waiting(&self, crowd: Option<Crowd>) -> impl Iterator<Item = PushUrgency> {
+        PushUrgency::ALL.into_iter().filter(move |urgency| {
+            self.members.are_waiting(*urgency)
+                && (crowd.is_some() || *urgency != PushUrgency::Instances)
+        })
     }
 
     /// Pushes pause only while many proxies arrive, and nobody waits for their revision.
-    fn deferrable_due(&self, now: Instant) -> Instant {
+    fn crowd(&self) -> Option<Crowd> {
+        let arrivals = &self.proxies.connect.arrivals;
         let is_awaited = self.proxies.configure.deferred_pages.awaited(&self.mesh) > self.delivered;
-        if is_awaited || !self.proxies.connect.arrivals.is_crowded() {
-            now
-        } else {
-            self.deferrable_at.clamp(now, now + MAX_DELAY)
-        }
+        (!is_awaited && arrivals.is_crowded()).then(|| Crowd {
+            longest_wait: arrivals.longest_wait(),
+        })
     }
 
     /// Begins a batch if one is due, and takes about `count` waiting proxies.
-    pub(super) fn next_pushes(&mut self, count: usize, now: Instant) -> Vec<ProxyId> {
-        let deferred = &self.proxies.configure.deferred_pages;
-        if self.members.is_in_batch() {
-            self.schedule.lasted(now);
-            self.schedule.pace(self.members.count());
-        } else if self.schedule.begin(deferred, &self.mesh, now) {
-            self.members.begin_batch();
-        }
+    pub(super) fn next_pushes(&mut self, count: usize, now: Instant) -> Vec<(ProxyId, Changed)> {
+        let crowd = self.crowd();
+        self.follow_batch(crowd.is_some(), now);
 
+        let is_due = |urgency: &PushUrgency| self.pace.due(*urgency, crowd, now) <= now;
+        let due: Vec<_> = self.waiting(crowd).filter(is_due).collect();
+
+        // Each urgency leaves half of its room to the lower ones.
         let mut taken = Vec::new();
-        if self.deferrable_due(now) <= now {
-            let has_prompt = self.members.are_waiting(PushUrgency::Prompt);
-            let share = if has_prompt { count.div_ceil(2) } else { count };
-            taken = self.members.take(PushUrgency::Deferrable, share);
+        for (position, urgency) in due.iter().enumerate() {
+            let room = count.saturating_sub(taken.len()).max(1);
+            let is_last = position + 1 == due.len();
+            let share = if is_last { room } else { room.div_ceil(2) };
+            let next = self.members.take(*urgency, share);
 
-            let share_of_circle = taken.len() as f64 / self.members.count().max(1) as f64;
-            self.deferrable_at = now + CROWDED_CIRCLE.mul_f64(share_of_circle.min(1.0));
+            let share_of_circle = next.len() as f64 / self.members.count().max(1) as f64;
+            self.pace.record(*urgency, crowd, share_of_circle, now);
+            let what = match urgency {
+                PushUrgency::Instances => Changed::GainedPages,
+                PushUrgency::Prompt | PushUrgency::Deferrable => Changed::Pages,
+            };
+            taken.extend(next.into_iter().map(|id| (id, what)));
         }
+
         if !self.members.is_in_batch() {
             self.delivered = self.delivered.max(self.schedule.covered);
         }
+        taken
+    }
 
-        let mut prompt = self.members.take(
-            PushUrgency::Prompt,
-            count.saturating_sub(taken.len()).max(1),
-        );
-        prompt.append(&mut taken);
-        prompt
+    /// Begins a batch if one is due, and sets the pause after the present one.
+    fn follow_batch(&mut self, is_crowded: bool, now: Instant) {
+        let deferred = &self.proxies.configure.deferred_pages;
+        if self.members.is_in_batch() {
+            self.is_batch_slowed |= is_crowded;
+            if self.is_batch_slowed {
+                self.schedule.skip_pause();
+            } else {
+                self.schedule.lasted(now);
+                self.schedule.pace(self.members.count());
+            }
+        } else if self.schedule.begin(deferred, &self.mesh, now) {
+            self.members.begin_batch();
+            self.is_batch_slowed = is_crowded;
+        }
     }
 }

@@ -4,9 +4,14 @@
 //! thread. A slow one therefore delays no other mesh, and a proxy's own resources and its pages are
 //! always of one world. The proxies that a change affects wait in [`members`], from where they
 //! enter the planner's queue a round at a time.
+//!
+//! The one exception is a page with further instances while many proxies arrive. It goes ahead of
+//! the others, if those differ only in their destinations too. Each arrival changes a page, so all
+//! pages for all users would cost the square of the arrivals.
 
 mod members;
 mod mesh;
+mod pace;
 mod snapshots;
 mod usage;
 
@@ -14,11 +19,7 @@ pub(super) use mesh::MeshCatalogues;
 pub(super) use usage::Turn;
 pub(crate) use usage::Usage;
 
-use super::{
-    plan::Plan,
-    queue::{Changed, Priority},
-    reconcile::Inputs,
-};
+use super::{plan::Plan, queue::Priority, reconcile::Inputs};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Instant};
 
@@ -103,8 +104,8 @@ impl Plan {
             .collect();
         for catalogues in &waiting {
             let share = PER_ROUND.div_ceil(waiting.len());
-            for id in catalogues.lock().next_pushes(share, now) {
-                self.queue.add(id, Priority::Few, Changed::Pages);
+            for (id, what) in catalogues.lock().next_pushes(share, now) {
+                self.queue.add(id, Priority::Few, what);
             }
         }
     }

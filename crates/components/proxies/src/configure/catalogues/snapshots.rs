@@ -113,10 +113,18 @@ impl Proxies {
         turn: &Turn,
         what: Changed,
     ) -> Option<()> {
+        // A report waits for all pages.
+        if what == Changed::GainedPages
+            && turn.waiter.is_none()
+            && self.push_gained_pages(inputs, proxy).is_some()
+        {
+            return Some(());
+        }
+
         let catalogue = inputs.catalogues.as_ref()?.lock().serve(proxy, turn)?;
         let dataplane = inputs.world.get(&proxy.id.key())?;
         let before = match what {
-            Changed::Pages => proxy.snapshot.borrow().clone()?,
+            Changed::GainedPages | Changed::Pages => proxy.snapshot.borrow().clone()?,
             _ => Arc::new(self.with_new_endpoints(inputs, proxy)?),
         };
         let replace = || self.with_pages(&before, &catalogue, &inputs.world, dataplane);
@@ -126,6 +134,19 @@ impl Proxies {
             first_use.listeners = catalogue.outbounds();
         }
         self.publish(inputs, proxy, paged);
+        Some(())
+    }
+
+    /// Replaces only the pages with further instances. For whoever waits for a revision, the proxy
+    /// stays at its earlier one. Returns `None` if it needs all pages.
+    fn push_gained_pages(&self, inputs: &Inputs, proxy: &Proxy) -> Option<()> {
+        let catalogues = inputs.catalogues.as_ref()?;
+        let pages = catalogues.lock().take_gained_pages(proxy)?;
+        let before = proxy.snapshot.borrow().clone()?;
+        let snapshot = before.with_later_pages(&self.configure.interner, &pages)?;
+
+        let index = proxy.sync.lock().generated_from();
+        self.publish_as_of(index, inputs, proxy, snapshot);
         Some(())
     }
 }

@@ -221,12 +221,15 @@ fn a_patch_that_ties_outbounds_together_takes_the_catalogue_away() {
 }
 
 #[test]
-fn a_lost_instance_is_pressing_and_a_new_one_is_not() {
+fn a_lost_or_first_instance_is_pressing_and_a_further_one_is_not() {
     let mut bed = bed();
     let builder = bed.builders.values_mut().next().unwrap();
     for (change, is_pressing) in [
         (instance("db", 3), false),
         (delete(Kind::Dataplane, MESH, "db-2"), true),
+        (delete(Kind::Dataplane, MESH, "db-3"), true),
+        (instance("db", 4), true),
+        (instance("db", 5), false),
     ] {
         bed.node.apply(vec![change]);
         let changes = builder.follow(&bed.node.world, &bed.node.settings);
