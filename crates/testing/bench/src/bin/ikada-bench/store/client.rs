@@ -6,20 +6,22 @@
 
 use super::{
     kv::{PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse},
+    tls::Certificates,
     unary::Unary,
 };
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::{
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 use tokio::sync::Barrier;
+use tokio_rustls::TlsConnector;
 
 /// What is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Operation {
-    /// Put a value of 256 bytes under one of 10 000 keys.
+    /// Put a new value of 256 bytes under one of 10 000 keys.
     Put,
     /// Read one of these keys, linearizable.
     Get,
@@ -31,6 +33,8 @@ pub struct ClientArgs {
     /// Address of the node, `host:port`.
     #[arg(long)]
     pub address: String,
+    #[command(flatten)]
+    pub certificates: Certificates,
     /// What to ask.
     #[arg(long, value_enum)]
     pub operation: Operation,
@@ -56,6 +60,8 @@ pub struct ClientArgs {
 pub struct Figures {
     /// Requests that were answered in the measured time.
     pub requests: u64,
+    /// Requests that were answered before that.
+    pub warm_up_requests: u64,
     /// Per second.
     pub per_second: f64,
     /// Median of a request's time in milliseconds.
@@ -70,6 +76,7 @@ impl Figures {
         times.sort_unstable_by(f64::total_cmp);
         Figures {
             requests: times.len() as u64,
+            warm_up_requests: 0,
             per_second: times.len() as f64 / longest.as_secs_f64().max(1e-9),
             p50_ms: percentile(&times, 0.5),
             p99_ms: percentile(&times, 0.99),
@@ -87,22 +94,32 @@ pub fn percentile(sorted: &[f64], p: f64) -> f64 {
 const STATUS: Duration = Duration::from_secs(2);
 
 /// Whether the node at this address leads.
-pub async fn leads(address: &str) -> Result<bool> {
+pub async fn leads(tls: &TlsConnector, address: &str) -> Result<bool> {
     let asked = async {
-        let mut status = Unary::open(address, "/etcdserverpb.Maintenance/Status").await?;
+        let mut status = Unary::open(tls, address, "/etcdserverpb.Maintenance/Status").await?;
         status.call::<StatusResponse>(&StatusRequest {}).await
     };
     let status = tokio::time::timeout(STATUS, asked).await??;
     Ok(status.leader != 0 && status.header.is_some_and(|h| h.member_id == status.leader))
 }
 
-async fn one(kv: &mut Unary, operation: Operation, key: u64, value: &[u8]) -> Result<()> {
+/// etcd keeps a revision for each write, but our history leaves out one that changes nothing. So no
+/// value is written twice.
+fn new_value(size: usize) -> Vec<u8> {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let mut value = now.as_nanos().to_string().into_bytes();
+    value.extend((b'a'..=b'z').cycle().take(size));
+    value.truncate(size);
+    value
+}
+
+async fn one(kv: &mut Unary, operation: Operation, key: u64, size: usize) -> Result<()> {
     let key = format!("k-{key}").into_bytes();
     match operation {
         Operation::Put => {
             kv.call::<PutResponse>(&PutRequest {
                 key,
-                value: value.to_vec(),
+                value: new_value(size),
             })
             .await?;
         }
@@ -124,7 +141,7 @@ async fn one(kv: &mut Unary, operation: Operation, key: u64, value: &[u8]) -> Re
 /// Runs the client and returns its figures.
 pub async fn run(args: ClientArgs) -> Result<Figures> {
     let barrier = Arc::new(Barrier::new(args.clients));
-    let value: Arc<[u8]> = (0..args.size).map(|i| b'a' + (i % 26) as u8).collect();
+    let tls = args.certificates.connector()?;
     let mut tasks = Vec::new();
     let share = args.count.map(|c| c / args.clients as u64);
     for n in 0..args.clients as u64 {
@@ -132,9 +149,8 @@ pub async fn run(args: ClientArgs) -> Result<Figures> {
             Operation::Put => "/etcdserverpb.KV/Put",
             Operation::Get => "/etcdserverpb.KV/Range",
         };
-        let mut kv = Unary::open(&args.address, method).await?;
+        let mut kv = Unary::open(&tls, &args.address, method).await?;
         let barrier = barrier.clone();
-        let value = value.clone();
         let args = args.clone();
         tasks.push(tokio::spawn(async move {
             barrier.wait().await;
@@ -150,13 +166,13 @@ pub async fn run(args: ClientArgs) -> Result<Figures> {
             loop {
                 let start = begin.elapsed();
                 if share.map_or(start >= until, |s| i >= s) {
-                    return Ok::<_, anyhow::Error>((times, begin.elapsed() - warm));
+                    return Ok::<_, anyhow::Error>((times, i, begin.elapsed() - warm));
                 }
                 one(
                     &mut kv,
                     args.operation,
                     (n + i * args.clients as u64) % args.keys,
-                    &value,
+                    args.size,
                 )
                 .await?;
                 let end = begin.elapsed();
@@ -169,10 +185,15 @@ pub async fn run(args: ClientArgs) -> Result<Figures> {
     }
     let mut times = Vec::new();
     let mut longest = Duration::ZERO;
+    let mut warm_up_requests = 0;
     for task in tasks {
-        let (t, took) = task.await??;
-        times.extend(t);
+        let (measured, requests, took) = task.await??;
+        warm_up_requests += requests - measured.len() as u64;
+        times.extend(measured);
         longest = longest.max(took);
     }
-    Ok(Figures::of(times, longest))
+    Ok(Figures {
+        warm_up_requests,
+        ..Figures::of(times, longest)
+    })
 }

@@ -1,23 +1,18 @@
-//! Three etcd members on loopback with default settings, started by the benchmark.
+//! Three etcd members on loopback with mutual TLS and otherwise default settings.
 
-use super::client;
+use super::{
+    processes::{KvCluster, NODES},
+    tls::Certificates,
+};
 use anyhow::{Context, Result, ensure};
-use ikada_harness::{Process, Wait, free_port};
+use ikada_harness::{Process, free_port};
 use std::{
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
 };
 
 /// How to get it, for the report.
 pub const INSTALL: &str = "etcd is not in PATH; `make bench-store` fetches it";
-
-/// A running cluster; dropping it ends it.
-pub struct Etcd {
-    _members: Vec<Process>,
-    /// Client address of each member, `host:port`.
-    pub addresses: Vec<String>,
-}
 
 /// The binary, if it is there.
 pub fn binary() -> Option<PathBuf> {
@@ -42,79 +37,63 @@ fn require_recent(binary: &Path) -> Result<()> {
     Ok(())
 }
 
-impl Etcd {
-    /// Starts three members with data below `dir` and waits for a leader.
-    pub async fn start(binary: &Path, dir: &Path) -> Result<Etcd> {
-        require_recent(binary)?;
-        let mut names = Vec::new();
-        for i in 0..3 {
-            names.push((format!("e{i}"), free_port()?, free_port()?));
+/// Both ports require TLS 1.3 and a client certificate.
+fn require_tls(command: &mut Command, certificates: &Certificates) {
+    command.args(["--tls-min-version", "TLS1.3"]);
+    for port in ["--", "--peer-"] {
+        command.arg(format!("{port}client-cert-auth"));
+        let files = [
+            ("trusted-ca-file", certificates.ca_file()),
+            ("cert-file", certificates.certificate_file()),
+            ("key-file", certificates.key_file()),
+        ];
+        for (flag, file) in files {
+            command.arg(format!("{port}{flag}")).arg(file);
         }
-        let cluster: Vec<String> = names
-            .iter()
-            .map(|(name, _, peer)| format!("{name}=http://127.0.0.1:{peer}"))
-            .collect();
-        let mut members = Vec::new();
-        for (name, port, peer) in &names {
-            let client_url = format!("http://127.0.0.1:{port}");
-            let peer_url = format!("http://127.0.0.1:{peer}");
-            let mut command = Command::new(binary);
-            command
-                .args(["--name", name, "--data-dir"])
-                .arg(dir.join(name));
-            command.args([
-                "--listen-client-urls",
-                &client_url,
-                "--advertise-client-urls",
-                &client_url,
-            ]);
-            command.args([
-                "--listen-peer-urls",
-                &peer_url,
-                "--initial-advertise-peer-urls",
-                &peer_url,
-            ]);
-            command.args([
-                "--initial-cluster",
-                &cluster.join(","),
-                "--initial-cluster-state",
-                "new",
-            ]);
-            members.push(Process::start(
-                name,
-                &mut command,
-                &dir.join(format!("{name}.log")),
-            )?);
-        }
-        let etcd = Etcd {
-            _members: members,
-            addresses: names
-                .iter()
-                .map(|(_, port, _)| format!("127.0.0.1:{port}"))
-                .collect(),
-        };
-        etcd.leader().await.context("etcd does not start")?;
-        Ok(etcd)
-    }
-
-    /// Address of the leader.
-    pub async fn leader(&self) -> Result<String> {
-        leader(&self.addresses).await
     }
 }
 
-/// Address of the node that leads, among those that answer. Waits for one for 20 seconds.
-pub async fn leader(addresses: &[String]) -> Result<String> {
-    let wait = Wait::new("a node leads", Duration::from_secs(20));
-    let mut last = String::new();
-    loop {
-        for address in addresses {
-            match client::leads(address).await {
-                Ok(true) => return Ok(address.clone()),
-                Ok(false) => {}
-                Err(e) => last = format!("{e:#}"),
-            }
-        }
-        wait.retry(&last).await?;
+/// Starts the members with their data below `dir`, and waits for a leader.
+pub async fn start(binary: &Path, dir: &Path, certificates: &Certificates) -> Result<KvCluster> {
+    require_recent(binary)?;
+    let mut members = Vec::new();
+    for i in 0..NODES {
+        let peer_url = format!("https://127.0.0.1:{}", free_port()?);
+        members.push((format!("e{i}"), peer_url));
     }
+    let initial_cluster: Vec<String> = members
+        .iter()
+        .map(|(name, peer_url)| format!("{name}={peer_url}"))
+        .collect();
+
+    let mut nodes = Vec::new();
+    let mut addresses = Vec::new();
+    for (name, peer_url) in &members {
+        let address = format!("127.0.0.1:{}", free_port()?);
+        let client_url = format!("https://{address}");
+        let mut command = Command::new(binary);
+        command.args(["--name", name]);
+        command.arg("--data-dir").arg(dir.join(name));
+        command.args(["--listen-client-urls", &client_url]);
+        command.args(["--advertise-client-urls", &client_url]);
+        // On a TLS port that also serves HTTP, etcd passes gRPC through Go's slower HTTP server.
+        let http_url = format!("https://127.0.0.1:{}", free_port()?);
+        command.args(["--listen-client-http-urls", &http_url]);
+        command.args(["--listen-peer-urls", peer_url]);
+        command.args(["--initial-advertise-peer-urls", peer_url]);
+        command.args(["--initial-cluster", &initial_cluster.join(",")]);
+        require_tls(&mut command, certificates);
+
+        let log = dir.join(format!("{name}.log"));
+        nodes.push(Process::start(name, &mut command, &log)?);
+        addresses.push(address);
+    }
+
+    let cluster = KvCluster {
+        nodes,
+        addresses,
+        certificates: certificates.clone(),
+    };
+    cluster.leader().await.context("etcd does not start")?;
+    Ok(cluster)
 }

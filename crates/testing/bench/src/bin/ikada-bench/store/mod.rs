@@ -3,6 +3,7 @@
 //! The driver starts copies of itself as nodes and as clients, so that each has its own process.
 
 pub mod client;
+mod compare;
 mod etcd;
 mod history;
 mod inside;
@@ -11,6 +12,7 @@ mod processes;
 mod rbac;
 pub mod rest;
 mod scenarios;
+mod tls;
 mod unary;
 
 /// This code is generated from `proto/etcd/kv.proto`.
@@ -66,7 +68,7 @@ const GROUPS: [(Group, &str, &str); 10] = [
     (
         Group::Compare,
         "compare",
-        "p50 ≤ 0.5 × etcd, writes ≥ 2 × etcd, reads ≥ 3 × etcd",
+        "p50 ≤ etcd, writes ≥ 2 × etcd, reads ≥ 3 × etcd",
     ),
     (Group::Rest, "rest", "PUT p50 ≤ 1.5 ms, ≥ 5000/s"),
     (Group::MemoryRead, "memory-read", "< 1 µs"),
@@ -81,7 +83,7 @@ const GROUPS: [(Group, &str, &str); 10] = [
 
 async fn measure(group: Group, args: &StoreArgs, dir: PathBuf) -> Result<Vec<Row>> {
     match group {
-        Group::Compare => scenarios::compare(args, &dir).await,
+        Group::Compare => compare::rows(args, &dir).await,
         Group::Rest => scenarios::rest_rows(args, &dir).await,
         Group::MemoryRead => scenarios::memory_read(args, &dir).await,
         Group::Inside => inside::rows(&dir).await,

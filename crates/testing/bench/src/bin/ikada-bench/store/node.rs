@@ -1,6 +1,6 @@
-//! One of our nodes as the benchmark runs it beside etcd: the store with its peers under mutual
-//! TLS, real disk, and etcd's KV interface in front, which writes one resource per key through the
-//! same proposals as the control plane.
+//! One of our nodes as the benchmark runs it beside etcd: the store on a real disk, and etcd's KV
+//! interface in front, which writes one resource per key through the same proposals as the control
+//! plane. Peers and clients use mutual TLS.
 
 use super::kv::{
     KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, StatusRequest,
@@ -8,14 +8,22 @@ use super::kv::{
     kv_server::{Kv, KvServer},
     maintenance_server::{Maintenance, MaintenanceServer},
 };
+use super::tls::Certificates;
 use anyhow::{Context, Result as Anyhow};
+use hyper::server::conn::http2;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    service::TowerToHyperService,
+};
 use ikada_cluster::Join;
 use ikada_harness::{WAIT_LIMIT, wait_until};
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::RaftStore;
 use ikada_world::{Command, Op, ProposeError, Put, Replicator, World};
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
-use tonic::{Request, Response, Status, transport::Server};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tonic::{Request, Response, Status, service::Routes};
 
 /// Arguments of the node process.
 #[derive(Clone, Debug, clap::Args)]
@@ -26,6 +34,8 @@ pub struct NodeArgs {
     /// Where the KV interface listens.
     #[arg(long)]
     kv: SocketAddr,
+    #[command(flatten)]
+    certificates: Certificates,
     /// Where peers reach it.
     #[arg(long)]
     peer: SocketAddr,
@@ -73,14 +83,24 @@ pub async fn run(args: NodeArgs) -> Anyhow<()> {
             .any(|m| m.member.id == store.node_id() && m.voter)
     };
     wait_until("this node votes", WAIT_LIMIT, votes).await?;
+
     let (kv, maintenance) = KvOverStore(store).services();
-    Server::builder()
-        .tcp_nodelay(true)
-        .add_service(kv)
-        .add_service(maintenance)
-        .serve(args.kv)
-        .await?;
-    Ok(())
+    let routes = Routes::new(kv).add_service(maintenance).prepare();
+    let tls = args.certificates.acceptor()?;
+    let listener = TcpListener::bind(args.kv).await?;
+    loop {
+        let (stream, _) = listener.accept().await?;
+        tokio::spawn(serve(tls.clone(), stream, routes.clone()));
+    }
+}
+
+async fn serve(tls: TlsAcceptor, stream: TcpStream, routes: Routes) -> Anyhow<()> {
+    stream.set_nodelay(true)?;
+    let stream = TokioIo::new(tls.accept(stream).await?);
+    let server = http2::Builder::new(TokioExecutor::new());
+    Ok(server
+        .serve_connection(stream, TowerToHyperService::new(routes))
+        .await?)
 }
 
 /// The KV interface over a store.

@@ -2,12 +2,12 @@
 
 use super::{
     StoreArgs,
-    client::{Figures, Operation, percentile},
-    etcd::{self, Etcd},
-    processes::{self, Ours},
+    client::Operation,
+    processes::{self, KvCluster},
     rest::{self, RestOperation},
+    tls::Certificates,
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use hyper::{Method, body::Bytes};
 use ikada_bench::{
     http::Connection,
@@ -20,9 +20,9 @@ use ikada_model::{Key, Kind};
 use ikada_raft::{Options, RaftStore};
 use ikada_world::{Command, Op, Put, Replicator};
 use std::{
-    fs::{self, OpenOptions},
+    fs,
     hint::black_box,
-    os::unix::fs::{FileExt, MetadataExt},
+    os::unix::fs::MetadataExt,
     path::Path,
     time::{Duration, Instant},
 };
@@ -37,181 +37,6 @@ const KUMA_PUT_PER_SECOND: f64 = 1125.0;
 
 pub(crate) fn at_most(ours: f64, limit: f64) -> bool {
     ours > 0.0 && ours <= limit
-}
-
-/// Median of write plus `fdatasync` of 304 bytes into a file that has its space, in milliseconds.
-fn fdatasync_p50(dir: &Path) -> Result<f64> {
-    let path = dir.join("raw-sync");
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(&path)?;
-    file.write_all_at(&vec![0; 1 << 20], 0)?;
-    file.sync_all()?;
-    let mut times = Vec::new();
-    for i in 0..1000_u64 {
-        let start = Instant::now();
-        file.write_all_at(&[i as u8; 304], i * 304)?;
-        file.sync_data()?;
-        times.push(start.elapsed().as_secs_f64() * 1000.0);
-    }
-    fs::remove_file(path)?;
-    times.sort_unstable_by(f64::total_cmp);
-    Ok(percentile(&times, 0.5))
-}
-
-/// One comparison: figures of ours and of etcd, in turns.
-async fn alternate(
-    args: &StoreArgs,
-    ours: &Ours,
-    peer: Option<&Etcd>,
-    what: Operation,
-    clients: usize,
-) -> Result<(Vec<Figures>, Vec<Figures>)> {
-    let mut a = Vec::new();
-    let mut b = Vec::new();
-    for run in 0..args.runs {
-        a.push(processes::client(&ours.leader().await?, what, clients, args.seconds, &[]).await?);
-        if let Some(etcd) = peer {
-            b.push(
-                processes::client(&etcd.leader().await?, what, clients, args.seconds, &[]).await?,
-            );
-        }
-        let show = |f: &[Figures]| {
-            f.last().map_or_else(String::new, |f| {
-                format!(
-                    "{:.0}/s, p50 {:.3} ms, p99 {:.2} ms",
-                    f.per_second, f.p50_ms, f.p99_ms
-                )
-            })
-        };
-        eprintln!(
-            "  {what:?} × {clients}, run {}: ours {}; etcd {}",
-            run + 1,
-            show(&a),
-            show(&b)
-        );
-    }
-    Ok((a, b))
-}
-
-/// Three nodes beside three etcd members.
-pub async fn compare(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
-    let ours = Ours::start(dir, 3).await?;
-    let binary = etcd::binary();
-    let peer = match &binary {
-        Some(binary) => Some(Etcd::start(binary, dir).await?),
-        None => {
-            eprintln!("  {}", etcd::INSTALL);
-            None
-        }
-    };
-    let mut rows = Vec::new();
-    let mut syncs = vec![fdatasync_p50(dir)?];
-    let p50 = |f: &[Figures]| f.iter().map(|f| f.p50_ms).collect::<Vec<_>>();
-    let rate = |f: &[Figures]| f.iter().map(|f| f.per_second).collect::<Vec<_>>();
-
-    let (a, b) = alternate(args, &ours, peer.as_ref(), Operation::Put, 1).await?;
-    syncs.push(fdatasync_p50(dir)?);
-    let x = p50(&a);
-    let y = p50(&b);
-    let sync = median(&syncs);
-    let what = "3 nodes, 256-byte writes, 1 client: p50";
-    let figure = format!(
-        "{} ms = {:.1} × fdatasync ({sync:.3} ms)",
-        spread(&x, 3),
-        median(&x) / sync
-    );
-    rows.push(compared(
-        what,
-        figure,
-        median(&x),
-        &y,
-        3,
-        "ms",
-        "≤ 0.5 × etcd",
-        |ratio| ratio <= 0.5,
-    ));
-
-    let (a, b) = alternate(args, &ours, peer.as_ref(), Operation::Put, 64).await?;
-    let x = rate(&a);
-    let y = rate(&b);
-    let what = "3 nodes, 256-byte writes, 64 clients: throughput";
-    rows.push(compared(
-        what,
-        format!("{}/s", spread(&x, 0)),
-        median(&x),
-        &y,
-        0,
-        "/s",
-        "≥ 2 × etcd",
-        |ratio| ratio >= 2.0,
-    ));
-
-    // Every key is read by its turn; all of them are there.
-    for address in [
-        Some(ours.leader().await?),
-        match &peer {
-            Some(e) => Some(e.leader().await?),
-            None => None,
-        },
-    ]
-    .into_iter()
-    .flatten()
-    {
-        processes::client(
-            &address,
-            Operation::Put,
-            64,
-            args.seconds,
-            &["--count", "19968"],
-        )
-        .await?;
-    }
-    let (a, b) = alternate(args, &ours, peer.as_ref(), Operation::Get, 64).await?;
-    let x = rate(&a);
-    let y = rate(&b);
-    let what = "3 nodes, linearizable reads, 64 clients: throughput";
-    rows.push(compared(
-        what,
-        format!("{}/s", spread(&x, 0)),
-        median(&x),
-        &y,
-        0,
-        "/s",
-        "≥ 3 × etcd",
-        |ratio| ratio >= 3.0,
-    ));
-    Ok(rows)
-}
-
-#[expect(clippy::too_many_arguments, reason = "the columns of a row")]
-fn compared(
-    what: &str,
-    figure: String,
-    ours: f64,
-    peer: &[f64],
-    digits: usize,
-    unit: &str,
-    target: &str,
-    met: fn(f64) -> bool,
-) -> Row {
-    let mut row = Row {
-        what: what.to_owned(),
-        ours: figure,
-        peer: etcd::INSTALL.to_owned(),
-        ratio: String::new(),
-        target: target.to_owned(),
-        met: false,
-    };
-    if !peer.is_empty() {
-        let ratio = ours / median(peer);
-        row.peer = format!("etcd {}{unit}", spread(peer, digits));
-        row.ratio = format!("{ratio:.2}");
-        row.met = met(ratio);
-    }
-    row
 }
 
 /// PUT and GET of a policy on one real control plane.
@@ -529,14 +354,13 @@ fn disk_usage(dir: &Path) -> Result<u64> {
 
 /// A million overwrites of 10 000 keys of 1 KiB.
 pub async fn disk(dir: &Path) -> Result<Vec<Row>> {
-    let ours = Ours::start(dir, 3).await?;
-    let data = ours.dirs.first().context("no node")?;
+    let ours = KvCluster::of_ikada(dir, &Certificates::create(dir)?).await?;
+    let data = &processes::data_dir(dir, 0);
     let live = 10_000.0 * 1024.0 / 1e6;
     let mut all: Vec<[f64; 3]> = Vec::new();
     for part in 1..=10 {
         let extra = ["--count", "100000", "--size", "1024"];
-        let figures =
-            processes::client(&ours.leader().await?, Operation::Put, 100, 3.0, &extra).await?;
+        let figures = ours.call(Operation::Put, 100, 3.0, &extra).await?;
         let size = |name: &str| anyhow::Ok(disk_usage(&data.join(name))? as f64 / 1e6);
         let total = disk_usage(data)? as f64 / 1e6;
         let log = size("log")?;

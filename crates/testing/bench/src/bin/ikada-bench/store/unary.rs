@@ -10,6 +10,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME: usize = 9;
@@ -31,7 +32,7 @@ const END_HEADERS: u8 = 4;
 
 /// A connection for calls of one method.
 pub struct Unary {
-    stream: TcpStream,
+    stream: TlsStream<TcpStream>,
     /// The headers of the first request, which the server remembers, and of those that follow.
     headers: (Vec<u8>, Vec<u8>),
     next: u32,
@@ -60,23 +61,26 @@ fn remembered(out: &mut Vec<u8>, name: u8, value: &str) {
 
 impl Unary {
     /// Connects to `address` for calls of `method` ("/package.Service/Method").
-    pub async fn open(address: &str, method: &str) -> Result<Unary> {
-        let mut stream = TcpStream::connect(address)
+    pub async fn open(tls: &TlsConnector, address: &str, method: &str) -> Result<Unary> {
+        let stream = TcpStream::connect(address)
             .await
             .with_context(|| format!("cannot connect to {address}"))?;
         stream.set_nodelay(true)?;
+        let name = stream.peer_addr()?.ip().into();
+        let mut stream = tls.connect(name, stream).await?;
+
         let mut hello = PREFACE.to_vec();
         frame(&mut hello, SETTINGS, 0, 0, &[]);
         stream.write_all(&hello).await?;
-        // POST and http are in the static table.
-        let mut first = vec![0x83, 0x86];
-        let post_http = [0x83, 0x86];
+        // POST and https are in the static table.
+        let post_https = [0x83, 0x87];
+        let mut first = post_https.to_vec();
         remembered(&mut first, 4, method);
         remembered(&mut first, 1, address);
         remembered(&mut first, 31, "application/grpc");
         first.extend(b"\x40\x02te\x08trailers");
         // The newest remembered header is 62.
-        let rest = post_http
+        let rest = post_https
             .into_iter()
             .chain([65, 64, 63, 62].map(|index| 0x80 | index))
             .collect();
@@ -125,6 +129,7 @@ impl Unary {
         loop {
             if !self.out.is_empty() {
                 self.stream.write_all(&self.out).await?;
+                self.stream.flush().await?;
                 self.out.clear();
             }
             self.fill().await?;
