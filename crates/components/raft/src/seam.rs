@@ -46,3 +46,29 @@ pub(crate) fn uuid_v4(randomness: &dyn Randomness) -> [u8; 16] {
     bytes[8] = (bytes[8] & 0x3f) | 0x80;
     bytes
 }
+
+/// A version 7 UUID, which has the milliseconds of `now` and then 74 random bits.
+///
+/// The world keeps the outcomes of commands in a tree by their ids. Ids in the order of time are
+/// added and removed at its two ends, whereas each random one makes every node copy another path.
+pub(crate) fn uuid_v7(now: Timestamp, randomness: &dyn Randomness) -> [u8; 16] {
+    let mut bytes = uuid_v4(randomness);
+    let millis = (now.0 / 1_000_000).to_be_bytes();
+    bytes[..6].copy_from_slice(&millis[2..]);
+    bytes[6] = (bytes[6] & 0x0f) | 0x70;
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn ids_sort_by_time_and_differ_while_the_clock_stands() {
+        let id_at = |millis| uuid_v7(Timestamp::from_millis(millis), &OsRandomness);
+
+        assert!((0..1000).map(id_at).is_sorted());
+        assert_eq!(BTreeSet::from([7; 1000].map(id_at)).len(), 1000);
+    }
+}
