@@ -26,6 +26,11 @@ use std::{
     time::Duration,
 };
 
+/// A write that enters a new stretch of this size fills the rest of it with zeroes, as which it
+/// reads anyway. The first sync of a block that is only reserved must also write the file system's
+/// records, and takes twice as long.
+const STRETCH_BYTES: u64 = 256 << 10;
+
 /// Sizes of a log.
 #[derive(Clone, Copy, Debug)]
 pub struct FileLogOptions {
@@ -389,6 +394,13 @@ impl FileLog {
             )?;
             seq += 1;
         }
+
+        let end = inner.tail + needed;
+        if end / STRETCH_BYTES > inner.tail / STRETCH_BYTES {
+            let stretch_end = (end + 1).next_multiple_of(STRETCH_BYTES);
+            let zeroes = stretch_end.min(inner.capacity).saturating_sub(end);
+            bytes.resize(bytes.len() + zeroes as usize, 0);
+        }
         if let Err(e) = segment.file.write_at(&bytes, inner.tail) {
             let err = StoreError::io("write to", &segment.path, e);
             // What was written in part must not be found behind the next record.
@@ -403,7 +415,7 @@ impl FileLog {
             return Err(err);
         }
         let start = (segment.number, inner.tail);
-        inner.tail += needed;
+        inner.tail = end;
         inner.capacity = inner.capacity.max(inner.tail);
         inner.seq = seq;
         Ok(start)

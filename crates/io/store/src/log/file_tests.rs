@@ -347,6 +347,33 @@ fn full_disk_is_not_fatal_and_a_failed_sync_is() {
     ));
 }
 
+#[test]
+fn zeroes_ahead_of_the_tail_lose_no_entry_and_grow_no_segment() {
+    let options = FileLogOptions {
+        segment_bytes: STRETCH_BYTES * 5 / 2,
+    };
+    let entries: Vec<LogRecord> = (0..14).map(|index| record(index, 1, 60_000)).collect();
+
+    for (seed, synced) in (0..).zip([4, 5, 8, 9, 13]) {
+        let disk = scripted(seed);
+        let dir = Path::new("/log");
+        let open = || FileLog::open(Arc::new(disk.clone()), dir, id(), options, None).unwrap();
+        let log = open();
+        for entry in entries[..=synced].chunks(1) {
+            log.sync().unwrap();
+            log.append(entry).unwrap();
+        }
+        for bytes in disk.contents().values() {
+            assert_eq!(bytes.len() as u64, options.segment_bytes);
+        }
+
+        disk.power_cycle();
+        let found = all(&open());
+        assert!(found.len() >= synced);
+        assert!(entries.starts_with(&found));
+    }
+}
+
 /// What a log shows when it is opened it keeps, whatever the process before it left undone: votes
 /// and acknowledgements rest on it.
 #[test]
