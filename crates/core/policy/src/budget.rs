@@ -14,6 +14,7 @@
 #[cfg(panic = "abort")]
 compile_error!("the generation budget needs panic = \"unwind\"");
 
+use crate::deadline;
 use ikada_model::{Kind, Tags};
 use serde_json::Value;
 use std::{
@@ -28,6 +29,8 @@ use std::{
 pub const MAX_DEPTH: usize = 100;
 /// Allocating this many bytes counts as one step.
 const BYTES_PER_STEP: usize = 32;
+/// Work that nobody waits for any more ends within this many steps.
+const STEPS_BETWEEN_CHECKS: usize = 1 << 14;
 /// More than the number of kinds.
 const KINDS: usize = 64;
 
@@ -127,6 +130,10 @@ thread_local! {
 
 impl Meter {
     fn charge(&mut self, cost: Cost, kind: Option<(usize, usize)>) -> Option<Exceeded> {
+        if cost.steps >= STEPS_BETWEEN_CHECKS - self.steps % STEPS_BETWEEN_CHECKS {
+            deadline::check();
+        }
+
         let peak = self.held.saturating_add(cost.peak);
         self.peak = self.peak.max(peak);
         self.held = self.held.saturating_add(cost.kept);
@@ -198,6 +205,7 @@ pub fn intercept<T>(work: impl FnOnce() -> T) -> Result<T, Exceeded> {
 /// # Errors
 /// The work needs more. Everything that it had built is dropped.
 pub fn run<T>(limits: Limits, work: impl FnOnce() -> T) -> Result<T, Exceeded> {
+    deadline::check();
     let outer = METER.replace(Some(Meter {
         limits,
         held: 0,

@@ -78,7 +78,7 @@ impl<T: Clone> Selecting<T> {
         inbound: &InboundKey,
         conclude: impl FnOnce(Vec<&Arc<Resource>>) -> T,
     ) -> T {
-        deadline::check();
+        deadline::check_time();
         let Selecting { index, known } = self;
         let classes = index
             .selections(world, proxy)

@@ -55,7 +55,7 @@ impl Table {
         let mut guards = HashMap::new();
         let mut permissions = HashMap::new();
         for (service, audience) in services {
-            deadline::check();
+            deadline::check_time();
             table
                 .open
                 .extend((*audience == Audience::Everyone).then(|| service.clone()));

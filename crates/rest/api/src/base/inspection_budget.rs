@@ -20,7 +20,7 @@ pub async fn run<T: Send + 'static>(
     build: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
     QUEUE
-        .run(caller, move |_| budget::run(Limits::PROXY, build))
+        .run(caller, move || budget::run(Limits::PROXY, build))
         .await?
         .unwrap_or_else(|exceeded| {
             let detail = format!(

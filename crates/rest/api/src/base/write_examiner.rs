@@ -5,6 +5,7 @@
 
 use ikada_api_types::protection::{ProtectionChange, Unexamined};
 use ikada_explain::Explainer;
+use ikada_policy::deadline::Waiter;
 use ikada_shares::{Holder, Pool, spawn_blocking};
 use ikada_world::World;
 use parking_lot::Mutex;
@@ -115,16 +116,18 @@ impl WriteExaminer {
             return Err(Skipped::TooManyWrites);
         }
         let worker = self.workers.acquire(writer.clone()).await;
+        let waiter = Waiter::default();
+        let awaited = waiter.awaited_work();
         let charged = move || {
             // The turn lasts as long as the work, even if nobody waits for it any more.
             let _worker = worker;
             let start = Instant::now();
-            let change = work();
+            let change = awaited.run(work);
             allowance.charge(start, start.elapsed());
             change
         };
         let done = writer.scope(async { spawn_blocking(charged).await });
-        done.await.or(Err(Skipped::Failed))
+        done.await.ok().flatten().ok_or(Skipped::Failed)
     }
 
     fn allowance_of(&self, writer: Holder) -> Result<SharedAllowance, Skipped> {

@@ -23,7 +23,7 @@ use ikada_api_types::{
 };
 use ikada_explain::protects;
 use ikada_model::Kind;
-use ikada_policy::{effect::Idle, no_effect};
+use ikada_policy::{deadline, effect::Idle, no_effect};
 use ikada_world::World;
 use std::{
     collections::BTreeMap,
@@ -71,7 +71,7 @@ pub async fn of_mesh(call: Call) -> Result<Json<AboutZones<IneffectivePolicies>>
         ));
     }
     LISTING
-        .run(call.caller.holder(), move |_| {
+        .run(call.caller.holder(), move || {
             with_stale_zones(&call, ineffective(&call, &world, kinds))
         })
         .await
@@ -106,6 +106,7 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
         .flat_map(|kind| world.list_in(kind, mesh))
         .filter(|policy| call.caller.sees(policy))
     {
+        deadline::check();
         let Some(warnings) = stored.of(policy, || start.elapsed() < LIST_TIME) else {
             list.unchecked += 1;
             continue;

@@ -61,7 +61,7 @@ pub async fn of_zone_proxies(call: Call) -> Result<Json<AboutZones<MeshHealth>>,
 
 async fn surveyed(call: Call, mesh: String) -> Result<Json<AboutZones<MeshHealth>>, ApiError> {
     let survey = survey(&call).await?;
-    let answer = QUEUE.run(call.caller.holder(), move |_| {
+    let answer = QUEUE.run(call.caller.holder(), move || {
         let Some(mesh) = survey.meshes.get(&mesh) else {
             return with_stale_zones(&call, MeshHealth::default());
         };
@@ -111,7 +111,7 @@ fn selects(world: &World, older: &OlderPolicies<'_>, policy: &Resource, proxy: &
 pub async fn of_policies(call: Call) -> Result<Json<AboutZones<PolicyHealth>>, ApiError> {
     require_mesh(&call.world(), Kind::Dataplane, call.target.mesh())?;
     let visibility = call.state.visibility().await;
-    let answer = QUEUE.run(call.caller.holder(), move |abandoned| {
+    let answer = QUEUE.run(call.caller.holder(), move || {
         let world = call.world();
         let mesh = call.target.mesh();
         let start = Instant::now();
@@ -124,7 +124,10 @@ pub async fn of_policies(call: Call) -> Result<Json<AboutZones<PolicyHealth>>, A
         let older = OlderPolicies::of(&world, mesh, call.state.options.service_names.1);
         let kinds = Kind::all()
             .filter(|kind| kind.descriptor().policy.is_some() && is_wanted("type", kind.name()));
-        let is_late = || start.elapsed() > LIST_TIME || abandoned.is_cancelled();
+        let is_late = || {
+            ikada_policy::deadline::check();
+            start.elapsed() > LIST_TIME
+        };
         let mut items = Vec::new();
         for policy in kinds
             .flat_map(|kind| world.list_in(kind, mesh))
