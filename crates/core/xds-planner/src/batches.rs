@@ -50,11 +50,7 @@ impl Planner {
 
     /// The proxies that get a batch of this mesh.
     pub fn batched(&self, mesh: &Arc<str>) -> Vec<ProxyId> {
-        self.ids(&Wake {
-            before: &self.world,
-            after: &self.world,
-            slots: self.index.of(&Fact::Batched(mesh.clone())).clone(),
-        })
+        self.ids(self.index.of(&Fact::Batched(mesh.clone())))
     }
 
     /// The length of [`Planner::batched`].

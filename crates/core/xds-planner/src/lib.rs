@@ -28,7 +28,7 @@ use ikada_model::{Key, Kind, ProxyId, Resource};
 use ikada_policy::reachable::Graph;
 use ikada_world::{Change, World};
 use index::{Fact, FactId, Index, Slot};
-use policy::Policies;
+use policy::{Policies, SettledSelectors};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
@@ -76,6 +76,15 @@ struct Wake<'a> {
     before: &'a World,
     after: &'a World,
     slots: BTreeSet<Slot>,
+    /// It goes with `slots`.
+    settled: SettledSelectors,
+}
+
+/// The changes whose proxies are found together.
+#[derive(Clone, Copy, PartialEq)]
+enum Attribution {
+    ByResource,
+    ByKind,
 }
 
 impl Planner {
@@ -162,6 +171,17 @@ impl Planner {
     /// resource whose change concerns them. What it says of proxies that were to be generated
     /// before and have not been is nothing to go by: they have to be anyway.
     pub fn advance(&mut self, world: Arc<World>) -> Vec<(Key, Vec<ProxyId>)> {
+        self.advance_by(world, Attribution::ByResource)
+    }
+
+    /// The same by the kinds of those resources, which may repeat. Many changes of one kind then
+    /// cost their number plus that of the proxies, and not the product.
+    pub fn advance_by_kind(&mut self, world: Arc<World>) -> Vec<(Kind, Vec<ProxyId>)> {
+        let woken = self.advance_by(world, Attribution::ByKind).into_iter();
+        woken.map(|(key, ids)| (key.kind, ids)).collect()
+    }
+
+    fn advance_by(&mut self, world: Arc<World>, by: Attribution) -> Vec<(Key, Vec<ProxyId>)> {
         let before = std::mem::replace(&mut self.world, world);
         if self.slots.is_empty() {
             // Nobody is concerned, and nothing need be read.
@@ -177,13 +197,18 @@ impl Planner {
         let mut permitted = self.permitted(&changes);
         let mut woken = Vec::new();
         let mut seen: BTreeSet<&Key> = BTreeSet::new();
-        for (i, change) in changes.policy.iter().chain(&changes.status).enumerate() {
+        let mut wake = Wake::new(&before, &self.world);
+        let mut rest = changes
+            .policy
+            .iter()
+            .chain(&changes.status)
+            .enumerate()
+            .peekable();
+        while let Some((i, change)) = rest.next() {
             let Some(key) = change.key() else { continue };
-            let mut wake = Wake {
-                before: &before,
-                after: &self.world,
-                slots: permitted.remove(key).unwrap_or_default(),
-            };
+            ikada_policy::deadline::check();
+
+            wake.slots.extend(permitted.remove(key).unwrap_or_default());
             if key.kind.descriptor().is_destination() {
                 // It has a part of its status in the other map, and is looked at as a whole.
                 if seen.insert(key) {
@@ -200,28 +225,29 @@ impl Planner {
                 self.mesh_zone_proxies(&mut wake, key, change);
                 self.gateways(&mut wake, key, change);
             }
-            if !wake.slots.is_empty() {
-                woken.push((key.clone(), self.ids(&wake)));
+
+            let next_kind = rest.peek().and_then(|(_, next)| Some(next.key()?.kind));
+            if by == Attribution::ByResource || next_kind != Some(key.kind) {
+                let done = std::mem::replace(&mut wake, Wake::new(&before, &self.world));
+                if !done.slots.is_empty() {
+                    woken.push((key.clone(), self.ids(&done.slots)));
+                }
             }
         }
-        woken.extend(permitted.into_iter().map(|(key, slots)| {
-            (
-                key,
-                self.ids(&Wake {
-                    before: &before,
-                    after: &self.world,
-                    slots,
-                }),
-            )
-        }));
+
+        woken.extend(
+            permitted
+                .into_iter()
+                .map(|(key, slots)| (key, self.ids(&slots))),
+        );
         for change in &changes.policy {
             self.policies.iter_mut().for_each(|p| p.remove(change));
         }
         woken
     }
 
-    fn ids(&self, wake: &Wake<'_>) -> Vec<ProxyId> {
-        wake.slots
+    fn ids(&self, slots: &BTreeSet<Slot>) -> Vec<ProxyId> {
+        slots
             .iter()
             .filter_map(|s| self.proxies.get(*s as usize)?.as_ref())
             .map(|k| k.id.clone())
@@ -255,11 +281,7 @@ impl Planner {
     /// The proxies that have one of these DNS names for an address, or reach somebody who has.
     /// Nothing but their addresses is new.
     pub fn resolved(&self, names: &BTreeSet<String>) -> Vec<ProxyId> {
-        let mut wake = Wake {
-            before: &self.world,
-            after: &self.world,
-            slots: BTreeSet::new(),
-        };
+        let mut wake = Wake::new(&self.world, &self.world);
         for name in names {
             wake.add(self.index.of(&Fact::Host(name.as_str().into())));
         }
@@ -269,7 +291,7 @@ impl Planner {
         for dataplane in self.world.list(Kind::Dataplane) {
             self.addresses(&mut wake, dataplane, names);
         }
-        self.ids(&wake)
+        self.ids(&wake.slots)
     }
 
     /// Number of different facts: what the index grows with.
@@ -282,7 +304,16 @@ impl Planner {
     }
 }
 
-impl Wake<'_> {
+impl<'a> Wake<'a> {
+    fn new(before: &'a World, after: &'a World) -> Self {
+        Wake {
+            before,
+            after,
+            slots: BTreeSet::new(),
+            settled: SettledSelectors::default(),
+        }
+    }
+
     fn add<'s>(&mut self, slots: impl IntoIterator<Item = &'s Slot>) {
         self.slots.extend(slots);
     }

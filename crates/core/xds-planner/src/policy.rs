@@ -9,20 +9,65 @@ use crate::{
 use ikada_envoy::{POLICIES, Policy, Read};
 use ikada_model::{Key, Kind, Resource, TargetRef, TargetRefKind, labels::TAG_SERVICE};
 use ikada_policy::{
-    PolicySpec, Proxy, resolve_target_ref,
+    PolicySpec, Proxy,
+    index::select_alike,
+    resolve_target_ref,
     spec::{Item, is_shadow},
 };
 use ikada_world::{Change, World};
 use serde_json::Value;
 use std::{
     borrow::Cow,
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, VecDeque},
+    mem::{Discriminant, discriminant},
     sync::Arc,
 };
 
 /// How many MeshHTTPRoutes may refer to one another before candidates are not narrowed down any
 /// more.
 const MAX_CHAIN: usize = 8;
+
+/// The number of selectors that are kept, so that searching them stays cheap.
+const MAX_SETTLED: usize = 32;
+
+/// The proxies of a mesh that the change of a policy concerns, if the policy selects them.
+enum Audience {
+    All,
+    /// The catalogue brings the change to the others.
+    WithoutCatalogue,
+    /// These, and those that reach every service.
+    Reaching(BTreeSet<Slot>),
+}
+
+/// The top-level `targetRef` of a policy in one world, held against one sort of audience.
+struct Selector {
+    policy: Arc<Resource>,
+    is_after: bool,
+    /// The producer of another zone selects no proxy with anything but `to`.
+    has_only_to: bool,
+    audience: Discriminant<Audience>,
+}
+
+/// The latest selectors whose proxies have been woken. Thousands of policies may select alike.
+#[derive(Default)]
+pub(crate) struct SettledSelectors(VecDeque<Selector>);
+
+impl SettledSelectors {
+    /// Returns false if an equal selector is there.
+    fn insert(&mut self, new: Selector) -> bool {
+        let is_equal = |known: &Selector| {
+            (known.is_after, known.audience) == (new.is_after, new.audience)
+                && known.has_only_to == new.has_only_to
+                && known.policy.mesh() == new.policy.mesh()
+                && select_alike(&known.policy, &new.policy)
+        };
+        let known = self.0.iter().position(is_equal);
+
+        self.0.remove(known.unwrap_or(MAX_SETTLED - 1));
+        self.0.push_front(new);
+        known.is_none()
+    }
+}
 
 /// What has to be known of all policies of a mesh to judge the change of one.
 #[derive(Default)]
@@ -230,37 +275,58 @@ impl Planner {
         }
         let before = side(change.before.as_ref());
         let after = side(change.after.as_ref());
-        let reaching = self.reaching_targets(wake, key, before, after).or_else(|| {
-            // The catalogue brings such a change to these proxies.
-            let with_catalogue = self.index.of(&Fact::Read(mesh.clone(), Read::Catalogue));
-            let is_spared = !with_catalogue.is_empty()
-                && kind.is_to_only_for_outbounds()
-                && !changes_inbounds(before, after);
-            is_spared.then(|| self.index.of(&Fact::Mesh(mesh.clone())) - with_catalogue)
-        });
+        let audience = if let Some(reaching) = self.reaching_targets(wake, key, before, after) {
+            Audience::Reaching(reaching)
+        } else if !self.reading(mesh, Read::Catalogue).is_empty()
+            && kind.is_to_only_for_outbounds()
+            && !changes_inbounds(before, after)
+        {
+            Audience::WithoutCatalogue
+        } else {
+            Audience::All
+        };
+
         for (world, side) in [(wake.before, before), (wake.after, after)] {
-            self.selected(wake, world, side, reaching.as_ref());
+            self.selected(wake, world, side, &audience);
         }
     }
 
-    /// Wakes whom a policy selects in a world, as far as they are among these.
-    fn selected(
-        &self,
-        wake: &mut Wake<'_>,
-        world: &World,
-        side: Side<'_>,
-        among: Option<&BTreeSet<Slot>>,
-    ) {
+    fn reading(&self, mesh: &Arc<str>, read: Read) -> &BTreeSet<Slot> {
+        self.index.of(&Fact::Read(mesh.clone(), read))
+    }
+
+    /// Wakes those of an audience that a policy selects in a world.
+    fn selected(&self, wake: &mut Wake<'_>, world: &World, side: Side<'_>, audience: &Audience) {
         let Some((policy, spec)) = side else { return };
+        let mesh = &policy.key.mesh;
         let candidates = self.candidates(world, policy, &spec.target_ref, 0);
-        let few = match among {
-            Some(among) if among.len() < candidates.len() => {
-                among.intersection(&candidates).copied().collect::<Vec<_>>()
-            }
-            Some(among) => candidates.intersection(among).copied().collect(),
-            None => candidates.iter().copied().collect(),
+
+        let mut asked: Vec<&Slot> = Vec::new();
+        if let Audience::Reaching(by_name) = audience {
+            asked.extend(candidates.intersection(by_name));
+        }
+
+        let selector = Selector {
+            policy: policy.clone(),
+            is_after: std::ptr::eq(world, wake.after),
+            has_only_to: spec.from.is_empty() && spec.rules.is_empty() && spec.default.is_none(),
+            audience: discriminant(audience),
         };
-        for slot in few {
+        if wake.settled.insert(selector) {
+            match audience {
+                Audience::All => asked.extend(candidates.iter()),
+                Audience::WithoutCatalogue => {
+                    asked.extend(candidates.difference(self.reading(mesh, Read::Catalogue)));
+                }
+                Audience::Reaching(_) => {
+                    for every in [Read::EveryMeshService, Read::EveryAddress] {
+                        asked.extend(candidates.intersection(self.reading(mesh, every)));
+                    }
+                }
+            }
+        }
+
+        for &slot in asked {
             if wake.slots.contains(&slot) {
                 continue;
             }
@@ -354,15 +420,15 @@ impl Planner {
                 }
                 for world in [before, after] {
                     let policy = world.get(key);
-                    self.selected(wake, world, side(policy), None);
+                    self.selected(wake, world, side(policy), &Audience::All);
                     todo.extend(policy.filter(|p| p.kind() == Kind::MeshHTTPRoute));
                 }
             }
         }
     }
 
-    /// Those that reach what the changed items of `to` are about; `None` when it may concern others
-    /// as well.
+    /// Those that have looked up what the changed items of `to` are about. It is `None` if the
+    /// change may also concern proxies that do not reach these destinations.
     fn reaching_targets(
         &self,
         wake: &Wake<'_>,
@@ -419,9 +485,6 @@ impl Planner {
                     );
                 }
             }
-        }
-        for every in [Read::EveryMeshService, Read::EveryAddress] {
-            slots.extend(self.index.of(&Fact::Read(mesh.clone(), every)));
         }
         Some(slots)
     }
