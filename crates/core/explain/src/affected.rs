@@ -15,13 +15,14 @@ use ikada_traffic::{Affected, Destination, Directory, Loss, Unexamined};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
     time::Instant,
 };
 
 /// A zone before or after the change.
 struct ZoneSide {
     zone: Zone,
-    names: HashMap<Edition, Option<ServiceNames>>,
+    names: HashMap<Edition, Option<Arc<ServiceNames>>>,
 }
 
 impl ZoneSide {
@@ -178,6 +179,7 @@ impl Explainer {
         let mut by_changes = HashMap::new();
         let deadline = Instant::now() + self.time_limit;
         for (index, stored) in directory.proxies.iter().enumerate() {
+            ikada_policy::deadline::check();
             let zone = self.zone_of(&stored.resource);
             if let Some(lost) = losses.get(&(zone, affected.names[index].as_str())) {
                 affected.losses.insert(index, lost.clone());

@@ -2,6 +2,7 @@
 
 use crate::{
     matchers::{Holds, Request, all, any, header},
+    name_index::{LazyNameIndex, NameIndex},
     reader::{CallCondition, CallInput, ChainView, RbacAction, RbacRules, TextMatcher},
 };
 use ikada_api_types::explain::Verdict;
@@ -78,7 +79,7 @@ fn by_rules<'a>(rules: &'a RbacRules, caller: Caller<'_>) -> Decision<'a> {
         rule: None,
         ..by_action(&rules.otherwise, caller)
     };
-    for (condition, action) in &rules.entries {
+    for (condition, action) in caller.candidates(&rules.entries, |it| &it.0, &rules.index) {
         match caller.meets(condition) {
             Some(false) => {}
             None => possible.push(by_action(action, caller)),
@@ -97,10 +98,26 @@ fn by_rules<'a>(rules: &'a RbacRules, caller: Caller<'_>) -> Decision<'a> {
 }
 
 impl Caller<'_> {
+    /// The members of a list, without some whose conditions are false for this client.
+    fn candidates<'l, T>(
+        self,
+        list: &'l [T],
+        condition_of: fn(&T) -> &CallCondition,
+        index: &LazyNameIndex,
+    ) -> impl Iterator<Item = &'l T> + use<'l, T> {
+        let items = list.iter().map(|it| condition_of(it).required_items());
+        let index = index.0.get_or_init(|| NameIndex::new(items));
+        let positions = index.candidates(self.identities);
+        positions.into_iter().map(move |at| &list[at])
+    }
+
     pub(crate) fn meets(self, condition: &CallCondition) -> Holds {
         match condition {
             CallCondition::All(parts) => all(parts.iter().map(|part| self.meets(part))),
-            CallCondition::Any(parts) => any(parts.iter().map(|part| self.meets(part))),
+            CallCondition::Any(parts, index) => {
+                let candidates = self.candidates(parts, |part| part, index);
+                any(candidates.map(|part| self.meets(part)))
+            }
             CallCondition::Not(inner) => self.meets(inner).map(|holds| !holds),
             CallCondition::Text(input, matcher) => self.has(input, matcher),
             CallCondition::Header(matcher) => header(matcher, self.request?),

@@ -1,6 +1,6 @@
 //! All that the outbounds of a sidecar depend on in the proxy itself.
 
-use super::{RuleSummary, fingerprint, with_sidecar};
+use super::{RuleSummary, fingerprint, rules::fingerprint_of_items, with_sidecar};
 use crate::{
     Memo, POLICIES, ProxyContext,
     catalogue::Edition,
@@ -16,35 +16,71 @@ use std::sync::Arc;
 /// In a larger memo, a class no longer keeps its rules.
 const MAX_MEMO_BYTES: usize = 48 << 20;
 
+/// Nothing but the listeners and clusters of outbounds depends on the `to` items of these kinds,
+/// and they change no call's path. Teams often have their own.
+pub const TUNING_KINDS: [Kind; 3] = [Kind::MeshTimeout, Kind::MeshRetry, Kind::MeshCircuitBreaker];
+
+/// The `to` items of one kind that apply to a proxy.
+pub struct KindRules {
+    pub summary: Arc<RuleSummary>,
+    /// The fingerprint of the policies that `summary` lacks. They are stronger than those, and say
+    /// the same about every service.
+    pub overrides: u64,
+}
+
+impl KindRules {
+    /// Equal for equal rules.
+    pub fn content(&self) -> [u64; 2] {
+        [self.summary.content, self.overrides]
+    }
+}
+
 /// Describes the proxies that get the same outbounds.
 pub struct ClientClass {
     pub edition: Edition,
     /// The fingerprint of what applies to every outbound, apart from `rules`.
     pub settings: u64,
     /// The `to` rules of each kind that edits outbounds, always in the same order.
-    pub rules: Vec<Arc<RuleSummary>>,
+    pub rules: Vec<KindRules>,
     /// Whether the proxy may prefer the endpoints that share some of its tags.
     pub has_affinity: bool,
     /// Keeps the merged rules in the memo for the other proxies of the class.
     _rules_in_memo: Option<Receipt>,
 }
 
-fn matched_rules(proxy: &ProxyView<'_>) -> (Matched, Vec<Arc<RuleSummary>>) {
-    let matched = matching::of_some_kinds(proxy, |policy| {
-        policy.edits_outbounds() || matches!(policy.kind, Kind::MeshTLS | Kind::MeshProxyPatch)
+/// What the policies say about the outbounds of a sidecar.
+struct MatchedRules {
+    matched: Matched,
+    rules: Vec<KindRules>,
+}
+
+fn matched_rules(proxy: &ProxyView<'_>) -> MatchedRules {
+    let mut matched = matching::of_some_kinds(proxy, |policy| {
+        (policy.edits_outbounds() && !TUNING_KINDS.contains(&policy.kind))
+            || matches!(policy.kind, Kind::MeshTLS | Kind::MeshProxyPatch)
     });
 
-    let kinds = POLICIES.iter().filter(|policy| policy.edits_outbounds());
-    let rules = kinds
-        .map(|policy| RuleSummary::of(proxy, policy, matched.of(policy.kind)))
-        .collect();
-    (matched, rules)
+    let mut rules = Vec::new();
+    for policy in POLICIES.iter().filter(|policy| policy.edits_outbounds()) {
+        let mut overrides = Vec::new();
+        if TUNING_KINDS.contains(&policy.kind) {
+            let (shared, own) = matching::apart_from_overrides(proxy, policy.kind);
+            matched.insert(policy.kind, shared);
+            overrides.extend(own.iter().filter_map(|it| fingerprint_of_items(it)));
+        }
+
+        rules.push(KindRules {
+            summary: RuleSummary::of(proxy, policy, matched.of(policy.kind)),
+            overrides: fingerprint(overrides),
+        });
+    }
+    MatchedRules { matched, rules }
 }
 
 impl ClientClass {
     pub fn of(context: &ProxyContext<'_>, memo: &Memo) -> Option<ClientClass> {
         with_sidecar(context, memo, "class", |proxy, edition| {
-            let ((matched, rules), receipt) = if memo.bytes() < MAX_MEMO_BYTES {
+            let (MatchedRules { matched, rules }, receipt) = if memo.bytes() < MAX_MEMO_BYTES {
                 let (found, receipt) = Receipt::of(|| matched_rules(proxy));
                 (found, Some(receipt))
             } else {
@@ -81,8 +117,11 @@ impl ClientClass {
 
     /// Equal for proxies whose outbounds differ only by policies of other kinds than these.
     pub fn fingerprint(&self, has_kind: impl Fn(Kind) -> bool) -> u64 {
-        let rules = self.rules.iter().filter(|rules| has_kind(rules.kind));
-        let contents: Vec<u64> = rules.map(|rules| rules.content).collect();
+        let rules = self
+            .rules
+            .iter()
+            .filter(|rules| has_kind(rules.summary.kind));
+        let contents = Vec::from_iter(rules.map(KindRules::content));
         fingerprint((self.settings, contents))
     }
 }

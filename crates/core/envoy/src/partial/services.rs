@@ -15,8 +15,9 @@ use ikada_policy::budget;
 use ikada_topology::is_from_global;
 use prost::Message;
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    net::SocketAddr,
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
 };
 
 /// The services that have outbounds.
@@ -24,16 +25,26 @@ pub struct ServiceNames {
     pub all: BTreeSet<String>,
     /// The service of each listener and cluster, by the name of that resource.
     pub by_resource: HashMap<String, String>,
+    /// The addresses of the outbounds. Those of a headless service are also those of its proxies.
+    pub addresses: HashSet<IpAddr>,
     /// The fingerprint of the DNS table.
     pub dns: u64,
 }
 
-pub fn service_names(context: &ProxyContext<'_>, memo: &Memo) -> Option<ServiceNames> {
+pub fn service_names(context: &ProxyContext<'_>, memo: &Memo) -> Option<Arc<ServiceNames>> {
     with_sidecar(context, memo, "names", |proxy, _| {
         let outbounds = Virtual::of_edition(proxy);
+        let read = || Arc::new(ServiceNames::of(proxy, &outbounds));
+        Some(outbounds.names.get_or_init(read).clone())
+    })
+}
+
+impl ServiceNames {
+    fn of(mesh_view: &MeshView<'_>, outbounds: &Virtual) -> ServiceNames {
         let mut names = ServiceNames {
             all: BTreeSet::new(),
             by_resource: HashMap::new(),
+            addresses: HashSet::new(),
             dns: fingerprint(&outbounds.domains),
         };
 
@@ -42,12 +53,13 @@ pub fn service_names(context: &ProxyContext<'_>, memo: &Memo) -> Option<ServiceN
             let cluster = outbound.destination.cluster.clone();
             names
                 .by_resource
-                .insert(outbound.listener_name(proxy), service.clone());
+                .insert(outbound.listener_name(mesh_view), service.clone());
             names.by_resource.insert(cluster, service.clone());
+            names.addresses.extend(outbound.address.parse::<IpAddr>());
             names.all.insert(service);
         }
-        Some(names)
-    })
+        names
+    }
 }
 
 /// The service of the outbound at each address.

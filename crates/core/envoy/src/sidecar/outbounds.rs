@@ -14,6 +14,7 @@ use crate::{
         inputs::{Input, Trace},
         weight,
     },
+    partial::ServiceNames,
     parts::{
         outbound::Outbound,
         permitted::Permissions,
@@ -58,6 +59,8 @@ pub(crate) struct Virtual {
     addresses: Arc<BTreeSet<(IpAddr, u32)>>,
     /// The positions of each service's outbounds. Only answers need them.
     by_service: Arc<OnceLock<HashMap<String, Vec<usize>>>>,
+    /// Only answers need them too.
+    pub(crate) names: Arc<OnceLock<Arc<ServiceNames>>>,
 }
 
 impl Remembered for VirtualKey {
@@ -184,6 +187,7 @@ impl Virtual {
                     .collect(),
             ),
             by_service: Arc::default(),
+            names: Arc::default(),
             outbounds: Outbounds::of(mesh_view, outbounds),
             domains: mesh_view.memo.intern(domains.clone(), || domains),
         }

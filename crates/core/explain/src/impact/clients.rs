@@ -2,6 +2,7 @@
 
 use super::{
     formula::{Input, Test},
+    groups::split,
     guards::Guard,
 };
 use crate::{
@@ -11,12 +12,13 @@ use crate::{
 use ikada_model::Kind;
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    rc::Rc,
     time::Instant,
 };
 
-/// The most results of tests that are cached.
-const MAX_CACHED_MATCHES: usize = 1 << 20;
+/// The most clients in all cached partitions.
+const MAX_CACHED_CLIENTS: usize = 1 << 20;
 
 /// The clients of one service that have the same names in their certificates.
 pub(super) struct NamedClient {
@@ -42,13 +44,33 @@ impl NamedClient {
     }
 }
 
-/// The position of a client for which a test may hold, with its results in both worlds.
-type ClientMatch = (usize, [Holds; 2]);
+/// All clients of a mesh, divided by some tests.
+struct ClientPartition {
+    class_of: Vec<usize>,
+    /// The positions of the clients of each class.
+    members: Vec<Vec<usize>>,
+}
 
-#[derive(Default)]
-struct MatchCache {
-    by_test: HashMap<Test, Vec<ClientMatch>>,
-    size: usize,
+/// The clients of a mesh, divided so that some guards decide alike about those of a class. Building
+/// it costs only as much as the clients that the guards name.
+pub(super) struct ClientClasses {
+    /// By the tests that name no client.
+    unnamed: Rc<ClientPartition>,
+    /// The positions of the clients that the other tests take out of those classes.
+    named: HashSet<usize>,
+    named_classes: Vec<Vec<usize>>,
+}
+
+impl ClientClasses {
+    /// The positions of the clients of each class.
+    pub(super) fn iter(&self) -> impl Iterator<Item = impl Iterator<Item = usize>> {
+        let named = self.named_classes.iter().map(|class| (class, true));
+        let unnamed = self.unnamed.members.iter().map(|class| (class, false));
+        named.chain(unnamed).map(move |(class, is_named)| {
+            let members = class.iter().copied();
+            members.filter(move |at| is_named || !self.named.contains(at))
+        })
+    }
 }
 
 pub(super) struct MeshClients {
@@ -59,9 +81,8 @@ pub(super) struct MeshClients {
     pub(super) are_renamed: bool,
     /// The positions of the clients by each item of their joined names.
     by_item: HashMap<String, Vec<usize>>,
-    /// For each client, a number below 4 for the worlds in which it has a certificate.
-    certificate_classes: Vec<usize>,
-    matches: RefCell<MatchCache>,
+    /// Many guards have the same tests without an item, such as a prefix for the whole mesh.
+    partitions: RefCell<HashMap<BTreeSet<Test>, Rc<ClientPartition>>>,
 }
 
 impl MeshClients {
@@ -69,6 +90,7 @@ impl MeshClients {
         let mut proxies = BTreeMap::new();
         for [before, after] in zones {
             for proxy in after.world.list_in(Kind::Dataplane, mesh) {
+                ikada_policy::deadline::check();
                 if let Some(stored) = before.world.get(&proxy.key) {
                     let names = [before.identities(stored), after.identities(proxy)];
                     proxies
@@ -97,12 +119,6 @@ impl MeshClients {
 
         MeshClients {
             by_item,
-            certificate_classes: all
-                .iter()
-                .map(|it| {
-                    usize::from(it.names[0].is_empty()) + 2 * usize::from(it.names[1].is_empty())
-                })
-                .collect(),
             names: all
                 .iter()
                 .flat_map(|it| it.names.iter().flatten())
@@ -110,55 +126,73 @@ impl MeshClients {
                 .collect(),
             are_renamed: all.iter().any(NamedClient::is_renamed),
             all,
-            matches: RefCell::default(),
+            partitions: RefCell::default(),
         }
     }
 
-    fn matches_of(&self, test: &Test) -> Vec<ClientMatch> {
-        let candidates = match test.required_item() {
-            Some(item) => self.by_item.get(item).cloned().unwrap_or_default(),
-            None => (0..self.all.len()).collect(),
-        };
-        let results = candidates
+    /// It is `None` if the time runs out.
+    pub(super) fn classes(&self, guards: [&Guard; 2], deadline: Instant) -> Option<ClientClasses> {
+        let (with_item, without): (BTreeSet<Test>, _) = tests_of_names(guards)
             .into_iter()
-            .map(|at| (at, self.all[at].results(test)));
-        results.filter(|(_, it)| *it != [Some(false); 2]).collect()
+            .partition(|test| test.required_item().is_some());
+        let unnamed = self.partition(without, deadline)?;
+
+        let mut matches = BTreeMap::<usize, Vec<(usize, [Holds; 2])>>::new();
+        for (number, test) in with_item.iter().enumerate() {
+            let candidates = test.required_item().and_then(|item| self.by_item.get(item));
+            for &at in candidates.into_iter().flatten() {
+                let results = self.all[at].results(test);
+                if results != [Some(false); 2] {
+                    matches.entry(at).or_default().push((number, results));
+                }
+            }
+            has_time(deadline)?;
+        }
+
+        let named = Vec::from_iter(matches.keys().copied());
+        Some(ClientClasses {
+            named: named.iter().copied().collect(),
+            named_classes: split(named, |at| (unnamed.class_of[at], &matches[&at])),
+            unnamed,
+        })
     }
 
-    /// A number for each client. The guards decide alike about clients with the same one. It is
-    /// `None` if the time runs out.
-    pub(super) fn classes(&self, guards: &[Guard; 2], deadline: Instant) -> Option<Vec<usize>> {
-        let mut classes = self.certificate_classes.clone();
-        let mut unused = 4;
-
-        let MatchCache { by_test, size } = &mut *self.matches.borrow_mut();
-        for test in tests_of_names(guards) {
-            if Instant::now() >= deadline {
-                return None;
-            }
-            if *size > MAX_CACHED_MATCHES {
-                by_test.clear();
-                *size = 0;
-            }
-
-            let matches = by_test.entry(test).or_insert_with_key(|test| {
-                let found = self.matches_of(test);
-                *size += 1 + found.len();
-                found
-            });
-
-            let mut divided = HashMap::new();
-            for (at, results) in matches {
-                let next = unused + divided.len();
-                classes[*at] = *divided.entry((classes[*at], *results)).or_insert(next);
-            }
-            unused += divided.len();
+    /// Divides the clients by these tests, and by the worlds in which they have a certificate.
+    fn partition(&self, tests: BTreeSet<Test>, deadline: Instant) -> Option<Rc<ClientPartition>> {
+        let mut known = self.partitions.borrow_mut();
+        if let Some(partition) = known.get(&tests) {
+            return Some(Rc::clone(partition));
         }
-        Some(classes)
+
+        let mut members = split(Vec::from_iter(0..self.all.len()), |at| {
+            self.all[at].names.each_ref().map(Vec::is_empty)
+        });
+        for test in &tests {
+            has_time(deadline)?;
+            let divide = |class: Vec<usize>| split(class, |at| self.all[at].results(test));
+            members = members.into_iter().flat_map(divide).collect();
+        }
+
+        let mut class_of = vec![0; self.all.len()];
+        for (class, positions) in members.iter().enumerate() {
+            positions.iter().for_each(|at| class_of[*at] = class);
+        }
+
+        if known.len() * self.all.len() > MAX_CACHED_CLIENTS {
+            known.clear();
+        }
+        let partition = Rc::new(ClientPartition { class_of, members });
+        known.insert(tests, Rc::clone(&partition));
+        Some(partition)
     }
 }
 
-fn tests_of_names(guards: &[Guard; 2]) -> HashSet<Test> {
+fn has_time(deadline: Instant) -> Option<()> {
+    ikada_policy::deadline::check();
+    (Instant::now() < deadline).then_some(())
+}
+
+fn tests_of_names(guards: [&Guard; 2]) -> HashSet<Test> {
     let mut all = HashSet::new();
     for access in guards
         .iter()
@@ -166,7 +200,7 @@ fn tests_of_names(guards: &[Guard; 2]) -> HashSet<Test> {
     {
         access.allows.visit(&mut |tests| {
             if let [test] = tests
-                && matches!(test.input, Input::Name | Input::Names)
+                && test.is_about_names()
             {
                 all.insert(Test::clone(test));
             }

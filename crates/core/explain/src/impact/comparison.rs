@@ -4,9 +4,10 @@ use super::{
     Detail, Scope,
     changes::{ChangeList, ResourcePair, differing, short_type},
     drains::Drains,
-    groups::Group,
+    groups::{ChangedPart, Group},
+    likeness::ProxyLikeness,
     permissions::Permissions,
-    plan::{ClassComparison, ClassMember, PlannedComparison},
+    plan::{ClassComparison, PlannedComparison},
     unreachable::ChangedCallPaths,
 };
 use crate::zone::Zone;
@@ -19,13 +20,14 @@ use ikada_model::Resource;
 use std::{collections::BTreeSet, time::Instant};
 
 /// The most references from proxies to changes in one answer.
-const MAX_REFERENCES: usize = 1_000_000;
+const MAX_REFERENCES: usize = 4_000_000;
 
 /// One zone of a comparison.
 pub(super) struct ComparedZone<'a> {
     /// Its position among all zones.
     pub(super) at: usize,
     pub(super) sides: &'a [Zone; 2],
+    pub(super) likeness: &'a ProxyLikeness<'a>,
     /// The zone in which only the patches have changed, if any has.
     pub(super) patched: Option<Zone>,
 }
@@ -88,7 +90,11 @@ struct SharedChanges<'a> {
 }
 
 impl ProxyComparison<'_> {
-    pub(super) fn run(&mut self, zone: &ComparedZone<'_>, planned: &PlannedComparison<'_>) {
+    pub(super) fn run<'z>(&mut self, zone: &ComparedZone<'z>, planned: &PlannedComparison<'z>) {
+        for group in planned.groups() {
+            self.paths.add_clients(zone.at, group);
+        }
+
         match planned {
             PlannedComparison::Whole(group) => self.compare_whole(zone, group),
             PlannedComparison::Own(group) => self.compare_part(zone, group, |proxy| {
@@ -100,23 +106,29 @@ impl ProxyComparison<'_> {
             PlannedComparison::Class(class) => {
                 if self.compare_class(zone, class).is_none() {
                     for member in &class.members {
-                        self.compare_whole(zone, &member.group);
+                        self.compare_each_whole(zone, member);
                     }
                 }
             }
         }
     }
 
-    fn has_room(&self, group: &Group<'_>) -> bool {
-        // A caller who has left includes no proxy any more.
+    fn compare_each_whole<'z>(&mut self, zone: &ComparedZone<'z>, member: &Group<'z>) {
+        for group in zone.likeness.equal(member.clone()) {
+            self.paths.add_clients(zone.at, &group);
+            self.compare_whole(zone, &group);
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        ikada_policy::deadline::check();
         self.changes.has_room()
             && self.proxies.references < MAX_REFERENCES
             && Instant::now() < self.deadline
-            && (self.scope.includes)(&group[0].key)
     }
 
     fn compare_whole(&mut self, zone: &ComparedZone<'_>, group: &Group<'_>) {
-        if !self.has_room(group) {
+        if !self.has_room() {
             self.proxies.skipped += group.len();
             return;
         }
@@ -162,7 +174,7 @@ impl ProxyComparison<'_> {
         generate: impl Fn(&Resource) -> Option<[Vec<Generated>; 2]>,
     ) {
         let proxy = &**group[0];
-        if self.has_room(group)
+        if self.has_room()
             && let Some([old, new]) = generate(proxy)
         {
             let changed = differing(&old, &new, self.is_global);
@@ -175,17 +187,17 @@ impl ProxyComparison<'_> {
     }
 
     /// It is `None` if it has compared no proxy.
-    fn compare_class(
+    fn compare_class<'z>(
         &mut self,
-        zone: &ComparedZone<'_>,
-        class: &ClassComparison<'_>,
+        zone: &ComparedZone<'z>,
+        class: &ClassComparison<'z>,
     ) -> Option<()> {
-        let (member, others) = class.members.split_first()?;
-        if !self.has_room(&member.group) {
+        let (member, mut others) = class.members.split_first()?;
+        if !self.has_room() {
             return None;
         }
 
-        let first = &**member.group[0];
+        let first = &**member[0];
         let services = class.services();
         let [old, new] = if class.has_only_outbounds {
             zone.generate_side(first, ProxySide::Outbounds(&services))?
@@ -203,21 +215,25 @@ impl ProxyComparison<'_> {
             configurations: [&old, &new],
             changed: changed.clone(),
         };
-        if member.compares_own && !others.is_empty() {
+        if class.own == ChangedPart::Anything && !others.is_empty() {
             let own = zone.generate(first, &BTreeSet::new(), class.dns())?;
             shared
                 .changed
                 .retain(|pair| !own.iter().flatten().any(|resource| pair.is_of(resource)));
         }
 
-        self.proxies.evaluated += 1;
         self.evaluate(zone, first, [&old, &new], &changed);
-        self.paths.set_class(zone.at, first, class);
-        self.report(zone, &member.group, first, &changed);
+        if class.own == ChangedPart::Permissions {
+            others = &class.members;
+        } else {
+            self.proxies.evaluated += 1;
+            self.paths.set_class(zone.at, first, class);
+            self.report(zone, member, first, &changed);
+        }
 
         for member in others {
             if self.compare_member(zone, member, &shared).is_none() {
-                self.compare_whole(zone, &member.group);
+                self.compare_each_whole(zone, member);
             }
         }
         Some(())
@@ -227,26 +243,34 @@ impl ProxyComparison<'_> {
     fn compare_member(
         &mut self,
         zone: &ComparedZone<'_>,
-        member: &ClassMember<'_>,
+        member: &Group<'_>,
         shared: &SharedChanges<'_>,
     ) -> Option<()> {
-        if !self.has_room(&member.group) {
+        if !self.has_room() {
             return None;
         }
 
-        let proxy = &**member.group[0];
-        let [old, new] = if member.compares_own {
-            zone.generate(proxy, &BTreeSet::new(), shared.class.dns())?
-        } else {
-            Default::default()
+        let proxy = &**member[0];
+        let own = shared.class.own;
+        let [old, new] = match own {
+            ChangedPart::Nothing => Default::default(),
+            ChangedPart::Permissions => zone.generate_side(proxy, ProxySide::Inbounds)?,
+            ChangedPart::Anything => zone.generate(proxy, &BTreeSet::new(), shared.class.dns())?,
         };
         let mut changed = differing(&old, &new, self.is_global);
-        if member.compares_own {
-            self.proxies.evaluated += 1;
-            self.evaluate(zone, proxy, [&old, &new], &changed);
-        }
+        self.proxies.evaluated += usize::from(own != ChangedPart::Nothing);
 
         if self.detail == Detail::Everything {
+            match own {
+                ChangedPart::Nothing => {}
+                // A permission leaves every call its path.
+                ChangedPart::Permissions => {
+                    self.permissions
+                        .compare(zone.sides, [proxy, proxy], [&old, &new], &changed);
+                }
+                ChangedPart::Anything => self.evaluate(zone, proxy, [&old, &new], &changed),
+            }
+
             self.permissions.compare_outside(
                 zone.sides,
                 proxy,
@@ -265,7 +289,7 @@ impl ProxyComparison<'_> {
         };
         changed.extend(&shared.changed);
         changed.sort_by_key(|pair| (pair.type_url, pair.name));
-        self.report(zone, &member.group, generated, &changed);
+        self.report(zone, member, generated, &changed);
         Some(())
     }
 

@@ -8,9 +8,10 @@ pub(super) use crate::reader::CallInput as Input;
 
 use crate::{
     matchers::Holds,
+    name_index::{NameIndex, RequiredItems, items_for_any},
     reader::{CallCondition, ChainView, RbacAction, RbacRules, TextComparison},
 };
-use std::{collections::BTreeSet, fmt::Debug};
+use std::{cell::OnceCell, collections::BTreeSet, fmt::Debug};
 
 /// A list of matchers whose action changes more often than this is not read. Only a patch can write
 /// one.
@@ -29,15 +30,14 @@ impl Test {
         self.comparison.holds(&self.text, value)
     }
 
-    /// An item that every list with commas has for which the test holds.
+    pub(super) fn is_about_names(&self) -> bool {
+        matches!(self.input, Input::Name | Input::Names)
+    }
+
+    /// It is false for a client that lacks this [item](crate::name_index).
     pub(super) fn required_item(&self) -> Option<&str> {
-        match self.comparison {
-            TextComparison::Exact => self.text.split(',').next(),
-            TextComparison::Prefix => Some(self.text.split_once(',')?.0),
-            TextComparison::Suffix => Some(self.text.rsplit_once(',')?.1),
-            TextComparison::Contains => Some(self.text.split_once(',')?.1.split_once(',')?.0),
-            TextComparison::Regex | TextComparison::Unknown => None,
-        }
+        let item = self.comparison.required_item(&self.text);
+        item.filter(|_| self.is_about_names())
     }
 }
 
@@ -94,6 +94,20 @@ impl Formula {
         }
     }
 
+    /// The formula comes to `usual` for a client that has none of these items.
+    fn required_items(&self, usual: bool) -> RequiredItems<'_> {
+        match self {
+            Formula::Known(holds) => (*holds == usual).then(Vec::new),
+            Formula::Test(_) if usual => None,
+            Formula::Test(test) => Some(vec![test.required_item()?]),
+            Formula::Not(inner) => inner.required_items(!usual),
+            Formula::Joined(is_all, parts) if *is_all == usual => {
+                items_for_any(parts.iter().map(|part| part.required_items(usual)))
+            }
+            Formula::Joined(_, parts) => parts.iter().find_map(|it| it.required_items(usual)),
+        }
+    }
+
     /// Calls `visit` with each test alone, and with the tests that stand side by side.
     pub(super) fn visit(&self, visit: &mut dyn FnMut(&[&Test])) {
         match self {
@@ -120,6 +134,36 @@ impl Formula {
     }
 }
 
+/// A formula that is asked about many clients. Each costs only the parts that name it.
+pub(super) struct IndexedFormula<'f> {
+    formula: &'f Formula,
+    /// Those of a joined formula, once it has been asked.
+    parts: OnceCell<(NameIndex, Vec<IndexedFormula<'f>>)>,
+}
+
+impl<'f> IndexedFormula<'f> {
+    pub(super) fn new(formula: &'f Formula) -> Self {
+        IndexedFormula {
+            formula,
+            parts: OnceCell::new(),
+        }
+    }
+
+    /// [`Formula::given`], where `known` has the results for a client with these names.
+    pub(super) fn given(&self, names: &[String], known: &dyn Fn(&Test) -> Holds) -> Formula {
+        let Formula::Joined(is_all, parts) = self.formula else {
+            return self.formula.given(known);
+        };
+
+        let (index, parts) = self.parts.get_or_init(|| {
+            let items = parts.iter().map(|part| part.required_items(*is_all));
+            (NameIndex::new(items), parts.iter().map(Self::new).collect())
+        });
+        let candidates = index.candidates(names).into_iter();
+        join(*is_all, candidates.map(|at| parts[at].given(names, known)))
+    }
+}
+
 /// A test whose result is never known, and that equals only the test of an equal condition.
 fn opaque(condition: &dyn Debug) -> Formula {
     Formula::Test(Test {
@@ -132,7 +176,7 @@ fn opaque(condition: &dyn Debug) -> Formula {
 fn of_condition(condition: &CallCondition) -> Formula {
     match condition {
         CallCondition::All(parts) => join(true, parts.iter().map(of_condition)),
-        CallCondition::Any(parts) => join(false, parts.iter().map(of_condition)),
+        CallCondition::Any(parts, _) => join(false, parts.iter().map(of_condition)),
         CallCondition::Not(inner) => not(of_condition(inner)),
         CallCondition::Text(input, matcher)
             if !matcher.ignores_case && matcher.comparison != TextComparison::Unknown =>

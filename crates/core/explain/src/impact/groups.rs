@@ -1,132 +1,35 @@
-//! Chooses the proxies whose configuration must be generated: one of each group of equal proxies
-//! that the change can affect.
+//! Asks the planner which groups of proxies a change can affect.
 
-use super::{is_patch, is_policy};
 use crate::zone::Zone;
-use ikada_envoy::{ProxyMetadata, Reach, Read};
+use ikada_envoy::{Reach, Read};
 use ikada_model::{
-    Dataplane, JsonExt, Key, Kind, Mesh, ProxyId, Resource, Tags,
-    dataplane::addresses::AddressRecord,
-    labels::{ADDRESS_PREFIX, DISPLAY_NAME, TAG_SERVICE},
+    Dataplane, JsonExt, Key, Kind, Mesh, ProxyId, Resource, Tags, labels::TAG_SERVICE,
     mesh::MeshServicesMode,
 };
-use ikada_policy::{PolicySpec, legacy};
-use ikada_world::World;
+use ikada_policy::{PolicySpec, deadline, legacy};
+use ikada_world::{Change, World};
 use ikada_xds_planner::{Outcome, Planner, targeted_names};
 use serde_json::Value;
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    cell::OnceCell,
+    collections::{BTreeSet, HashMap},
     hash::Hash,
-    net::IpAddr,
     sync::Arc,
 };
 
-/// Proxies whose configurations differ only in their own names and addresses.
+/// Proxies of which the first stands for the others. It is never empty.
 pub(super) type Group<'a> = Vec<&'a Arc<Resource>>;
 
 /// Stands for every destination in [`Routes`].
 const ANY: &str = "*";
 
-/// Groups proxies by their resources, before and after the change.
-pub(super) fn by_resource<'a>(
-    [before, after]: &'a [Zone; 2],
-    proxies: Group<'a>,
-) -> Vec<Group<'a>> {
-    let policies = || {
-        [before, after].into_iter().flat_map(|zone| {
-            Kind::all()
-                .filter(|kind| is_policy(*kind))
-                .flat_map(|kind| zone.world.list(kind))
-        })
-    };
-    // A policy can single a proxy out by its name, and a patch by the address in the names of its
-    // listeners.
-    let words: HashSet<&str> = policies()
-        .flat_map(|policy| selecting_texts(policy))
-        .flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c)))
-        .collect();
-    let has_patches = policies().any(|policy| is_patch(policy.kind()));
-    split(proxies, |proxy| {
-        let is_unchanged = before
-            .world
-            .get(&proxy.key)
-            .is_some_and(|stored| stored.spec == proxy.spec && stored.labels == proxy.labels);
-        let address = proxy
-            .view::<Dataplane>()
-            .map_or("", |dataplane| &dataplane.networking.address);
-        let record = AddressRecord::read(&proxy.labels);
-        let is_named = [proxy.name(), proxy.display_name(), address]
-            .iter()
-            .any(|name| words.contains(name))
-            || record
-                .entries()
-                .any(|(ip, _)| words.contains(ip.to_string().as_str()));
-        match address.parse::<IpAddr>() {
-            Ok(ip) if is_unchanged && !is_named && (ip.is_ipv4() || !has_patches) => {
-                let labels: Vec<_> = proxy
-                    .labels
-                    .iter()
-                    .filter(|(label, _)| {
-                        *label != DISPLAY_NAME && !label.starts_with(ADDRESS_PREFIX)
-                    })
-                    .collect();
-                let recorded = record.entries();
-                let proofs = Vec::from_iter(recorded.map(|(it, is_proven)| (it == ip, is_proven)));
-                let spec = proxy.spec.text().replace(&format!("\"{address}\""), "");
-                Ok((
-                    proxy.mesh(),
-                    labels,
-                    proofs,
-                    spec,
-                    ip.is_ipv4(),
-                    reports_redirection(&after.world, proxy),
-                ))
-            }
-            _ => Err(&proxy.key),
-        }
-    })
-}
-
-/// The parts of a policy that can name a proxy. Most of a permission only names clients.
-fn selecting_texts(policy: &Resource) -> Vec<&str> {
-    if policy.kind() == Kind::MeshTrafficPermission
-        && let Some(spec) = policy.view::<PolicySpec>()
-    {
-        let target = &spec.target_ref;
-        let values = target.labels.values().chain(target.tags.values());
-        return values.chain([&target.name]).map(String::as_str).collect();
-    }
-    vec![policy.spec.text()]
-}
-
-/// Divides a group by what its proxies reported when they connected, by their identities, and by
-/// `also`.
-pub(super) fn by_connection<'a>(
-    [before, after]: &[Zone; 2],
-    group: Group<'a>,
-    also: &dyn Fn(&Key) -> bool,
-) -> Vec<Group<'a>> {
-    if group.len() == 1 {
-        return vec![group];
-    }
-
-    split(group, |proxy| {
-        let metadata = after.metadata_of(proxy);
-        // Paths and the copy of the Dataplane contain the proxy's name.
-        let without_name = ProxyMetadata {
-            workdir: String::new(),
-            dataplane_resource: None,
-            admin_socket_path: metadata.admin_socket_path.is_empty().to_string(),
-            ..ProxyMetadata::clone(&metadata)
-        };
-        let reported = format!("{without_name:?}");
-        (
-            reported,
-            before.identities(proxy),
-            after.identities(proxy),
-            also(&proxy.key),
-        )
-    })
+/// What a change may alter in a proxy.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum ChangedPart {
+    Nothing,
+    /// Only the permissions of its inbounds.
+    Permissions,
+    Anything,
 }
 
 /// The groups come in the order of their first proxies.
@@ -137,6 +40,7 @@ pub(super) fn split<T: Copy, K: Hash + Eq>(
     let mut places = HashMap::new();
     let mut groups = Vec::<Vec<T>>::new();
     for proxy in proxies {
+        deadline::check();
         let at = *places.entry(key(proxy)).or_insert(groups.len());
         match groups.get_mut(at) {
             Some(group) => group.push(proxy),
@@ -147,7 +51,7 @@ pub(super) fn split<T: Copy, K: Hash + Eq>(
 }
 
 /// Whether a proxy may have said in its metadata that it takes its outbounds from the virtual IPs.
-fn reports_redirection(world: &World, proxy: &Resource) -> bool {
+pub(super) fn reports_redirection(world: &World, proxy: &Resource) -> bool {
     let insight = world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name());
     insight.is_some_and(|insight| {
         ["\"transparentProxy\"", "\"feature-bind-outbounds\""]
@@ -156,65 +60,69 @@ fn reports_redirection(world: &World, proxy: &Resource) -> bool {
     })
 }
 
-/// Keeps the groups that a change of policies can affect. The planner decides, as it does for
+/// What a change of policies can alter in each group. The planner decides, as it does for
 /// connected proxies. In place of what a generation has read, it is told everything that a
 /// generation could read.
-pub(super) fn affected<'a>(
+pub(super) fn changes_of_proxies(
     zones: &[Zone; 2],
-    mut groups: Vec<Group<'a>>,
-    follows_permissions: bool,
-) -> Vec<Group<'a>> {
-    let [before, after] = zones;
-    let routes = Routes::of([&before.world, &after.world]);
-    let targeted = targeted_names(
-        [&before.world, &after.world],
-        &after.world.changes_since(&before.world).policy,
-    );
-
-    let unaffected = unaffected(zones, &groups, &|proxy| {
-        routes.reads(&before.world, proxy, &targeted, follows_permissions)
-    });
-    groups.retain(|group| !unaffected.contains(&group[0].key));
-    groups
+    groups: &[Group<'_>],
+    changes: &[Change],
+) -> Vec<ChangedPart> {
+    let worlds = zones.each_ref().map(|zone| &zone.world);
+    let destinations = ChangedDestinations {
+        worlds,
+        changes,
+        follows_permissions: zones[1].settings.auto_reachable_services,
+        routes: OnceCell::new(),
+        targeted: OnceCell::new(),
+    };
+    ask_planner(zones, groups, &|proxy| destinations.reads(proxy))
 }
 
-/// The first proxies of the groups that a node would not regenerate for the change, if
-/// they took all their outbounds from the catalogue.
-pub(super) fn with_same_own_resources(zones: &[Zone; 2], groups: &[Group<'_>]) -> HashSet<Key> {
-    unaffected(zones, groups, &|_| Some([Read::Catalogue].into()))
+/// The same for their own resources: what a node would regenerate them for, if they took all their
+/// outbounds from the catalogue.
+pub(super) fn changes_of_own_resources(
+    zones: &[Zone; 2],
+    groups: &[Group<'_>],
+) -> Vec<ChangedPart> {
+    ask_planner(zones, groups, &|_| Some([Read::Catalogue].into()))
 }
 
-fn unaffected(
+fn ask_planner(
     [before, after]: &[Zone; 2],
     groups: &[Group<'_>],
     reads: &dyn Fn(&Resource) -> Option<BTreeSet<Read>>,
-) -> HashSet<Key> {
+) -> Vec<ChangedPart> {
     let mut planner = Planner::new(Arc::new(before.world.clone()));
-    let mut unaffected = HashSet::new();
+    let mut parts = HashMap::<Key, ChangedPart>::new();
     for proxy in groups.iter().map(|group| group[0]) {
+        deadline::check();
         if let Some((id, reads)) = ProxyId::of(&proxy.key).zip(reads(proxy)) {
-            planner.generated(
-                &id,
-                &Outcome {
-                    reach: Reach {
-                        reads: reads.into(),
-                        unknown: false,
-                    },
-                    admin: true,
-                },
-            );
-            unaffected.insert(proxy.key.clone());
+            let reach = Reach {
+                reads: reads.into(),
+                unknown: false,
+            };
+            planner.generated(&id, &Outcome { reach, admin: true });
+            parts.insert(proxy.key.clone(), ChangedPart::Nothing);
         }
     }
 
-    for id in planner
-        .advance(Arc::new(after.world.clone()))
-        .into_iter()
-        .flat_map(|(_, ids)| ids)
-    {
-        unaffected.remove(&id.key());
+    for (kind, ids) in planner.advance_by_kind(Arc::new(after.world.clone())) {
+        let changed = match kind {
+            Kind::MeshTrafficPermission => ChangedPart::Permissions,
+            _ => ChangedPart::Anything,
+        };
+        for id in ids {
+            parts
+                .entry(id.key())
+                .and_modify(|part| *part = changed.max(*part));
+        }
     }
-    unaffected
+
+    let known = groups.iter().map(|group| parts.get(&group[0].key).copied());
+    known
+        .map(|part| part.unwrap_or(ChangedPart::Anything))
+        .collect()
 }
 
 /// Where routes may lead, by the mesh and the name of the destination that they route.
@@ -253,19 +161,31 @@ impl<'w> Routes<'w> {
         }
         Routes(all)
     }
+}
 
-    /// At least the `targeted` destinations that a sidecar has clusters for. It is `None` for a
-    /// proxy that any policy may affect.
-    fn reads(
-        &self,
-        world: &World,
-        proxy: &Resource,
-        targeted: &BTreeSet<String>,
-        follows_permissions: bool,
-    ) -> Option<BTreeSet<Read>> {
+/// The destinations that some changes of policies are about. Only proxies that list their
+/// destinations need the lazy parts.
+struct ChangedDestinations<'w> {
+    worlds: [&'w World; 2],
+    changes: &'w [Change],
+    follows_permissions: bool,
+    routes: OnceCell<Routes<'w>>,
+    targeted: OnceCell<BTreeSet<String>>,
+}
+
+impl ChangedDestinations<'_> {
+    /// At least those of them that a proxy has clusters for. It is `None` for a proxy that any
+    /// policy may affect.
+    fn reads(&self, proxy: &Resource) -> Option<BTreeSet<Read>> {
+        let world = self.worlds[0];
         let dataplane = proxy
             .view::<Dataplane>()
-            .filter(|it| !it.is_builtin_gateway() && it.networking.listeners.is_empty())?;
+            .filter(|it| it.networking.listeners.is_empty())?;
+        if dataplane.is_builtin_gateway() {
+            let everything = [Read::EveryMeshService, Read::Permissions];
+            return (!self.follows_permissions).then(|| everything.into());
+        }
+
         let mesh = proxy.mesh();
         let networking = &dataplane.networking;
         let no_labels = Tags::new();
@@ -291,7 +211,7 @@ impl<'w> Routes<'w> {
                 .map(|_| Read::Permissions),
         );
         if networking.transparent_proxying.is_some() || reports_redirection(world, proxy) {
-            if follows_permissions {
+            if self.follows_permissions {
                 return None;
             }
             let lists = networking.transparent_proxying.as_ref();
@@ -320,10 +240,15 @@ impl<'w> Routes<'w> {
         let multi_zone = Kind::MeshMultiZoneService;
         let calls_multi_zone = called.iter().any(|(kind, ..)| *kind == multi_zone.name());
         for (kind, name, labels) in called {
+            let Routes(routes) = self.routes.get_or_init(|| Routes::of(self.worlds));
+            let targeted = self
+                .targeted
+                .get_or_init(|| targeted_names(self.worlds, self.changes));
+
             if !labels.is_empty() || targeted.contains(name) {
                 add_destination(&mut reads, kind, name, labels.clone());
             }
-            if self.0.is_empty() {
+            if routes.is_empty() {
                 continue;
             }
             // The routes of a destination without a name are not looked up, so they may lead
@@ -333,7 +258,7 @@ impl<'w> Routes<'w> {
             let names = [name, ANY]
                 .into_iter()
                 .chain(stored.map(|stored| stored.display_name()));
-            let routes: &HashMap<(&str, &str), BTreeSet<Read>> = &self.0;
+            let routes: &HashMap<(&str, &str), BTreeSet<Read>> = routes;
             reads.extend(
                 names
                     .filter_map(|name| routes.get(&(mesh, name)))

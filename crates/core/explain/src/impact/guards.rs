@@ -1,6 +1,6 @@
 //! Finds the places in a proxy's configuration that decide who may call what.
 
-use super::formula::{Formula, Input};
+use super::formula::{Formula, IndexedFormula, Input};
 use crate::{
     path::{Normalized, normalized},
     reader::{
@@ -50,10 +50,25 @@ impl Access {
             normalization: path_settings(chain),
         }
     }
+}
+
+/// An [`Access`] that is asked about many clients.
+struct IndexedAccess<'g> {
+    allows: IndexedFormula<'g>,
+    normalization: PathSettings,
+}
+
+impl<'g> IndexedAccess<'g> {
+    fn new(access: &'g Access) -> Self {
+        IndexedAccess {
+            allows: IndexedFormula::new(&access.allows),
+            normalization: access.normalization,
+        }
+    }
 
     fn of_client(&self, names: &[String], server_name: Option<&str>) -> Access {
         let joined = names.join(",");
-        let allows = self.allows.given(&|test| match test.input {
+        let allows = self.allows.given(names, &|test| match test.input {
             Input::Name => crate::matchers::any(names.iter().map(|name| test.holds_for(name))),
             Input::Names => test.holds_for(&joined),
             Input::ServerName => test.holds_for(server_name?),
@@ -127,6 +142,23 @@ impl Guard {
         });
         guards.collect()
     }
+}
+
+/// A guard that is asked about many clients.
+pub(super) struct IndexedGuard<'g> {
+    pub(super) guard: &'g Guard,
+    with_certificate: Option<IndexedAccess<'g>>,
+    without: Option<IndexedAccess<'g>>,
+}
+
+impl<'g> IndexedGuard<'g> {
+    pub(super) fn new(guard: &'g Guard) -> Self {
+        IndexedGuard {
+            guard,
+            with_certificate: guard.with_certificate.as_ref().map(IndexedAccess::new),
+            without: guard.without.as_ref().map(IndexedAccess::new),
+        }
+    }
 
     /// The requests that a client with these names in its certificate may send.
     pub(super) fn access(&self, names: &[String]) -> Access {
@@ -136,7 +168,7 @@ impl Guard {
             .filter(|_| !names.is_empty())
             .or(self.without.as_ref())
         {
-            Some(access) => access.of_client(names, self.server_name.as_deref()),
+            Some(access) => access.of_client(names, self.guard.server_name.as_deref()),
             None => Access {
                 allows: Formula::Known(false),
                 normalization: PathSettings::default(),

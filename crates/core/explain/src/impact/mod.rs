@@ -1,7 +1,8 @@
 //! What a change does to the configuration of proxies, to the permissions between services, and to
 //! the calls that get through.
 //!
-//! `groups` finds the proxies that may change, and `plan` chooses the parts to generate for them.
+//! `likeness` finds the proxies that can stand for others, `groups` those that may change, and
+//! `plan` chooses the parts to generate for them.
 //! `comparison` generates those in both worlds. `permissions`, `drains` and `unreachable` read the
 //! resources that differ. `plain_text` adds the observed callers that have no sidecar.
 
@@ -13,6 +14,8 @@ mod echo;
 mod formula;
 mod groups;
 mod guards;
+mod likeness;
+mod overrides;
 mod permissions;
 mod plain_text;
 mod plan;
@@ -40,6 +43,7 @@ use ikada_envoy::{Policy, legacy_kinds};
 use ikada_model::{Key, Kind, Timestamp};
 use ikada_policy::external::shapes_outbounds;
 use ikada_world::{Change, Command, EntryMeta, Expect, Op, Put, World};
+use likeness::ProxyLikeness;
 use permissions::Permissions;
 use plan::PlanInputs;
 use std::{collections::BTreeSet, time::Instant};
@@ -47,6 +51,14 @@ use unreachable::ChangedCallPaths;
 
 /// The most reasons that are given for an unknown answer.
 const MAX_REASONS: usize = 10;
+
+/// No outbound of a proxy that has parts depends on these.
+const INBOUND_KINDS: [Kind; 4] = [
+    Kind::MeshTrafficPermission,
+    Kind::MeshRateLimit,
+    Kind::MeshOPA,
+    Kind::MeshMetric,
+];
 
 /// Which part of the impact a caller asks for and may see.
 pub struct Scope<'a> {
@@ -310,48 +322,61 @@ impl ChangePreview<'_> {
             Detail::Drains => None,
         };
 
-        let mut included = 0;
-        for (at, sides) in zones.iter().enumerate() {
-            let [_, after] = sides;
-            let proxies: Group<'_> = after
-                .proxies(|mesh| {
-                    self.policy_meshes
-                        .as_ref()
-                        .is_none_or(|all| all.contains(mesh))
-                })
-                .filter(|proxy| (self.scope.includes)(&proxy.key))
-                .collect();
-            included += proxies.len();
+        let kinds = BTreeSet::from_iter(self.keys.iter().map(|key| key.kind));
+        let shows_content = self.scope.shows_content;
+        let changes_proxies = self.policy_meshes.is_none();
+        let likenesses = zones
+            .iter()
+            .map(|sides| ProxyLikeness::new(sides, shows_content, changes_proxies));
+        let likenesses = Vec::from_iter(likenesses);
 
-            let mut groups = groups::by_resource(sides, proxies);
-            for group in &groups {
-                comparison.paths.add_client(at, group[0]);
-            }
-            if self.policy_meshes.is_some() {
-                groups = groups::affected(sides, groups, after.settings.auto_reachable_services);
-            }
-            let groups = groups
-                .into_iter()
-                .flat_map(|group| groups::by_connection(sides, group, self.scope.shows_content));
+        let mut included = 0;
+        let mut unaffected = Vec::new();
+        for (at, (sides, likeness)) in zones.iter().zip(&likenesses).enumerate() {
+            let proxies = self.included_proxies(&sides[1]);
+            included += proxies.len();
 
             let inputs = PlanInputs {
                 zones: sides,
-                keys: &self.keys,
+                kinds: &kinds,
                 guards_external_service: self.guards_external_service(),
-                shows_content: self.scope.shows_content,
+                likeness,
+                shows_content,
                 max_listed_pairs: self.explainer.max_listed_pairs,
                 deadline: self.deadline,
             };
             let zone = ComparedZone {
                 at,
                 sides,
-                patched: patched.as_ref().map(|world| self.zone(world, after.name())),
+                likeness,
+                patched: patched
+                    .as_ref()
+                    .map(|world| self.zone(world, sides[1].name())),
             };
-            for planned in inputs.plan(groups.collect()) {
-                comparison.run(&zone, &planned);
+
+            let plan = inputs.plan(proxies);
+            for planned in &plan.comparisons {
+                comparison.run(&zone, planned);
+            }
+            unaffected.push(plan.unaffected);
+        }
+
+        // A client that stays as it is can lose its calls to a server that does not.
+        if comparison.paths.has_changed_servers() {
+            for (at, (proxies, likeness)) in unaffected.into_iter().zip(&likenesses).enumerate() {
+                for group in likeness.equal(proxies) {
+                    comparison.paths.add_clients(at, &group);
+                }
             }
         }
         included
+    }
+
+    fn included_proxies<'z>(&'z self, zone: &'z Zone) -> Group<'z> {
+        let meshes = self.policy_meshes.as_ref();
+        zone.proxies(move |mesh| meshes.is_none_or(|all| all.contains(mesh)))
+            .filter(|proxy| (self.scope.includes)(&proxy.key))
+            .collect()
     }
 
     fn find_unreachable_calls(

@@ -4,7 +4,7 @@ use super::{
     ResourcePair,
     clients::MeshClients,
     formula::{Formula, Input, Test},
-    guards::{self, Access, Guard, ODD_PATHS, foreign_filters},
+    guards::{self, Access, Guard, IndexedGuard, ODD_PATHS, foreign_filters},
     is_patch,
 };
 use crate::{
@@ -28,7 +28,7 @@ use std::{
     time::Instant,
 };
 
-const MAX_PERMISSIONS: usize = 10_000;
+const MAX_PERMISSIONS: usize = 50_000;
 /// The most paths that are tried as examples.
 const MAX_PATHS: usize = 64;
 /// The last part of the SPIFFE ID of a client that no policy names.
@@ -79,14 +79,14 @@ impl<'a> Permissions<'a> {
                 .key()
                 .is_some_and(|key| key.kind == Kind::MeshTrafficPermission)
         }) {
-            change
-                .before
-                .iter()
-                .for_each(|policy| add_paths(&mut old, &policy.spec.parsed()));
-            change
-                .after
-                .iter()
-                .for_each(|policy| add_paths(&mut new, &policy.spec.parsed()));
+            for (paths, side) in [(&mut old, &change.before), (&mut new, &change.after)] {
+                if let Some(policy) = side
+                    .as_ref()
+                    .filter(|it| it.spec.text().contains("\"path\""))
+                {
+                    add_paths(paths, &policy.spec.parsed());
+                }
+            }
         }
         let named = old
             .symmetric_difference(&new)
@@ -411,7 +411,8 @@ impl<'a> Permissions<'a> {
             return;
         }
         let clients = self.clients(server.mesh);
-        let mut is_changed = self.compare_clients(server, &guards, &clients);
+        let indexed = guards.each_ref().map(IndexedGuard::new);
+        let mut is_changed = self.compare_clients(server, &indexed, &clients);
 
         // Clients of other zones, and those that have not started yet, have no Dataplane here.
         let unnamed = format!("spiffe://{}/{UNNAMED}", server.mesh);
@@ -437,11 +438,11 @@ impl<'a> Permissions<'a> {
                     .is_none_or(|name| !name.starts_with("spiffe://"))
                     .then(|| unnamed.clone());
                 let names: Vec<String> = id.into_iter().chain(names).collect();
-                is_changed |= self.compare_client(server, &guards, (&label, ""), [&names, &names]);
+                is_changed |= self.compare_client(server, &indexed, (&label, ""), [&names, &names]);
             }
         }
         if !is_changed {
-            self.compare_client(server, &guards, (WITHOUT_CERTIFICATE, ""), [&[], &[]]);
+            self.compare_client(server, &indexed, (WITHOUT_CERTIFICATE, ""), [&[], &[]]);
         }
         // A rule about paths makes the proxy redirect or reject some of them, also for the clients
         // that it does not name.
@@ -475,30 +476,28 @@ impl<'a> Permissions<'a> {
     fn compare_clients(
         &mut self,
         server: &Server<'_>,
-        guards: &[Guard; 2],
+        guards: &[IndexedGuard<'_>; 2],
         clients: &MeshClients,
     ) -> bool {
-        let is_same = guards[0] == guards[1];
+        let [old, new] = guards.each_ref().map(|it| it.guard);
+        let is_same = old == new;
         if is_same && !clients.are_renamed {
             return false;
         }
-        let Some(classes) = clients.classes(guards, self.deadline) else {
+        let Some(classes) = clients.classes([old, new], self.deadline) else {
             self.unknown.insert(LIMIT_REACHED.to_owned());
             return false;
         };
 
         let mut is_changed = false;
-        let mut is_unchanged = vec![false; classes.iter().max().map_or(0, |last| last + 1)];
-        for (client, class) in clients.all.iter().zip(classes) {
-            if is_unchanged[class] || (is_same && !client.is_renamed()) {
-                continue;
-            }
-
-            let names = client.names.each_ref().map(Vec::as_slice);
-            if self.compare_client(server, guards, (&client.service, &client.proxy), names) {
+        for class in classes.iter() {
+            let members = class.map(|at| &clients.all[at]);
+            for client in members.filter(|client| !is_same || client.is_renamed()) {
+                let names = client.names.each_ref().map(Vec::as_slice);
+                if !self.compare_client(server, guards, (&client.service, &client.proxy), names) {
+                    break;
+                }
                 is_changed = true;
-            } else {
-                is_unchanged[class] = true;
             }
         }
         is_changed
@@ -509,10 +508,11 @@ impl<'a> Permissions<'a> {
     fn compare_client(
         &mut self,
         server: &Server<'_>,
-        guards: &[Guard; 2],
+        guards: &[IndexedGuard<'_>; 2],
         client: (&str, &str),
         names: [&[String]; 2],
     ) -> bool {
+        ikada_policy::deadline::check();
         if self.found.len() >= MAX_PERMISSIONS || Instant::now() >= self.deadline {
             self.unknown.insert(LIMIT_REACHED.to_owned());
             return false;
@@ -534,7 +534,7 @@ impl<'a> Permissions<'a> {
         });
         let is_permissive = guards
             .iter()
-            .any(|guard| guard.with_certificate.is_some() && guard.without.is_some());
+            .any(|it| it.guard.with_certificate.is_some() && it.guard.without.is_some());
         self.add(server, client, verdicts, example.flatten())
             .permissive |= is_permissive;
         true
@@ -584,9 +584,7 @@ fn named_clients(guards: &[Guard; 2]) -> BTreeSet<Vec<String>> {
         .filter_map(|guard| guard.with_certificate.as_ref())
     {
         access.allows.visit(&mut |tests| {
-            let of_names = tests
-                .iter()
-                .filter(|test| matches!(test.input, Input::Name | Input::Names));
+            let of_names = tests.iter().filter(|test| test.is_about_names());
             let names: BTreeSet<&str> = of_names
                 .map(|test| test.text.trim_matches(','))
                 .filter(|name| !name.is_empty())

@@ -133,6 +133,7 @@ impl ChangePreview<'_> {
             };
 
             for new in proxies {
+                ikada_policy::deadline::check();
                 if !self.has_time() {
                     found.is_cut_short = true;
                     return found;

@@ -1,19 +1,25 @@
 //! Decides which parts of which proxies are generated in one zone.
 //!
 //! A small answer lists each group of equal proxies with each service that may change. In a large
-//! one, a proxy stands for its class of clients, and then a service for its class too.
+//! one, a proxy stands for its class of clients, and then a service for its class too. If
+//! there are still too many pairs, clients share a class although their own timeouts differ.
 
 use super::{
-    groups::{self, Group},
+    INBOUND_KINDS,
+    groups::{self, ChangedPart, Group},
     is_legacy, is_patch, is_policy,
+    likeness::ProxyLikeness,
     services::{ChangedServices, ClassChange, ServiceClasses, ServiceList},
+    unreachable::{ReroutedServices, may_reroute},
 };
 use crate::zone::Zone;
 use ikada_envoy::{catalogue::Edition, partial::DnsTable};
 use ikada_model::{Key, Kind, Resource};
+use ikada_world::Change;
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     rc::Rc,
+    slice,
     time::Instant,
 };
 
@@ -22,13 +28,6 @@ const PAIRS_PER_GROUP: usize = 10;
 /// This many proxies may refer to each listed pair, on average.
 const REFERENCES_PER_PAIR: usize = 100;
 
-/// No outbound of a proxy that has parts depends on these.
-const INBOUND_KINDS: [Kind; 4] = [
-    Kind::MeshTrafficPermission,
-    Kind::MeshRateLimit,
-    Kind::MeshOPA,
-    Kind::MeshMetric,
-];
 /// These change other proxies only through their outbounds, their DNS tables, and the service of
 /// a global rate limit.
 const SERVICE_KINDS: [Kind; 7] = [
@@ -40,6 +39,10 @@ const SERVICE_KINDS: [Kind; 7] = [
     Kind::HostnameGenerator,
     Kind::VirtualOutbound,
 ];
+
+fn is_target_ref_policy(kind: Kind) -> bool {
+    is_policy(kind) && !is_legacy(kind)
+}
 
 fn is_policy_or_service(kind: Kind) -> bool {
     is_policy(kind) || SERVICE_KINDS.contains(&kind)
@@ -55,22 +58,36 @@ pub(super) enum PlannedComparison<'a> {
     Class(Box<ClassComparison<'a>>),
 }
 
+impl<'a> PlannedComparison<'a> {
+    pub(super) fn groups(&self) -> &[Group<'a>] {
+        match self {
+            Self::Whole(group) | Self::Own(group) | Self::Inbounds(group) => slice::from_ref(group),
+            Self::Class(class) => &class.members,
+        }
+    }
+}
+
+/// What is compared in one zone.
+pub(super) struct ZonePlan<'a> {
+    pub(super) comparisons: Vec<PlannedComparison<'a>>,
+    /// The change cannot alter their configurations.
+    pub(super) unaffected: Group<'a>,
+}
+
 /// Proxies whose outbounds change alike. Those of the first are generated.
 pub(super) struct ClassComparison<'a> {
-    pub(super) members: Vec<ClassMember<'a>>,
-    pub(super) changed: Rc<ChangedServices>,
+    /// They are groups of equal proxies, unless their own resources stay as they are.
+    pub(super) members: Vec<Group<'a>>,
+    /// What may change in their own resources, apart from the DNS table.
+    pub(super) own: ChangedPart,
+    changed: Rc<ChangedServices>,
+    pub(super) rerouted: Rc<ReroutedServices>,
     /// If classes stand for the changed services: one of each, with the number of the others.
-    samples: Option<BTreeMap<String, usize>>,
-    /// No own resource changes, and no name in a certificate.
+    samples: Option<Rc<BTreeMap<String, usize>>>,
+    /// The outbounds are generated alone. No name in a certificate changes.
     pub(super) has_only_outbounds: bool,
     pub(super) class: ClassChange,
     list: Rc<ServiceList>,
-}
-
-pub(super) struct ClassMember<'a> {
-    pub(super) group: Group<'a>,
-    /// Whether its own resources may change, apart from the DNS table.
-    pub(super) compares_own: bool,
 }
 
 impl ClassComparison<'_> {
@@ -113,17 +130,18 @@ impl ClassComparison<'_> {
     fn changes_affinity(&self) -> bool {
         let mut kinds = self.class.changed_kinds();
         (self.class.before.has_affinity || self.class.after.has_affinity)
-            && kinds.any(|[rules, _]| rules.kind == Kind::MeshLoadBalancingStrategy)
+            && kinds.any(|[rules, _]| rules.summary.kind == Kind::MeshLoadBalancingStrategy)
     }
 }
 
 /// What a plan is made from.
 pub(super) struct PlanInputs<'a> {
     pub(super) zones: &'a [Zone; 2],
-    /// The resources that the change writes or deletes.
-    pub(super) keys: &'a [&'a Key],
+    /// The kinds of the resources that the change writes or deletes.
+    pub(super) kinds: &'a BTreeSet<Kind>,
     /// One of them is a MeshTrafficPermission that changes outbounds.
     pub(super) guards_external_service: bool,
+    pub(super) likeness: &'a ProxyLikeness<'a>,
     pub(super) shows_content: &'a dyn Fn(&Key) -> bool,
     pub(super) max_listed_pairs: usize,
     pub(super) deadline: Instant,
@@ -168,164 +186,341 @@ impl EditionServices {
 }
 
 impl<'a> PlanInputs<'a> {
-    pub(super) fn plan(&self, groups: Vec<Group<'a>>) -> Vec<PlannedComparison<'a>> {
-        // A patch can single out any resource by its name.
-        if self.guards_external_service || self.keys.iter().any(|key| is_patch(key.kind)) {
-            return groups.into_iter().map(PlannedComparison::Whole).collect();
+    pub(super) fn plan(&self, proxies: Group<'a>) -> ZonePlan<'a> {
+        if !self.changes_only(is_policy) {
+            return ZonePlan {
+                comparisons: self.comparisons(self.likeness.equal(proxies), &[]),
+                unaffected: Vec::new(),
+            };
         }
 
-        let shares_clients = groups.len() > self.max_listed_pairs / PAIRS_PER_GROUP;
+        let [before, after] = self.zones;
+        let changes = after.world.changes_since(&before.world).policy;
+        let groups = self.likeness.for_planner(proxies, &changes);
+        let parts = groups::changes_of_proxies(self.zones, &groups, &changes);
+
+        let mut affected = Vec::new();
+        let mut unaffected = Vec::new();
+        for (group, part) in groups.into_iter().zip(parts) {
+            match part {
+                ChangedPart::Nothing => unaffected.extend(group),
+                _ => affected.push(group),
+            }
+        }
+        ZonePlan {
+            comparisons: self.comparisons(affected, &changes),
+            unaffected,
+        }
+    }
+
+    /// The planner treats the proxies of each group alike. `changes` is empty unless all are of
+    /// policies.
+    fn comparisons(
+        &self,
+        groups: Vec<Group<'a>>,
+        changes: &[Change],
+    ) -> Vec<PlannedComparison<'a>> {
+        // A patch can single out any resource by its name.
+        if self.guards_external_service || self.kinds.iter().any(|kind| is_patch(*kind)) {
+            return self.equal(groups).map(PlannedComparison::Whole).collect();
+        }
+
+        let most_listed = self.max_listed_pairs / PAIRS_PER_GROUP;
+        let shares_clients = self.likeness.has_more_groups(&groups, most_listed);
         if shares_clients && self.changes_only(|kind| kind == Kind::MeshTrafficPermission) {
-            return groups
-                .into_iter()
+            return self
+                .equal(groups)
                 .map(PlannedComparison::Inbounds)
                 .collect();
         }
         if self.changes_only(|kind| INBOUND_KINDS.contains(&kind)) {
-            return groups.into_iter().map(PlannedComparison::Own).collect();
+            return self.equal(groups).map(PlannedComparison::Own).collect();
         }
 
-        let mut services = EditionServices::default();
-        let mut plan = self.by_class(groups, shares_clients, &mut services);
-        if self.is_too_large(&plan) {
-            self.choose_samples(&mut plan, &mut services);
+        let mut planner = ClassPlanner {
+            inputs: self,
+            shares_clients,
+            services: EditionServices::default(),
+            outbounds: HashMap::new(),
+            plan: Vec::new(),
+            places: HashMap::new(),
+            has_tried_budget: false,
+        };
+        for (own, groups) in self.by_own_change(groups, shares_clients) {
+            planner.add_all(groups, own, changes);
         }
+        planner.finish()
+    }
 
-        // If the time runs out, a few proxies with all services must not have taken it.
-        if shares_clients {
-            plan.sort_by_key(|step| matches!(step, PlannedComparison::Whole(_)));
-        }
-        plan
+    fn equal(&self, groups: Vec<Group<'a>>) -> impl Iterator<Item = Group<'a>> + use<'a> {
+        let likeness = self.likeness;
+        groups
+            .into_iter()
+            .flat_map(move |group| likeness.equal(group))
     }
 
     fn changes_only(&self, has_kind: fn(Kind) -> bool) -> bool {
-        self.keys.iter().all(|key| has_kind(key.kind))
+        self.kinds.iter().all(|kind| has_kind(*kind))
     }
 
-    fn by_class(
+    fn has_any(&self, kind: Kind) -> bool {
+        self.zones.iter().any(|zone| zone.world.has_any(kind, ""))
+    }
+
+    /// Divides the groups by what may change in their own resources.
+    fn by_own_change(
         &self,
         groups: Vec<Group<'a>>,
         shares_clients: bool,
-        services: &mut EditionServices,
-    ) -> Vec<PlannedComparison<'a>> {
-        let unchanged = if shares_clients {
-            self.with_same_own_resources(&groups)
-        } else {
-            HashSet::new()
+    ) -> BTreeMap<ChangedPart, Vec<Group<'a>>> {
+        let planner_knows = self.changes_only(is_policy)
+            || (self.changes_only(is_policy_or_service)
+                && !self.has_any(Kind::MeshGlobalRateLimit));
+        if !shares_clients || !planner_knows {
+            return [(ChangedPart::Anything, groups)].into();
+        }
+
+        let parts = groups::changes_of_own_resources(self.zones, &groups);
+        let mut divided = BTreeMap::<_, Vec<_>>::new();
+        for (group, part) in groups.into_iter().zip(parts) {
+            divided.entry(part).or_default().push(group);
+        }
+        divided
+    }
+}
+
+/// The services whose outbounds may change for the clients of some classes.
+#[derive(Clone)]
+struct ChangedOutbounds {
+    all: Rc<ChangedServices>,
+    rerouted: Rc<ReroutedServices>,
+}
+
+/// A class of clients, what may change in their own resources, and whether that is shown.
+type ClassKey = ([u64; 2], ChangedPart, bool);
+
+/// Puts proxies into classes of clients.
+struct ClassPlanner<'i, 'a> {
+    inputs: &'i PlanInputs<'a>,
+    shares_clients: bool,
+    services: EditionServices,
+    /// These are keyed by [`ClassChange::fingerprint_of_services`].
+    outbounds: HashMap<u64, ChangedOutbounds>,
+    plan: Vec<PlannedComparison<'a>>,
+    places: HashMap<ClassKey, usize>,
+    has_tried_budget: bool,
+}
+
+impl<'a> ClassPlanner<'_, 'a> {
+    fn add_all(&mut self, groups: Vec<Group<'a>>, own: ChangedPart, changes: &[Change]) {
+        let inputs = self.inputs;
+        // Faults and the permissions of ExternalServices tell clients apart by any tag.
+        let shares_likeness = self.shares_clients
+            && inputs.changes_only(|kind| {
+                is_target_ref_policy(kind) && kind != Kind::MeshFaultInjection
+            })
+            && !inputs.has_any(Kind::ExternalService);
+        if !shares_likeness {
+            return inputs
+                .equal(groups)
+                .for_each(|group| self.add_equal(group, own));
+        }
+
+        let mut clients = inputs.likeness.clients(groups.concat());
+        if clients.len() > 1 && self.has_too_many_pairs(&clients) {
+            clients = inputs.likeness.join_by_overrides(clients, changes);
+        }
+        for group in clients {
+            self.add_clients(group, own);
+        }
+    }
+
+    /// Estimates it from the first group that has a class.
+    fn has_too_many_pairs(&mut self, clients: &[Group<'a>]) -> bool {
+        let changed = clients.iter().find_map(|group| {
+            let (class, list) = self.class_of(group[0])?;
+            Some(
+                match &*self.changed_outbounds(&class, &list, group[0]).all {
+                    ChangedServices::All => list.all.len(),
+                    ChangedServices::Named(names) => names.len(),
+                },
+            )
+        });
+        changed.is_some_and(|it| it.max(1) * clients.len() > self.inputs.max_listed_pairs)
+    }
+
+    fn class_of(&mut self, proxy: &Resource) -> Option<(ClassChange, Rc<ServiceList>)> {
+        if Instant::now() >= self.inputs.deadline {
+            return None;
+        }
+
+        let class = ClassChange::of(self.inputs.zones.each_ref(), proxy)?;
+        let list = self.services.list(self.inputs.zones, &class, proxy)?;
+        Some((class, list))
+    }
+
+    /// Adds proxies that are alike as clients.
+    fn add_clients(&mut self, clients: Group<'a>, own: ChangedPart) {
+        let likeness = self.inputs.likeness;
+        let Some((class, list)) = self.class_of(clients[0]) else {
+            for group in likeness.equal(clients) {
+                self.add_equal(group, own);
+            }
+            return;
         };
 
-        let mut plan = Vec::new();
-        let mut has_tried_budget = false;
-        let mut places = HashMap::<_, usize>::new();
-        for group in groups {
-            let proxy = group[0];
-            let has_time = Instant::now() < self.deadline;
-            let Some(class) = has_time
-                .then(|| ClassChange::of(self.zones.each_ref(), proxy))
-                .flatten()
-            else {
-                plan.push(PlannedComparison::Whole(group));
-                continue;
-            };
-
-            // Such a proxy can exceed its budget, which only whole generation shows.
-            if class.checks_all_services() && !std::mem::replace(&mut has_tried_budget, true) {
-                plan.push(PlannedComparison::Whole(group));
-                continue;
+        if clients.iter().any(|proxy| list.has_outbound_at(proxy)) {
+            let (at_outbounds, others): (Group<'a>, Group<'a>) = clients
+                .into_iter()
+                .partition(|proxy| list.has_outbound_at(proxy));
+            if !others.is_empty() {
+                self.add_clients(others, own);
             }
-
-            let member = ClassMember {
-                compares_own: !unchanged.contains(&proxy.key),
-                group,
-            };
-            let key = (
-                class.fingerprint(|_| true),
-                member.compares_own,
-                (self.shows_content)(&proxy.key),
-            );
-            if shares_clients
-                && let Some(PlannedComparison::Class(known)) =
-                    places.get(&key).map(|at| &mut plan[*at])
-            {
-                known.members.push(member);
-            } else {
-                places.insert(key, plan.len());
-                plan.push(self.new_class(class, member, services));
+            for group in likeness.equal(at_outbounds) {
+                self.add_equal(group, own);
             }
-        }
-        plan
-    }
-
-    /// The first proxies of the groups whose own resources cannot change.
-    fn with_same_own_resources(&self, groups: &[Group<'a>]) -> HashSet<Key> {
-        let mut limits = self.zones[1].world.list(Kind::MeshGlobalRateLimit);
-        if self.changes_only(is_policy)
-            || (self.changes_only(is_policy_or_service) && limits.next().is_none())
-        {
-            groups::with_same_own_resources(self.zones, groups)
+        } else if own == ChangedPart::Nothing && !class.checks_all_services() {
+            self.add_members(vec![clients], own, class, list);
         } else {
-            HashSet::new()
+            self.add_members(likeness.equal(clients), own, class, list);
         }
     }
 
-    fn new_class(
-        &self,
+    fn add_equal(&mut self, group: Group<'a>, own: ChangedPart) {
+        match self.class_of(group[0]) {
+            Some((class, list)) => self.add_members(vec![group], own, class, list),
+            None => self.plan.push(PlannedComparison::Whole(group)),
+        }
+    }
+
+    fn add_members(
+        &mut self,
+        mut members: Vec<Group<'a>>,
+        mut own: ChangedPart,
         class: ClassChange,
-        member: ClassMember<'a>,
-        services: &mut EditionServices,
-    ) -> PlannedComparison<'a> {
-        let proxy = member.group[0];
-        let Some(list) = services.list(self.zones, &class, proxy) else {
-            return PlannedComparison::Whole(member.group);
+        list: Rc<ServiceList>,
+    ) {
+        let inputs = self.inputs;
+
+        // Such a proxy can exceed its budget, which only whole generation shows.
+        if class.checks_all_services() && !std::mem::replace(&mut self.has_tried_budget, true) {
+            self.plan.push(PlannedComparison::Whole(members.remove(0)));
+        }
+        let Some(first) = members.first().map(|group| group[0]) else {
+            return;
         };
 
-        let changed = if self.changes_only(|kind| is_policy(kind) && !is_legacy(kind)) {
-            class.changed_services(&list, BTreeSet::new())
-        } else if self.changes_only(is_policy_or_service)
-            && let Some(classes) = services.classes(self.zones, &class, proxy)
+        let has_sides = !list.changes_dns && inputs.changes_only(is_policy);
+        // A patch is applied to both sides together.
+        if own == ChangedPart::Permissions && (!has_sides || inputs.likeness.has_patches) {
+            own = ChangedPart::Anything;
+        }
+
+        let key = (
+            class.fingerprint(|_| true),
+            own,
+            (inputs.shows_content)(&first.key),
+        );
+        if self.shares_clients
+            && let Some(PlannedComparison::Class(known)) =
+                self.places.get(&key).map(|at| &mut self.plan[*at])
         {
-            class.changed_services(&list, classes.changed.clone())
-        } else {
-            ChangedServices::All
-        };
+            return known.members.append(&mut members);
+        }
 
-        PlannedComparison::Class(Box::new(ClassComparison {
-            has_only_outbounds: !member.compares_own
-                && !list.changes_dns
-                && self.changes_only(is_policy),
-            members: vec![member],
-            changed: Rc::new(changed),
-            samples: None,
-            class,
-            list,
-        }))
+        let ChangedOutbounds { all, rerouted } = self.changed_outbounds(&class, &list, first);
+        self.places.insert(key, self.plan.len());
+        self.plan
+            .push(PlannedComparison::Class(Box::new(ClassComparison {
+                members,
+                own,
+                changed: all,
+                rerouted,
+                samples: None,
+                has_only_outbounds: has_sides && own != ChangedPart::Anything,
+                class,
+                list,
+            })));
     }
 
-    fn is_too_large(&self, plan: &[PlannedComparison<'a>]) -> bool {
+    fn changed_outbounds(
+        &mut self,
+        class: &ClassChange,
+        list: &ServiceList,
+        proxy: &Resource,
+    ) -> ChangedOutbounds {
+        let inputs = self.inputs;
+        let entry = self.outbounds.entry(class.fingerprint_of_services());
+        let outbounds = entry.or_insert_with(|| {
+            let for_everyone = if inputs.changes_only(is_target_ref_policy) {
+                Some(BTreeSet::new())
+            } else if inputs.changes_only(is_policy_or_service) {
+                let classes = self.services.classes(inputs.zones, class, proxy);
+                classes.map(|it| it.changed.clone())
+            } else {
+                None
+            };
+
+            let by_kinds = |has_kind: fn(Kind) -> bool| match &for_everyone {
+                Some(changed) => class.changed_services(list, changed.clone(), has_kind),
+                None => ChangedServices::All,
+            };
+            ChangedOutbounds {
+                all: Rc::new(by_kinds(|_| true)),
+                rerouted: Rc::new(ReroutedServices::new(by_kinds(may_reroute))),
+            }
+        });
+        outbounds.clone()
+    }
+
+    fn finish(mut self) -> Vec<PlannedComparison<'a>> {
+        if self.is_too_large() {
+            self.choose_samples();
+        }
+
+        // If the time runs out, a few proxies with all services must not have taken it.
+        if self.shares_clients {
+            self.plan
+                .sort_by_key(|step| matches!(step, PlannedComparison::Whole(_)));
+        }
+        self.plan
+    }
+
+    fn is_too_large(&self) -> bool {
         let mut pairs = 0;
         let mut references = 0;
-        for step in plan {
+        for step in &self.plan {
             if let PlannedComparison::Class(class) = step {
-                let proxies: usize = class.members.iter().map(|member| member.group.len()).sum();
+                let proxies: usize = class.members.iter().map(Vec::len).sum();
                 pairs += class.changed_names().len();
                 references += class.changed_names().len() * proxies;
             }
         }
-        pairs.max(references / REFERENCES_PER_PAIR) > self.max_listed_pairs
+        pairs.max(references / REFERENCES_PER_PAIR) > self.inputs.max_listed_pairs
     }
 
-    fn choose_samples(&self, plan: &mut [PlannedComparison<'a>], services: &mut EditionServices) {
-        for step in plan
+    fn choose_samples(&mut self) {
+        let PlanInputs {
+            zones, deadline, ..
+        } = *self.inputs;
+        let mut known = HashMap::new();
+
+        for step in self
+            .plan
             .iter_mut()
-            .take_while(|_| Instant::now() < self.deadline)
+            .take_while(|_| Instant::now() < deadline)
         {
             if let PlannedComparison::Class(step) = step
                 && step.changed_names().len() > 1
                 && !step.changes_affinity()
-                && let Some(classes) =
-                    services.classes(self.zones, &step.class, step.members[0].group[0])
+                && let Some(classes) = self
+                    .services
+                    .classes(zones, &step.class, step.members[0][0])
             {
-                step.samples = Some(step.class.samples(&step.changed, classes));
+                let samples = known
+                    .entry(step.class.fingerprint_of_services())
+                    .or_insert_with(|| Rc::new(step.class.samples(&step.changed, classes)));
+                step.samples = Some(Rc::clone(samples));
             }
         }
     }

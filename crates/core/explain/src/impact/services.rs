@@ -3,11 +3,14 @@
 
 use crate::zone::Zone;
 use ikada_envoy::partial::{
-    ClientClass, RuleSummary, ServiceNames, ServiceRules, fingerprint, service_names,
-    service_traits,
+    ClientClass, KindRules, ServiceNames, ServiceRules, fingerprint, service_names, service_traits,
 };
-use ikada_model::{Kind, Resource};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use ikada_model::{Dataplane, Kind, Resource, dataplane::addresses::AddressRecord};
+use ikada_policy::deadline;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
 /// The services whose outbounds may differ between two worlds.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -21,7 +24,7 @@ pub(super) struct ServiceList {
     pub(super) all: BTreeSet<String>,
     pub(super) changes_dns: bool,
     display_names: HashSet<String>,
-    names: [ServiceNames; 2],
+    names: [Arc<ServiceNames>; 2],
 }
 
 impl ServiceList {
@@ -39,6 +42,17 @@ impl ServiceList {
             changes_dns: old.dns != new.dns,
             names: [old, new],
         })
+    }
+
+    /// Whether a proxy may have an inbound in place of an outbound, as the instances of a headless
+    /// service do.
+    pub(super) fn has_outbound_at(&self, proxy: &Resource) -> bool {
+        let dataplane = proxy.view::<Dataplane>();
+        let own = dataplane.and_then(|it| it.networking.address.parse().ok());
+        let record = AddressRecord::read(&proxy.labels);
+
+        let mut addresses = record.entries().map(|(ip, _)| ip).chain(own);
+        addresses.any(|ip| self.names.iter().any(|names| names.addresses.contains(&ip)))
     }
 
     /// The services that a MeshProxyPatch may single out, by their name or that of a resource.
@@ -86,6 +100,7 @@ impl ServiceClasses {
 
         let mut classes = ServiceClasses::default();
         for name in &list.all {
+            deadline::check();
             let old = before.get(name);
             let new = after.get(name);
             let is_external = old.into_iter().chain(new).any(|it| it.is_external);
@@ -148,36 +163,56 @@ impl ClassChange {
         [&self.before, &self.after].map(|class| class.fingerprint(has_kind))
     }
 
-    fn kinds(&self) -> impl Iterator<Item = [&RuleSummary; 2]> {
+    /// Equal for classes that have the same [changed services](Self::changed_services) and the same
+    /// [samples](Self::samples). These do not depend on what the overrides say.
+    pub(super) fn fingerprint_of_services(&self) -> u64 {
+        let kinds = self.kinds().map(|[old, new]| {
+            let contents = [old, new].map(|rules| rules.summary.content);
+            (contents, old.overrides == new.overrides)
+        });
+        fingerprint((
+            [&self.before.edition, &self.after.edition],
+            self.before.settings == self.after.settings,
+            Vec::from_iter(kinds),
+        ))
+    }
+
+    fn kinds(&self) -> impl Iterator<Item = [&KindRules; 2]> {
         let pairs = self.before.rules.iter().zip(&self.after.rules);
-        pairs.map(|(old, new)| [&**old, &**new])
+        pairs.map(|(old, new)| [old, new])
     }
 
-    pub(super) fn changed_kinds(&self) -> impl Iterator<Item = [&RuleSummary; 2]> {
-        self.kinds().filter(|[old, new]| old.content != new.content)
+    pub(super) fn changed_kinds(&self) -> impl Iterator<Item = [&KindRules; 2]> {
+        self.kinds()
+            .filter(|[old, new]| old.content() != new.content())
     }
 
-    /// `changed` has the services that change whichever policies a client has.
+    /// `changed` has the services that change whichever policies a client has. Of the policies,
+    /// only some kinds count.
     pub(super) fn changed_services(
         &self,
         list: &ServiceList,
         mut changed: BTreeSet<String>,
+        has_kind: fn(Kind) -> bool,
     ) -> ChangedServices {
         if self.before.settings != self.after.settings {
             return ChangedServices::All;
         }
 
-        // A route changes only the listener of its service, which no other route leads to.
-        let changes_backends = !changed.is_empty()
-            || self
-                .changed_kinds()
-                .any(|[rules, _]| !matches!(rules.kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute));
-
+        let mut changes_backends = !changed.is_empty();
         let mut routes = BTreeSet::new();
-        for [old, new] in self.changed_kinds() {
-            if old.for_mesh.content != new.for_mesh.content {
+        for [old, new] in self
+            .changed_kinds()
+            .filter(|[it, _]| has_kind(it.summary.kind))
+        {
+            let has_same_overrides = old.overrides == new.overrides;
+            let [old, new] = [&old.summary, &new.summary];
+            if !has_same_overrides || old.for_mesh.content != new.for_mesh.content {
                 return ChangedServices::All;
             }
+
+            // A route changes only the listener of its service, which no other route leads to.
+            changes_backends |= !matches!(old.kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute);
             changed.extend(differing(&old.by_service, &new.by_service).cloned());
             routes.extend(differing(&old.by_route, &new.by_route).cloned());
         }
@@ -212,7 +247,8 @@ impl ClassChange {
 
         let mut routed = Vec::new();
         let before = self.kinds().map(|[old, _]| old);
-        for summary in before.chain(self.changed_kinds().map(|[_, new]| new)) {
+        let after = self.changed_kinds().map(|[_, new]| new);
+        for summary in before.chain(after).map(|rules| &rules.summary) {
             if !summary.for_mesh.routes.is_empty() {
                 return None;
             }
@@ -233,7 +269,7 @@ impl ClassChange {
 
     /// Whether a health check makes the node generate every service for these clients.
     pub(super) fn checks_all_services(&self) -> bool {
-        let mut summaries = self.kinds().flatten();
+        let mut summaries = self.kinds().flatten().map(|rules| &rules.summary);
         summaries.any(|rules| rules.kind == Kind::MeshHealthCheck && rules.for_mesh.content != 0)
     }
 
@@ -301,8 +337,8 @@ impl ClassChange {
     /// The fingerprint of the policies that single out each service.
     fn policies_by_service(&self) -> HashMap<&str, u64> {
         let mut on_routes = HashMap::new();
-        for (side, summary) in self.changed_kinds().flatten().enumerate() {
-            for (route, rules) in &summary.by_route {
+        for (side, kind) in self.changed_kinds().flatten().enumerate() {
+            for (route, rules) in &kind.summary.by_route {
                 let known = on_routes.entry(route).or_insert(0);
                 *known = fingerprint((*known, side, rules.confs));
             }
@@ -310,7 +346,8 @@ impl ClassChange {
 
         let mut all = HashMap::new();
         for [old, new] in self.kinds() {
-            let is_changed = old.content != new.content;
+            let is_changed = old.content() != new.content();
+            let [old, new] = [&old.summary, &new.summary];
             let sides = if is_changed {
                 &[old, new][..]
             } else {

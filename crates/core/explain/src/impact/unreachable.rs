@@ -9,6 +9,7 @@ mod addresses;
 
 use super::{
     ResourcePair,
+    groups::Group,
     guards::{is_passthrough, service_of},
     plan::ClassComparison,
     requests::{self, Sample},
@@ -34,6 +35,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     net::IpAddr,
     rc::Rc,
+    sync::Arc,
     time::Instant,
 };
 
@@ -67,8 +69,8 @@ pub(super) struct ChangedCallPaths {
     is_possible: bool,
     /// A fault can be injected for single clients, so no client stands for another.
     differs_by_client: bool,
-    /// One Dataplane of each group of equal ones, with the position of its zone.
-    clients: BTreeSet<(usize, Key)>,
+    /// The groups of Dataplanes, by the position of their zone and by their first.
+    clients: BTreeMap<(usize, Key), Vec<Arc<Resource>>>,
     /// Those whose own configuration changes.
     changed: HashSet<(usize, Key)>,
     /// Those of them whose inbounds or certificates change.
@@ -83,13 +85,32 @@ pub(super) struct ChangedCallPaths {
 struct PathClass {
     /// See [`path_fingerprint`].
     fingerprint: [u64; 2],
-    /// The only services whose outbounds can change.
-    services: Rc<ChangedServices>,
+    services: Rc<ReroutedServices>,
+}
+
+/// The only services to which the paths of some clients' calls can change.
+pub(super) struct ReroutedServices {
+    services: ChangedServices,
+    fingerprint: u64,
+}
+
+impl ReroutedServices {
+    pub(super) fn new(services: ChangedServices) -> Self {
+        ReroutedServices {
+            fingerprint: fingerprint(&services),
+            services,
+        }
+    }
+}
+
+/// Whether a resource of this kind can change the path of a call.
+pub(super) fn may_reroute(kind: Kind) -> bool {
+    !KEEP_THE_PATH.contains(&kind)
 }
 
 /// Equal for clients that differ only by policies which leave every call its way.
 fn path_fingerprint(class: &ClassChange) -> [u64; 2] {
-    class.fingerprint(|kind| !KEEP_THE_PATH.contains(&kind))
+    class.fingerprint(may_reroute)
 }
 
 impl ChangedCallPaths {
@@ -97,18 +118,37 @@ impl ChangedCallPaths {
         let is_fault =
             |key: &&Key| matches!(key.kind, Kind::FaultInjection | Kind::MeshFaultInjection);
         ChangedCallPaths {
-            is_possible: guards_external_service
-                || changed.iter().any(|key| !KEEP_THE_PATH.contains(&key.kind)),
+            is_possible: guards_external_service || changed.iter().any(|key| may_reroute(key.kind)),
             differs_by_client: changed.iter().any(is_fault),
             ..ChangedCallPaths::default()
         }
     }
 
-    /// Adds a proxy that stands for a group, whether or not its configuration is compared.
-    pub(super) fn add_client(&mut self, zone: usize, proxy: &Resource) {
-        if self.is_possible && proxy.kind() == Kind::Dataplane {
-            self.clients.insert((zone, proxy.key.clone()));
+    /// Adds a group of proxies, whether or not its configuration is compared.
+    pub(super) fn add_clients(&mut self, zone: usize, group: &Group<'_>) {
+        if self.is_possible && group[0].kind() == Kind::Dataplane {
+            let proxies = group.iter().copied().cloned().collect();
+            self.clients.insert((zone, group[0].key.clone()), proxies);
         }
+    }
+
+    /// One proxy of a group for each service, certificate and set of tags. Its first is the first.
+    fn callers<'p>(&'p self, zone: &Zone, client: &(usize, Key)) -> Vec<&'p Key> {
+        let mut seen = HashSet::new();
+        let group = self.clients.get(client).into_iter().flatten();
+        let distinct = group.filter(|proxy| {
+            let tags = proxy.view::<Dataplane>().map(Dataplane::tag_set);
+            seen.insert(fingerprint((
+                service_name(proxy),
+                zone.identities(proxy),
+                tags,
+            )))
+        });
+        distinct.map(|proxy| &proxy.key).collect()
+    }
+
+    pub(super) fn has_changed_servers(&self) -> bool {
+        !self.servers.is_empty()
     }
 
     /// Notes the Envoy resources of a proxy that differ.
@@ -128,7 +168,6 @@ impl ChangedCallPaths {
             .view::<Dataplane>()
             .is_none_or(|dataplane| !dataplane.networking.listeners.is_empty());
         if is_changed && proxy.kind() == Kind::Dataplane {
-            self.add_client(zone, proxy);
             self.changed.insert((zone, proxy.key.clone()));
         }
 
@@ -149,7 +188,7 @@ impl ChangedCallPaths {
         if self.is_possible {
             let class = PathClass {
                 fingerprint: path_fingerprint(&of.class),
-                services: Rc::clone(&of.changed),
+                services: Rc::clone(&of.rerouted),
             };
             self.classes.insert((zone, proxy.key.clone()), class);
         }
@@ -166,7 +205,7 @@ impl ChangedCallPaths {
             return Some(&NONE);
         }
 
-        match &*self.classes.get(client)?.services {
+        match &self.classes.get(client)?.services.services {
             ChangedServices::Named(names) => Some(names),
             ChangedServices::All => None,
         }
@@ -209,7 +248,10 @@ impl ChangedCallPaths {
             client.0,
             class,
             identities.first().and_then(|id| trust_domain(id)),
-            self.changed_outbounds(client),
+            self.changed.contains(client).then(|| {
+                let known = self.classes.get(client);
+                known.map(|it| it.services.fingerprint)
+            }),
         )))
     }
 
@@ -224,7 +266,7 @@ impl ChangedCallPaths {
         let zones: Vec<[Rc<Zone>; 2]> = zones.into_iter().map(|pair| pair.map(Rc::new)).collect();
 
         let mut meshes = BTreeMap::<&str, Vec<&(usize, Key)>>::new();
-        for client in &self.clients {
+        for client in self.clients.keys() {
             if self.changed.contains(client) || self.servers_change(&client.1.mesh) {
                 meshes.entry(&client.1.mesh).or_default().push(client);
             }
@@ -274,9 +316,7 @@ impl ChangedCallPaths {
         clients: &[&(usize, Key)],
     ) {
         let zone = &zones[0];
-        let mut clients = clients.iter();
-
-        let Some(first) = clients.next() else { return };
+        let Some(first) = clients.first() else { return };
         if !search.has_room() {
             return;
         }
@@ -307,7 +347,8 @@ impl ChangedCallPaths {
             return;
         }
 
-        for (_, key) in clients {
+        let callers = clients.iter().flat_map(|it| self.callers(&zones[1], it));
+        for key in callers.skip(1) {
             if !search.has_room() {
                 return;
             }
@@ -470,6 +511,7 @@ struct CallSearch {
 
 impl CallSearch {
     fn has_room(&mut self) -> bool {
+        ikada_policy::deadline::check();
         let has_room = self.found.len() < MAX_CALLS && Instant::now() < self.deadline;
         if !has_room {
             let reason = "Some calls were not followed, because the answer reached its limit of \

@@ -2,6 +2,7 @@
 
 use super::{
     flaw::Flaw,
+    generation::selects_by_route,
     intent::{Means, is_wide, means, names_addresses, opa_conf, protects, targets},
     opened,
     survey::Survey,
@@ -143,8 +144,16 @@ fn new_findings<'w>(old: Option<&Survey<'w>>, new: &Survey<'w>, extent: &Extent)
         .set(now + deadline.saturating_duration_since(now) / 2);
     let after = examine(new);
     new.deadline.set(deadline);
-    let before = old.map(examine).unwrap_or_default();
     let mut findings = after.findings(new, &extent.covered(new));
+
+    // The earlier world only tells which gaps are old, and which resources have held before.
+    let needs_earlier = findings.keys().any(|(key, _)| !new.written.contains(key))
+        || after
+            .resources()
+            .any(|key| !is_covered(key) && !after.is_decided(key))
+        || may_select_less(new);
+    let old = old.filter(|_| needs_earlier);
+    let before = old.map(examine).unwrap_or_default();
 
     // A resource that has lost its effect on these proxies may still hold on others.
     let doubtful: BTreeSet<&Key> = before
@@ -183,6 +192,15 @@ fn new_findings<'w>(old: Option<&Survey<'w>>, new: &Survey<'w>, extent: &Extent)
         }
     });
     findings
+}
+
+/// Whether a resource that was not written may have lost a proxy that it has selected.
+fn may_select_less(survey: &Survey<'_>) -> bool {
+    survey
+        .written
+        .iter()
+        .any(|key| !key.kind.is_target_ref_policy())
+        || survey.protective().any(|policy| selects_by_route(policy))
 }
 
 /// Those of a mesh's protective resources that have these keys.

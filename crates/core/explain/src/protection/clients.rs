@@ -26,6 +26,7 @@ use std::{
 const SAMPLE: usize = 16;
 
 /// One class of alike proxies.
+#[derive(Clone)]
 pub(super) struct Client<'w> {
     pub(super) proxy: &'w Arc<Resource>,
     /// The names in its certificate, or those that the mesh's CA would give it if it has none.
@@ -109,15 +110,20 @@ impl<'w> Clients<'w> {
             {
                 former_names = std::mem::replace(&mut names, vec![id]);
             }
-            clients.by_name.add(&names, clients.all.len());
-            clients.by_former_name.add(&former_names, clients.all.len());
-            clients.all.push(Client {
+            clients.push(Client {
                 proxy,
                 names,
                 former_names,
             });
         }
         clients
+    }
+
+    fn push(&mut self, client: Client<'w>) {
+        self.by_name.add(&client.names, self.all.len());
+        self.by_former_name
+            .add(&client.former_names, self.all.len());
+        self.all.push(client);
     }
 
     pub(super) fn hash_names(&self, hasher: &mut impl Hasher) {
@@ -133,12 +139,23 @@ impl<'w> Clients<'w> {
     }
 
     /// Some clients with a MeshIdentity that `who` would include if they had none.
-    pub(super) fn renamed(&self, who: &Who) -> Vec<&Client<'w>> {
+    pub(super) fn renamed<'c>(&'c self, who: &'c Who) -> Vec<&'c Client<'w>> {
+        self.all_renamed(who).take(SAMPLE).collect()
+    }
+
+    /// All such clients.
+    pub(super) fn all_renamed<'c>(&'c self, who: &'c Who) -> impl Iterator<Item = &'c Client<'w>> {
         let candidates = self.by_former_name.candidates(who).map(|at| &self.all[at]);
-        candidates
-            .filter(|client| who.includes(&client.former_names))
-            .take(SAMPLE)
-            .collect()
+        candidates.filter(|client| who.includes(&client.former_names))
+    }
+
+    /// [`Self::sample_for`], to be searched by each of a chain's denials.
+    pub(super) fn indexed_sample_for(&self, chain: &ChainView) -> Clients<'w> {
+        let mut sample = Clients::default();
+        for client in self.sample_for(chain) {
+            sample.push(client.clone());
+        }
+        sample
     }
 
     /// Some clients for each name that the permissions of a filter chain mention, and some others.

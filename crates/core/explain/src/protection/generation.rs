@@ -93,7 +93,7 @@ fn is_builtin_gateway(proxy: &Resource) -> bool {
         .is_some_and(Dataplane::is_builtin_gateway)
 }
 
-fn selects_by_route(policy: &Resource) -> bool {
+pub(super) fn selects_by_route(policy: &Resource) -> bool {
     policy
         .view::<PolicySpec>()
         .is_some_and(|spec| spec.target_ref.kind == TargetRefKind::MeshHTTPRoute)

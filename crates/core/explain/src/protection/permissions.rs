@@ -19,10 +19,16 @@ use ikada_api_types::explain::Verdict;
 use ikada_model::{Kind, Resource};
 use ikada_policy::{PolicySpec, permission::denies, spec::tags_of};
 use ipnet::IpNet;
-use std::net::IpAddr;
+use std::{cell::OnceCell, net::IpAddr};
 
 /// A name that no policy can have, because SPIFFE IDs and tags have no spaces.
 const UNNAMED: &str = "any other";
+
+/// A filter chain, with the clients that stand for those which it names.
+struct ExaminedChain<'c, 'w> {
+    view: &'c ChainView,
+    sample: OnceCell<Clients<'w>>,
+}
 
 pub(super) fn examine(
     inspection: &Inspection<'_, '_>,
@@ -84,9 +90,16 @@ fn of_clients(inspection: &Inspection<'_, '_>, policy: &Resource, port: &Port<'_
         return vec![of_allow_list(inspection, policy, port)];
     }
     let mut all = Vec::new();
+    let chains = Vec::from_iter(port.common_chains().map(|view| ExaminedChain {
+        view,
+        sample: OnceCell::new(),
+    }));
     for denial in denials.iter().take_while(|_| inspection.survey.has_time()) {
-        let chains = port.common_chains();
-        all.extend(chains.map(|chain| of_denial(inspection, policy, port, chain, denial)));
+        all.extend(
+            chains
+                .iter()
+                .map(|chain| of_denial(inspection, policy, port, chain, denial)),
+        );
     }
     all
 }
@@ -110,11 +123,11 @@ fn of_allow_list(inspection: &Inspection<'_, '_>, policy: &Resource, port: &Port
     }
 }
 
-fn of_denial(
-    inspection: &Inspection<'_, '_>,
+fn of_denial<'w>(
+    inspection: &Inspection<'_, 'w>,
     policy: &Resource,
     port: &Port<'_>,
-    chain: &ChainView,
+    chain: &ExaminedChain<'_, 'w>,
     denial: &Target,
 ) -> Outcome {
     let survey = inspection.survey;
@@ -125,7 +138,7 @@ fn of_denial(
             server_name: denial.server_name.as_deref(),
             request: denial.request.as_ref(),
         };
-        match rbac::decide(chain, caller).verdict {
+        match rbac::decide(chain.view, caller).verdict {
             Verdict::Denied => false,
             Verdict::Allowed => true,
             _ => denial.request.is_none(),
@@ -153,7 +166,8 @@ fn of_denial(
     let mut renamed = survey.clients().renamed(&denial.who);
     renamed.extend(others.renamed(&denial.who));
     if !renamed.is_empty() {
-        renamed.extend(survey.clients().sample_for(chain));
+        let sample = || survey.clients().indexed_sample_for(chain.view);
+        renamed.extend(chain.sample.get_or_init(sample).all_renamed(&denial.who));
     }
     let has_escaped = renamed
         .into_iter()

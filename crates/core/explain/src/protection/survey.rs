@@ -205,6 +205,7 @@ impl<'w> Survey<'w> {
 
     /// Whether more work may begin. If not, the answer is marked as incomplete.
     pub(super) fn has_time(&self) -> bool {
+        ikada_policy::deadline::check();
         if let Some(between_steps) = &self.explainer.between_steps {
             between_steps();
         }

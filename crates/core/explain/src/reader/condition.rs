@@ -2,6 +2,7 @@
 //! xDS, and both become the same types here.
 
 use super::values::{fingerprint, non_empty};
+use crate::name_index::{LazyNameIndex, RequiredItems, items_for_any};
 use envoy_types::pb::{
     envoy::{
         config::{
@@ -128,7 +129,7 @@ pub(crate) enum CallInput {
 #[derive(Debug)]
 pub(crate) enum CallCondition {
     All(Vec<CallCondition>),
-    Any(Vec<CallCondition>),
+    Any(Vec<CallCondition>, LazyNameIndex),
     Not(Box<CallCondition>),
     Text(CallInput, TextMatcher),
     Header(HeaderMatcher),
@@ -137,6 +138,22 @@ pub(crate) enum CallCondition {
 }
 
 impl CallCondition {
+    fn any(parts: Vec<CallCondition>) -> Self {
+        Self::Any(parts, LazyNameIndex::default())
+    }
+
+    /// It is false for a client that has none of these items.
+    pub(crate) fn required_items(&self) -> RequiredItems<'_> {
+        match self {
+            Self::All(parts) => parts.iter().find_map(Self::required_items),
+            Self::Any(parts, _) => items_for_any(parts.iter().map(Self::required_items)),
+            Self::Text(CallInput::Name | CallInput::Names, matcher) if !matcher.ignores_case => {
+                Some(vec![matcher.comparison.required_item(&matcher.text)?])
+            }
+            _ => None,
+        }
+    }
+
     /// A condition that cannot be evaluated, and equals only that of an equal message.
     pub(super) fn unknown(message: &impl Name) -> Self {
         let matcher = TextMatcher::new(TextComparison::Unknown, &fingerprint(message));
@@ -155,7 +172,7 @@ impl CallCondition {
         match &principal.identifier {
             Some(Identifier::Any(_)) => Self::All(Vec::new()),
             Some(Identifier::AndIds(set)) => Self::All(each(&set.ids)),
-            Some(Identifier::OrIds(set)) => Self::Any(each(&set.ids)),
+            Some(Identifier::OrIds(set)) => Self::any(each(&set.ids)),
             Some(Identifier::NotId(inner)) => Self::Not(Box::new(Self::of_principal(inner))),
             Some(Identifier::Authenticated(client)) => {
                 let any_name = TextMatcher::new(TextComparison::Prefix, "");
@@ -173,7 +190,7 @@ impl CallCondition {
         match &permission.rule {
             Some(Rule::Any(_)) => Self::All(Vec::new()),
             Some(Rule::AndRules(set)) => Self::All(each(&set.rules)),
-            Some(Rule::OrRules(set)) => Self::Any(each(&set.rules)),
+            Some(Rule::OrRules(set)) => Self::any(each(&set.rules)),
             Some(Rule::NotRule(inner)) => Self::Not(Box::new(Self::of_permission(inner))),
             Some(Rule::RequestedServerName(name)) => {
                 Self::Text(CallInput::ServerName, TextMatcher::read(name))
@@ -186,8 +203,8 @@ impl CallCondition {
 
     fn of_policy(policy: &Policy) -> Self {
         let mut parts = vec![
-            Self::Any(policy.principals.iter().map(Self::of_principal).collect()),
-            Self::Any(policy.permissions.iter().map(Self::of_permission).collect()),
+            Self::any(policy.principals.iter().map(Self::of_principal).collect()),
+            Self::any(policy.permissions.iter().map(Self::of_permission).collect()),
         ];
         parts.extend(policy.condition.iter().map(Self::unknown));
         parts.extend(policy.checked_condition.iter().map(Self::unknown));
@@ -203,7 +220,7 @@ impl CallCondition {
         let each = |parts: &[Predicate]| parts.iter().map(Self::of_predicate).collect();
         match &predicate.match_type {
             Some(MatchType::AndMatcher(list)) => Self::All(each(&list.predicate)),
-            Some(MatchType::OrMatcher(list)) => Self::Any(each(&list.predicate)),
+            Some(MatchType::OrMatcher(list)) => Self::any(each(&list.predicate)),
             Some(MatchType::NotMatcher(inner)) => Self::Not(Box::new(Self::of_predicate(inner))),
             Some(MatchType::SinglePredicate(single)) => {
                 Self::of_single(single).unwrap_or_else(|| Self::unknown(predicate))
@@ -225,7 +242,7 @@ impl CallCondition {
     /// The texts with which it compares the names in a client's certificate.
     pub(crate) fn client_names(&self) -> Vec<&str> {
         match self {
-            Self::All(parts) | Self::Any(parts) => {
+            Self::All(parts) | Self::Any(parts, _) => {
                 parts.iter().flat_map(Self::client_names).collect()
             }
             Self::Not(inner) => inner.client_names(),
@@ -272,6 +289,8 @@ impl RbacAction {
 pub(crate) struct RbacRules {
     pub(crate) entries: Vec<(CallCondition, RbacAction)>,
     pub(crate) otherwise: RbacAction,
+    /// Of the entries.
+    pub(crate) index: LazyNameIndex,
 }
 
 impl RbacRules {
@@ -287,6 +306,7 @@ impl RbacRules {
         RbacRules {
             entries: vec![(CallCondition::unknown(message), RbacAction::Allow(None))],
             otherwise: RbacAction::Deny(None),
+            index: LazyNameIndex::default(),
         }
     }
 
@@ -299,6 +319,7 @@ impl RbacRules {
 
         RbacRules {
             entries: entries.collect(),
+            index: LazyNameIndex::default(),
             otherwise: match rules.action() {
                 Action::Allow => RbacAction::Deny(None),
                 _ => RbacAction::Allow(None),
@@ -319,6 +340,7 @@ impl RbacRules {
 
         RbacRules {
             entries: entries.collect(),
+            index: LazyNameIndex::default(),
             otherwise: RbacAction::read(matcher.on_no_match.as_deref()),
         }
     }

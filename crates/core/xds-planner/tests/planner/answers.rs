@@ -9,6 +9,7 @@ use crate::{
 use ikada_api_types::explain::{EnvoyChange, Impact};
 use ikada_explain::{Explainer, Scope};
 use ikada_model::Kind;
+use ikada_world::World;
 use rand::{SeedableRng, rngs::StdRng};
 use serde_json::json;
 use std::{collections::BTreeSet, time::Duration};
@@ -79,6 +80,25 @@ fn with_stuck_proxies(mut summary: Impact, whole: &Impact) -> Impact {
         summary.permissions_outcome = whole.permissions_outcome;
     }
     summary
+}
+
+/// The proxies that change, each asked about alone, so that none stands for another.
+fn changed_one_by_one(whole: &Explainer, before: &World, after: &World) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for proxy in after.list(Kind::Dataplane) {
+        let scope = Scope {
+            includes: &|key| *key == proxy.key,
+            shows_content: &|_| false,
+        };
+        names.extend(changed_dataplanes(&whole.impact(before, after, &scope)));
+    }
+    names
+}
+
+fn changed_dataplanes(impact: &Impact) -> BTreeSet<String> {
+    let ids = impact.proxies.iter().map(|proxy| &proxy.id);
+    let dataplanes = ids.filter(|id| id.kind == "Dataplane");
+    dataplanes.map(ToString::to_string).collect()
 }
 
 fn assert_same(actual: &BTreeSet<String>, expected: &BTreeSet<String>, when: &str) {
@@ -152,6 +172,9 @@ fn run(seed: u64) -> usize {
         };
         let [whole, exact, summary] =
             [&oracle, &in_parts, &by_class].map(|it| it.impact(&before, &node.world, &ALL));
+
+        let alone = changed_one_by_one(&oracle, &before, &node.world);
+        assert_same(&changed_dataplanes(&whole), &alone, &when);
 
         let in_full = |change: &EnvoyChange| format!("{change:?}");
         assert_same(&changes(&exact, in_full), &changes(&whole, in_full), &when);

@@ -83,19 +83,21 @@ impl ChangedCallPaths {
         worlds: [&World; 2],
         zones: &[[Rc<Zone>; 2]],
     ) {
-        let mut sites = BTreeMap::<(usize, &str), Vec<&Arc<Resource>>>::new();
-        for (at, key) in &self.clients {
-            let stored = zones[*at][0].world.get(key);
-            sites.entry((*at, &key.mesh)).or_default().extend(stored);
+        let mut sites = BTreeMap::<(usize, &str), Vec<&(usize, Key)>>::new();
+        for client in self.clients.keys() {
+            sites
+                .entry((client.0, &client.1.mesh))
+                .or_default()
+                .push(client);
         }
 
-        for ((at, mesh), mut proxies) in sites {
+        for ((at, mesh), groups) in sites {
             let sides = &zones[at];
             if !is_enabled(&sides[0].world, mesh) {
                 continue;
             }
 
-            let servers = proxies.iter();
+            let servers = groups.iter().filter_map(|(_, key)| sides[0].world.get(key));
             let addresses =
                 servers.flat_map(|server| self.changed_addresses(at, &sides[1], server));
             let addresses = Vec::from_iter(addresses);
@@ -104,6 +106,8 @@ impl ChangedCallPaths {
             }
 
             let networks = networks(explainer, worlds, mesh, zones);
+            let callers = groups.iter().flat_map(|it| self.callers(&sides[1], it));
+            let mut proxies = Vec::from_iter(callers.filter_map(|key| sides[0].world.get(key)));
             proxies.retain(|client| calls_by_address(&sides[0], client));
             for class in split(proxies, |client| self.address_class(sides, client)) {
                 search.of_address_class(&networks, &sides[0], &class, &addresses);
