@@ -5,7 +5,9 @@ mod upgrade;
 use crate::base::{
     args::{Output, Root},
     client::Client,
-    config, table,
+    config,
+    progress::Step,
+    table,
     typed::print_report,
 };
 use clap::Args;
@@ -130,6 +132,7 @@ pub async fn report(root: &Root) -> Result<CheckReport, CheckReport> {
         )
     };
     let client = Client::new(root).map_err(misconfigured)?;
+    let _step = Step::new("Waiting for the checks");
     let asked = ikada_model::now();
     let answer = client.get("/_check").await.map_err(|e| {
         let fix = "Check another node with --address. On this node's machine, read `journalctl -u \

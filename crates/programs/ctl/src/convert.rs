@@ -16,6 +16,7 @@ use crate::{
         fields::meta,
         inventory, output,
         preview::{hide_keys_of, impact_text, preview},
+        progress::Step,
         rollout::NotConfirmed,
     },
 };
@@ -111,9 +112,10 @@ async fn read(client: &Client, kind: Kind, mesh: &str) -> Result<Vec<Resource>> 
         .await?
         .unwrap_or_default();
     items
-        .iter()
+        .into_iter()
         .map(|item| {
-            rest::from_value_verbatim(item).map_err(|why| anyhow!("cannot read a {kind}: {why}"))
+            rest::from_value_verbatim(&item.parse()?)
+                .map_err(|why| anyhow!("cannot read a {kind}: {why}"))
         })
         .collect()
 }
@@ -147,6 +149,7 @@ async fn compare(
     all: &[Resource],
     args: &Convert,
 ) -> Result<(Plan, Impact, Option<String>)> {
+    let _step = Step::new("Comparing the legacy policies with their successors");
     let previews = RefCell::new(Vec::new());
     let impact_of = async |batch: BatchRequest| -> Result<Impact> {
         let mut preview = preview(

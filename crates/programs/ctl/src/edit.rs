@@ -11,7 +11,7 @@ use crate::base::{
     effect::{split_warnings, warn_if_idle},
     fields::without_read_only_fields,
     names::locate_existing,
-    output, typed,
+    output, progress, typed,
 };
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
@@ -54,6 +54,7 @@ pub struct Edit {
 
 /// Runs the editor through the shell, because the variable may hold arguments, as in `code --wait`.
 fn run_editor(editor: &str, file: &Path) -> std::io::Result<ExitStatus> {
+    let _pause = progress::pause();
     #[cfg(unix)]
     return Command::new("/bin/sh")
         .args(["-c", &format!("{editor} \"$1\""), "sh"])

@@ -4,7 +4,9 @@ use crate::base::{
     args::{Format, Root},
     batch,
     client::{Client, encode},
-    names, output, table,
+    names, output,
+    progress::Step,
+    table,
     typed::print_report,
 };
 use anyhow::bail;
@@ -205,6 +207,7 @@ impl Follower {
 
 /// Events can arrive late, as when a zone reconnects, so each request asks for the whole timeline.
 async fn follow(client: &Client, args: &Events, first: Timeline) -> anyhow::Result<()> {
+    let _step = Step::new("Waiting for events");
     let mut follower = Follower::default();
     follower.print(first, args.limit as usize, args.output)?;
     let mut is_failing = false;

@@ -6,6 +6,7 @@ use crate::base::{
     fields::{hide_keys, meta, without_read_only_fields},
     inventory::{self, write_order},
     output,
+    progress::Step,
     selector::Selector,
     server_config::ServerConfig,
 };
@@ -98,7 +99,7 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
     };
     let mut kinds: Vec<Kind> = Kind::all().filter(is_wanted).collect();
     kinds.sort_by_key(|kind| write_order(*kind));
-    let mut documents = Vec::new();
+    let mut text = String::new();
     for kind in kinds {
         let resources = match inventory::of_kind(&client, kind, &meshes).await {
             Err(e) if kind.descriptor().admin_only && !args.include_secrets => {
@@ -107,7 +108,11 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
             }
             resources => resources?,
         };
-        for mut resource in resources.into_iter().flatten() {
+        let resources = resources.unwrap_or_default();
+        let step = Step::counted(format!("Exporting {kind}"), resources.len());
+        for listed in resources {
+            step.advance(1);
+            let mut resource = listed.parse()?;
             let meta = meta(&resource);
             let label = |name: &str| meta.labels.get(name).map(String::as_str);
             let is_generated = label(labels::MANAGED_BY)
@@ -131,9 +136,12 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
                         meta.name
                     ));
                 }
-                documents.push(output::resource_yaml(&portable(kind, resource))?);
+                if !text.is_empty() {
+                    text += "---\n";
+                }
+                text += &output::resource_yaml(&portable(kind, resource))?;
             }
         }
     }
-    output::write(documents.join("---\n").as_bytes())
+    output::write(text.as_bytes())
 }

@@ -17,6 +17,7 @@ use crate::base::{
     names::{fetch, in_mesh, require_mesh, subject},
     output,
     pages::{Page, all_items, page, print_list},
+    selector::Selector,
     typed::decode_items,
 };
 use args::GetFormat;
@@ -49,12 +50,26 @@ async fn zone_connections(client: &Client) -> BTreeMap<String, ZoneConnection> {
     all.iter().filter_map(connection).collect()
 }
 
+/// Parses one item at a time, and keeps only what `read` takes from it.
+fn read_each<T>(items: &[Box<RawValue>], read: impl Fn(&Value) -> T) -> anyhow::Result<Vec<T>> {
+    let each = items
+        .iter()
+        .map(|item| Ok(read(&serde_json::from_str(item.get())?)));
+    each.collect()
+}
+
 async fn list(client: &Client, kind: Kind, args: &Get) -> anyhow::Result<Page> {
     let path = if args.all_meshes {
         format!("/{}", kind.descriptor().path)
     } else {
         collection(kind, &args.mesh)
     };
+    let path = path
+        + &args
+            .selector
+            .as_ref()
+            .map(Selector::query)
+            .unwrap_or_default();
     let list = if args.size.is_some() || args.offset.is_some() {
         page(client, &path, args.size, args.offset.as_deref()).await
     } else {
@@ -72,10 +87,9 @@ async fn list(client: &Client, kind: Kind, args: &Get) -> anyhow::Result<Page> {
     if let Some(selector) = &args.selector {
         let parsed =
             |item: &RawValue| serde_json::from_str::<Value>(item.get()).unwrap_or_default();
-        let had_items = !list.items.is_empty();
         list.items.retain(|item| selector.matches(&parsed(item)));
         list.total = list.items.len() as u64;
-        if had_items && list.items.is_empty() && kind == Kind::Dataplane {
+        if list.items.is_empty() && kind == Kind::Dataplane {
             output::note(format_args!(
                 "No Dataplane has these labels, which --show-labels prints. `inspect dataplanes \
                  --tag` selects by tags.\n"
@@ -120,8 +134,7 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
     } else {
         BTreeMap::new()
     };
-    let columns = |items: &[Value]| {
-        let mut items: Vec<Summary> = items.iter().map(lenient::read).collect();
+    let columns = |mut items: Vec<Summary>| {
         for item in &mut items {
             item.connection = zones.get(&item.name).cloned().unwrap_or_default();
         }
@@ -139,16 +152,17 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
             GetFormat::Yaml => Format::Yaml,
             GetFormat::Json => Format::Json,
             GetFormat::Name => {
-                let items: Vec<Value> = decode_items(&list.items)?;
-                let names: String = items.iter().map(|item| meta(item).name + "\n").collect();
-                return output::write(names.as_bytes());
+                let names = read_each(&list.items, |item| meta(item).name + "\n")?;
+                return output::write(names.concat().as_bytes());
             }
             GetFormat::JsonPath(template) => {
-                let list: Value = serde_json::from_str(&serde_json::to_string(&list)?)?;
+                let list: Value = serde_json::to_value(&list)?;
                 return output::write(template.render(&list).as_bytes());
             }
         };
-        return print_list(list.total, list.items, list.next, format, columns);
+        return print_list(&list, format, |items| {
+            Ok(columns(read_each(items, lenient::read)?))
+        });
     };
     let (_, answer) = fetch(&client, kind, &args.mesh, name).await?;
     let value = answer.json()?;
@@ -157,6 +171,8 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
         GetFormat::JsonPath(template) => output::write(template.render(&value).as_bytes()),
         GetFormat::Json => output::line(&output::pretty_json(answer.body.trim())),
         GetFormat::Yaml => output::write(output::resource_yaml(&value)?.as_bytes()),
-        GetFormat::Table | GetFormat::Wide => output::write(columns(&[value]).as_bytes()),
+        GetFormat::Table | GetFormat::Wide => {
+            output::write(columns(vec![lenient::read(&value)]).as_bytes())
+        }
     }
 }

@@ -38,7 +38,7 @@ mod why;
 mod why_send;
 mod zone;
 
-use base::{exit, output, rollout::NotConfirmed};
+use base::{exit, output, progress, rollout::NotConfirmed};
 use clap::CommandFactory;
 use cli::{Cli, Command};
 #[cfg(feature = "opa")]
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(run(cli)) {
+    match progress::show_during(|| runtime.block_on(run(cli))) {
         Ok(code) => code,
         Err(e) => {
             output::note_line(&format!("Error: {e:#}"));

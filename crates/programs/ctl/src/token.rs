@@ -6,6 +6,7 @@ use crate::base::{
     claims::TokenClaims,
     client::{Client, encode, item},
     consent::{ConsentFlags, report_dry_run},
+    input,
     names::require_mesh,
     output,
     pages::all_items,
@@ -314,7 +315,7 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
         (Some(file), _) => {
             let unreadable = || format!("cannot read {}", file.display());
             let source: Box<dyn Read> = if file.as_os_str() == "-" {
-                Box::new(std::io::stdin())
+                Box::new(input::stdin())
             } else {
                 Box::new(std::fs::File::open(file).with_context(unreadable)?)
             };

@@ -10,5 +10,7 @@ mod kubernetes;
 mod plain_text;
 mod policy_warnings;
 mod previews;
+#[cfg(unix)]
+mod progress;
 mod support;
 mod upgrade;

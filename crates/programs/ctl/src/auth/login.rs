@@ -9,7 +9,8 @@ use crate::base::{
     client::{Client, encode},
     config::{self, ApiServer, Configuration},
     consent::{ConsentFlags, report_dry_run},
-    output,
+    input, output,
+    progress::Step,
 };
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
@@ -19,6 +20,7 @@ use reqwest::Method;
 use std::{
     env,
     ffi::OsString,
+    io::BufRead,
     process::{Command, Stdio},
     time::Duration,
 };
@@ -170,6 +172,7 @@ async fn by_oidc(client: &Client, args: &Login) -> anyhow::Result<String> {
             output::note(format_args!(
                 "Log in with the browser. If it has not opened, go to:\n\n  {url}\n\n"
             ));
+            let _step = Step::new("Waiting for the login");
             let code = timeout(LOGIN_TIMEOUT, code_from_browser(listener))
                 .await
                 .map_err(|_| anyhow!("nobody logged in within 10 minutes"))??;
@@ -181,7 +184,7 @@ async fn by_oidc(client: &Client, args: &Login) -> anyhow::Result<String> {
          shows: "
     ));
     let mut code = String::new();
-    std::io::stdin()
+    input::stdin()
         .read_line(&mut code)
         .context("cannot read the code")?;
     if code.trim().is_empty() {

@@ -4,11 +4,11 @@
 //! always pass it. Only batches and rollbacks have a dry run in the API. Every other dry run reads
 //! the present state, and never sends its write.
 
-use super::{args::Format, output, typed};
+use super::{args::Format, input, output, typed};
 use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
-use std::io::{IsTerminal, stdin};
+use std::io::BufRead;
 
 /// The last line of a dry run.
 pub const NOTHING_CHANGED: &str = "Nothing was changed (--dry-run).";
@@ -31,7 +31,7 @@ impl ConsentFlags {
             return Ok(());
         }
         ensure!(
-            stdin().is_terminal(),
+            input::is_terminal(),
             "nothing was changed: this needs your confirmation; add --yes"
         );
         ensure!(is_agreed(question)?, "nothing was changed");
@@ -40,7 +40,7 @@ impl ConsentFlags {
 
     /// Whether there is a person to ask, who has not agreed in advance.
     pub fn can_ask(self) -> bool {
-        !self.yes && stdin().is_terminal()
+        !self.yes && input::is_terminal()
     }
 
     /// Asks a question that may be declined. The answer is no with `--yes`, and without a terminal.
@@ -52,7 +52,7 @@ impl ConsentFlags {
 fn is_agreed(question: &str) -> Result<bool> {
     output::note(format_args!("{question} [y/N] "));
     let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
+    input::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 

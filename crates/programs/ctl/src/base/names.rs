@@ -6,6 +6,7 @@ use crate::base::{
     fields::meta,
     output::first_names,
     pages::{all_items, page},
+    selector::label_filter,
 };
 use anyhow::{Result, bail};
 use ikada_api_types::inspection::ResourceMeta;
@@ -113,13 +114,7 @@ impl<'a> QualifiedName<'a> {
     async fn search(self, client: &Client, kind: Kind, mesh: &str) -> Result<Vec<ResourceMeta>> {
         let zone = self
             .zone
-            .map(|zone| {
-                format!(
-                    "&{}={}",
-                    encode(&format!("filter[labels.{}]", labels::ZONE)),
-                    encode(zone)
-                )
-            })
+            .map(|zone| format!("&{}", label_filter(labels::ZONE, zone)))
             .unwrap_or_default();
         let (_, items) = all_items(
             client,

@@ -1,14 +1,23 @@
 //! Standard output, and JSON and YAML for people.
 
+#![expect(clippy::disallowed_methods, reason = "this module wraps them")]
+
+use super::progress;
 use anyhow::Context;
 use ikada_model::escape::{escape_json, is_unsafe, push_escaped};
-use serde_json::{Map, Value};
-use std::io::Write;
+use serde::{Serialize, Serializer, ser::SerializeMap};
+use serde_json::Value;
+use std::{
+    cell::RefCell,
+    io::{IsTerminal, stderr, stdout},
+};
+
+fn needs_escape(c: char) -> bool {
+    !matches!(c, ' '..='~' | '\n' | '\t') && is_unsafe(c)
+}
 
 /// Text for a terminal: what others stored or answered cannot move its cursor.
 pub fn shown(text: &str) -> String {
-    let needs_escape = |c: char| !matches!(c, ' '..='~' | '\n' | '\t') && is_unsafe(c);
-
     let mut out = String::with_capacity(text.len());
     for part in text.split_inclusive(needs_escape) {
         let safe = part.strip_suffix(needs_escape).unwrap_or(part);
@@ -31,7 +40,7 @@ pub fn warn(text: &str) {
 /// Writes to standard error. Unlike `eprint!` it ignores a failure, so a closed pipe or a full disk
 /// neither stops a command halfway nor changes its exit status.
 pub fn note(text: std::fmt::Arguments<'_>) {
-    let _ = std::io::stderr().write_fmt(text);
+    let _ = progress::write_to(stderr(), text.to_string().as_bytes());
 }
 
 /// Writes text to standard output, as it is [`shown`]; a closed pipe (`| head`) ends the program
@@ -40,9 +49,21 @@ pub fn note(text: std::fmt::Arguments<'_>) {
 /// # Errors
 /// Any other failure.
 pub fn write(bytes: &[u8]) -> anyhow::Result<()> {
-    let text = shown(&String::from_utf8_lossy(bytes));
-    let mut out = std::io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+    write_unescaped(&shown(&String::from_utf8_lossy(bytes)))
+}
+
+/// Whether standard output is a terminal.
+pub fn is_terminal() -> bool {
+    stdout().is_terminal()
+}
+
+/// Clears the terminal, and moves its cursor to the top.
+pub fn clear_screen() -> anyhow::Result<()> {
+    write_unescaped("\u{1b}[H\u{1b}[2J")
+}
+
+fn write_unescaped(text: &str) -> anyhow::Result<()> {
+    match progress::write_to(stdout(), text.as_bytes()) {
         Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),
         result => result.context("cannot write to standard output"),
     }
@@ -54,6 +75,15 @@ pub fn write(bytes: &[u8]) -> anyhow::Result<()> {
 /// As [`write`].
 pub fn line(text: &str) -> anyhow::Result<()> {
     write(format!("{text}\n").as_bytes())
+}
+
+/// A number of bytes for people.
+pub fn size(bytes: u64) -> String {
+    match bytes {
+        0..0x10_0000 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        0x10_0000..0x4000_0000 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
+    }
 }
 
 /// What follows a list from which `count` items are left out.
@@ -140,27 +170,55 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// Replaces texts that have to be escaped by words, which are given with them.
-fn set_aside(value: &mut Value, odd: &mut Vec<(String, String)>) {
-    let is_odd = |text: &str| text.contains(|c| is_unsafe(c) && !matches!(c, '\n' | '\t'));
-    let mut word = |text: &str| {
-        let word = format!("escaped-text-{}-of-this-output", odd.len());
-        odd.push((word.clone(), quoted(text)));
-        word
-    };
-    match value {
-        Value::String(text) if is_odd(text) => *text = word(text),
-        Value::Array(items) => items.iter_mut().for_each(|item| set_aside(item, odd)),
-        Value::Object(map) => {
-            if map.keys().any(|k| is_odd(k)) {
-                *map = std::mem::take(map)
-                    .into_iter()
-                    .map(|(k, v)| if is_odd(&k) { (word(&k), v) } else { (k, v) })
-                    .collect();
-            }
-            map.values_mut().for_each(|v| set_aside(v, odd));
+/// Stands for a text that the YAML writer would not escape as far as a terminal needs it.
+const STAND_IN: &str = "escaped-text-of-this-output";
+
+/// A value as the YAML writer sees it.
+#[derive(Clone, Copy)]
+struct YamlNode<'a> {
+    value: &'a Value,
+    /// The fields that come before the others.
+    first: &'a [&'a str],
+    /// The quoted text for each [`STAND_IN`] so far.
+    set_aside: &'a RefCell<Vec<String>>,
+}
+
+impl<'a> YamlNode<'a> {
+    fn child(self, value: &'a Value) -> Self {
+        YamlNode {
+            value,
+            first: &[],
+            ..self
         }
-        _ => {}
+    }
+
+    fn text(self, text: &'a str) -> &'a str {
+        if !text.contains(needs_escape) && !text.contains(STAND_IN) {
+            return text;
+        }
+        self.set_aside.borrow_mut().push(quoted(text));
+        STAND_IN
+    }
+}
+
+impl Serialize for YamlNode<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self.value {
+            Value::String(text) => to.serialize_str(self.text(text)),
+            Value::Array(items) => to.collect_seq(items.iter().map(|item| self.child(item))),
+            Value::Object(fields) => {
+                let mut map = to.serialize_map(Some(fields.len()))?;
+                for is_first in [true, false] {
+                    for (name, value) in fields {
+                        if self.first.contains(&name.as_str()) == is_first {
+                            map.serialize_entry(self.text(name), &self.child(value))?;
+                        }
+                    }
+                }
+                map.end()
+            }
+            scalar => scalar.serialize(to),
+        }
     }
 }
 
@@ -169,12 +227,23 @@ fn set_aside(value: &mut Value, odd: &mut Vec<(String, String)>) {
 /// # Errors
 /// The value cannot be written.
 pub fn yaml(value: &Value) -> anyhow::Result<String> {
-    let mut odd = Vec::new();
-    let mut value = value.clone();
-    set_aside(&mut value, &mut odd);
-    let mut text = serde_saphyr::to_string(&value).context("cannot write YAML")?;
-    for (word, escaped) in &odd {
-        text = text.replacen(word, escaped, 1);
+    yaml_with_first(value, &[])
+}
+
+fn yaml_with_first(value: &Value, first: &[&str]) -> anyhow::Result<String> {
+    let set_aside = RefCell::default();
+    let node = YamlNode {
+        value,
+        first,
+        set_aside: &set_aside,
+    };
+    let written = serde_saphyr::to_string(&node).context("cannot write YAML")?;
+
+    let mut quoted = set_aside.into_inner().into_iter();
+    let mut text = String::with_capacity(written.len());
+    for part in written.split(STAND_IN) {
+        text.push_str(part);
+        text.extend(quoted.next());
     }
     if !text.ends_with('\n') {
         text.push('\n');
@@ -196,20 +265,7 @@ pub fn resource_yaml(resource: &Value) -> anyhow::Result<String> {
         "name",
         "type",
     ];
-    let Value::Object(all) = resource else {
-        return yaml(resource);
-    };
-    let (meta, rest): (Map<_, _>, Map<_, _>) = all
-        .clone()
-        .into_iter()
-        .partition(|(k, _)| META.contains(&k.as_str()));
-    let mut text = String::new();
-    for part in [meta, rest] {
-        if !part.is_empty() {
-            text.push_str(&yaml(&Value::Object(part))?);
-        }
-    }
-    Ok(text)
+    yaml_with_first(resource, &META)
 }
 
 /// Writes a line to standard error, with its control characters escaped.
@@ -239,7 +295,7 @@ mod tests {
     #[test]
     fn nothing_that_is_stored_reaches_the_terminal_as_a_command() {
         let evil = "a\u{1b}[2J\u{9b}1A\r\u{202e}\"\\\0b\nc\u{e0041}";
-        let value = json!({"name": evil, "map": {evil: [evil]}, "plain": "x\ny\tz"});
+        let value = json!({"name": evil, "map": {evil: [evil]}, "plain": "x\ny\tz", "a": STAND_IN});
         let safe = |text: &str| {
             assert!(
                 !text.contains(|c| is_unsafe(c) && !matches!(c, '\n' | '\t')),

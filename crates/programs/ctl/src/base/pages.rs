@@ -4,13 +4,17 @@ use crate::base::{
     args::Format,
     client::{Client, encode},
     output,
+    progress::Step,
 };
 use anyhow::{Context, anyhow};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, value::RawValue};
+use serde_json::{Value, json, value::RawValue};
 
 /// Size of the pages that a complete list is fetched in.
-const PAGE: u32 = 1000;
+pub const PAGE: u32 = 1000;
+
+/// The number of items that are parsed at one time, to be printed as YAML.
+const YAML_CHUNK: usize = 50;
 
 /// A page, or all pages together. Items stay as they were sent.
 #[derive(Serialize, Deserialize)]
@@ -31,6 +35,19 @@ fn next_offset(next: &str) -> Option<&str> {
         .find_map(|p| p.strip_prefix("offset="))
 }
 
+/// The path of one page of a list.
+pub fn page_path(path: &str, size: Option<u32>, offset: Option<&str>) -> String {
+    let mut query = Vec::new();
+    query.extend(size.map(|s| format!("size={s}")));
+    query.extend(offset.map(|o| format!("offset={}", encode(o))));
+    let separator = if path.contains('?') { '&' } else { '?' };
+    if query.is_empty() {
+        path.to_owned()
+    } else {
+        format!("{path}{separator}{}", query.join("&"))
+    }
+}
+
 /// Fetches one page of a list.
 pub async fn page(
     client: &Client,
@@ -38,24 +55,17 @@ pub async fn page(
     size: Option<u32>,
     offset: Option<&str>,
 ) -> anyhow::Result<Page> {
-    let mut query = Vec::new();
-    query.extend(size.map(|s| format!("size={s}")));
-    query.extend(offset.map(|o| format!("offset={}", encode(o))));
-    let separator = if path.contains('?') { '&' } else { '?' };
-    let path = if query.is_empty() {
-        path.to_owned()
-    } else {
-        format!("{path}{separator}{}", query.join("&"))
-    };
-    let answer = client.get(&path).await?.ok()?;
+    let answer = client.get(&page_path(path, size, offset)).await?.ok()?;
     serde_json::from_str(&answer.body)
         .context("the control plane's answer is not a list: is this the address of its API?")
 }
 
 /// Every page of a list.
 pub async fn all_items(client: &Client, path: &str) -> anyhow::Result<(u64, Vec<Box<RawValue>>)> {
+    let step = Step::listing(path);
     let mut all = page(client, path, Some(PAGE), None).await?;
     while let Some(next) = all.next.take() {
+        step.set(all.items.len(), all.total as usize);
         let offset = next_offset(&next).ok_or_else(|| {
             anyhow!("the control plane sent a next link without an offset: {next}")
         })?;
@@ -70,28 +80,38 @@ pub async fn all_items(client: &Client, path: &str) -> anyhow::Result<(u64, Vec<
     Ok((all.total, all.items))
 }
 
-/// Prints a list. `columns` makes the table.
+/// Prints the items in chunks, because the trees of a long list take ten times its text.
+fn print_yaml(page: &Page) -> anyhow::Result<()> {
+    let mut rest = json!({"next": page.next, "total": page.total});
+    if page.items.is_empty() {
+        rest["items"] = json!([]);
+    }
+
+    let step = Step::counted("Writing YAML", page.items.len());
+    for (number, chunk) in page.items.chunks(YAML_CHUNK).enumerate() {
+        let items = chunk
+            .iter()
+            .map(|item| serde_json::from_str::<Value>(item.get()));
+        let items = items.collect::<Result<Value, _>>()?;
+        let text = output::yaml(&Value::from_iter([("items", items)]))?;
+        let heading = if number == 0 { "" } else { "items:\n" };
+        output::write(text.strip_prefix(heading).unwrap_or(&text).as_bytes())?;
+        step.advance(chunk.len());
+    }
+    output::write(output::yaml(&rest)?.as_bytes())
+}
+
+/// Prints a list. `table` makes the form for people.
 pub fn print_list(
-    total: u64,
-    items: Vec<Box<RawValue>>,
-    next: Option<String>,
+    page: &Page,
     format: Format,
-    columns: impl Fn(&[Value]) -> String,
+    table: impl FnOnce(&[Box<RawValue>]) -> anyhow::Result<String>,
 ) -> anyhow::Result<()> {
-    let page = Page { total, items, next };
-    if format == Format::Json {
-        return output::line(&output::pretty_json(&serde_json::to_string(&page)?));
-    }
-    let values = page
-        .items
-        .iter()
-        .map(|i| serde_json::from_str(i.get()))
-        .collect::<Result<Vec<Value>, _>>()?;
-    if format == Format::Yaml {
-        let list = serde_json::json!({"items": values, "next": page.next, "total": page.total});
-        return output::write(output::yaml(&list)?.as_bytes());
-    }
-    let mut text = columns(&values);
+    let mut text = match format {
+        Format::Json => return output::line(&output::pretty_json(&serde_json::to_string(page)?)),
+        Format::Yaml => return print_yaml(page),
+        Format::Table => table(&page.items)?,
+    };
     if let Some(offset) = page.next.as_deref().and_then(next_offset) {
         text.push_str(&format!(
             "\nRerun command with --offset={offset} argument to retrieve more resources\n"

@@ -1,7 +1,7 @@
 //! Label selectors, as kubectl writes them: `a=b`, `a!=b`, `a in (b,c)`, `a notin (b,c)`, `a` and
 //! `!a`, joined by commas.
 
-use crate::base::fields::meta;
+use crate::base::{client::encode, fields::meta};
 use ikada_model::labels::qualified_name_errors;
 use serde_json::Value;
 use std::str::FromStr;
@@ -88,7 +88,25 @@ impl FromStr for Selector {
     }
 }
 
+/// The parameter of a list that selects the resources with a label.
+pub fn label_filter(label: &str, value: &str) -> String {
+    let name = encode(&format!("filter[labels.{label}]"));
+    format!("{name}={}", encode(value))
+}
+
 impl Selector {
+    /// The query with which a control plane lists only the candidates. It knows only equality.
+    pub fn query(&self) -> String {
+        let mut query = String::new();
+        for requirement in self.0.iter().filter(|it| !it.is_negated) {
+            if let Some([value]) = requirement.values.as_deref() {
+                query.push(if query.is_empty() { '?' } else { '&' });
+                query += &label_filter(&requirement.label, value);
+            }
+        }
+        query
+    }
+
     /// Whether the labels of a resource in REST form meet all requirements.
     pub fn matches(&self, resource: &Value) -> bool {
         let labels = meta(resource).labels;
@@ -153,6 +171,17 @@ mod tests {
         ] {
             assert!(text.parse::<Selector>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_equalities_are_left_to_the_control_plane() {
+        let query = |text: &str| text.parse::<Selector>().unwrap().query();
+
+        assert_eq!(query("a!=1,b in (1,2),c,!d,e notin (1)"), "");
+        assert_eq!(
+            query("a=1,b!=2,c in (3)"),
+            "?filter%5Blabels.a%5D=1&filter%5Blabels.c%5D=3"
+        );
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::base::{
     client::{Client, encode},
     consent::report_dry_run,
     output::{self, shown},
+    progress::Step,
     table,
 };
 use anyhow::{Context, bail};
@@ -194,6 +195,7 @@ impl MeshCa {
     /// Takes a step when it can be taken. Gives the name of the CA that issues then.
     async fn take(&self, step: RotationStep, wait: &Wait) -> anyhow::Result<String> {
         let request = wait.request(step);
+        let _step = Step::new("Waiting for the proxies");
         let began = Instant::now();
         let mut said = String::new();
         loop {

@@ -6,7 +6,7 @@
 mod node_settings;
 
 use crate::{
-    base::{args::Root, client::Client, exit, output},
+    base::{args::Root, client::Client, exit, output, progress::Step},
     cluster,
 };
 use anyhow::{Context, Result};
@@ -47,13 +47,16 @@ async fn read_cluster(root: &Root, node_config: Option<&Path>) -> Result<Upgrade
     let settings = node_settings::change(&running, node_config);
 
     let mut response = client.stream("/cluster/snapshot").await?;
+    let step = Step::bytes("Receiving the resources", response.content_length());
     let mut backup = Vec::new();
     while let Some(part) = tokio::time::timeout(root.api_timeout, response.chunk())
         .await
         .context("the control plane has stopped sending (--api-timeout)")??
     {
         backup.extend_from_slice(&part);
+        step.advance(part.len());
     }
+    drop(step);
 
     let (_, world) = ikada_raft::read_world(&mut backup.as_slice())?;
     let mut report = UpgradeReport::of_cluster(&world, &versions, settings.as_ref().ok());

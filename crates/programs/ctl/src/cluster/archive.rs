@@ -4,87 +4,22 @@ use super::{
     args::Node,
     reports::{Backup, FormerMember, Recovered, RecoveryPreview, Restored, Saved},
 };
-use crate::base::client::Client;
+use crate::base::{client::Client, progress::Step};
 use anyhow::{Context, anyhow, bail};
 use ikada_raft::{Keys, Options, Start};
 use std::{
     fs::File,
-    io::{BufReader, IsTerminal, Read, Write},
+    io::{BufReader, Write},
     path::Path,
-    time::{Duration, Instant},
+    time::Duration,
 };
-
-/// Shortest time between two lines of progress on a terminal.
-const PROGRESS: Duration = Duration::from_millis(200);
-
-/// Bytes done so far, on standard error when that is a terminal.
-struct Progress {
-    what: &'static str,
-    bytes: u64,
-    of: Option<u64>,
-    shown: Option<Instant>,
-    terminal: bool,
-}
-
-impl Progress {
-    fn new(what: &'static str, of: Option<u64>) -> Self {
-        Progress {
-            what,
-            bytes: 0,
-            of,
-            shown: None,
-            terminal: std::io::stderr().is_terminal(),
-        }
-    }
-    fn add(&mut self, bytes: u64) {
-        self.bytes += bytes;
-        if self.terminal && self.shown.is_none_or(|at| at.elapsed() >= PROGRESS) {
-            self.shown = Some(Instant::now());
-            crate::base::output::note(format_args!("\r{}: {}", self.what, self.text()));
-        }
-    }
-    fn text(&self) -> String {
-        let mib = |n: u64| format!("{:.1}", n as f64 / f64::from(1 << 20));
-        match self.of.filter(|of| *of > 0) {
-            Some(of) => format!(
-                "{} of {} MiB ({} %)   ",
-                mib(self.bytes),
-                mib(of),
-                self.bytes.saturating_mul(100) / of
-            ),
-            None => format!("{} MiB   ", mib(self.bytes)),
-        }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.shown.is_some() {
-            crate::base::output::note(format_args!("\r{}: {}\n", self.what, self.text()));
-        }
-    }
-}
-
-/// A reader that reports its progress.
-struct ProgressReader<R>(R, Progress);
-
-impl<R: Read> Read for ProgressReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let n = self.0.read(buffer)?;
-        self.1.add(n as u64);
-        Ok(n)
-    }
-}
 
 /// Verifies a whole backup, and returns its metadata.
 fn check(file: &Path, shown: &Path) -> anyhow::Result<ikada_raft::Contents> {
     let input = File::open(file).with_context(|| format!("cannot read {}", shown.display()))?;
     let size = input.metadata().ok().map(|m| m.len());
-    ikada_raft::inspect(&mut ProgressReader(
-        BufReader::new(input),
-        Progress::new("checked", size),
-    ))
-    .map_err(|e| anyhow!("{}: {e}", shown.display()))
+    let input = Step::bytes("Checking the backup", size).reading(input);
+    ikada_raft::inspect(&mut BufReader::new(input)).map_err(|e| anyhow!("{}: {e}", shown.display()))
 }
 
 /// `snapshot save`. `idle_timeout` is the longest pause of the transfer.
@@ -112,7 +47,8 @@ pub async fn save(
     let mut out = tempfile::NamedTempFile::new_in(directory).with_context(failed)?;
 
     let mut response = client.stream("/cluster/snapshot").await?;
-    let mut progress = Progress::new("received", response.content_length());
+    let step = Step::bytes("Receiving the backup", response.content_length());
+    let mut bytes = 0;
     loop {
         let part = tokio::time::timeout(idle_timeout, response.chunk()).await;
         let part = part.map_err(|_| {
@@ -127,10 +63,10 @@ pub async fn save(
             break;
         };
         out.write_all(&part).with_context(failed)?;
-        progress.add(part.len() as u64);
+        bytes += part.len() as u64;
+        step.advance(part.len());
     }
-    let bytes = progress.bytes;
-    drop(progress);
+    drop(step);
 
     out.as_file().sync_all().with_context(failed)?;
     let partial = out.into_temp_path();
@@ -209,13 +145,10 @@ pub fn verify(file: &Path, key_file: Option<&Path>) -> anyhow::Result<Backup> {
 pub async fn restore(file: &Path, data_dir: &Path, node: &Node) -> anyhow::Result<Restored> {
     let options = options(data_dir, node)?;
     let bytes = read_backup(file, options.encryption.as_ref())?;
-    let mut input = ProgressReader(
-        bytes.as_slice(),
-        Progress::new("read", Some(bytes.len() as u64)),
-    );
+    let step = Step::bytes("Restoring the backup", Some(bytes.len() as u64));
+    let mut input = step.reading(bytes.as_slice());
     let made = ikada_raft::restore(&mut input, &options)
         .map_err(|e| anyhow!("{} is not restored: {e}", file.display()))?;
-    drop(input);
     Ok(Restored {
         data_dir: data_dir.to_owned(),
         cluster: made.cluster.to_string(),
@@ -263,27 +196,4 @@ pub async fn recover(data_dir: &Path, node: &Node) -> anyhow::Result<Recovered> 
             node: made.former.node,
         },
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_for_people() {
-        let p = Progress {
-            bytes: 3 << 20,
-            ..Progress::new("read", Some(4 << 20))
-        };
-        assert_eq!(p.text().trim(), "3.0 of 4.0 MiB (75 %)");
-        assert_eq!(
-            Progress {
-                bytes: 1 << 19,
-                ..Progress::new("read", None)
-            }
-            .text()
-            .trim(),
-            "0.5 MiB"
-        );
-    }
 }

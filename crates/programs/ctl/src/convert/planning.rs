@@ -7,7 +7,9 @@ use super::{
     rights::{Roles, unknown_writers},
     stepping::{place_of, unfit_zones},
 };
-use crate::base::{client::Client, consent::report_dry_run, output, server_config::ServerConfig};
+use crate::base::{
+    client::Client, consent::report_dry_run, output, progress, server_config::ServerConfig,
+};
 use anyhow::{Context, Result, ensure};
 use ikada_convert::{
     Kept,
@@ -158,8 +160,11 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>) -> Result
             .try_into()?,
         accepts_changes: args.accept_traffic_changes,
     };
+    let planning = progress::Step::new("Planning the steps");
     let mut planned = steps::plan(&mesh, &all, &legacy, &options);
     add_changed_rights(client, args, &options, &mut planned).await;
+    drop(planning);
+
     super::write_report(args, &planned)?;
     print_section(
         "These stand in the way:",

@@ -9,6 +9,7 @@ use crate::base::{
     client::{Client, encode, take_lines},
     fields::meta,
     lenient, output,
+    progress::Step,
 };
 use anyhow::{Context, Result};
 use ikada_model::Kind;
@@ -156,6 +157,7 @@ pub async fn run(client: &Client, kind: Kind, name: Option<&str>, args: &Get) ->
         .stream(&path)
         .await
         .context("cannot watch (Kuma has no watches)")?;
+    let _step = Step::new("Watching for changes");
     let mut tracker = Tracker::default();
     let mut changes = Vec::new();
     let mut is_first = true;

@@ -1,6 +1,7 @@
 //! What would behave differently on Ikada, found in the source's resources and settings.
 
 use super::{plan::Plan, settings, side::Side};
+use crate::base::progress::Step;
 use ikada_admission::{Context, Origin, WriteRequest, import::Import};
 use ikada_ca::mesh_ca;
 use ikada_model::{Kind, Mesh, Mode, Resource, decode};
@@ -90,12 +91,13 @@ pub fn unusable_cas(world: &World) -> Vec<String> {
 pub fn all(source: &Side, target: &Side, plan: &Plan, world: &World) -> Vec<Difference> {
     let mut found = settings::differences(source, target, world);
     let mut by_message: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let step = Step::counted("Looking for differences", plan.valid.len());
     for resource in &plan.valid {
-        for message in of_resource(
-            world,
-            resource,
-            source.documents.get(&resource.key).unwrap_or(&Value::Null),
-        ) {
+        step.advance(1);
+        // What is parsed of a resource stays in it, and goes with this copy.
+        let resource = resource.clone();
+        let document = source.document(&resource.key).unwrap_or_default();
+        for message in of_resource(world, &resource, &document) {
             by_message
                 .entry(message)
                 .or_default()
@@ -121,13 +123,13 @@ mod tests {
         let mut source = Side::default();
         source.documents.insert(
             Key::new(Kind::Mesh, "", "m"),
-            json!({"type": "Mesh", "name": "m"}),
+            json!({"type": "Mesh", "name": "m"}).into(),
         );
         for (n, (kind, spec)) in policies.iter().enumerate() {
             let name = format!("p{n}");
             source.documents.insert(
                 Key::new(*kind, "m", &name),
-                json!({"type": kind.name(), "mesh": "m", "name": name, "spec": spec}),
+                json!({"type": kind.name(), "mesh": "m", "name": name, "spec": spec}).into(),
             );
         }
         let plan = Plan::of(&source, &Side::default());

@@ -14,7 +14,9 @@ use crate::base::{
     client::Client,
     config::ApiServer,
     consent::ConsentFlags,
-    output, table,
+    output,
+    progress::Step,
+    table,
     typed::print_report,
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -363,15 +365,18 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
     }
 
     let mut requests = plan.requests(&source, args.prune);
-    if let Some(last) = requests.last_mut() {
+    if let Some(last) = requests.last_mut().map(|part| &mut part.request) {
         // The controller drops the address of a service that has no Dataplane yet, so these come
         // after all resources.
         last.service_vips = vips.services;
         last.host_vips = vips.hosts;
         last.cluster_id = Some(source.index.cluster_id.clone()).filter(|id| !id.is_empty());
     }
-    for (done, request) in requests.iter().enumerate() {
-        let answer = to.post("/_import", request).await;
+
+    let count = requests.len();
+    let step = Step::counted("Writing", count);
+    for (done, part) in requests.into_iter().enumerate() {
+        let answer = to.post("/_import", &part.into_request()).await;
         if answer
             .as_ref()
             .is_ok_and(|answer| answer.status == StatusCode::NOT_FOUND)
@@ -383,21 +388,14 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
         }
         let failed = || {
             format!(
-                "the migration stopped after {done} of {} writes; run the command again to \
-                 continue",
-                requests.len()
+                "the migration stopped after {done} of {count} writes; run the command again to \
+                 continue"
             )
         };
         answer
             .and_then(crate::base::client::Answer::ok)
             .with_context(failed)?;
-        if requests.len() > 10 && (done + 1).is_multiple_of(10) {
-            output::note(format_args!(
-                "{} of {} writes done\n",
-                done + 1,
-                requests.len()
-            ));
-        }
+        step.advance(1);
     }
     output::note(format_args!(
         "\nCreated {}, replaced {} and deleted {deleted} resources.\n",

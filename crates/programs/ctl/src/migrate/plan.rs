@@ -1,19 +1,20 @@
 //! What a migration writes and deletes, and in which order.
 
 use super::side::Side;
-use crate::base::{fields::meta, inventory::write_order};
+use crate::base::{fields::meta, inventory::write_order, progress::Step};
 use ikada_admission::{
     Context, default_policies,
     import::{self, vip},
 };
 use ikada_api_types::import::{ImportRequest, ImportedName};
 use ikada_model::{
-    Key, Kind, Labels, Resource, labels,
+    Json, Key, Kind, Labels, Resource, labels,
     mesh::{installed, shown_labels},
     rest,
 };
 use ikada_pki::token::KeyScope;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// The most JSON in one request, unless one resource is larger. A Raft entry holds nearly twice as
 /// much.
@@ -42,8 +43,25 @@ pub struct Plan {
     insights: Vec<Key>,
 }
 
-fn is_generated(document: &Value) -> bool {
-    meta(document)
+/// One write of a migration. It shares the texts of its resources with the source's [`Side`].
+#[derive(Default)]
+pub struct ImportPart<'s> {
+    resources: Vec<&'s Json>,
+    /// The request without the resources.
+    pub request: ImportRequest,
+}
+
+impl ImportPart<'_> {
+    pub fn into_request(self) -> ImportRequest {
+        ImportRequest {
+            resources: self.resources.into_iter().map(Json::parsed).collect(),
+            ..self.request
+        }
+    }
+}
+
+fn is_generated(document: &Json) -> bool {
+    meta(&document.parsed())
         .labels
         .get(labels::MANAGED_BY)
         .is_some_and(|by| by.ends_with("-generator"))
@@ -70,6 +88,13 @@ fn essence(resource: &Resource) -> (Labels, Value, Option<String>) {
     )
 }
 
+fn is_same(resource: &Resource, stored: &Value) -> bool {
+    let (labels, spec, vip) = essence(resource);
+    import::read(Context::offline(), stored)
+        .map(|stored| essence(&stored))
+        .is_ok_and(|s| s.0 == labels && s.1 == spec && (vip.is_none() || s.2 == vip))
+}
+
 /// Replacing it may invalidate the caller's own credential on the target, so it goes into the last
 /// request.
 fn controls_access(key: &Key) -> bool {
@@ -78,7 +103,7 @@ fn controls_access(key: &Key) -> bool {
 }
 
 fn stored(side: &Side, key: &Key) -> Option<Resource> {
-    rest::from_value_verbatim(side.documents.get(key)?).ok()
+    rest::from_value_verbatim(&side.document(key)?).ok()
 }
 
 /// Whether a new mesh gets a resource of this name. What a user applies together with the Mesh has
@@ -134,48 +159,49 @@ impl Plan {
     pub fn of(source: &Side, target: &Side) -> Plan {
         let mut plan = Plan::default();
         // A Workload has no state worth keeping, and is generated again from its Dataplanes.
-        let mut documents: Vec<(&Key, &Value)> = source
+        let mut documents: Vec<(&Key, &Json)> = source
             .documents
             .iter()
             .filter(|(key, d)| key.kind != Kind::Workload || !is_generated(d))
             .collect();
         documents.sort_by_key(|(key, _)| write_order(key.kind));
+
+        let step = Step::counted("Validating the resources", documents.len());
+        let mut invalid_meshes = BTreeSet::new();
         for (key, document) in documents {
-            let is_orphan = key.kind.is_mesh_scoped()
-                && plan
-                    .invalid
-                    .iter()
-                    .any(|(mesh, _)| mesh.kind == Kind::Mesh && mesh.name == key.mesh);
-            match import::read(Context::offline(), document) {
-                _ if is_orphan => {}
+            step.advance(1);
+            if key.kind.is_mesh_scoped() && invalid_meshes.contains(&key.mesh) {
+                continue;
+            }
+
+            match import::read(Context::offline(), &document.parsed()) {
                 read if key.kind == Kind::DataplaneInsight => {
                     plan.insights.extend(
                         (read.is_ok() && !target.documents.contains_key(key)).then(|| key.clone()),
                     );
                 }
-                Err(e) => plan.invalid.push((key.clone(), e.to_string())),
+                Err(e) => {
+                    invalid_meshes.extend((key.kind == Kind::Mesh).then_some(&key.name));
+                    plan.invalid.push((key.clone(), e.to_string()));
+                }
                 Ok(resource) => {
-                    let is_same = |stored: &Value| {
-                        let (labels, spec, vip) = essence(&resource);
-                        import::read(Context::offline(), stored)
-                            .map(|stored| essence(&stored))
-                            .is_ok_and(|s| {
-                                s.0 == labels && s.1 == spec && (vip.is_none() || s.2 == vip)
-                            })
-                    };
-                    match target.documents.get(key).map(is_same) {
+                    match target.document(key) {
                         None => plan.create.push(key.clone()),
-                        Some(false) => plan.update.push(key.clone()),
-                        Some(true) => plan.unchanged.push(key.clone()),
+                        Some(stored) if is_same(&resource, &stored) => {
+                            plan.unchanged.push(key.clone());
+                        }
+                        Some(_) => plan.update.push(key.clone()),
                     }
-                    plan.valid.push(resource);
+                    // A copy lacks the trees that validation has parsed.
+                    plan.valid.push(resource.clone());
                 }
             }
         }
-        let is_own = |key: &Key, document: &Value| {
+
+        let is_own = |key: &Key, document: &Json| {
             is_generated(document) || key.kind == Kind::Zone && !target.is_global()
         };
-        let is_extra = |(key, document): &(&Key, &Value)| {
+        let is_extra = |(key, document): &(&Key, &Json)| {
             import::is_copied(key.kind)
                 && source.kinds.contains(&key.kind)
                 && !source.documents.contains_key(*key)
@@ -202,7 +228,7 @@ impl Plan {
     }
 
     /// The requests that carry out the plan. There is at least one.
-    pub fn requests(&self, source: &Side, prune: bool) -> Vec<ImportRequest> {
+    pub fn requests<'s>(&self, source: &'s Side, prune: bool) -> Vec<ImportPart<'s>> {
         let mut writes: Vec<&Key> = self
             .create
             .iter()
@@ -210,29 +236,29 @@ impl Plan {
             .chain(&self.insights)
             .collect();
         writes.sort_by_key(|key| write_order(key.kind));
-        let mut requests = Vec::<ImportRequest>::new();
-        let mut last = ImportRequest::default();
+        let mut requests = Vec::<ImportPart<'_>>::new();
+        let mut last = ImportPart::default();
         let mut bytes = 0;
         for (key, document) in writes
             .into_iter()
             .filter_map(|key| source.documents.get_key_value(key))
         {
             if controls_access(key) {
-                last.resources.push(document.clone());
+                last.resources.push(document);
                 continue;
             }
-            let size = document.to_string().len();
+            let size = document.text().len();
             match requests.last_mut().filter(|request| {
                 bytes + size <= REQUEST_BYTES && request.resources.len() < REQUEST_ITEMS
             }) {
                 Some(request) => {
-                    request.resources.push(document.clone());
+                    request.resources.push(document);
                     bytes += size;
                 }
                 None => {
-                    requests.push(ImportRequest {
-                        resources: vec![document.clone()],
-                        ..ImportRequest::default()
+                    requests.push(ImportPart {
+                        resources: vec![document],
+                        ..ImportPart::default()
                     });
                     bytes = size;
                 }
@@ -245,19 +271,20 @@ impl Plan {
         };
         // They go in the same write as their Mesh, so that an interrupted run leaves none behind.
         let first = requests.first_mut().unwrap_or(&mut last);
-        first.delete.extend(self.displaced.iter().map(name));
+        first.request.delete.extend(self.displaced.iter().map(name));
 
         let (late, early): (Vec<&Key>, Vec<&Key>) = self
             .extra
             .iter()
             .filter(|_| prune)
             .partition(|key| controls_access(key));
-        let deletion = |keys: &[&Key]| ImportRequest {
-            delete: keys.iter().copied().map(name).collect(),
-            ..ImportRequest::default()
+        let deletion = |keys: &[&Key]| {
+            let mut part = ImportPart::default();
+            part.request.delete = keys.iter().copied().map(name).collect();
+            part
         };
         requests.extend(early.chunks(REQUEST_ITEMS).map(deletion));
-        last.delete.extend(late.into_iter().map(name));
+        last.request.delete.extend(late.into_iter().map(name));
         requests.push(last);
         requests
     }
@@ -284,7 +311,8 @@ mod tests {
             if kind.is_mesh_scoped() {
                 document["mesh"] = json!(mesh);
             }
-            side.documents.insert(Key::new(*kind, mesh, name), document);
+            side.documents
+                .insert(Key::new(*kind, mesh, name), document.into());
         }
         side
     }

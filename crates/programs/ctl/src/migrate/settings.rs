@@ -182,11 +182,11 @@ pub fn cut_off_zones(source: &Side, target: &Side) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_model::Key;
+    use ikada_model::{Json, Key};
 
     fn side(config: Value) -> Side {
         let documents = ["west", "kube"]
-            .map(|zone| (Key::new(Kind::Zone, "", zone), Value::Null))
+            .map(|zone| (Key::new(Kind::Zone, "", zone), Json::default()))
             .into();
         Side {
             config,

@@ -9,7 +9,7 @@ use crate::base::{
 use anyhow::{Context, Result, ensure};
 use ikada_admission::import::is_copied;
 use ikada_api_types::system::ServerInfo;
-use ikada_model::{Key, Kind, labels, mesh::MeshMode};
+use ikada_model::{Json, Key, Kind, labels, mesh::MeshMode};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,8 +53,9 @@ pub struct Side {
     pub index: ServerInfo,
     /// `GET /config`.
     pub config: Value,
-    /// Its resources in REST form, and the DataplaneInsights of a zone.
-    pub documents: BTreeMap<Key, Value>,
+    /// Its resources in REST form, and the DataplaneInsights of a zone. Their trees would take ten
+    /// times the memory, so nobody keeps one.
+    pub documents: BTreeMap<Key, Json>,
     /// The kinds that it knows.
     pub kinds: BTreeSet<Kind>,
     /// The proxies, or on a global the zones, that are connected to it.
@@ -93,7 +94,9 @@ impl Side {
     /// Changes the document, and not the control plane.
     pub fn set_label(&mut self, key: &Key, name: &str, value: &str) {
         if let Some(document) = self.documents.get_mut(key) {
-            document["labels"][name] = value.into();
+            let mut tree = document.parsed();
+            tree["labels"][name] = value.into();
+            *document = Json::from_value(&tree);
         }
     }
 
@@ -102,7 +105,7 @@ impl Side {
     pub fn name_mesh_modes(&mut self) {
         let is_global = self.is_global();
         let modes = Vec::from_iter(self.of_kind(Kind::Mesh).filter_map(|(key, document)| {
-            let given = meta(document).labels;
+            let given = meta(&document).labels;
             let is_copy = !is_global && given.get(labels::ORIGIN).is_some_and(|it| it == "global");
             let mode = MeshMode::named_by(&given).or((!is_copy).then_some(MeshMode::Kuma))?;
             Some((key.clone(), mode))
@@ -119,10 +122,15 @@ impl Side {
             .collect()
     }
 
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&Key, &Value)> {
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&Key, Value)> {
         self.documents
             .iter()
             .filter(move |(key, _)| key.kind == kind)
+            .map(|(key, document)| (key, document.parsed()))
+    }
+
+    pub fn document(&self, key: &Key) -> Option<Value> {
+        self.documents.get(key).map(Json::parsed)
     }
 
     /// Reads all resources.
@@ -141,13 +149,13 @@ impl Side {
                 client.address()
             );
             self.kinds.extend(documents.is_some().then_some(kind));
-            for document in documents.into_iter().flatten() {
-                self.connected += usize::from(kind == insights && is_online(&document));
-                let meta = meta(&document);
-                let key = Key::new(kind, &meta.mesh, &meta.name);
+            for listed in documents.into_iter().flatten() {
+                self.connected += usize::from(kind == insights && is_online(&listed.parse()?));
+                let key = Key::new(kind, &listed.mesh, &listed.name);
                 // A mesh that was created meanwhile would arrive without its CA.
                 let is_whole = kind != Kind::Mesh || meshes.iter().any(|mesh| **mesh == *key.name);
                 if is_whole && kind != Kind::ZoneInsight {
+                    let document = Json::from_canonical(listed.text.get())?;
                     self.documents.insert(key, document);
                 }
             }

@@ -138,15 +138,12 @@ impl Side {
             lenient::read::<Mesh>(mesh).mesh_services.mode != "Exclusive" && !self.is_global()
         }) {
             let mut proxies: Vec<(bool, &Key)> = Vec::new();
-            for (key, dataplane) in self
-                .of_kind(Kind::Dataplane)
-                .filter(|(key, _)| key.mesh == mesh.name)
-            {
+            let of_mesh = |key: &Key| key.kind == Kind::Dataplane && key.mesh == mesh.name;
+            for (key, dataplane) in self.documents.iter().filter(|(key, _)| of_mesh(key)) {
                 let insight =
-                    self.documents
-                        .get(&Key::new(Kind::DataplaneInsight, &key.mesh, &key.name));
-                let insight: DataplaneInsight = insight.map(lenient::read).unwrap_or_default();
-                let dataplane: Dataplane = lenient::read(dataplane);
+                    self.document(&Key::new(Kind::DataplaneInsight, &key.mesh, &key.name));
+                let insight: DataplaneInsight = lenient::read(&insight.unwrap_or_default());
+                let dataplane: Dataplane = lenient::read(&dataplane.parsed());
                 if let Some(transparent) = dataplane.networking.transparent_proxying {
                     let is_limited = transparent.reachable_services.is_some()
                         || transparent.reachable_backends.is_some();

@@ -7,7 +7,9 @@ use crate::{
         args::Root,
         client::Client,
         config::{self, ApiServer, Header},
-        inventory, lenient, output,
+        inventory::{self, ListedResource},
+        lenient, output,
+        progress::Step,
         server_config::ServerConfig,
     },
     check,
@@ -17,6 +19,7 @@ use clap::Args;
 use flate2::{Compression, write::GzEncoder};
 use ikada_fs::portable::OpenOptionsExt;
 use ikada_model::Kind;
+use serde::{Serializer, ser::SerializeSeq};
 use serde_json::Value;
 use std::{
     fs::File,
@@ -57,7 +60,7 @@ pub struct SupportBundle {
     diagnostics: Vec<String>,
 }
 
-/// The archive. Its two methods are the only way in, and both remove secrets.
+/// The archive. `text`, `json` and `resources` are the only ways in, and all remove secrets.
 struct Bundle {
     archive: tar::Builder<GzEncoder<File>>,
     /// What could not be collected.
@@ -65,21 +68,19 @@ struct Bundle {
 }
 
 impl Bundle {
-    fn append(&mut self, name: &str, clean: &str) -> Result<()> {
+    fn append(&mut self, name: &str, clean: &[u8]) -> Result<()> {
         let mut header = tar::Header::new_gnu();
         header.set_size(clean.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(ikada_model::now().seconds().try_into().unwrap_or(0));
-        Ok(self.archive.append_data(
-            &mut header,
-            format!("ikada-support/{name}"),
-            clean.as_bytes(),
-        )?)
+        Ok(self
+            .archive
+            .append_data(&mut header, format!("ikada-support/{name}"), clean)?)
     }
 
     fn text(&mut self, name: &str, content: Result<String>) -> Result<()> {
         match content {
-            Ok(text) => self.append(name, &scrub::text(&text))?,
+            Ok(text) => self.append(name, scrub::text(&text).as_bytes())?,
             Err(e) => self.errors.push(format!("{name}: {e:#}")),
         }
         Ok(())
@@ -89,9 +90,18 @@ impl Bundle {
         match content {
             Ok(mut value) => {
                 scrub::json(&mut value);
-                self.append(&format!("{name}.json"), &format!("{value:#}\n"))?;
+                self.append(&format!("{name}.json"), format!("{value:#}\n").as_bytes())?;
             }
             Err(e) => self.errors.push(format!("{name}.json: {e:#}")),
+        }
+        Ok(())
+    }
+
+    fn resources(&mut self, kind: Kind, items: Result<Vec<ListedResource>>) -> Result<()> {
+        let name = format!("resources/{}.json", kind.descriptor().path);
+        match items.and_then(|items| scrubbed_list(kind, items)) {
+            Ok(clean) => self.append(&name, &clean)?,
+            Err(e) => self.errors.push(format!("{name}: {e:#}")),
         }
         Ok(())
     }
@@ -123,10 +133,7 @@ impl Bundle {
                 .await
                 .map(Option::unwrap_or_default);
             if !items.as_ref().is_ok_and(Vec::is_empty) {
-                self.json(
-                    &format!("resources/{}", kind.descriptor().path),
-                    items.map(Value::Array),
-                )?;
+                self.resources(kind, items)?;
             }
         }
         Ok(())
@@ -177,6 +184,24 @@ impl Bundle {
         }
         Ok(())
     }
+}
+
+/// The resources as a JSON array without their secrets. It parses one at a time.
+fn scrubbed_list(kind: Kind, items: Vec<ListedResource>) -> Result<Vec<u8>> {
+    let step = Step::counted(format!("Removing secrets from {kind}"), items.len());
+    let mut writer = serde_json::Serializer::pretty(Vec::new());
+    let mut list = writer.serialize_seq(Some(items.len()))?;
+    for item in items {
+        let mut resource = item.parse()?;
+        scrub::json(&mut resource);
+        list.serialize_element(&resource)?;
+        step.advance(1);
+    }
+    list.end()?;
+
+    let mut text = writer.into_inner();
+    text.push(b'\n');
+    Ok(text)
 }
 
 /// The end of a log. A cut may fall into a secret, so the text then starts at the first line that

@@ -2,7 +2,7 @@
 //! unsure it removes too much.
 
 use ikada_model::{Kind, hidden};
-use regex::Regex;
+use regex::{Regex, RegexSet};
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -78,6 +78,12 @@ static PATTERNS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
         .collect()
 });
 
+/// All patterns in one pass. Nearly no string of a resource matches any.
+static ANY_PATTERN: LazyLock<RegexSet> = LazyLock::new(|| {
+    RegexSet::new(PATTERNS.iter().map(|(pattern, _)| pattern.as_str()))
+        .expect("the patterns are valid")
+});
+
 /// Removes private keys, tokens and credentials in URLs from any text, such as a log.
 pub fn text(text: &str) -> String {
     PATTERNS
@@ -85,6 +91,11 @@ pub fn text(text: &str) -> String {
         .fold(text.to_owned(), |text, (pattern, replacement)| {
             pattern.replace_all(&text, *replacement).into_owned()
         })
+}
+
+fn embedded_object(string: &str) -> Option<Value> {
+    let is_object = string.trim_start().starts_with('{');
+    is_object.then(|| serde_json::from_str(string).ok())?
 }
 
 /// Removes the secrets from a JSON document.
@@ -108,15 +119,13 @@ fn walk(value: &mut Value, is_patch: bool) {
     match value {
         // A zone's configuration, and the Dataplane that a proxy brought along, are JSON within a
         // string.
-        Value::String(string) => match serde_json::from_str::<Value>(string)
-            .ok()
-            .filter(Value::is_object)
-        {
+        Value::String(string) => match embedded_object(string) {
             Some(mut embedded) => {
                 json(&mut embedded);
                 *string = embedded.to_string();
             }
-            None => *string = text(string),
+            None if ANY_PATTERN.is_match(string) => *string = text(string),
+            None => {}
         },
         Value::Array(items) => items.iter_mut().for_each(|item| walk(item, is_patch)),
         Value::Object(fields) => {
@@ -132,7 +141,8 @@ fn walk(value: &mut Value, is_patch: bool) {
                 || fields.contains_key("key")
                 || fields.contains_key("header");
             for (name, field) in fields {
-                let name = name.to_ascii_lowercase().replace(['_', '-'], "");
+                let mut name = name.to_ascii_lowercase();
+                name.retain(|c| !matches!(c, '_' | '-'));
                 let is_opaque = OPAQUE_NAMES.contains(&name.as_str())
                     && (field.is_string() || name.contains("inline"));
                 let is_secret =
@@ -184,6 +194,10 @@ mod tests {
                     && clean.ends_with(" after"),
                 "{clean}"
             );
+
+            let mut field = json!({"note": format!("before {secret} after")});
+            json(&mut field);
+            assert!(!field.to_string().contains("hunter2"), "{field}");
         }
         assert!(!text("cut -----BEGIN PRIVATE KEY-----\nhunter2").contains("hunter2"));
         let harmless = "the token: expired; secret dataplane-token-signing-key-default-1 at https://cp:5682/meshes";

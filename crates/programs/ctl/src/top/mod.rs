@@ -5,16 +5,13 @@ mod text;
 use crate::base::{
     args::{Format, Output, Root},
     client::{Client, encode},
-    names, output,
+    names, output, progress,
     typed::print_report,
 };
 use anyhow::{Context, Result};
 use clap::Args;
 use ikada_api_types::top::Top as Answer;
-use std::{
-    io::{IsTerminal, Write, stdout},
-    time::Duration,
-};
+use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// The time between two answers of the live view.
@@ -23,8 +20,6 @@ const REFRESH: Duration = Duration::from_secs(2);
 const FIRST_RATES_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one sample waits for the cause of failures. A blocked ingress takes longest.
 const DIAGNOSIS_TIME: Duration = Duration::from_secs(10);
-/// Moves the cursor to the top and clears the screen.
-const CLEAR: &str = "\u{1b}[H\u{1b}[2J";
 
 /// `top`.
 #[derive(Debug, Args)]
@@ -104,9 +99,9 @@ impl Top {
     async fn live(&self, client: &Client) -> Result<()> {
         let mut asked = Instant::now();
         let mut screen = text::render(&self.ask(client).await?, &self.mesh);
+        let _pause = progress::pause();
         loop {
-            // `output::write` would show the control characters.
-            stdout().write_all(CLEAR.as_bytes())?;
+            output::clear_screen()?;
             output::write(screen.as_bytes())?;
             sleep_until(asked + REFRESH).await;
             asked = Instant::now();
@@ -125,7 +120,7 @@ impl Top {
 pub async fn run(root: &Root, args: &Top) -> Result<()> {
     let client = Client::new(root)?;
     let format = args.output.output;
-    if format == Format::Table && stdout().is_terminal() && !args.once && args.wait.is_none() {
+    if format == Format::Table && output::is_terminal() && !args.once && args.wait.is_none() {
         return args.live(&client).await;
     }
     let answer = args.sample(&client).await?;

@@ -11,7 +11,9 @@ use crate::{
     base::{
         args::{Format, Root},
         client::Client,
-        inventory, output, typed,
+        inventory,
+        progress::Step,
+        typed,
     },
     cluster,
 };
@@ -142,8 +144,8 @@ pub async fn run(root: &Root, args: &Tune) -> Result<ExitCode> {
 async fn report(client: Client, args: &Tune) -> Result<()> {
     let meshes = inventory::chosen_meshes(&client, args.mesh.as_ref()).await?;
     let settings = settings::Settings::read(&client).await;
-    let mut workloads = survey::workloads(&client, &meshes).await?;
     let Some(What::Reachable(wanted)) = &args.what else {
+        let mut workloads = survey::workloads(&client, &meshes, &[]).await?;
         survey::ask(&client, &mut workloads, args.time_limit).await;
         let reachable = reachable::Report::new(
             &client,
@@ -153,8 +155,8 @@ async fn report(client: Client, args: &Tune) -> Result<()> {
             settings.as_ref().ok(),
         )
         .await;
-        output::note(format_args!("Measuring replication\n"));
         let replication = async {
+            let _step = Step::new("Measuring replication");
             client
                 .post("/cluster/tune", &TuneRequest { apply: false })
                 .await?
@@ -170,6 +172,8 @@ async fn report(client: Client, args: &Tune) -> Result<()> {
         };
         return typed::print_as_value(args.output, &report, Report::text);
     };
+
+    let mut workloads = survey::workloads(&client, &meshes, &wanted.workloads).await?;
     if let Some(name) = wanted
         .workloads
         .iter()
@@ -186,10 +190,7 @@ async fn report(client: Client, args: &Tune) -> Result<()> {
              control plane"
         );
     }
-    workloads.retain(|workload| {
-        workload.is_transparent()
-            && (wanted.workloads.is_empty() || wanted.workloads.contains(&workload.name))
-    });
+    workloads.retain(survey::Workload::is_transparent);
     survey::ask(&client, &mut workloads, args.time_limit).await;
     let report = reachable::Report::new(
         &client,

@@ -1,15 +1,11 @@
 //! Proposes lists of reachable services from the calls that Envoys have counted.
 
-use super::{
-    bounded_table,
-    settings::Settings,
-    span,
-    survey::{Progress, Workload},
-};
+use super::{bounded_table, settings::Settings, span, survey::Workload};
 use crate::base::{
     client::{Client, encode, item},
     fields::without_read_only_fields,
-    output,
+    output::{self, size},
+    progress::Step,
 };
 use anyhow::{Result, ensure};
 use ikada_api_types::reachable::{
@@ -223,14 +219,6 @@ impl Entry {
     }
 }
 
-fn size(bytes: u64) -> String {
-    match bytes {
-        0..0x10_0000 => format!("{} KiB", bytes.div_ceil(1 << 10)),
-        0x10_0000..0x4000_0000 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
-        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
-    }
-}
-
 impl Report {
     /// Asks the control plane which outbounds lead to the clusters that each workload has called.
     pub async fn new(
@@ -252,7 +240,7 @@ impl Report {
             .filter(|at| entries[*at].withheld.is_none())
             .collect();
         let mut done = 0;
-        let mut progress = Progress::new();
+        let step = Step::counted("Computing lists", pending.len());
         while let Some(first) = pending.get(done) {
             let mesh = &workloads[*first].mesh;
             let mut request = ReachableRequest::default();
@@ -299,7 +287,7 @@ impl Report {
                 entry.withheld = item.error;
                 done += 1;
             }
-            progress.report("Computing lists", done, pending.len());
+            step.set(done, pending.len());
         }
         entries.sort_by_key(|entry| Reverse(entry.memory_saving()));
         Ok(Report {
@@ -410,14 +398,14 @@ impl Report {
     /// standard error.
     pub async fn print_dataplanes(&self, client: &Client) -> Result<()> {
         let mut text = String::new();
-        let mut done = 0;
-        let mut progress = Progress::new();
         let total = self
             .workloads
             .iter()
             .filter(|entry| entry.change().is_some())
             .map(|entry| entry.dataplanes.len())
             .sum();
+        let step = Step::counted("Reading Dataplanes", total);
+
         for entry in &self.workloads {
             entry.withheld.iter().for_each(|reason| {
                 output::warn(&format!("No proposal for {}. {reason}", entry.title()))
@@ -433,8 +421,7 @@ impl Report {
                 let answer = client
                     .get(&item(Kind::Dataplane, &entry.mesh, name))
                     .await?;
-                done += 1;
-                progress.report("Reading Dataplanes", done, total);
+                step.advance(1);
                 // Applying it would bring back a Dataplane that has left since.
                 if !answer.is_absent() {
                     let mut dataplane = without_read_only_fields(answer.ok()?.json()?);

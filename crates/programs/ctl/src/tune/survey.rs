@@ -1,10 +1,12 @@
 //! Lists the proxies by workload, and reads the statistics of their Envoys.
 
 use crate::base::{
-    client::{Client, collection, item},
-    lenient, output,
+    client::{Client, collection, encode, item},
+    inventory, lenient,
+    progress::Step,
+    selector::label_filter,
 };
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use ikada_api_types::overview::Overview;
 use ikada_model::{Kind, Labels, labels};
@@ -13,16 +15,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// How many Envoys are asked at a time. It leaves the node room for other callers.
 const PARALLEL: usize = 8;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-const PAGE: usize = 1000;
-/// How many proxies of a page are read again with the next one.
-const OVERLAP: usize = 50;
-const MAX_STEPS_BACK: usize = 20;
 /// Either feature makes a proxy get the virtual addresses of its mesh.
 const TRANSPARENT_FEATURES: [&str; 2] = [
     "feature-transparent-proxy-in-dataplane-metadata",
@@ -81,28 +78,6 @@ impl Workload {
     }
 }
 
-/// Reports the progress of long work on standard error.
-pub struct Progress(Instant);
-
-impl Progress {
-    pub fn new() -> Progress {
-        Progress(Instant::now())
-    }
-
-    pub fn report(&mut self, what: &str, done: usize, total: usize) {
-        if self.0.elapsed() >= PROGRESS_INTERVAL {
-            output::note(format_args!("{what}: {done} of {total}\n"));
-            self.0 = Instant::now();
-        }
-    }
-}
-
-#[derive(Deserialize)]
-struct Page {
-    total: usize,
-    items: Vec<Value>,
-}
-
 /// The fields of a Dataplane's overview that [`Overview`] lacks.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -139,14 +114,20 @@ struct DynamicMetadata {
     cpus: String,
 }
 
-/// The workloads of these meshes. No Envoy has been asked yet.
-pub async fn workloads(client: &Client, meshes: &[String]) -> Result<Vec<Workload>> {
+/// The workloads of these meshes that have these names, or all without names. No Envoy has been
+/// asked yet.
+pub async fn workloads(
+    client: &Client,
+    meshes: &[String],
+    names: &[String],
+) -> Result<Vec<Workload>> {
     let mut all: BTreeMap<(String, String, String), Vec<Proxy>> = BTreeMap::new();
     for mesh in meshes {
-        for (zone, name, proxy) in proxies(client, mesh).await?.into_values() {
-            all.entry((mesh.clone(), zone, name))
-                .or_default()
-                .push(proxy);
+        for (zone, name, proxy) in proxies(client, mesh, names).await?.into_values() {
+            if names.is_empty() || names.contains(&name) {
+                let key = (mesh.clone(), zone, name);
+                all.entry(key).or_default().push(proxy);
+            }
         }
     }
     // Whether a proxy is transparent may be known only once it connects. Until then it counts as
@@ -171,43 +152,44 @@ pub async fn workloads(client: &Client, meshes: &[String]) -> Result<Vec<Workloa
         .collect())
 }
 
-/// The proxies of a mesh by name, each with its zone and workload. Pages are counted by offset, so
-/// a deletion between two of them would hide another proxy. Each page must therefore begin among
-/// the names that were read already.
-async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String, String, Proxy)>> {
-    let mut all = BTreeMap::<String, _>::new();
-    let mut offset = 0;
-    let mut progress = Progress::new();
-    let mut steps_back = 0;
-    loop {
-        let path = format!(
-            "{}/_overview?size={PAGE}&offset={offset}",
-            collection(Kind::Dataplane, mesh)
-        );
-        let page: Page = client.read(&path).await?;
-        let found = page.items.iter().map(proxy).collect::<Result<Vec<_>>>()?;
-        let overlaps = found
-            .first()
-            .zip(all.last_key_value())
-            .is_some_and(|((.., first), (last, _))| first.name <= *last);
-        if offset > 0 && !overlaps {
-            steps_back += 1;
-            ensure!(
-                steps_back <= MAX_STEPS_BACK,
-                "the Dataplanes of mesh {mesh:?} change too quickly to be listed: try again later"
-            );
-            offset -= offset.min(PAGE - OVERLAP);
-            continue;
-        }
-        let end = offset + found.len();
-        let is_full = found.len() == PAGE;
-        all.extend(found.into_iter().map(|entry| (entry.2.name.clone(), entry)));
-        if !is_full || end >= page.total {
-            return Ok(all);
-        }
-        progress.report("Listing proxies", end, page.total);
-        offset = end - OVERLAP;
+/// The queries that together list at least the proxies of these workloads, as [`proxy`] names them.
+fn queries(workloads: &[String]) -> BTreeSet<String> {
+    if workloads.is_empty() {
+        return BTreeSet::from([String::new()]);
     }
+
+    let mut all = BTreeSet::new();
+    for workload in workloads {
+        let without_namespace = workload.match_indices('.').map(|(at, _)| &workload[..at]);
+        for name in without_namespace.chain([workload.as_str()]) {
+            let service = name.split(',').next().unwrap_or(name);
+            let tag = format!("{}:{service}", labels::TAG_SERVICE);
+            all.extend([
+                format!("?{}", label_filter(labels::WORKLOAD, name)),
+                format!("?tag={}", encode(&tag)),
+                format!("?name={}", encode(name)),
+            ]);
+        }
+    }
+    all
+}
+
+/// The proxies of a mesh by name, each with its zone and workload.
+async fn proxies(
+    client: &Client,
+    mesh: &str,
+    workloads: &[String],
+) -> Result<BTreeMap<String, (String, String, Proxy)>> {
+    let mut all = BTreeMap::new();
+    for query in queries(workloads) {
+        let path = format!("{}/_overview{query}", collection(Kind::Dataplane, mesh));
+        let overviews = inventory::list_at(client, &path).await?;
+        for listed in overviews.context("the control plane does not list its proxies")? {
+            let found = proxy(&listed.parse()?)?;
+            all.insert(listed.name, found);
+        }
+    }
+    Ok(all)
 }
 
 fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
@@ -282,9 +264,7 @@ pub async fn ask(client: &Client, workloads: &mut [Workload], time_limit: Durati
             ));
         }
     }
-    let total = questions.len();
-    let mut done = 0;
-    let mut progress = Progress::new();
+    let step = Step::counted("Asking Envoys", questions.len());
     let asked = questions
         .into_iter()
         .map(|(at, position, path)| async move { (at, position, read(client, &path).await) });
@@ -306,8 +286,7 @@ pub async fn ask(client: &Client, workloads: &mut [Workload], time_limit: Durati
             workload.clusters.extend(stats.clusters.into_keys());
             reading
         });
-        done += 1;
-        progress.report("Asking Envoys", done, total);
+        step.advance(1);
     }
 }
 

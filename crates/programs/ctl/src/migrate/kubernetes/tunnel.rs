@@ -9,7 +9,7 @@ use crate::base::{
     args::Root,
     client::{Answer, Client},
     config::ApiServer,
-    output,
+    input, output,
 };
 use anyhow::{Context, Result, anyhow, bail};
 use reqwest::Method;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{
     fs::File,
-    io::{Read, Seek},
+    io::{BufRead, Read, Seek},
     net::SocketAddr,
     path::Path,
     process::Stdio,
@@ -84,7 +84,7 @@ enum RelayResponse {
 
 /// `ikadactl takeover relay`. It ends with its input.
 pub async fn relay(root: &Root) -> Result<()> {
-    for line in std::io::stdin().lines() {
+    for line in input::stdin().lines() {
         let RelayRequest { path, body } = serde_json::from_str(&line?)?;
         let method = body.as_ref().map_or(Method::GET, |_| Method::POST);
         // Reading blocks the runtime, so a kept connection would not notice that it was closed.
