@@ -1,6 +1,7 @@
 //! Drafts of successor policies, and the parts from which the conversion of each kind builds them.
 
-use ikada_model::{Kind, Mesh, Resource, Tags, View, labels::TAG_SERVICE};
+use super::index::{OverlapIndex, PolicyScope};
+use ikada_model::{JsonExt, Kind, Resource, Tags, View, labels::TAG_SERVICE};
 use ikada_policy::legacy::{Rank, destinations, rank, sources};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -25,17 +26,45 @@ impl Draft {
                 .get(tag)
                 .is_none_or(|wanted| wanted == value)
         });
-        let services = |draft: &Draft| -> Option<Vec<Value>> {
-            draft.spec["to"]
-                .as_array()?
-                .iter()
-                .map(|item| item["targetRef"].get("name").cloned())
-                .collect()
-        };
         share_proxies
-            && services(self)
-                .zip(services(other))
+            && self
+                .services()
+                .zip(other.services())
                 .is_none_or(|(own, others)| own.iter().any(|service| others.contains(service)))
+    }
+
+    /// The services that it applies to the calls of, unless it applies to all.
+    fn services(&self) -> Option<Vec<&str>> {
+        let items = self.spec["to"].as_array()?.iter();
+        items
+            .map(|item| item["targetRef"]["name"].as_str())
+            .collect()
+    }
+
+    fn scope(&self) -> PolicyScope {
+        let tags = self.spec["targetRef"]["tags"].entries();
+        let proxies = tags.map(|(tag, value)| (tag.clone(), value.text().to_owned()));
+        let services = self.services().into_iter().flatten();
+        let services = services.map(|name| Tags::from([(TAG_SERVICE.to_owned(), name.to_owned())]));
+        [vec![proxies.collect()], services.collect()]
+    }
+}
+
+/// Finds the drafts that one has to win over, in a list that begins with the strongest.
+pub struct DraftRivals(OverlapIndex);
+
+impl DraftRivals {
+    pub fn of(drafts: &[&mut Draft]) -> Self {
+        DraftRivals(OverlapIndex::of(drafts.iter().map(|draft| draft.scope())))
+    }
+
+    /// The positions of the later drafts of the same kind that overlap with the one at `at`.
+    pub fn weaker(&self, drafts: &[&mut Draft], at: usize) -> impl Iterator<Item = usize> {
+        let strong = &drafts[at];
+        let candidates = self.0.candidates(&strong.scope()).into_iter();
+        candidates.filter(move |other| {
+            *other > at && drafts[*other].kind == strong.kind && strong.overlaps(drafts[*other])
+        })
     }
 }
 
@@ -106,25 +135,6 @@ pub enum Unconvertible {
     Inherits(String),
     #[error("its successor would be rejected: {0}")]
     Invalid(String),
-}
-
-/// The mesh with its legacy policies, their successors and the resources that decide whether they
-/// can be converted.
-pub struct Input<'a> {
-    pub mesh: &'a Mesh,
-    pub all: &'a [Resource],
-}
-
-impl<'a> Input<'a> {
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> + use<'a> {
-        self.all
-            .iter()
-            .filter(move |resource| resource.kind() == kind)
-    }
-
-    pub fn has(&self, kind: Kind) -> bool {
-        self.of_kind(kind).next().is_some()
-    }
 }
 
 /// The typed spec of a policy.

@@ -1,7 +1,10 @@
 //! Converts a MeshGatewayRoute to a MeshHTTPRoute or a MeshTCPRoute for each MeshGateway that it
 //! selects.
 
-use super::draft::{Draft, Drafts, Input, Unconvertible, spec};
+use super::{
+    draft::{Draft, Drafts, Unconvertible, spec},
+    input::Input,
+};
 use ikada_model::{
     Kind, Resource, Tags,
     kinds::{mesh_gateway::MeshGateway, mesh_gateway_route::MeshGatewayRoute},

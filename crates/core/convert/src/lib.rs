@@ -6,6 +6,8 @@
 
 mod draft;
 mod gateway;
+mod index;
+mod input;
 mod merging;
 mod newer;
 mod opa;

@@ -4,7 +4,7 @@
 //! So a stronger successor sets each field that only a weaker one has to the value that applies
 //! without it.
 
-use super::draft::{Draft, Unconvertible};
+use super::draft::{Draft, DraftRivals, Unconvertible};
 use ikada_model::Kind;
 use serde_json::{Value, json};
 
@@ -68,41 +68,40 @@ fn shield(kind: Kind, pointer: &str, strong: &mut Value, weak: &Value) -> Option
     inherited
 }
 
-/// The items that have a conf. All those of one draft have the same.
-fn items(spec: &mut Value) -> Vec<&mut Value> {
-    match ["to", "from"]
+/// The confs of a draft's items.
+fn own_confs(draft: &mut Draft) -> impl Iterator<Item = &mut Value> {
+    let spec = &mut draft.spec;
+    let list = ["to", "from"]
         .into_iter()
-        .find(|list| spec.get(list).is_some())
-    {
+        .find(|list| spec.get(list).is_some());
+    let items: Vec<&mut Value> = match list {
         Some(list) => spec[list].as_array_mut().into_iter().flatten().collect(),
         None => vec![spec],
-    }
+    };
+    items.into_iter().filter_map(|item| item.get_mut("default"))
 }
 
 /// Shields each draft from those that come after it. It fails with the position of a draft that
 /// would still inherit a field.
 pub(super) fn separate(drafts: &mut [&mut Draft]) -> Result<(), (usize, Unconvertible)> {
+    let rivals = DraftRivals::of(drafts);
+    let mut confs = vec![Value::Null; drafts.len()];
     for at in (0..drafts.len()).rev() {
-        let Some((strong, weaker)) = drafts[at..].split_first_mut() else {
+        if own_confs(drafts[at]).next().is_none() {
             continue;
-        };
-        let kind = strong.kind;
-        for weak in weaker.iter_mut().filter(|weak| weak.kind == kind) {
-            if !strong.overlaps(weak) {
-                continue;
-            }
-            let conf = items(&mut weak.spec)
-                .first()
-                .map(|item| item["default"].clone())
-                .unwrap_or_default();
-            for own in items(&mut strong.spec)
-                .into_iter()
-                .filter_map(|item| item.get_mut("default"))
-            {
-                shield(kind, "", own, &conf)
-                    .map_or(Ok(()), |field| Err((at, Unconvertible::Inherits(field))))?;
+        }
+
+        let kind = drafts[at].kind;
+        let weaker = Vec::from_iter(rivals.weaker(drafts, at));
+        let mut own = Vec::from_iter(own_confs(drafts[at]));
+        for weak in weaker {
+            for conf in &mut own {
+                if let Some(field) = shield(kind, "", conf, &confs[weak]) {
+                    return Err((at, Unconvertible::Inherits(field)));
+                }
             }
         }
+        confs[at] = own[0].clone();
     }
     Ok(())
 }

@@ -2,7 +2,8 @@
 //! policy, whereas all MeshOPAs add up.
 
 use super::{
-    draft::{Drafts, Input, Unconvertible, spec},
+    draft::{Drafts, Unconvertible, spec},
+    input::Input,
     plan::of_proxies,
 };
 use ikada_model::{

@@ -4,8 +4,10 @@
 //! override a stronger policy that stays.
 
 use super::{
-    draft::{Draft, Drafts, Input, Unconvertible, is_everything, of_clients, proxies, spec},
-    gateway, merging, newer, order, routes,
+    draft::{Draft, DraftRivals, Drafts, Unconvertible, is_everything, of_clients, proxies, spec},
+    gateway,
+    input::Input,
+    merging, newer, order, routes,
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_api_types::{
@@ -119,7 +121,7 @@ impl Plan {
 
     /// The same, but the kinds in `held` stay for the reasons given there.
     pub(super) fn without(mesh: &Mesh, all: &[Resource], held: &BTreeMap<Kind, String>) -> Plan {
-        let input = Input { mesh, all };
+        let input = Input::new(mesh, all);
         let mut plan = Plan::default();
         for (kind, successor) in SUCCESSORS.into_iter().filter(|(kind, _)| input.has(*kind)) {
             let obstacle = plan
@@ -268,19 +270,8 @@ impl Plan {
             (Reverse((draft.rank, age(policy))), policy.name().to_owned())
         });
         drop_round_robins(&mut drafts);
-        // `Mesh` loses against every subset, whatever its name is.
-        for at in (0..drafts.len()).rev() {
-            let is_rival = |other: &Draft| {
-                other.spec["targetRef"]["kind"] == "MeshSubset" && other.kind == drafts[at].1.kind
-            };
-            if drafts[at + 1..]
-                .iter()
-                .any(|(_, weaker)| is_rival(weaker) && weaker.overlaps(&drafts[at].1))
-            {
-                drafts[at].1.spec["targetRef"]["kind"] = "MeshSubset".into();
-            }
-        }
         let mut all: Vec<&mut Draft> = drafts.iter_mut().map(|(_, draft)| draft).collect();
+        outrank_subsets(&mut all);
         order::keep(&mut all);
         merging::separate(&mut all).map_err(|(at, why)| (drafts[at].0, why))?;
         let mut all: Vec<&mut Draft> = drafts.iter_mut().map(|(_, draft)| draft).collect();
@@ -291,6 +282,9 @@ impl Plan {
             );
         }
         let width = drafts.len().to_string().len();
+        let kinds = BTreeSet::from_iter(drafts.iter().map(|(_, draft)| draft.kind));
+        let stored = kinds.into_iter().flat_map(|kind| input.of_kind(kind));
+        let taken = BTreeSet::from_iter(stored.map(|other| (other.kind(), other.name())));
         let mut created = Vec::new();
         for (place, (policy, draft)) in drafts.iter().enumerate() {
             let name = format!(
@@ -306,7 +300,7 @@ impl Plan {
             });
             validate(&Key::new(draft.kind, policy.mesh(), &name), &body)
                 .map_err(|why| (*policy, why))?;
-            if input.of_kind(draft.kind).any(|other| other.name() == name) {
+            if taken.contains(&(draft.kind, name.as_str())) {
                 return Err((*policy, Unconvertible::NameInUse(name)));
             }
             created.push(body);
@@ -469,15 +463,29 @@ pub(crate) fn validate(key: &Key, body: &Value) -> Result<(), Unconvertible> {
 
 /// Removes the round robins that override no other load balancer. The strongest draft comes first.
 fn drop_round_robins(drafts: &mut Vec<(&Resource, Draft)>) {
+    let all = Vec::from_iter(drafts.iter_mut().map(|(_, draft)| draft));
+    let rivals = DraftRivals::of(&all);
+    let mut stays = vec![true; all.len()];
+    for at in (0..all.len()).rev() {
+        if all[at].spec["to"][0]["default"]["loadBalancer"]["type"] == "RoundRobin" {
+            stays[at] = rivals.weaker(&all, at).any(|weaker| stays[weaker]);
+        }
+    }
+
+    let mut stays = stays.into_iter();
+    drafts.retain(|_| stays.next() == Some(true));
+}
+
+/// `Mesh` loses against every subset, whatever its name is. So a draft that must win over a subset
+/// becomes one.
+fn outrank_subsets(drafts: &mut [&mut Draft]) {
+    let rivals = DraftRivals::of(drafts);
     for at in (0..drafts.len()).rev() {
-        let draft = &drafts[at].1;
-        let overrides = || {
-            drafts[at + 1..]
-                .iter()
-                .any(|(_, weaker)| weaker.kind == draft.kind && draft.overlaps(weaker))
-        };
-        if draft.spec["to"][0]["default"]["loadBalancer"]["type"] == "RoundRobin" && !overrides() {
-            drafts.remove(at);
+        let is_subset = |at: usize| drafts[at].spec["targetRef"]["kind"] == "MeshSubset";
+        if drafts[at].spec["targetRef"]["kind"] == "Mesh"
+            && rivals.weaker(drafts, at).any(is_subset)
+        {
+            drafts[at].spec["targetRef"]["kind"] = "MeshSubset".into();
         }
     }
 }

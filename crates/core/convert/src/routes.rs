@@ -1,8 +1,11 @@
 //! Converts a TrafficRoute to MeshHTTPRoutes, MeshTCPRoutes and a MeshLoadBalancingStrategy.
 
-use super::draft::{Draft, Drafts, Input, Unconvertible, is_everything, of_clients, proxies, spec};
+use super::{
+    draft::{Draft, Drafts, Unconvertible, is_everything, of_clients, proxies, spec},
+    input::Input,
+};
 use ikada_model::{
-    Dataplane, Kind, Resource, Tags,
+    Kind, Resource, Tags,
     kinds::traffic_route::{Conf, Headers, Http, StringMatcher, TrafficRoute, resolve},
     labels::TAG_SERVICE,
 };
@@ -35,17 +38,8 @@ pub fn convert(input: &Input<'_>, policy: &Resource) -> Drafts {
                     .filter(|source| !is_everything(source))
                     .map(|source| rank(source) + rank(destination))
                     .max();
-                let may_lose = |other: &Resource| {
-                    let named = destinations(other)
-                        .filter(|to| !is_everything(to))
-                        .map(rank)
-                        .min();
-                    let lowest = named
-                        .zip(sources(other).map(rank).min())
-                        .map(|(to, from)| from + to);
-                    other.key != policy.key && lowest.is_some() && lowest <= highest
-                };
-                if input.of_kind(Kind::TrafficRoute).any(may_lose) {
+                let lowest = input.lowest_rank_of_other_routes(policy);
+                if lowest.is_some() && lowest <= highest {
                     return Err(Unconvertible::RouteExemptsClients);
                 }
                 continue;
@@ -75,18 +69,9 @@ pub fn convert(input: &Input<'_>, policy: &Resource) -> Drafts {
 
 /// Whether every inbound of these services uses HTTP. `None` if they have no inbounds.
 fn use_http(input: &Input<'_>, services: &BTreeSet<String>) -> Option<bool> {
-    let inbounds = input
-        .of_kind(Kind::Dataplane)
-        .filter_map(|proxy| proxy.view::<Dataplane>())
-        .flat_map(|proxy| &proxy.networking.inbound);
-    let reached = inbounds.filter(|inbound| {
-        inbound
-            .service()
-            .is_some_and(|service| services.contains(service))
-    });
-    reached
-        .map(|inbound| matches!(inbound.protocol(), Some("http" | "http2" | "grpc")))
-        .min()
+    let known = &input.proxies().uses_http;
+    let reached = services.iter().filter_map(|it| known.get(it.as_str()));
+    reached.copied().min()
 }
 
 /// A TrafficRoute takes its protocol from the services that it leads to. A MeshHTTPRoute also needs

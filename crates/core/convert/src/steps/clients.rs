@@ -1,9 +1,7 @@
 //! The clients of a mesh with their old and new IDs, and the `rules` that name the old ones.
 
-use super::{
-    index::TagIndex,
-    planner::{Planner, dns_label, items_mut, policy_kinds, proxies},
-};
+use super::planner::{Planner, dns_label, items_mut, policy_kinds, proxies};
+use crate::index::TagIndex;
 use ikada_model::{
     Json, JsonExt, Key, Kind, MatchType, Resource, Tags, ValueMatch,
     kinds::mesh_identity::MeshIdentity,

@@ -92,7 +92,7 @@ impl Condition {
         let entry = |policy: &Resource| {
             let effect = policy.label(labels::EFFECT).unwrap_or_default();
             let name = format!("{} {effect}", policy.display_name());
-            (name, policy.spec.value().to_string())
+            (name, policy.spec.text().to_owned())
         };
         let entries: BTreeSet<(String, String)> = all.filter(counts).map(entry).collect();
         Condition::PermissionsAre(hash_of_tags(

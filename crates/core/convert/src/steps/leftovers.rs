@@ -84,6 +84,12 @@ fn has_field(value: &Value, path: &str) -> bool {
             .any(|part| has_field(part, path))
 }
 
+/// Parses only a spec that has the words, and keeps no tree.
+fn spec_has_field(resource: &Resource, path: &str) -> bool {
+    let spec = &resource.spec;
+    path.split('/').all(|field| spec.text().contains(field)) && has_field(&spec.parsed(), path)
+}
+
 pub(super) fn find_obstacles(planner: &mut Planner<'_>) {
     let mesh = planner.mesh_key();
     let world = planner.world.clone();
@@ -95,13 +101,13 @@ pub(super) fn find_obstacles(planner: &mut Planner<'_>) {
         planner.obstacle(&mesh, reason);
     }
     for gateway in world.list(Kind::MeshGateway) {
-        if has_field(gateway.spec.value(), "crossMesh") {
+        if spec_has_field(gateway, "crossMesh") {
             let reason = "a cross-mesh listener needs `mtls` and tags, and has no successor";
             planner.obstacle(&gateway.key, reason);
         }
     }
     for (proxy, _) in proxies(&world) {
-        if has_field(proxy.spec.value(), "directAccessServices") {
+        if spec_has_field(proxy, "directAccessServices") {
             planner.traffic_change(&proxy.key, "`directAccessServices` has no successor");
         }
     }
@@ -158,7 +164,7 @@ pub(super) fn list(planner: &mut Planner<'_>) {
         let written = world
             .list(kind)
             .filter(|it| it.label(ikada_model::labels::MANAGED_BY).is_none());
-        for resource in written.filter(|it| has_field(it.spec.value(), path)) {
+        for resource in written.filter(|it| spec_has_field(it, path)) {
             let field = path.replace('/', ".");
             planner.keep(
                 &resource.key,

@@ -1,7 +1,11 @@
 //! Puts the successors of the legacy policies into the first step that rewrites policies.
 
-use super::{index::LegacyIndex, planner::Planner};
-use crate::{Plan, plan::SUCCESSORS};
+use super::planner::Planner;
+use crate::{
+    Plan,
+    index::{OverlapIndex, PolicyScope},
+    plan::SUCCESSORS,
+};
 use ikada_model::{JsonExt, Kind, Resource, Tags};
 use ikada_policy::legacy::{Rank, destinations, rank, sources};
 
@@ -38,14 +42,24 @@ fn are_tied(a: &Resource, b: &Resource) -> bool {
         .any(|to| from.iter().any(|from| to[0] + from[0] == to[1] + from[1]))
 }
 
+/// The selectors that [`are_tied`] compares.
+fn scope_of(policy: &Resource) -> PolicyScope {
+    let clients = match policy.kind() {
+        Kind::TrafficPermission => Vec::new(),
+        _ => sources(policy).cloned().collect(),
+    };
+    [clients, destinations(policy).cloned().collect()]
+}
+
 /// An undo creates all policies at one time. The first name then wins where the newer one did.
 fn check_ages(planner: &mut Planner<'_>, kind: Kind) {
-    let world = planner.world.clone();
-    let index = LegacyIndex::of(&world, kind);
-    for later in world.list(kind) {
+    let policies = planner.list(kind);
+    let index = OverlapIndex::of(policies.iter().map(|policy| scope_of(policy)));
+    for later in &policies {
         let mut older = index
-            .candidates(later)
+            .candidates(&scope_of(later))
             .into_iter()
+            .map(|at| &policies[at])
             .take_while(|it| it.name() < later.name())
             .filter(|it| it.creation_time < later.creation_time);
         if let Some(other) = older.find(|other| are_tied(other, later)) {

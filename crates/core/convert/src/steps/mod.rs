@@ -10,7 +10,6 @@ mod condition;
 mod destinations;
 mod effects;
 mod identity;
-mod index;
 mod labels;
 mod leftovers;
 mod legacy;
@@ -23,10 +22,9 @@ pub use condition::Condition;
 
 use crate::{Kept, Plan};
 use ikada_api_types::batch::ResourceId;
-use ikada_model::{Kind, Resource};
+use ikada_model::{Json, Kind, Resource};
 use planner::Planner;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::{collections::BTreeSet, fmt};
 
 /// A control plane.
@@ -63,8 +61,29 @@ pub enum Writer {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Change {
     pub id: ResourceId,
-    pub before: Option<Value>,
-    pub after: Option<Value>,
+    #[serde(default, with = "body_text")]
+    pub before: Option<Json>,
+    #[serde(default, with = "body_text")]
+    pub after: Option<Json>,
+}
+
+/// Copies a body as text, because the trees of a whole plan would take gigabytes.
+mod body_text {
+    use ikada_model::Json;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+    use serde_json::value::RawValue;
+
+    pub fn serialize<S: Serializer>(body: &Option<Json>, to: S) -> Result<S::Ok, S::Error> {
+        let text = body.as_ref().map_or("null", Json::text);
+        let raw: &RawValue = serde_json::from_str(text).map_err(ser::Error::custom)?;
+        raw.serialize(to)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Json>, D::Error> {
+        let raw = Option::<Box<RawValue>>::deserialize(from)?;
+        let body = raw.map(|raw| Json::from_canonical(raw.get()));
+        body.transpose().map_err(de::Error::custom)
+    }
 }
 
 /// Changes that one writer makes on one control plane.

@@ -9,10 +9,10 @@
 
 use super::{
     clients::{Client, Clients, SharedId, TagSet, by_new_id, has_tags},
-    index::TagIndex,
     labels::of_workload,
     planner::{Planner, dns_label, proxies},
 };
+use crate::index::{OverlapIndex, PolicyScope, TagIndex};
 use ikada_model::{
     Key, Kind, Labels, Resource, Tags, TargetRef, TargetRefKind,
     dataplane::Inbound,
@@ -346,6 +346,10 @@ fn may_overlap(a: &TargetRef, b: &TargetRef) -> bool {
     agree(&own, &other) && agree(&a.labels, &b.labels)
 }
 
+fn scope_of(target: &TargetRef) -> PolicyScope {
+    [Vec::from_iter(tags_of(target)), vec![target.labels.clone()]]
+}
+
 /// Refuses the denials that would lapse for a server that starts later. Any other such server gets
 /// no permission, and so denies everybody.
 fn check_denials(planner: &mut Planner<'_>) {
@@ -358,6 +362,7 @@ fn check_denials(planner: &mut Planner<'_>) {
             .any(|conf| lists.iter().any(|list| conf[*list].is_array()))
     };
     let allowing = Vec::from_iter(enforced(&world).filter(|(_, spec)| allows(spec)));
+    let index = OverlapIndex::of(allowing.iter().map(|(_, spec)| scope_of(&spec.target_ref)));
     let mut is_label_missing = BTreeMap::new();
 
     for (policy, spec) in enforced(&world) {
@@ -365,8 +370,9 @@ fn check_denials(planner: &mut Planner<'_>) {
             continue;
         }
         let target = &spec.target_ref;
-        if let Some((other, _)) = allowing
-            .iter()
+        let candidates = index.candidates(&scope_of(target)).into_iter();
+        if let Some((other, _)) = candidates
+            .map(|at| allowing[at])
             .find(|it| may_overlap(target, &it.1.target_ref))
         {
             let reason = format!(

@@ -11,7 +11,11 @@ use ikada_model::{
 };
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, fmt::Display, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt::Display,
+    sync::Arc,
+};
 
 pub(super) struct Planner<'a> {
     pub(super) options: &'a Options,
@@ -27,6 +31,8 @@ pub(super) struct Planner<'a> {
     /// What every later step on the Mesh's control plane requires.
     pub(super) invariants: Vec<Condition>,
     pub(super) result: Steps,
+    /// The body of each resource in the last step that has it.
+    bodies: HashMap<Key, Json>,
 }
 
 /// Each Dataplane with its spec.
@@ -69,6 +75,7 @@ impl<'a> Planner<'a> {
             world: World::empty(),
             invariants: Vec::new(),
             result: Steps::default(),
+            bodies: HashMap::new(),
         };
         planner.store(mesh);
         for resource in all {
@@ -133,15 +140,13 @@ impl<'a> Planner<'a> {
 
     /// Stores a resource with another spec, in the form that a control plane would give it.
     pub(super) fn update(&mut self, resource: &Resource, spec: &Value) {
-        if self
-            .world
-            .get(&resource.key)
-            .is_some_and(|stored| stored.spec.value() == spec && *stored.labels == *resource.labels)
-        {
-            return;
-        }
         let mut changed = resource.clone();
         changed.spec = Json::from_value(spec);
+        let stored = self.world.get(&resource.key);
+        if stored.is_some_and(|it| it.spec == changed.spec && *it.labels == *resource.labels) {
+            return;
+        }
+
         // `commit` reports a spec that cannot be decoded.
         if let Ok(decoded) = decode(changed.kind(), &self.body(&changed)) {
             changed.spec = decoded.spec;
@@ -253,6 +258,12 @@ impl<'a> Planner<'a> {
         body
     }
 
+    /// The body of a resource of the `committed` world.
+    fn committed_body(&self, resource: &Resource) -> Json {
+        let known = self.bodies.get(&resource.key).cloned();
+        known.unwrap_or_else(|| Json::from_value(&self.body(resource)))
+    }
+
     /// Turns the edits since the last call into one step for each place and writer.
     pub(super) fn commit(&mut self, title: &str) -> &mut [Step] {
         let mut parts: BTreeMap<(Place, Writer), Vec<Change>> = BTreeMap::new();
@@ -266,12 +277,17 @@ impl<'a> Planner<'a> {
                 _ => Writer::Api,
             };
             let key = self.own_key(resource);
-            let before = change.before.as_ref().map(|old| self.body(old));
-            let after = change.after.as_ref().map(|new| self.body(new));
+            let before = change.before.as_ref().map(|old| self.committed_body(old));
+            let tree = change.after.as_ref().map(|new| self.body(new));
+            let after = tree.as_ref().map(Json::from_value);
             if before == after {
                 continue;
             }
-            if let Some(Err(error)) = after.as_ref().map(|body| validate(&key, body)) {
+
+            if let Some(body) = &after {
+                self.bodies.insert(resource.key.clone(), body.clone());
+            }
+            if let Some(Err(error)) = tree.as_ref().map(|body| validate(&key, body)) {
                 self.obstacle(&resource.key, error);
             }
             let id = ResourceId::from(&key);
@@ -284,8 +300,8 @@ impl<'a> Planner<'a> {
     /// Adds a step for each zone, in which its proxies get tokens. Those of Pods fit already.
     pub(super) fn replace_tokens(&mut self, title: &str) {
         let mut parts: BTreeMap<(Place, Writer), Vec<Change>> = BTreeMap::new();
-        for (proxy, _) in proxies(&self.world).filter(|it| it.0.kubernetes_uid().is_none()) {
-            let body = Some(self.body(proxy));
+        for (proxy, _) in proxies(&self.committed).filter(|it| it.0.kubernetes_uid().is_none()) {
+            let body = Some(self.committed_body(proxy));
             let part = parts
                 .entry((self.place_of(proxy), Writer::Token))
                 .or_default();

@@ -57,7 +57,8 @@ fn last_spec<'s>(planned: &'s Steps, name: &str) -> &'s Value {
         .unwrap_or_else(|| panic!("{planned:#?}"))
         .after
         .as_ref()
-        .unwrap()["spec"]
+        .unwrap()
+        .value()["spec"]
 }
 
 fn id(form: &str, path: &str) -> Value {
@@ -93,7 +94,7 @@ fn a_prefix_allows_no_zone_that_the_denials_do_not_name() {
 #[test]
 fn a_proxy_that_the_plan_does_not_know_stops_the_steps() {
     let planned = plan(&[denying_tag("version", "v0")]);
-    let mut proxy = planned.steps[0].changes[0].after.clone().unwrap();
+    let mut proxy = planned.steps[0].changes[0].after.as_ref().unwrap().parsed();
     proxy["name"] = "later".into();
     let condition = &planned.steps.last().unwrap().requires[0];
     assert!(condition.unmet(&read(&[proxy.clone()]), false).is_empty());

@@ -1,15 +1,15 @@
 //! The folder of a conversion: its plan, the files of each step, and how far it has come.
 
-use crate::base::output;
+use crate::base::{output, progress};
 use anyhow::{Context, Result, ensure};
 use ikada_convert::steps::{Change, Step, Writer};
 use ikada_k8s_resources::{Zone, from_rest};
-use ikada_model::Kind;
+use ikada_model::{Json, Kind};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::Value;
 use std::{
     collections::HashMap,
-    fs,
+    fs::{self, File},
+    io::{self, BufWriter, ErrorKind, Write},
     path::{Path, PathBuf},
 };
 
@@ -69,17 +69,17 @@ impl Progress {
 /// Renders the resources of a plan. A step mostly begins with what an earlier one has written, so
 /// the last text of each resource is cached.
 #[derive(Default)]
-struct ResourceTexts<'p>(HashMap<(Kind, &'p str), (&'p Value, String)>);
+struct ResourceTexts<'p>(HashMap<(Kind, &'p str), (&'p Json, String)>);
 
 impl<'p> ResourceTexts<'p> {
-    fn render(&mut self, kind: Kind, name: &'p str, body: &'p Value) -> Result<String> {
+    fn render(&mut self, kind: Kind, name: &'p str, body: &'p Json) -> Result<String> {
         if let Some((last, text)) = self.0.get(&(kind, name))
             && *last == body
         {
             return Ok(text.clone());
         }
 
-        let text = output::resource_yaml(body)?;
+        let text = output::resource_yaml(&body.parsed())?;
         self.0.insert((kind, name), (body, text.clone()));
         Ok(text)
     }
@@ -106,15 +106,22 @@ impl Folder<'_> {
     }
 
     pub fn create(&self, plan: &SavedPlan) -> Result<()> {
+        let changes = plan.steps.iter().map(|step| step.changes.len());
+        let writing = progress::Step::counted("Writing the changes", changes.sum());
         let mut texts = ResourceTexts::default();
         for (number, step) in (1..).zip(&plan.steps) {
             for change in &step.changes {
                 self.write_file(Move::Undo(number), step.writer, change, &mut texts)?;
                 self.write_file(Move::Step(number), step.writer, change, &mut texts)?;
+                writing.advance(1);
             }
         }
 
-        write(&self.0.join(PLAN), &serde_json::to_string_pretty(plan)?)?;
+        write_with(&self.0.join(PLAN), |file| {
+            let mut file = BufWriter::new(file);
+            serde_json::to_writer_pretty(&mut file, plan)?;
+            file.flush()
+        })?;
         self.record(Progress::Done(0))
     }
 
@@ -135,7 +142,7 @@ impl Folder<'_> {
 
         let text = if writer == Writer::Kubernetes {
             let namespace = Zone::default().system_namespace;
-            output::yaml(&from_rest(kind, body.clone(), &namespace))?
+            output::yaml(&from_rest(kind, body.parsed(), &namespace))?
         } else {
             texts.render(kind, &change.id.name, body)?
         };
@@ -168,8 +175,18 @@ impl Folder<'_> {
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {
-    let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-    created
-        .and_then(|()| fs::write(path, text))
+    write_with(path, |mut file| file.write_all(text.as_bytes()))
+}
+
+/// Creates a file, and its folder if that is missing.
+fn write_with(path: &Path, fill: impl FnOnce(File) -> io::Result<()>) -> Result<()> {
+    let file = File::create(path).or_else(|error| match path.parent() {
+        Some(folder) if error.kind() == ErrorKind::NotFound => {
+            fs::create_dir_all(folder)?;
+            File::create(path)
+        }
+        _ => Err(error),
+    });
+    file.and_then(fill)
         .with_context(|| format!("cannot write {}", path.display()))
 }

@@ -11,12 +11,11 @@ use ikada_convert::{
     steps::{Change, Place, Step, Writer},
 };
 use ikada_model::{
-    Kind, Resource,
+    Json, Kind, Resource,
     decode::decode,
     kinds::access::{Access, AccessRoleBinding, Subject},
 };
 use ikada_world::World;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the steps change about who may write what.
@@ -54,9 +53,9 @@ fn may_write(world: &World, subject: &Subject, resource: &Resource) -> bool {
     accesses.any(|access| rights.allows(access, resource))
 }
 
-fn resource_of(id: &ResourceId, body: Option<&Value>) -> Option<Resource> {
+fn resource_of(id: &ResourceId, body: Option<&Json>) -> Option<Resource> {
     let key = id.key()?;
-    let decoded = decode(key.kind, body?).ok()?;
+    let decoded = decode(key.kind, &body?.parsed()).ok()?;
     Some(Resource::new(key, decoded.spec).with_labels(decoded.labels))
 }
 
@@ -91,7 +90,7 @@ impl Roles {
     }
 
     /// The users and groups that may update or delete one side of a change.
-    fn writers(&self, change: &Change, body: Option<&Value>) -> Option<BTreeSet<String>> {
+    fn writers(&self, change: &Change, body: Option<&Json>) -> Option<BTreeSet<String>> {
         let resource = resource_of(&change.id, body)?;
         Some(self.writers_of(&resource).map(describe).collect())
     }
@@ -152,7 +151,7 @@ impl Roles {
                 let change = Change {
                     id,
                     before: None,
-                    after: Some(body.clone()),
+                    after: Some(Json::from_value(body)),
                 };
                 self.compare(&change, &mut changed);
             }
@@ -221,7 +220,7 @@ impl Roles {
 mod tests {
     use super::*;
     use ikada_model::Key;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     #[test]
     fn a_policy_that_gets_the_target_of_a_team_is_handed_over() {
@@ -236,7 +235,7 @@ mod tests {
         ]);
         let policy = |target: &Value| {
             let spec = json!({"targetRef": target, "default": {}});
-            Some(json!({"type": "MeshOPA", "mesh": "m", "name": "imposed", "spec": spec}))
+            Some(json!({"type": "MeshOPA", "mesh": "m", "name": "imposed", "spec": spec}).into())
         };
         let change = Change {
             id: ResourceId::from(&Key::new(Kind::MeshOPA, "m", "imposed")),

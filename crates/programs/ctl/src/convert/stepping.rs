@@ -11,6 +11,7 @@ use crate::base::{
     consent::report_dry_run,
     output,
     pages::all_items,
+    progress,
     rollout::pending_list,
     server_config::ServerConfig,
     typed::decode_items,
@@ -19,7 +20,7 @@ use anyhow::{Context, Result, bail, ensure};
 use ikada_api_types::batch::{BatchRequest, BatchResult, Precondition, Rollout};
 use ikada_api_types::overview::Overview;
 use ikada_convert::steps::{Change, Condition, Place, Step, Writer};
-use ikada_model::{Kind, decode::decode};
+use ikada_model::{Json, Kind, decode::decode};
 use ikada_net::backoff::Backoff;
 use serde_json::Value;
 use std::{
@@ -69,11 +70,11 @@ pub async fn unfit_zones(client: &Client, place: &Place, mesh: &str) -> Result<S
 
 /// Whether a stored resource is as one side of a change has it. Only what steps edit counts,
 /// because a proxy's health and a service's identities change by themselves.
-fn is_as(kind: Kind, stored: Option<&Value>, planned: Option<&Value>) -> bool {
+fn is_as(kind: Kind, stored: Option<&Value>, planned: Option<&Json>) -> bool {
     let (Some(stored), Some(planned)) = (stored, planned) else {
         return stored.is_none() && (planned.is_none() || kind == Kind::Dataplane);
     };
-    let (Ok(stored), Ok(planned)) = (decode(kind, stored), decode(kind, planned)) else {
+    let (Ok(stored), Ok(planned)) = (decode(kind, stored), decode(kind, &planned.parsed())) else {
         return false;
     };
     let parts: &[&str] = match kind {
@@ -94,7 +95,8 @@ fn has_labels_of(change: &Change, stored: Option<&Value>) -> bool {
     let (Some(before), Some(after), Some(stored)) = (&change.before, &change.after, stored) else {
         return true;
     };
-    let [before, after, stored] = [before, after, stored].map(|body| &body["labels"]);
+    let [before, after] = [before, after].map(Json::parsed);
+    let [before, after, stored] = [&before, &after, stored].map(|body| &body["labels"]);
     let mut all = [before, after]
         .into_iter()
         .filter_map(Value::as_object)
@@ -128,8 +130,10 @@ struct Runner<'a> {
 
 impl Runner<'_> {
     async fn pending(&self) -> Result<Vec<Pending<'_>>> {
+        let reading = progress::Step::counted("Reading the resources", self.step.changes.len());
         let mut all = Vec::new();
         for change in &self.step.changes {
+            reading.advance(1);
             let key = change.id.key().context("the plan has an unknown type")?;
             let answer = self
                 .client
@@ -175,7 +179,7 @@ impl Runner<'_> {
                 "nothing was written, because {id} has changed since the plan was made. Take that \
                  change back, or make it in plan.json too"
             );
-            match change.after.clone() {
+            match change.after.as_ref().map(Json::parsed) {
                 Some(mut body) => {
                     ensure!(body.is_object(), "the plan has no resource for {id}");
                     // No step changes these labels, and the global shows others than a zone has.

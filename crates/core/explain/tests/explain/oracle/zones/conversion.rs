@@ -206,7 +206,7 @@ impl Oracle {
         let plane = run.deployment.at(name_of(&step.place));
         let before = plane.world.clone();
         for change in &step.changes {
-            match &change.after {
+            match change.after.as_ref().map(|body| body.value()) {
                 Some(body) => plane
                     .write(body)
                     .unwrap_or_else(|error| panic!("{error}: {body}")),

@@ -323,10 +323,11 @@ pub fn without_tags(steps: &[Step]) -> Vec<Step> {
         step.changes.retain(|change| seen.insert(change.id.clone()));
         for change in &mut step.changes {
             change.before.clone_from(&change.after);
-            let inbounds = &mut change.after.as_mut().unwrap()["networking"]["inbound"];
-            for inbound in inbounds.as_array_mut().unwrap() {
+            let mut body = change.after.as_ref().unwrap().parsed();
+            for inbound in body["networking"]["inbound"].as_array_mut().unwrap() {
                 inbound["tags"] = json!({});
             }
+            change.after = Some(body.into());
         }
     }
     all
