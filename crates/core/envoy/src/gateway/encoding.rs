@@ -29,7 +29,7 @@ use ikada_message::message;
 use ikada_model::{Kind, kinds::mesh_http_route::Match};
 use ikada_policy::{
     Matched, budget,
-    gateway::{Entry, Listener, Port, Rule, ordered},
+    gateway::{Entry, Listener, Port, PrefixRoutes, Rule, ordered_with},
     route_options::RuleOptions,
 };
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -147,7 +147,21 @@ struct EncodedRule {
     pieces: Vec<Option<Piece>>,
     /// The number of those entries.
     entries: usize,
+    /// Whether each match is a prefix with only one route. Other rules of the host decide that.
+    joined: Vec<bool>,
     summary: Summary,
+}
+
+impl EncodedRule {
+    fn is_of(&self, rule: &Arc<Rule>, prefixes: &PrefixRoutes<'_>) -> bool {
+        is_same(&self.source, rule)
+            && joined_matches(rule, prefixes).eq(self.joined.iter().copied())
+    }
+}
+
+fn joined_matches(rule: &Rule, prefixes: &PrefixRoutes<'_>) -> impl Iterator<Item = bool> {
+    let matches = rule.matches.iter();
+    matches.map(move |matcher| prefixes.joins(rule, matcher))
 }
 
 fn is_same(old: &Arc<Rule>, new: &Arc<Rule>) -> bool {
@@ -189,14 +203,17 @@ struct Order {
 }
 
 impl Order {
-    fn of(rules: &[Arc<Rule>]) -> Order {
+    fn of(rules: &[Arc<Rule>], prefixes: &PrefixRoutes<'_>) -> Order {
         let places: HashMap<*const Rule, usize> = rules.iter().map(Arc::as_ptr).zip(0..).collect();
         let place = |entry: &Entry<'_>| {
             let rule = places.get(&ptr::from_ref(entry.rule))?;
             Some((*rule, slot_of(entry)))
         };
         Order {
-            entries: ordered(rules).iter().filter_map(place).collect(),
+            entries: ordered_with(rules, prefixes)
+                .iter()
+                .filter_map(place)
+                .collect(),
             is_ambiguous: places.len() < rules.len(),
         }
     }
@@ -208,6 +225,8 @@ pub(super) struct Encoder<'e> {
     pub(super) matched: &'e Matched,
     pub(super) legacy: &'e Legacy<'e>,
     pub(super) limits: PortLimits,
+    /// Whether the two routes of a prefix may become one.
+    pub(super) joins_prefixes: bool,
 }
 
 impl Encoder<'_> {
@@ -282,7 +301,18 @@ impl Encoder<'_> {
             .unwrap_or_default();
         let entries_of = |(_, rule): &(RuleId, Traced<EncodedRule>)| rule.value.entries;
         let old_entries: Vec<usize> = previous.iter().map(entries_of).collect();
-        let rules = self.rules(proxy, listener, &host.rules, Previous::new(previous))?;
+        let prefixes = if self.joins_prefixes {
+            PrefixRoutes::joined(&host.rules)
+        } else {
+            PrefixRoutes::Separate
+        };
+        let rules = self.rules(
+            proxy,
+            listener,
+            &host.rules,
+            &prefixes,
+            Previous::new(previous),
+        )?;
         let has_same_entries = |old: &EncodedHost| {
             let mut pairs = old.source.rules.iter().zip(&host.rules);
             !old.order.value.is_ambiguous
@@ -290,7 +320,7 @@ impl Encoder<'_> {
                 && pairs.all(|(old, new)| Arc::ptr_eq(old, new) || old.sorts_like(new))
         };
         let order = old.filter(has_same_entries).map(|old| old.order);
-        let order = Priced::reuse_or(order, || Order::of(&host.rules));
+        let order = Priced::reuse_or(order, || Order::of(&host.rules, &prefixes));
         let mut summary = Summary::default();
         let mut is_added = vec![false; rules.len()];
         let mut pieces = Vec::with_capacity(order.value.entries.len());
@@ -321,6 +351,7 @@ impl Encoder<'_> {
         proxy: &ProxyView<'_>,
         listener: &Listener<'_>,
         rules: &[Arc<Rule>],
+        prefixes: &PrefixRoutes<'_>,
         mut previous: Previous<RuleId, Traced<EncodedRule>>,
     ) -> Result<Vec<(RuleId, Traced<EncodedRule>)>, Refusal> {
         let mut encoded = Vec::with_capacity(rules.len());
@@ -330,8 +361,8 @@ impl Encoder<'_> {
             let made = Traced::renew(
                 proxy,
                 previous.take(&id),
-                |old| is_same(&old.source, rule),
-                |proxy, _| self.rule(proxy, listener, rule),
+                |old| old.is_of(rule, prefixes),
+                |proxy, _| self.rule(proxy, listener, rule, prefixes),
             )?;
             encoded.push((id, made));
         }
@@ -343,11 +374,12 @@ impl Encoder<'_> {
         proxy: &ProxyView<'_>,
         listener: &Listener<'_>,
         rule: &Arc<Rule>,
+        prefixes: &PrefixRoutes<'_>,
     ) -> Result<EncodedRule, Refusal> {
         let mut backends = Backends::new(self.legacy);
         backends.have_http2 = rule.options.has_http2();
         let mut builder = Routes::new(proxy, &mut backends);
-        let entries = ordered(std::slice::from_ref(rule));
+        let entries = ordered_with(std::slice::from_ref(rule), prefixes);
         let mut pieces = Vec::new();
         pieces.resize_with(2 * rule.matches.len(), || None);
         let mut summary = Summary::default();
@@ -364,6 +396,7 @@ impl Encoder<'_> {
             source: rule.clone(),
             pieces,
             entries: entries.len(),
+            joined: joined_matches(rule, prefixes).collect(),
             summary,
         })
     }
@@ -381,10 +414,11 @@ impl Encoder<'_> {
                 route_options::override_policies(route, options);
                 if options.gateway_api.is_some() {
                     routes::compact(route);
-                } else if proxy.behaviour().is_ikada()
-                    && let Some(policy) = resilience::retries_of(route)
-                {
-                    resilience::select_other_hosts(policy, true);
+                } else if proxy.behaviour().is_ikada() {
+                    if let Some(policy) = resilience::retries_of(route) {
+                        resilience::select_other_hosts(policy, true);
+                    }
+                    routes::compact(route);
                 }
             }
             delivery::split_by_method(&mut routes);

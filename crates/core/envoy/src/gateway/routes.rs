@@ -5,6 +5,7 @@ use super::{
     cors,
 };
 use crate::{
+    parts::delivery,
     policies::{
         conf::{decimal, duration, fraction},
         http_route::{header, redirect_code, replace_path},
@@ -323,8 +324,9 @@ impl<'p, 'a> Routes<'p, 'a> {
     }
 }
 
-/// Leaves out the parts of a route that have no effect. Envoy loads all routes of a filter chain
-/// again when one changes, and pays for each message in them. Kuma's rules keep Kuma's form.
+/// Gives a route the cheapest form with the same effect. Envoy loads all routes of a filter chain
+/// again when one changes, and pays for each message in them. In Kuma's mode, Kuma's rules keep
+/// Kuma's form.
 pub(super) fn compact(route: &mut Route) {
     let Some(Action::Route(action)) = &mut route.action else {
         return;
@@ -344,6 +346,7 @@ pub(super) fn compact(route: &mut Route) {
     });
     if let Some(policy) = &mut action.retry_policy {
         policy.retry_back_off.take_if(|given| *given == of_envoy);
+        delivery::list_first_errors(policy);
     }
 }
 

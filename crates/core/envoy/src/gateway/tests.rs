@@ -11,7 +11,7 @@ use crate::{
     wire::encode::encode,
 };
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
-use ikada_model::{Json, Key, Kind, Labels, Timestamp, labels};
+use ikada_model::{Json, Key, Kind, Labels, Timestamp, labels, mesh::installed};
 use ikada_policy::{
     MatchOptions, Matched,
     budget::{self, Limits},
@@ -419,19 +419,37 @@ fn any_other_change() -> impl Strategy<Value = Op> {
     })
 }
 
+fn mesh_in_mode(is_ikada: bool) -> Op {
+    let mut mesh = put(Kind::Mesh, MESH, json!({}));
+    if is_ikada {
+        mesh.labels = installed::labels();
+    }
+    Op::Put(mesh)
+}
+
+fn any_change() -> impl Strategy<Value = Op> {
+    prop_oneof![
+        5 => any_route(),
+        5 => any_other_change(),
+        1 => any::<bool>().prop_map(mesh_in_mode),
+    ]
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 50, ..ProptestConfig::with_cases(24) })]
 
     #[test]
     fn following_edits_equals_generating_at_once(
-        changes in vec(prop_oneof![any_route(), any_other_change()], 8..20),
+        is_ikada in any::<bool>(),
+        changes in vec(any_change(), 8..20),
     ) {
-        check_changes(changes);
+        check_changes(is_ikada, changes);
     }
 }
 
-fn check_changes(changes: Vec<Op>) {
+fn check_changes(is_ikada: bool, changes: Vec<Op>) {
     let mut site = Site::new(json!(listeners()));
+    site.apply(mesh_in_mode(is_ikada));
     let memo = Memo::default();
     // The search for an ExternalService is charged for those of other services too, but they are
     // no input of its result. So its cached cost can be outdated.

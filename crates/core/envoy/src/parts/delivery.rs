@@ -17,7 +17,7 @@ use crate::{
     wire::{
         encode::pack,
         headers,
-        proto::{header_with, matching},
+        proto::{header_with, matching, prefix},
         resources::{ClusterItem, Hcm},
     },
 };
@@ -49,6 +49,7 @@ const UNDELIVERED_FLAGS: [&str; 3] = ["UF", "UH", "UO"];
 pub(crate) const ATTEMPT: &str = "x-ikada-attempt";
 const ATTEMPT_FORMAT: &str = "%UPSTREAM_REQUEST_ATTEMPT_COUNT%:%RESP(:status)%:%RESP(grpc-status)%";
 const FIRST_GATEWAY_ERROR: &str = "1:50[234]:.*";
+const FIRST_GATEWAY_ERROR_PREFIXES: [&str; 3] = ["1:502:", "1:503:", "1:504:"];
 
 /// The default conditions if a user has chosen the number of retries. No policy results in this
 /// order, so it identifies them.
@@ -149,6 +150,16 @@ pub(crate) fn set_initial_conditions(policy: &mut RetryPolicy) {
     policy
         .retriable_headers
         .push(header_with(ATTEMPT, matching(FIRST_GATEWAY_ERROR)));
+}
+
+/// Writes the condition of [`set_initial_conditions`] without an expression, which Envoy would
+/// compile for each route.
+pub(crate) fn list_first_errors(policy: &mut RetryPolicy) {
+    let expression = header_with(ATTEMPT, matching(FIRST_GATEWAY_ERROR));
+    let headers = &mut policy.retriable_headers;
+    if headers.pop_if(|last| *last == expression).is_some() {
+        headers.extend(FIRST_GATEWAY_ERROR_PREFIXES.map(|it| header_with(ATTEMPT, prefix(it))));
+    }
 }
 
 /// Sets the default conditions of gRPC. Every call is a POST, so its routes need no copy.

@@ -1,6 +1,6 @@
 //! Builtin gateways: what Kuma's recordings do not show, and what a change costs.
 
-use crate::common::Filler;
+use crate::{common::Filler, golden::as_installed};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_envoy::{
     GenerateError, Generation, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
@@ -119,6 +119,29 @@ fn a_listener_without_routes_answers_404_beside_one_with_routes() {
     };
     assert!(first_route(80)["route"].is_object());
     assert_eq!(first_route(81)["directResponse"]["status"], 404);
+}
+
+/// The conditions of the routes on port 80.
+fn route_matches(w: &Filler) -> Value {
+    let xds = configured(w).unwrap();
+    let routes = &xds[type_urls::ROUTE]["edge:HTTP:80:*"]["virtualHosts"][0]["routes"];
+    Value::from_iter(routes.items().iter().map(|route| route["match"].clone()))
+}
+
+#[test]
+fn a_prefix_has_one_route_in_ikadas_mode_unless_routes_count_requests() {
+    let separate = json!([{"path": "/a"}, {"prefix": "/a/"}]);
+    let mut w = mesh(json!([{"port": 80, "protocol": "HTTP"}]));
+    w.put(&policy("MeshHTTPRoute", "a", json!({}), rules("/a", "web")));
+    assert_eq!(route_matches(&w), separate);
+
+    let mut w = as_installed(w);
+    assert_eq!(route_matches(&w), json!([{"pathSeparatedPrefix": "/a"}]));
+
+    let rate = json!({"requestRate": {"num": 5, "interval": "1s"}});
+    let limit = json!({"default": {"local": {"http": rate}}});
+    w.put(&policy("MeshRateLimit", "limit", json!({}), limit));
+    assert_eq!(route_matches(&w), separate);
 }
 
 #[test]

@@ -19,7 +19,7 @@ use ikada_model::{
 };
 pub use legacy_routes::{hosts_of_gateway_routes, rules_of_gateway_route, selects};
 use std::collections::BTreeMap;
-pub use table::{Entry, Host, HostRank, Rule, ordered};
+pub use table::{Entry, Host, HostRank, PrefixRoutes, Rule, ordered, ordered_with};
 
 /// A listener of a MeshGateway on one Dataplane.
 pub struct Listener<'a> {

@@ -106,12 +106,67 @@ impl Rule {
     }
 }
 
-/// The routes of a host, most specific first. A prefix matches whole segments, so `/a` becomes the
+/// How many routes the prefixes of a host get. It does not change which rule takes a request.
+pub enum PrefixRoutes<'r> {
+    /// As in Kuma, `/a` has a route for the prefix `/a/`, and one for the path `/a`.
+    Separate,
+    /// One route takes both, unless the path is in this set.
+    JoinedExcept(HashSet<&'r str>),
+}
+
+impl<'r> PrefixRoutes<'r> {
+    /// Joins all prefixes of a host but those whose path has an exact route in any case. That route
+    /// would come before the joined ones, and take their requests.
+    pub fn joined(rules: &'r [Arc<Rule>]) -> Self {
+        let mut separate = HashSet::new();
+        for rule in rules {
+            for (kind, path) in rule.matches.iter().map(path_of) {
+                match kind {
+                    PathMatchType::Exact => separate.insert(path),
+                    PathMatchType::PathPrefix if rule.replaces_prefix() => {
+                        separate.insert(path.trim_end_matches('/'))
+                    }
+                    _ => continue,
+                };
+            }
+        }
+        PrefixRoutes::JoinedExcept(separate)
+    }
+
+    /// Whether this match of a rule is a prefix that gets only one route.
+    pub fn joins(&self, rule: &Rule, matcher: &Match) -> bool {
+        let (kind, path) = path_of(matcher);
+        let path = path.trim_end_matches('/');
+        let keeps_precedence = rule.is_standard()
+            || matches!(self, PrefixRoutes::JoinedExcept(separate) if !separate.contains(path));
+
+        // Envoy's `path_separated_prefix` accepts no other values, and cannot be replaced by `/`.
+        keeps_precedence
+            && kind == PathMatchType::PathPrefix
+            && path.starts_with('/')
+            && !path.contains(['?', '#'])
+            && !rule.replaces_prefix()
+    }
+}
+
+fn path_of(matcher: &Match) -> (PathMatchType, &str) {
+    let path = matcher.path.as_ref();
+    path.map_or((PathMatchType::PathPrefix, "/"), |path| {
+        (path.match_type, path.value.as_str())
+    })
+}
+
+/// The routes of a host in Kuma's form, most specific first.
+pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
+    ordered_with(rules, &PrefixRoutes::Separate)
+}
+
+/// The routes of a host, most specific first. A prefix matches whole segments, so `/a` takes the
 /// prefix `/a/` and the path `/a`, unless some rule has that exact path.
 ///
 /// If all rules follow Gateway API, a more exact host name comes before a more specific match, and
 /// ranks decide ties. Beside any other rule they do not, so that they take no requests from it.
-pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
+pub fn ordered_with<'r>(rules: &'r [Arc<Rule>], prefixes: &PrefixRoutes<'_>) -> Vec<Entry<'r>> {
     let matches = || {
         rules
             .iter()
@@ -124,12 +179,7 @@ pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
         .collect();
     let mut entries = Vec::new();
     for (rule, matcher) in matches() {
-        let (kind, value) = matcher
-            .path
-            .as_ref()
-            .map_or((PathMatchType::PathPrefix, "/"), |path| {
-                (path.match_type, path.value.as_str())
-            });
+        let (kind, value) = path_of(matcher);
         budget::bytes(2 * (size_of::<Entry<'_>>() + value.len()));
         let entry = |kind, path: String, is_whole_prefix| Entry {
             rule,
@@ -144,22 +194,18 @@ pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
             continue;
         }
         let trimmed = value.trim_end_matches('/');
-        // Envoy's `path_separated_prefix` accepts no other values, and cannot be replaced by `/`.
-        let includes_whole_prefix = rule.is_standard()
-            && trimmed.starts_with('/')
-            && !trimmed.contains(['?', '#'])
-            && !rule.replaces_prefix();
+        let includes_whole_prefix = prefixes.joins(rule, matcher);
         entries.push(Entry {
             includes_whole_prefix,
             ..entry(kind, format!("{trimmed}/"), false)
         });
         let whole = if trimmed.is_empty() { "/" } else { trimmed };
         let needs_whole = if rule.is_standard() {
-            !trimmed.is_empty() && !includes_whole_prefix
+            !trimmed.is_empty()
         } else {
             !exact.contains(whole) && (!trimmed.is_empty() || rule.replaces_prefix())
         };
-        if needs_whole {
+        if needs_whole && !includes_whole_prefix {
             entries.push(entry(PathMatchType::Exact, whole.to_owned(), true));
         }
     }
