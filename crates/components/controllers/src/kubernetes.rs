@@ -9,8 +9,8 @@ use ikada_model::{
     mesh::installed,
     mesh_service::LabelSelector,
 };
-use ikada_world::{NamespacedTag, World};
-use std::net::IpAddr;
+use ikada_world::{NamespacedTag, SelectorTerm, World};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 /// The default HostnameGenerators of Universal. Their names have no namespace, so the Services of
 /// two namespaces would compete for them.
@@ -59,17 +59,39 @@ pub fn selecting(world: &World, dataplane: &Resource) -> Vec<String> {
     if NamespacedTag::of(dataplane).is_empty() {
         return Vec::new();
     }
-    let mut names = dataplane.labels.keys();
-    let is_switching = names.any(|name| name.starts_with(labels::SWITCHING_PREFIX));
     let takes = |spec: &MeshService| spec.selector.inbounds(dataplane).is_some();
     let selects = |service: &Resource| {
         service.view::<MeshService>().is_some_and(takes)
-            || is_switching && switching_pods(service).as_ref().is_some_and(takes)
+            || switching_pods(service).as_ref().is_some_and(takes)
     };
-    let all = world.list_in(Kind::MeshService, dataplane.mesh());
-    all.filter(|service| selects(service) && service.is_derived_from_kubernetes())
-        .map(|service| service.name().to_owned())
-        .collect()
+
+    let names: BTreeSet<&str> = candidates(world, dataplane)
+        .filter(|service| service.is_derived_from_kubernetes() && selects(service))
+        .map(|service| service.name())
+        .collect();
+    names.into_iter().map(str::to_owned).collect()
+}
+
+/// At least the MeshServices of [`selecting`], from the indexes.
+fn candidates<'w>(
+    world: &'w World,
+    dataplane: &'w Resource,
+) -> impl Iterator<Item = &'w Arc<Resource>> {
+    let mesh = dataplane.mesh();
+    let by_selector = SelectorTerm::of_selected(dataplane)
+        .into_iter()
+        .chain([SelectorTerm::of_name(dataplane.name())])
+        .flat_map(move |term| world.selecting(Kind::MeshService, mesh, term));
+
+    let switched = dataplane
+        .labels
+        .keys()
+        .filter_map(|label| label.strip_prefix(labels::SWITCHING_PREFIX))
+        .flat_map(move |name| {
+            let wanted = Tags::from([(labels::SERVICE_NAME.to_owned(), name.to_owned())]);
+            world.candidates(Kind::MeshService, mesh, &wanted)
+        });
+    by_selector.chain(switched)
 }
 
 /// The addresses and ports by which the cluster's DNS leads to an inbound of a Pod, each with the
@@ -197,6 +219,47 @@ mod tests {
 
         let world = planned(&apply(&world, vec![green()]), &mut planner, &Work::WHOLE);
         assert!(!accepts_green(&world));
+    }
+
+    #[test]
+    fn a_pod_is_compared_only_with_the_services_that_may_select_it() {
+        let service = |name: &str, selector: Value| {
+            derived(
+                Kind::MeshService,
+                name,
+                json!({"selector": selector}),
+                json!({}),
+            )
+        };
+        let by_tag = |app: &str| json!({"dataplaneTags": {"app": app, labels::NAMESPACE: "shop"}});
+        let by_name = |pod: &str| json!({"dataplaneRef": {"name": format!("{pod}.shop")}});
+        let by_label =
+            |key: &str, value: &str| json!({"dataplaneLabels": {"matchLabels": {key: value}}});
+        let mut all = vec![
+            put(Kind::Mesh, "", "m", json!({})),
+            pod("blue-1", "blue", "", "Ready"),
+            service("by-label", by_label(labels::WORKLOAD, "sa")),
+            service("by-name", by_name("blue-1")),
+            service("by-tag", by_tag("blue")),
+            service("of-namespace", by_label(labels::NAMESPACE, "shop")),
+        ];
+        for other in (0..20).map(|number| format!("other-{number}")) {
+            all.extend([
+                service(
+                    &format!("{other}-label"),
+                    by_label(labels::WORKLOAD, &other),
+                ),
+                service(&format!("{other}-name"), by_name(&other)),
+                service(&format!("{other}-tag"), by_tag(&other)),
+            ]);
+        }
+        let world = apply(&World::empty(), all);
+        let pod = world.find(Kind::Dataplane, "m", "blue-1.shop").unwrap();
+
+        let expected = ["by-label", "by-name", "by-tag", "of-namespace"];
+        let expected = expected.map(|name| format!("{name}.shop"));
+        assert_eq!(super::selecting(&world, pod), expected);
+        assert_eq!(super::candidates(&world, pod).count(), expected.len());
     }
 
     #[test]

@@ -118,7 +118,7 @@ impl Matches {
         }
         if let Some(selector) = selector {
             let found: Found = world
-                .list_in(Kind::MeshService, mesh)
+                .candidates(Kind::MeshService, mesh, &selector.match_labels)
                 .filter(|r| selects(&selector, r))
                 .map(|r| (r.key.name.clone(), shown(r)))
                 .collect();

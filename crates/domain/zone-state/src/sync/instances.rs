@@ -8,7 +8,7 @@ use ikada_model::{
     Key, Kind, Resource, kinds::mesh_multi_zone_service::MeshMultiZoneService, mesh::MeshBehaviour,
     mesh_service::InstanceCounts,
 };
-use ikada_world::{Change, World};
+use ikada_world::{Change, SelectorTerm, World};
 use serde::Deserialize;
 
 #[derive(Default, Deserialize)]
@@ -32,8 +32,9 @@ pub(super) fn counts(world: &World, service: &Resource) -> Option<InstanceCounts
     // Any other mesh needs only to know that the zone may have a last resort.
     let is_used = proxies.total > 0
         && (proxies.healthy == 0 || world.mesh_behaviour(service.mesh()).is_ikada())
-        && world
-            .list_in(Kind::MeshMultiZoneService, service.mesh())
+        && SelectorTerm::of_selected(service)
+            .into_iter()
+            .flat_map(|term| world.selecting(Kind::MeshMultiZoneService, service.mesh(), term))
             .any(|multi_zone| selects(multi_zone, service));
     is_used.then_some(InstanceCounts {
         ready: proxies.healthy,
@@ -51,11 +52,24 @@ pub fn relabelled_by<'w>(world: &'w World, change: &Change) -> Vec<&'w Key> {
             .list_in(Kind::MeshService, &key.name)
             .map(|service| &service.key)
             .collect(),
-        Some(key) if key.kind == Kind::MeshMultiZoneService => world
-            .list_in(Kind::MeshService, &key.mesh)
-            .filter(|service| versions.iter().flatten().any(|it| selects(it, service)))
-            .map(|service| &service.key)
+        Some(key) if key.kind == Kind::MeshMultiZoneService => versions
+            .into_iter()
+            .flatten()
+            .flat_map(|multi_zone| members_of(world, multi_zone))
             .collect(),
         _ => Vec::new(),
     }
+}
+
+fn members_of<'w>(world: &'w World, multi_zone: &Resource) -> Vec<&'w Key> {
+    let Some(spec) = multi_zone.view::<MeshMultiZoneService>() else {
+        return Vec::new();
+    };
+
+    let wanted = &spec.selector.mesh_service.match_labels;
+    world
+        .candidates(Kind::MeshService, multi_zone.mesh(), wanted)
+        .filter(|service| selects(multi_zone, service))
+        .map(|service| &service.key)
+        .collect()
 }
