@@ -46,10 +46,10 @@ impl Proxies {
         living: &BTreeSet<String>,
         stop: &CancellationToken,
     ) {
-        let is_abandoned = |subscription: &Value| {
-            let instance = subscription["controlPlaneInstanceId"].text();
-            instance == self.options.instance_id || !living.contains(instance)
-        };
+        let has_left =
+            |instance: &str| instance == self.options.instance_id || !living.contains(instance);
+        let is_abandoned =
+            |subscription: &Value| has_left(subscription["controlPlaneInstanceId"].text());
 
         let insights = ProxyKind::ALL.map(|kind| world.list(kind.insight()));
         for r in insights.into_iter().flatten() {
@@ -62,7 +62,10 @@ impl Proxies {
             if self.connected(&id).is_some() {
                 continue;
             }
-            if subscriptions(r).iter().all(|s| s.disconnect_time.is_some()) {
+            let mut open = subscriptions(r)
+                .iter()
+                .filter(|s| s.disconnect_time.is_none());
+            if !open.any(|s| has_left(&s.control_plane_instance_id)) {
                 continue;
             }
 
