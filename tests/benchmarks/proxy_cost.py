@@ -87,8 +87,6 @@ class Costs:
 
     def connect(self) -> str:
         """The background grows with the proxies, so it is not known and not subtracted."""
-        if self.has_churn:
-            self.wait_for_batch()
         used = self.read() - self.before_growth
         return (
             f"{1000 * used.cpu / self.added:,.2f} ms, {used.sent / self.added / 1000:,.1f} KB, "

@@ -7,9 +7,12 @@ waits for no batch, and so cannot subtract the background. `--only capacity` mea
 of a node follows from: the steady CPU and memory, and the loss of the leader. Storms of
 reconnects need root, and are in `tests.benchmarks.storms`.
 
-A step that fails is reported, and the run goes on. A size that would not fit into the memory or the
-time is reduced, and the run ends at once if it reaches either limit. The exit code is 1 if a step
-has failed or was cut short.
+If the limit of open files is too low, several proxies share a connection. Each still has its own
+stream, certificate and pings, but the nodes save the handshakes and buffers of the others.
+
+A step that fails is reported, and the run goes on. The first size must fit into the memory. A later
+one that would not fit into the memory or the time is reduced, and the run ends at once if it
+reaches either limit. The exit code is 1 if a step has failed or was cut short.
 """
 
 import argparse
@@ -44,6 +47,13 @@ STALL_LIMIT = 600
 PROGRESS = 20
 # A service of the installed mesh has at least this many instances, including the proxies.
 INSTANCES = 3
+# The least KiB that a node needs for each service and for each proxy of the mesh, and that all
+# programs together need for each connected proxy.
+SERVICE_KIB = 25
+STORED_PROXY_KIB = 10
+CONNECTED_PROXY_KIB = 70
+# These groups of --only have the cost of connecting, which includes the next batch.
+CONNECT_COSTS = {"costs", "policies", "capacity"}
 ONE_SERVICE_POLICY = {
     "type": "MeshTimeout",
     "mesh": "default",
@@ -241,14 +251,27 @@ class Run:
     def grow(self) -> str:
         self.costs.begin_growth(self.proxies)
         instances = math.ceil(self.proxies / self.options.services)
+        has_batches = self.costs.has_churn and bool(CONNECT_COSTS & set(self.options.only))
+        fields = {"batches": True} if has_batches else {}
         with self.nodes[-1].timed_writes() as writes:
-            report = self.generator.step("grow", instances=instances, timeout=self.timeout)
-        return (
+            report = self.generator.step(
+                "grow", instances=instances, timeout=self.timeout, **fields
+            )
+
+        result = (
             f"{self.costs.added:,} new proxies, {report['responses']:,} responses, "
             f"{report['bytes'] / 1e6:,.0f} MB, {report['catalogues']:,} proxies have a catalogue; "
             f"a write meanwhile: p50 {1000 * statistics.median(writes):,.0f} ms, "
-            f"at most {1000 * max(writes):,.0f} ms"
+            f"at most {1000 * max(writes):,.0f} ms; "
+            f"all configured after {report['connect']['max'] / 1000:.1f} s"
         )
+        if has_batches:
+            latency = report["propagation"]["request"]
+            result += (
+                f"; a new instance in use meanwhile: p50 {latency['p50']:,.0f} ms, "
+                f"at most {latency['max']:,.0f} ms; last batch after {report['seconds']:.1f} s"
+            )
+        return result
 
     def change(self, step: str, **fields: object) -> str:
         times = self.generator.step(step, **{"timeout": "2m", **fields})["propagation"]
@@ -389,7 +412,7 @@ class Run:
         change = self.change
         churn = {"rate": 20, "for": "5s"}
         costs = self.costs
-        yield "costs policies capacity", "each proxy: connect", costs.connect
+        yield " ".join(CONNECT_COSTS), "each proxy: connect", costs.connect
         yield "costs policies capacity", "each proxy: background", costs.background
         yield "costs policies mesh-wide capacity", "each proxy: memory", costs.memory
         if self.is_installed:
@@ -477,6 +500,28 @@ def largest(costs: list[tuple[int, float]], limit: float) -> float:
         return math.inf
     (size_before, cost_before), (size, cost) = costs[-2:]
     return size + (limit - cost) * (size - size_before) / (cost - cost_before)
+
+
+def shortage(options: argparse.Namespace) -> str | None:
+    """Says why this machine cannot run the sizes, if that is certain before the start."""
+    fewest = proxies_per_connection(options.sizes[-1])
+    if options.per_connection < fewest:
+        return (
+            f"{options.sizes[-1]:,} proxies need more open files than the limit allows. "
+            f"Raise it (ulimit -Hn), or pass --per-connection {fewest}"
+        )
+
+    available = memory_bytes("/proc/meminfo", "MemAvailable") - options.keep_free * GIB
+    fixed = options.nodes * options.services * SERVICE_KIB * 1024
+    each = (options.nodes * STORED_PROXY_KIB + CONNECTED_PROXY_KIB) * 1024
+    needed = fixed + options.sizes[0] * each
+    if needed > available:
+        return (
+            f"{options.sizes[0]:,} proxies need at least {needed / GIB:.1f} GiB, "
+            f"and {max(0, available) / GIB:.1f} GiB are available. "
+            f"Pass --sizes below {max(0, (available - fixed) / each):,.0f}, or a lower --keep-free"
+        )
+    return None
 
 
 def arguments() -> argparse.Namespace:
@@ -607,6 +652,8 @@ def arguments() -> argparse.Namespace:
     if options.keep and options.keep.exists():
         parser.error(f"{options.keep} exists already")
     options.per_connection = options.per_connection or proxies_per_connection(options.sizes[-1])
+    if reason := shortage(options):
+        parser.error(reason)
     return options
 
 
@@ -614,10 +661,15 @@ def real_path(text: str) -> Path:
     return Path(text).resolve()
 
 
+def terminate(*_: object) -> None:
+    """Leaving through the exception kills the processes, which no second signal may interrupt."""
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    sys.exit(1)
+
+
 def main() -> int:
     options = arguments()
-    # Leaving through the exception kills the processes.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    signal.signal(signal.SIGTERM, terminate)
     options.json.parent.mkdir(parents=True, exist_ok=True)
     print(
         f"{options.services:,} services, {options.per_connection} proxies on each connection, "

@@ -365,6 +365,10 @@ pub struct Stop {}
 pub struct Grow {
     /// The instances of each service.
     pub instances: usize,
+    /// In the installed mesh, the step lasts until every proxy has got its next batch. It also
+    /// measures new instances of services in use while the proxies start.
+    #[serde(default)]
+    pub batches: bool,
     /// Longest time until all are configured.
     #[serde(default = "five_minutes")]
     pub timeout: Span,
@@ -568,6 +572,9 @@ impl Scenario {
             }
             Step::Grow(g) if !(1..=self.instances).contains(&g.instances) => {
                 bail!("grow.instances must be from 1 to {}", self.instances)
+            }
+            Step::Grow(g) if g.batches && self.installed.is_none() => {
+                bail!("grow.batches needs the field installed")
             }
             Step::FirstUse(_) | Step::UsedEndpoints(_) | Step::UnusedEndpoints(_)
                 if self.first_use == 0 =>

@@ -1,11 +1,13 @@
 //! The steps of a scenario.
 
+mod growth;
+
 use crate::{
     changes::Change,
     fleet::Fleet,
     proxy,
     report::{Propagation, Report, Spread},
-    scenario::{Churn, FirstUse, Grow, Nack, Reconnect, Slow, Step, Times},
+    scenario::{Churn, FirstUse, Nack, Reconnect, Slow, Step, Times},
     topology::Topology,
 };
 use anyhow::{Context, Result, bail};
@@ -222,15 +224,6 @@ impl Fleet {
         Ok(report)
     }
 
-    async fn grow_to(&self, g: &Grow) -> Result<Report> {
-        let measure = self.measure();
-        let new = self.grow(g.instances, g.timeout.0).await?;
-        Ok(Report {
-            connect: Some(self.configured_after(new, measure.start, false)),
-            ..self.measured("grow", &measure)
-        })
-    }
-
     async fn first_use(&self, f: &FirstUse) -> Result<Report> {
         let measure = self.measure();
         self.on_first_use()
@@ -331,29 +324,37 @@ impl Fleet {
         let mut collected = Collected::default();
         let measure = self.measure();
         for (turn, service) in (1..=t.times).zip(self.topology.unused().cycle()) {
-            let n = self.shared.next_extra();
-            let instance = self.topology.extra(n, service);
-            let write = self.api.put(&instance, self.topology.mesh());
             if turn < t.times {
-                write.await?;
+                let instance = self.topology.extra(self.shared.next_extra(), service);
+                self.api.put(&instance, self.topology.mesh()).await?;
                 sleep(t.pause.0).await;
             } else {
-                let address = self.topology.address_of_extra(n);
-                self.shared.skips_churn.store(true, Ordering::Relaxed);
-                let change = Change::endpoint_added(service, &address, self.everybody());
-                self.change(
-                    &change.of_unused_service(),
-                    write,
-                    t.timeout.0,
-                    &mut collected,
-                )
-                .await?;
+                self.await_batch(service, t.timeout.0, &mut collected)
+                    .await?;
             }
         }
         Ok(Report {
             propagation: Some(collected.propagation()),
             ..self.measured("unusedInstances", &measure)
         })
+    }
+
+    /// Adds an instance to an unused service, and waits until all proxies have it.
+    async fn await_batch(
+        &self,
+        service: usize,
+        limit: Duration,
+        into: &mut Collected,
+    ) -> Result<()> {
+        let n = self.shared.next_extra();
+        let address = self.topology.address_of_extra(n);
+        let change = Change::endpoint_added(service, &address, self.everybody());
+        self.shared.skips_churn.store(true, Ordering::Relaxed);
+
+        let instance = self.topology.extra(n, service);
+        let write = self.api.put(&instance, self.topology.mesh());
+        self.change(&change.of_unused_service(), write, limit, into)
+            .await
     }
 
     async fn new_service(&self, t: &Times) -> Result<Report> {
@@ -532,14 +533,7 @@ impl Fleet {
         let mut collected = Collected::default();
         for (change, written) in waiting {
             change.answer_at(written.await.context("a write")??);
-            // All changes are under way, so the timeout of one is that of the others too.
-            let missing = if collected.missed == 0 {
-                self.missing(&change, c.timeout.0).await
-            } else {
-                change.missing()
-            };
-            collected.add(&change, &missing, &self.topology);
-            self.forget(&change);
+            self.collect(&change, c.timeout.0, &mut collected).await;
         }
         report.propagation = Some(collected.propagation());
         for Instance { number: n, .. } in alive {
@@ -549,6 +543,18 @@ impl Fleet {
         }
         self.quiet(SILENCE, QUIET).await;
         Ok(report)
+    }
+
+    /// Waits for one of several changes that are all under way. So the timeout of one is that of
+    /// the others too.
+    async fn collect(&self, change: &Arc<Change>, limit: Duration, into: &mut Collected) {
+        let missing = if into.missed == 0 {
+            self.missing(change, limit).await
+        } else {
+            change.missing()
+        };
+        into.add(change, &missing, &self.topology);
+        self.forget(change);
     }
 
     fn begin(&self, change: &Arc<Change>) {
