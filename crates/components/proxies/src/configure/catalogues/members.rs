@@ -69,7 +69,7 @@ pub(super) struct Members {
     general_version: u64,
     /// The users of changed services. They do not wait behind a change that affects everybody.
     pressing: Line,
-    /// The users of services that have only gained further instances. In a storm, that is everybody.
+    /// The users of services that have only gained further instances. In a storm, all are.
     gaining: Line,
     /// Those that have [`Member::gained_pages`].
     lacking_instances: Line,
