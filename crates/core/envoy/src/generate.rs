@@ -61,6 +61,22 @@ pub fn match_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Matched, 
     })
 }
 
+/// What policies say about the listeners of a gateway. Those take no `to` item for a service.
+pub fn match_listeners(context: &ProxyContext<'_>, memo: &Memo) -> Result<Matched, GenerateError> {
+    let options = MatchOptions {
+        include_shadow: context.include_shadow,
+        ..Default::default()
+    };
+    with_view(context, memo, |gateway| {
+        Ok(matching::for_mesh_and_services(
+            gateway,
+            context.dataplane,
+            &options,
+            &BTreeSet::new(),
+        ))
+    })
+}
+
 /// Does some work with the view of a Dataplane, within the budget of a generation.
 pub(crate) fn with_view<T>(
     context: &ProxyContext<'_>,

@@ -81,7 +81,7 @@ pub use gateway::{
 };
 pub use generate::{
     Generation, generate, generate_base, generate_shared, generate_traced,
-    generate_without_services, match_shared,
+    generate_without_services, match_listeners, match_shared,
 };
 pub use ikada_policy::budget::Limits as Budget;
 pub use ingress::probes::IngressProbe;

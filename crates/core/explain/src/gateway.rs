@@ -21,7 +21,8 @@ pub fn gateway_routes(
     proxy: &Resource,
 ) -> Option<GatewayRoutes> {
     let served = Proxy::served_by(proxy, Some(gateway))?;
-    let scope = PolicyScope::whole(world, &served);
+    // A listener takes no item for a service, and each would be merged with all of its routes.
+    let scope = PolicyScope::of_destinations(world, &served, []);
     let matched = match_proxy(world, &served, &scope, &MatchOptions::default());
 
     let older: Vec<&Arc<Resource>> = world

@@ -38,12 +38,30 @@ pub(crate) fn for_services(
     options: &MatchOptions,
     services: &BTreeSet<String>,
 ) -> Matched {
-    let indices = indices(mesh_view, false);
-    let mut matched = of_kinds(mesh_view, dataplane, options, false, &indices);
     if services.is_empty() {
-        return matched;
+        without_outbounds(mesh_view, dataplane, options)
+    } else {
+        for_mesh_and_services(mesh_view, dataplane, options, services)
     }
+}
 
+fn without_outbounds(
+    mesh_view: &MeshView<'_>,
+    dataplane: &Resource,
+    options: &MatchOptions,
+) -> Matched {
+    let indices = indices(mesh_view, false);
+    of_kinds(mesh_view, dataplane, options, false, &indices)
+}
+
+/// The same with the `to` items for the whole mesh, even if there are no services.
+pub(crate) fn for_mesh_and_services(
+    mesh_view: &MeshView<'_>,
+    dataplane: &Resource,
+    options: &MatchOptions,
+    services: &BTreeSet<String>,
+) -> Matched {
+    let mut matched = without_outbounds(mesh_view, dataplane, options);
     let world = mesh_view.world.unrecorded();
     let Some(proxy) = Proxy::new(world, dataplane) else {
         return matched;

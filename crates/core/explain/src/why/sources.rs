@@ -11,7 +11,7 @@ use crate::{
     site::MeshSite,
 };
 use ikada_api_types::{batch::ResourceId, explain::CallRoute};
-use ikada_envoy::{match_shared, partial, route_kind, virtual_hosts};
+use ikada_envoy::{match_listeners, match_shared, partial, route_kind, virtual_hosts};
 use ikada_model::{
     Dataplane, Json, Key, Kind, Kri, Resource, Tags, TargetRefKind, dataplane::Inbound,
     kinds::mesh_gateway::MeshGateway,
@@ -230,13 +230,14 @@ impl PathProxy<'_> {
     ) -> Vec<ResourceId> {
         let PathProxy { site, proxy, .. } = *self;
         let zone = &site.zone;
+        let target = OutboundTarget::of(&zone.world, listener);
         let matched = match &self.config.only_services {
             Some(services) => zone.in_parts(proxy, |context, memo| {
                 partial::match_services(context, memo, services)
             }),
-            None => zone.with_context(proxy, match_shared).ok(),
+            None if target.is_some() => zone.with_context(proxy, match_shared).ok(),
+            None => zone.with_context(proxy, match_listeners).ok(),
         };
-        let target = OutboundTarget::of(&zone.world, listener);
 
         let (defining, mut all) = match (&matched, &target) {
             (Some(matched), Some(target)) => of_outbound(site, proxy, matched, target, entered),

@@ -338,8 +338,8 @@ fn a_global_names_a_zones_policy_as_it_stores_it() {
     );
 }
 
-#[test]
-fn a_gateway_lists_its_routes_in_the_order_in_which_they_match() {
+/// The gateway `edge` with an HTTP and a TCP listener, and its proxy.
+fn edge() -> [Value; 2] {
     let tags = json!({"kuma.io/service": "edge"});
     let gateway = json!({
         "type": "MeshGateway",
@@ -352,6 +352,59 @@ fn a_gateway_lists_its_routes_in_the_order_in_which_they_match() {
         "name": "edge-1",
         "networking": {"address": "10.0.0.9", "gateway": {"type": "BUILTIN", "tags": tags}},
     });
+    [gateway, proxy]
+}
+
+#[test]
+fn a_gateway_shows_its_routes_beside_many_routes_for_services() {
+    const TEAMS: usize = 150;
+    let rules = |path: &str| {
+        let backends = json!({"backendRefs": [{"kind": "MeshService", "name": "backend"}]});
+        json!([{"matches": [{"path": {"type": "Exact", "value": path}}], "default": backends}])
+    };
+    let of_team = |number: usize| {
+        let name = format!("team-{number}");
+        let spec = json!({"selector": {}, "ports": [{"port": 80, "appProtocol": "http"}]});
+        let service = json!({"kind": "MeshService", "name": name});
+        let inside = json!({"to": [{"targetRef": service, "rules": rules("/inside")}]});
+        let published = json!({
+            "targetRef": {"kind": "MeshGateway", "name": "edge"},
+            "to": [{"targetRef": {"kind": "Mesh"}, "rules": rules(&format!("/{name}"))}],
+        });
+        [
+            policy("MeshService", &name, spec),
+            policy("MeshHTTPRoute", &name, inside),
+            policy("MeshHTTPRoute", &format!("edge-{name}"), published),
+        ]
+    };
+    let teams = (0..TEAMS).flat_map(of_team);
+    let world = with(&shop(true), edge().into_iter().chain(teams));
+    let gateway = world.find(Kind::MeshGateway, "default", "edge").unwrap();
+    let proxy = world.find(Kind::Dataplane, "default", "edge-1").unwrap();
+    let question = Question {
+        mesh: "default".into(),
+        client: "edge".into(),
+        service: "backend".into(),
+        request: Request {
+            path: "/team-7".into(),
+            ..Request::default()
+        },
+        ..Question::default()
+    };
+
+    let table = gateway_routes(&world, gateway, proxy).unwrap();
+    let calls = Explainer::default().why(&world, &question).unwrap().calls;
+
+    assert_eq!(table.warnings, Vec::<String>::new());
+    assert_eq!(table.listeners[0].routes.len(), TEAMS);
+    let route = calls[0].route.clone().unwrap();
+    assert_eq!(route.policy.unwrap().name, "edge-team-7");
+}
+
+#[test]
+fn a_gateway_lists_its_routes_in_the_order_in_which_they_match() {
+    let tags = json!({"kuma.io/service": "edge"});
+    let [gateway, proxy] = edge();
     let rule = |path, service| {
         json!({
             "matches": [{"path": {"match": "PREFIX", "value": path}}],
