@@ -31,7 +31,9 @@ mod worker;
 
 use ikada_model::tunnel::{TunnelPlan, TunnelReport};
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
+
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a tunnel process starts with.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,6 +61,7 @@ pub enum WorkerEvent {
     /// It has taken over from the tunnel processes with these ids, which end with their
     /// connections.
     TookOverFrom(Vec<i32>),
+    /// It comes each [`REPORT_INTERVAL`] after the first plan, and so shows that the process runs.
     Report(TunnelReport),
 }
 

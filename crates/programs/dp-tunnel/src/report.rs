@@ -1,4 +1,4 @@
-//! Turns the states of the links into reports, and says when one differs from the last.
+//! Turns the states of the links into reports, and keeps the time at which each began.
 
 use crate::context::PROOF_LIFE;
 use ikada_model::tunnel::{LinkState, MAX_DETAIL_BYTES, TunnelLink, TunnelReport};
@@ -43,7 +43,6 @@ pub(crate) fn is_recent(time: Option<Instant>) -> bool {
 #[derive(Default)]
 pub(crate) struct ReportHistory {
     last: TunnelReport,
-    is_sent: bool,
     /// When `last` was taken over. Its links stand in for those that have no outcome yet.
     inherited_at: Option<Instant>,
 }
@@ -52,7 +51,6 @@ impl ReportHistory {
     pub fn inherit(last: TunnelReport) -> ReportHistory {
         ReportHistory {
             last,
-            is_sent: false,
             inherited_at: Some(Instant::now()),
         }
     }
@@ -61,18 +59,13 @@ impl ReportHistory {
         &self.last
     }
 
-    /// Offers the report to `send` unless that has taken an equal one.
-    pub fn update(&mut self, mut report: TunnelReport, send: impl FnOnce(&TunnelReport) -> bool) {
+    pub fn update(&mut self, mut report: TunnelReport) {
         report.problem = report.problem.map(shorten);
         report.links.sort_by(|a, b| name(a).cmp(&name(b)));
         for link in &mut report.links {
             self.continue_link(link);
         }
-
-        if !self.is_sent || report != self.last {
-            self.is_sent = send(&report);
-            self.last = report;
-        }
+        self.last = report;
     }
 
     fn continue_link(&self, link: &mut TunnelLink) {
@@ -113,33 +106,26 @@ mod tests {
         }
     }
 
-    fn sent(history: &mut ReportHistory, report: TunnelReport) -> Option<TunnelReport> {
-        let mut sent = None;
-        history.update(report, |report| sent.replace(report.clone()).is_none());
-        sent
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_successor_repeats_its_predecessors_state_only_while_the_proof_is_recent() {
         let up = report(LinkState::Up, 1000);
         let absent = report(LinkState::Absent, 2000);
         let mut history = ReportHistory::inherit(up.clone());
-        assert_eq!(sent(&mut history, absent.clone()), Some(up));
+        history.update(absent.clone());
+        assert_eq!(history.last(), &up);
 
         tokio::time::advance(PROOF_LIFE).await;
+        history.update(absent.clone());
 
-        assert_eq!(sent(&mut history, absent.clone()), Some(absent));
+        assert_eq!(history.last(), &absent);
     }
 
     #[test]
-    fn a_report_is_offered_until_it_is_taken_and_then_only_after_a_change() {
+    fn a_link_keeps_its_time_while_its_state_lasts() {
         let mut history = ReportHistory::default();
-        history.update(report(LinkState::Up, 1000), |_| false);
+        history.update(report(LinkState::Up, 1000));
+        history.update(report(LinkState::Up, 2000));
 
-        assert_eq!(
-            sent(&mut history, report(LinkState::Up, 2000)),
-            Some(report(LinkState::Up, 1000))
-        );
-        assert_eq!(sent(&mut history, report(LinkState::Up, 3000)), None);
+        assert_eq!(history.last(), &report(LinkState::Up, 1000));
     }
 }

@@ -1,7 +1,7 @@
 //! Follows plans, sends reports, and retires when a successor arrives.
 
 use crate::{
-    WorkerConfig, WorkerEvent, WorkerOrder,
+    REPORT_INTERVAL, WorkerConfig, WorkerEvent, WorkerOrder,
     closed::ClosedSide,
     context::Context,
     handover::{self, Inheritance, Listeners, Visitor},
@@ -18,7 +18,6 @@ use std::{
     os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 use tokio::{
     net::{UnixListener, UnixStream},
@@ -26,8 +25,6 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 use tokio_util::sync::DropGuard;
-
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Both sides always exist, and the one that the plan has no use for is empty.
 pub(crate) struct Worker {
@@ -227,10 +224,10 @@ impl Worker {
             links: [dialled, self.open.links()].concat(),
             problem: self.ports.problem(),
         };
-        self.history.update(report, |report| {
-            let event = WorkerEvent::Report(report.clone());
-            self.events.try_send(event).is_ok()
-        });
+        self.history.update(report);
+
+        let event = WorkerEvent::Report(self.history.last().clone());
+        self.events.try_send(event).ok();
     }
 
     /// The id of a process that has ended could soon be another's.

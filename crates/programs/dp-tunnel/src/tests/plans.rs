@@ -88,18 +88,13 @@ async fn a_new_address_of_an_open_ingress_cuts_no_call() {
 }
 
 #[tokio::test]
-async fn no_report_repeats_the_one_before() {
-    let (mut cloud, site) = cloud_and_site().await;
+async fn reports_go_on_while_nothing_changes() {
+    let (cloud, _site) = cloud_and_site().await;
     cloud.reaches(LinkState::Up).await;
 
-    cloud.change_plan(|_| {});
-    connect(&cloud, &site).await;
-    tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
-
-    let reports = cloud.process.reports();
-    assert!(
-        reports
-            .array_windows()
-            .all(|[before, after]| before != after)
-    );
+    until(|| {
+        let reports = cloud.process.reports();
+        reports.array_windows().any(|[one, next]| one == next)
+    })
+    .await;
 }

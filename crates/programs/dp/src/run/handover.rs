@@ -14,7 +14,7 @@ use super::{metrics_certificate::MetricsCertificate, prepare::Prepared};
 use crate::{
     host::{descriptors, workdir::write_secret},
     plan::Plan,
-    tunnels::TunnelProcesses,
+    tunnels::{RunningTunnels, TunnelProcesses},
 };
 use anyhow::{Context, bail, ensure};
 use ikada_dp_common::input::read_file;
@@ -78,8 +78,7 @@ pub struct State {
     pub hot_restart_version: String,
     /// The process ids of earlier Envoys.
     pub predecessors: Vec<i32>,
-    /// The ids of an ingress's tunnel processes.
-    tunnel_processes: Vec<i32>,
+    tunnels: RunningTunnels,
     descriptors: BTreeMap<String, RawFd>,
     /// The plan of the Envoy that serves. A program that cannot read it does without.
     serving: serde_json::Value,
@@ -162,7 +161,7 @@ impl Handover {
             dir: dir.to_owned(),
             program: called_as.map_or_else(std::env::current_exe, Ok)?,
             metrics_certificate: metrics_cert_path.map(MetricsCertificate::read),
-            tunnel_processes: TunnelProcesses::adopt(&state.tunnel_processes),
+            tunnel_processes: TunnelProcesses::adopt(state.tunnels.clone()),
             state,
         })
     }
@@ -227,7 +226,7 @@ impl Handover {
                 .filter(|pid| is_running(Pid::from_raw(*pid)))
                 .chain([envoy.as_raw()])
                 .collect(),
-            tunnel_processes: self.tunnel_processes.ids(),
+            tunnels: self.tunnel_processes.running(),
             descriptors: descriptors::numbers(),
             serving: serde_json::to_value(serving)?,
         };

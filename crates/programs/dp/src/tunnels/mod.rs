@@ -12,7 +12,7 @@ pub mod key;
 mod process;
 mod supervisor;
 
-pub use process::{TunnelProcesses, carry};
+pub use process::{RunningTunnels, TunnelProcesses, carry};
 
 use crate::{
     control_plane::{StreamForwarder, reports},
@@ -20,7 +20,7 @@ use crate::{
     services::readiness::{Readiness, ReadyState},
 };
 use ikada_dp_common::{dynamic::Source, tasks::TaskSet};
-use ikada_dp_tunnel::WorkerConfig;
+use ikada_dp_tunnel::{REPORT_INTERVAL, WorkerConfig};
 use ikada_enroll::check_in::ProxyName;
 use ikada_log::LogArgs;
 use ikada_model::tunnel::{self, PLAN_PATH};
@@ -94,6 +94,7 @@ impl IngressTunnels {
             is_draining: self.is_draining.subscribe(),
             reports: sender,
             processes,
+            report_interval: REPORT_INTERVAL,
         };
         let launch = self.launch.clone();
         let documents = self.documents.clone();

@@ -12,7 +12,9 @@ use nix::{
     unistd::Pid,
 };
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     io,
     os::unix::process::CommandExt,
     process::{Command, Stdio},
@@ -70,24 +72,49 @@ pub struct TunnelProcess {
     pub events: pipe::Receiver,
 }
 
-/// The tunnel processes that were not collected yet. So no other process can have their ids.
+/// What one program tells the next about its tunnel processes.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunningTunnels {
+    /// They were not collected yet, so no other process can have these ids.
+    ids: Vec<i32>,
+    /// The keys of other ingresses that any of them may accept.
+    accepted_keys: BTreeSet<String>,
+}
+
 #[derive(Clone, Default)]
-pub struct TunnelProcesses(Arc<Mutex<Vec<Pid>>>);
+pub struct TunnelProcesses(Arc<Mutex<RunningTunnels>>);
 
 impl TunnelProcesses {
     /// Takes over the children of the previous program.
-    pub fn adopt(ids: &[i32]) -> TunnelProcesses {
-        let pids = ids.iter().filter(|id| **id > 0).copied().map(Pid::from_raw);
-        TunnelProcesses(Arc::new(Mutex::new(pids.collect())))
+    pub fn adopt(mut running: RunningTunnels) -> TunnelProcesses {
+        running.ids.retain(|id| *id > 0);
+        TunnelProcesses(Arc::new(Mutex::new(running)))
     }
 
     /// What the next program needs for [`TunnelProcesses::adopt`].
-    pub fn ids(&self) -> Vec<i32> {
-        self.0.lock().iter().map(|pid| pid.as_raw()).collect()
+    pub fn running(&self) -> RunningTunnels {
+        self.0.lock().clone()
+    }
+
+    pub(super) fn ids(&self) -> Vec<i32> {
+        self.0.lock().ids.clone()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+        self.0.lock().ids.is_empty()
+    }
+
+    pub(super) fn set_accepted_keys(&self, keys: BTreeSet<String>) {
+        self.0.lock().accepted_keys = keys;
+    }
+
+    pub(super) fn add_accepted_keys(&self, keys: BTreeSet<String>) {
+        self.0.lock().accepted_keys.extend(keys);
+    }
+
+    pub(super) fn accept_only(&self, keys: &BTreeSet<String>) -> bool {
+        self.0.lock().accepted_keys.is_subset(keys)
     }
 
     /// The process gets a group of its own, so that it still carries calls while the proxy drains
@@ -102,7 +129,7 @@ impl TunnelProcesses {
             .spawn()?;
 
         let pid = Pid::from_raw(child.id().cast_signed());
-        self.0.lock().push(pid);
+        self.0.lock().ids.push(pid.as_raw());
         Ok(TunnelProcess {
             pid,
             orders,
@@ -118,14 +145,14 @@ impl TunnelProcesses {
             Ok(_) => return None,
             Err(error) => error.to_string(),
         };
-        self.0.lock().retain(|known| *known != pid);
+        self.0.lock().ids.retain(|id| *id != pid.as_raw());
         Some(end)
     }
 
     /// Collects those that have ended, apart from the `current` one.
     pub(super) fn collect_earlier(&self, current: Option<Pid>) {
-        let all = self.0.lock().clone();
-        for pid in all.into_iter().filter(|pid| Some(*pid) != current) {
+        let all = self.ids().into_iter().map(Pid::from_raw);
+        for pid in all.filter(|pid| Some(*pid) != current) {
             if let Some(end) = self.collect(pid) {
                 tracing::info!(%pid, end, "the previous tunnel process has exited");
             }
@@ -149,7 +176,7 @@ impl TunnelProcesses {
 
     /// Ends all tunnels at once.
     pub async fn kill_all(&self) {
-        let all = self.0.lock().clone();
-        futures::future::join_all(all.into_iter().map(|pid| self.end(pid, Duration::ZERO))).await;
+        let all = self.ids().into_iter().map(Pid::from_raw);
+        futures::future::join_all(all.map(|pid| self.end(pid, Duration::ZERO))).await;
     }
 }

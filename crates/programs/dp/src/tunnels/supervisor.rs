@@ -1,7 +1,7 @@
 //! Keeps one tunnel process running while there is a plan, and passes on its orders and reports.
 
 use super::process::{TunnelProcess, TunnelProcesses};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use futures::future::OptionFuture;
 use ikada_dp_common::dynamic::Latest;
 use ikada_dp_tunnel::{WorkerEvent, WorkerOrder};
@@ -27,6 +27,9 @@ const STABLE_TIME: Duration = Duration::from_secs(60);
 /// A process that has closed its output may take this long to log why.
 const EXIT_GRACE: Duration = Duration::from_secs(3);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+const MISSING_REPORTS_BEFORE_PROBLEM: u32 = 10;
+/// By then, the other ingresses have reset all its calls.
+const MISSING_REPORTS_BEFORE_RESTART: u32 = 30;
 /// The largest report has less than half of this.
 const MAX_EVENT_BYTES: u64 = 8 << 20;
 
@@ -35,6 +38,7 @@ pub struct TunnelSupervisor {
     pub is_draining: watch::Receiver<bool>,
     pub reports: watch::Sender<Option<TunnelReport>>,
     pub processes: TunnelProcesses,
+    pub report_interval: Duration,
 }
 
 impl TunnelSupervisor {
@@ -88,9 +92,6 @@ impl TunnelSupervisor {
     }
 
     async fn keep_running(&self, command: impl Fn() -> io::Result<Command>) -> ! {
-        self.until_plan_is(Option::is_some).await;
-        let first_keys = self.planned_keys().unwrap_or_default();
-
         let mut backoff = RESTART;
         loop {
             self.until_plan_is(Option::is_some).await;
@@ -106,34 +107,17 @@ impl TunnelSupervisor {
             let delay = backoff.next_delay();
             tracing::error!(?delay, "{problem}; it is started again");
             self.report_problem(problem);
-            self.kill_outdated(&first_keys).await;
+            self.kill_outdated().await;
             sleep(delay).await;
             self.processes.collect_earlier(None);
         }
     }
 
-    /// The keys of the other ingresses in the plan.
-    fn planned_keys(&self) -> Option<BTreeSet<String>> {
-        let plan = self.plans.borrow().clone()?;
-        let open = plan.open_ingresses.iter().map(|it| &it.key);
-        let closed = plan.closed_zones.values().flat_map(|it| &it.keys);
-        Some(open.chain(closed).cloned().collect())
-    }
-
     /// Predecessors learn of plans only from a successor that runs. Without one, they may go on
-    /// until the plan loses a key that they accept: one of the last process's report, or else of
-    /// the first plan.
-    async fn kill_outdated(&self, first_keys: &BTreeSet<String>) {
-        let report = self.reports.borrow().clone().unwrap_or_default();
-        let accepted = if report.key.is_empty() {
-            first_keys.clone()
-        } else {
-            report.links.into_iter().map(|it| it.key).collect()
-        };
-
-        let is_outdated = self
-            .planned_keys()
-            .is_some_and(|it| !accepted.is_subset(&it));
+    /// until the plan loses a key that they accept.
+    async fn kill_outdated(&self) {
+        let keys = self.plans.borrow().as_deref().map(planned_keys);
+        let is_outdated = keys.is_some_and(|it| !self.processes.accept_only(&it));
         if is_outdated && !self.processes.is_empty() {
             tracing::warn!("the previous tunnel process accepts a revoked key, so it is killed");
             self.processes.kill_all().await;
@@ -189,6 +173,10 @@ impl TunnelSupervisor {
                 else => pending().await,
             };
 
+            if let Some(WorkerOrder::Follow(plan)) = &order {
+                self.processes.add_accepted_keys(planned_keys(plan));
+            }
+
             // The end of the events shows a process that has gone.
             if let Some(order) = order
                 && let Err(error) = write_order(&mut orders, &order).await
@@ -204,18 +192,46 @@ impl TunnelSupervisor {
         loop {
             let mut line = Vec::new();
             let mut limited = (&mut reader).take(MAX_EVENT_BYTES);
-            limited.read_until(b'\n', &mut line).await?;
+            tokio::select! {
+                biased;
+                read = limited.read_until(b'\n', &mut line) => read?,
+                () = self.until_silent_for_too_long() => bail!("it hangs"),
+            };
             ensure!(limited.limit() > 0, "its report is too long");
             if !line.ends_with(b"\n") {
                 return Ok(());
             }
 
             match serde_json::from_slice(&line).context("its report cannot be read")? {
-                WorkerEvent::Report(report) => self.publish(report),
+                WorkerEvent::Report(report) => {
+                    self.note_accepted_keys(&report);
+                    self.publish(report);
+                }
                 WorkerEvent::TookOverFrom(pids) => {
                     tracing::debug!(?pids, "the tunnel process has taken over");
                 }
             }
+        }
+    }
+
+    /// Counts missing reports instead of time, so that a pause of the machine counts as only one.
+    async fn until_silent_for_too_long(&self) {
+        for missing in 1..=MISSING_REPORTS_BEFORE_RESTART {
+            // A process reports only after its first plan.
+            self.until_plan_is(Option::is_some).await;
+            sleep(self.report_interval).await;
+            if missing == MISSING_REPORTS_BEFORE_PROBLEM {
+                self.report_problem("the tunnel process does not answer".to_owned());
+            }
+        }
+    }
+
+    /// A plan that is on its way adds to the keys that the process reports.
+    fn note_accepted_keys(&self, report: &TunnelReport) {
+        if let Some(plan) = self.plans.borrow().as_deref() {
+            let mut keys = planned_keys(plan);
+            keys.extend(report.links.iter().map(|link| link.key.clone()));
+            self.processes.set_accepted_keys(keys);
         }
     }
 
@@ -255,6 +271,13 @@ impl TunnelSupervisor {
             ..TunnelReport::default()
         }
     }
+}
+
+/// The keys of the other ingresses.
+fn planned_keys(plan: &TunnelPlan) -> BTreeSet<String> {
+    let open = plan.open_ingresses.iter().map(|it| &it.key);
+    let closed = plan.closed_zones.values().flat_map(|it| &it.keys);
+    open.chain(closed).cloned().collect()
 }
 
 async fn write_order(orders: &mut pipe::Sender, order: &WorkerOrder) -> io::Result<()> {

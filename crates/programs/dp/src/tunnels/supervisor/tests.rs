@@ -9,7 +9,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const ECHO: &str = r#"
 while read -r order; do
   detail=$(printf %s "$order" | tr -d '"')
-  link='"zone":"site","key":"b","state":"up","since":"2026-01-01T00:00:00Z"'
+  link='"zone":"site","key":"key of first","state":"up","since":"2026-01-01T00:00:00Z"'
   printf '{"Report":{"key":"a","ports":{"site":23001},"links":[{%s,"detail":"%s"}]}}\n' \
     "$link" "$$ $detail"
 done
@@ -28,6 +28,14 @@ struct Ingress {
 
 impl Ingress {
     fn start(script: &'static str, processes: TunnelProcesses) -> Ingress {
+        Ingress::expecting_reports(TIMEOUT, script, processes)
+    }
+
+    fn expecting_reports(
+        report_interval: Duration,
+        script: &'static str,
+        processes: TunnelProcesses,
+    ) -> Ingress {
         let (sender, reports) = watch::channel(None);
         let mut ingress = Ingress {
             plans: watch::Sender::new(None),
@@ -43,6 +51,7 @@ impl Ingress {
             is_draining: ingress.is_draining.subscribe(),
             reports: sender,
             processes: ingress.processes.clone(),
+            report_interval,
         };
         let command = move || {
             let mut command = Command::new("sh");
@@ -101,7 +110,7 @@ impl Ingress {
     /// Ends the supervisor as a reload does, and returns what the next program adopts.
     async fn hand_over(mut self) -> TunnelProcesses {
         self.tasks.shutdown().await;
-        TunnelProcesses::adopt(&self.processes.ids())
+        TunnelProcesses::adopt(self.processes.running())
     }
 
     async fn stop(self) {
@@ -215,4 +224,34 @@ async fn a_predecessor_without_a_successor_goes_on_only_until_a_key_is_revoked()
     new.plan("second");
     new.until_collected(predecessor).await;
     new.stop().await;
+}
+
+#[tokio::test]
+async fn a_predecessor_without_a_successor_ends_if_a_key_was_revoked_during_the_reload() {
+    let mut old = Ingress::start(ECHO, TunnelProcesses::default());
+    old.plan("first");
+    let predecessor = old.receiver_of("first").await;
+
+    let new = Ingress::start("exit 3", old.hand_over().await);
+    new.plan("second");
+
+    new.until_collected(predecessor).await;
+    assert!(!exists(predecessor));
+    new.stop().await;
+}
+
+#[tokio::test]
+async fn a_process_that_hangs_is_reported_and_then_replaced() {
+    let interval = Duration::from_millis(10);
+    let mut ingress =
+        Ingress::expecting_reports(interval, "exec sleep 600", TunnelProcesses::default());
+
+    ingress.plan("first");
+    let down = ingress.report(|it| it.problem.is_some()).await;
+    let hanging = ingress.processes.ids()[0];
+    ingress.until_collected(hanging).await;
+
+    assert_eq!(down.problem.unwrap(), "the tunnel process does not answer");
+    assert!(!exists(hanging));
+    ingress.stop().await;
 }
