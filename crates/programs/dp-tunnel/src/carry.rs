@@ -27,12 +27,12 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-const CHUNK_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 /// While many receivers are blocked, chunks are small. That bounds what their calls keep.
 const SMALL_CHUNK_BYTES: usize = 8 * 1024;
-const MANY_BLOCKED: usize = 512;
+const MANY_BLOCKED: usize = 128;
 /// After this many chunks in one direction, other calls get their turn.
-const CHUNKS_PER_TURN: usize = 4;
+const CHUNKS_PER_TURN: usize = 2;
 
 static BLOCKED: AtomicUsize = AtomicUsize::new(0);
 

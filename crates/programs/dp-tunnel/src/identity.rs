@@ -12,7 +12,10 @@ use rustls::{
         AlwaysResolvesClientRawPublicKeys, Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
+    crypto::{
+        CryptoProvider, WebPkiSupportedAlgorithms,
+        aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256, verify_tls13_signature_with_raw_key,
+    },
     pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime},
     server::{
         AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage,
@@ -52,7 +55,10 @@ impl Identity {
     }
 
     fn from_pem(pem: &str) -> anyhow::Result<Identity> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+        // Processors have instructions for SHA-256, but few for the default's SHA-384.
+        provider.cipher_suites = vec![TLS13_AES_128_GCM_SHA256];
+
         let private = ikada_pki::private_key_der(pem)?;
         let signer = provider.key_provider.load_private_key(private)?;
         anyhow::ensure!(
@@ -67,7 +73,7 @@ impl Identity {
         Ok(Identity {
             key: key_name(&public),
             pair: Arc::new(CertifiedKey::new(vec![public.into()], signer)),
-            provider,
+            provider: Arc::new(provider),
         })
     }
 

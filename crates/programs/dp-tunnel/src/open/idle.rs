@@ -9,12 +9,13 @@ use crate::{
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     sync::oneshot,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 /// An idle tunnel is closed when it has sent nothing for this long.
 const MAX_SILENCE: Duration = RARE_PING_INTERVAL.saturating_mul(2);
+const MAX_BURST_WAIT: Duration = Duration::from_millis(25);
 
 pub(super) async fn hold(
     mut tunnel: Tunnel,
@@ -36,6 +37,12 @@ pub(super) async fn hold(
         }
         None => return,
     };
+
+    // Only a claim can ask for more tunnels, so the last one waits for the rest of a burst.
+    if order.is_last && order.waiting == 0 {
+        sleep((round_trip / 2).min(MAX_BURST_WAIT)).await;
+        order.waiting = zone.waiting_calls();
+    }
 
     let start = Instant::now();
     let is_accepted = tokio::select! {

@@ -26,6 +26,8 @@ const TRUSTED_SILENCE: Duration = PING_INTERVAL.saturating_mul(3);
 /// Tells the task of an idle tunnel to claim it.
 pub(super) struct ClaimOrder {
     pub waiting: u16,
+    /// The zone has no other idle tunnel.
+    pub is_last: bool,
     pub answer: oneshot::Sender<ClaimAnswer>,
 }
 
@@ -103,6 +105,15 @@ impl ZoneState {
             .find(|ingress| &*ingress.key == key)
     }
 
+    fn has_idle(&self) -> bool {
+        self.ingresses.iter().any(|it| !it.idle.is_empty())
+    }
+
+    fn waiting_calls(&self) -> u16 {
+        let waiting = self.waiting.iter().filter(|call| !call.claim.is_closed());
+        u16::try_from(waiting.take(MAX_IDLE).count()).unwrap_or(u16::MAX)
+    }
+
     /// Returns the indexes of an ingress and of its tunnel.
     fn choose(&self, choice: &TunnelChoice) -> Option<(usize, usize)> {
         let count = self.ingresses.len();
@@ -126,14 +137,13 @@ impl ZoneState {
     fn claim(&mut self, choice: &TunnelChoice) -> Option<Claim> {
         let (index, tunnel) = self.choose(choice)?;
         self.turn = index + 1;
-        let waiting = self.waiting.iter().filter(|call| !call.claim.is_closed());
-        let waiting = waiting.take(MAX_IDLE).count();
-        let ingress = &mut self.ingresses[index];
-        let tunnel = ingress.idle.remove(tunnel)?;
+        let tunnel = self.ingresses[index].idle.remove(tunnel)?;
+        let ingress = &self.ingresses[index];
 
         let (sender, answer) = oneshot::channel();
         let order = ClaimOrder {
-            waiting: u16::try_from(waiting).unwrap_or(u16::MAX),
+            waiting: self.waiting_calls(),
+            is_last: !self.has_idle(),
             answer: sender,
         };
         tunnel.order.send(order).ok();
@@ -149,7 +159,7 @@ impl ZoneState {
     fn serve_waiting(&mut self) {
         self.forget_abandoned();
         let mut index = 0;
-        while index < self.waiting.len() && self.ingresses.iter().any(|it| !it.idle.is_empty()) {
+        while index < self.waiting.len() && self.has_idle() {
             let call = &self.waiting[index];
             if !call.claim.is_closed()
                 && let Some(claim) = self.claim(&call.choice.clone())
@@ -222,6 +232,10 @@ impl ZoneTunnels {
 
     pub fn has_had_tunnel(&self) -> bool {
         self.state.lock().last_id > 0
+    }
+
+    pub fn waiting_calls(&self) -> u16 {
+        self.state.lock().waiting_calls()
     }
 
     pub fn links(&self) -> Vec<TunnelLink> {
