@@ -99,7 +99,7 @@ mod tests {
         let result = waiter.awaited_work().run(|| {
             budget::run(Limits::PROXY, || {
                 drop(waiter);
-                loop {
+                while steps < Limits::PROXY.steps {
                     budget::steps(1000);
                     steps += 1000;
                 }

@@ -86,27 +86,38 @@ pub(super) struct MeshClients {
 }
 
 impl MeshClients {
-    pub(super) fn of(zones: &[[Zone; 2]], mesh: &str) -> MeshClients {
+    /// With `keeps_names`, no Dataplane and no name in a certificate changes.
+    pub(super) fn of(zones: &[[Zone; 2]], mesh: &str, keeps_names: bool) -> MeshClients {
         let mut proxies = BTreeMap::new();
         for [before, after] in zones {
             for proxy in after.world.list_in(Kind::Dataplane, mesh) {
                 ikada_policy::deadline::check();
-                if let Some(stored) = before.world.get(&proxy.key) {
-                    let names = [before.identities(stored), after.identities(proxy)];
-                    proxies
-                        .entry((service_name(proxy), names))
-                        .or_insert(proxy.name());
-                }
+                let former_names = if keeps_names {
+                    None
+                } else if let Some(stored) = before.world.get(&proxy.key) {
+                    Some(before.identities(stored))
+                } else {
+                    continue;
+                };
+
+                let names = after.identities(proxy);
+                let former_names = former_names.filter(|former| *former != names);
+                proxies
+                    .entry((service_name(proxy), names, former_names))
+                    .or_insert(proxy.name());
             }
         }
 
         let all: Vec<_> = proxies
             .into_iter()
-            .map(|((service, names), proxy)| NamedClient {
-                service,
-                joined: names.each_ref().map(|names| names.join(",")),
-                names,
-                proxy: proxy.to_owned(),
+            .map(|((service, names, former_names), proxy)| {
+                let names = [former_names.unwrap_or_else(|| names.clone()), names];
+                NamedClient {
+                    service,
+                    joined: names.each_ref().map(|names| names.join(",")),
+                    names,
+                    proxy: proxy.to_owned(),
+                }
             })
             .collect();
         let mut by_item = HashMap::<String, Vec<usize>>::new();

@@ -15,9 +15,13 @@ use ikada_api_types::{batch::ResourceId, explain::AffectedProxy};
 use ikada_envoy::{
     Generated,
     partial::{self, DnsTable, ProxySide},
+    type_urls,
 };
 use ikada_model::Resource;
-use std::{collections::BTreeSet, time::Instant};
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Instant,
+};
 
 /// The most references from proxies to changes in one answer.
 const MAX_REFERENCES: usize = 4_000_000;
@@ -56,6 +60,36 @@ impl ComparedZone<'_> {
             })
         });
         Some([old?, new?])
+    }
+
+    /// A cluster comes or goes with a route only if no other outbound leads to it.
+    fn drop_kept_clusters(
+        &self,
+        proxy: &Resource,
+        class: &ClassComparison<'_>,
+        changed: &mut Vec<ResourcePair<'_>>,
+    ) -> Option<()> {
+        let clusters = changed
+            .iter()
+            .filter(|pair| pair.type_url == type_urls::CLUSTER)
+            .filter(|pair| pair.sides.iter().any(Option::is_none));
+        let users = class.other_users(clusters.map(|pair| pair.name));
+        if users.is_empty() {
+            return Some(());
+        }
+
+        let of_users = self.generate_side(proxy, ProxySide::Outbounds(&users))?;
+        let names = of_users
+            .each_ref()
+            .map(|all| HashSet::<_>::from_iter(all.iter().map(|it| (it.type_url, &*it.name))));
+        changed.retain(|pair| {
+            let mut sides = pair.sides.iter().zip(&names);
+            ![type_urls::CLUSTER, type_urls::ENDPOINT].contains(&pair.type_url)
+                || !sides.any(|(side, kept)| {
+                    side.is_none() && kept.contains(&(pair.type_url, pair.name))
+                })
+        });
+        Some(())
     }
 }
 
@@ -205,6 +239,7 @@ impl ProxyComparison<'_> {
             zone.generate(first, &services, class.dns())?
         };
         let mut changed = differing(&old, &new, self.is_global);
+        zone.drop_kept_clusters(first, class, &mut changed)?;
         for pair in &mut changed {
             pair.similar_services = class.similar_services(pair.name);
         }

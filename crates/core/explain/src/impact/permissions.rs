@@ -116,7 +116,8 @@ impl<'a> Permissions<'a> {
 
     fn clients(&mut self, mesh: &str) -> Rc<MeshClients> {
         let entry = self.clients.entry(mesh.to_owned());
-        Rc::clone(entry.or_insert_with(|| Rc::new(MeshClients::of(self.zones, mesh))))
+        let read = || Rc::new(MeshClients::of(self.zones, mesh, self.keeps_names));
+        Rc::clone(entry.or_insert_with(read))
     }
 
     /// Compares what one proxy allows. `sides` are its resource before and after the change, and

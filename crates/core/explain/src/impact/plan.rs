@@ -114,6 +114,22 @@ impl ClassComparison<'_> {
         }
     }
 
+    /// The services that are not generated, and whose outbounds may lead to some of these clusters.
+    pub(super) fn other_users<'c>(
+        &self,
+        clusters: impl Iterator<Item = &'c str>,
+    ) -> BTreeSet<String> {
+        let owners = clusters.flat_map(|cluster| self.list.owners(cluster));
+        let mut users = BTreeSet::from_iter(owners.cloned());
+        if users.is_empty() {
+            return users;
+        }
+
+        let routed = self.class.routed_to(&users, |_| false);
+        users.extend(routed.into_iter().flatten());
+        &users - &self.services()
+    }
+
     /// The number of services that a listener or a cluster stands for, apart from its own.
     pub(super) fn similar_services(&self, resource: &str) -> usize {
         let Some(samples) = &self.samples else {

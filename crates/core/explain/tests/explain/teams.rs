@@ -321,6 +321,25 @@ fn a_team_whose_own_timeout_equals_the_new_one_stands_for_no_other() {
 }
 
 #[test]
+fn a_route_to_another_service_adds_no_cluster() {
+    let mut backend = service(1);
+    backend["port"] = 8080.into();
+    let matches = json!([{"path": {"type": "PathPrefix", "value": "/api"}}]);
+    let rules = json!([{"matches": matches, "default": {"backendRefs": [backend]}}]);
+    let to = json!([{"targetRef": service(0), "rules": rules}]);
+    let before = company(2, []);
+    let after = with(
+        &before,
+        [policy("MeshHTTPRoute", "moved", json!({"to": to}))],
+    );
+
+    let impact = explainer(2500).impact(&before, &after, &ALL);
+
+    let kinds = BTreeSet::from_iter(impact.changes.iter().map(|it| it.kind.as_str()));
+    assert_eq!(kinds, ["Listener"].into());
+}
+
+#[test]
 fn a_long_denial_changes_exactly_the_clients_that_it_names() {
     let target = selector("app", "s0".to_owned());
     let everyone = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}]);
