@@ -7,7 +7,6 @@ use super::{
     INBOUND_KINDS,
     groups::{Group, reports_redirection, split},
     is_patch, is_policy,
-    overrides::{OverrideClasses, is_override},
 };
 use crate::zone::Zone;
 use ikada_envoy::partial::fingerprint;
@@ -46,7 +45,7 @@ const CLIENT_NAMES: &[&str] = &[
 ];
 
 /// Whether the name of a label or a tag is one of Kuma's or Ikada's own.
-pub(super) fn is_interpreted(key: &str) -> bool {
+fn is_interpreted(key: &str) -> bool {
     key.split_once('/')
         .is_some_and(|(domain, _)| domain.ends_with("kuma.io") || domain.ends_with("ikada.io"))
 }
@@ -265,26 +264,6 @@ impl<'a> ProxyLikeness<'a> {
         split(proxies, |proxy| {
             self.as_connected_client(&terms, proxy).ok_or(&proxy.key)
         })
-    }
-
-    /// Joins the groups of [`Self::clients`] whose [overrides](super::overrides) are alike.
-    pub(super) fn join_by_overrides(
-        &self,
-        clients: Vec<Group<'a>>,
-        changes: &[Change],
-    ) -> Vec<Group<'a>> {
-        let terms = MentionedTerms::of_zones(self.zones, |policy| {
-            !INBOUND_KINDS.contains(&policy.kind()) && !is_override(policy)
-        });
-        let overrides = OverrideClasses::new(self.zones, changes);
-
-        let joined = split(Vec::from_iter(&clients), |group| {
-            let first = group[0];
-            let client = self.as_connected_client(&terms, first).ok_or(&first.key)?;
-            Ok::<_, &Key>((client, overrides.class_of(first)))
-        });
-        let flatten = |groups: Vec<&Group<'a>>| groups.into_iter().flatten().copied().collect();
-        joined.into_iter().map(flatten).collect()
     }
 
     /// Each of these hashes is `None` for a proxy that no other can stand for.

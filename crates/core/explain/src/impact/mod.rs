@@ -15,7 +15,6 @@ mod formula;
 mod groups;
 mod guards;
 mod likeness;
-mod overrides;
 mod permissions;
 mod plain_text;
 mod plan;

@@ -1,8 +1,7 @@
 //! Decides which parts of which proxies are generated in one zone.
 //!
 //! A small answer lists each group of equal proxies with each service that may change. In a large
-//! one, a proxy stands for its class of clients, and then a service for its class too. If
-//! there are still too many pairs, clients share a class although their own timeouts differ.
+//! one, a proxy stands for its class of clients, and then a service for its class too.
 
 use super::{
     INBOUND_KINDS,
@@ -15,7 +14,6 @@ use super::{
 use crate::zone::Zone;
 use ikada_envoy::{catalogue::Edition, partial::DnsTable};
 use ikada_model::{Key, Kind, Resource};
-use ikada_world::Change;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     rc::Rc,
@@ -205,7 +203,7 @@ impl<'a> PlanInputs<'a> {
     pub(super) fn plan(&self, proxies: Group<'a>) -> ZonePlan<'a> {
         if !self.changes_only(is_policy) {
             return ZonePlan {
-                comparisons: self.comparisons(self.likeness.equal(proxies), &[]),
+                comparisons: self.comparisons(self.likeness.equal(proxies)),
                 unaffected: Vec::new(),
             };
         }
@@ -224,18 +222,13 @@ impl<'a> PlanInputs<'a> {
             }
         }
         ZonePlan {
-            comparisons: self.comparisons(affected, &changes),
+            comparisons: self.comparisons(affected),
             unaffected,
         }
     }
 
-    /// The planner treats the proxies of each group alike. `changes` is empty unless all are of
-    /// policies.
-    fn comparisons(
-        &self,
-        groups: Vec<Group<'a>>,
-        changes: &[Change],
-    ) -> Vec<PlannedComparison<'a>> {
+    /// The planner treats the proxies of each group alike.
+    fn comparisons(&self, groups: Vec<Group<'a>>) -> Vec<PlannedComparison<'a>> {
         // A patch can single out any resource by its name.
         if self.guards_external_service || self.kinds.iter().any(|kind| is_patch(*kind)) {
             return self.equal(groups).map(PlannedComparison::Whole).collect();
@@ -263,7 +256,7 @@ impl<'a> PlanInputs<'a> {
             has_tried_budget: false,
         };
         for (own, groups) in self.by_own_change(groups, shares_clients) {
-            planner.add_all(groups, own, changes);
+            planner.add_all(groups, own);
         }
         planner.finish()
     }
@@ -328,7 +321,7 @@ struct ClassPlanner<'i, 'a> {
 }
 
 impl<'a> ClassPlanner<'_, 'a> {
-    fn add_all(&mut self, groups: Vec<Group<'a>>, own: ChangedPart, changes: &[Change]) {
+    fn add_all(&mut self, groups: Vec<Group<'a>>, own: ChangedPart) {
         let inputs = self.inputs;
         // Faults and the permissions of ExternalServices tell clients apart by any tag.
         let shares_likeness = self.shares_clients
@@ -342,27 +335,9 @@ impl<'a> ClassPlanner<'_, 'a> {
                 .for_each(|group| self.add_equal(group, own));
         }
 
-        let mut clients = inputs.likeness.clients(groups.concat());
-        if clients.len() > 1 && self.has_too_many_pairs(&clients) {
-            clients = inputs.likeness.join_by_overrides(clients, changes);
-        }
-        for group in clients {
+        for group in inputs.likeness.clients(groups.concat()) {
             self.add_clients(group, own);
         }
-    }
-
-    /// Estimates it from the first group that has a class.
-    fn has_too_many_pairs(&mut self, clients: &[Group<'a>]) -> bool {
-        let changed = clients.iter().find_map(|group| {
-            let (class, list) = self.class_of(group[0])?;
-            Some(
-                match &*self.changed_outbounds(&class, &list, group[0]).all {
-                    ChangedServices::All => list.all.len(),
-                    ChangedServices::Named(names) => names.len(),
-                },
-            )
-        });
-        changed.is_some_and(|it| it.max(1) * clients.len() > self.inputs.max_listed_pairs)
     }
 
     fn class_of(&mut self, proxy: &Resource) -> Option<(ClassChange, Rc<ServiceList>)> {

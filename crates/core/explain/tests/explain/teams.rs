@@ -288,7 +288,7 @@ fn request_timeout(number: usize, length: &str) -> Value {
 }
 
 #[test]
-fn a_large_answer_generates_one_client_for_teams_with_other_timeouts() {
+fn a_large_answer_generates_one_client_for_each_team_with_other_timeouts() {
     let before = company(20, timeouts_of(20));
     let after = with(&before, (0..10).map(|it| request_timeout(it, "9s")));
 
@@ -296,7 +296,7 @@ fn a_large_answer_generates_one_client_for_teams_with_other_timeouts() {
 
     assert!(impact.is_complete());
     assert_eq!(impact.proxies.len(), 20 * INSTANCES);
-    assert_eq!(impact.evaluated, 1);
+    assert_eq!(impact.evaluated, 20 / TEAM_SIZE);
 }
 
 #[test]
