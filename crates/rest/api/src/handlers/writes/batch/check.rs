@@ -236,6 +236,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan<'_>) -> Result<Ch
             return Err(parts::too_large(&ops, ALLOW_PARTS));
         }
         parts = parts::split(ops, &steps);
+        parts::require_restrictions_kept(world, &parts)?;
         require_safe_parts(call, admission, world, &mut parts, plan.intent).await?;
         if let Some(part) = parts.iter().find(|part| !parts::fits_one_write(part)) {
             let way_out = "they cannot be split, so make the largest resource smaller";

@@ -6,6 +6,7 @@ use ikada_request_budget::{
     Charge, WorkError,
     cost::{self, PREPAID_BYTES},
 };
+use ikada_shares::Holder;
 
 /// The least that is reserved at a time, in bytes.
 const STEP_BYTES: usize = 8 << 20;
@@ -43,7 +44,13 @@ impl ChangeCharge {
             return Err(WorkError::OverBudget { cost, budget }.into());
         }
 
-        self.charges.extend(call.state.load.reserve(step).await?);
+        // One request may exceed a share, but the pool would take this for its tenant's second.
+        let holder = match Holder::current() {
+            Holder::Tenant(name) => Holder::Unconfined(name),
+            holder => holder,
+        };
+        let charge = holder.scope(call.state.load.reserve(step)).await?;
+        self.charges.extend(charge);
         self.reserved += step;
         Ok(())
     }

@@ -7,8 +7,9 @@
 use super::TITLE;
 use crate::base::{endpoint::Param, error::ApiError};
 use http::StatusCode;
+use ikada_api_types::batch::ResourceId;
 use ikada_model::{Json, Key, Kind};
-use ikada_world::{Op, has_denial};
+use ikada_world::{Op, World, has_denial};
 
 /// The parameter of every write that may be split.
 pub const IN_PARTS: Param = Param::flag(
@@ -121,4 +122,69 @@ pub(super) fn split(ops: Vec<Op>, steps: &[Step]) -> Vec<Vec<Op>> {
         }
     }
     parts
+}
+
+/// The security policies that a part writes or deletes.
+fn security_policies(part: &[Op]) -> impl Iterator<Item = &Key> {
+    let written = part.iter().filter(|op| !matches!(op, Op::Require { .. }));
+    written
+        .map(Op::key)
+        .filter(|key| key.kind.is_security_policy())
+}
+
+/// A restriction that changes before the last part with a security policy.
+fn early_restriction(parts: &[Vec<Op>], restricts: impl Fn(&Key) -> bool) -> Option<&Key> {
+    let last = parts
+        .iter()
+        .rposition(|part| security_policies(part).next().is_some())?;
+
+    let earlier = parts[..last].iter();
+    earlier
+        .flat_map(|part| security_policies(part))
+        .find(|key| restricts(key))
+}
+
+/// Refuses parts that may lift a stored restriction before the rest of the access has changed. With
+/// a denial gone and the old permission still there, a client gets in that neither end admits.
+pub(super) fn require_restrictions_kept(world: &World, parts: &[Vec<Op>]) -> Result<(), ApiError> {
+    let restricts = |key: &Key| {
+        let stored = world.get(key);
+        stored.is_some_and(|it| Stage::of_put(key.kind, &it.spec) != Stage::Permissions)
+    };
+    let Some(key) = early_restriction(parts, restricts) else {
+        return Ok(());
+    };
+
+    let detail = format!(
+        "{} would change in an earlier part than other security policies, which could open access \
+         in between: change it in a command of its own, with the policies that it depends on",
+        ResourceId::from(key)
+    );
+    Err(ApiError::new(StatusCode::BAD_REQUEST, TITLE, detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_world::Expect;
+
+    fn deletion(kind: Kind, name: &str) -> Op {
+        Op::Delete {
+            key: Key::new(kind, "default", name),
+            expect: Expect::Any,
+        }
+    }
+
+    #[test]
+    fn a_restriction_changes_only_in_the_last_part_with_a_security_policy() {
+        let deny = || deletion(Kind::MeshTrafficPermission, "deny");
+        let allow = || deletion(Kind::MeshTrafficPermission, "allow");
+        let proxy = || deletion(Kind::Dataplane, "web");
+        let is_early =
+            |parts: &[Vec<Op>]| early_restriction(parts, |key| &*key.name == "deny").is_some();
+
+        assert!(is_early(&[vec![deny()], vec![proxy(), allow()]]));
+        assert!(!is_early(&[vec![allow()], vec![deny()]]));
+        assert!(!is_early(&[vec![deny(), allow()], vec![proxy()]]));
+    }
 }
