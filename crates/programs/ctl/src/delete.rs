@@ -4,10 +4,10 @@ use crate::{
     apply::Files,
     base::{
         args::{Root, types},
-        batch::{self, PartsFlag, WriteFlags, WriteRoute},
+        batch::{self, PartsFlag, WriteFlags},
         client::Client,
         consent::ConsentFlags,
-        drains::{self, Forecast, decides_about_plain_text},
+        drains::{Forecast, decides_about_plain_text},
         effect::split_warnings,
         names::{absence, locate, require_mesh, subject},
         output,
@@ -91,10 +91,7 @@ impl Delete {
     /// Deletes the resources of files. A dry run says which of them exist.
     async fn of_files(&self, client: &Client, keys: &[Key]) -> Result<()> {
         let mut request = deletion(keys.iter().map(ResourceId::from).collect());
-        let route = WriteRoute {
-            forecasts: keys.iter().any(|key| may_lock_out(key.kind)),
-            ..self.parts.route("/_batch")
-        };
+        let route = self.parts.route("/_batch");
         let preview = batch::dry_run(client, route, &request).await?;
 
         let unchanged = preview.items.iter();
@@ -104,14 +101,13 @@ impl Delete {
         let absent = named.filter(|(_, id)| absent_ids.contains(id));
         let absent = Vec::from_iter(absent.map(|(key, _)| key.clone()));
         self.missing(client, &absent, keys).await?;
-        if let Some(impact) = &preview.forecast {
-            drains::warn_of_lockouts(impact);
-        }
 
         // An earlier run may have deleted them without a confirmation.
         if !self.write.wait {
             request.delete.retain(|id| !absent_ids.contains(id));
         }
+
+        warn_of_lockouts(client, &request.delete).await;
         self.together(client, request).await
     }
 
