@@ -62,7 +62,8 @@ pub(crate) enum Visitor {
 
 type Taken = (Inheritance, Listeners<OwnedFd>);
 
-/// Returns `None` if no process listens at this socket.
+/// Returns `None` if no process listens at this socket. If that process hangs, so does this, until
+/// `ikada-dp` ends both.
 pub(crate) async fn take_over(socket: &Path) -> io::Result<Option<Taken>> {
     let mut attempt = 1;
     loop {
@@ -73,7 +74,7 @@ pub(crate) async fn take_over(socket: &Path) -> io::Result<Option<Taken>> {
                 _ => return Err(error),
             },
         };
-        match timeout(TIMEOUT, receive_inheritance(stream)).await? {
+        match receive_inheritance(stream).await {
             // The process has ended, or another has replaced it first.
             Err(_) if attempt < ATTEMPTS => attempt += 1,
             taken => return taken.map(Some),

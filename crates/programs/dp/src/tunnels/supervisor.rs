@@ -189,14 +189,22 @@ impl TunnelSupervisor {
     /// Returns when the process has closed its output.
     async fn read_events(&self, events: pipe::Receiver) -> anyhow::Result<()> {
         let mut reader = BufReader::new(events);
+        let mut has_started = false;
         loop {
             let mut line = Vec::new();
             let mut limited = (&mut reader).take(MAX_EVENT_BYTES);
             tokio::select! {
                 biased;
                 read = limited.read_until(b'\n', &mut line) => read?,
-                () = self.until_silent_for_too_long() => bail!("it hangs"),
+                () = self.until_silent_for_too_long() => {
+                    if !has_started {
+                        // It still waits for the listeners of a predecessor that hangs.
+                        self.processes.kill_all().await;
+                    }
+                    bail!("it hangs");
+                }
             };
+            has_started = true;
             ensure!(limited.limit() > 0, "its report is too long");
             if !line.ends_with(b"\n") {
                 return Ok(());

@@ -255,3 +255,18 @@ async fn a_process_that_hangs_is_reported_and_then_replaced() {
     assert!(!exists(hanging));
     ingress.stop().await;
 }
+
+#[tokio::test]
+async fn a_predecessor_that_never_hands_over_is_ended_with_its_successor() {
+    let mut old = Ingress::start(ECHO, TunnelProcesses::default());
+    old.plan("first");
+    let predecessor = old.receiver_of("first").await;
+
+    let interval = Duration::from_millis(10);
+    let new = Ingress::expecting_reports(interval, "exec sleep 600", old.hand_over().await);
+    new.plan("first");
+
+    new.until_collected(predecessor).await;
+    assert!(!exists(predecessor));
+    new.stop().await;
+}
