@@ -113,9 +113,10 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     while let Some(member) = todo.pop() {
-        // Their manifests name these for Linux only.
+        // Their manifests name these for Linux or Unix only.
         let for_linux = [
             ("ikadactl", "ikada-enroll"),
+            ("ikadactl", "nix"),
             ("ikada-net", "nix"),
             ("ikada-rego-workers", "nix"),
         ];

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 const NOT_OF_RESOURCES: &[&str] = &[
     "gateways.kuma.io/controller",
     "gateways.kuma.io/gateway.networking.k8s.io-owner",
+    "ikada.io/",
     "ikada.io/PartlyIgnored",
     "ikada.io/certificate-request",
     "ikada.io/defaults-namespace",
