@@ -465,9 +465,6 @@ impl RaftStore {
                 break;
             };
             *outcome = done_many(result);
-            if let Written::Done { at, .. } = outcome {
-                self.pacer.note_awaited(*at);
-            }
         }
         outcomes
     }

@@ -9,7 +9,6 @@ mod recent;
 mod writer;
 
 use crate::{
-    commit_notices::NoticePacer,
     options::Fatal,
     record,
     room::{Promise, Room},
@@ -121,7 +120,6 @@ pub(crate) enum NoRoom {
 pub(crate) struct RaftLog {
     shared: Arc<LogHandles>,
     jobs: mpsc::Sender<Job>,
-    pub(crate) pacer: Arc<NoticePacer>,
     /// Files are read off the runtime.
     blocking: bool,
 }
@@ -190,7 +188,6 @@ impl RaftLog {
         Ok(RaftLog {
             shared,
             jobs,
-            pacer: Arc::default(),
             blocking: own_thread,
         })
     }
@@ -404,7 +401,6 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
                 records.push(record);
             }
         }
-        let last = records.last().map(|record| record.mark.index);
         let synced = CancellationToken::new();
         *self.shared.last_append.lock() = Some(synced.clone());
         self.tell(Job::Append {
@@ -413,12 +409,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             callback,
             unsynced: synced.drop_guard(),
         })
-        .await?;
-
-        if let Some(last) = last {
-            self.pacer.note_append(last);
-        }
-        Ok(())
+        .await
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {

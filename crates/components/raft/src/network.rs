@@ -1,7 +1,6 @@
 //! openraft's network over the peer protocol: one [`Peer`] per node that openraft talks to.
 
 use crate::{
-    commit_notices::NoticePacer,
     patience::Patience,
     peer::{
         client::{Conn, Lane, PeerError, Peers},
@@ -78,7 +77,6 @@ pub(crate) struct PeerNetwork {
     pub snapshot_due: Arc<Notify>,
     pub sending: Arc<Sending>,
     pub standstill: Arc<Standstill>,
-    pub pacer: Arc<NoticePacer>,
     /// Files are read off the runtime.
     pub blocking: bool,
 }
@@ -92,7 +90,6 @@ impl PeerNetwork {
             snapshot_due: self.snapshot_due.clone(),
             sending: self.sending.clone(),
             standstill: self.standstill.clone(),
-            pacer: self.pacer.clone(),
             blocking: self.blocking,
             node: target,
             heartbeats,
@@ -121,7 +118,6 @@ pub(crate) struct Peer {
     snapshot_due: Arc<Notify>,
     sending: Arc<Sending>,
     standstill: Arc<Standstill>,
-    pacer: Arc<NoticePacer>,
     blocking: bool,
     node: u64,
     /// Requests come one by one, each in a stream of openraft's of its own.
@@ -388,7 +384,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, Answer>);
             };
-            let input = futures::stream::iter([first]).chain(self.pacer.pace(input));
+            let input = futures::stream::iter([first]).chain(input);
             let sent = Arc::new(Mutex::new(VecDeque::new()));
             let stop = CancellationToken::new();
             let guard = stop.clone().drop_guard();
