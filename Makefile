@@ -174,9 +174,9 @@ release-check: ## Check that the last commit's tag, Cargo.toml, the chart and th
 	@$(PUBLISH) check
 
 .PHONY: release
-release: ## Write all files of a release: those of `make packages`, with the Envoy that packaging/envoy.sha256 names. ENVOY=program takes another.
+release: ## Write all files of a release: those of `make packages`, with the Envoy that packaging/envoy.sha256 names, if it names one. ENVOY=program takes another.
 	$(if $(ENVOY),,$(PUBLISH) --arch $(ARCH) --envoy '$(RELEASED_ENVOY)' envoy)
-	$(MAKE) packages ENVOY='$(or $(ENVOY),$(RELEASED_ENVOY))'
+	$(MAKE) packages ENVOY="$(or $(ENVOY),$$(ls '$(RELEASED_ENVOY)' 2>/dev/null))"
 
 .PHONY: sign
 sign: ## Sign the checksums of the packages with the private key in IKADA_SIGNING_KEY. It must belong to PUBLIC_KEY=packaging/release-key.pem.

@@ -125,6 +125,8 @@ def main() -> None:
             print(f"Writing {name}", flush=True)
             files += FORMATS[name](release, packages)
         publish(files, options.out)
+        if not release.envoy:
+            print(envoy.LEFT_OUT)
 
 
 if __name__ == "__main__":

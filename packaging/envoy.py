@@ -14,6 +14,13 @@ RELEASES = "https://github.com/envoyproxy/envoy/releases/download"
 # Envoy's own packages have /usr/bin/envoy. ikada-dp looks here after PATH.
 PROGRAM = f"usr/libexec/{ENVOY}/envoy"
 DESCRIPTION = "This package has the Envoy that ikada-dp runs, unless another one is in PATH."
+PINNED_LINE = re.compile(r"([0-9a-f]{64}) [ *](envoy-(\d+\.\d+\.\d+)-linux-(x86_64|aarch_64))")
+LEFT_OUT = (
+    f"The package {ENVOY} and the image ikada-dp were not written, because there is no Envoy. The "
+    "Helm chart needs that image.\nTo get both, add ENVOY=FILE. For `make release`, you can add "
+    "the checksum of Envoy's release to packaging/envoy.sha256 instead "
+    "(docs/contribute/release.md#choose-the-envoy)."
+)
 
 
 def package(release: Release, program: Path) -> Package:
@@ -52,17 +59,33 @@ class PinnedFile:
     checksum: str
 
 
-def pinned_file(architecture: Architecture) -> PinnedFile:
-    machine = architecture.machine.replace("aarch64", "aarch_64")
-    line = rf"^([0-9a-f]{{64}}) [ *](envoy-(\d+\.\d+\.\d+)-linux-{machine})$"
-    found = re.findall(line, CHECKSUMS.read_text(), re.MULTILINE)
-    if len(found) != 1:
+def pinned_file(architecture: Architecture) -> PinnedFile | None:
+    """A malformed line is an error, so that a typing error cannot leave Envoy out of a release."""
+    wanted_machine = architecture.machine.replace("aarch64", "aarch_64")
+    files = []
+    for line in CHECKSUMS.read_text().splitlines():
+        if not line.strip() or line.startswith("#"):
+            continue
+        if not (found := PINNED_LINE.fullmatch(line)):
+            raise PackagingError(
+                f'{CHECKSUMS} has "{line}". Each line must be "CHECKSUM  '
+                'envoy-VERSION-linux-MACHINE", with the machine x86_64 or aarch_64.'
+            )
+        checksum, name, version, machine = found.groups()
+        if machine == wanted_machine:
+            files.append(PinnedFile(name, version, checksum))
+
+    if len(files) > 1:
+        raise PackagingError(f"{CHECKSUMS} names several files for {architecture.debian}.")
+    return files[0] if files else None
+
+
+def require_pinned_file(architecture: Architecture) -> None:
+    if not pinned_file(architecture):
         raise PackagingError(
-            f'{CHECKSUMS} must have one line "CHECKSUM  envoy-VERSION-linux-{machine}". Copy the '
-            "checksum from checksums.txt.asc of Envoy's release."
+            f"{CHECKSUMS} names no Envoy for {architecture.debian}. Copy its checksum from "
+            "checksums.txt.asc of Envoy's release."
         )
-    [(checksum, name, version)] = found
-    return PinnedFile(name, version, checksum)
 
 
 def has_checksum(file: Path, checksum: str) -> bool:
@@ -71,9 +94,14 @@ def has_checksum(file: Path, checksum: str) -> bool:
 
 
 def download(architecture: Architecture, releases: str, destination: Path) -> None:
-    """The destination gets the file only after its checksum was verified."""
+    """Afterwards the destination exists only if it has the pinned checksum."""
     pinned = pinned_file(architecture)
-    if destination.exists() and has_checksum(destination, pinned.checksum):
+    if pinned and destination.exists() and has_checksum(destination, pinned.checksum):
+        return
+
+    destination.unlink(missing_ok=True)
+    if not pinned:
+        print(f"{CHECKSUMS} names no Envoy for {architecture.debian}, so none is packaged.")
         return
 
     url = f"{releases}/v{pinned.version}/{pinned.name}"

@@ -36,8 +36,8 @@ def check(public_key: Path) -> None:
     if not public_key.is_file():
         problems.append(f"The public key {public_key} is missing.")
     try:
-        # The workflow builds for this architecture.
-        envoy.pinned_file(ARCHITECTURES["amd64"])
+        # The workflow builds for this architecture. Without Envoy, the chart would lack an image.
+        envoy.require_pinned_file(ARCHITECTURES["amd64"])
     except PackagingError as error:
         problems.append(str(error))
     if problems:

@@ -85,8 +85,6 @@ def test_envoy_is_taken_only_with_its_checksum(tmp_path):
     released = tmp_path / "releases/v1.2.0/envoy-1.2.0-linux-x86_64"
     released.parent.mkdir(parents=True)
     released.write_bytes(b"released")
-    with pytest.raises(Failure, match=r"envoy\.sha256 must have one line"):
-        publish("envoy", tmp_path, source=tmp_path)
 
     pin_envoy(tmp_path, b"other")
     with pytest.raises(Failure, match="does not have the checksum"):
@@ -96,6 +94,33 @@ def test_envoy_is_taken_only_with_its_checksum(tmp_path):
     pin_envoy(tmp_path, b"released")
     publish("envoy", tmp_path, source=tmp_path)
     assert (tmp_path / "envoy").read_bytes() == b"released"
+
+
+def test_without_a_checksum_the_release_goes_on_and_takes_no_earlier_envoy(tmp_path):
+    copy_source(tmp_path)
+    (tmp_path / "envoy").write_bytes(b"downloaded earlier")
+
+    printed = publish("envoy", tmp_path, source=tmp_path)
+
+    assert "names no Envoy for amd64" in printed
+    assert not (tmp_path / "envoy").exists()
+
+
+@pytest.mark.parametrize(
+    ("lines", "error"),
+    [
+        (f"{'0' * 63}  envoy-1.2.0-linux-x86_64\n", "Each line must be"),
+        (f"{'0' * 64}  envoy-1.2.0-linux-amd64\n", "Each line must be"),
+        (f"{'0' * 64}  envoy-1.2.0-linux-x86_64\n" * 2, "several files"),
+    ],
+    ids=["short checksum", "unknown machine", "two files"],
+)
+def test_a_mistake_in_the_checksums_stops_the_release(tmp_path, lines, error):
+    copy_source(tmp_path)
+    (tmp_path / "packaging/envoy.sha256").write_text(lines)
+
+    with pytest.raises(Failure, match=error):
+        publish("envoy", tmp_path, source=tmp_path)
 
 
 @pytest.mark.usefixtures("key")
