@@ -174,8 +174,9 @@ def test_a_switch_of_a_selector_fails_no_request(api, node, gateway):
 
 def example() -> list[Json]:
     """Returns the manual's objects, with this test's Prometheus and shorter intervals."""
-    page = (ROOT / "docs/kubernetes/canary.md").read_text()
-    text = "---\n".join(re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))
+    page = (ROOT / "docs/kubernetes/gateways.md").read_text()
+    section = page.partition("\n## Canary releases\n")[2].partition("\n## ")[0]
+    text = "---\n".join(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL))
     text = text.replace("prometheus.monitoring:9090", PROMETHEUS)
     text = text.replace("interval: 1m", "interval: 10s")
     text = text.replace("interval: 2m", f"interval: {QUERY_INTERVAL}")
