@@ -143,9 +143,10 @@ fn pages_that_the_last_release_names_exist() {
 }
 
 #[test]
-fn the_manual_has_at_most_75_pages() {
-    let pages = Page::all("docs").len();
-    assert!(pages <= 75, "docs/ has {pages} pages: merge some");
+fn the_manual_has_at_most_70_pages() {
+    let files = Page::all("docs").into_iter();
+    let pages = files.filter(|page| page.path != "docs/SUMMARY.md").count();
+    assert!(pages <= 70, "docs/ has {pages} pages: merge some");
 }
 
 #[test]
