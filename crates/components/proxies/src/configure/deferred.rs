@@ -217,9 +217,14 @@ impl Schedule {
 
     /// Lengthens the pause after a batch for this many proxies.
     pub(super) fn pace(&mut self, proxies: usize) {
-        let paced = u32::try_from(proxies.saturating_sub(UNPACED_PROXIES)).unwrap_or(u32::MAX);
-        self.paused_until = self.paused_until.max(self.began + PAUSE_PER_PROXY * paced);
+        self.paused_until = self.paused_until.max(self.began + batch_period(proxies));
     }
+}
+
+/// The shortest time between the starts of two batches for this many proxies.
+pub(super) fn batch_period(proxies: usize) -> Duration {
+    let paced = u32::try_from(proxies.saturating_sub(UNPACED_PROXIES)).unwrap_or(u32::MAX);
+    PAUSE_PER_PROXY * paced
 }
 
 #[cfg(test)]

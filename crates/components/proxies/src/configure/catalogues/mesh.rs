@@ -294,6 +294,7 @@ impl MeshCatalogues {
         let is_awaited = self.proxies.configure.deferred_pages.awaited(&self.mesh) > self.delivered;
         (!is_awaited && arrivals.is_crowded()).then(|| Crowd {
             longest_wait: arrivals.longest_wait(),
+            members: self.members.count(),
         })
     }
 

@@ -6,12 +6,13 @@
 //! overloaded. It grows only while the arriving proxies have to wait too.
 
 use super::members::PushUrgency;
-use crate::connect::arrivals::MAX_DELAY;
+use crate::{configure::deferred::batch_period, connect::arrivals::MAX_DELAY};
 use std::time::{Duration, Instant};
 
 /// The circle of further instances while proxies are admitted in time.
 const SHORTEST_CIRCLE: Duration = Duration::from_secs(4);
-/// The circle of deferrable pushes, and of further instances on an overloaded node.
+/// The circle of further instances on an overloaded node. It is also that of deferrable pushes,
+/// unless the mesh is so large that its batches are slower even without a crowd.
 const LONGEST_CIRCLE: Duration = Duration::from_secs(60);
 /// Between those, a circle takes this many times as long as an arriving proxy waits.
 const WAIT_FACTOR: u32 = 6;
@@ -21,6 +22,8 @@ const WAIT_FACTOR: u32 = 6;
 pub(super) struct Crowd {
     /// How long the first of them has waited for its admission.
     pub(super) longest_wait: Duration,
+    /// The connected proxies of the mesh.
+    pub(super) members: usize,
 }
 
 impl Crowd {
@@ -30,7 +33,7 @@ impl Crowd {
             PushUrgency::Instances => {
                 (self.longest_wait * WAIT_FACTOR).clamp(SHORTEST_CIRCLE, LONGEST_CIRCLE)
             }
-            PushUrgency::Deferrable => LONGEST_CIRCLE,
+            PushUrgency::Deferrable => LONGEST_CIRCLE.max(batch_period(self.members)),
         }
     }
 }
@@ -87,6 +90,7 @@ mod tests {
     fn circle_seconds(urgency: PushUrgency, longest_wait: Option<u64>) -> u64 {
         let crowd = longest_wait.map(|millis| Crowd {
             longest_wait: Duration::from_millis(millis),
+            members: 3000,
         });
         let start = Instant::now();
         let mut now = start;
@@ -117,5 +121,16 @@ mod tests {
     fn a_crowd_slows_a_batch_but_no_prompt_push() {
         assert_eq!(circle_seconds(PushUrgency::Deferrable, Some(0)), 59);
         assert_eq!(circle_seconds(PushUrgency::Prompt, Some(30_000)), 3);
+    }
+
+    #[test]
+    fn a_crowd_never_speeds_up_the_batches_of_a_large_mesh() {
+        let crowd = Crowd {
+            longest_wait: Duration::ZERO,
+            members: 30_000,
+        };
+
+        assert_eq!(crowd.circle(PushUrgency::Deferrable), batch_period(30_000));
+        assert_eq!(crowd.circle(PushUrgency::Instances), SHORTEST_CIRCLE);
     }
 }
