@@ -1,12 +1,12 @@
 //! Finds the proxies behind an address that a client dials.
 
 use crate::{HostPort, ResolvedHosts, ServiceInstance, Topology, ZoneRole, zone_of};
-use ikada_model::Resource;
+use ikada_model::{Key, Resource};
 use ikada_world::World;
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     net::SocketAddr,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 /// What a port of a proxy is for.
@@ -44,6 +44,9 @@ impl AddressOwner {
     }
 }
 
+/// The Dataplanes at one host, by the ports of their inbounds.
+type DataplanesByPort = HashMap<u32, Vec<Key>>;
+
 /// The inbounds and zone proxies of a mesh, by the addresses that clients dial. Its world finds the
 /// inbounds.
 ///
@@ -56,6 +59,8 @@ pub struct AddressIndex {
     names: HashMap<String, Vec<String>>,
     resolved_names: HashSet<String>,
     of_zone_proxies: HashMap<String, Vec<AddressOwner>>,
+    /// Each host is read at its first lookup, because it may have thousands of Dataplanes.
+    by_host: Mutex<HashMap<String, DataplanesByPort>>,
 }
 
 impl AddressIndex {
@@ -68,6 +73,7 @@ impl AddressIndex {
             names: HashMap::new(),
             resolved_names: hosts.keys().cloned().collect(),
             of_zone_proxies: HashMap::new(),
+            by_host: Mutex::default(),
         };
 
         for (name, addresses) in hosts {
@@ -148,9 +154,26 @@ impl AddressIndex {
         host: &str,
         port: u32,
     ) -> impl Iterator<Item = ServiceInstance<'s>> + use<'s> {
-        let proxies = self.world.dataplanes_at(&self.mesh, host);
+        let mut by_host = self.by_host.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_port = by_host
+            .entry(host.to_owned())
+            .or_insert_with(|| self.read_host(host));
+        let keys = by_port.get(&port).cloned().unwrap_or_default();
+
+        let proxies = keys.into_iter().filter_map(|key| self.world.get(&key));
         let instances = proxies.flat_map(ServiceInstance::all_of);
         instances.filter(move |instance| instance.inbound.port == port)
+    }
+
+    fn read_host(&self, host: &str) -> DataplanesByPort {
+        let mut by_port = DataplanesByPort::new();
+        for proxy in self.world.dataplanes_at(&self.mesh, host) {
+            let ports = ServiceInstance::all_of(proxy).map(|it| it.inbound.port);
+            for port in BTreeSet::from_iter(ports) {
+                by_port.entry(port).or_default().push(proxy.key.clone());
+            }
+        }
+        by_port
     }
 
     fn owner(&self, instance: ServiceInstance<'_>, is_listed: bool) -> AddressOwner {
