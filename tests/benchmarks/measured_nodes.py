@@ -71,6 +71,14 @@ class MeasuredNode(Node):
     def proxies(self) -> int:
         return int(json.loads(read(f"{self.diagnostics}/propagation?last=1"))["proxies"])
 
+    def disk_bytes(self) -> int:
+        total = 0
+        for path in self.data.rglob("*"):
+            # The node may delete a file meanwhile.
+            with contextlib.suppress(OSError):
+                total += path.stat().st_blocks * 512
+        return total
+
     @contextlib.contextmanager
     def timed_writes(self) -> Iterator[list[float]]:
         """Writes a resource that no proxy uses once a second, and collects the seconds of each
@@ -155,6 +163,14 @@ class Nodes(list[MeasuredNode]):
         for node in others:
             node.wait_until_ready()
         wait_until_equal(lambda: first.get("/cluster")["health"]["voters"], len(self), "all vote")
+
+    def proxies(self) -> list[int]:
+        """A node that does not answer has none."""
+        counts = [0] * len(self)
+        for position, node in enumerate(self):
+            with contextlib.suppress(Failure, OSError, HTTPException):
+                counts[position] = node.proxies() if node.is_running() else 0
+        return counts
 
     def anonymous_bytes(self) -> int:
         return sum(resident_bytes(node, "RssAnon") for node in self)

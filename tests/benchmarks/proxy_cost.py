@@ -93,17 +93,23 @@ class Costs:
             f"including the background of {used.seconds:.0f} s"
         )
 
-    def background(self) -> str:
-        """With churn it measures from batch to batch, because a batch is most of the cost."""
-        if self.has_churn:
+    def background(self, seconds: float | None) -> str:
+        """With churn and without `seconds` it measures from batch to batch, because a batch is
+        much of the cost.
+        """
+        spans_batches = self.has_churn and not seconds
+        if spans_batches:
             readings = self.repeat(lambda: self.wait_for_batch(after=SHORTEST_BACKGROUND))
+            # No pause follows the last batch of a start.
+            longest = max(one.seconds for one in readings)
+            readings = [one for one in readings if one.seconds > longest / 2]
         else:
             before = self.read()
-            time.sleep(REST)
+            time.sleep(seconds or REST)
             readings = [self.read() - before]
         self.background_cpu = statistics.median(one.cpu / one.seconds for one in readings)
         self.background_bytes = statistics.median(one.sent / one.seconds for one in readings)
-        churn = statistics.median((one.churn + self.has_churn) / one.seconds for one in readings)
+        churn = statistics.median((one.churn + spans_batches) / one.seconds for one in readings)
         return (
             f"{1000 * self.background_cpu / self.proxies:.4f} ms and "
             f"{self.background_bytes / self.proxies / 1000:.2f} KB a second, "
@@ -114,7 +120,11 @@ class Costs:
     def memory(self) -> str:
         now = self.nodes.anonymous_bytes()
         each = (now - self.memory_without_proxies) / self.proxies
-        return f"{each / 1024:,.0f} KiB; {now / MIB:,.0f} MiB of anonymous memory in all"
+        disk = max(node.disk_bytes() for node in self.nodes)
+        return (
+            f"{each / 1024:,.0f} KiB; {now / MIB:,.0f} MiB of anonymous memory in all; "
+            f"a node has up to {disk / MIB:,.0f} MiB on disk"
+        )
 
     def change(self, step: str, count: int = 1) -> str:
         """Makes `count` changes in each repetition, and returns the medians for one change."""

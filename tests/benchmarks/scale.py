@@ -77,6 +77,7 @@ class Row:
     nodes_cpu: float
     generator_cpu: float
     node_mib: list[int]
+    node_proxies: list[int]
     generator_mib: int
     result: str
     has_failed: bool
@@ -85,7 +86,7 @@ class Row:
         return (
             f"| {self.proxies:,} | {self.step} | {self.seconds:.2f} | {self.nodes_cpu:.2f} "
             f"| {self.generator_cpu:.1f} | {' '.join(map(str, self.node_mib))} "
-            f"| {self.generator_mib} | {self.result} |"
+            f"| {' '.join(map(str, self.node_proxies))} | {self.generator_mib} | {self.result} |"
         )
 
 
@@ -239,6 +240,7 @@ class Run:
                 cpu,
                 own,
                 memory,
+                self.nodes.proxies(),
                 resident_bytes(self.generator) // MIB,
                 result,
                 has_failed,
@@ -371,10 +373,10 @@ class Run:
         leader = next(node for node in self.nodes if node.is_leader())
         others = [node for node in self.nodes if node is not leader]
         moved = leader.proxies()
-        # The leader's CPU time cannot be read after its exit.
-        self.nodes.cpu.read()
         address = f"127.0.0.1:{leader.dp_port}"
-        before = self.generator.status()["lost"].get(address, 0)
+        lost_before = self.generator.status()["lost"].get(address, 0)
+        # The leader's CPU time cannot be read after its exit.
+        before = self.costs.read()
         leader.kill()
 
         def have_moved() -> bool:
@@ -386,8 +388,16 @@ class Run:
 
         self.wait_unless_stopped(have_moved, "its proxies have moved")
         self.wait_unless_stopped(lambda: any(node.is_leader() for node in others), "a node leads")
-        self.killed_streams += self.generator.status()["lost"].get(address, 0) - before
-        return f"{moved:,} proxies moved; {self.lost_streams()}"
+        self.killed_streams += self.generator.status()["lost"].get(address, 0) - lost_before
+
+        used = self.costs.read() - before
+        shares = max(1, moved)
+        peaks = " and ".join(str(resident_bytes(node, "VmHWM") // MIB) for node in others)
+        return (
+            f"{moved:,} proxies moved, each for {1000 * used.cpu / shares:.2f} ms and "
+            f"{used.sent / shares / 1000:,.1f} KB, including the background; "
+            f"the other nodes have had up to {peaks} MiB"
+        )
 
     def lost_streams(self) -> str:
         others = sum(self.generator.status()["lost"].values()) - self.killed_streams
@@ -403,7 +413,7 @@ class Run:
         self.wait_unless_stopped(
             lambda: all(node.get(MESH) and node.proxies() >= 0 for node in self.nodes), "all serve"
         )
-        return "proxies per node: " + ", ".join(f"{node.proxies():,}" for node in self.nodes)
+        return ""
 
     def steps(self) -> Iterator[tuple[str, str, Callable[[], str]]]:
         """The steps that follow each growth: the names that --only takes, the name of the row, and
@@ -413,7 +423,8 @@ class Run:
         churn = {"rate": 20, "for": "5s"}
         costs = self.costs
         yield " ".join(CONNECT_COSTS), "each proxy: connect", costs.connect
-        yield "costs policies capacity", "each proxy: background", costs.background
+        background = partial(costs.background, self.options.background_seconds)
+        yield "costs policies capacity", "each proxy: background", background
         yield "costs policies mesh-wide capacity", "each proxy: memory", costs.memory
         if self.is_installed:
             instances = partial(costs.change, "unusedInstances", 50)
@@ -458,7 +469,7 @@ class Run:
     def through_sizes(self) -> None:
         print(
             "| Proxies | Step | Wall s | Nodes' CPU s | Generator's CPU s "
-            "| Nodes' MiB | Generator's MiB | Result |\n" + "|---" * 8 + "|"
+            "| Nodes' MiB | Nodes' proxies | Generator's MiB | Result |\n" + "|---" * 9 + "|"
         )
         if not self.measure("set up", partial(self.costs.without_proxies, not self.is_installed)):
             return
@@ -579,6 +590,12 @@ def arguments() -> argparse.Namespace:
         type=int,
         default=3,
         help="the most repetitions in a row of costs; default: %(default)s",
+    )
+    parser.add_argument(
+        "--background-seconds",
+        type=float,
+        help="measure the background for this long; default: from batch to batch, "
+        "which takes a second for each 100 proxies of a node",
     )
     parser.add_argument(
         "--profiles",

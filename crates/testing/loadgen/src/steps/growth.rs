@@ -26,7 +26,7 @@ impl Fleet {
 
         if grow.batches {
             let mut collected = Collected::default();
-            for change in additions? {
+            for change in additions {
                 self.collect(&change, grow.timeout.0, &mut collected).await;
             }
             report.propagation = Some(collected.propagation());
@@ -54,7 +54,7 @@ impl Fleet {
     }
 
     /// Adds instances to services that configured proxies use, and waits for none of them.
-    async fn add_used_instances(&self, is_adding: &AtomicBool) -> Result<Vec<Arc<Change>>> {
+    async fn add_used_instances(&self, is_adding: &AtomicBool) -> Vec<Arc<Change>> {
         let count = self.topology.services();
         let mut services = (0..).map(|turn| turn * NEXT_SERVICE % count);
         let mut additions = Vec::new();
@@ -71,12 +71,17 @@ impl Fleet {
                 let change = Change::endpoint_added(service, &address, clients);
                 self.begin(&change);
                 let instance = self.topology.extra(n, service);
-                self.api.put(&instance, self.topology.mesh()).await?;
-                change.answer();
-                additions.push(change);
+                if self.api.put(&instance, self.topology.mesh()).await.is_ok() {
+                    change.answer();
+                    additions.push(change);
+                } else {
+                    self.forget(&change);
+                    let failed = &self.counters().failed_writes;
+                    failed.fetch_add(1, Ordering::Relaxed);
+                }
             }
             sleep(ADDITION_PAUSE).await;
         }
-        Ok(additions)
+        additions
     }
 }
