@@ -42,6 +42,9 @@ const MEDIUM_TOTAL: usize = 128 << 20;
 const NEGLIGIBLE: usize = 512 << 10;
 /// The number of permits of each pool.
 const UNITS: usize = 8192;
+/// The most that one request takes of the pool for reading. Longer ones are received one at a time,
+/// so the rest of the pool stays with the others, however slow their clients are.
+const MAX_ROOM_UNITS: usize = UNITS / 2;
 /// How many callers without a valid credential have a message read and decoded at a time.
 const UNAUTHENTICATED_CALLERS: usize = 8;
 /// How long an HTTP body waits for the budget.
@@ -71,6 +74,8 @@ pub struct Load(Arc<Pools>);
 struct Pools {
     memory: Option<Box<dyn Memory>>,
     read: Pool,
+    /// The turn of a request that exceeds [`MAX_ROOM_UNITS`]. It takes the whole of this pool.
+    long_read: Pool,
     work: Pool,
     medium: Pool,
     unauthenticated: Arc<Semaphore>,
@@ -83,6 +88,7 @@ impl Default for Pools {
         Pools {
             memory: None,
             read: Pool::new(UNITS),
+            long_read: Pool::new(UNITS),
             work: Pool::new(UNITS),
             medium: Pool::new(UNITS),
             unauthenticated: Arc::new(Semaphore::new(UNAUTHENTICATED_CALLERS)),
@@ -95,6 +101,7 @@ impl Default for Pools {
 #[derive(Debug)]
 pub(crate) struct Room {
     _permit: Permit,
+    _turn: Option<Permit>,
     bytes: usize,
     since: Instant,
     load: Load,
@@ -261,9 +268,19 @@ impl Load {
     pub(crate) async fn room(&self, bytes: usize, wait: Duration) -> Result<Room, Busy> {
         let _waiting = Waiting::new(&self.0.waiting);
         let available = READ.min(self.budget() / 8);
-        let permit = take(&self.0.read, units(bytes, available), wait).await?;
+        let wanted = units(bytes, available);
+        let started = Instant::now();
+
+        let mut turn = None;
+        if wanted > MAX_ROOM_UNITS {
+            turn = Some(take(&self.0.long_read, UNITS, wait).await?);
+        }
+        let wait = wait.saturating_sub(started.elapsed());
+        let permit = take(&self.0.read, wanted.min(MAX_ROOM_UNITS), wait).await?;
+
         Ok(Room {
             _permit: permit,
+            _turn: turn,
             bytes,
             since: Instant::now(),
             load: self.clone(),
@@ -462,9 +479,26 @@ pub(crate) mod tests {
     async fn who_finds_no_room_is_told() {
         let load = Load::default();
         let held = load.room(usize::MAX, WAIT).await.unwrap();
+        let _rest = load.room(READ / 2, WAIT).await.unwrap();
         assert_eq!(load.room(1, WAIT).await.err(), Some(Busy));
         drop(held);
         assert!(load.room(1, WAIT).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_longest_bodies_take_turns_and_leave_room_for_the_others() {
+        let load = Load::default();
+        let room =
+            |user: &str, bytes, wait| Holder::Tenant(user.into()).scope(load.room(bytes, wait));
+        let _held = room("eve", READ, WAIT).await.unwrap();
+
+        let (second, short) = tokio::join!(biased;
+            room("mallory", READ, WAIT),
+            room("jane", READ / 4, Duration::ZERO),
+        );
+
+        assert_eq!(second.err(), Some(Busy));
+        assert!(short.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
@@ -487,7 +521,7 @@ pub(crate) mod tests {
         assert!(!held.blocks_others(GRACE * 2, 0, Some(within)));
         let other = tokio::spawn({
             let load = load.clone();
-            async move { load.room(1, WAIT).await.is_ok() }
+            async move { load.room(READ, WAIT).await.is_ok() }
         });
         tokio::task::yield_now().await;
         assert!(
