@@ -137,9 +137,13 @@ async fn a_node_with_1_gib_rejects_millions_of_empty_rules_on_every_way_in() -> 
     ] {
         assert_rejected_unread(&node, "POST", path, body).await?;
     }
-    // A batch decodes one resource at a time.
-    for (status, text) in send_at_once(&node, "POST", "/_batch", many).await? {
-        ensure!(matches!(status, 400 | 503), "{status} {text:.500}");
+    // A batch decodes one resource at a time. So it is read, unless its turn comes too late.
+    let mut answers = send_at_once(&node, "POST", "/_batch", many).await?;
+    answers.retain(|(status, text)| *status != 503 || !text.contains("too many large requests"));
+    ensure!(!answers.is_empty(), "no batch was read");
+    for (status, text) in answers {
+        let names_mistakes = text.contains("resources[0]: spec");
+        ensure!(status == 400 && names_mistakes, "{status} {text:.500}");
     }
 
     let token = node.api.dataplane_token("default", "web").await?;
