@@ -1,6 +1,6 @@
 //! Where resources come from: files, directories, URLs, standard input.
 
-use crate::base::output::warn;
+use crate::base::{output::warn, progress};
 use anyhow::{Context, bail};
 use ikada_cli::{ServerTrust, client_with, read_bounded};
 use ikada_model::yaml::{Document, documents};
@@ -80,6 +80,8 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<SourceDocument>> {
     let path = Path::new(source);
     let failed = || format!("cannot read {source}");
     if !std::fs::metadata(path).with_context(failed)?.is_dir() {
+        // The program behind a pipe, as in `-f <(sops -d secrets.yaml)`, may ask a question.
+        let _pause = (!path.is_file()).then(progress::pause);
         return read_file(path);
     }
     let mut files = Vec::new();

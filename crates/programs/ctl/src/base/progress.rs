@@ -2,7 +2,8 @@
 //!
 //! `main` starts a thread that draws it, so it also moves while a command computes or blocks. A
 //! command only adds names and counts, as [`Step`]s. The line is erased before each output and at
-//! the end. It is never drawn over an unfinished line, such as a prompt, nor during a [`Pause`].
+//! the end. It is never drawn over an unfinished line, such as a prompt, nor during a [`Pause`],
+//! nor while another program has taken over the terminal.
 
 #![expect(clippy::disallowed_methods, reason = "this module draws the line")]
 
@@ -48,7 +49,7 @@ fn line() -> MutexGuard<'static, ProgressLine> {
 impl ProgressLine {
     fn redraw(&mut self, started: Instant) {
         let is_due = self.silent_since.unwrap_or(started).elapsed() >= DELAY;
-        if !is_due || self.pauses > 0 || self.is_mid_line || !is_in_foreground() {
+        if !is_due || self.pauses > 0 || self.is_mid_line || !is_terminal_free() {
             return;
         }
 
@@ -73,23 +74,30 @@ impl ProgressLine {
     }
 
     fn erase(&mut self) {
-        if std::mem::take(&mut self.is_drawn) {
+        if std::mem::take(&mut self.is_drawn) && is_terminal_free() {
             let _ = Term::stderr().clear_line();
         }
         self.silent_since = Some(Instant::now());
     }
 }
 
-/// A job in the background would draw over the shell's prompt.
+/// A job in the background would draw over the shell's prompt. A program that asks for a password
+/// turns off the echo, and an editor or a pager turns off the editing of lines.
 #[cfg(unix)]
-fn is_in_foreground() -> bool {
-    use nix::unistd::{getpgrp, tcgetpgrp};
+fn is_terminal_free() -> bool {
+    use nix::{
+        sys::termios::{LocalFlags, tcgetattr},
+        unistd::{getpgrp, tcgetpgrp},
+    };
+
     // It fails for a terminal that does not control this process, and so has no jobs.
-    tcgetpgrp(io::stderr()).map_or(true, |foreground| foreground == getpgrp())
+    let is_in_foreground = tcgetpgrp(io::stderr()).map_or(true, |group| group == getpgrp());
+    let usual = LocalFlags::ECHO | LocalFlags::ICANON;
+    is_in_foreground && tcgetattr(io::stderr()).is_ok_and(|it| it.local_flags.contains(usual))
 }
 
 #[cfg(not(unix))]
-fn is_in_foreground() -> bool {
+fn is_terminal_free() -> bool {
     true
 }
 

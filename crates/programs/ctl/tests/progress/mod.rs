@@ -7,7 +7,10 @@ use axum::{
     middleware::{self, Next},
 };
 use ikada_api::ApiOptions;
-use nix::pty::{Winsize, openpty};
+use nix::{
+    pty::{Winsize, openpty},
+    sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr},
+};
 use std::{
     fs::File,
     io::{Read, Write},
@@ -193,6 +196,28 @@ async fn a_pipeline_or_a_log_gets_no_progress() {
     assert_eq!(piped.finish().await, (String::new(), "shop\n".to_owned()));
     assert_eq!(logged.finish().await.0, "shop\r\n");
     assert_eq!(std::fs::read_to_string(log.path()).unwrap(), "");
+}
+
+#[tokio::test]
+async fn nothing_is_drawn_while_another_program_has_the_terminal() {
+    // As at the prompt for a password, and in an editor.
+    for flag in [LocalFlags::ECHO, LocalFlags::ICANON] {
+        let api = HeldApi::start().await;
+        let mut session = TerminalSession::start(&api, "get meshes", |_| {});
+        let usual = tcgetattr(&session.keyboard).unwrap();
+        let mut taken = usual.clone();
+        taken.local_flags.remove(flag);
+
+        tcsetattr(&session.keyboard, SetArg::TCSANOW, &taken).unwrap();
+        outlast_the_delay().await;
+        let so_far = session.received.borrow().clone();
+        outlast_the_delay().await;
+        assert_eq!(*session.received.borrow(), so_far);
+
+        tcsetattr(&session.keyboard, SetArg::TCSANOW, &usual).unwrap();
+        let drawn = so_far.matches("Listing meshes").count();
+        session.wait_for("Listing meshes", drawn + 1).await;
+    }
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Runs `kubectl`, which knows the operator's credentials. The types have the fields that a
 //! takeover reads.
 
-use crate::base::lenient;
+use crate::base::{lenient, progress};
 use anyhow::{Context, Result, ensure};
 use ikada_model::Labels;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -17,6 +17,8 @@ pub struct Cluster {
 }
 
 fn kubectl(arguments: &[&str], input: Stdio) -> Result<Value> {
+    // A credential plugin may ask for a code on the terminal, whenever its token has expired.
+    let _pause = progress::pause();
     let done = Command::new("kubectl")
         .args(arguments)
         .arg("--output=json")
@@ -60,6 +62,7 @@ impl Cluster {
 
     /// Returns what `kubectl` prints.
     pub async fn run(&self, arguments: &[&str]) -> Result<String> {
+        let _pause = progress::pause();
         let done = self.command(arguments).output().await;
         printed(arguments, done.context("cannot run kubectl")?)
     }

@@ -198,11 +198,7 @@ pub async fn run(root: &Root, args: &Takeover) -> Result<()> {
     let cluster = Cluster {
         namespace: args.namespace.clone(),
     };
-    let kuma = || {
-        // At the first call of `kubectl`, a credential plugin may ask for a code on the terminal.
-        let _pause = crate::base::progress::pause();
-        Kuma::read(&cluster, &args.deployment)
-    };
+    let kuma = || Kuma::read(&cluster, &args.deployment);
     match &args.step {
         Step::Preflight => preflight(&cluster, &kuma()?).await,
         Step::Compare { options, output } => {
