@@ -7,7 +7,7 @@ use crate::{
         batch::{self, PartsFlag, WriteFlags},
         client::Client,
         consent::ConsentFlags,
-        drains::{Forecast, decides_about_plain_text},
+        drains::{Forecast, needs_forecast},
         effect::split_warnings,
         names::{absence, locate, require_mesh, subject},
         output,
@@ -107,7 +107,7 @@ impl Delete {
             request.delete.retain(|id| !absent_ids.contains(id));
         }
 
-        warn_of_lockouts(client, &request.delete).await;
+        warn_of_closed_connections(client, &request.delete).await;
         self.together(client, request).await
     }
 
@@ -127,7 +127,7 @@ impl Delete {
             delete = vec![stored];
         }
 
-        warn_of_lockouts(client, &delete).await;
+        warn_of_closed_connections(client, &delete).await;
         self.together(client, deletion(delete)).await
     }
 
@@ -149,16 +149,12 @@ fn deletion(delete: Vec<ResourceId>) -> BatchRequest {
     }
 }
 
-/// The sidecars of a deleted mesh reject nobody.
-fn may_lock_out(kind: Kind) -> bool {
-    kind != Kind::Mesh && decides_about_plain_text(kind)
-}
-
-async fn warn_of_lockouts(client: &Client, delete: &[ResourceId]) {
+async fn warn_of_closed_connections(client: &Client, delete: &[ResourceId]) {
     let mut kinds = delete.iter().filter_map(|id| Kind::by_name(&id.kind));
-    if kinds.any(may_lock_out) {
+    // The sidecars of a deleted mesh get no new configuration.
+    if kinds.any(|kind| kind != Kind::Mesh && needs_forecast(kind)) {
         let forecast = Forecast::ask(client, deletion(delete.to_vec())).await;
-        forecast.warn_of_lockouts();
+        forecast.warn();
     }
 }
 
@@ -186,7 +182,7 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     if needs_batch || (shows_contents && batch::is_supported(&client).await?) {
         return args.of_path(&client, key, &path).await;
     }
-    warn_of_lockouts(&client, &[ResourceId::from(&key)]).await;
+    warn_of_closed_connections(&client, &[ResourceId::from(&key)]).await;
 
     let answer = client.delete(&path).await?;
     if answer.is_absent() {

@@ -7,7 +7,7 @@ use crate::base::{
     client::{Client, kind},
     config::{self, Header},
     consent::ConsentFlags,
-    drains::{Forecast, decides_about_plain_text},
+    drains::{Forecast, needs_forecast},
     effect::{split_warnings, warn_if_idle},
     fields::without_read_only_fields,
     names::locate_existing,
@@ -187,10 +187,10 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
                 continue;
             }
         };
-        if decides_about_plain_text(kind)
+        if needs_forecast(kind)
             && let Ok(request) = dry_run_batch(edited.clone(), etag.clone())
         {
-            Forecast::ask(&client, request).await.warn_of_lockouts();
+            Forecast::ask(&client, request).await.warn();
         }
 
         let sent = if args.consent.dry_run {

@@ -217,7 +217,7 @@ pub async fn rollback(root: &Root, args: &Rollback) -> anyhow::Result<()> {
 
     let client = Client::new(root)?;
     let forecast = Forecast::ask_about_rollback(&client, request.clone()).await;
-    forecast.warn_of_lockouts();
+    forecast.warn();
 
     let route = args.parts.route("/_rollback");
     batch::write(&client, route, &request, args.consent, &args.write).await

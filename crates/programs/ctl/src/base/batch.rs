@@ -46,8 +46,8 @@ pub struct WriteFlags {
 /// The flag of commands whose changes may exceed one atomic write.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct PartsFlag {
-    /// If the changes exceed one atomic write, check them together and write them in parts, with
-    /// the denials first. If a part fails, the earlier ones stay
+    /// If the changes exceed one atomic write, check them together and write them in parts, in an
+    /// order that opens no access. If a part fails, the earlier ones stay
     #[arg(long, conflicts_with = "wait")]
     pub in_parts: bool,
 }
@@ -243,6 +243,23 @@ pub fn agreed_path(
     Ok(path)
 }
 
+/// Posts a write that has had no preview. If its forecast has warnings, the control plane writes
+/// nothing yet. So they are printed even if the write ends this connection, or a later part fails.
+async fn post_warned(
+    client: &Client,
+    mut route: WriteRoute,
+    body: &impl Serialize,
+) -> anyhow::Result<BatchResult> {
+    let result: BatchResult = post(client, &route.path_and_query(), body).await?;
+    route.warn_of_forecast(&result);
+    if result.written || result.forecast.is_none() {
+        return Ok(result);
+    }
+
+    route.forecasts = false;
+    post(client, &route.path_and_query(), body).await
+}
+
 /// Posts a batch or a rollback with its user's consent.
 async fn post_agreed(
     client: &Client,
@@ -265,14 +282,12 @@ async fn post_agreed(
     }
 
     let _step = Step::new("Writing");
-    let path = route.path_and_query();
     let body = request.with_dry_run(false);
     let Some(preview) = binding else {
-        let result = post(client, &path, &body).await?;
-        route.warn_of_forecast(&result);
-        return Ok(result);
+        return post_warned(client, route, &body).await;
     };
 
+    let path = route.path_and_query();
     let consent = with_flags(consent, flags);
     let ask = |preview: &BatchResult| agree(request, preview, consent);
     let answer = confirmed::send(client, &path, &body, preview, consent, ask).await?;

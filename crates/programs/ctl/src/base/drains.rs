@@ -1,5 +1,5 @@
-//! Says which proxies close connections because of a change. `diff` and `apply` share it. A
-//! write learns from the same answer which callers in plain text it locks out.
+//! Says which proxies close connections because of a change. `diff` and the writes share it.
+//! A write learns from the same answer which callers in plain text it locks out.
 
 use crate::base::{
     client::Client,
@@ -51,12 +51,9 @@ fn name(proxy: &AffectedProxy, drain: &Drain, has_zones: bool) -> String {
     name
 }
 
-/// Whether the edit or the deletion of such a resource can lock out a caller in plain text.
-pub fn decides_about_plain_text(kind: Kind) -> bool {
-    matches!(
-        kind,
-        Kind::Mesh | Kind::MeshIdentity | Kind::MeshTLS | Kind::MeshTrafficPermission
-    )
+/// Whether the edit or the deletion of such a resource can close connections as a side effect.
+pub fn needs_forecast(kind: Kind) -> bool {
+    kind.descriptor().policy.is_some() || matches!(kind, Kind::Mesh | Kind::MeshIdentity)
 }
 
 /// The impact of a write that has no forecast of its own. It is `None` if the control plane has not
@@ -94,13 +91,19 @@ impl Forecast {
     }
 
     /// Call this before the write.
-    pub fn warn_of_lockouts(&self) {
-        self.0.iter().for_each(warn_of_lockouts);
+    pub fn warn(&self) {
+        self.0.iter().for_each(warn_of_impact);
     }
 }
 
-/// Names the callers in plain text that a change locks out.
-pub fn warn_of_lockouts(impact: &Impact) {
+/// Names the proxies that a change drains, and the callers in plain text that it locks out.
+fn warn_of_impact(impact: &Impact) {
+    for line in lines(impact, NAMED) {
+        warn(&format!(
+            "this change drains and then closes connections of {line}"
+        ));
+    }
+
     let callers = impact.plain_text.iter();
     let mut callers = callers.filter(|it| it.effect == PlainTextEffect::LockedOut);
     for caller in callers.by_ref().take(NAMED) {
@@ -118,12 +121,7 @@ pub fn warn_of_lockouts(impact: &Impact) {
 pub fn warn_of_forecast(result: &BatchResult) {
     let forecast = result.forecast.as_deref();
     if let Some(impact) = forecast {
-        for line in lines(impact, NAMED) {
-            warn(&format!(
-                "this change drains and then closes connections of {line}"
-            ));
-        }
-        warn_of_lockouts(impact);
+        warn_of_impact(impact);
     }
 
     let is_complete = forecast.is_some_and(|impact| impact.changed_proxies().is_complete());

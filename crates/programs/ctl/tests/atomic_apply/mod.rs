@@ -1,9 +1,9 @@
 //! `apply` stores all of its files or nothing, and `--prune` stays within their meshes.
 
-use crate::support::{ApiServer, App, ikadactl, serve, text};
+use crate::support::{ApiServer, App, ikadactl, mesh, serve, text};
 use axum::{extract::Request, http::StatusCode, middleware::map_request, routing::any};
 use ikada_api::ApiOptions;
-use ikada_model::Kind;
+use ikada_model::{Json, Key, Kind, Resource};
 use ikada_world::Replicator;
 use std::sync::mpsc;
 
@@ -27,11 +27,12 @@ async fn apply(server: &ApiServer, flags: &str, file: &str) -> (bool, String) {
     run(server, &format!("apply {flags}"), file).await
 }
 
-/// Runs a command with a file. Returns whether it succeeded, and all output.
+/// Runs a command with a file, unless that is empty. Returns whether it succeeded, and all output.
 async fn run(server: &ApiServer, command: &str, file: &str) -> (bool, String) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("f.yaml"), file).unwrap();
-    let line = format!("{command} -f f.yaml --address {}", server.url);
+    let flag = if file.is_empty() { "" } else { "-f f.yaml" };
+    let line = format!("{command} {flag} --address {}", server.url);
     let words = Vec::from_iter(line.split_whitespace().map(str::to_owned));
 
     let output = ikadactl(dir.path(), &words).await;
@@ -125,6 +126,87 @@ async fn changes_that_exceed_one_write_are_shown_and_can_be_written_in_parts() {
         "{printed}"
     );
     assert!(has(&server, Kind::Secret, "default", "second"));
+}
+
+/// Policies with long names and many labels, of which 1,000 exceed one write.
+fn bulky_timeouts(numbers: std::ops::Range<usize>) -> String {
+    let long = "x".repeat(60);
+    let labels = Vec::from_iter((0..16).map(|n| format!("{long}{n}: {long}"))).join(", ");
+    let spec = "{to: [{targetRef: {kind: Mesh}, default: {idleTimeout: 1h}}]}";
+    String::from_iter(numbers.map(|n| {
+        format!("---\n{{type: MeshTimeout, name: t-{n}, labels: {{{labels}}}, spec: {spec}}}\n")
+    }))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_that_exceeds_one_write_can_be_written_in_parts() {
+    let server = ikada().await;
+    let store = &server.app.store;
+    let count = || store.world().list(Kind::MeshTimeout).count();
+    let folder = bulky_timeouts(0..1000);
+    assert!(apply(&server, "--in-parts", &folder).await.0);
+    let revision = store.world().revision();
+    let stored = count();
+    assert!(run(&server, "delete", &folder).await.0);
+
+    let rollback = format!("rollback --all --revision {revision}");
+    let (is_ok, printed) = run(&server, &rollback, "").await;
+    assert!(!is_ok && printed.contains("--in-parts"), "{printed:.900}");
+    assert_eq!(count(), stored - 1000);
+
+    let proposals = store.proposals();
+    let (is_ok, printed) = run(&server, &format!("{rollback} --in-parts"), "").await;
+    assert!(is_ok, "{printed:.900}");
+    assert_eq!(store.proposals(), proposals + 2);
+    assert_eq!(count(), stored);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletions_that_exceed_one_write_can_be_written_in_parts() {
+    let server = ikada().await;
+    let store = &server.app.store;
+    let mesh_name = "m".repeat(63);
+    let long = vec!["s".repeat(60); 4].join(".");
+    let mut stored = vec![mesh(&mesh_name)];
+    let mut folder = format!("{{type: Mesh, name: {mesh_name}}}\n");
+    for name in (0..5700).map(|number| format!("{long}.{number}")) {
+        let key = Key::new(Kind::Secret, &mesh_name, &name);
+        stored.push(Resource::new(key, Json::default()));
+        folder += &secret(&mesh_name, &name, 4);
+    }
+    store.preload(stored).await;
+
+    let proposals = store.proposals();
+    let (is_ok, printed) = run(&server, "delete --in-parts", &folder).await;
+    assert!(is_ok, "{printed:.900}");
+    assert_eq!(store.proposals(), proposals + 2);
+    assert!(!has(&server, Kind::Mesh, "", &mesh_name));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_warns_of_a_drain_before_it_is_proposed() {
+    const WARNING: &str = "closes connections of web (inbound:192.0.2.1:80)";
+    const MESH: &str = "{type: Mesh, name: default, mtls: {enabledBackend: ca, backends: [{name: \
+                        ca, type: builtin}]}}\n---\n{type: Dataplane, name: web, networking: \
+                        {address: 192.0.2.1, inbound: [{port: 80, tags: {kuma.io/service: web}}]}}";
+    const TLS: &str = "{type: MeshTLS, name: tls, spec: {rules: [{default: {mode: Permissive}}]}}";
+    let server = ikada().await;
+    let is_stored = || has(&server, Kind::MeshTLS, "default", "tls");
+    assert!(apply(&server, "", MESH).await.0);
+
+    server.app.store.conditions().refuses_writes = true;
+    let (is_ok, printed) = apply(&server, "--yes", TLS).await;
+    assert!(!is_ok && printed.contains(WARNING), "{printed}");
+    assert!(!is_stored());
+
+    server.app.store.conditions().refuses_writes = false;
+    for (command, is_kept) in [("apply --yes", true), ("delete", false)] {
+        let (is_ok, printed) = run(&server, command, TLS).await;
+
+        assert!(is_ok, "{command}: {printed}");
+        assert_eq!(printed.matches(WARNING).count(), 1, "{command}: {printed}");
+        assert_eq!(is_stored(), is_kept);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

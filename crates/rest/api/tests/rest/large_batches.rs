@@ -7,7 +7,7 @@ use crate::{
 use futures::FutureExt;
 use ikada_api::ApiOptions;
 use ikada_api_types::batch::{BatchResult, ItemOutcome};
-use ikada_model::Kind;
+use ikada_model::{Key, Kind};
 use ikada_world::Replicator;
 use serde_json::{Value, json};
 
@@ -36,7 +36,8 @@ fn oversized(resources: &[Value]) -> Value {
 }
 
 fn version(app: &App, kind: Kind, name: &str) -> Option<u64> {
-    Some(app.store.world().find(kind, "default", name)?.version)
+    let key = Key::new(kind, "default", name);
+    Some(app.store.world().get(&key)?.version)
 }
 
 #[tokio::test]
@@ -87,7 +88,7 @@ async fn a_failed_part_says_what_stays_and_a_repetition_writes_the_rest() {
 }
 
 #[tokio::test]
-async fn parts_write_denials_before_what_they_restrict_and_delete_last() {
+async fn changes_of_access_stay_in_one_write_and_other_deletions_come_last() {
     let app = mesh_with(&[secured("STRICT"), secret("old", 4)]).await;
     let (sender, written) = std::sync::mpsc::channel();
     app.store.observe(move |command, _| {
@@ -105,22 +106,49 @@ async fn parts_write_denials_before_what_they_restrict_and_delete_last() {
 
     let parts = Vec::from_iter(written.try_iter());
     assert_eq!(parts[0], ["filler-1"]);
-    assert_eq!(parts[1], ["filler-2", "deny", "allow", "web", "old"]);
+    assert_eq!(parts[1], ["filler-2", "allow", "deny", "web", "old"]);
 }
 
 #[tokio::test]
-async fn no_part_may_lift_a_protection_that_only_a_later_one_replaces() {
+async fn a_protection_and_its_replacement_are_in_the_same_part() {
     let app = mesh_with(&[secured("STRICT"), proxy("web", "http")]).await;
     let mut without_mtls = secured("STRICT");
     without_mtls.as_object_mut().unwrap().remove("mtls");
-    let switch = [without_mtls, identity()];
 
-    let answer = post(&app, IN_PARTS, &oversized(&switch)).await;
-    assert_eq!(answer.status, 400, "{answer:?}");
-    assert!(answer.text.contains("would turn off mTLS"), "{answer:?}");
-    assert_eq!(version(&app, Kind::Secret, "filler-1"), None);
+    accepted(&app, IN_PARTS, &oversized(&[without_mtls, identity()])).await;
 
-    accepted(&app, IN_PARTS, &json!({"resources": switch})).await;
+    let of_identity = version(&app, Kind::MeshIdentity, "all");
+    assert!(of_identity > version(&app, Kind::Secret, "filler-1"));
+    assert_eq!(of_identity, version(&app, Kind::Mesh, "default"));
+}
+
+#[tokio::test]
+async fn a_switch_of_access_that_exceeds_one_write_is_rejected_but_can_be_previewed() {
+    let app = mesh_with(&[secret("filler-1", 4), secret("filler-2", 4)]).await;
+    let before = app.store.proposals();
+    let batch = oversized(&[secured("STRICT")]);
+
+    let refused = post(&app, IN_PARTS, &batch).await;
+    let preview = json!({"batch": batch, "skipImpact": true});
+    let shown = post(&app, "/_preview?inParts=true", &preview).await;
+
+    assert_eq!(refused.status, 413, "{refused:?}");
+    assert!(refused.text.contains("could open access"), "{refused:?}");
+    assert_eq!(app.store.proposals(), before);
+    assert_eq!(shown.status, 200, "{shown:?}");
+    assert!(shown.text.contains("would be rejected"), "{shown:?}");
+}
+
+#[tokio::test]
+async fn a_new_mesh_is_written_before_what_it_holds() {
+    let app = App::new(ApiOptions::default());
+    let denial = permission("deny", "deny", "spiffe://default/batch");
+
+    let result = accepted(&app, IN_PARTS, &oversized(&[secured("STRICT"), denial])).await;
+
+    let of_denial = version(&app, Kind::MeshTrafficPermission, "deny");
+    assert_eq!(of_denial, version(&app, Kind::Mesh, "default"));
+    assert!(of_denial < Some(result.revision));
 }
 
 /// Each takes about 1.3 MiB as a tree. Unknown fields count, but cost little time.
@@ -145,6 +173,28 @@ async fn only_the_changes_of_a_batch_count_towards_the_memory_budget() {
 
     accepted(&app, "/_batch", &bulky_secrets(0..50)).await;
     assert!(accepted(&small_node, "/_batch", &folder).await.written);
+}
+
+#[tokio::test]
+async fn the_secrets_that_a_mesh_is_admitted_with_count_once() {
+    let app = App::started(ApiOptions::default()).await;
+    let small_node = app.with_memory(128);
+    let with_mesh = |mut batch: Value| {
+        let resources = batch["resources"].as_array_mut().unwrap();
+        resources.push(json!({"type": "Mesh", "name": "default"}));
+        batch
+    };
+    // In their own turn they are rejected, so they count only with the Mesh.
+    let mut misnamed = bulky_secrets(0..60);
+    for secret in misnamed["resources"].as_array_mut().unwrap() {
+        secret["name"] = json!(format!("{}!", secret["name"].as_str().unwrap()));
+    }
+
+    assert_eq!(post(&small_node, "/_batch", &misnamed).await.status, 400);
+    let refused = post(&small_node, "/_batch", &with_mesh(misnamed)).await;
+    assert_eq!(refused.status, 413, "{:.500}", refused.text);
+
+    accepted(&small_node, "/_batch", &with_mesh(bulky_secrets(0..14))).await;
 }
 
 #[tokio::test]
@@ -179,16 +229,27 @@ async fn a_resource_is_authorized_and_stored_under_the_name_that_it_decodes_to()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_has_a_forecast_if_it_asks_for_one_and_changes_something() {
+async fn a_batch_with_a_forecast_is_written_unless_it_drains() {
+    const FORECAST: &str = "/_batch?forecast=true";
     let app = App::started(ApiOptions::default()).await;
-    let has_forecast = async |path, protocol| {
+    let send = async |path, protocol| {
         let batch = json!({"resources": [proxy("web", protocol)]});
-        accepted(&app, path, &batch).await.forecast.is_some()
+        accepted(&app, path, &batch).await
     };
 
-    assert!(!has_forecast("/_batch", "tcp").await);
-    assert!(has_forecast("/_batch?forecast=true", "http").await);
-    assert!(!has_forecast("/_batch?forecast=true", "http").await);
+    let harmless = send(FORECAST, "tcp").await;
+    assert!(harmless.written);
+    assert!(harmless.forecast.is_some());
+
+    let draining = send(FORECAST, "http").await;
+    assert!(!draining.written);
+    assert!(!draining.forecast.unwrap().proxies[0].drains.is_empty());
+
+    let repeated = send("/_batch", "http").await;
+    assert!(repeated.written);
+    assert!(repeated.forecast.is_none());
+
+    assert!(send(FORECAST, "http").await.forecast.is_none());
 }
 
 #[tokio::test]

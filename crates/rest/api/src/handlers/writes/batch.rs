@@ -1,7 +1,7 @@
 //! `POST /_batch`: writes and deletions that are validated together and committed as one command.
 //!
-//! A request becomes a [`Plan`], and [`check`] turns that into operations without proposing them.
-//! Rollbacks and previews use the same steps, and [`outcome`] holds a write to its preview.
+//! A request becomes a [`BatchPlan`], and [`check`] turns that into operations without proposing
+//! them. Rollbacks and previews use the same steps, and [`outcome`] holds a write to its preview.
 //!
 //! A request may be a whole folder of which little changes. So its resources stay text, and are
 //! decoded one at a time. Only those that change count towards the limits of [`parts`] and
@@ -11,6 +11,7 @@ mod check;
 mod draft;
 mod forecast;
 mod memory;
+mod order;
 mod outcome;
 mod parts;
 mod plan;
@@ -20,7 +21,7 @@ pub use check::{Checked, check_plan};
 pub use forecast::FORECAST;
 pub use outcome::{PREVIEW_ID, preview_id, previewed, require_previewed};
 pub use parts::IN_PARTS;
-pub use plan::{Plan, PlannedPut, Purpose, is_local, key_of};
+pub use plan::{BatchPlan, PlannedPut, Purpose, is_local, key_of};
 
 use crate::{
     base::{
@@ -35,12 +36,10 @@ use crate::{
         write::{ATTEMPTS, is_race},
     },
 };
-use forecast::PendingForecast;
 use http::StatusCode;
 use ikada_api_types::batch::{BatchRequest, BatchResult, Precondition, ResourceId, ResourceText};
 use ikada_model::Key;
 use ikada_world::{Op, ProposeError, Via, World, versions::Edit};
-use parking_lot::Mutex;
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
@@ -72,9 +71,9 @@ pub async fn check(
     let checked = check_plan(
         call,
         world,
-        Plan {
+        BatchPlan {
             purpose,
-            ..Plan::of(call, world, request)?
+            ..BatchPlan::of(call, world, request)?
         },
     )
     .await?;
@@ -301,18 +300,13 @@ pub async fn post(
     let call = &Arc::new(call);
     let wants_forecast = call.flag(FORECAST.name, false)?;
 
-    let forecast = &Mutex::new(PendingForecast::default());
     let checked = |world: World| async move {
-        let checked = check(call, &world, request, Purpose::of(request.dry_run)).await?;
+        let mut checked = check(call, &world, request, Purpose::of(request.dry_run)).await?;
         if wants_forecast {
-            *forecast.lock() = PendingForecast::start(call, &world, &checked);
+            forecast::add_to(&mut checked, call, world, request.dry_run).await;
         }
         Ok(checked)
     };
-    let mut result = commit(call, request.dry_run, &request.message, checked).await?;
-
-    let pending = std::mem::take(&mut *forecast.lock());
-    let found = call.abandoned.run_until_cancelled(pending.finish()).await;
-    result.forecast = found.flatten();
+    let result = commit(call, request.dry_run, &request.message, checked).await?;
     Ok(Json(result))
 }

@@ -5,7 +5,7 @@ use crate::{
     base::{auth::Action, call::Call, error::ApiError, reply::Json},
     handlers::{
         reads::versions::{require_versioned, uncovered},
-        writes::batch::{self, Checked, Plan, PlannedPut, TITLE, is_local, key_of},
+        writes::batch::{self, BatchPlan, Checked, PlannedPut, TITLE, is_local, key_of},
     },
 };
 use http::StatusCode;
@@ -51,7 +51,7 @@ async fn repeated(call: &Call, world: &World, key: &Key) -> Result<Option<Checke
         return Err(refused(format!("{}: {done}", ResourceId::from(key))));
     }
 
-    let mut checked = batch::check_plan(call, world, Plan::default()).await?;
+    let mut checked = batch::check_plan(call, world, BatchPlan::default()).await?;
     checked.result.revision = edit.revision;
     checked.result.to_revision = Some(to_revision);
     checked.result.items.push(BatchItem {
@@ -185,10 +185,10 @@ pub async fn check(
             ));
         }
     };
-    let mut plan = Plan {
+    let mut plan = BatchPlan {
         to_revision: Some(revision),
         purpose,
-        ..Plan::default()
+        ..BatchPlan::default()
     };
     // A repeated rollback changes nothing, and waits for the write that has restored its targets.
     let mut edits = world.versions().edits();

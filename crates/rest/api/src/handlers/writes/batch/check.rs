@@ -1,11 +1,11 @@
-//! Checks a batch as a whole, after [`Draft`] has admitted each of its resources.
+//! Checks a batch as a whole, after [`BatchDraft`] has admitted each of its resources.
 
 use super::{
-    Plan, Purpose, TITLE,
-    draft::{Draft, DraftItem, UntriedCa, advance},
+    BatchPlan, Purpose, TITLE,
+    draft::{BatchDraft, DraftItem, UntriedCa, advance},
     memory::ChangeCharge,
-    outcome::{Outcome, is_authored},
-    parts::{self, IN_PARTS, Stage},
+    outcome::{BatchOutcome, is_authored},
+    parts::{self, IN_PARTS, OpGroup},
     plan::{Mistakes, is_selected},
     warnings::{add_to_first_change, warned_items},
 };
@@ -33,13 +33,13 @@ use std::collections::HashSet;
 /// The most meshes that one batch creates. Each needs new keys.
 const MAX_NEW_MESHES: usize = 32;
 const UNTRIED: &str = "its external CA was not called: only the write shows whether it can issue";
-const ALLOW_PARTS: &str = "add --in-parts (inParts) to write them in parts, with the denials \
-                           first. Unchanged resources do not count";
+const ALLOW_PARTS: &str = "add --in-parts (inParts) to write them in parts. Unchanged resources \
+                           do not count";
 
 /// A batch that passed all checks and is not proposed yet.
 pub struct Checked {
     /// The operations of each command, with preconditions on the world that they were built from.
-    /// There is none if nothing has to change, and more than one only with [`IN_PARTS`].
+    /// There is none if nothing is to be written, and more than one only with [`IN_PARTS`].
     pub parts: Vec<Vec<Op>>,
     /// That world with the operations applied.
     pub after: World,
@@ -61,7 +61,7 @@ impl Checked {
     }
 }
 
-fn limit_new_meshes(world: &World, plan: &Plan<'_>) -> Result<(), ApiError> {
+fn limit_new_meshes(world: &World, plan: &BatchPlan<'_>) -> Result<(), ApiError> {
     let is_new_mesh = |key: &&Key| key.kind == Kind::Mesh && world.get(key).is_none();
     if plan.puts.keys().filter(is_new_mesh).count() > MAX_NEW_MESHES {
         return Err(ApiError::bad_request(format!(
@@ -126,6 +126,34 @@ async fn require_safe_parts(
     Ok(())
 }
 
+/// Splits the operations that lead from one of the worlds to the other.
+async fn safe_parts(
+    call: &Call,
+    admission: &Admission,
+    [before, after]: [&World; 2],
+    ops: Vec<Op>,
+    groups: &[OpGroup<'_>],
+    intent: Intent,
+) -> Result<Vec<Vec<Op>>, ApiError> {
+    let mut parts = parts::split([before, after], ops, groups)?;
+    require_safe_parts(call, admission, before, &mut parts, intent).await?;
+
+    if let Some(part) = parts.iter().find(|part| !parts::fits_one_write(part)) {
+        let way_out = "they cannot be split, so make the largest resource smaller";
+        return Err(parts::too_large(part, way_out));
+    }
+    Ok(parts)
+}
+
+/// What a preview says of a change that can be shown, but not be split.
+fn rejection_warning(error: &ApiError) -> String {
+    let reason = error
+        .parameters
+        .first()
+        .map_or(&error.detail, |it| &it.reason);
+    format!("this change exceeds one atomic write, and --in-parts would be rejected: {reason}")
+}
+
 fn require_stored_version(world: &World, key: &Key) -> Option<Op> {
     Some(Op::Require {
         key: key.clone(),
@@ -137,14 +165,14 @@ fn require_stored_version(world: &World, key: &Key) -> Option<Op> {
 fn add_guards(
     ops: &mut Vec<Op>,
     world: &World,
-    outcome: &Outcome<'_>,
+    outcome: &BatchOutcome<'_>,
     items: &[DraftItem<'_>],
     touched: &HashSet<Key>,
 ) {
     // Without them, a simultaneous write of what the batch leaves as it is counts as the later one.
     let unchanged = items
         .iter()
-        .filter(|item| item.outcome == ItemOutcome::Unchanged && item.stage != Stage::Deletions)
+        .filter(|item| item.outcome == ItemOutcome::Unchanged && !item.is_deletion)
         .filter_map(|item| require_stored_version(world, item.key));
     // The store deletes these with their owner. A mesh with too many must still be deletable.
     let owned = outcome
@@ -184,7 +212,7 @@ async fn try_external_cas(
 /// The revision that last changed one of the plan's resources, for which a repeated batch waits.
 /// The history is asked first, because a stored version also moves when a controller updates what
 /// it derives.
-fn latest_change(world: &World, plan: &Plan<'_>) -> u64 {
+fn latest_change(world: &World, plan: &BatchPlan<'_>) -> u64 {
     let was_pruned = |edit: &Edit| {
         let before = plan.prune.as_ref().zip(edit.before.as_deref());
         before.is_some_and(|(prune, before)| is_selected(prune, before))
@@ -210,49 +238,57 @@ fn latest_change(world: &World, plan: &Plan<'_>) -> u64 {
 /// # Errors
 /// The caller may not write one of the resources, some of them are not valid, or the batch is too
 /// large.
-pub async fn check_plan(call: &Call, world: &World, plan: Plan<'_>) -> Result<Checked, ApiError> {
+pub async fn check_plan(
+    call: &Call,
+    world: &World,
+    plan: BatchPlan<'_>,
+) -> Result<Checked, ApiError> {
     let admission = &Admission::of(&call.state);
     let may_split = call.flag(IN_PARTS.name, false)?;
     plan.require_access(call)?;
     limit_new_meshes(world, &plan)?;
 
-    let Draft {
+    let BatchDraft {
         world: after,
         mut ops,
-        steps,
+        groups,
         touched,
         items,
         untried,
         charge,
         ..
-    } = Draft::of(call, admission, world, &plan).await?;
+    } = BatchDraft::of(call, admission, world, &plan).await?;
     require_safe(call, admission, [world, &after], &ops, plan.intent).await?;
     ops.extend(preconditions(world, &ops));
 
-    let outcome = Outcome::of(&plan, world, &after);
+    let outcome = BatchOutcome::of(&plan, world, &after);
     let mut parts = Vec::new();
+    let mut size_warning = None;
     if !parts::fits_one_write(&ops) {
         if !may_split {
             return Err(parts::too_large(&ops, ALLOW_PARTS));
         }
-        parts = parts::split(ops, &steps);
-        parts::require_restrictions_kept(world, &parts)?;
-        require_safe_parts(call, admission, world, &mut parts, plan.intent).await?;
-        if let Some(part) = parts.iter().find(|part| !parts::fits_one_write(part)) {
-            let way_out = "they cannot be split, so make the largest resource smaller";
-            return Err(parts::too_large(part, way_out));
+        match safe_parts(call, admission, [world, &after], ops, &groups, plan.intent).await {
+            Ok(safe) => parts = safe,
+            Err(error) if plan.purpose == Purpose::Preview && error.status.is_client_error() => {
+                size_warning = Some(rejection_warning(&error));
+            }
+            Err(error) => return Err(error),
         }
     } else if !ops.is_empty() {
         add_guards(&mut ops, world, &outcome, &items, &touched);
         parts.push(ops);
     }
 
-    let mut items = warned_items(call, admission, &plan, [world, &after], items).await;
     if parts.len() > 1 {
-        let warning = format!(
+        size_warning = Some(format!(
             "this change exceeds one atomic write, so it takes {} writes (--in-parts)",
             parts.len()
-        );
+        ));
+    }
+
+    let mut items = warned_items(call, admission, &plan, [world, &after], items).await;
+    if let Some(warning) = size_warning {
         add_to_first_change(&mut items, warning);
     }
     if plan.purpose == Purpose::Write {

@@ -2,9 +2,9 @@
 //! ones before it. Of a resource that stays as it is, only the key is kept.
 
 use super::{
-    Plan, Purpose, TITLE,
+    BatchPlan, Purpose, TITLE,
     memory::ChangeCharge,
-    parts::{Stage, Step},
+    parts::OpGroup,
     plan::{Mistakes, PlannedPut, naming},
 };
 use crate::base::{
@@ -28,7 +28,7 @@ use std::collections::HashSet;
 pub(super) struct DraftItem<'a> {
     pub key: &'a Key,
     pub outcome: ItemOutcome,
-    pub stage: Stage,
+    pub is_deletion: bool,
     /// Those of a deletion. Those of a write need the world after the whole batch.
     pub warnings: Vec<Warning>,
 }
@@ -42,20 +42,22 @@ pub(super) struct UntriedCa<'a> {
 }
 
 /// The operations so far, and the world that they lead to.
-pub(super) struct Draft<'a> {
+pub(super) struct BatchDraft<'a> {
     call: &'a Call,
     admission: &'a Admission,
-    plan: &'a Plan<'a>,
+    plan: &'a BatchPlan<'a>,
     base: &'a World,
     pub world: World,
     pub ops: Vec<Op>,
     /// Which of `ops` belong together.
-    pub steps: Vec<Step>,
+    pub groups: Vec<OpGroup<'a>>,
     /// The keys of `ops`.
     pub touched: HashSet<Key>,
     pub items: Vec<DraftItem<'a>>,
     pub untried: Vec<UntriedCa<'a>>,
     pub charge: ChangeCharge,
+    /// The Secrets that `charge` has counted with their Mesh.
+    charged_secrets: HashSet<&'a Key>,
 }
 
 /// Applies operations to a copy of a world, and returns them.
@@ -78,7 +80,7 @@ pub(super) fn advance(world: &mut World, ops: Vec<Op>, call: &Call) -> Result<Ve
 /// The stored resource, if Kubernetes owns it and the plan only shows what kubectl would do to it.
 pub(super) fn previewed_object<'w>(
     world: &'w World,
-    plan: &Plan<'_>,
+    plan: &BatchPlan<'_>,
     key: &Key,
 ) -> Option<&'w Resource> {
     if plan.purpose != Purpose::Preview {
@@ -107,7 +109,7 @@ fn rewrites(stored: &Resource, ops: &[Op]) -> bool {
     )
 }
 
-impl<'a> Draft<'a> {
+impl<'a> BatchDraft<'a> {
     /// Authorizes and admits each resource of a plan.
     ///
     /// # Errors
@@ -116,20 +118,21 @@ impl<'a> Draft<'a> {
         call: &'a Call,
         admission: &'a Admission,
         base: &'a World,
-        plan: &'a Plan<'a>,
-    ) -> Result<Draft<'a>, ApiError> {
-        let mut draft = Draft {
+        plan: &'a BatchPlan<'a>,
+    ) -> Result<BatchDraft<'a>, ApiError> {
+        let mut draft = BatchDraft {
             call,
             admission,
             plan,
             base,
             world: base.clone(),
             ops: Vec::new(),
-            steps: Vec::new(),
+            groups: Vec::new(),
             touched: HashSet::new(),
             items: Vec::new(),
             untried: Vec::new(),
             charge: ChangeCharge::default(),
+            charged_secrets: HashSet::new(),
         };
         let mut puts = Vec::from_iter(&plan.puts);
         let mut deletes = Vec::from_iter(&plan.deletes);
@@ -173,7 +176,8 @@ impl<'a> Draft<'a> {
     /// Adds operations. Admission has built their preconditions from the copy, whose versions the
     /// store will never have. So the first operation on a key demands the stored version, and later
     /// ones demand nothing.
-    fn add(&mut self, stage: Stage, mut ops: Vec<Op>) -> Result<(), ApiError> {
+    fn add(&mut self, key: &'a Key, mut ops: Vec<Op>) -> Result<(), ApiError> {
+        let replaces_companion = self.touched.contains(key);
         for op in &mut ops {
             if let Op::Put(Put { key, expect, .. })
             | Op::Delete { key, expect }
@@ -192,25 +196,32 @@ impl<'a> Draft<'a> {
         }
 
         let ops = advance(&mut self.world, ops, self.call)?;
-        self.steps.push(Step {
-            stage,
-            len: ops.len(),
-        });
+        self.groups
+            .push(OpGroup::new(key, &ops, replaces_companion));
         self.ops.extend(ops);
         Ok(())
     }
 
     /// The world in which a Mesh is admitted. It already has the batch's Secrets of that mesh,
     /// which may hold its CA. One that does not decode is reported in its own turn.
-    fn with_secrets(&self, mesh: &str) -> Result<World, ApiError> {
-        let secrets = self.plan.puts.range(Key::new(Kind::Secret, mesh, "")..);
-        let ops = secrets
-            .take_while(|(key, _)| key.kind == Kind::Secret && *key.mesh == *mesh)
-            .filter_map(|(key, planned)| {
-                let secret = planned.decode(key.kind).ok()?;
-                Some(Op::Put(Put::new(key.clone(), secret.labels, secret.spec)))
-            })
-            .collect();
+    async fn with_secrets(&mut self, mesh: &str) -> Result<World, ApiError> {
+        let plan = self.plan;
+        let mut ops = Vec::new();
+        for (key, planned) in plan.puts.range(Key::new(Kind::Secret, mesh, "")..) {
+            if key.kind != Kind::Secret || *key.mesh != *mesh {
+                break;
+            }
+            let Ok(secret) = planned.decode(key.kind) else {
+                continue;
+            };
+            if self.world.get(key).is_some_and(|it| it.spec == secret.spec) {
+                continue;
+            }
+
+            self.charge_for(planned).await?;
+            self.charged_secrets.insert(key);
+            ops.push(Op::Put(Put::new(key.clone(), secret.labels, secret.spec)));
+        }
 
         let mut world = self.world.clone();
         advance(&mut world, ops, self.call)?;
@@ -230,31 +241,41 @@ impl<'a> Draft<'a> {
         };
         self.authorize(key, Some(&decoded))?;
 
-        let stage = Stage::of_put(key.kind, &decoded.spec);
-        let outcome = match self.admit_put(key, decoded, stage).await {
+        let mut of_mesh = None;
+        if key.kind == Kind::Mesh {
+            of_mesh = Some(self.with_secrets(&key.name).await?);
+        }
+        let outcome = match self.admit_put(key, decoded, of_mesh).await {
             Ok(outcome) => outcome,
             Err(error) => return mistakes.add(ResourceId::from(key), error),
         };
         self.items.push(DraftItem {
             key,
             outcome,
-            stage,
+            is_deletion: false,
             warnings: Vec::new(),
         });
 
+        if outcome.is_change() && !self.charged_secrets.contains(key) {
+            self.charge_for(planned).await?;
+        }
+        Ok(())
+    }
+
+    /// A rollback has reserved the memory for its versions.
+    async fn charge_for(&mut self, planned: &PlannedPut<'_>) -> Result<(), ApiError> {
         match planned {
-            PlannedPut::Text { text, .. } if outcome.is_change() => {
-                self.charge.add(self.call, text.get()).await
-            }
-            _ => Ok(()),
+            PlannedPut::Text { text, .. } => self.charge.add(self.call, text.get()).await,
+            PlannedPut::Version(_) => Ok(()),
         }
     }
 
+    /// `of_mesh` is the world in which a Mesh is admitted.
     async fn admit_put(
         &mut self,
         key: &'a Key,
         mut decoded: Decoded,
-        stage: Stage,
+        of_mesh: Option<World>,
     ) -> Result<ItemOutcome, ApiError> {
         let plan = self.plan;
         let mut origin = Origin::Batch;
@@ -264,8 +285,6 @@ impl<'a> Draft<'a> {
             let label = labels::KUBERNETES_UID.to_owned();
             decoded.labels.insert(label, uid.to_owned());
         }
-        let of_mesh = (key.kind == Kind::Mesh).then(|| self.with_secrets(&key.name));
-        let of_mesh = of_mesh.transpose()?;
         let world = of_mesh.as_ref().unwrap_or(&self.world);
 
         let is_rollback = plan.to_revision.is_some();
@@ -304,7 +323,7 @@ impl<'a> Draft<'a> {
             }
             Some(_) => ItemOutcome::Updated,
         };
-        self.add(stage, ops)?;
+        self.add(key, ops)?;
         Ok(outcome)
     }
 
@@ -315,7 +334,7 @@ impl<'a> Draft<'a> {
                 .map_or(Origin::Batch, |_| Origin::Kubernetes);
             let deletion = admit_deletion(self.admission.context(&self.world), origin, current);
             let deletion = deletion.map_err(|error| rejected(title::DELETE, error))?;
-            self.add(Stage::Deletions, deletion.ops)?;
+            self.add(key, deletion.ops)?;
             warnings = deletion.warnings;
         }
 
@@ -326,7 +345,7 @@ impl<'a> Draft<'a> {
         self.items.push(DraftItem {
             key,
             outcome,
-            stage: Stage::Deletions,
+            is_deletion: true,
             warnings,
         });
         Ok(())

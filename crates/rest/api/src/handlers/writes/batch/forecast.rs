@@ -1,42 +1,48 @@
 //! Tells the writer of a batch which proxies it drains, and which callers in plain text it locks
-//! out. The search runs beside the commit, so proxies never wait for it.
+//! out. The warning comes before the write, whose answer may never arrive.
 
 use super::Checked;
 use crate::{
     base::{call::Call, endpoint::Param},
     handlers::inspection::explain,
 };
-use ikada_api_types::explain::Impact;
+use ikada_api_types::explain::{Impact, PlainTextEffect};
 use ikada_world::World;
 use std::{sync::Arc, time::Duration};
-use tokio::{task::JoinSet, time::timeout};
+use tokio::time::timeout;
 
 /// The parameter of `/_batch` that asks for it.
 pub const FORECAST: Param = Param::flag(
     "forecast",
     "Adds the proxies that drain a listener, and the affected callers in plain text. The search \
-     stops after a second.",
+     stops after a second. If it finds a drain or a lockout, nothing is written: repeat the \
+     request without this parameter.",
 );
 
-/// How long the answer to a write waits for its turn and its forecast.
+/// How long a write waits for its turn and its forecast.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
-/// The search for one batch. Dropping it ends the search.
-#[derive(Default)]
-pub(super) struct PendingForecast(JoinSet<Option<Impact>>);
+fn closes_connections(impact: &Impact) -> bool {
+    let mut callers = impact.plain_text.iter();
+    impact.proxies.iter().any(|it| !it.drains.is_empty())
+        || callers.any(|it| it.effect == PlainTextEffect::LockedOut)
+}
 
-impl PendingForecast {
-    pub(super) fn start(call: &Arc<Call>, before: &World, checked: &Checked) -> PendingForecast {
-        let mut task = JoinSet::new();
-        if !checked.parts.is_empty() {
-            let holder = call.caller.holder();
-            let search = explain::forecast(call.clone(), before.clone(), checked.after.clone());
-            task.spawn(holder.scope(async { timeout(MAX_WAIT, search).await.ok()?.ok() }));
-        }
-        PendingForecast(task)
+/// Adds the forecast to a batch that was checked against `before`. A write that closes connections
+/// loses its operations.
+pub(super) async fn add_to(checked: &mut Checked, call: &Arc<Call>, before: World, dry_run: bool) {
+    if checked.parts.is_empty() {
+        return;
     }
 
-    pub(super) async fn finish(mut self) -> Option<Box<Impact>> {
-        self.0.join_next().await?.ok()?.map(Box::new)
+    let search = explain::forecast(call.clone(), before, checked.after.clone());
+    let search = call.abandoned.run_until_cancelled(search);
+    let Ok(Some(Ok(impact))) = timeout(MAX_WAIT, search).await else {
+        return;
+    };
+
+    if !dry_run && closes_connections(&impact) {
+        checked.parts.clear();
     }
+    checked.result.forecast = Some(Box::new(impact));
 }

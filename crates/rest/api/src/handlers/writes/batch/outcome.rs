@@ -4,7 +4,7 @@
 //! whatever admission adds and whatever the store deletes with an owner. `previewId` is a digest of
 //! that difference and of nothing else, so unrelated writes do not outdate it.
 
-use super::{Checked, Plan, TITLE};
+use super::{BatchPlan, Checked, TITLE};
 use crate::{
     base::{call::Call, caller::Caller, endpoint::Param, error::ApiError},
     handlers::writes::protection::add_to_items,
@@ -37,7 +37,7 @@ pub fn preview_id(outcome: &impl Serialize) -> String {
 
 /// One side of a change, as the digest has it.
 #[derive(Serialize)]
-enum State {
+enum DigestedSide {
     /// Without what controllers keep up to date, which would outdate a preview.
     Content(Labels, String),
     /// For what a preview does not show, because a digest would confirm a guess of the content.
@@ -46,7 +46,7 @@ enum State {
     Written,
 }
 
-fn shown_content(caller: &Caller, resource: &Resource) -> Option<State> {
+fn shown_content(caller: &Caller, resource: &Resource) -> Option<DigestedSide> {
     let kind = resource.kind();
     if kind.descriptor().admin_only || kind == Kind::Config || !caller.sees(resource) {
         return None;
@@ -54,20 +54,23 @@ fn shown_content(caller: &Caller, resource: &Resource) -> Option<State> {
 
     let version = as_version(resource);
     let labels = Labels::clone(&version.labels);
-    Some(State::Content(labels, version.spec.text().to_owned()))
+    Some(DigestedSide::Content(
+        labels,
+        version.spec.text().to_owned(),
+    ))
 }
 
 /// What a batch changes in the store.
-pub(super) struct Outcome<'a> {
-    plan: &'a Plan<'a>,
+pub(super) struct BatchOutcome<'a> {
+    plan: &'a BatchPlan<'a>,
     changes: Vec<Change>,
 }
 
-impl<'a> Outcome<'a> {
-    pub(super) fn of(plan: &'a Plan<'a>, before: &World, after: &World) -> Self {
+impl<'a> BatchOutcome<'a> {
+    pub(super) fn of(plan: &'a BatchPlan<'a>, before: &World, after: &World) -> Self {
         let mut changes = after.changes_since(before).policy;
         changes.retain(Change::is_material);
-        Outcome { plan, changes }
+        BatchOutcome { plan, changes }
     }
 
     fn is_planned(&self, key: &Key) -> bool {
@@ -81,10 +84,11 @@ impl<'a> Outcome<'a> {
     }
 
     pub(super) fn id(&self, caller: &Caller) -> String {
-        let stored = |r: &Resource| shown_content(caller, r).unwrap_or(State::Version(r.version));
+        let stored =
+            |r: &Resource| shown_content(caller, r).unwrap_or(DigestedSide::Version(r.version));
         let written = |r: &Resource| {
             let content = self.is_planned(&r.key).then(|| shown_content(caller, r));
-            content.flatten().unwrap_or(State::Written)
+            content.flatten().unwrap_or(DigestedSide::Written)
         };
         let described = |change: &Change| {
             let id = change.key().map(ResourceId::from);

@@ -60,7 +60,7 @@ fn place_in_request(position: usize) -> String {
 
 /// What a batch wants.
 #[derive(Default)]
-pub struct Plan<'a> {
+pub struct BatchPlan<'a> {
     /// The resources to create or replace.
     pub puts: BTreeMap<Key, PlannedPut<'a>>,
     /// The resources to delete.
@@ -225,7 +225,11 @@ pub(super) fn is_selected(prune: &Prune, resource: &Resource) -> bool {
 
 /// A folder owns its label only in the meshes that the request names. In another one, the label may
 /// be that of another folder.
-fn check_pruned_meshes(plan: &Plan<'_>, prune: &Prune, pruned: &[Key]) -> Result<(), ApiError> {
+fn check_pruned_meshes(
+    plan: &BatchPlan<'_>,
+    prune: &Prune,
+    pruned: &[Key],
+) -> Result<(), ApiError> {
     let mut named = BTreeSet::from_iter(plan.puts.keys().map(mesh_of));
     named.extend(prune.mesh.iter().chain(&prune.meshes).map(String::as_str));
 
@@ -248,7 +252,7 @@ fn check_pruned_meshes(plan: &Plan<'_>, prune: &Prune, pruned: &[Key]) -> Result
 fn pruned(
     call: &Call,
     world: &World,
-    plan: &Plan<'_>,
+    plan: &BatchPlan<'_>,
     prune: &Prune,
 ) -> Result<Vec<Key>, ApiError> {
     // The control plane sets these on everything, so they would select resources that nobody
@@ -281,12 +285,12 @@ fn pruned(
         .collect())
 }
 
-impl<'a> Plan<'a> {
+impl<'a> BatchPlan<'a> {
     pub(super) fn of(
         call: &Call,
         world: &World,
         request: &'a BatchRequest<ResourceText>,
-    ) -> Result<Plan<'a>, ApiError> {
+    ) -> Result<BatchPlan<'a>, ApiError> {
         let count = request.resources.len() + request.delete.len();
         if count > MAX_ITEMS {
             return Err(ApiError::bad_request(format!(
@@ -300,8 +304,8 @@ impl<'a> Plan<'a> {
         }
 
         // An error names the resources that do not decode too, in the words of a PUT.
-        let mut plan = Plan::named(call, world, request, written_key)
-            .or_else(|_| Plan::named(call, world, request, decoded_key))?;
+        let mut plan = BatchPlan::named(call, world, request, written_key)
+            .or_else(|_| BatchPlan::named(call, world, request, decoded_key))?;
         if let Some(prune) = &request.prune {
             let pruned = pruned(call, world, &plan, prune)?;
             check_pruned_meshes(&plan, prune, &pruned)?;
@@ -317,8 +321,8 @@ impl<'a> Plan<'a> {
         world: &World,
         request: &'a BatchRequest<ResourceText>,
         key_of_text: fn(&RawValue) -> Result<Key, ApiError>,
-    ) -> Result<Plan<'a>, ApiError> {
-        let mut plan = Plan::default();
+    ) -> Result<BatchPlan<'a>, ApiError> {
+        let mut plan = BatchPlan::default();
         let mut mistakes = Mistakes::default();
         let twice = || ApiError::bad_request("the batch names this resource twice");
         for (position, text) in request.resources.iter().enumerate() {

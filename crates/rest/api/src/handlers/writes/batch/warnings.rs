@@ -4,9 +4,8 @@
 //! So only a bounded number of resources get them, in the order in which they matter.
 
 use super::{
-    Plan,
+    BatchPlan,
     draft::{DraftItem, previewed_object},
-    parts::Stage,
 };
 use crate::base::{
     admission::{Admission, WarningTexts},
@@ -14,7 +13,8 @@ use crate::base::{
 };
 use ikada_admission::{Origin, WriteRequest, owned_by_kubernetes};
 use ikada_api_types::batch::{BatchItem, ResourceId};
-use ikada_world::World;
+use ikada_model::{Key, Kind};
+use ikada_world::{World, has_denial};
 use std::time::{Duration, Instant};
 
 /// The most written resources that get warnings. The answer says how many have got none.
@@ -33,13 +33,25 @@ pub(super) fn add_to_first_change(items: &mut [BatchItem], warning: String) {
     }
 }
 
+/// Whatever protects gets its warnings first, and proxies get theirs last.
+fn warning_rank(after: &World, key: &Key) -> u8 {
+    match key.kind {
+        kind if kind.descriptor().is_proxy() => 4,
+        Kind::MeshTrafficPermission if after.get(key).is_some_and(|it| has_denial(&it.spec)) => 1,
+        Kind::MeshTrafficPermission | Kind::TrafficPermission => 2,
+        Kind::Mesh | Kind::Secret | Kind::GlobalSecret => 0,
+        kind if kind.is_security_policy() => 1,
+        _ => 3,
+    }
+}
+
 /// The positions of the items that get warnings, and the number of written ones that get none.
-fn warned_positions(items: &[DraftItem<'_>]) -> (Vec<usize>, usize) {
-    let puts = (0..items.len()).filter(|at| items[*at].stage != Stage::Deletions);
+fn warned_positions(after: &World, items: &[DraftItem<'_>]) -> (Vec<usize>, usize) {
+    let puts = (0..items.len()).filter(|at| !items[*at].is_deletion);
     let (mut warned, unchanged): (Vec<_>, Vec<_>) =
         puts.partition(|at| items[*at].outcome.is_change());
 
-    warned.sort_by_key(|at| items[*at].stage);
+    warned.sort_by_cached_key(|at| warning_rank(after, items[*at].key));
     let omitted = warned.len().saturating_sub(MAX_CHANGED);
     warned.truncate(MAX_CHANGED);
     if unchanged.len() <= MAX_UNCHANGED {
@@ -51,11 +63,11 @@ fn warned_positions(items: &[DraftItem<'_>]) -> (Vec<usize>, usize) {
 pub(super) async fn warned_items(
     call: &Call,
     admission: &Admission,
-    plan: &Plan<'_>,
+    plan: &BatchPlan<'_>,
     [before, after]: [&World; 2],
     mut drafted: Vec<DraftItem<'_>>,
 ) -> Vec<BatchItem> {
-    let (positions, omitted) = warned_positions(&drafted);
+    let (positions, omitted) = warned_positions(after, &drafted);
     let start = Instant::now();
     for at in positions {
         let DraftItem { key, warnings, .. } = &mut drafted[at];

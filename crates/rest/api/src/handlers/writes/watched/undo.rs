@@ -4,7 +4,7 @@
 use crate::{
     base::{call::Call, error::ApiError},
     handlers::writes::{
-        batch::{self, Checked, Plan, TITLE, key_of},
+        batch::{self, BatchPlan, Checked, TITLE, key_of},
         rollback::as_request,
     },
 };
@@ -52,11 +52,11 @@ impl Undo {
         )
     }
 
-    fn plan(&self, to_revision: u64) -> Plan<'static> {
-        let mut plan = Plan {
+    fn plan(&self, to_revision: u64) -> BatchPlan<'static> {
+        let mut plan = BatchPlan {
             to_revision: Some(to_revision),
             intent: Intent::UndoOfFailure,
-            ..Plan::default()
+            ..BatchPlan::default()
         };
         for (key, [before, _]) in &self.0 {
             match before {
@@ -86,7 +86,7 @@ impl Undo {
                 format!("it deletes {}", ResourceId::from(key)),
             )));
         }
-        let plan = Plan {
+        let plan = BatchPlan {
             purpose: batch::Purpose::DryRun,
             ..self.plan(0)
         };
