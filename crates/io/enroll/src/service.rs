@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// A stop gets at least this long, so that a join that has timed out can be undone.
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A wait that lasts this long is reported, and so is each new reason after that.
-const QUIET: Duration = Duration::from_secs(3);
+const QUIET: Duration = Duration::from_millis(1500);
 
 fn run(program: &str, args: &[&str], input: &str) -> Result<String, SetupError> {
     let error = |output: String| SetupError::Command {
