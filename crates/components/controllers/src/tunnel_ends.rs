@@ -4,6 +4,9 @@
 //! and a key is withdrawn only for a reason: its token is revoked, its ingress has no tunnels to
 //! run, a program without tunnels has taken the ingress over, or it is offline and another closed
 //! ingress needs its place.
+//!
+//! A [withdrawn](ikada_model::tunnel) ingress keeps its key and loses its ports, so that no client
+//! dials it.
 
 use ikada_model::{
     Kind, Resource,
@@ -13,6 +16,7 @@ use ikada_model::{
     },
     tunnel,
 };
+use ikada_topology::TunnelIngress;
 use ikada_world::{Change, World};
 use ikada_zone_state::sync::tunnels::is_token_revoked;
 use serde::Deserialize;
@@ -34,19 +38,28 @@ pub fn wanted<'w>(
     let mut closed = Vec::new();
     for &(resource, ingress) in own {
         let is_closed = ingress.networking.closed;
-        let has_plan = is_closed || (is_other_zone_closed && ingress.advertised().is_some());
+        let may_accept = ingress.advertised().is_some() || ingress.tunnel.is_some();
+        let has_plan = is_closed || (is_other_zone_closed && may_accept);
         if !has_plan {
             continue;
         }
         let name = resource.name();
         let insight = world.find(Kind::ZoneIngressInsight, "", name);
         let insight = insight.map(Arc::as_ref);
-        let Some(end) = valid_end(world, ingress, insight) else {
+        let Some(mut end) = valid_end(world, ingress, insight) else {
             continue;
         };
 
+        let in_topology = TunnelIngress {
+            resource,
+            spec: ingress,
+            zone,
+        };
+        if in_topology.is_withdrawn() {
+            end.ports.clear();
+        }
         ends.insert(name, end);
-        if is_closed {
+        if is_closed && !in_topology.is_withdrawn() {
             let is_offline = !insight.is_some_and(is_online);
             let is_new = ingress.tunnel.is_none();
             closed.push((is_offline, is_new, name));
@@ -143,8 +156,8 @@ mod tests {
         plan_ingresses,
         testing::{apply, changed, put},
     };
-    use ikada_model::Key;
-    use ikada_world::{Expect, Op, secrets};
+    use ikada_model::{Key, labels};
+    use ikada_world::{Expect, Op, Put, secrets};
 
     fn own_ingress(networking: Value) -> Op {
         let spec = json!({"networking": networking});
@@ -236,6 +249,34 @@ mod tests {
         let ops = vec![delete(Kind::ZoneIngress, "site")];
 
         assert_eq!(published(&mut world_with_key(), ops), Value::Null);
+    }
+
+    #[test]
+    fn an_ingress_without_its_address_keeps_its_key_and_is_not_dialled() {
+        let world = &mut world_with_key();
+        let stored = world.find(Kind::ZoneIngress, "", "own").unwrap();
+        let mut spec = stored.spec.parsed();
+        spec["networking"] = json!({});
+
+        let ops = vec![put(Kind::ZoneIngress, "", "own", spec)];
+        let only_key = json!({"key": "a".repeat(64), "tokenId": "first"});
+        assert_eq!(published(world, ops), only_key);
+
+        assert_eq!(published(world, vec![open_ingress()]), end("first"));
+    }
+
+    #[test]
+    fn an_ingress_that_is_out_of_service_keeps_its_key_until_its_token_is_revoked() {
+        let world = &mut world_with_key();
+        let stored = world.find(Kind::ZoneIngress, "", "own").unwrap();
+        let mut offline = Put::replacing(stored, stored.spec.clone());
+        let name = labels::NOT_READY.to_owned();
+        offline.labels.insert(name, labels::OFFLINE.to_owned());
+
+        let only_key = json!({"key": "a".repeat(64), "tokenId": "first"});
+        assert_eq!(published(world, vec![Op::Put(offline)]), only_key);
+
+        assert_eq!(published(world, vec![revoke("first")]), Value::Null);
     }
 
     #[test]

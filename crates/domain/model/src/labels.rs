@@ -79,6 +79,8 @@ pub const CLUSTER_IP_PREFIX: &str = "cluster-ip.ikada.io/";
 pub const SWITCHING_PREFIX: &str = "switching.ikada.io/";
 /// A ZoneEgress has this label while its Pod is not ready. The value is `true` or [`TERMINATING`].
 pub const NOT_READY: &str = "ikada.io/not-ready";
+/// A ZoneIngress with tunnels has this value of [`NOT_READY`] when it has long been offline.
+pub const OFFLINE: &str = "offline";
 /// This value of [`NOT_READY`] says that the Pod of a ZoneEgress or a Dataplane is ending, and
 /// still answers.
 pub const TERMINATING: &str = "terminating";

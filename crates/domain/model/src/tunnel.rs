@@ -6,10 +6,18 @@
 //! A node sends each such ingress a [`TunnelPlan`]. The ingress answers with a [`TunnelReport`],
 //! which the node stores in its insight. The leader publishes the key and the ports from there in
 //! the ZoneIngress.
+//!
+//! A key that vanishes from a plan ends the calls in its tunnels. So an ingress that has lost its
+//! advertised address, or has long been offline, keeps its key and is only *withdrawn*: it gets no
+//! new call.
 
 use crate::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    ops::RangeInclusive,
+};
 
 /// Where Envoy serves the [`TunnelPlan`], among the sidecar's dynamic documents.
 pub const PLAN_PATH: &str = "/tunnels";
@@ -26,6 +34,8 @@ pub const MAX_CLOSED_ZONES: usize = 500;
 pub const MAX_CLOSED_INGRESSES: usize = 8;
 /// The most open ingresses that a closed ingress dials.
 pub const MAX_OPEN_INGRESSES: usize = 32;
+/// The most withdrawn ingresses of one zone whose calls go on.
+pub const MAX_WITHDRAWN_INGRESSES: usize = 32;
 /// The most bytes of a text in a report.
 pub const MAX_DETAIL_BYTES: usize = 300;
 
@@ -60,6 +70,16 @@ pub struct TunnelPlan {
     /// The other zones that have a closed ingress.
     #[serde(default)]
     pub closed_zones: BTreeMap<String, ClosedZone>,
+    /// The keys of the withdrawn ingresses of each other zone.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub withdrawn: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl TunnelPlan {
+    pub fn is_withdrawn(&self, zone: &str, key: &str) -> bool {
+        let keys = self.withdrawn.get(zone);
+        keys.is_some_and(|keys| keys.contains(key))
+    }
 }
 
 /// An ingress of another zone that accepts tunnels.

@@ -5,7 +5,8 @@ use crate::{HostPort, is_from_global, zone_of, zone_proxies::first_specified};
 use ikada_model::{
     Kind, Resource,
     kinds::zone_ingress::ZoneIngress,
-    tunnel::{MAX_CLOSED_INGRESSES, MAX_CLOSED_ZONES, MAX_OPEN_INGRESSES},
+    labels::{NOT_READY, OFFLINE},
+    tunnel::{MAX_CLOSED_INGRESSES, MAX_CLOSED_ZONES, MAX_OPEN_INGRESSES, MAX_WITHDRAWN_INGRESSES},
 };
 use ikada_world::World;
 use std::{
@@ -46,6 +47,16 @@ impl<'w> TunnelIngress<'w> {
     /// Whether other zones can dial it.
     pub fn is_open(&self) -> bool {
         !self.is_closed() && self.spec.advertised().is_some()
+    }
+
+    /// Whether it has been offline for so long that others have taken its place.
+    pub fn is_out_of_service(&self) -> bool {
+        self.resource.label(NOT_READY) == Some(OFFLINE)
+    }
+
+    /// Whether it gets no new tunnels. The calls in those that it has go on.
+    pub fn is_withdrawn(&self) -> bool {
+        self.is_out_of_service() || !(self.is_closed() || self.is_open())
     }
 
     /// The key that it has published.
@@ -125,14 +136,30 @@ impl<'w> TunnelMap<'w> {
     /// The closed ingresses of a zone whose tunnels the open ingresses of other zones accept,
     /// ordered by key. Each has one.
     pub fn accepted_of(&self, closed_zone: &str) -> Vec<TunnelIngress<'w>> {
-        let mut accepted = self.with_keys(closed_zone, TunnelIngress::is_closed);
+        let mut accepted = self.with_keys(closed_zone, |it| it.is_closed() && !it.is_withdrawn());
         accepted.truncate(MAX_CLOSED_INGRESSES);
         accepted
     }
 
-    /// The open ingresses of a zone that have a key, ordered by it.
+    /// The ingresses of a zone at which tunnels may end, ordered by key. Each has one. A withdrawn
+    /// ingress is among them, because its calls pass the Envoys of the others.
     pub fn accepting_in(&self, zone: &str) -> Vec<TunnelIngress<'w>> {
-        self.with_keys(zone, TunnelIngress::is_open)
+        self.with_keys(zone, |it| !it.is_closed())
+    }
+
+    /// The keys of the withdrawn ingresses to which an ingress may still have tunnels, by zone.
+    pub fn withdrawn_peers(&self, own: &TunnelIngress<'_>) -> BTreeMap<String, BTreeSet<String>> {
+        let mut all = BTreeMap::new();
+        for zone in self.zones().filter(|zone| *zone != own.zone) {
+            let is_peer = |it: &TunnelIngress<'w>| it.is_closed() != own.is_closed();
+            let withdrawn = self.with_keys(zone, |it| is_peer(it) && it.is_withdrawn());
+            let keys = withdrawn.iter().take(MAX_WITHDRAWN_INGRESSES);
+            let keys = BTreeSet::from_iter(keys.filter_map(|it| it.key().map(str::to_owned)));
+            if !keys.is_empty() {
+                all.insert(zone.to_owned(), keys);
+            }
+        }
+        all
     }
 
     /// The open ingresses of other zones that the closed ingresses of a zone dial, ordered by zone
@@ -142,7 +169,8 @@ impl<'w> TunnelMap<'w> {
     pub fn dialled_from(&self, closed_zone: &str) -> Vec<TunnelIngress<'w>> {
         let mut ranked = Vec::new();
         for zone in self.zones().filter(|zone| *zone != closed_zone) {
-            ranked.extend(self.accepting_in(zone).into_iter().enumerate());
+            let open = self.with_keys(zone, |it| it.is_open() && !it.is_withdrawn());
+            ranked.extend(open.into_iter().enumerate());
         }
         ranked.sort_by_key(|(rank, _)| *rank);
         ranked.truncate(MAX_OPEN_INGRESSES);
@@ -174,7 +202,7 @@ impl<'w> TunnelMap<'w> {
     fn with_keys(
         &self,
         zone: &str,
-        is_wanted: fn(&TunnelIngress<'w>) -> bool,
+        is_wanted: impl Fn(&TunnelIngress<'w>) -> bool,
     ) -> Vec<TunnelIngress<'w>> {
         let all = self.ingresses(zone).iter().copied();
         let mut found = Vec::from_iter(all.filter(|it| is_wanted(it) && it.key().is_some()));

@@ -11,20 +11,15 @@
 
 use crate::{
     message::{BadMessage, Message},
+    silence::TICKS_BEFORE_PING,
     tunnel::Tunnel,
 };
 use std::{
     io::{self, IoSlice},
     pin::Pin,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
-
-/// Time is counted in ticks, so that a pause of this process counts as only one.
-pub(crate) const TICK: Duration = Duration::from_secs(5);
-const TICKS_BEFORE_PING: u8 = 2;
-const MAX_SILENT_TICKS: u8 = 6;
 
 pub(crate) struct CallStream {
     tunnel: Tunnel,
@@ -54,12 +49,13 @@ impl CallStream {
     /// that nothing has been read.
     pub fn tick(&mut self, cx: &mut Context<'_>, is_paused: bool) -> io::Result<()> {
         let is_listening = !self.is_peer_closed && (self.has_received_end || !is_paused);
-        self.ticks_since_read = if is_listening {
-            self.ticks_since_read + 1
-        } else {
-            0
+        let has_read = self.tunnel.tls.get_mut().0.take_has_read();
+        self.ticks_since_read = match (is_listening, has_read) {
+            (false, _) => 0,
+            (true, true) => 1,
+            (true, false) => self.ticks_since_read + 1,
         };
-        if self.ticks_since_read >= MAX_SILENT_TICKS {
+        if self.tunnel.link.is_tunnel_dead(self.ticks_since_read) {
             return Err(io::ErrorKind::TimedOut.into());
         }
 
@@ -84,7 +80,7 @@ impl CallStream {
 
         while !self.is_peer_closed {
             match ready!(self.tunnel.poll_receive(cx)) {
-                Ok(Message::Ping) => self.ticks_since_read = 0,
+                Ok(Message::Ping) => {}
                 Ok(_) => return Poll::Ready(Err(BadMessage.into())),
                 Err(_) if self.has_sent_end => self.is_peer_closed = true,
                 Err(error) => return Poll::Ready(Err(error)),
@@ -126,7 +122,6 @@ impl AsyncRead for CallStream {
                 Message::Ping => {}
                 _ => return Poll::Ready(Err(BadMessage.into())),
             }
-            this.ticks_since_read = 0;
         }
 
         let bytes = ready!(Pin::new(&mut this.tunnel.tls).poll_fill_buf(cx))?;
@@ -137,7 +132,6 @@ impl AsyncRead for CallStream {
         out.put_slice(&bytes[..length]);
         Pin::new(&mut this.tunnel.tls).consume(length);
         this.unread -= length;
-        this.ticks_since_read = 0;
         Poll::Ready(Ok(()))
     }
 }

@@ -7,10 +7,7 @@
 //! connection is then reset, and a tunnel is closed before its `End`, which its other side takes
 //! for a failure too.
 
-use crate::{
-    call_stream::{CallStream, TICK},
-    tunnel::Tunnel,
-};
+use crate::{call_stream::CallStream, silence::TICK, tunnel::Tunnel};
 use socket2::SockRef;
 use std::{
     cell::RefCell,

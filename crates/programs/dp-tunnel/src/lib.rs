@@ -23,6 +23,7 @@ mod open;
 mod ports;
 mod process;
 mod report;
+mod silence;
 #[cfg(test)]
 mod tests;
 mod transport;

@@ -20,7 +20,8 @@ pub(crate) fn bind_private(path: &Path) -> io::Result<UnixListener> {
     UnixListener::from_std(socket.into())
 }
 
-pub(crate) fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
+/// Binds a port without listening. It refuses connections, and no outgoing one can take it.
+pub(crate) fn reserve_port(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM.nonblocking(),
@@ -30,6 +31,13 @@ pub(crate) fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
         socket.set_only_v6(false)?;
     }
     socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+/// It succeeds beside a reservation.
+pub(crate) fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = reserve_port(address)?;
 
     // Its connections inherit these. A dead client's is closed after 30 s, as in Envoy.
     let probes = TcpKeepalive::new()
@@ -39,7 +47,6 @@ pub(crate) fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_tcp_keepalive(&probes)?;
     socket.set_tcp_nodelay(true)?;
 
-    socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
 }

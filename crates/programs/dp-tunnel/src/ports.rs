@@ -3,16 +3,20 @@
 //! A zone keeps the port that is open for it. Otherwise it gets the one that is published for it,
 //! or else the first free one from the hash of its name. So it usually has the same port on all
 //! ingresses, and after a restart.
+//!
+//! A port refuses connections while no call could pass. An egress reads nothing of a call, so only
+//! a refusal makes it try another ingress.
 
 use crate::{
     context::Context,
-    listen::{accept, bind_port},
+    listen::{accept, bind_port, reserve_port},
 };
 use ikada_model::{
     Timestamp,
     tunnel::{MAX_CLOSED_ZONES, PORTS, TunnelPlan},
 };
 use serde::{Deserialize, Serialize};
+use socket2::Socket;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -26,13 +30,31 @@ use tokio_util::sync::DropGuard;
 /// For this long, no other zone gets a closed port, because a client may still dial it.
 const QUARANTINE_SECONDS: i64 = 3600;
 
+/// After a pause of this process, the first check comes before the tunnels have been read.
+const FAILED_CHECKS_BEFORE_REFUSAL: u8 = 2;
+
 /// Takes a call to a zone.
 pub(crate) type CallHandler = Arc<dyn Fn(&str, TcpStream) + Send + Sync>;
 
 struct OpenPort {
     address: SocketAddr,
-    listener: Arc<TcpListener>,
+    /// There is none while it refuses connections.
+    listening: Option<Listening>,
+    /// It keeps the port meanwhile.
+    reservation: Option<Socket>,
     is_reported: bool,
+    /// The checks in a row at which no call could pass.
+    failed_checks: u8,
+}
+
+impl OpenPort {
+    fn should_listen(&self) -> bool {
+        self.failed_checks < FAILED_CHECKS_BEFORE_REFUSAL
+    }
+}
+
+struct Listening {
+    listener: Arc<TcpListener>,
     _accepting: DropGuard,
 }
 
@@ -85,6 +107,7 @@ impl Ports {
 
     pub fn state(&self) -> PortsState {
         let open = self.open.iter();
+        let open = open.filter(|(_, port)| port.listening.is_some());
         PortsState {
             is_reported: open
                 .map(|(zone, port)| (zone.clone(), port.is_reported))
@@ -94,7 +117,8 @@ impl Ports {
     }
 
     pub fn listeners(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.open.values().map(|port| port.listener.as_fd())
+        let ports = self.open.values();
+        ports.filter_map(|port| Some(port.listening.as_ref()?.listener.as_fd()))
     }
 
     pub fn problem(&self) -> Option<String> {
@@ -113,15 +137,30 @@ impl Ports {
         reported
     }
 
+    /// Stops listening for the zones to which no call can pass. [`Ports::follow`] listens again.
+    pub fn check(&mut self, may_pass: impl Fn(&str) -> bool) {
+        for (zone, port) in &mut self.open {
+            port.failed_checks = if may_pass(zone) {
+                0
+            } else {
+                port.failed_checks.saturating_add(1)
+            };
+            if !port.should_listen() && port.listening.take().is_some() {
+                tracing::debug!(
+                    zone,
+                    "the port of a zone without tunnels refuses connections"
+                );
+            }
+        }
+    }
+
     /// Closes and opens ports. Calling it again retries those that have failed.
     pub fn follow(&mut self, plan: &TunnelPlan) {
         self.close_unwanted(plan);
 
         let mut problem = None;
         for (zone, wanted) in plan.closed_zones.iter().take(MAX_CLOSED_ZONES) {
-            if let Some(port) = self.open.get_mut(zone) {
-                port.is_reported |= wanted.port.is_some();
-            } else if let Err(error) = self.open_port(plan, zone, wanted.port) {
+            if let Err(error) = self.open_port(plan, zone, wanted.port) {
                 let port = wanted
                     .port
                     .map_or("a port".to_owned(), |it| format!("port {it}"));
@@ -167,6 +206,24 @@ impl Ports {
         zone: &str,
         published: Option<u16>,
     ) -> io::Result<()> {
+        if let Some(port) = self.open.get_mut(zone) {
+            port.is_reported |= published.is_some();
+            if port.listening.is_some() {
+                return Ok(());
+            }
+            if !port.should_listen() {
+                // This fails until the task of the listener has ended.
+                if port.reservation.is_none() {
+                    port.reservation = reserve_port(port.address).ok();
+                }
+                return Ok(());
+            }
+
+            let listener = bind_port(port.address)?;
+            let is_reported = port.is_reported;
+            return self.serve(zone.to_owned(), listener, is_reported);
+        }
+
         let ip = plan.listener.ip();
         let listener = match published {
             Some(port) => bind_port(SocketAddr::new(ip, port))?,
@@ -194,11 +251,16 @@ impl Ports {
         self.context.spawn(&closed, accepting);
         tracing::debug!(zone, %address, "opened the port of a closed zone");
 
+        let listening = Listening {
+            listener,
+            _accepting: closed.drop_guard(),
+        };
         let port = OpenPort {
             address,
-            listener,
+            listening: Some(listening),
+            reservation: None,
             is_reported,
-            _accepting: closed.drop_guard(),
+            failed_checks: 0,
         };
         self.open.insert(zone, port);
         Ok(())

@@ -42,6 +42,7 @@ pub(crate) struct Transport {
     taken: usize,
     /// What a peer that has not proven its zone may still send.
     allowance: Option<usize>,
+    has_read: bool,
 }
 
 impl Transport {
@@ -51,11 +52,17 @@ impl Transport {
             ahead: Vec::new(),
             taken: 0,
             allowance: Some(HANDSHAKE_BYTES),
+            has_read: false,
         }
     }
 
     pub fn lift_allowance(&mut self) {
         self.allowance = None;
+    }
+
+    /// Whether any byte was read since the last call. On a slow link, a record of TLS takes long.
+    pub fn take_has_read(&mut self) -> bool {
+        mem::take(&mut self.has_read)
     }
 
     fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -99,6 +106,7 @@ impl AsyncRead for Transport {
         let length = rest.len().min(out.remaining());
         out.put_slice(&rest[..length]);
         this.taken += length;
+        this.has_read |= length > 0;
 
         if length > 0 && this.taken == this.ahead.len() {
             this.taken = 0;

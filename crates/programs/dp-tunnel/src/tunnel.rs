@@ -2,6 +2,7 @@
 
 use crate::{
     message::{Decoded, MAX_MESSAGE_BYTES, Message},
+    silence::LinkActivity,
     transport::Transport,
 };
 use futures::FutureExt;
@@ -9,6 +10,7 @@ use std::{
     future::poll_fn,
     io,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 use tokio::{
@@ -20,6 +22,8 @@ use tokio_rustls::TlsStream;
 pub(crate) struct Tunnel {
     /// It has more than 1 KiB, and moves through several futures.
     pub tls: Box<TlsStream<Transport>>,
+    /// That of the link to which it belongs, once that is known.
+    pub link: Arc<LinkActivity>,
     /// The start of the next message.
     partial: Vec<u8>,
 }
@@ -34,6 +38,7 @@ impl Tunnel {
         }
         Tunnel {
             tls,
+            link: Arc::default(),
             partial: Vec::new(),
         }
     }

@@ -174,9 +174,8 @@ impl Worker {
                 },
                 _ = ticks.tick(), if has_own_plan => {
                     self.forget_ended_predecessors();
-                    if self.ports.problem().is_some() {
-                        self.update_ports();
-                    }
+                    self.check_ports();
+                    self.update_ports();
                     self.report();
                 }
             }
@@ -205,6 +204,12 @@ impl Worker {
         self.open.follow(&plan);
         self.closed.follow(&plan);
         self.plan.send_replace(Some(plan));
+    }
+
+    fn check_ports(&mut self) {
+        let may_relay = self.closed.may_relay();
+        self.ports
+            .check(|zone| may_relay || self.open.expects_tunnels(zone));
     }
 
     fn update_ports(&mut self) {

@@ -10,13 +10,17 @@
 //!
 //! A proxy that stays in its service also stays listed. It may only have lost the control plane,
 //! and would reject plain text.
+//!
+//! An ingress with tunnels that has not said that it stops is only
+//! [withdrawn](ikada_model::tunnel) until the cleanup age, because they may still carry calls.
 
-use super::replicas::{OnlineShare, ReplicaShares, is_online};
+use super::replicas::{OnlineShare, ReplicaShares, has_tunnel_key, is_online};
 use crate::{Proxies, ProxyId, health, subscriptions};
 use ikada_ca::rotation::absent;
 use ikada_model::{
     Dataplane, Json, Mode, ProxyKind, Resource,
     dataplane::{JoinStage, addresses::AddressRecord},
+    labels::{NOT_READY, OFFLINE},
 };
 use ikada_world::{Expect, Op, ProposeError, Put, World};
 use serde::Deserialize;
@@ -177,6 +181,23 @@ pub(super) fn taking_out(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
     is_changed.then(|| vec![require_same_insight(world, id), Op::Put(put)])
 }
 
+/// The operations that withdraw an ingress, unless it has connected since this world. It is `None`
+/// if it is withdrawn already. Its next registration undoes them.
+///
+/// The label is for tunnels. Clients, also those of Kuma, go by the advertised address.
+fn withdrawal(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
+    let stored = deletable(world, id).filter(|it| it.label(NOT_READY) != Some(OFFLINE))?;
+    let mut spec = stored.spec.parsed();
+    if let Some(networking) = spec["networking"].as_object_mut() {
+        networking.remove("advertisedAddress");
+        networking.remove("advertisedPort");
+    }
+
+    let mut put = Put::replacing(stored, Json::from(spec));
+    put.labels.insert(NOT_READY.to_owned(), OFFLINE.to_owned());
+    Some(vec![require_same_insight(world, id), Op::Put(put)])
+}
+
 /// The operations that delete a proxy, unless it has connected since this world. They record that
 /// it may return, for a rotation of the cluster's keys.
 pub(super) fn deletion(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
@@ -260,7 +281,14 @@ impl Proxies {
             let mut reason = self.reason_to_delete(id, absence, timeout);
             let is_spared = absence.age <= LISTED_ABSENCE.min(self.options.insights.cleanup_age)
                 && stays_listed(world, id);
+            let may_carry_calls = absence.age <= self.options.zone_proxies.cleanup_age
+                && !absence.fields.stopped
+                && has_tunnel_key(world, id);
             let ops = match reason {
+                Some(_) if may_carry_calls => {
+                    reason = None;
+                    withdrawal(world, id).or_else(|| absence.save_age().map(|op| vec![op]))
+                }
                 Some(_) if is_spared => {
                     reason = None;
                     taking_out(world, id)

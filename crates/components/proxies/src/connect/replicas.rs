@@ -118,8 +118,8 @@ impl ReplicaShares {
     }
 }
 
-/// Such an ingress stays as long as one with few replicas. Its deletion withdraws its key, which
-/// resets the calls in its tunnels. But while a dead one stays, clients keep trying it.
+/// The deletion of such an ingress resets the calls in its tunnels. It stays in service as long as
+/// one with few replicas, and is then only withdrawn.
 pub(super) fn has_tunnel_key(world: &World, id: &ProxyId) -> bool {
     let ingress = world.get(&id.key()).and_then(|it| it.view::<ZoneIngress>());
     ingress.is_some_and(|it| it.tunnel.is_some())

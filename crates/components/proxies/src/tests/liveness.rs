@@ -5,7 +5,8 @@ use super::*;
 use ikada_model::{
     Dataplane,
     dataplane::{JoinStage, addresses::AddressRecord},
-    labels::{FAILING, NOT_READY},
+    kinds::zone_ingress::ZoneIngress,
+    labels::{FAILING, NOT_READY, OFFLINE},
 };
 use ikada_world::Fitness;
 use std::net::SocketAddr;
@@ -88,6 +89,14 @@ impl Cluster {
                 "egress",
                 json!({"type": "ZoneEgress", "networking": {"port": 10002}}),
             ),
+            "ingress" => {
+                let networking =
+                    json!({"port": 10001, "advertisedAddress": "a.test", "advertisedPort": 443});
+                (
+                    "ingress",
+                    json!({"type": "ZoneIngress", "networking": networking}),
+                )
+            }
             service => ("dataplane", resource(service)),
         };
         sent["name"] = json!(name);
@@ -615,4 +624,34 @@ async fn a_sole_instance_stays_listed_unless_it_has_said_that_it_stops() {
         assert_eq!(kept, (!has_stopped).then_some(record));
         cluster.stop.cancel();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_absent_ingress_keeps_the_key_of_its_tunnels_until_the_cleanup_age() {
+    let mut cluster = Cluster::new(1, IKADA, "ingress ingress").await;
+    let key = Key::new(Kind::ZoneIngress, "", "p0");
+    let store = cluster.bench.store.clone();
+    let stored = || store.world().get(&key).cloned();
+    let mut spec = stored().unwrap().spec.parsed();
+    spec["tunnel"] = json!({"key": "a".repeat(64)});
+    let published = Put::replacing(&stored().unwrap(), Json::from(spec));
+    cluster.bench.apply(vec![Op::Put(published)]).await;
+    let in_service = stored().unwrap();
+
+    cluster.close(0..1).await;
+    sleep(OUTAGE).await;
+
+    let withdrawn = stored().unwrap();
+    let ingress = withdrawn.view::<ZoneIngress>().unwrap();
+    assert_eq!(withdrawn.label(NOT_READY), Some(OFFLINE));
+    assert_eq!(ingress.advertised(), None);
+    assert!(ingress.tunnel_key().is_some());
+
+    cluster.connect(0, address(0)).await;
+    assert_eq!(stored().unwrap().labels, in_service.labels);
+    assert_eq!(stored().unwrap().spec.parsed(), in_service.spec.parsed());
+
+    cluster.close(0..1).await;
+    sleep(CLEANUP_AGE + MINUTE).await;
+    assert!(stored().is_none());
 }

@@ -79,7 +79,8 @@ fn plan(
     own: &TunnelIngress<'_>,
 ) -> Option<TunnelPlan> {
     let served = tunnels.served_by(own);
-    let accepts_tunnels = own.is_open() && !served.is_empty();
+    let keeps_calls = !own.is_closed() && own.key().is_some();
+    let accepts_tunnels = (own.is_open() || keeps_calls) && !served.is_empty();
     if !own.is_closed() && !accepts_tunnels {
         return None;
     }
@@ -105,6 +106,7 @@ fn plan(
         is_closed: own.is_closed(),
         open_ingresses: dialled.iter().filter_map(open_ingress).collect(),
         closed_zones: served.into_iter().map(closed_zone).collect(),
+        withdrawn: tunnels.withdrawn_peers(own),
     })
 }
 

@@ -45,7 +45,8 @@ fn tunnel_end(resource: &Resource) -> Option<impl PartialEq> {
 
     let is_forwarded_to = !networking.closed && !is_from_global(resource);
     let listener = is_forwarded_to.then_some((&networking.address, networking.port));
-    (networking.closed || key.is_some()).then_some((ingress.entrance(), key, listener))
+    let readiness = resource.label(labels::NOT_READY);
+    (networking.closed || key.is_some()).then_some((ingress.entrance(), key, listener, readiness))
 }
 
 /// Whether a change of one ingress may change what the others get for tunnels.

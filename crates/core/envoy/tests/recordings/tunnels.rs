@@ -236,3 +236,39 @@ fn envoy_accepts_the_configuration_of_an_ingress_with_tunnels() {
     let file = dir.path().join("envoy.json");
     validate(&ikada_testkit::envoy(), &file, &xds);
 }
+
+#[test]
+fn ingresses_that_lose_their_advertised_address_keep_their_tunnels() {
+    let mut zone = with_closed_west();
+    let before = ingress(&zone, "own");
+
+    for (name, address, number) in [("own", "10.0.0.8", 1), ("second", "10.0.0.7", 2)] {
+        let mut without_address = open_in_east(name, address, &json!({"key": key(number)}));
+        without_address["networking"] = json!({"address": address, "port": 8});
+        zone.put(&without_address);
+    }
+
+    let after = ingress(&zone, "own");
+    let [old_keys, new_keys] =
+        [&before, &after].map(|xds| plan(xds).unwrap().closed_zones["west"].keys.clone());
+    assert_eq!(new_keys, old_keys);
+    assert_eq!(
+        tunnel_listener(&after, OWN_LISTENER),
+        tunnel_listener(&before, OWN_LISTENER)
+    );
+}
+
+#[test]
+fn a_closed_ingress_does_not_dial_one_without_an_address_and_keeps_its_calls() {
+    let mut zone = east();
+    let networking = json!({"port": 8, "closed": true});
+    zone.put(&json!({"type": "ZoneIngress", "name": "own", "networking": networking}));
+    let mut without_address = closed_in_west("w1", 11);
+    without_address["networking"] = json!({"address": "10.0.0.8", "port": 8});
+    zone.put(&without_address);
+
+    let plan = plan(&ingress(&zone, "own")).unwrap();
+
+    assert_eq!(plan.open_ingresses, []);
+    assert!(plan.is_withdrawn("west", &key(11)));
+}

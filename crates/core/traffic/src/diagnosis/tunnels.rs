@@ -18,6 +18,9 @@ use ikada_health::tunnels::{TunnelFault, TunnelState};
 use ikada_model::{kinds::zone_ingress::ZoneIngress, tunnel::PORTS};
 use ikada_topology::ZoneHop;
 
+/// A port without tunnels refuses connections, and a probe's outcome can be this old.
+const REFUSAL_LIFE_SECONDS: i64 = 15;
+
 impl<'a> Analysis<'a> {
     /// The tunnels between two zones, unless the called one has an open ingress.
     pub(super) fn only_tunnels(&self, from: &'a str, to: &'a str) -> Option<TunnelState<'a>> {
@@ -95,7 +98,7 @@ impl<'a> Analysis<'a> {
         }
     }
 
-    /// It is `None` if the failure may as well lie behind the closed ingress.
+    /// It is `None` if the failure may as well lie behind the closed ingress, or be over.
     fn fault_at_entrance(
         &mut self,
         at: &PathAddress<'_>,
@@ -112,6 +115,9 @@ impl<'a> Analysis<'a> {
         let known = evidence.zone_proxies[at.proxies[0]];
         let has_stopped = known.state == ProxyState::Offline && known.meter().is_none();
         let is_refused = failure == AddressFailure::Refused;
+        let has_just_recovered = tunnels
+            .last_link_up(&entrance.resource, closed_zone)
+            .is_some_and(|at| ikada_model::now().seconds() - at.seconds() < REFUSAL_LIFE_SECONDS);
         let has_failed_calls = used
             .last
             .is_some_and(|it| it.outcome != ConnectionOutcome::Works);
@@ -130,6 +136,7 @@ impl<'a> Analysis<'a> {
             (_, TunnelState::Broken(fault)) => self.add_tunnel_fault(&at.path, fault),
             // Without a probe, a refusal looks like a handshake that fails further on.
             _ if is_refused && used.probe.is_none() => return None,
+            _ if is_refused && has_just_recovered => return None,
             (AddressFailure::Silent | AddressFailure::Refused, _) => {
                 self.add_blocked_port(at, !is_refused, state)
             }

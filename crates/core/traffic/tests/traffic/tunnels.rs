@@ -13,7 +13,7 @@ use ikada_api_types::{
     incident::{Incident, IncidentCause},
     send::SendOutcome,
 };
-use ikada_model::{Json, Key, Kind, Resource, now, tunnel::LinkState};
+use ikada_model::{Json, Key, Kind, Resource, Timestamp, now, tunnel::LinkState};
 use ikada_traffic::{Directory, diagnosis::MeshDiagnosis, hop_id, report::ProbeOutcome};
 use ikada_world::World;
 use serde_json::{Value, json};
@@ -140,6 +140,24 @@ fn a_firewall_in_front_of_the_tunnel_ports_is_named() {
         assert_eq!(incident.cause, IncidentCause::ProxyUnreachable);
         assert_eq!(incident.places[0].address.as_deref(), Some(ENTRANCE));
         assert!(incident.fix.contains("23000 to 23999"), "{incident:#?}");
+    }
+}
+
+#[test]
+fn a_refusal_just_after_the_tunnels_have_returned_blames_no_firewall() {
+    for (since, cause) in [
+        (now(), IncidentCause::Unknown),
+        (Timestamp::from_millis(1), IncidentCause::ProxyUnreachable),
+    ] {
+        let link = json!({"zone": "west", "key": "c".repeat(64), "state": "up", "since": since});
+        let report = json!({"tunnels": {"key": "a".repeat(64), "links": [link]}});
+        let world = zones(Some(LinkState::Up));
+        let world = with_insight(world, Kind::ZoneIngressInsight, "open-of-east", report);
+        let shop = refused().with_probe(ProbeOutcome::Refused);
+
+        let diagnosis = case(shop, Counted::default()).diagnose_in(&world);
+
+        assert_eq!(only_incident(diagnosis).cause, cause);
     }
 }
 

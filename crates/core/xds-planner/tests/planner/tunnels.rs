@@ -136,6 +136,23 @@ fn a_change_of_tunnels_wakes_only_those_that_it_may_concern() {
 }
 
 #[test]
+fn a_closed_ingress_that_goes_out_of_service_changes_the_plans_of_open_ones() {
+    let mut node = node();
+    let Op::Put(mut offline) = closed("a", "db") else {
+        panic!("it is no write");
+    };
+    let name = labels::NOT_READY.to_owned();
+    offline.labels.insert(name, labels::OFFLINE.to_owned());
+    node.apply(vec![Op::Put(offline)]);
+
+    let woken = node.settle();
+
+    let changed = woken.iter().filter(|(_, is_changed)| *is_changed);
+    assert_eq!(Vec::from_iter(changed.map(|(id, _)| &*id.name)), ["own"]);
+    assert_eq!(node.difference(), None);
+}
+
+#[test]
 fn a_new_address_of_an_entrances_name_reaches_its_clients_and_the_other_ingresses() {
     let mut node = node();
     node.apply(vec![own("second", OWN_NAME, "c", json!({"plant": 23000}))]);

@@ -3,7 +3,7 @@
 use super::{TunnelCause, TunnelFault, TunnelPlace};
 use crate::{UnknownReason, Visibility, proxy::insight_of};
 use ikada_model::{
-    JsonExt, Resource,
+    JsonExt, Resource, Timestamp,
     kinds::{zone_ingress::ZoneIngress, zone_proxy_insight::ZoneProxyInsight},
     tunnel::{
         FEATURE, LinkState, MAX_CLOSED_INGRESSES, MAX_CLOSED_ZONES, MAX_OPEN_INGRESSES, TunnelLink,
@@ -87,6 +87,21 @@ impl<'a> KnownIngress<'a> {
         !self.is_closed() && self.spec.advertised().is_some()
     }
 
+    fn in_topology(&self) -> TunnelIngress<'a> {
+        TunnelIngress {
+            resource: self.resource,
+            spec: self.spec,
+            zone: self.place.zone,
+        }
+    }
+
+    /// When the newest of its tunnels that lead towards a closed zone came up.
+    pub fn last_link_up(&self, closed_zone: &str) -> Option<Timestamp> {
+        let links = self.links.values().filter(|it| it.state == LinkState::Up);
+        let towards_zone = links.filter(|it| self.is_closed() || it.zone == closed_zone);
+        towards_zone.map(|it| it.since).max()
+    }
+
     fn fault(&self, cause: TunnelCause) -> TunnelFault<'a> {
         TunnelFault::at(cause, self.place)
     }
@@ -111,6 +126,9 @@ impl<'a> KnownIngress<'a> {
         if self.is_revoked {
             return Err(self.fault(TunnelCause::Revoked));
         }
+        if self.in_topology().is_out_of_service() {
+            return Err(self.fault(TunnelCause::IngressOffline));
+        }
         if self.lacks_feature {
             return Err(self.fault(TunnelCause::UnsupportedIngress));
         }
@@ -131,12 +149,7 @@ impl<'a> KnownIngress<'a> {
     /// Why the clients of its zone cannot dial it for a closed zone. Other zones are not told its
     /// ports, and find nothing.
     pub fn missing_entrance(&self, closed_zone: &'a str) -> Option<TunnelFault<'a>> {
-        let ingress = TunnelIngress {
-            resource: self.resource,
-            spec: self.spec,
-            zone: self.place.zone,
-        };
-        if !self.is_covered || ingress.entrance(closed_zone).is_some() {
+        if !self.is_covered || self.in_topology().entrance(closed_zone).is_some() {
             return None;
         }
 

@@ -16,7 +16,9 @@ mod tests;
 pub use fault::{TunnelCause, TunnelFault, TunnelPlace};
 
 use crate::Visibility;
-use ikada_model::{Kind, Resource, kinds::zone_ingress::ZoneIngress, tunnel::MAX_OPEN_INGRESSES};
+use ikada_model::{
+    Kind, Resource, Timestamp, kinds::zone_ingress::ZoneIngress, tunnel::MAX_OPEN_INGRESSES,
+};
 use ikada_topology::is_from_global;
 use ikada_world::World;
 use ikada_zone_state::sync::reader::Reader;
@@ -243,6 +245,13 @@ impl<'a> TunnelHealth<'a> {
             .reduce(TunnelState::or);
         let no_ingress = TunnelFault::of_zone(TunnelCause::NoIngress, from);
         Some(state.unwrap_or(TunnelState::Broken(no_ingress)))
+    }
+
+    /// When an ingress has last got tunnels that lead towards a closed zone.
+    pub fn last_link_up(&self, entrance: &Resource, to: &str) -> Option<Timestamp> {
+        let mut all = self.ingresses.iter();
+        all.find(|it| it.resource.key == entrance.key)?
+            .last_link_up(to)
     }
 
     /// An ingress of a closed zone, and one with a tunnel if any is known to have one.

@@ -4,7 +4,9 @@ use super::{
 };
 use crate::{Visibility, tests::apply};
 use ikada_model::{
-    Json, Key, Kind, now,
+    Json, Key, Kind,
+    labels::{NOT_READY, OFFLINE},
+    now,
     tunnel::{FEATURE, LinkState, MAX_CLOSED_INGRESSES, MAX_CLOSED_ZONES, MAX_OPEN_INGRESSES},
 };
 use ikada_world::{Capabilities, Op, Put, World};
@@ -366,4 +368,22 @@ fn two_closed_zones_need_one_relay_that_has_both_halves() {
     zones.cut("shop-1", "cloud-2", LinkState::Silent);
     let in_zone = state(&zones, Some("shop"));
     assert_eq!(in_zone, Found::Broken(Link(LinkState::Silent)));
+}
+
+#[test]
+fn an_ingress_that_is_out_of_service_is_named_as_offline() {
+    let mut zones = Zones::of(&["cloud-1", "site-1", "site-2"]);
+    zones.disconnect("site-2");
+    zones.insight("cloud-1")["tunnels"]["links"] = json!([link("site-1", LinkState::Up)]);
+    let key = Key::new(Kind::ZoneIngress, "", "site-2");
+    let labels = [(NOT_READY.to_owned(), OFFLINE.to_owned())].into();
+    let put = Put::new(key, labels, Json::from_value(zones.ingress("site-2")));
+    let world = apply(&zones.world(), vec![Op::Put(put)]);
+
+    let visibility = visibility(None);
+    let health = TunnelHealth::of(&world, &visibility).unwrap();
+    let state = health.between("cloud", "site").unwrap();
+
+    assert!(state.is_usable());
+    assert_eq!(state.fault().unwrap().cause, IngressOffline);
 }

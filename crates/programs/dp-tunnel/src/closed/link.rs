@@ -5,6 +5,7 @@ use crate::{
     context::Context,
     message::Message,
     report::{LinkStatus, is_recent},
+    silence::LinkActivity,
 };
 use ikada_model::tunnel::{LinkState, OpenIngress, TunnelLink};
 use ikada_net::proxy::Proxies;
@@ -16,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Default)]
 struct Observations {
-    answered_at: Option<Instant>,
     /// The last failure, unless a tunnel has answered since.
     failure: Option<LinkStatus>,
     full_at: Option<Instant>,
@@ -27,10 +27,12 @@ struct Observations {
 
 pub(super) struct Link {
     pub zone: Arc<str>,
-    key: String,
+    pub key: String,
     /// The ingress has left the plan.
     pub revoked: CancellationToken,
-    pub route: watch::Sender<Route>,
+    /// There is none while the ingress is withdrawn.
+    pub route: watch::Sender<Option<Route>>,
+    activity: Arc<LinkActivity>,
     connector: TlsConnector,
     proxies: Arc<Proxies>,
     observations: Mutex<Observations>,
@@ -46,7 +48,8 @@ impl Link {
             zone: ingress.zone.as_str().into(),
             key: ingress.key.clone(),
             revoked: context.stopped.child_token(),
-            route: watch::Sender::new(Route::new(own_zone, ingress)),
+            route: watch::Sender::new(Some(Route::new(own_zone, ingress))),
+            activity: Arc::default(),
             connector: context.identity.connector(&ingress.key)?,
             proxies: context.proxies.clone(),
             observations: Mutex::default(),
@@ -57,8 +60,11 @@ impl Link {
         *self.zone == ingress.zone && self.key == ingress.key
     }
 
-    pub fn update_route(&self, own_zone: &str, ingress: &OpenIngress) {
-        let route = Route::new(own_zone, ingress);
+    pub fn is_withdrawn(&self) -> bool {
+        self.route.borrow().is_none()
+    }
+
+    pub fn set_route(&self, route: Option<Route>) {
         if *self.route.borrow() != route {
             self.route.send_replace(route);
         }
@@ -67,12 +73,16 @@ impl Link {
     /// Opens a connection, and offers it as a tunnel or asks for a relay to `target`.
     pub async fn dial(&self, target: Option<&str>) -> Result<Dialled, LinkStatus> {
         let route = self.route.borrow().clone();
+        let route = route.ok_or_else(|| LinkStatus::new(LinkState::Absent, ""))?;
         let zone = route.own_zone.clone();
         let greeting = match target.map(str::to_owned) {
             Some(target) => Message::Relay { zone, target },
             None => Message::Offer { zone },
         };
-        dial(&route, &self.proxies, &self.connector, &greeting).await
+
+        let mut dialled = dial(&route, &self.proxies, &self.connector, &greeting).await?;
+        dialled.tunnel.link = self.activity.clone();
+        Ok(dialled)
     }
 
     pub fn dial_time(&self) -> Duration {
@@ -85,10 +95,9 @@ impl Link {
         observations.proxy = proxy;
     }
 
-    pub fn note_answer(&self) {
-        let mut observations = self.observations.lock();
-        observations.answered_at = Some(Instant::now());
-        observations.failure = None;
+    pub fn note_answer(&self, round_trip: Duration) {
+        self.activity.note_answer(round_trip);
+        self.observations.lock().failure = None;
     }
 
     pub fn note_failure(&self, failure: LinkStatus) {
@@ -102,8 +111,9 @@ impl Link {
     /// A failure shows only when no tunnel has answered for a while, so a reload does not.
     pub fn status(&self) -> LinkStatus {
         let seen = self.observations.lock();
-        if !is_recent(seen.answered_at) {
-            return match (&seen.failure, seen.answered_at) {
+        let answered_at = self.activity.heard_at();
+        if !is_recent(answered_at) {
+            return match (&seen.failure, answered_at) {
                 (Some(failure), _) => failure.clone(),
                 (None, Some(_)) => LinkStatus::new(LinkState::Silent, "its tunnels do not answer"),
                 (None, None) => LinkStatus::new(LinkState::Absent, ""),

@@ -13,6 +13,7 @@ use crate::{
     transport::connect_locally,
     tunnel::Tunnel,
 };
+use dial::Route;
 use ikada_model::tunnel::{MAX_OPEN_INGRESSES, TunnelLink, TunnelPlan};
 use ikada_net::backoff::Backoff;
 use ikada_shares::Pool;
@@ -105,7 +106,7 @@ impl ClosedSide {
             }
             if let Some(index) = former.iter().position(|link| link.leads_to(ingress)) {
                 let link = former.swap_remove(index);
-                link.update_route(&plan.zone, ingress);
+                link.set_route(Some(Route::new(&plan.zone, ingress)));
                 links.push(link);
                 continue;
             }
@@ -120,7 +121,12 @@ impl ClosedSide {
             }
         }
         for link in former {
-            link.revoked.cancel();
+            if plan.is_closed && plan.is_withdrawn(&link.zone, &link.key) {
+                link.set_route(None);
+                links.push(link);
+            } else {
+                link.revoked.cancel();
+            }
         }
     }
 
@@ -134,6 +140,7 @@ impl ClosedSide {
         routes
             .links
             .iter()
+            .filter(|link| !link.is_withdrawn())
             .map(|link| link.report(withdrawal.reason()))
             .collect()
     }

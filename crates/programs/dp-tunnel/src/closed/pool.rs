@@ -38,12 +38,13 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 const REDIAL: Backoff =
     Backoff::new(Duration::from_millis(50), Duration::from_secs(4)).with_jitter(0.75..=1.25);
 
-/// Runs until the process retires. A new address or a withdrawal empties the pool.
+/// Runs until the process retires. A new address or a withdrawal of either side empties the pool.
 pub(super) async fn keep_filled(side: Arc<ClosedSide>, link: Arc<Link>) {
     let mut withdrawal = side.withdrawal.subscribe();
     let mut route = link.route.subscribe();
     loop {
-        let is_serving = withdrawal.borrow_and_update().reason().is_none();
+        let is_serving = withdrawal.borrow_and_update().reason().is_none()
+            && route.borrow_and_update().is_some();
         tokio::select! {
             biased;
             () = side.context.retired.cancelled() => return,
@@ -283,7 +284,7 @@ impl<'a> IdlePool<'a> {
     }
 
     fn add(&mut self, tunnel: Tunnel) {
-        self.link.note_answer();
+        self.link.note_answer(self.round_trip);
         self.is_reachable = true;
         if self.round_trip.is_zero() {
             // TCP, TLS and the first message have taken one each.
@@ -334,7 +335,7 @@ impl<'a> IdlePool<'a> {
             }
         }
 
-        self.link.note_answer();
+        self.link.note_answer(self.round_trip);
         self.is_reachable = true;
         self.backoff.reset();
         self.redial_at = now;

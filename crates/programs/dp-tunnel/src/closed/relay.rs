@@ -58,12 +58,18 @@ impl ClosedSide {
         });
     }
 
+    /// Whether a call has any open ingress to ask.
+    pub fn may_relay(&self) -> bool {
+        !self.relay_candidates(0).is_empty()
+    }
+
     async fn find_relay(&self, target: &Arc<str>) -> Option<(Arc<Link>, Tunnel)> {
         let _dialling = self
             .relay_dials
             .acquire(Holder::Tenant(target.clone()))
             .await;
-        let mut links = self.relay_candidates().into_iter();
+        let turn = self.relay_turn.fetch_add(1, Ordering::Relaxed);
+        let mut links = self.relay_candidates(turn).into_iter();
         let mut attempts = FuturesUnordered::new();
         loop {
             let mut slow_after = None;
@@ -84,19 +90,19 @@ impl ClosedSide {
 
     /// The links that are up take turns. After them come those of which nothing is known, because
     /// the process is new or offers no tunnels.
-    fn relay_candidates(&self) -> Vec<Arc<Link>> {
+    fn relay_candidates(&self, turn: usize) -> Vec<Arc<Link>> {
         let is_withdrawn = self.withdrawal.borrow().reason().is_some();
         let mut up = Vec::new();
         let mut unknown = Vec::new();
         for link in &self.routes.lock().links {
             match link.status().state {
+                _ if link.is_withdrawn() => {}
                 LinkState::Up | LinkState::Full => up.push(link.clone()),
                 state if is_withdrawn || state == LinkState::Absent => unknown.push(link.clone()),
                 _ => {}
             }
         }
 
-        let turn = self.relay_turn.fetch_add(1, Ordering::Relaxed);
         let first = turn.checked_rem(up.len()).unwrap_or(0);
         up.rotate_left(first);
         [up, unknown].concat()

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
-use zone::ZoneTunnels;
+use zone::{TunnelChoice, ZoneTunnels};
 
 /// The relayed calls of one zone that may wait. They are in the queue of their target, so they get
 /// only a small part of it.
@@ -63,7 +63,7 @@ impl OpenSide {
                 .or_insert_with_key(|name| {
                     ZoneTunnels::new(name.clone(), &self.context, self.spare_tunnels.clone())
                 });
-            zone.list_keys(&listed.keys);
+            zone.list_keys(&listed.keys, plan);
         }
     }
 
@@ -77,6 +77,13 @@ impl OpenSide {
 
     pub fn has_had_tunnel(&self, zone: &str) -> bool {
         self.zone(zone).is_some_and(|zone| zone.has_had_tunnel())
+    }
+
+    /// Whether a call to a zone has a tunnel, or one to wait for.
+    pub fn expects_tunnels(&self, zone: &str) -> bool {
+        let zone = self.zone(zone);
+        let last_sign = zone.and_then(|zone| zone.last_sign(&TunnelChoice::default()));
+        last_sign.is_some_and(|at| at.elapsed() < self.context.limits.expectation)
     }
 
     fn zone(&self, name: &str) -> Option<Arc<ZoneTunnels>> {
@@ -123,8 +130,8 @@ impl OpenSide {
             round_trip,
         } = greeting;
         let zone = self.zone(&name);
-        let Some((revoked, zone)) = zone.and_then(|zone| Some((zone.revocation(&key)?, zone)))
-        else {
+        let admitted = zone.and_then(|zone| Some((zone.admit(&key, &mut tunnel)?, zone)));
+        let Some((revoked, zone)) = admitted else {
             tracing::info!(
                 zone = name,
                 key,

@@ -7,9 +7,10 @@
 use crate::{
     context::{Context, MAX_IDLE, MIN_IDLE, PING_INTERVAL},
     report::{LinkStatus, is_recent},
+    silence::LinkActivity,
     tunnel::Tunnel,
 };
-use ikada_model::tunnel::{LinkState, MAX_CLOSED_INGRESSES, TunnelLink};
+use ikada_model::tunnel::{LinkState, MAX_CLOSED_INGRESSES, TunnelLink, TunnelPlan};
 use ikada_shares::{Holder, Permit, Pool};
 use parking_lot::Mutex;
 use std::{collections::VecDeque, sync::Arc, time::Duration};
@@ -71,16 +72,23 @@ struct ClosedIngress {
     /// The oldest is first.
     idle: VecDeque<IdleTunnel>,
     listed_at: Instant,
-    heard_at: Option<Instant>,
+    activity: Arc<LinkActivity>,
     /// When the latest claim was sent that has become overdue.
     distrusted_at: Option<Instant>,
     round_trip: Option<Duration>,
 }
 
 impl ClosedIngress {
+    fn note_sign(&self) {
+        let round_trip = self.round_trip.unwrap_or_default();
+        self.activity.note_answer(round_trip);
+    }
+
     /// The index of the newest tunnel that nothing suggests to be dead.
     fn newest_trusted(&self) -> Option<usize> {
-        self.heard_at.filter(|at| at.elapsed() < TRUSTED_SILENCE)?;
+        self.activity
+            .heard_at()
+            .filter(|at| at.elapsed() < TRUSTED_SILENCE)?;
         self.idle
             .iter()
             .rposition(|tunnel| Some(tunnel.heard_at) > self.distrusted_at)
@@ -90,6 +98,8 @@ impl ClosedIngress {
 #[derive(Default)]
 struct ZoneState {
     ingresses: Vec<ClosedIngress>,
+    /// They have only the tunnels that carry calls.
+    withdrawn: Vec<ClosedIngress>,
     /// No idle tunnel suits any of these.
     waiting: VecDeque<WaitingCall>,
     /// The index of the ingress whose turn is next.
@@ -199,15 +209,20 @@ impl ZoneTunnels {
         })
     }
 
-    pub fn list_keys(&self, keys: &[String]) {
+    pub fn list_keys(&self, keys: &[String], plan: &TunnelPlan) {
         let keys = &keys[..keys.len().min(MAX_CLOSED_INGRESSES)];
         let mut state = self.state.lock();
-        let is_listed = |key: &str| keys.iter().any(|listed| listed == key);
-        for ingress in state
-            .ingresses
-            .extract_if(.., |ingress| !is_listed(&ingress.key))
-        {
-            ingress.revoked.cancel();
+        let mut former = std::mem::take(&mut state.ingresses);
+        former.append(&mut state.withdrawn);
+        for mut ingress in former {
+            if keys.iter().any(|listed| **listed == *ingress.key) {
+                state.ingresses.push(ingress);
+            } else if plan.is_withdrawn(&self.name, &ingress.key) {
+                ingress.idle.clear();
+                state.withdrawn.push(ingress);
+            } else {
+                ingress.revoked.cancel();
+            }
         }
 
         for key in keys {
@@ -217,7 +232,7 @@ impl ZoneTunnels {
                     revoked: self.removed.child_token(),
                     idle: VecDeque::new(),
                     listed_at: Instant::now(),
-                    heard_at: None,
+                    activity: Arc::default(),
                     distrusted_at: None,
                     round_trip: None,
                 });
@@ -225,9 +240,13 @@ impl ZoneTunnels {
         }
     }
 
-    /// Returns what is cancelled when the key leaves the plan, or `None` if it is not listed.
-    pub fn revocation(&self, key: &str) -> Option<CancellationToken> {
-        Some(self.state.lock().ingress(key)?.revoked.clone())
+    /// Makes a tunnel one of the link with this key. Returns what is cancelled when the key leaves
+    /// the plan, or `None` if it is not listed.
+    pub fn admit(&self, key: &str, tunnel: &mut Tunnel) -> Option<CancellationToken> {
+        let mut state = self.state.lock();
+        let ingress = state.ingress(key)?;
+        tunnel.link = ingress.activity.clone();
+        Some(ingress.revoked.clone())
     }
 
     pub fn has_had_tunnel(&self) -> bool {
@@ -241,7 +260,8 @@ impl ZoneTunnels {
     pub fn links(&self) -> Vec<TunnelLink> {
         let state = self.state.lock();
         let link = |ingress: &ClosedIngress| {
-            let link_state = match (is_recent(ingress.heard_at), is_recent(state.full_at)) {
+            let is_heard = is_recent(ingress.activity.heard_at());
+            let link_state = match (is_heard, is_recent(state.full_at)) {
                 (false, _) => LinkState::Absent,
                 (true, true) => LinkState::Full,
                 (true, false) => LinkState::Up,
@@ -257,7 +277,7 @@ impl ZoneTunnels {
         let ingresses = state.ingresses.iter();
         ingresses
             .filter(|ingress| !choice.excluded.contains(&ingress.key))
-            .map(|ingress| ingress.heard_at.unwrap_or(ingress.listed_at))
+            .map(|ingress| ingress.activity.heard_at().unwrap_or(ingress.listed_at))
             .max()
     }
 
@@ -303,7 +323,7 @@ impl ZoneTunnels {
         }
 
         let heard_at = Instant::now();
-        ingress.heard_at = Some(heard_at);
+        ingress.note_sign();
         ingress.round_trip.get_or_insert(round_trip);
         ingress.idle.push_back(IdleTunnel {
             id,
@@ -322,7 +342,7 @@ impl ZoneTunnels {
 
     pub fn note_answer(&self, key: &str, took: Duration) {
         if let Some(ingress) = self.state.lock().ingress(key) {
-            ingress.heard_at = Some(Instant::now());
+            ingress.note_sign();
             ingress.round_trip = Some((ingress.round_trip.unwrap_or(took) * 7 + took) / 8);
         }
     }
@@ -352,7 +372,7 @@ impl IdleRegistration<'_> {
         let mut state = self.zone.state.lock();
         if let Some(ingress) = state.ingress(self.key) {
             let now = Instant::now();
-            ingress.heard_at = Some(now);
+            ingress.note_sign();
             if let Some(tunnel) = ingress.idle.iter_mut().find(|tunnel| tunnel.id == self.id) {
                 tunnel.heard_at = now;
             }

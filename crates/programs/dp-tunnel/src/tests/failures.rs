@@ -7,6 +7,7 @@ use crate::{
     context::{Limits, MIN_IDLE},
     listen::accept,
     message::{Message, Rejection},
+    silence::TICK,
 };
 use futures::FutureExt;
 use ikada_model::tunnel::LinkState;
@@ -15,7 +16,7 @@ use nix::errno::Errno;
 use std::{future::ready, net::SocketAddr, pin::pin, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpSocket},
+    net::{TcpListener, TcpSocket, TcpStream},
     time::sleep,
 };
 
@@ -142,14 +143,54 @@ async fn a_call_that_the_only_ingress_declines_is_reset() {
 }
 
 #[tokio::test]
-async fn a_call_does_not_wait_for_a_zone_that_has_long_been_silent() {
+async fn calls_to_a_zone_that_has_long_been_silent_do_not_wait_and_are_then_refused() {
     let limits = Limits {
         expectation: Duration::ZERO,
         ..limits()
     };
     let (cloud, _site) = cloud_and_idle_site(limits).await;
 
-    assert_call_is_reset(&cloud, "site").await;
+    // On a starved machine, the port refuses this one already.
+    if let Ok(mut client) = TcpStream::connect(cloud.port("site").await).await {
+        assert_reset(&mut client).await;
+    }
+    until_refusal_is(&cloud, "site", true).await;
+}
+
+#[tokio::test]
+async fn a_port_that_has_refused_calls_takes_them_again_also_after_a_reload() {
+    for is_reloaded in [false, true] {
+        let mut cloud = Ingress::new("cloud").await;
+        let mut site = Ingress::new("site").await;
+        cloud.list_zone("site", None);
+        until_refusal_is(&cloud, "site", true).await;
+        let reports = cloud.process.reports().len();
+        until(|| cloud.process.reports().len() > reports + 1).await;
+        let stranger = TcpSocket::new_v4().unwrap();
+        stranger.bind(cloud.port("site").await).unwrap_err();
+
+        if is_reloaded {
+            cloud.reload().await;
+        }
+        site.join(&mut cloud);
+
+        until_refusal_is(&cloud, "site", false).await;
+        connect(&cloud, &site).await;
+    }
+}
+
+#[tokio::test]
+async fn a_closed_ingress_refuses_calls_while_no_open_one_accepts_it() {
+    let (mut cloud, site) = cloud_and_site().await;
+    let mut shop = Ingress::new("shop").await;
+    shop.dial(&cloud, cloud.wire.address);
+    shop.list_zone("site", None);
+    until_refusal_is(&shop, "site", true).await;
+
+    cloud.list_zone("shop", Some(&shop.key));
+
+    until_refusal_is(&shop, "site", false).await;
+    connect(&shop, &site).await;
 }
 
 #[tokio::test]
@@ -299,6 +340,34 @@ async fn calls_whose_tunnels_a_nat_has_forgotten_are_reset_at_both_ends() {
     assert_reset(&mut server).await;
     assert_reset(&mut half_closed).await;
     until(|| answering.take_error().unwrap().is_some()).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_call_that_a_nat_has_forgotten_is_reset_before_one_whose_link_is_cut() {
+    // A pause of the machine looks like a cut link, so one of several attempts has to show it.
+    for _ in 0..3 {
+        let (cloud, site) = cloud_and_site().await;
+        // These correct the round trip after a slow first handshake.
+        for _ in 0..16 {
+            connect(&cloud, &site).await;
+        }
+        let (cut_cloud, cut_site) = cloud_and_site().await;
+        let (cut_client, cut_server) = connect(&cut_cloud, &cut_site).await;
+        cut_cloud.wire.cut();
+        sleep(2 * TICK).await;
+        let (mut client, mut server) = connect(&cloud, &site).await;
+
+        cloud.wire.forget_connections();
+
+        assert_reset(&mut client).await;
+        assert_reset(&mut server).await;
+        let mut cut_ends = [&cut_client, &cut_server].into_iter();
+        if cut_ends.all(|end| end.take_error().unwrap().is_none()) {
+            return;
+        }
+    }
+    panic!("the forgotten call has waited as long as the one whose link is cut");
 }
 
 #[tokio::test]

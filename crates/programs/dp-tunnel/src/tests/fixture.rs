@@ -157,6 +157,7 @@ impl Ingress {
                 is_closed: false,
                 open_ingresses: Vec::new(),
                 closed_zones: [].into(),
+                withdrawn: [].into(),
             },
             process: Process::start(&config, limits, proxies).await,
             wire: Wire::to(config.tunnel_socket.clone()).await,
@@ -321,6 +322,21 @@ pub async fn assert_echoes(client: &mut TcpStream) {
 pub async fn assert_reset(stream: &mut TcpStream) {
     let read = soon(stream.read_to_end(&mut Vec::new())).await;
     assert_eq!(read.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+}
+
+/// Waits until the port for a zone refuses connections, or else until it accepts them.
+pub async fn until_refusal_is(from: &Ingress, zone: &str, is_wanted: bool) {
+    let port = from.port(zone).await;
+    let is_refused = || async {
+        let connected = TcpStream::connect(port).await;
+        connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    };
+    soon(async {
+        while is_refused().await != is_wanted {
+            sleep(Duration::from_millis(100)).await;
+        }
+    })
+    .await;
 }
 
 /// The reset can arrive before `connect` has returned.

@@ -57,6 +57,65 @@ async fn an_open_ingress_that_is_removed_loses_all_its_tunnels() {
     until(|| cloud.wire.open() == 0).await;
 }
 
+/// Takes `peer` from those that get tunnels, and lists it as withdrawn in `zone`.
+fn withdraw(ingress: &mut Ingress, peer: &Ingress, zone: &str) {
+    ingress.change_plan(|plan| {
+        plan.open_ingresses.clear();
+        for listed in plan.closed_zones.values_mut() {
+            listed.keys.clear();
+        }
+        plan.withdrawn = [(zone.to_owned(), [peer.key.clone()].into())].into();
+    });
+}
+
+#[tokio::test]
+async fn a_withdrawn_ingress_keeps_its_calls_and_gets_no_new_tunnel_until_it_returns() {
+    for is_open_withdrawn in [true, false] {
+        let (mut cloud, mut site) = cloud_and_site().await;
+        let (mut client, mut server) = connect(&cloud, &site).await;
+        let (own, peer) = if is_open_withdrawn {
+            (&mut site, &cloud)
+        } else {
+            (&mut cloud, &site)
+        };
+        let in_service = own.plan.clone();
+
+        withdraw(own, peer, &peer.plan.zone);
+        until(|| own.report().links.is_empty()).await;
+        let wire = if is_open_withdrawn {
+            &peer.wire
+        } else {
+            &own.wire
+        };
+        until(|| wire.open() == 1).await;
+        assert_passes(&mut client, &mut server).await;
+
+        own.change_plan(|plan| *plan = in_service);
+        until_refusal_is(&cloud, "site", false).await;
+        connect(&cloud, &site).await;
+        assert_passes(&mut server, &mut client).await;
+    }
+}
+
+#[tokio::test]
+async fn the_calls_of_a_withdrawn_ingress_end_with_its_key_although_another_zone_claims_that() {
+    for is_open_withdrawn in [true, false] {
+        let (mut cloud, mut site) = cloud_and_site().await;
+        let (mut client, mut server) = connect(&cloud, &site).await;
+        let (own, peer) = if is_open_withdrawn {
+            (&mut site, &cloud)
+        } else {
+            (&mut cloud, &site)
+        };
+
+        withdraw(own, peer, &peer.plan.zone);
+        withdraw(own, peer, "shop");
+
+        assert_reset(&mut client).await;
+        assert_reset(&mut server).await;
+    }
+}
+
 #[tokio::test]
 async fn a_relayed_call_ends_when_either_of_its_zones_is_removed() {
     for removed in ["shop", "site"] {

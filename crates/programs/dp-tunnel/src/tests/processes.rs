@@ -49,6 +49,7 @@ fn plan(zone: &str, listener: SocketAddr) -> TunnelPlan {
         is_closed: false,
         open_ingresses: Vec::new(),
         closed_zones: [].into(),
+        withdrawn: [].into(),
     }
 }
 

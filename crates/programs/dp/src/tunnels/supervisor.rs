@@ -285,7 +285,8 @@ impl TunnelSupervisor {
 fn planned_keys(plan: &TunnelPlan) -> BTreeSet<String> {
     let open = plan.open_ingresses.iter().map(|it| &it.key);
     let closed = plan.closed_zones.values().flat_map(|it| &it.keys);
-    open.chain(closed).cloned().collect()
+    let withdrawn = plan.withdrawn.values().flatten();
+    open.chain(closed).chain(withdrawn).cloned().collect()
 }
 
 async fn write_order(orders: &mut pipe::Sender, order: &WorkerOrder) -> io::Result<()> {

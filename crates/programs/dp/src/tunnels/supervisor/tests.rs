@@ -80,6 +80,7 @@ impl Ingress {
             is_closed: false,
             open_ingresses: Vec::new(),
             closed_zones: [("site".to_owned(), site)].into(),
+            withdrawn: [].into(),
         })));
     }
 
