@@ -13,7 +13,7 @@ use crate::{
     token::{JoinToken, TokenId},
 };
 use ikada_pki::{certificates_der, sha256};
-use ikada_raft::{MAX_PROMOTION_LAG, Member, MemberStatus, RaftStatus};
+use ikada_raft::{MAX_PROMOTION_LAG, Member, MemberStatus, MembershipError, RaftStatus};
 use ikada_world::Replicator;
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 use tokio::time::Instant;
@@ -28,6 +28,8 @@ const MAX_TOKENS: usize = 256;
 const KEEP_ENDED: Duration = Duration::from_secs(24 * 3600);
 /// A member that answered within this is counted as alive.
 pub(crate) const ALIVE: Duration = Duration::from_secs(5);
+/// A transfer of the leadership is tried this often. Each failure pauses writes for an election.
+const TRANSFER_ATTEMPTS: u32 = 3;
 
 pub(crate) fn nanos(d: Duration) -> i64 {
     i64::try_from(d.as_nanos()).unwrap_or(i64::MAX)
@@ -309,7 +311,7 @@ impl NodeContext {
             }
         }
         if id == self.node() {
-            let leader = self.store.transfer_leader(None).await?;
+            let leader = self.hand_over(None).await?;
             tracing::info!(node = id, "is going to be removed, node {leader} leads");
             return Err(CallError::NotLeader);
         }
@@ -385,11 +387,22 @@ impl NodeContext {
         }
     }
 
+    /// Returns the new leader. On a busy machine, the successor can be too late for one attempt.
+    async fn hand_over(&self, to: Option<u64>) -> Result<u64, CallError> {
+        for _ in 1..TRANSFER_ATTEMPTS {
+            match self.store.transfer_leader(to).await {
+                Err(MembershipError::NotTakenOver(node)) => {
+                    tracing::warn!(node, "a transfer of the leadership has expired, retrying");
+                    self.settled().await?;
+                }
+                outcome => return Ok(outcome?),
+            }
+        }
+        Ok(self.store.transfer_leader(to).await?)
+    }
+
     async fn transfer(&self, c: &TransferLeader) -> Result<AdminResponse, CallError> {
-        let node = self
-            .store
-            .transfer_leader((c.to != 0).then_some(c.to))
-            .await?;
+        let node = self.hand_over((c.to != 0).then_some(c.to)).await?;
         Ok(AdminResponse {
             node,
             ..AdminResponse::default()

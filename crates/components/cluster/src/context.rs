@@ -246,9 +246,9 @@ impl From<MembershipError> for CallError {
             MembershipError::EvenVoters { .. } => ClusterError::forcible(text),
             MembershipError::Invalid(_) => ClusterError::Invalid(text),
             MembershipError::Unknown => ClusterError::Unknown(text),
-            MembershipError::Busy | MembershipError::Unavailable(_) => {
-                ClusterError::Unavailable(text)
-            }
+            MembershipError::Busy
+            | MembershipError::NotTakenOver(_)
+            | MembershipError::Unavailable(_) => ClusterError::Unavailable(text),
             _ => ClusterError::refused(text),
         })
     }

@@ -224,6 +224,9 @@ pub enum MembershipError {
         /// How long ago the request was sent that it answered last.
         since: Option<Duration>,
     },
+    /// A transfer of the leadership has expired, and the same node has won the election after it.
+    #[error("node {0} has not taken over in time, and the leader was elected again")]
+    NotTakenOver(u64),
     /// Another change has not finished.
     #[error("another change of the membership is under way, try again")]
     Busy,

@@ -363,7 +363,7 @@ impl RaftStore {
         }
     }
 
-    /// Hands over to the one of `among` that is furthest, and waits until somebody else leads.
+    /// Hands over to the one of `among` that is furthest, and waits until a leader is elected.
     /// An impaired voter is the last choice.
     pub(crate) async fn hand_over(
         &self,
@@ -390,21 +390,31 @@ impl RaftStore {
                 ),
             });
         };
+
         tracing::info!("transferring leadership to node {to}");
+        let term = self.raft.metrics().borrow_watched().current_term;
         self.raft
             .trigger()
             .transfer_leader(to)
             .await
             .map_err(|e| MembershipError::Unavailable(e.to_string()))?;
-        let another = |m: &Metrics| {
-            m.current_leader.is_some_and(|leader| leader != me) && !m.state.is_leader()
+
+        // This node campaigns if the transfer takes longer than an election timeout. It often wins,
+        // because no log is longer than its own.
+        let is_decided = |m: &Metrics| {
+            if m.state.is_leader() {
+                m.current_term > term
+            } else {
+                m.current_leader.is_some_and(|leader| leader != me)
+            }
         };
         match self
             .raft
             .wait(Some(self.deadline))
-            .metrics(another, "another leader")
+            .metrics(is_decided, "the next leader")
             .await
         {
+            Ok(metrics) if metrics.state.is_leader() => Err(MembershipError::NotTakenOver(to)),
             Ok(metrics) => metrics.current_leader.ok_or(MembershipError::Unknown),
             Err(e) => {
                 tracing::warn!("node {to} did not take over: {e}");

@@ -75,6 +75,7 @@ async fn remove(cluster: &Cluster, id: u64) {
                 Ok(()) | Err(MembershipError::UnknownMember(_)) => return,
                 Err(
                     MembershipError::NotLeader(_)
+                    | MembershipError::NotTakenOver(_)
                     | MembershipError::Busy
                     | MembershipError::Unknown
                     | MembershipError::Silent { .. },
@@ -231,6 +232,25 @@ async fn the_lead_is_handed_over_without_losing_a_write() {
     let world = cluster.leader().await.linearizable().await.unwrap();
     assert!((1..=n).all(|n| has(&world, n)));
     cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_ends_when_the_same_node_is_elected_again() {
+    let cluster = Cluster::simulated(3).await;
+    let leader = cluster.leader().await;
+    let to = cluster.follower().await.node_id();
+    let term = leader.status().term;
+
+    // The successor hears nothing of the transfer, and only the leader can ask for votes.
+    cluster.mesh.isolate(to);
+    for id in cluster.ids() {
+        cluster.mesh.block_calls(id, leader.node_id());
+    }
+    let transfer = leader.transfer_leader(Some(to)).await;
+
+    assert_eq!(transfer, Err(MembershipError::NotTakenOver(to)));
+    assert_eq!(leader.status().role, Role::Leader);
+    assert!(leader.status().term > term);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
