@@ -465,6 +465,9 @@ impl RaftStore {
                 break;
             };
             *outcome = done_many(result);
+            if let Written::Done { at, .. } = outcome {
+                self.pacer.note_awaited(*at);
+            }
         }
         outcomes
     }

@@ -13,7 +13,8 @@
 //!    are written by `machine`.
 //!
 //! A follower forwards writes (`forward`) and asks the leader for the index of a linearizable read
-//! (`reads`). Nodes talk over `peer` and [`net`], and openraft uses them through `network`.
+//! (`reads`). Nodes talk over `peer` and [`net`], and openraft uses them through `network`, which
+//! paces `commit_notices`.
 //! `membership` tracks the members and `capabilities` what they can read. `archive` has backups and
 //! recovery from a lost quorum, and `settings` derives the timeouts. `fitness` has the node's
 //! verdict on itself.
@@ -22,6 +23,7 @@ mod archive;
 mod batch;
 mod cache;
 mod capabilities;
+mod commit_notices;
 pub mod connection;
 mod digests;
 mod encryption;

@@ -9,6 +9,7 @@ mod recent;
 mod writer;
 
 use crate::{
+    commit_notices::NoticePacer,
     options::Fatal,
     record,
     room::{Promise, Room},
@@ -120,6 +121,7 @@ pub(crate) enum NoRoom {
 pub(crate) struct RaftLog {
     shared: Arc<LogHandles>,
     jobs: mpsc::Sender<Job>,
+    pub(crate) pacer: Arc<NoticePacer>,
     /// Files are read off the runtime.
     blocking: bool,
 }
@@ -188,6 +190,7 @@ impl RaftLog {
         Ok(RaftLog {
             shared,
             jobs,
+            pacer: Arc::default(),
             blocking: own_thread,
         })
     }
@@ -401,6 +404,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
                 records.push(record);
             }
         }
+        let last = records.last().map(|record| record.mark.index);
         let synced = CancellationToken::new();
         *self.shared.last_append.lock() = Some(synced.clone());
         self.tell(Job::Append {
@@ -409,7 +413,12 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             callback,
             unsynced: synced.drop_guard(),
         })
-        .await
+        .await?;
+
+        if let Some(last) = last {
+            self.pacer.note_append(last);
+        }
+        Ok(())
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! openraft's network over the peer protocol: one [`Peer`] per node that openraft talks to.
 
 use crate::{
+    commit_notices::NoticePacer,
     patience::Patience,
     peer::{
         client::{Conn, Lane, PeerError, Peers},
@@ -77,6 +78,7 @@ pub(crate) struct PeerNetwork {
     pub snapshot_due: Arc<Notify>,
     pub sending: Arc<Sending>,
     pub standstill: Arc<Standstill>,
+    pub pacer: Arc<NoticePacer>,
     /// Files are read off the runtime.
     pub blocking: bool,
 }
@@ -90,6 +92,7 @@ impl PeerNetwork {
             snapshot_due: self.snapshot_due.clone(),
             sending: self.sending.clone(),
             standstill: self.standstill.clone(),
+            pacer: self.pacer.clone(),
             blocking: self.blocking,
             node: target,
             heartbeats,
@@ -118,6 +121,7 @@ pub(crate) struct Peer {
     snapshot_due: Arc<Notify>,
     sending: Arc<Sending>,
     standstill: Arc<Standstill>,
+    pacer: Arc<NoticePacer>,
     blocking: bool,
     node: u64,
     /// Requests come one by one, each in a stream of openraft's of its own.
@@ -384,7 +388,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, Answer>);
             };
-            let input = futures::stream::iter([first]).chain(input);
+            let input = futures::stream::iter([first]).chain(self.pacer.pace(input));
             let sent = Arc::new(Mutex::new(VecDeque::new()));
             let stop = CancellationToken::new();
             let guard = stop.clone().drop_guard();

@@ -3,6 +3,7 @@
 use crate::{
     cache::{BLOAT_BYTES, CacheWriter, Pending},
     capabilities::Announcements,
+    commit_notices::NoticePacer,
     encryption::Sealed,
     fitness::{
         FitnessState,
@@ -63,6 +64,7 @@ pub struct RaftStore {
     pub(crate) peers: Arc<Peers>,
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) batcher: Arc<crate::batch::Batcher>,
+    pub(crate) pacer: Arc<NoticePacer>,
     pub(crate) reads: Reads,
     pub(crate) standstill: Arc<Standstill>,
     pub(crate) snapshots: Arc<SnapshotStore>,
@@ -220,6 +222,7 @@ impl RaftStore {
             snapshot_due: snapshot_due.clone(),
             sending: sending.clone(),
             standstill: standstill.clone(),
+            pacer: log.pacer.clone(),
             blocking,
         };
         let snapshot_written = watch::channel(None).0;
@@ -253,6 +256,7 @@ impl RaftStore {
             announcements: Announcements::new(options.capabilities),
             timings,
             raft: raft.clone(),
+            pacer: log.pacer.clone(),
             log: Mutex::new(Some(log)),
             batcher: Arc::default(),
             forwarder: Forwarder::new(peers.clone(), settings.proposal_deadline),

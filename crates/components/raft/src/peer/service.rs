@@ -370,7 +370,10 @@ impl peer_server::Peer for Service {
         let store = self.open_for_member(&request, request.get_ref().target.as_ref())?;
         let said = if store.leads() {
             match store.reads.confirm().await {
-                Ok(index) => Said::Index(index),
+                Ok(index) => {
+                    store.pacer.note_awaited(index);
+                    Said::Index(index)
+                }
                 Err(why) => Said::Unavailable(why.to_string()),
             }
         } else {

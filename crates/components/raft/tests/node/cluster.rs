@@ -307,6 +307,39 @@ async fn a_write_that_is_tried_again_after_a_failover_is_done_once() {
     cluster.shutdown().await;
 }
 
+/// Time is simulated, and passes only while everything waits for a timer.
+#[tokio::test(start_paused = true)]
+async fn no_write_or_read_on_a_follower_waits_for_a_paced_commit_notice() {
+    let cluster = Cluster::simulated(3).await;
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
+    write(&follower, "a", 0).await.unwrap();
+    // This is shorter than the pause between notices. openraft delays the second of two syncs that
+    // end at the same instant.
+    let next_instant = async || {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::Instant::now()
+    };
+
+    for number in 1..10 {
+        let began = next_instant().await;
+        write(&follower, "a", number).await.unwrap();
+        assert_eq!(began.elapsed(), Duration::ZERO);
+
+        let began = next_instant().await;
+        write(&leader, "b", number).await.unwrap();
+        let world = follower.linearizable().await.unwrap();
+        assert_eq!(value(&world, "b"), Some(number));
+        assert_eq!(began.elapsed(), Duration::ZERO);
+    }
+
+    // The last write of a series reaches the follower long before the next heartbeat.
+    next_instant().await;
+    write(&leader, "b", 10).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    assert_eq!(value(&follower.world(), "b"), Some(10));
+}
+
 /// Heartbeats alone keep every node in contact, so nothing needs to be written for local reads to
 /// be answered; without them contact ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
