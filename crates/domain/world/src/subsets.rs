@@ -57,6 +57,8 @@ pub(crate) enum ResourceSubset<'a> {
     Selecting(SelectorTerm),
     /// The same, by the name of a destination. `None` has those that apply to further traffic.
     SelectingFor(SelectorTerm, Option<&'a str>),
+    /// The same for the policies that limit the time of a try or of a stream's silence.
+    SelectingWithInnerTimeout(SelectorTerm),
     /// Of a kind that has `to`, the policies that have more than such items.
     ForInbounds,
     /// The policies of any kind that may edit more than the outbounds of sidecars with this term.
@@ -151,7 +153,8 @@ fn subsets_of(resource: &Resource) -> Vec<(u64, bool)> {
             | ResourceSubset::AtHost(_)
             | ResourceSubset::ForInbounds
             | ResourceSubset::Selecting(_)
-            | ResourceSubset::SelectingFor(..) => (kind, true),
+            | ResourceSubset::SelectingFor(..)
+            | ResourceSubset::SelectingWithInnerTimeout(_) => (kind, true),
             _ => (kind, false),
         };
         all.push((subset.id(kind, resource.mesh()), is_listed));
@@ -201,6 +204,15 @@ fn add_subsets_of_policy(policy: &Resource, add: &mut impl FnMut(ResourceSubset<
     }
     if destinations.is_none() && has_destinations(kind) {
         add(ResourceSubset::SelectingFor(term, None));
+    }
+
+    let inner_timeout = match kind {
+        Kind::MeshRetry => Some("\"perTryTimeout\""),
+        Kind::MeshTimeout => Some("\"streamIdleTimeout\""),
+        _ => None,
+    };
+    if inner_timeout.is_some_and(|field| policy.spec.text().contains(field)) {
+        add(ResourceSubset::SelectingWithInnerTimeout(term));
     }
 
     if has_destinations(kind) && !outline.has_only_to() {
@@ -371,6 +383,18 @@ impl World {
                 self.members(ResourceSubset::SelectingFor(term, name).id(kind, mesh))
             }),
         )
+    }
+
+    /// Of those whose selector has this term, at least the MeshRetries with a `perTryTimeout` or
+    /// the MeshTimeouts with a `streamIdleTimeout`. These can end a request before its timeout.
+    pub fn selecting_with_inner_timeout(
+        &self,
+        kind: Kind,
+        mesh: &str,
+        term: SelectorTerm,
+    ) -> ResourceIter<'_> {
+        let subset = ResourceSubset::SelectingWithInnerTimeout(term);
+        Box::new(self.members(subset.id(kind, mesh)))
     }
 
     /// At least the Dataplanes that have an IP address or a DNS name in `networking`, or as a

@@ -197,6 +197,11 @@ impl<'a> Check<'a> {
         }
     }
 
+    /// Whether a further warning would be kept.
+    fn has_room(&self) -> bool {
+        self.warnings.borrow().len() < MAX_WARNINGS
+    }
+
     /// Takes steps. Returns false if they are used up.
     fn pay(&self, steps: usize) -> bool {
         self.steps.set(self.steps.get().saturating_sub(steps));

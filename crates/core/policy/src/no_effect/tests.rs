@@ -691,9 +691,8 @@ fn only_a_closed_ingress_needs_no_advertised_address() {
     assert!(found(true).is_empty());
 }
 
-/// The conflicts of a timeout for all calls of `web`, beside these policies and one timeout for
-/// each of many services.
-fn conflicts_of_long_timeout(others: Vec<Resource>) -> Vec<String> {
+/// These policies, and one timeout for each of many services.
+fn many_services(others: Vec<Resource>) -> World {
     let mut world = east(json!({"meshServices": {"mode": "Exclusive"}}));
     for number in 0..100 {
         let name = format!("service-{number:03}");
@@ -703,7 +702,12 @@ fn conflicts_of_long_timeout(others: Vec<Resource>) -> Vec<String> {
             .with_resource(of_east(Kind::MeshService, &name, ports))
             .with_resource(of_east(Kind::MeshTimeout, &name, idle));
     }
-    let world = others.into_iter().fold(world, World::with_resource);
+    others.into_iter().fold(world, World::with_resource)
+}
+
+/// The conflicts of a timeout for all calls of `web` among [`many_services`].
+fn conflicts_of_long_timeout(others: Vec<Resource>) -> Vec<String> {
+    let world = many_services(others);
 
     let mut spec = to(
         json!({"kind": "Mesh"}),
@@ -717,7 +721,8 @@ fn conflicts_of_long_timeout(others: Vec<Resource>) -> Vec<String> {
 
 #[test]
 fn a_timeout_for_the_mesh_is_compared_with_retries_among_many_services() {
-    for target in [json!({"kind": "Mesh"}), service("service-003")] {
+    let by_label = json!({"kind": "MeshService", "labels": {"app": "service-098"}});
+    for target in [json!({"kind": "Mesh"}), service("service-099"), by_label] {
         let short = to(target, json!({"http": {"perTryTimeout": "1s"}}));
 
         let found = conflicts_of_long_timeout(vec![of_east(Kind::MeshRetry, "short", short)]);
@@ -730,7 +735,7 @@ fn a_timeout_for_the_mesh_is_compared_with_retries_among_many_services() {
 }
 
 #[test]
-fn a_service_whose_policies_were_not_all_merged_is_not_compared() {
+fn a_service_is_compared_with_all_of_its_policies() {
     let of_both = |first: Value, last: Value| {
         let items = [("service-000", first), ("service-099", last)]
             .map(|(name, conf)| json!({"targetRef": service(name), "default": conf}));
@@ -748,4 +753,52 @@ fn a_service_whose_policies_were_not_all_merged_is_not_compared() {
     ]);
 
     assert_warns(&found, &[]);
+}
+
+#[test]
+fn a_timeout_for_the_mesh_is_compared_with_the_rival_of_each_service() {
+    let rivals = (0..70).map(|number| {
+        let name = format!("service-{number:03}");
+        let conf = json!({"http": {"streamIdleTimeout": "1s"}});
+        of_east(Kind::MeshTimeout, &name, to(service(&name), conf))
+    });
+
+    let found = conflicts_of_long_timeout(rivals.collect());
+
+    assert_eq!(found.len(), 70);
+}
+
+#[test]
+fn a_timeout_for_a_route_reads_only_the_policies_of_its_service() {
+    let route = json!({"to": [{"targetRef": service("service-050"), "rules": []}]});
+    let short = to(
+        json!({"kind": "Mesh"}),
+        json!({"http": {"perTryTimeout": "1s"}}),
+    );
+    let long = to(
+        json!({"kind": "MeshHTTPRoute", "name": "slow"}),
+        json!({"http": {"requestTimeout": "60s"}}),
+    );
+    let world = many_services(vec![
+        of_east(Kind::MeshHTTPRoute, "slow", route),
+        of_east(Kind::MeshRetry, "mesh-retry-all-m", short),
+        of_east(Kind::MeshTimeout, "long", long),
+    ]);
+    let long = world.find(Kind::MeshTimeout, "m", "long").unwrap();
+    let depends_on = |name: &str| {
+        let conf = json!({"idleTimeout": "2h"});
+        let edited = of_east(Kind::MeshTimeout, name, to(service(name), conf));
+        let later = world.clone().with_resource(edited);
+        later.cached::<Vec<String>>(&long.key).is_none()
+    };
+
+    let found = world.derive(&long.key, || {
+        let check = super::Check::new(&world, STANDALONE, long).unwrap();
+        super::undone::check(&check, long.view().unwrap(), true);
+        Vec::from_iter(check.warnings.take().into_iter().map(|it| it.text))
+    });
+
+    assert_warns(&found, &["has http.perTryTimeout of 1s"]);
+    assert!(depends_on("service-050"));
+    assert!(!depends_on("service-051"));
 }

@@ -1,31 +1,37 @@
 //! Finds the values of a policy that another policy undoes: a default policy that wins the merge,
 //! or a shorter timeout that ends a request first.
 //!
-//! It merges the real rules of a few selected proxies for a few destinations. So what it reports is
-//! true of those, and it may miss what holds only for others.
+//! It merges the real rules of a few selected proxies, so it may miss what holds only for others.
+//! It compares the destinations that the policy or a rival names. All others count as one HTTP
+//! service that has the rules for the whole mesh.
 
 use super::{Check, destinations::port_protocols};
 use crate::{
-    MatchOptions, PolicySpec, Proxy, ToRules, TypedMatch,
+    MatchOptions, PolicySpec, Proxy, ResolvedRef, ResourceRule, ToRules, TypedMatch,
     budget::{self, Limits},
-    index::{by_name, named_destinations},
+    index::by_name,
     inheritance, match_kind, order,
     provenance::{Layer, Source, attribute},
     resolve_target_ref,
-    spec::is_shadow,
+    spec::{Item, is_shadow},
 };
 use ikada_model::{
-    GoDuration, Kind, Resource, Tags, TargetRef, TargetRefKind, labels::TAG_SERVICE,
+    GoDuration, Kind, Kri, Resource, Tags, TargetRefKind, labels::TAG_SERVICE,
     mesh::MeshServicesMode,
 };
-use ikada_world::{ResourceIter, SelectorTerm, destination_name, without_namespace};
+use ikada_world::{ResourceIter, SelectorTerm, World, destination_name, without_namespace};
 use serde_json::Value;
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 /// The most sidecars, and the most gateways, whose rules are merged.
 const PROXIES: usize = 3;
-/// The most destinations that are compared for one proxy.
-const DESTINATIONS: usize = 16;
+/// The destinations of this many rivals are merged at a time, so that the end of the budget loses
+/// only the last ones.
+const RIVALS_PER_MERGE: usize = 64;
 /// What the merging may take for one check.
 const LIMITS: Limits = Limits {
     bytes: 16 << 20,
@@ -51,37 +57,41 @@ pub fn is_default_policy(policy: &Resource) -> bool {
 }
 
 /// The check of one policy against either the default policies or the others.
-struct Search<'c, 'a> {
+struct RivalSearch<'c, 'a> {
     check: &'c Check<'a>,
     spec: &'a PolicySpec,
     own: Arc<Resource>,
     of_defaults: bool,
 }
 
-/// The traffic that is compared on some proxies.
-struct ComparedTraffic<'a> {
-    /// The terms of those proxies.
-    terms: BTreeSet<SelectorTerm>,
-    /// The names of the services and routes, as the world indexes them. It is `None` for all.
-    destinations: Option<Vec<&'a str>>,
+/// A policy that may undo a value of the checked one.
+type RivalPolicy<'a> = (&'a Arc<Resource>, &'a PolicySpec);
+
+/// The destinations that are compared, beside the whole mesh.
+enum ComparedTraffic {
+    All,
+    /// The names of services and routes, as the world indexes them.
+    Named(BTreeSet<String>),
 }
 
-impl ComparedTraffic<'_> {
+impl ComparedTraffic {
     fn includes(&self, destination: &str) -> bool {
-        let mut names = self.destinations.iter().flatten();
-        self.destinations.is_none()
-            || names.any(|name| without_namespace(name) == without_namespace(destination))
+        match self {
+            ComparedTraffic::All => true,
+            ComparedTraffic::Named(names) => names.contains(without_namespace(destination)),
+        }
     }
 }
 
-/// The rules of one kind on one proxy. They are complete only for the compared traffic.
-struct ComparedRules<'a> {
-    traffic: ComparedTraffic<'a>,
-    rules: TypedMatch,
+/// The rules of the policy's kind on one proxy. They are complete only for the compared traffic.
+struct ComparedRules<'r> {
+    proxy: &'r Proxy<'r>,
+    traffic: &'r ComparedTraffic,
+    own: TypedMatch,
 }
 
 /// The confs that are merged for one destination, weakest first.
-struct Destination {
+struct DestinationLayers {
     /// Those of the policy's kind.
     own: Vec<Layer>,
     /// Those of the kind that it is compared with.
@@ -91,15 +101,15 @@ struct Destination {
 }
 
 /// A value of a merged conf, and where it comes from.
-struct Setting<'l> {
+struct MergedSetting<'l> {
     policy: &'l Resource,
     conf: &'l Value,
     value: &'l Value,
 }
 
-fn setting<'l>(layers: &'l [Layer], pointer: &str) -> Option<Setting<'l>> {
+fn setting<'l>(layers: &'l [Layer], pointer: &str) -> Option<MergedSetting<'l>> {
     layers.iter().rev().find_map(|layer| match &layer.source {
-        Source::Resource(policy) => Some(Setting {
+        Source::Resource(policy) => Some(MergedSetting {
             policy,
             conf: &layer.conf,
             value: layer.conf.pointer(pointer)?,
@@ -134,13 +144,13 @@ fn limits<'p>(spec: &'p PolicySpec, pointers: &'p [&'p str]) -> impl Iterator<It
     })
 }
 
-/// The references of a policy's `to` items that have a name, each with the policy.
-fn named_targets<'p>(
-    policy: &'p Resource,
-    spec: &'p PolicySpec,
-) -> impl Iterator<Item = (&'p Resource, &'p TargetRef)> {
-    let targets = spec.to.iter().map(move |item| (policy, &item.target_ref));
-    targets.filter(|(_, target)| destination_name(target).is_some())
+/// The services whose calls a MeshHTTPRoute routes. Other resources have none.
+fn routed_services(world: &World, route: &Resource) -> Vec<ResolvedRef> {
+    let items = route.view::<PolicySpec>().into_iter().flat_map(|it| &it.to);
+    items
+        .flat_map(|item| resolve_target_ref(world, route, &item.target_ref))
+        .filter(|it| it.resource.kind().descriptor().is_destination())
+        .collect()
 }
 
 fn dotted(pointer: &str) -> String {
@@ -166,7 +176,7 @@ pub(super) fn check<'a>(check: &Check<'a>, spec: &'a PolicySpec, of_defaults: bo
     {
         return;
     }
-    let search = Search {
+    let search = RivalSearch {
         check,
         spec,
         own: Arc::new(check.resource.clone()),
@@ -186,7 +196,7 @@ pub(super) fn check<'a>(check: &Check<'a>, spec: &'a PolicySpec, of_defaults: bo
     .ok();
 }
 
-impl<'a> Search<'_, 'a> {
+impl<'a> RivalSearch<'_, 'a> {
     fn is_own(&self, policy: &Resource) -> bool {
         policy.key == self.own.key
     }
@@ -195,151 +205,205 @@ impl<'a> Search<'_, 'a> {
         !self.is_own(policy) && is_default_policy(policy) == self.of_defaults && !is_shadow(policy)
     }
 
-    /// A few proxies that the policy selects together with a rival of this kind that passes the
-    /// test.
-    fn proxies(&self, kind: Kind, test: impl Fn(&Resource, &PolicySpec) -> bool) -> Vec<Proxy<'a>> {
-        let check = self.check;
-        let world = self.check.world;
-        let has_many = |kind| world.has_many(kind, check.mesh_name);
-        let is_too_wide =
-            self.meets_any_destination() && (has_many(kind) || has_many(self.own.kind()));
-        if is_too_wide || !world.has_any(kind, check.mesh_name) {
-            return Vec::new();
-        }
+    fn selects(&self, proxy: &Proxy<'_>, policy: &Resource, spec: &PolicySpec) -> bool {
+        let selection = proxy.select(self.check.world, policy, spec);
+        selection.is_ok_and(|it| !it.is_empty())
+    }
 
+    /// A few proxies that the policy selects.
+    fn proxies(&self) -> Vec<Proxy<'a>> {
+        let gateways = self.check.gateways().into_iter();
+        let gateways = gateways.filter(|proxy| self.selects(proxy, &self.own, self.spec));
+        let sidecars = super::proxies::sidecars(self.check, self.spec);
+        Vec::from_iter(gateways.take(PROXIES).chain(sidecars.take(PROXIES)))
+    }
+
+    /// Whether an item of the policy applies to the destinations that other policies name.
+    fn is_for_whole_mesh(&self) -> bool {
+        let mut targets = self.spec.to.iter().map(|item| item.target_ref.kind);
+        targets.any(|kind| kind == TargetRefKind::Mesh)
+    }
+
+    /// Merges the policy on a few proxies, wherever it meets a rival of this kind that passes the
+    /// test.
+    fn for_each_meeting(
+        &self,
+        kind: Kind,
+        test: impl Fn(&Resource, &PolicySpec) -> bool,
+        mut compare: impl FnMut(&ComparedRules<'_>),
+    ) {
+        let check = self.check;
         let as_rival = |policy: &'a Arc<Resource>| {
             let spec = self
                 .is_rival(policy)
                 .then(|| policy.view::<PolicySpec>())??;
             test(policy, spec).then_some((policy, spec))
         };
-        let mut rivals = Vec::new();
+
+        let mut defaults = Vec::new();
         if self.of_defaults {
             for stem in DEFAULT_STEMS {
                 let name = [stem, check.mesh_name].concat();
-                rivals.extend(check.named(kind, &name).filter_map(as_rival));
-            }
-            if rivals.is_empty() {
-                return Vec::new();
+                defaults.extend(check.named(kind, &name).filter_map(as_rival));
             }
         }
+        if !check.world.has_any(kind, check.mesh_name) || (self.of_defaults && defaults.is_empty())
+        {
+            return;
+        }
 
-        let selects = |proxy: &Proxy<'_>, policy: &Resource, spec: &PolicySpec| {
-            proxy
-                .select(world, policy, spec)
-                .is_ok_and(|s| !s.is_empty())
+        let own_traffic = self.traffic_of(&[(&self.own, self.spec)]);
+        let has_many = |kind| check.world.has_many(kind, check.mesh_name);
+        if matches!(own_traffic, ComparedTraffic::All)
+            && (has_many(kind) || has_many(self.own.kind()))
+        {
+            return;
+        }
+
+        for proxy in self.proxies() {
+            let mut rivals = defaults.clone();
+            if !self.of_defaults {
+                let stored = self.possible_rivals(&proxy, &own_traffic, kind);
+                rivals.extend(stored.into_iter().filter_map(as_rival));
+            }
+            rivals.retain(|(policy, spec)| self.selects(&proxy, policy, spec));
+            if !rivals.is_empty() {
+                self.compare_with(&proxy, &own_traffic, &rivals, &mut compare);
+            }
+        }
+    }
+
+    /// Compares the policy's own destinations, and then those of the rivals to which it applies.
+    fn compare_with(
+        &self,
+        proxy: &Proxy<'_>,
+        own_traffic: &ComparedTraffic,
+        rivals: &[RivalPolicy<'_>],
+        compare: &mut impl FnMut(&ComparedRules<'_>),
+    ) {
+        let mut compare_traffic = |traffic: &ComparedTraffic| {
+            budget::temporary(|| {
+                compare(&ComparedRules {
+                    proxy,
+                    traffic,
+                    own: self.matched(proxy, traffic, self.own.kind()),
+                });
+            });
         };
-        let gateways = check
-            .gateways()
-            .into_iter()
-            .filter(|proxy| selects(proxy, &self.own, self.spec))
-            .take(PROXIES);
-        let sidecars = super::proxies::sidecars(check, self.spec).take(PROXIES);
-        let mut proxies = Vec::from_iter(gateways.chain(sidecars));
+        compare_traffic(own_traffic);
 
-        if !self.of_defaults {
-            for policies in self.candidates(&self.traffic_of(&proxies), kind) {
-                rivals.extend(check.paid(kind, policies).filter_map(as_rival));
+        if self.is_for_whole_mesh() && proxy.gateway.is_none() {
+            for some in rivals.chunks(RIVALS_PER_MERGE) {
+                match self.traffic_of(some) {
+                    _ if !self.check.has_room() => break,
+                    ComparedTraffic::Named(names) if names.is_empty() => {}
+                    traffic => compare_traffic(&traffic),
+                }
             }
         }
-        proxies.retain(|proxy| {
-            check
-                .bounded(rivals.iter())
-                .any(|(policy, spec)| selects(proxy, policy, spec))
-        });
-        proxies
     }
 
     /// The same for the rivals that set a timeout below `longest` at one of these places.
-    fn proxies_with_shorter(
+    fn for_each_shorter(
         &self,
         kind: Kind,
         pointers: &[&str],
         longest: Duration,
-    ) -> Vec<Proxy<'a>> {
+        compare: impl FnMut(&ComparedRules<'_>),
+    ) {
         // Most policies set none of the timeouts that are compared, and their writes need not read
         // the other policies.
-        if longest.is_zero() {
-            Vec::new()
-        } else {
-            self.proxies(kind, |_, spec| {
-                limits(spec, pointers).any(|limit| limit < longest)
-            })
+        if !longest.is_zero() {
+            self.for_each_meeting(
+                kind,
+                |_, spec| limits(spec, pointers).any(|limit| limit < longest),
+                compare,
+            );
         }
     }
 
-    /// Whether the policy's own items can meet those for destinations with any name, so that a
-    /// comparison reads all policies of its kinds.
-    fn meets_any_destination(&self) -> bool {
-        let mut targets = self.spec.to.iter().map(|item| &item.target_ref);
-        named_destinations(self.spec).is_none()
-            || targets.any(|target| target.kind == TargetRefKind::MeshHTTPRoute)
+    /// At least the policies of a kind that may end a request sooner than this one, on a proxy.
+    fn possible_rivals(
+        &self,
+        proxy: &Proxy<'_>,
+        own_traffic: &ComparedTraffic,
+        kind: Kind,
+    ) -> Vec<&'a Arc<Resource>> {
+        let world = self.check.world;
+        let mesh = self.check.mesh_name;
+        let lists = proxy.terms().into_iter().map(|term| match self.own.kind() {
+            _ if !self.is_for_whole_mesh() => self.candidates(term, own_traffic, kind),
+            Kind::MeshTimeout => world.selecting_with_inner_timeout(kind, mesh, term),
+            _ => world.selecting(kind, mesh, term),
+        });
+        by_name(lists.flat_map(|policies| self.check.paid(kind, policies)))
     }
 
-    /// An item for the whole mesh is compared on a few destinations that other policies name. A
-    /// mesh may have such a policy for each service.
-    fn traffic_of(&self, proxies: &[Proxy<'_>]) -> ComparedTraffic<'a> {
-        let check = self.check;
-        let terms: BTreeSet<SelectorTerm> = proxies.iter().flat_map(Proxy::terms).collect();
-        if self.meets_any_destination() {
-            return ComparedTraffic {
-                terms,
-                destinations: None,
-            };
-        }
+    /// The destinations that some policies name, and those whose rules these depend on.
+    fn traffic_of(&self, policies: &[RivalPolicy<'_>]) -> ComparedTraffic {
+        let world = self.check.world;
+        let mut names = Vec::new();
+        let mut targets = Vec::new();
 
-        let mut targets = Vec::from_iter(named_targets(check.resource, self.spec));
-        if targets.len() < self.spec.to.len() {
-            for term in &terms {
-                let others = check
-                    .world
-                    .selecting(self.own.kind(), check.mesh_name, *term);
-                let others = check
-                    .bounded(others)
-                    .filter_map(|policy| Some(named_targets(policy, policy.view::<PolicySpec>()?)));
-                targets.extend(others.flatten().take(DESTINATIONS));
+        for (policy, spec) in policies {
+            if spec.target_ref.kind == TargetRefKind::MeshHTTPRoute {
+                return ComparedTraffic::All;
+            }
+            let references = spec.to.iter().map(|item| &item.target_ref);
+            for reference in references.filter(|it| it.kind != TargetRefKind::Mesh) {
+                let name = destination_name(reference);
+                if name.is_none() && reference.labels.is_empty() {
+                    return ComparedTraffic::All;
+                }
+                names.extend(name);
+                targets.extend(resolve_target_ref(world, policy, reference));
             }
         }
 
-        let mut names = self.multi_zone_names(&targets);
-        names.extend(targets.iter().filter_map(|(_, it)| destination_name(it)));
-        ComparedTraffic {
-            terms,
-            destinations: Some(names),
+        let routed = targets
+            .iter()
+            .flat_map(|it| routed_services(world, &it.resource));
+        let routed = Vec::from_iter(routed);
+        let resources = targets.iter().chain(&routed);
+        let resources = Vec::from_iter(resources.filter_map(|it| world.get(&it.resource.key)));
+
+        names.extend(resources.iter().map(|it| it.display_name()));
+        names.extend(self.multi_zone_names(&resources));
+        let names = names.into_iter().map(without_namespace);
+        ComparedTraffic::Named(names.map(str::to_owned).collect())
+    }
+
+    /// The policies of a kind that select by a term, and may be merged for some traffic.
+    fn candidates(
+        &self,
+        term: SelectorTerm,
+        traffic: &ComparedTraffic,
+        kind: Kind,
+    ) -> ResourceIter<'a> {
+        let world = self.check.world;
+        let mesh = self.check.mesh_name;
+        match traffic {
+            ComparedTraffic::All => world.selecting(kind, mesh, term),
+            ComparedTraffic::Named(names) => {
+                let names = Vec::from_iter(names.iter().map(String::as_str));
+                world.selecting_for(kind, mesh, term, &names)
+            }
         }
     }
 
-    /// The policies of a kind that may be merged with this one.
-    fn candidates(&self, traffic: &ComparedTraffic<'_>, kind: Kind) -> Vec<ResourceIter<'a>> {
-        let world = self.check.world;
-        let mesh = self.check.mesh_name;
-        let lists = traffic
-            .terms
-            .iter()
-            .map(|term| match &traffic.destinations {
-                Some(names) => world.selecting_for(kind, mesh, *term, names),
-                None => world.selecting(kind, mesh, *term),
-            });
-        lists.collect()
-    }
-
     /// The MeshMultiZoneServices that may share policies with some destinations, and their members.
-    fn multi_zone_names(&self, targets: &[(&Resource, &TargetRef)]) -> Vec<&'a str> {
+    fn multi_zone_names(&self, targets: &[&'a Arc<Resource>]) -> Vec<&'a str> {
         let world = self.check.world;
         let mesh = self.check.mesh_name;
         if !world.has_any(Kind::MeshMultiZoneService, mesh) {
             return Vec::new();
         }
 
-        let targets: Vec<_> = targets
-            .iter()
-            .flat_map(|(policy, target)| resolve_target_ref(world, policy, target))
-            .filter_map(|target| world.get(&target.resource.key))
-            .collect();
-        let selecting = inheritance::services_of(world, mesh, targets.iter().map(|it| &***it));
+        let mut services = inheritance::services_of(world, mesh, targets.iter().map(|it| &***it));
+        services.extend(targets);
 
         let mut names = Vec::new();
-        for service in self.check.bounded(selecting.into_iter().chain(targets)) {
+        for service in self.check.bounded(services.into_iter()) {
             if let Some(set) = inheritance::members_of(world, service) {
                 names.push(service.display_name());
                 names.extend(set.members.into_iter().map(|it| it.display_name()));
@@ -348,17 +412,9 @@ impl<'a> Search<'_, 'a> {
         names
     }
 
-    /// The rules of the policy's own kind.
-    fn own_rules(&self, proxy: &Proxy<'_>) -> ComparedRules<'a> {
-        let traffic = self.traffic_of(std::slice::from_ref(proxy));
-        ComparedRules {
-            rules: self.matched(proxy, &traffic, self.own.kind()),
-            traffic,
-        }
-    }
-
-    fn matched(&self, proxy: &Proxy<'_>, traffic: &ComparedTraffic<'_>, kind: Kind) -> TypedMatch {
-        let stored = by_name(self.candidates(traffic, kind).into_iter().flatten())
+    fn matched(&self, proxy: &Proxy<'_>, traffic: &ComparedTraffic, kind: Kind) -> TypedMatch {
+        let terms = proxy.terms().into_iter();
+        let stored = by_name(terms.flat_map(|term| self.candidates(term, traffic, kind)))
             .into_iter()
             .filter(|policy| !self.is_own(policy))
             .inspect(|_| budget::steps(8));
@@ -370,88 +426,81 @@ impl<'a> Search<'_, 'a> {
         )
     }
 
-    /// [`Search::destinations`] with the rules of another kind.
-    fn destinations_with(&self, proxy: &Proxy<'_>, kind: Kind) -> Vec<Destination> {
-        let own = self.own_rules(proxy);
-        self.destinations(proxy, &own, &self.matched(proxy, &own.traffic, kind))
+    /// [`Self::destinations`] with the rules of another kind.
+    fn destinations_with(&self, rules: &ComparedRules<'_>, kind: Kind) -> Vec<DestinationLayers> {
+        self.destinations(rules, &self.matched(rules.proxy, rules.traffic, kind))
     }
 
     /// The destinations of a proxy to which the policy applies.
     fn destinations(
         &self,
-        proxy: &Proxy<'_>,
-        own: &ComparedRules<'_>,
+        rules: &ComparedRules<'_>,
         other: &TypedMatch,
-    ) -> Vec<Destination> {
-        let ComparedRules {
-            traffic,
-            rules: own,
-        } = own;
+    ) -> Vec<DestinationLayers> {
+        let own = &rules.own;
         let mut all = Vec::new();
-        let mut add_by_tags = |own: &ToRules, other: Option<&ToRules>, of_services: bool| {
-            for rule in own
-                .subset
-                .iter()
-                .filter(|rule| rule.origins.iter().any(|policy| self.is_own(policy)))
-                .take(DESTINATIONS)
-            {
-                let tags: Tags = rule
-                    .subset
-                    .iter()
-                    .filter(|tag| !tag.not)
-                    .map(|tag| (tag.key.clone(), tag.value.clone()))
-                    .collect();
-                let service = tags.get(TAG_SERVICE).filter(|service| !service.is_empty());
-                if service.is_some() == of_services && service.is_none_or(|it| traffic.includes(it))
-                {
-                    all.push(Destination {
-                        own: by_tags(Some(own), &tags),
-                        other: by_tags(other, &tags),
-                        part: "http",
-                    });
-                }
+        if rules.proxy.gateway.is_some() {
+            for (key, of_listener) in &own.gateway.by_listener {
+                let other = other.gateway.by_listener.get(key).map(|rules| &**rules);
+                all.extend(tagged_destinations(of_listener, other, |it| it.is_none()));
             }
-        };
-        if proxy.gateway.is_some() {
-            for (key, rules) in own.gateway.by_listener.iter().take(DESTINATIONS) {
-                add_by_tags(
-                    rules,
-                    other.gateway.by_listener.get(key).map(|rules| &**rules),
-                    false,
-                );
+        } else {
+            if self.check.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
+                all = tagged_destinations(&own.to, Some(&*other.to), |service| {
+                    service.is_some_and(|it| rules.traffic.includes(it))
+                });
             }
-            return all;
+            all.extend(self.real_destinations(rules.traffic, &own.to, &other.to));
         }
-        if self.check.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
-            add_by_tags(&own.to, Some(&*other.to), true);
-        }
-        let rules = own.to.resource.iter().filter(|(kri, rule)| {
-            let mut origins = rule.origins.iter();
-            origins.any(|origin| self.is_own(&origin.policy))
-                && (kri.kind == Kind::Mesh || traffic.includes(&kri.name))
-        });
-        let mut ruled = other.to.resource.keys();
-        let has_rules_for_services = ruled.any(|kri| kri.kind.descriptor().is_destination());
-        for (kri, rule) in rules.take(DESTINATIONS) {
-            // The rules for the service of a route come before those for the mesh, and that service
-            // is not known here.
-            let is_unsure = kri.kind == Kind::MeshHTTPRoute
-                && !other.to.resource.contains_key(kri)
-                && (traffic.destinations.is_some() || has_rules_for_services);
-            let found = other
-                .to
-                .resource_context(None, Some(kri), self.check.mesh_name)
-                .filter(|_| !is_unsure);
-            let part = match port_protocols(&rule.resource, &rule.section).as_slice() {
-                ["grpc"] => "grpc",
-                ["tcp"] => "tcp",
+
+        all.retain(|to| to.own.iter().any(|layer| self.is_own_source(&layer.source)));
+        all
+    }
+
+    fn is_own_source(&self, source: &Source) -> bool {
+        matches!(source, Source::Resource(policy) if self.is_own(policy))
+    }
+
+    /// The mesh, and the services and routes for which either kind has a rule.
+    fn real_destinations(
+        &self,
+        traffic: &ComparedTraffic,
+        own: &ToRules,
+        other: &ToRules,
+    ) -> Vec<DestinationLayers> {
+        let layers_to = |route: Option<&Kri>, service: Option<&ResolvedRef>| {
+            let kri = service.map(ResolvedRef::kri);
+            let [own, other] = [own, other].map(|rules| {
+                let rule = rules.resource_context(route, kri.as_ref(), self.check.mesh_name);
+                rule.map(ResourceRule::layers).unwrap_or_default()
+            });
+            let protocols = service.map(|it| port_protocols(&it.resource, &it.section));
+            let part = match protocols.as_deref() {
+                Some(["grpc"]) => "grpc",
+                Some(["tcp"]) => "tcp",
                 _ => "http",
             };
-            all.push(Destination {
-                own: rule.layers(),
-                other: found.map(|rule| rule.layers()).unwrap_or_default(),
-                part,
-            });
+            DestinationLayers { own, other, part }
+        };
+
+        let mut all = Vec::new();
+        for (kri, rule) in BTreeMap::from_iter(own.resource.iter().chain(&other.resource)) {
+            let target = ResolvedRef {
+                resource: rule.resource.clone(),
+                section: rule.section.clone(),
+            };
+            match kri.kind {
+                Kind::Mesh => all.push(layers_to(None, None)),
+                _ if !traffic.includes(&kri.name) => {}
+                Kind::MeshHTTPRoute => {
+                    let services = routed_services(self.check.world, &target.resource);
+                    let compared = services
+                        .iter()
+                        .filter(|it| traffic.includes(it.resource.display_name()));
+                    all.extend(compared.map(|service| layers_to(Some(kri), Some(service))));
+                }
+                _ => all.push(layers_to(None, Some(&target))),
+            }
         }
         all
     }
@@ -478,9 +527,9 @@ impl<'a> Search<'_, 'a> {
     /// `effect` says what that one does.
     fn compare(
         &self,
-        own: Option<Setting<'_>>,
+        own: Option<MergedSetting<'_>>,
         pointer: &str,
-        rival: Option<Setting<'_>>,
+        rival: Option<MergedSetting<'_>>,
         field: &str,
         effect: &str,
     ) {
@@ -510,22 +559,10 @@ impl<'a> Search<'_, 'a> {
 
     fn timeouts(&self) {
         let longest = limits(self.spec, &[REQUEST]).max().unwrap_or_default();
-        for proxy in self.proxies_with_shorter(Kind::MeshRetry, &PER_TRY, longest) {
-            for to in self.destinations_with(&proxy, Kind::MeshRetry) {
-                let field = format!("/{}/perTryTimeout", to.part);
-                let retries = setting(&to.other, &format!("/{}/numRetries", to.part))
-                    .is_none_or(|number| *number.value != 0);
-                let effect = "ends a slower request and may send it again. Raise that too, or set \
-                              numRetries to 0";
-                self.compare(
-                    setting(&to.own, REQUEST),
-                    REQUEST,
-                    setting(&to.other, &field).filter(|_| retries),
-                    &field,
-                    effect,
-                );
-            }
-        }
+        self.for_each_shorter(Kind::MeshRetry, &PER_TRY, longest, |rules| {
+            self.compare_with_tries(rules);
+        });
+
         let of_listeners = self
             .spec
             .from
@@ -535,58 +572,70 @@ impl<'a> Search<'_, 'a> {
         let longest = of_listeners
             .filter_map(|conf| limit(conf.pointer(STREAM_IDLE)?))
             .fold(longest, Duration::max);
-        for proxy in self.proxies_with_shorter(Kind::MeshTimeout, &[STREAM_IDLE], longest) {
-            let own = self.own_rules(&proxy);
-            let place = if proxy.gateway.is_some() {
-                " on gateways"
-            } else {
-                ""
-            };
-            let effect = format!(
-                "ends a request{place} that is silent for so long. Set streamIdleTimeout in `to`"
+        self.for_each_shorter(Kind::MeshTimeout, &[STREAM_IDLE], longest, |rules| {
+            self.compare_with_idle_streams(rules);
+        });
+    }
+
+    fn compare_with_tries(&self, rules: &ComparedRules<'_>) {
+        let effect =
+            "ends a slower request and may send it again. Raise that too, or set numRetries to 0";
+        for to in self.destinations_with(rules, Kind::MeshRetry) {
+            let field = format!("/{}/perTryTimeout", to.part);
+            let retries = setting(&to.other, &format!("/{}/numRetries", to.part))
+                .is_none_or(|number| *number.value != 0);
+            self.compare(
+                setting(&to.own, REQUEST),
+                REQUEST,
+                setting(&to.other, &field).filter(|_| retries),
+                &field,
+                effect,
             );
-            for to in self
-                .destinations(&proxy, &own, &TypedMatch::default())
-                .iter()
-                .filter(|to| to.part != "tcp")
-            {
-                self.compare(
-                    setting(&to.own, REQUEST),
-                    REQUEST,
-                    setting(&to.own, STREAM_IDLE),
-                    STREAM_IDLE,
-                    &effect,
-                );
-            }
-            // The timeout of a gateway's route replaces that of its listener.
-            for (key, rules) in own.rules.gateway.by_listener.iter().take(DESTINATIONS) {
-                let listener = incoming(
-                    own.rules
-                        .inbound
-                        .get(key)
-                        .map_or(&[][..], |rules| rules.as_slice()),
-                );
-                let route = by_tags(Some(&**rules), &Tags::new());
-                self.compare(
-                    setting(&listener, STREAM_IDLE),
-                    STREAM_IDLE,
-                    setting(&route, STREAM_IDLE),
-                    STREAM_IDLE,
-                    &effect,
-                );
-            }
+        }
+    }
+
+    fn compare_with_idle_streams(&self, rules: &ComparedRules<'_>) {
+        let place = if rules.proxy.gateway.is_some() {
+            " on gateways"
+        } else {
+            ""
+        };
+        let effect = format!(
+            "ends a request{place} that is silent for so long. Set streamIdleTimeout in `to`"
+        );
+
+        let destinations = self.destinations(rules, &TypedMatch::default());
+        for to in destinations.iter().filter(|to| to.part != "tcp") {
+            self.compare(
+                setting(&to.own, REQUEST),
+                REQUEST,
+                setting(&to.own, STREAM_IDLE),
+                STREAM_IDLE,
+                &effect,
+            );
+        }
+
+        // The timeout of a gateway's route replaces that of its listener.
+        for (key, of_listener) in &rules.own.gateway.by_listener {
+            let inbound = rules.own.inbound.get(key);
+            let listener = incoming(inbound.map_or(&[][..], |rules| rules.as_slice()));
+            let route = by_tags(Some(&**of_listener), &Tags::new());
+            self.compare(
+                setting(&listener, STREAM_IDLE),
+                STREAM_IDLE,
+                setting(&route, STREAM_IDLE),
+                STREAM_IDLE,
+                &effect,
+            );
         }
     }
 
     fn tries(&self) {
-        let Some(longest) = limits(self.spec, &PER_TRY)
-            .filter(|limit| *limit != Duration::MAX)
-            .max()
-        else {
-            return;
-        };
-        for proxy in self.proxies_with_shorter(Kind::MeshTimeout, &[REQUEST], longest) {
-            for to in self.destinations_with(&proxy, Kind::MeshTimeout) {
+        let finite = limits(self.spec, &PER_TRY).filter(|limit| *limit != Duration::MAX);
+        let longest = finite.max().unwrap_or_default();
+
+        self.for_each_shorter(Kind::MeshTimeout, &[REQUEST], longest, |rules| {
+            for to in self.destinations_with(rules, Kind::MeshTimeout) {
                 let pointer = format!("/{}/perTryTimeout", to.part);
                 let own = setting(&to.own, &pointer)
                     .filter(|own| limit(own.value) != Some(Duration::MAX));
@@ -598,37 +647,46 @@ impl<'a> Search<'_, 'a> {
                     "ends the whole request before one try has used this time",
                 );
             }
+        });
+    }
+
+    /// Whether a value of the policy can lose the merge to a rival's.
+    fn may_lose_to(&self, rival: &Resource, spec: &PolicySpec) -> bool {
+        let own = self.spec;
+        if order::is_always_weaker((rival, &spec.target_ref), (&self.own, &own.target_ref)) {
+            return false;
         }
+
+        // Only between real destinations does the narrower item win.
+        let has_only_real_destinations = self.check.mesh.mesh_services.mode
+            == MeshServicesMode::Exclusive
+            && !self.is_for_whole_mesh()
+            && own.from.is_empty()
+            && own.rules.is_empty();
+        let is_stronger = |theirs: &Item, ours: &Item| {
+            let theirs = (rival, &spec.target_ref, &theirs.target_ref);
+            order::to_items(theirs, (&self.own, &own.target_ref, &ours.target_ref)).is_ge()
+        };
+        let mut items = self.check.bounded(spec.to.iter());
+        !has_only_real_destinations
+            || items.any(|theirs| own.to.iter().any(|ours| is_stronger(theirs, ours)))
     }
 
     /// Names the values that lose the merge to a default policy. One that loses all of them on
     /// sidecars is left to [`crate::effect::idle`].
     fn overridden(&self) {
-        let kind = self.own.kind();
         let mut lost = Vec::<(Arc<Value>, String, String)>::new();
         let mut is_told = false;
-        let is_own =
-            |source: &Source| matches!(source, Source::Resource(policy) if self.is_own(policy));
-        let may_win = |rival: &Resource, spec: &PolicySpec| {
-            !order::is_always_weaker(
-                (rival, &spec.target_ref),
-                (&self.own, &self.spec.target_ref),
-            )
-        };
-        for proxy in self.proxies(kind, may_win) {
-            let own = self.own_rules(&proxy);
-            is_told |= proxy.gateway.is_some();
-            let outgoing = self
-                .destinations(&proxy, &own, &TypedMatch::default())
-                .into_iter()
-                .map(|to| to.own);
-            for layers in outgoing.chain(
-                own.rules
-                    .inbound
-                    .values()
-                    .take(DESTINATIONS)
-                    .map(|rules| incoming(rules)),
-            ) {
+        let is_own = |source: &Source| self.is_own_source(source);
+        let may_win = |rival: &Resource, spec: &PolicySpec| self.may_lose_to(rival, spec);
+
+        self.for_each_meeting(self.own.kind(), may_win, |rules| {
+            is_told |= rules.proxy.gateway.is_some();
+            let outgoing = self.destinations(rules, &TypedMatch::default());
+            let outgoing = outgoing.into_iter().map(|to| to.own);
+            let inbound = rules.own.inbound.values().map(|rules| incoming(rules));
+
+            for layers in outgoing.chain(inbound) {
                 for value in attribute(&layers) {
                     is_told |= is_own(&value.source);
                     let Source::Resource(winner) = &value.source else {
@@ -652,11 +710,39 @@ impl<'a> Search<'_, 'a> {
                     }
                 }
             }
+        });
+
+        if is_told {
+            for (conf, pointer, message) in lost {
+                self.tell(&conf, &pointer, &message);
+            }
         }
-        lost.iter()
-            .filter(|_| is_told)
-            .for_each(|(conf, pointer, message)| self.tell(conf, pointer, message));
     }
+}
+
+/// The legacy destinations for which either kind has a rule, if their service is wanted.
+fn tagged_destinations(
+    own: &ToRules,
+    other: Option<&ToRules>,
+    is_wanted: impl Fn(Option<&str>) -> bool,
+) -> Vec<DestinationLayers> {
+    let rules = other.into_iter().chain([own]);
+    let all = rules.flat_map(|rules| rules.subset.iter()).map(|rule| {
+        let required = rule.subset.iter().filter(|tag| !tag.not);
+        Tags::from_iter(required.map(|tag| (tag.key.clone(), tag.value.clone())))
+    });
+
+    let wanted = BTreeSet::from_iter(all).into_iter().filter(|tags| {
+        // A reference by labels comes to a service without a name, which nothing calls.
+        let service = tags.get(TAG_SERVICE).map(String::as_str);
+        service != Some("") && is_wanted(service)
+    });
+    let layers = wanted.map(|tags| DestinationLayers {
+        own: by_tags(Some(own), &tags),
+        other: by_tags(other, &tags),
+        part: "http",
+    });
+    layers.collect()
 }
 
 /// The confs for all incoming traffic, weakest first.
