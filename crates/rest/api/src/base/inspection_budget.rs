@@ -41,13 +41,20 @@ pub fn charged(value: Value) -> Value {
     value
 }
 
-/// Text that is charged as it grows, including the copy that is made to indent it.
+/// A serializer writes a few bytes at a time, so text is charged in blocks of this size.
+const BLOCK_BYTES: usize = 1024;
+
+/// Text that is charged as it is written.
 #[derive(Default)]
 pub struct ChargedText(pub Vec<u8>);
 
 impl io::Write for ChargedText {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        budget::bytes(2 * text.len());
+        let new_blocks = (self.0.len() % BLOCK_BYTES + text.len()) / BLOCK_BYTES;
+        if new_blocks > 0 {
+            budget::bytes(new_blocks * BLOCK_BYTES);
+        }
+
         self.0.extend_from_slice(text);
         Ok(text.len())
     }

@@ -22,7 +22,8 @@ use ikada_model::{
 };
 use ikada_policy::{
     InboundKey, InboundRule, MatchOptions, Matched, PolicyScope, ResourceRule, RuleOrigin,
-    SubsetRule, SubsetTag, TypedMatch, http_route::matches_hash, match_proxy, select::Proxy,
+    SubsetRule, SubsetTag, TypedMatch, budget, http_route::matches_hash, match_proxy,
+    select::Proxy,
 };
 use ikada_traffic::insights::is_exclusive;
 use ikada_world::World;
@@ -198,6 +199,8 @@ fn write_lists<'a, T: 'a, Shown: Serialize>(
         let mut text = ChargedText::default();
         body::pretty_to(&mut text, &ShownList(list, show))?;
         let text = String::from_utf8(text.0).map_err(serde::ser::Error::custom)?;
+        // The first charge is for the indented copy, and this one for the copy in the answer.
+        budget::bytes(text.len());
         let written = WrittenRules {
             text: text.trim_end().replace('\n', INDENT).into(),
             is_shared: false,
@@ -296,14 +299,14 @@ struct Answer<'a> {
 }
 
 /// Takes text as a list of pieces. Each list of rules that inbounds share is a piece of its own.
-struct Pieces {
-    /// These are keyed by their place in memory.
-    shared: BTreeMap<usize, Bytes>,
+struct TextPieces<'a> {
+    /// These are keyed by the place of their text in memory.
+    lists: BTreeMap<usize, &'a WrittenRules>,
     done: Vec<Bytes>,
     text: ChargedText,
 }
 
-impl Pieces {
+impl TextPieces<'_> {
     fn end_text(&mut self) {
         if !self.text.0.is_empty() {
             self.done.push(std::mem::take(&mut self.text).0.into());
@@ -311,15 +314,18 @@ impl Pieces {
     }
 }
 
-impl io::Write for Pieces {
+impl io::Write for TextPieces<'_> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        let shared = self.shared.get(&text.as_ptr().addr());
-        let Some(shared) = shared.filter(|it| it.len() == text.len()).cloned() else {
-            return self.text.write(text);
-        };
-
-        self.end_text();
-        self.done.push(shared);
+        let list = self.lists.get(&text.as_ptr().addr()).copied();
+        match list.filter(|it| it.text.len() == text.len()) {
+            Some(list) if list.is_shared => {
+                self.end_text();
+                self.done.push(list.text.clone());
+            }
+            // It has been charged already.
+            Some(_) => self.text.0.extend_from_slice(text),
+            None => return self.text.write(text),
+        }
         Ok(text.len())
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -370,10 +376,9 @@ fn write(
         .filter_map(|(kind, t)| Entry::new(kind, t, dp, exclusive, &texts))
         .collect();
 
-    let shared = texts.values().filter(|it| it.is_shared);
-    let shared = shared.map(|it| (it.text.as_ptr().addr(), it.text.clone()));
-    let mut pieces = Pieces {
-        shared: shared.collect(),
+    let lists = texts.values().map(|it| (it.text.as_ptr().addr(), it));
+    let mut pieces = TextPieces {
+        lists: lists.collect(),
         done: Vec::new(),
         text: ChargedText::default(),
     };
@@ -467,9 +472,9 @@ mod tests {
     use ikada_policy::match_policies;
     use ikada_world::{Command, EntryMeta, Op, Put};
 
-    #[test]
-    fn equal_rules_of_many_inbounds_are_written_once() {
-        let inbounds: Vec<Value> = (1..=100)
+    /// A proxy, and its permission with 120 rules.
+    fn proxy_with_permission(ports: u16) -> (Arc<Resource>, Matched) {
+        let inbounds: Vec<Value> = (1..=ports)
             .map(|port| json!({"port": port, "tags": {"kuma.io/service": "web"}}))
             .collect();
         let dp = json!({"networking": {"address": "10.0.0.1", "inbound": inbounds}});
@@ -505,6 +510,29 @@ mod tests {
         );
         done.unwrap();
         let matched = match_policies(&world, &dp, &MatchOptions::default());
+        (dp, matched)
+    }
+
+    #[test]
+    fn the_rules_of_one_inbound_are_charged_at_most_twice() {
+        let (dp, matched) = proxy_with_permission(1);
+        let answer = || write(&dp, &matched, dp.view().unwrap(), false).unwrap();
+        let size = answer().concat().len();
+        let fits = |bytes| {
+            let limits = budget::Limits {
+                bytes,
+                ..budget::Limits::PROXY
+            };
+            budget::run(limits, answer).is_ok()
+        };
+
+        assert!(fits(2 * size));
+        assert!(!fits(size));
+    }
+
+    #[test]
+    fn equal_rules_of_many_inbounds_are_written_once() {
+        let (dp, matched) = proxy_with_permission(100);
         let pieces = write(&dp, &matched, dp.view().unwrap(), false).unwrap();
         let distinct: BTreeMap<usize, usize> = pieces
             .iter()
