@@ -5,12 +5,12 @@ use crate::{
         Destination,
         resource::{KINDS, ports},
     },
-    memo::{ByPtr, Remembered, weight},
+    memo::{ByPtr, Remembered, inputs::Input, weight},
     view::MeshView,
 };
 use ikada_model::{JsonExt, Resource};
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::Arc,
 };
@@ -23,14 +23,6 @@ pub(crate) struct VirtualService {
     pub(crate) ports: Vec<(IpAddr, String, u32, Arc<Destination>)>,
 }
 
-/// All of a mesh, ordered by kind and name.
-#[derive(Default)]
-pub(crate) struct VirtualServices {
-    all: Vec<Arc<VirtualService>>,
-    /// Their positions, by name and by display name.
-    by_name: HashMap<String, Vec<usize>>,
-}
-
 /// Everything that a mesh gave a virtual address.
 #[derive(PartialEq, Eq, Hash)]
 struct VirtualServicesKey {
@@ -39,14 +31,10 @@ struct VirtualServicesKey {
 }
 
 impl Remembered for VirtualServicesKey {
-    type Value = Arc<VirtualServices>;
+    type Value = Arc<[Arc<VirtualService>]>;
     const NAME: &'static str = "virtual_service_lists";
-    fn weight(&self, services: &Arc<VirtualServices>) -> usize {
-        let names = services
-            .by_name
-            .keys()
-            .map(|name| 4 * weight::ALLOCATION + name.len());
-        weight::of_slice(&services.all) + names.sum::<usize>()
+    fn weight(&self, services: &Self::Value) -> usize {
+        weight::of_slice(services)
     }
 }
 
@@ -66,40 +54,63 @@ impl Remembered for VirtualServiceKey {
     }
 }
 
-/// Of the proxy's mesh. The status of one service changes often, so each is remembered by itself
-/// too.
-pub(crate) fn of_mesh(mesh_view: &MeshView<'_>) -> Arc<VirtualServices> {
+/// Those with one of these names or display names, or all of the mesh, ordered by kind and name.
+pub(crate) fn named(
+    mesh_view: &MeshView<'_>,
+    names: Option<Vec<&str>>,
+) -> Arc<[Arc<VirtualService>]> {
+    let Some(names) = names else {
+        return of_mesh(mesh_view);
+    };
+    let mesh = mesh_view.mesh_name;
+    let world = mesh_view.world.unrecorded();
+
+    let mut found = Vec::new();
+    for kind in KINDS {
+        mesh_view.world.note(Input::All(kind, mesh.into()));
+        if !world.has_any(kind, mesh) {
+            continue;
+        }
+
+        let resources = names.iter().flat_map(|name| {
+            let displayed = world.with_display_name(kind, mesh, name);
+            displayed.chain(world.find(kind, mesh, name))
+        });
+        found.extend(BTreeMap::from_iter(resources.map(|it| (it.name(), it))).into_values());
+    }
+    with_addresses(mesh_view, found.into_iter())
+}
+
+fn of_mesh(mesh_view: &MeshView<'_>) -> Arc<[Arc<VirtualService>]> {
     let key = VirtualServicesKey {
         mesh: mesh_view.mesh_name.to_owned(),
         unified: mesh_view.naming.unified,
     };
     let made = mesh_view.remembered(key, |mesh_view| {
-        let mut out = VirtualServices::default();
-        for resource in KINDS
+        let resources = KINDS
             .into_iter()
-            .flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name))
-        {
-            let key = VirtualServiceKey {
-                resource: ByPtr(resource.clone()),
-                unified: mesh_view.naming.unified,
-            };
-            let service = mesh_view.remembered(key, |mesh_view| {
-                Ok(Arc::new(addresses(mesh_view, resource)))
-            })?;
-            if !service.ports.is_empty() {
-                let stored = Some(resource.name()).filter(|name| *name != resource.display_name());
-                for name in stored.into_iter().chain([resource.display_name()]) {
-                    out.by_name
-                        .entry(name.to_owned())
-                        .or_default()
-                        .push(out.all.len());
-                }
-                out.all.push(service);
-            }
-        }
-        Ok(Arc::new(out))
+            .flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name));
+        Ok(with_addresses(mesh_view, resources))
     });
     made.unwrap_or_default()
+}
+
+/// The status of one service changes often, so each is remembered by itself.
+fn with_addresses<'r>(
+    mesh_view: &MeshView<'_>,
+    resources: impl Iterator<Item = &'r Arc<Resource>>,
+) -> Arc<[Arc<VirtualService>]> {
+    let services = resources.filter_map(|resource| {
+        let key = VirtualServiceKey {
+            resource: ByPtr(resource.clone()),
+            unified: mesh_view.naming.unified,
+        };
+        let service = mesh_view.remembered(key, |mesh_view| {
+            Ok(Arc::new(addresses(mesh_view, resource)))
+        });
+        service.ok()
+    });
+    services.filter(|it| !it.ports.is_empty()).collect()
 }
 
 pub(crate) fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> VirtualService {
@@ -131,13 +142,6 @@ pub(crate) fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> V
         }));
     }
     out
-}
-
-impl VirtualServices {
-    /// Those with one of these names or display names, or all.
-    pub(crate) fn named(&self, names: Option<Vec<&str>>) -> Vec<&Arc<VirtualService>> {
-        pick(&self.all, &self.by_name, names)
-    }
 }
 
 /// The items whose positions an index has under these names, in their order. Without names it

@@ -18,7 +18,7 @@ const MAX_MEMO_BYTES: usize = 48 << 20;
 
 /// Nothing but the listeners and clusters of outbounds depends on the `to` items of these kinds,
 /// and they change no call's path. Teams often have their own.
-pub const TUNING_KINDS: [Kind; 3] = [Kind::MeshTimeout, Kind::MeshRetry, Kind::MeshCircuitBreaker];
+const TUNING_KINDS: [Kind; 3] = [Kind::MeshTimeout, Kind::MeshRetry, Kind::MeshCircuitBreaker];
 
 /// The `to` items of one kind that apply to a proxy.
 pub struct KindRules {

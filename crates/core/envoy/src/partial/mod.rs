@@ -12,7 +12,7 @@ mod class;
 mod rules;
 mod services;
 
-pub use class::{ClientClass, KindRules, TUNING_KINDS};
+pub use class::{ClientClass, KindRules};
 pub use rules::{RuleSummary, ServiceRules};
 pub use services::{
     ServiceNames, ServiceTraits, service_names, service_traits, services_by_address,
@@ -45,11 +45,7 @@ pub enum DnsTable {
 /// A proxy's own resources: all but the outbounds and the DNS table.
 pub fn own_resources(context: &ProxyContext<'_>, memo: &Memo) -> Option<Vec<Generated>> {
     let none = BTreeSet::new();
-
-    // The inspectors of a MeshPassthrough depend on the ports of all outbounds.
-    let mesh = context.dataplane.mesh();
-    let mut passthroughs = context.world.list_in(Kind::MeshPassthrough, mesh);
-    if passthroughs.next().is_some() {
+    if sidecar::inspects_all_ports(context) {
         return with_services(context, memo, &none, DnsTable::Omitted);
     }
 

@@ -425,7 +425,7 @@ pub(crate) fn virtual_outbounds(
     let names = only
         .clone()
         .or_else(|| resource_names(reach, permitted.as_ref()));
-    for service in virtual_services::of_mesh(mesh_view).named(names) {
+    for service in virtual_services::named(mesh_view, names).iter() {
         if (only.is_some() && !is_kept(&names::of(&service.resource)))
             || permitted
                 .as_ref()

@@ -3,10 +3,11 @@
 mod local;
 mod outbound;
 pub(crate) mod outbounds;
+mod shared_addresses;
 
 use crate::{
     catalogue::manifest,
-    context::{GenerateError, Generated},
+    context::{GenerateError, Generated, ProxyContext},
     destination::assignments::MadeList,
     first_use::{self, FirstUse},
     gateway, interception, listed,
@@ -205,7 +206,7 @@ pub(crate) fn only_outbounds(
     proxy: &ProxyView<'_>,
     services: &BTreeSet<String>,
 ) -> Result<Vec<Generated>, GenerateError> {
-    let outbounds = Virtual::of_edition(proxy).of_services(proxy, services);
+    let outbounds = Outbounds::of_services(proxy, services);
     steps::count_proxy(outbounds.all.len());
     ensure_readable(proxy)?;
     let matched = matching::for_services(
@@ -264,11 +265,30 @@ pub(crate) fn outbounds_of(
 struct Base {
     set: ResourceSet,
     outbounds: Outbounds,
-    /// The same with those that an answer has left out.
+    /// The same with those that an answer has left out, if anything depends on them.
     reachable: Arc<[Outbound]>,
     dynamic: DynamicConfig,
     /// Traffic is redirected to the proxy.
     transparent: bool,
+}
+
+/// What a proxy's own resources need of the services that an answer has left out.
+fn around_chosen(proxy: &ProxyView<'_>, dns: DnsTable) -> Virtual {
+    match dns {
+        DnsTable::Included => Virtual::of_edition(proxy),
+        DnsTable::Omitted if inspects_all_ports(proxy.context) => {
+            let mut all = Virtual::of_edition(proxy);
+            all.domains = Arc::default();
+            all
+        }
+        DnsTable::Omitted => Virtual::of(proxy, false, Some(&BTreeSet::new())),
+    }
+}
+
+/// The inspectors of a MeshPassthrough depend on the ports of all outbounds.
+pub(crate) fn inspects_all_ports(context: &ProxyContext<'_>) -> bool {
+    let mesh = context.dataplane.mesh();
+    context.world.has_any(Kind::MeshPassthrough, mesh)
 }
 
 /// Outbounds, and what redirected traffic needs.
@@ -288,12 +308,8 @@ fn base(proxy: &ProxyView<'_>, services: ServiceChoice<'_>) -> Result<Base, Gene
                 outbounds, domains, ..
             } = match services {
                 ServiceChoice::Chosen(names, dns) => {
-                    let mut all = Virtual::of_edition(proxy);
-                    chosen = Some(all.of_services(proxy, names));
-                    if dns == DnsTable::Omitted {
-                        all.domains = Arc::default();
-                    }
-                    all
+                    chosen = Some(Outbounds::of_services(proxy, names));
+                    around_chosen(proxy, dns)
                 }
                 _ => Virtual::of(proxy, false, services.only()),
             };

@@ -7,7 +7,6 @@ use crate::{
     destination::{
         Destination,
         assignments::{Made, MadeList},
-        virtual_services::pick,
     },
     memo::{
         ByPtr, Overrun, Remembered,
@@ -22,7 +21,7 @@ use crate::{
     },
     policies::outbound_rules::{Client, OutboundPolicies},
     shares::{Closed, Payer, Survey},
-    sidecar::{outbound, some_outbounds},
+    sidecar::{outbound, shared_addresses, some_outbounds},
     view::{MeshView, ProxyView, Refusal},
     wire::{
         resources::{ResourceSet, SharedResources},
@@ -32,7 +31,7 @@ use crate::{
 use ikada_model::{dataplane, labels::TAG_SERVICE};
 use ikada_world::World;
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     sync::{Arc, OnceLock},
 };
@@ -57,9 +56,7 @@ pub(crate) struct Virtual {
     pub(crate) domains: Arc<Domains>,
     /// The addresses of the outbounds.
     addresses: Arc<BTreeSet<(IpAddr, u32)>>,
-    /// The positions of each service's outbounds. Only answers need them.
-    by_service: Arc<OnceLock<HashMap<String, Vec<usize>>>>,
-    /// Only answers need them too.
+    /// Only answers need them.
     pub(crate) names: Arc<OnceLock<Arc<ServiceNames>>>,
 }
 
@@ -118,6 +115,11 @@ impl Virtual {
 
     /// Those of all proxies without lists, whichever certificate and address each has.
     pub(crate) fn of_edition(mesh_view: &MeshView<'_>) -> Virtual {
+        Virtual::part_of_edition(mesh_view, None)
+    }
+
+    /// The same as if the mesh had only some services.
+    fn part_of_edition(mesh_view: &MeshView<'_>, only: Option<BTreeSet<String>>) -> Virtual {
         let own = mesh_view.membership;
         let membership = Arc::new(Membership::of_kind(own.has_identity(), own.has_bundle()));
         let of_edition = MeshView {
@@ -129,7 +131,7 @@ impl Virtual {
         let key = VirtualKey {
             lists: Default::default(),
             binds: false,
-            only: None,
+            only,
             taken: BTreeSet::new(),
         };
         Virtual::shared(&of_edition, key)
@@ -146,32 +148,6 @@ impl Virtual {
         own
     }
 
-    /// The outbounds that a proxy has for these services.
-    pub(super) fn of_services(
-        &self,
-        proxy: &ProxyView<'_>,
-        services: &BTreeSet<String>,
-    ) -> Outbounds {
-        let by_service = self.by_service.get_or_init(|| {
-            let mut all = HashMap::<_, Vec<_>>::new();
-            for (position, outbound) in self.all().iter().enumerate() {
-                all.entry(outbound.service()).or_default().push(position);
-            }
-            all
-        });
-
-        let names = services.iter().map(String::as_str).collect();
-        let mut chosen = pick(self.all(), by_service, Some(names));
-        let taken = self.taken_by(proxy);
-        chosen.retain(|one| {
-            !one.address
-                .parse()
-                .is_ok_and(|ip| taken.contains(&(ip, one.port)))
-        });
-
-        Outbounds::of(proxy, chosen.into_iter().cloned().collect())
-    }
-
     fn new(
         mesh_view: &MeshView<'_>,
         key: &VirtualKey,
@@ -186,7 +162,6 @@ impl Virtual {
                     .filter_map(|o| Some((o.address.parse::<IpAddr>().ok()?, o.port)))
                     .collect(),
             ),
-            by_service: Arc::default(),
             names: Arc::default(),
             outbounds: Outbounds::of(mesh_view, outbounds),
             domains: mesh_view.memo.intern(domains.clone(), || domains),
@@ -273,6 +248,20 @@ impl Outbounds {
             cluster_ips,
             all: all.into(),
         }
+    }
+
+    /// Those that a proxy without lists has for these services.
+    pub(super) fn of_services(proxy: &ProxyView<'_>, services: &BTreeSet<String>) -> Outbounds {
+        let with_rivals = shared_addresses::with_rivals(proxy, services);
+        let candidates = Virtual::part_of_edition(proxy, Some(with_rivals));
+
+        let taken = candidates.taken_by(proxy);
+        let chosen = candidates.all().iter().filter(|outbound| {
+            let address = outbound.address.parse();
+            services.contains(&outbound.service())
+                && !address.is_ok_and(|ip| taken.contains(&(ip, outbound.port)))
+        });
+        Outbounds::of(proxy, chosen.cloned().collect())
     }
 
     /// Those that the Dataplane lists.

@@ -5,6 +5,7 @@ use crate::{mesh, policy, sidecar, with};
 use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_explain::{Explainer, Question};
+use ikada_model::{Kind, Resource};
 use ikada_world::World;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
@@ -233,4 +234,32 @@ fn why_answers_as_it_does_from_whole_generation() {
             .iter()
             .any(|it| it.destination.contains(HIDDEN) && it.request.is_some())
     );
+}
+
+#[test]
+fn only_the_first_of_two_services_at_one_address_has_the_outbound() {
+    let mut mesh = RandomMesh {
+        random: StdRng::seed_from_u64(0),
+        mode: "Exclusive",
+    };
+    let world = mesh.world();
+    let [first, second] = ["api", "web"].map(|it| world.find(Kind::MeshService, "default", it));
+    let mut moved = Resource::clone(second.unwrap());
+    moved.status = first.unwrap().status.clone();
+    let world = world.clone().with_resource(moved);
+    let whole = Explainer {
+        generates_whole: true,
+        ..Explainer::default()
+    };
+
+    for (service, has_outbound) in [("api", true), ("web", false)] {
+        let question = Question {
+            port: None,
+            ..mesh.question(service)
+        };
+        let actual = Explainer::default().why(&world, &question).unwrap();
+
+        assert_eq!(actual, whole.why(&world, &question).unwrap());
+        assert_eq!(actual.calls[0].listener.is_some(), has_outbound);
+    }
 }
