@@ -60,19 +60,21 @@ impl NameIndex {
         index
     }
 
+    /// At least the positions that were given with this item, in order.
+    pub(crate) fn with_item(&self, item: &str) -> impl Iterator<Item = usize> + use<'_> {
+        let item = fingerprint(item);
+        let first = self.by_item.partition_point(|(other, _)| *other < item);
+        let rest = self.by_item[first..].iter();
+        rest.map_while(move |(other, position)| (*other == item).then_some(*position))
+    }
+
     /// The positions of at least the conditions that a client with these names can meet, in order.
     pub(crate) fn candidates(&self, names: &[String]) -> Vec<usize> {
         // Without names, the joined text is empty.
         let items = names.iter().flat_map(|name| name.split(',')).chain([""]);
 
         let mut positions = self.for_anyone.clone();
-        for item in items.map(fingerprint) {
-            let first = self.by_item.partition_point(|(other, _)| *other < item);
-            let same = self.by_item[first..]
-                .iter()
-                .take_while(|(it, _)| *it == item);
-            positions.extend(same.map(|(_, position)| position));
-        }
+        positions.extend(items.flat_map(|item| self.with_item(item)));
         positions.sort_unstable();
         positions.dedup();
         positions

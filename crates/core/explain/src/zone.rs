@@ -78,10 +78,9 @@ impl Explainer {
     /// The zones that have proxies in this world.
     pub(crate) fn zone_names(&self, world: &World) -> BTreeSet<String> {
         if self.is_global {
-            world
-                .list(Kind::Dataplane)
-                .map(|r| r.zone().to_owned())
-                .collect()
+            let mut names = BTreeSet::new();
+            names.extend(world.list(Kind::Dataplane).map(|proxy| proxy.zone()));
+            names.into_iter().map(str::to_owned).collect()
         } else {
             [self.settings.zone.clone()].into()
         }

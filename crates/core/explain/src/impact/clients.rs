@@ -7,9 +7,13 @@ use super::{
 };
 use crate::{
     matchers::{Holds, any},
+    name_index::NameIndex,
     zone::{Zone, service_name},
 };
-use ikada_model::Kind;
+use ikada_model::{
+    Dataplane, Kind, Resource,
+    labels::{TAG_SERVICE, WORKLOAD},
+};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -75,12 +79,10 @@ impl ClientClasses {
 
 pub(super) struct MeshClients {
     pub(super) all: Vec<NamedClient>,
-    /// The names in all their certificates.
-    pub(super) names: HashSet<String>,
     /// Some client gets a certificate with other names.
     pub(super) are_renamed: bool,
-    /// The positions of the clients by each item of their joined names.
-    by_item: HashMap<String, Vec<usize>>,
+    /// Each client is found by the items of its joined names.
+    index: NameIndex,
     /// Many guards have the same tests without an item, such as a prefix for the whole mesh.
     partitions: RefCell<HashMap<BTreeSet<Test>, Rc<ClientPartition>>>,
 }
@@ -90,7 +92,13 @@ impl MeshClients {
     pub(super) fn of(zones: &[[Zone; 2]], mesh: &str, keeps_names: bool) -> MeshClients {
         let mut proxies = BTreeMap::new();
         for [before, after] in zones {
-            for proxy in after.world.list_in(Kind::Dataplane, mesh) {
+            let is_named_by_tags = keeps_names && !after.world.has_any(Kind::MeshIdentity, mesh);
+            let mut dataplanes = Vec::from_iter(after.world.list_in(Kind::Dataplane, mesh));
+            if is_named_by_tags {
+                dataplanes.dedup_by(|a, b| are_instances_of_one_client(a, b));
+            }
+
+            for proxy in dataplanes {
                 ikada_policy::deadline::check();
                 let former_names = if keeps_names {
                     None
@@ -120,25 +128,29 @@ impl MeshClients {
                 }
             })
             .collect();
-        let mut by_item = HashMap::<String, Vec<usize>>::new();
-        for (at, client) in all.iter().enumerate() {
-            let items: HashSet<&str> = client.joined.iter().flat_map(|it| it.split(',')).collect();
-            for item in items {
-                by_item.entry(item.to_owned()).or_default().push(at);
-            }
-        }
+        let items = all.iter().map(|client| {
+            let mut items = Vec::from_iter(client.joined.iter().flat_map(|it| it.split(',')));
+            items.sort_unstable();
+            items.dedup();
+            Some(items)
+        });
 
         MeshClients {
-            by_item,
-            names: all
-                .iter()
-                .flat_map(|it| it.names.iter().flatten())
-                .cloned()
-                .collect(),
+            index: NameIndex::new(items),
             are_renamed: all.iter().any(NamedClient::is_renamed),
             all,
             partitions: RefCell::default(),
         }
+    }
+
+    /// Whether the certificate of some client has this name, before or after the change.
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        let item = name.split(',').next().unwrap_or_default();
+        let mut names = self
+            .index
+            .with_item(item)
+            .flat_map(|at| &self.all[at].names);
+        names.any(|names| names.iter().any(|it| it == name))
     }
 
     /// It is `None` if the time runs out.
@@ -150,8 +162,8 @@ impl MeshClients {
 
         let mut matches = BTreeMap::<usize, Vec<(usize, [Holds; 2])>>::new();
         for (number, test) in with_item.iter().enumerate() {
-            let candidates = test.required_item().and_then(|item| self.by_item.get(item));
-            for &at in candidates.into_iter().flatten() {
+            let candidates = test.required_item().map(|item| self.index.with_item(item));
+            for at in candidates.into_iter().flatten() {
                 let results = self.all[at].results(test);
                 if results != [Some(false); 2] {
                     matches.entry(at).or_default().push((number, results));
@@ -196,6 +208,25 @@ impl MeshClients {
         known.insert(tests, Rc::clone(&partition));
         Some(partition)
     }
+}
+
+/// Whether two proxies have the same service and get the same names from the mesh's CA.
+fn are_instances_of_one_client(a: &Resource, b: &Resource) -> bool {
+    let Some((one, other)) = a.view::<Dataplane>().zip(b.view::<Dataplane>()) else {
+        return false;
+    };
+    let [own, others] = [one, other].map(|dataplane| {
+        let inbounds = dataplane.networking.inbound.iter().map(|it| &it.tags);
+        inbounds.chain(dataplane.networking.gateway.iter().map(|it| &it.tags))
+    });
+
+    // A proxy without a service or a workload is known by its own name.
+    let has_service = own.clone().any(|tags| tags.contains_key(TAG_SERVICE));
+    let has_same_workload = || {
+        let workload = a.label(WORKLOAD);
+        workload.is_some_and(|it| !it.is_empty()) && workload == b.label(WORKLOAD)
+    };
+    own.eq(others) && (has_service || has_same_workload())
 }
 
 fn has_time(deadline: Instant) -> Option<()> {

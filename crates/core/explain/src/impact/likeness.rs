@@ -16,7 +16,7 @@ use ikada_model::{
     labels::{self, ADDRESS_PREFIX, TAG_SERVICE},
     mesh_service::SelectorRule,
 };
-use ikada_policy::PolicySpec;
+use ikada_policy::{PolicySpec, index::candidate_proxies};
 use ikada_world::Change;
 use serde_json::Value;
 use std::{
@@ -187,6 +187,12 @@ fn in_either_world(zones: &[Zone; 2], kind: Kind) -> impl Iterator<Item = &Arc<R
     differing.iter().flat_map(move |zone| zone.world.list(kind))
 }
 
+/// It is `None` for a builtin gateway, and for any proxy that serves a zone.
+fn sidecar_of(proxy: &Resource) -> Option<&Dataplane> {
+    let dataplane = proxy.view::<Dataplane>();
+    dataplane.filter(|it| !it.is_builtin_gateway() && it.networking.listeners.is_empty())
+}
+
 /// The proxies of one zone, for one change.
 pub(super) struct ProxyLikeness<'a> {
     zones: &'a [Zone; 2],
@@ -248,13 +254,41 @@ impl<'a> ProxyLikeness<'a> {
             routes.for_each(|route| terms.add_policy(route));
         }
 
+        let selectable = self
+            .selectable_proxies(changes, proxies.len())
+            .filter(|_| !has_routes);
         split(proxies, |proxy| {
-            let client = self.as_client(&terms, proxy).ok_or(&proxy.key)?;
-            let networking = proxy.view::<Dataplane>().map(|it| &it.networking);
-            let is_redirected = networking.is_some_and(|it| it.transparent_proxying.is_some())
+            let networking = &sidecar_of(proxy).ok_or(&proxy.key)?.networking;
+            let is_redirected = networking.transparent_proxying.is_some()
                 || reports_redirection(&self.zones[0].world, proxy);
-            Ok::<_, &Key>((client, is_redirected))
+
+            // What reaches a sidecar without selecting it depends on none of its labels.
+            let client = match &selectable {
+                Some(all) if !all.contains(&Arc::as_ptr(proxy)) => None,
+                _ => Some(self.as_client(&terms, proxy).ok_or(&proxy.key)?),
+            };
+            Ok::<_, &Key>((proxy.mesh(), client, is_redirected))
         })
+    }
+
+    /// At least the Dataplanes that the changed policies select. It is `None` for a legacy policy,
+    /// and if the search reaches the limit.
+    fn selectable_proxies(
+        &self,
+        changes: &[Change],
+        limit: usize,
+    ) -> Option<HashSet<*const Resource>> {
+        let mut found = Vec::new();
+        for change in changes {
+            for policy in change.before.iter().chain(&change.after) {
+                let candidates = candidate_proxies(&self.zones[1].world, policy);
+                found.extend(candidates.take(limit).map(Arc::as_ptr));
+                if found.len() >= limit || !policy.kind().is_target_ref_policy() {
+                    return None;
+                }
+            }
+        }
+        Some(HashSet::from_iter(found))
     }
 
     /// The groups of proxies that have the same client class, if they have one. That does not hold
@@ -288,11 +322,7 @@ impl<'a> ProxyLikeness<'a> {
     }
 
     fn as_client(&self, terms: &MentionedTerms<'_>, proxy: &Resource) -> Option<u64> {
-        let dataplane = proxy.view::<Dataplane>()?;
-        let networking = &dataplane.networking;
-        if dataplane.is_builtin_gateway() || !networking.listeners.is_empty() {
-            return None;
-        }
+        let networking = &sidecar_of(proxy)?.networking;
 
         let hasher = &mut self.hasher_for(terms, proxy, CLIENT_NAMES)?;
         (&networking.outbound, &networking.transparent_proxying).hash(hasher);

@@ -420,7 +420,7 @@ impl<'a> Permissions<'a> {
 
         let (absent, others): (Vec<_>, Vec<_>) = named_clients(&guards)
             .into_iter()
-            .partition(|names| !clients.names.contains(&names[0]) && !names[0].ends_with('/'));
+            .partition(|names| !clients.has_name(&names[0]) && !names[0].ends_with('/'));
         for (names, is_fallback) in absent.into_iter().map(|names| (names, false)).chain(
             others
                 .into_iter()

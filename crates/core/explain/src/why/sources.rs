@@ -250,7 +250,7 @@ impl PathProxy<'_> {
         all.retain(|policy| origins.insert(policy.key.clone()));
         route.policy = defining.map(|policy| zone.stored_id(&policy.key));
 
-        let traced = self.traced_policies(matched.as_ref().zip(target.as_ref()), &origins);
+        let traced = self.traced_policies(matched.as_ref(), target.as_ref(), &origins);
         if !traced.is_empty() {
             self.tracer(traced).complete(self, route, listener, proxied);
         }
@@ -261,7 +261,8 @@ impl PathProxy<'_> {
     /// are known to apply to it.
     fn traced_policies(
         &self,
-        outbound: Option<(&Matched, &OutboundTarget)>,
+        matched: Option<&Matched>,
+        target: Option<&OutboundTarget>,
         origins: &BTreeSet<Key>,
     ) -> Vec<Arc<Resource>> {
         let MeshSite { zone, mesh, .. } = &**self.site;
@@ -269,12 +270,14 @@ impl PathProxy<'_> {
 
         let mut all = Vec::new();
         for kind in TRACED_KINDS {
-            match outbound {
-                Some((matched, target)) if kind.is_target_ref_policy() && !is_whole => {
-                    all.extend(matched.of(kind).policies.iter().filter(|it| {
-                        origins.contains(&it.key) || !is_for_other_services(it, target.name())
-                    }));
-                }
+            let selecting = matched
+                .filter(|_| kind.is_target_ref_policy() && !is_whole)
+                .map(|matched| matched.of(kind).policies.iter());
+            match (selecting, target) {
+                (Some(policies), Some(target)) => all.extend(policies.filter(|it| {
+                    origins.contains(&it.key) || !is_for_other_services(it, target.name())
+                })),
+                (Some(policies), None) if self.is_gateway() => all.extend(policies),
                 _ => all.extend(zone.world.list_in(kind, mesh)),
             }
         }

@@ -397,3 +397,21 @@ fn a_preview_ends_when_nobody_waits_for_it() {
 
     assert_eq!(impact, None);
 }
+
+#[test]
+fn a_permission_of_one_service_is_held_only_against_its_instances() {
+    let target = selector("app", "s0".to_owned());
+    let allowing = |clients: usize| {
+        let conf = json!({"allow": ids(0..clients)});
+        permission("open", target.clone(), conf)
+    };
+    let before = company(SERVICES, [allowing(3)]);
+
+    let impact = explainer(2500).impact(&before, &with(&before, [allowing(2)]), &ALL);
+
+    assert_eq!(impact.checked, SERVICES * INSTANCES);
+    let names = Vec::from_iter(impact.proxies.iter().map(|it| it.id.name.as_str()));
+    assert_eq!(names, ["s0-0", "s0-1"]);
+    let clients = Vec::from_iter(impact.permissions.iter().map(|it| &it.client_proxy));
+    assert_eq!(clients, ["s2-0"]);
+}

@@ -32,7 +32,11 @@ use ikada_explain::{CallExplainer, Explainer, Question, Request, Scope, WhyError
 use ikada_model::{Key, Kind, Mode, rest};
 use ikada_world::World;
 use serde_json::Value;
-use std::{cell::Cell, sync::Arc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    sync::Arc,
+    time::Duration,
+};
 
 /// Each answer generates the configuration of many proxies, so few are computed at a time.
 static QUEUE: FairQueue = FairQueue::new(2, 64);
@@ -105,7 +109,7 @@ pub async fn preview(
             batch::check(&call, &before, &request, batch::Purpose::Preview).await?
         }
         (None, Some(request)) => {
-            rollback::check(&call, &before, &request, batch::Purpose::DryRun).await?
+            rollback::check(&call, &before, &request, batch::Purpose::Preview).await?
         }
         _ => {
             return Err(ApiError::bad_request(
@@ -178,10 +182,18 @@ fn impact(
     asked: &PreviewRequest<ResourceText>,
 ) -> Impact {
     let name = &asked.proxy;
-    let may_inspect = |mesh: &str| {
-        call.caller.may(Action::Inspect {
-            mesh: Some(mesh).filter(|mesh| !mesh.is_empty()),
-        })
+    // The proxies come mesh by mesh, and one may have thousands.
+    let last_decision = RefCell::new(None::<(Arc<str>, bool)>);
+    let may_inspect = |mesh: &Arc<str>| {
+        let mut last = last_decision.borrow_mut();
+        last.take_if(|(known, _)| known != mesh);
+        let (_, is_allowed) = last.get_or_insert_with(|| {
+            let action = Action::Inspect {
+                mesh: Some(&**mesh).filter(|mesh| !mesh.is_empty()),
+            };
+            (mesh.clone(), call.caller.may(action))
+        });
+        *is_allowed
     };
     let hides_meshes = Cell::new(false);
     let hides_zone_proxies = Cell::new(false);
