@@ -98,7 +98,10 @@ pub fn version_warnings(context: &ProxyContext<'_>, memo: &Memo) -> Vec<String> 
         consequence,
     } in unmet()
     {
-        for policy in kinds.iter().flat_map(|kind| &matched.of(*kind).policies) {
+        for policy in kinds
+            .iter()
+            .flat_map(|kind| matched.of(*kind).policies.iter())
+        {
             let spec = policy.spec.value();
             if ["rules", "from", "to"]
                 .into_iter()

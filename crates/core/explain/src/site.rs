@@ -166,7 +166,8 @@ impl MeshSite {
 
         let patches = candidate_policies(world, Kind::MeshProxyPatch, &selected);
         let templates = world.list_in(Kind::ProxyTemplate, &self.mesh);
-        let mut all = match_kind(world, &selected, patches, &MatchOptions::default()).policies;
+        let matched = match_kind(world, &selected, patches, &MatchOptions::default());
+        let mut all = matched.policies.to_vec();
         all.extend(legacy::for_proxy(templates, dataplane).cloned());
         all
     }

@@ -188,8 +188,8 @@ pub struct GatewayRules {
 /// What the policies of one kind say about one proxy.
 #[derive(Clone, Debug, Default)]
 pub struct TypedMatch {
-    /// Matching policies, weakest first.
-    pub policies: Vec<Arc<Resource>>,
+    /// Matching policies, weakest first. Many proxies may share thousands.
+    pub policies: Arc<[Arc<Resource>]>,
     /// Outgoing traffic.
     pub to: Arc<ToRules>,
     /// Incoming traffic by client tags. A matched inbound has an entry, possibly an empty one.

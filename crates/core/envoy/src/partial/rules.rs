@@ -149,7 +149,7 @@ impl<'a> RuleOrigins<'a> {
             are_routes: kind.routes(),
         };
 
-        for policy in &matched.policies {
+        for policy in matched.policies.iter() {
             if let Some(own) = fingerprint_of_items(policy) {
                 origins.each.insert(&policy.key, own);
                 origins.all = fingerprint((origins.all, own));

@@ -102,7 +102,7 @@ fn collectors(proxy: &ProxyView<'_>, logs: &TypedMatch) -> BTreeMap<String, (Str
     let has_inbounds = !networking.inbound.is_empty()
         || !networking.listeners.is_empty()
         || proxy.dataplane.is_builtin_gateway();
-    for policy in &logs.policies {
+    for policy in logs.policies.iter() {
         let Some(spec) = policy.view::<PolicySpec>() else {
             continue;
         };

@@ -98,7 +98,7 @@ fn key(proxy: &ProxyView<'_>, transparent: bool, matched: &Matched) -> LocalReso
     let reporting = POLICIES
         .iter()
         .filter(|p| p.reports() || p.kind == Kind::MeshOPA)
-        .flat_map(|p| &matched.of(p.kind).policies);
+        .flat_map(|p| matched.of(p.kind).policies.iter());
     LocalResourcesKey {
         dataplane: proxy.context.dataplane.key.clone(),
         content: content(proxy),

@@ -103,7 +103,7 @@ pub(super) fn services_leading_to(
         });
         let routes = routes.ok()?;
 
-        for route in &routes.policies {
+        for route in routes.policies.iter() {
             let items = route.view::<PolicySpec>()?.to.iter();
             for tags in items.filter_map(|item| tags_of(&item.target_ref)) {
                 services.extend(services_named(site, tags.get(TAG_SERVICE)?));

@@ -256,7 +256,7 @@ proptest! {
             prop_assert!(info.to || t.to.is_empty());
             prop_assert!(info.from || t.from.is_empty());
             prop_assert_eq!(t.from.len().max(t.inbound.len()), t.inbound.len());
-            for policy in &t.policies {
+            for policy in t.policies.iter() {
                 prop_assert!(!matching::selection(&w, &dp, policy).is_empty());
                 prop_assert!(proxy.is_some());
             }

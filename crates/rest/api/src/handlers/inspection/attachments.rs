@@ -63,7 +63,7 @@ pub fn of_dataplane(call: &Call, world: &World) -> Result<Json<Value>, ApiError>
     let mut all: BTreeMap<Attachment, BTreeMap<&str, Vec<_>>> = BTreeMap::new();
     for (at, policy) in matched
         .iter()
-        .flat_map(|(_, t)| &t.policies)
+        .flat_map(|(_, t)| t.policies.iter())
         .map(|policy| (Attachment::WHOLE, &**policy))
         .chain(of_older)
     {
