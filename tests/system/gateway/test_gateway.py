@@ -116,6 +116,46 @@ def test_redirects_take_the_port_of_their_scheme(edge):
     assert found == [to for _, to in locations]
 
 
+@pytest.mark.parametrize(
+    ("replacement", "paths"),
+    [
+        ("/new", ["/new", "/new?n=/1", "/new/", "/new/c/d?n=1"]),
+        ("/new/", ["/new", "/new?n=/1", "/new/", "/new/c/d?n=1"]),
+        ("/", ["/", "/?n=/1", "/", "/c/d?n=1"]),
+    ],
+)
+def test_a_prefix_is_replaced_by_whole_segments(edge, replacement, paths):
+    plain = listener("HTTP")
+    conf = {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": replacement}}
+    forwarded = rule("/a/b", {"type": "URLRewrite", "urlRewrite": conf})
+    redirected = rule("/moved", {"type": "RequestRedirect", "requestRedirect": conf})
+    edge.serve([plain], route(forwarded, redirected))
+
+    rests = ["", "?n=/1", "/", "/c/d?n=1"]
+    seen = [edge.request(plain, f"/a/b{rest}").seen(":path") for rest in rests]
+    locations = [edge.request(plain, f"/moved{rest}").headers["location"] for rest in rests]
+
+    assert seen == paths
+    assert locations == [f"http://shop.test:{plain['port']}{path}" for path in paths]
+    assert edge.request(plain, "/a/bc").status == 404
+
+
+def test_a_rate_limit_counts_a_prefix_with_the_paths_below_it(edge):
+    plain = listener("HTTP")
+    removal = {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}}
+    rules = [rule("/a"), rule("/b", {"type": "URLRewrite", "urlRewrite": removal})]
+    conf = {"local": {"http": {"requestRate": {"num": 2, "interval": "1h"}}}}
+    to = [{"targetRef": {"kind": "Mesh"}, "default": conf}]
+    limit = resource("MeshRateLimit", "edge", {"targetRef": GATEWAY, "to": to})
+    edge.serve([plain], route(*rules), also=(limit,))
+
+    paths = ["/a", "/a/1", "/a", "/a/2", "/b", "/b/1", "/b", "/b/2"]
+    statuses = [edge.request(plain, path).status for path in paths]
+    edge.node.delete(limit)
+
+    assert statuses == [200, 200, 429, 429] * 2
+
+
 def test_only_internal_clients_steer_envoy(edge):
     closed = listener("HTTP")
     trusting = listener("HTTP", internalCidrs=["127.0.0.0/8"])

@@ -224,7 +224,9 @@ fn substituted(rewrite: &RegexMatchAndSubstitute, subject: &str) -> Option<Strin
 /// Replaces the part of a path that a route has matched.
 fn with_prefix(route: &Route, path: &str, prefix: &str) -> String {
     let rest = match &match_of(route).path_specifier {
-        Some(PathSpecifier::Prefix(matched)) => path.strip_prefix(matched),
+        Some(PathSpecifier::Prefix(matched) | PathSpecifier::PathSeparatedPrefix(matched)) => {
+            path.strip_prefix(matched)
+        }
         _ => None,
     };
     format!("{prefix}{}", rest.unwrap_or_default())

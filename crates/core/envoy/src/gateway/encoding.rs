@@ -225,8 +225,6 @@ pub(super) struct Encoder<'e> {
     pub(super) matched: &'e Matched,
     pub(super) legacy: &'e Legacy<'e>,
     pub(super) limits: PortLimits,
-    /// Whether the two routes of a prefix may become one.
-    pub(super) joins_prefixes: bool,
 }
 
 impl Encoder<'_> {
@@ -301,7 +299,7 @@ impl Encoder<'_> {
             .unwrap_or_default();
         let entries_of = |(_, rule): &(RuleId, Traced<EncodedRule>)| rule.value.entries;
         let old_entries: Vec<usize> = previous.iter().map(entries_of).collect();
-        let prefixes = if self.joins_prefixes {
+        let prefixes = if proxy.behaviour().is_ikada() {
             PrefixRoutes::joined(&host.rules)
         } else {
             PrefixRoutes::Separate

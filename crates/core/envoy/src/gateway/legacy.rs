@@ -66,11 +66,6 @@ impl<'a> Legacy<'a> {
         Legacy(CONNECTION_KINDS.into_iter().filter_map(of_kind).collect())
     }
 
-    /// Whether the mesh has a policy of this kind.
-    pub(super) fn has(&self, kind: Kind) -> bool {
-        self.0.contains_key(&kind)
-    }
-
     fn candidates(&self, listener: &Listener<'_>, kind: Kind) -> Option<&Candidates<'a>> {
         self.0.get(&kind)?.get(listener.key.hostname.as_str())
     }

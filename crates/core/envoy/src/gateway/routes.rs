@@ -8,7 +8,7 @@ use crate::{
     parts::delivery,
     policies::{
         conf::{decimal, duration, fraction},
-        http_route::{header, redirect_code, replace_path},
+        http_route::{absolute, header, redirect_code, replace_path},
         route_options::limit_to_branch,
     },
     view::{ProxyView, Refusal},
@@ -19,26 +19,29 @@ use crate::{
         proto::{boolv, exact, inline_text, matching, safe_regex, seconds, u32v},
     },
 };
-use envoy_types::pb::envoy::config::{
-    core::v3::{
-        HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
-    },
-    route::v3::{
-        HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch,
-        VirtualHost, WeightedCluster,
-        header_matcher::HeaderMatchSpecifier,
-        query_parameter_matcher::QueryParameterMatchSpecifier,
-        redirect_action::{PathRewriteSpecifier, SchemeRewriteSpecifier},
-        retry_policy::RetryBackOff,
-        route::Action,
-        route_action::{
-            ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier,
-            RequestMirrorPolicy, UpgradeConfig,
+use envoy_types::pb::envoy::{
+    config::{
+        core::v3::{
+            HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
         },
-        route_match::PathSpecifier,
-        virtual_host::TlsRequirementType,
-        weighted_cluster::ClusterWeight,
+        route::v3::{
+            HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch,
+            VirtualHost, WeightedCluster,
+            header_matcher::HeaderMatchSpecifier,
+            query_parameter_matcher::QueryParameterMatchSpecifier,
+            redirect_action::{PathRewriteSpecifier, SchemeRewriteSpecifier},
+            retry_policy::RetryBackOff,
+            route::Action,
+            route_action::{
+                ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier,
+                RequestMirrorPolicy, UpgradeConfig,
+            },
+            route_match::PathSpecifier,
+            virtual_host::TlsRequirementType,
+            weighted_cluster::ClusterWeight,
+        },
     },
+    r#type::matcher::v3::RegexMatchAndSubstitute,
 };
 use ikada_message::message;
 use ikada_model::{
@@ -477,20 +480,32 @@ fn new_path(conf: &PathRewrite, entry: &Entry<'_>) -> PathRewriteSpecifier {
         PathRewriteType::ReplaceFullPath => PathRewriteSpecifier::RegexRewrite(replace_path(
             conf.replace_full_path.as_deref().unwrap_or_default(),
         )),
-        PathRewriteType::ReplacePrefixMatch if entry.kind == PathMatchType::PathPrefix => {
-            PathRewriteSpecifier::PrefixRewrite(format!(
-                "{}{prefix}/",
-                if prefix.is_empty() || prefix.starts_with('/') {
-                    ""
-                } else {
-                    "/"
-                }
-            ))
-        }
-        PathRewriteType::ReplacePrefixMatch => {
+        PathRewriteType::ReplacePrefixMatch if entry.kind != PathMatchType::PathPrefix => {
             PathRewriteSpecifier::RegexRewrite(replace_path(prefix))
         }
+        // What this route matches ends with a slash.
+        PathRewriteType::ReplacePrefixMatch if !entry.includes_whole_prefix => {
+            PathRewriteSpecifier::PrefixRewrite(absolute(&format!("{prefix}/")))
+        }
+        PathRewriteType::ReplacePrefixMatch if prefix.is_empty() => {
+            PathRewriteSpecifier::RegexRewrite(remove_prefix(&entry.path))
+        }
+        PathRewriteType::ReplacePrefixMatch => {
+            PathRewriteSpecifier::PrefixRewrite(absolute(prefix))
+        }
     }
+}
+
+/// For the prefix `/a/`, it turns `/a` into `/`, and `/a/b` into `/b`. The route has matched the
+/// prefix already, so the expression only counts its segments.
+fn remove_prefix(prefix: &str) -> RegexMatchAndSubstitute {
+    let segments = prefix.trim_end_matches('/').matches('/').count();
+    let pattern = format!("^{}/?", "/[^/]*".repeat(segments));
+    budget::bytes(pattern.len());
+    message!(RegexMatchAndSubstitute {
+        pattern: Some(safe_regex(&pattern)),
+        substitution: "/".to_owned(),
+    })
 }
 
 fn rewrite(action: &mut RouteAction, conf: &UrlRewrite, entry: &Entry<'_>) {

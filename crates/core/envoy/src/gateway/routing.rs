@@ -149,9 +149,6 @@ impl Builder<'_, '_> {
         };
         let of_port: HashSet<&str> = port.hostnames().collect();
         let legacy = Legacy::of(proxy, &port.listeners);
-        // Each route has its own bucket of a local rate limit.
-        let has_local_limits = legacy.has(Kind::RateLimit)
-            || !self.matched.of(Kind::MeshRateLimit).policies.is_empty();
         let encoder = Encoder {
             port,
             matched: self.matched,
@@ -159,9 +156,6 @@ impl Builder<'_, '_> {
             limits: budget::for_kind(Kind::MeshGlobalRateLimit, || {
                 PortLimits::of(proxy, self.matched.of(Kind::MeshGlobalRateLimit), &port.key)
             }),
-            joins_prefixes: kind == Kind::MeshHTTPRoute
-                && proxy.behaviour().is_ikada()
-                && !has_local_limits,
         };
         let outlines = port.chains().map(|listeners| {
             let mut hosts = Vec::new();

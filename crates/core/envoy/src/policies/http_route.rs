@@ -518,7 +518,7 @@ enum Rewrite {
     Whole(RegexMatchAndSubstitute),
 }
 
-fn absolute(path: &str) -> String {
+pub(crate) fn absolute(path: &str) -> String {
     format!("/{}", path.strip_prefix('/').unwrap_or(path))
 }
 

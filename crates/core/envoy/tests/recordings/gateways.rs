@@ -129,19 +129,19 @@ fn route_matches(w: &Filler) -> Value {
 }
 
 #[test]
-fn a_prefix_has_one_route_in_ikadas_mode_unless_routes_count_requests() {
-    let separate = json!([{"path": "/a"}, {"prefix": "/a/"}]);
+fn a_prefix_has_one_route_in_ikadas_mode_and_so_one_rate_limit() {
     let mut w = mesh(json!([{"port": 80, "protocol": "HTTP"}]));
     w.put(&policy("MeshHTTPRoute", "a", json!({}), rules("/a", "web")));
-    assert_eq!(route_matches(&w), separate);
-
-    let mut w = as_installed(w);
-    assert_eq!(route_matches(&w), json!([{"pathSeparatedPrefix": "/a"}]));
-
     let rate = json!({"requestRate": {"num": 5, "interval": "1s"}});
     let limit = json!({"default": {"local": {"http": rate}}});
     w.put(&policy("MeshRateLimit", "limit", json!({}), limit));
-    assert_eq!(route_matches(&w), separate);
+    assert_eq!(
+        route_matches(&w),
+        json!([{"path": "/a"}, {"prefix": "/a/"}])
+    );
+
+    let w = as_installed(w);
+    assert_eq!(route_matches(&w), json!([{"pathSeparatedPrefix": "/a"}]));
 }
 
 #[test]

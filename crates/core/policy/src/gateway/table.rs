@@ -4,9 +4,13 @@ use super::{Listener, hostname};
 use crate::{budget, route_options::RuleOptions};
 use ikada_model::{
     BackendRef, Resource,
-    kinds::mesh_http_route::{Filter, Match, PathMatchType, PathRewrite},
+    kinds::mesh_http_route::{Filter, Match, PathMatchType, PathRewrite, PathRewriteType},
 };
 use std::{cmp::Reverse, collections::HashSet, sync::Arc};
+
+/// Gateway API allows no longer path. The expression that removes a far longer prefix could exceed
+/// the memory that Envoy gives it.
+const MAX_REWRITTEN_PREFIX_BYTES: usize = 1024;
 
 /// A rule of a route policy, in the terms of MeshHTTPRoute. A rule for connections has one empty
 /// match.
@@ -64,7 +68,8 @@ pub struct Entry<'r> {
     pub path: String,
     /// It takes the path that equals a prefix without its slash.
     pub is_whole_prefix: bool,
-    /// It is a prefix that also takes that path, so that Envoy has to load only one route.
+    /// It is a prefix that also takes that path. Envoy then loads only one route, and a local rate
+    /// limit has only one bucket.
     pub includes_whole_prefix: bool,
 }
 
@@ -86,6 +91,30 @@ impl Rule {
             && self.options.gateway_api == other.options.gateway_api
             && self.is_placeholder() == other.is_placeholder()
             && self.replaces_prefix() == other.replaces_prefix()
+            && self.keeps_host_of_whole_prefix() == other.keeps_host_of_whole_prefix()
+    }
+
+    fn all_filters(&self) -> impl Iterator<Item = &Filter> {
+        let of_backends = self.options.branches.iter().flat_map(|one| &one.filters);
+        self.filters.iter().chain(of_backends)
+    }
+
+    /// If a filter replaces the prefix and the host, Kuma keeps the host for exactly that prefix.
+    fn keeps_host_of_whole_prefix(&self) -> bool {
+        let mut rewrites = self.all_filters().filter_map(|it| it.url_rewrite.as_ref());
+        !self.is_standard()
+            && rewrites.any(|rewrite| {
+                let path = rewrite.path.as_ref();
+                path.is_some_and(|path| path.rewrite_type == PathRewriteType::ReplacePrefixMatch)
+                    && (rewrite.hostname.is_some()
+                        || rewrite.host_to_backend_hostname == Some(true))
+            })
+    }
+
+    /// Whether one route cannot rewrite both this prefix and the paths below it.
+    fn needs_exact_route(&self, prefix: &str) -> bool {
+        self.keeps_host_of_whole_prefix()
+            || (prefix.len() > MAX_REWRITTEN_PREFIX_BYTES && self.replaces_prefix())
     }
 
     /// Whether a filter replaces the prefix that matched.
@@ -93,8 +122,7 @@ impl Rule {
         let replaces = |path: Option<&PathRewrite>| {
             path.is_some_and(|path| path.replace_prefix_match.is_some())
         };
-        let of_backends = self.options.branches.iter().flat_map(|one| &one.filters);
-        self.filters.iter().chain(of_backends).any(|filter| {
+        self.all_filters().any(|filter| {
             replaces(filter.url_rewrite.as_ref().and_then(|r| r.path.as_ref()))
                 || replaces(
                     filter
@@ -121,10 +149,11 @@ impl<'r> PrefixRoutes<'r> {
         let mut separate = HashSet::new();
         for rule in rules {
             for (kind, path) in rule.matches.iter().map(path_of) {
+                let prefix = path.trim_end_matches('/');
                 match kind {
                     PathMatchType::Exact => separate.insert(path),
-                    PathMatchType::PathPrefix if rule.replaces_prefix() => {
-                        separate.insert(path.trim_end_matches('/'))
+                    PathMatchType::PathPrefix if rule.needs_exact_route(prefix) => {
+                        separate.insert(prefix)
                     }
                     _ => continue,
                 };
@@ -140,12 +169,12 @@ impl<'r> PrefixRoutes<'r> {
         let keeps_precedence = rule.is_standard()
             || matches!(self, PrefixRoutes::JoinedExcept(separate) if !separate.contains(path));
 
-        // Envoy's `path_separated_prefix` accepts no other values, and cannot be replaced by `/`.
+        // Envoy's `path_separated_prefix` accepts no other values.
         keeps_precedence
             && kind == PathMatchType::PathPrefix
             && path.starts_with('/')
             && !path.contains(['?', '#'])
-            && !rule.replaces_prefix()
+            && !rule.needs_exact_route(path)
     }
 }
 

@@ -42,12 +42,14 @@ fn any_rule() -> impl Strategy<Value = Value> {
 
     let web = json!([{"kind": "MeshService", "name": "web"}]);
     let rewrite = json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"}});
+    let with_host = json!({"path": rewrite["path"], "hostname": "other"});
     let confs = vec![
         json!({}),
         json!({"backendRefs": web}),
         json!({"backendRefs": web}),
         json!({"backendRefs": web, "gatewayApi": {"rank": "a"}}),
         json!({"backendRefs": web, "filters": [{"type": "URLRewrite", "urlRewrite": rewrite}]}),
+        json!({"backendRefs": web, "filters": [{"type": "URLRewrite", "urlRewrite": with_host}]}),
     ];
     (vec(matcher, 1..3), select(confs))
         .prop_map(|(matches, conf)| json!({"matches": matches, "default": conf}))
