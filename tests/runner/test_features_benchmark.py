@@ -11,6 +11,7 @@ from tests.benchmarks.features.feature import Feature
 from tests.benchmarks.features.files import yaml_documents
 from tests.benchmarks.features.measurement import Costs
 from tests.benchmarks.features.report import FeatureResult, worst_first
+from tests.benchmarks.features.schedule import by_start
 from tests.benchmarks.features.table import FEATURES
 
 WHY = Feature("why", "why a b", budget=0.2)
@@ -33,6 +34,15 @@ def test_a_command_or_route_is_missed_once_its_row_is_gone():
 
 def test_each_row_has_its_own_name():
     assert len({feature.name for feature in FEATURES}) == len(FEATURES)
+
+
+def test_rows_share_their_nodes_until_one_needs_or_spoils_new_ones():
+    first = Feature("why.first", "why a b", is_first=True)
+    deletion = Feature("delete", "delete mesh default", spoils=True)
+
+    groups = list(by_start([first, WHY, first, deletion, EXPORT, deletion]))
+
+    assert groups == [[first, WHY], [first, deletion], [EXPORT, deletion]]
 
 
 def test_the_seed_decides_the_company_and_its_files_hold_it():

@@ -11,5 +11,6 @@ adoption     The reports of sidecars whose services are being adopted
 admin_ports  The admin ports of simulated proxies
 load         The CPU time and memory of the servers
 measurement  Runs one row, and reads its costs
+schedule     Groups the rows that share a start, and runs each group in a sandbox
 report       Compares the costs with the targets
 """

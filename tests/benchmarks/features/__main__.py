@@ -20,78 +20,39 @@ Before any other, a permission of another service changes. The exit code is 1 if
 import argparse
 import contextlib
 import json
+import os
 import shlex
+import shutil
 import signal
 import sys
-import tempfile
-from collections.abc import Callable
+from collections.abc import Iterator
 from fnmatch import fnmatchcase
-from functools import partial
-from http.client import HTTPException
 from pathlib import Path
 
-from tests.system.harness import PROGRAMS, Failure, enter_sandbox
+from tests.system.harness import PROGRAMS
+from tests.system.harness.sandbox import new_folder
 
 from ..company import MIN_SERVICES, Company
 from ..scale import real_path
 from .feature import Feature, SetupName
-from .kuma import KumaSetup
-from .measurement import Costs, client_command, measure, one_line
-from .report import FeatureResult, cpu_cell, table, worst_first
-from .setups import SETUPS, CompanyFolder, Setup
+from .measurement import client_command
+from .report import FeatureResult, table, worst_first
+from .schedule import GroupRun, RowGroup, by_start
+from .setups import SETUPS, CompanyFolder
 from .table import FEATURES
 
 # Their nodes dial addresses and ports that may be in use on this machine.
 NEED_A_SANDBOX = (SetupName.ZONES, SetupName.CONNECTED)
-SETUP_ERRORS = (Failure, OSError, HTTPException, AssertionError)
-
-
-class SetupRows:
-    """Runs rows in one setup. It starts that anew whenever a row needs it."""
-
-    def __init__(self, new_setup: Callable[[], Setup], limit: float) -> None:
-        self.new_setup = new_setup
-        self.limit = limit
-        self.setup: Setup | None = None
-        self.start_failure = ""
-
-    def running_setup(self) -> Setup:
-        if self.start_failure:
-            raise Failure(self.start_failure)
-        if not self.setup:
-            self.setup = self.new_setup()
-            try:
-                self.setup.start()
-            except SETUP_ERRORS as error:
-                self.start_failure = f"{error} (the setup has not started)"
-                raise
-        return self.setup
-
-    def measure(self, feature: Feature, profile: Path | None) -> Costs:
-        if feature.is_first and self.setup and self.setup.is_used:
-            self.close()
-        try:
-            costs = measure(feature, self.running_setup(), self.limit, profile)
-        except SETUP_ERRORS as error:
-            self.close()
-            return Costs(failure=one_line(str(error)))
-
-        if feature.spoils or costs.has_timed_out:
-            self.close()
-        return costs
-
-    def close(self) -> None:
-        if self.setup:
-            self.setup.close()
-        self.setup = None
 
 
 class BenchmarkRun:
     def __init__(self, options: argparse.Namespace, folder: Path) -> None:
         self.options = options
-        self.folder = folder / "nodes"
-        self.work = options.work or folder / "work"
-        self.results = [FeatureResult(feature) for feature in FEATURES]
+        self.folder = folder
+        self.results = {feature.name: FeatureResult(feature) for feature in FEATURES}
+        # By the id of the process.
+        self.running: dict[int, GroupRun] = {}
+        self.has_crashed = False
         if options.resume and options.json.exists():
             self.load()
 
@@ -99,57 +60,80 @@ class BenchmarkRun:
         saved = json.loads(self.options.json.read_text())
         if saved["seed"] != self.options.seed:
             sys.exit(f"{self.options.json} is from a run with the seed {saved['seed']}.")
-        rows = {row["name"]: row for row in saved["rows"]}
-        for result in self.results:
-            if row := rows.get(result.feature.name):
+        for row in saved["rows"]:
+            if result := self.results.get(row["name"]):
                 result.load(row)
 
-    def save(self) -> None:
-        rows = [result.to_json() for result in worst_first(self.results)]
-        self.options.json.write_text(
-            json.dumps({"seed": self.options.seed, "rows": rows}, indent=1)
-        )
+    def save(self, run: GroupRun) -> None:
+        for name, costs in run.costs().items():
+            self.results[name].by_size(run.group.is_kuma)[run.group.size] = costs
+        if run.group.features:
+            rows = [result.to_json() for result in worst_first(self.results.values())]
+            saved = {"seed": self.options.seed, "rows": rows}
+            self.options.json.write_text(json.dumps(saved, indent=1))
 
-    def measure_setup(self, kept: CompanyFolder, name: SetupName, is_kuma: bool) -> None:
-        size = kept.company.size
-        new_setup: Callable[[], Setup] = partial(SETUPS[name], kept, self.folder)
-        chosen = [it for it in self.results if it.feature in self.options.features]
-        results = [it for it in chosen if it.feature.setup == name]
-        if is_kuma:
-            new_setup = partial(KumaSetup, kept, self.folder, name, self.options.kuma_cp)
-            results = [it for it in results if it.feature.in_kuma]
+    def is_due(self, feature: Feature, size: int, is_kuma: bool) -> bool:
+        by_size = self.results[feature.name].by_size(is_kuma)
+        has_timed_out = any(it.has_timed_out for other, it in by_size.items() if other < size)
+        return size not in by_size and not has_timed_out and (feature.in_kuma or not is_kuma)
 
-        with contextlib.closing(SetupRows(new_setup, self.options.limit)) as rows:
-            for number, result in enumerate(results, 1):
-                by_size = result.kuma if is_kuma else result.ikada
-                if size in by_size or any(costs.has_timed_out for costs in by_size.values()):
-                    continue
-                profile = None
-                if self.options.perf and not is_kuma:
-                    profile = self.options.perf / f"{result.feature.name}.{size}"
+    def groups_of(self, size: int, setup: SetupName) -> Iterator[RowGroup]:
+        chosen = [it for it in self.options.features if it.setup == setup]
+        if self.options.fill:
+            if chosen:
+                yield RowGroup(size, setup, is_kuma=False, features=[])
+            return
 
-                costs = rows.measure(result.feature, profile)
-                by_size[size] = costs
-                self.save()
-                print(
-                    f"{size:,} services, {'Kuma, ' * is_kuma}{name} {number}/{len(results)}:",
-                    f"{result.feature.name}  {cpu_cell(costs)} CPU s in {costs.wall:.1f} s",
-                    costs.failure,
-                    file=sys.stderr,
-                )
+        has_kuma = self.options.kuma_cp and size <= self.options.kuma_up_to
+        for is_kuma in (True, False) if has_kuma else (False,):
+            for features in by_start(it for it in chosen if self.is_due(it, size, is_kuma)):
+                yield RowGroup(size, setup, is_kuma, features)
+
+    def wait_for_a_group(self) -> None:
+        pid, status = os.wait()
+        run = self.running.pop(pid)
+        self.save(run)
+        run.clean_up(has_crashed=bool(status))
+        self.has_crashed |= bool(status)
 
     def measure_all(self) -> None:
-        for size in self.options.sizes:
-            kept = CompanyFolder(Company(size, self.options.seed), self.options.programs, self.work)
-            for name in SetupName:
-                self.measure_setup(kept, name, is_kuma=False)
-                if self.options.kuma_cp and size <= self.options.kuma_up_to:
-                    self.measure_setup(kept, name, is_kuma=True)
+        # The last setups have the longest groups, which should not be left for the end.
+        setups = [(size, name) for size in self.options.sizes for name in reversed(SetupName)]
+        groups = (group for size, name in setups for group in self.groups_of(size, name))
+        try:
+            for number, group in enumerate(groups):
+                run = GroupRun(group, self.options, self.folder / str(number))
+                self.running[run.launch()] = run
+                if len(self.running) == self.options.jobs:
+                    self.wait_for_a_group()
+            while self.running:
+                self.wait_for_a_group()
+        finally:
+            for pid, run in self.running.items():
+                os.kill(pid, signal.SIGKILL)
+                self.save(run)
+
+    def has_failed(self) -> bool:
+        costs = (costs for it in self.results.values() for costs in it.ikada.values())
+        return self.has_crashed or any(it.failure for it in costs)
 
 
-def serve(options: argparse.Namespace, folder: Path) -> None:
+def run_benchmark(options: argparse.Namespace, folder: Path) -> int:
+    for output in filter(None, [options.json.parent, options.perf]):
+        output.mkdir(parents=True, exist_ok=True)
+
+    run = BenchmarkRun(options, folder)
+    try:
+        run.measure_all()
+    finally:
+        if not options.fill:
+            print(table(list(run.results.values())), flush=True)
+    return int(run.has_failed())
+
+
+def serve(options: argparse.Namespace, folder: Path) -> int:
     company = Company(options.sizes[-1], options.seed)
-    kept = CompanyFolder(company, options.programs, options.work or folder / "work")
+    kept = CompanyFolder(company, options.programs, options.work)
     with contextlib.closing(SETUPS[options.serve](kept, folder / "nodes")) as setup:
         setup.start()
         for feature in options.features:
@@ -160,6 +144,7 @@ def serve(options: argparse.Namespace, folder: Path) -> None:
         print(f"# The GUI is at {setup.api}/gui/ until Ctrl-C.", flush=True)
         with contextlib.suppress(KeyboardInterrupt):
             signal.pause()
+    return 0
 
 
 def argument_parser() -> argparse.ArgumentParser:
@@ -200,6 +185,8 @@ def argument_parser() -> argparse.ArgumentParser:
         help="the largest size for Kuma, which is filled anew for each run [%(default)s]",
     )
     add("--work", type=real_path, metavar="DIR", help="keep files and filled stores for later runs")
+    add("--fill", action="store_true", help="measure nothing, and only fill the stores in --work")
+    add("--jobs", type=int, default=1, help="setups at once, one for each idle core [%(default)s]")
     add("--json", type=real_path, default="target/bench/features.json", help="[%(default)s]")
     add("--resume", action="store_true", help="keep the results in that file, and add the others")
     add("--perf", type=real_path, metavar="DIR", help="record each row with perf, which slows it")
@@ -225,6 +212,11 @@ def arguments() -> argparse.Namespace:
     if options.sizes[0] < MIN_SERVICES:
         parser.error(f"a company needs at least {MIN_SERVICES} services")
 
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
+    if options.fill and not options.work:
+        parser.error("--fill needs --work")
+
     for pattern in (options.only or []) + options.skip:
         if not any(is_named(feature, [pattern]) for feature in FEATURES):
             parser.error(f"no row is named {pattern}; --list shows them")
@@ -247,21 +239,18 @@ def main() -> int:
             print(f"{feature.name:40} {feature.setup:10} {feature.call}")
         return 0
 
-    if options.serve:
-        # Leaving through the exception kills the nodes.
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-        with tempfile.TemporaryDirectory() as folder:
-            serve(options, Path(folder))
-        return 0
-
-    for output in filter(None, [options.json.parent, options.perf]):
-        output.mkdir(parents=True, exist_ok=True)
-    run = BenchmarkRun(options, enter_sandbox())
+    # Leaving through the exception kills the nodes, and keeps the results so far.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    folder = new_folder()
+    options.work = options.work or folder / "work"
     try:
-        run.measure_all()
+        return serve(options, folder) if options.serve else run_benchmark(options, folder)
     finally:
-        print(table(run.results), flush=True)
-    return int(any(costs.failure for it in run.results for costs in it.ikada.values()))
+        for name in ("work", "nodes"):
+            shutil.rmtree(folder / name, ignore_errors=True)
+        # It stays if it has the logs of a failure.
+        with contextlib.suppress(OSError):
+            folder.rmdir()
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 
 from tests.system.harness import Json
@@ -10,30 +10,32 @@ from tests.system.harness import Json
 from ..company import GATEWAY, Company, CompanyService, policy, spiffe_id, to_mesh
 
 PLAIN_SCALAR = re.compile(r"[A-Za-z/][\w./:-]*\w|\d+s")
+COLLECTIONS = (dict, list, tuple)
 
 
-def yaml_lines(value: object) -> Iterator[str]:
-    """Writes YAML in the block style of people's files, which costs more to read than JSON."""
-    if isinstance(value, dict) and value:
+def yaml_text(value: object, indent: str = "") -> str:
+    """Writes YAML in the block style of people's files, which costs more to read than JSON.
+
+    The caller indents the first line.
+    """
+    if isinstance(value, str) and PLAIN_SCALAR.fullmatch(value):
+        return value
+    if not value or not isinstance(value, COLLECTIONS):
+        return json.dumps(value)
+
+    inner = f"{indent}  "
+    if isinstance(value, dict):
+        lines = []
         for key, item in value.items():
-            if isinstance(item, dict | list | tuple) and item:
-                yield f"{key}:"
-                yield from (f"  {line}" for line in yaml_lines(item))
-            else:
-                yield f"{key}: {next(yaml_lines(item))}"
-    elif isinstance(value, list | tuple) and value:
-        for item in value:
-            first, *rest = yaml_lines(item)
-            yield f"- {first}"
-            yield from (f"  {line}" for line in rest)
-    elif isinstance(value, str) and PLAIN_SCALAR.fullmatch(value):
-        yield value
+            gap = f"\n{inner}" if item and isinstance(item, COLLECTIONS) else " "
+            lines.append(f"{key}:{gap}{yaml_text(item, inner)}")
     else:
-        yield json.dumps(value)
+        lines = [f"- {yaml_text(item, inner)}" for item in value]
+    return f"\n{indent}".join(lines)
 
 
 def yaml_documents(resources: Iterable[Json]) -> str:
-    return "".join("\n".join(["---", *yaml_lines(one), ""]) for one in resources)
+    return "".join(f"---\n{yaml_text(one)}\n" for one in resources)
 
 
 def legacy_timeout(service: CompanyService) -> Json:

@@ -36,7 +36,7 @@ class KumaLoad(ServerLoad):
     # Its controllers read all resources every few seconds.
     idle_windows = (10,)
 
-    def wait_for_rest(self, limit: WorkLimit) -> bool:
+    def wait_for_rest(self, limit: WorkLimit, window: float = 0) -> bool:
         return True
 
 

@@ -9,7 +9,10 @@ from tests.system.harness import Process
 
 from ..measured_nodes import CpuMeter, resident_bytes
 
-REST_WINDOW_SECONDS = 0.1
+# Work begins again within this time after a write, when a controller has gathered its changes.
+WRITE_REST_SECONDS = 0.1
+# What is left of a read goes on without a pause.
+READ_REST_SECONDS = 0.03
 # Servers rest if they use less than this share of a core, beyond twice their idle rate.
 REST_CORES = 0.03
 # What counts as the idle rate until that is known.
@@ -32,7 +35,7 @@ def is_runnable(server: Process) -> bool:
 
 class ServerLoad:
     # The idle rate is the lowest of these windows, which are in seconds.
-    idle_windows: Sequence[float] = (0.4, 0.4, 0.4)
+    idle_windows: Sequence[float] = (0.2, 0.2, 0.2)
 
     def __init__(self, servers: Sequence[Process]) -> None:
         self.servers = servers
@@ -51,10 +54,10 @@ class ServerLoad:
             self.wait_for_rest(WorkLimit(self, START_CPU_SECONDS))
         self.idle_cores = min(map(self.cores_during, self.idle_windows))
 
-    def wait_for_rest(self, limit: WorkLimit) -> bool:
+    def wait_for_rest(self, limit: WorkLimit, window: float = WRITE_REST_SECONDS) -> bool:
         """Returns false if the servers still work at the limit."""
         while not limit.is_reached():
-            is_slow = self.cores_during(REST_WINDOW_SECONDS) < REST_CORES + 2 * self.idle_cores
+            is_slow = self.cores_during(window) < REST_CORES + 2 * self.idle_cores
             if is_slow and not any(map(is_runnable, self.servers)):
                 return True
         return False

@@ -22,7 +22,7 @@ from tests.system.harness import Failure, cpu_seconds, memory_bytes
 from ..measured_nodes import MIB
 from .answers import Answer, IncompleteAnswer
 from .feature import Feature
-from .load import WALL_FACTOR, WorkLimit
+from .load import READ_REST_SECONDS, WALL_FACTOR, WRITE_REST_SECONDS, WorkLimit
 from .setups import Setup
 
 POLL_SECONDS = 0.01
@@ -218,7 +218,8 @@ class RowRun:
             except Failure as error:
                 self.costs.failure = one_line(str(error))
 
-            if not load.wait_for_rest(WorkLimit(load, self.limit * AFTERMATH_SHARE)):
+            window = WRITE_REST_SECONDS if self.feature.writes else READ_REST_SECONDS
+            if not load.wait_for_rest(WorkLimit(load, self.limit * AFTERMATH_SHARE), window):
                 self.costs.has_timed_out = True
                 self.costs.failure = self.costs.failure or "the node does not come to rest"
             self.costs.server_cpu = max(0, load.work_seconds() - work_before)

@@ -1,7 +1,7 @@
 """Compares the costs with the targets. A gap is a cost divided by its target."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
@@ -35,6 +35,9 @@ class FeatureResult:
     # Both by the number of services.
     ikada: dict[int, Costs] = field(default_factory=dict)
     kuma: dict[int, Costs] = field(default_factory=dict)
+
+    def by_size(self, is_kuma: bool) -> dict[int, Costs]:
+        return self.kuma if is_kuma else self.ikada
 
     def growth_gaps(self) -> Iterator[TargetGap]:
         for (small, before), (large, after) in pairwise(sorted(self.ikada.items())):
@@ -100,7 +103,7 @@ class FeatureResult:
         }
 
 
-def worst_first(results: list[FeatureResult]) -> list[FeatureResult]:
+def worst_first(results: Iterable[FeatureResult]) -> list[FeatureResult]:
     return sorted((it for it in results if it.ikada), key=lambda it: -it.worst_gap())
 
 

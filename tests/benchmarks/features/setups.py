@@ -64,7 +64,13 @@ class CompanyFolder:
                 unfinished = self.folder / f"{name}.unfinished"
                 shutil.rmtree(unfinished, ignore_errors=True)
                 unfinished.mkdir()
+                start = time.monotonic()
                 fill(unfinished)
+                seconds = time.monotonic() - start
+                print(
+                    f"{self.company.size:,} services: filled {name} in {seconds:.0f} s",
+                    file=sys.stderr,
+                )
                 unfinished.rename(folder)
         return folder
 
@@ -94,6 +100,9 @@ class Setup:
         self.names["in_parts"] = IN_PARTS if IN_PARTS in run(self.ctl, "apply", "--help") else ""
         self.load = self.load_type(self.servers)
         self.load.learn_idle_rate()
+
+    def fill_store(self) -> None:
+        """Fills the store that `launch` copies, unless it exists."""
 
     def launch(self) -> None:
         """Starts the servers, and sets `api` and `servers`."""
@@ -149,9 +158,12 @@ class StoredSetup(BlankSetup):
         for log in folder.glob("*.log"):
             log.unlink()
 
+    def fill_store(self) -> None:
+        self.kept.filled(self.store_name, self.fill_and_stop)
+
     def copy_store(self, folder: Path) -> None:
-        filled = self.kept.filled(self.store_name, self.fill_and_stop)
-        shutil.copytree(filled, folder, dirs_exist_ok=True)
+        self.fill_store()
+        shutil.copytree(self.kept.folder / self.store_name, folder, dirs_exist_ok=True)
 
     def launch(self) -> None:
         self.copy_store(self.folder)

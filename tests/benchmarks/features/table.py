@@ -35,6 +35,8 @@ TIMEOUT_APPLIED = "$CTL apply -f {files}/timeout.yaml"
 about_one = partial(Feature, budget=ONE_ANSWER)
 small_write = partial(Feature, budget=ONE_ANSWER, writes=True)
 large_write = partial(Feature, writes=True, spoils=True)
+# The next row needs what it writes.
+leading_write = partial(Feature, writes=True)
 unchanged = partial(Feature, budget=ALL_FILES_UNCHANGED)
 
 
@@ -49,7 +51,7 @@ def first_and_later(feature: Feature) -> Iterator[Feature]:
 
 def abandoned(name: str, call: str, body: str = "") -> Feature:
     name = f"{name}.abandoned"
-    return Feature(name, call, body=body, exit_codes=FINDINGS, is_first=True, is_abandoned=True)
+    return Feature(name, call, body=body, exit_codes=FINDINGS, is_abandoned=True)
 
 
 def in_setup(setup: SetupName, *features: Feature) -> Iterator[Feature]:
@@ -279,8 +281,9 @@ PREVIEWS = [
     unchanged("prune-all-unchanged", f"apply {ALL} {PRUNE}", writes=True),
 ]
 
+# Each ends too early to fill a cache, so all share one start.
 ABANDONED = [
-    abandoned("diff-tenth", "diff -f {files}/tenth.yaml"),
+    replace(abandoned("diff-tenth", "diff -f {files}/tenth.yaml"), is_first=True),
     abandoned("diff-mesh-denial", "diff -f {files}/mesh-denial.yaml"),
     abandoned("apply-all-dry-run", f"apply {ALL} --dry-run"),
     abandoned("check", "check"),
@@ -320,13 +323,14 @@ WRITES = [
         body="@{files}/rollback.json",
         before=TIMEOUT_APPLIED,
     ),
-    large_write("apply-tenth", "apply -f {files}/tenth.yaml", budget=ALL_FILES, in_kuma=True),
+    leading_write("apply-tenth", "apply -f {files}/tenth.yaml", budget=ALL_FILES, in_kuma=True),
     Feature("diff-revision", "diff --revision {revision}", before=TENTH_APPLIED, budget=ALL_FILES),
-    large_write(
+    Feature(
         "rollback-all",
         "rollback --all --revision {revision} --yes",
         before=TENTH_APPLIED,
         budget=ALL_FILES,
+        writes=True,
     ),
     large_write(
         "prune-dataplanes",
@@ -334,17 +338,17 @@ WRITES = [
         budget=ALL_FILES,
     ),
     large_write(
-        "delete-dataplanes", "delete -f {files}/dataplanes --yes {in_parts}", budget=ALL_FILES
-    ),
-    large_write(
         "convert-legacy",
         "convert --accept-traffic-changes",
         before="$CTL apply -f {files}/legacy.yaml {in_parts}",
     ),
+    leading_write(
+        "delete-dataplanes", "delete -f {files}/dataplanes --yes {in_parts}", budget=ALL_FILES
+    ),
     large_write(
         "delete-mesh",
         "delete mesh default --yes",
-        before="$CTL delete -f {files}/dataplanes --yes {in_parts}",
+        before="$CTL delete -f {files}/dataplanes --ignore-not-found --yes {in_parts}",
     ),
 ]
 
@@ -399,7 +403,7 @@ ADOPTION = in_setup(
 )
 
 ON_A_GLOBAL = [*first_and_later(WHY), DIFF_ROUTE, PORTS, CHECK, EFFECTS, APPLY_ONE]
-ZONE_LEFT = "$CTL zone leave --address {east} --yes"
+ZONE_LEFT = "$CTL zone leave --address {east} --yes || true"
 
 ZONES = in_setup(
     SetupName.ZONES,
@@ -416,7 +420,7 @@ ZONES = in_setup(
     Feature("gui-zone-proxy-health", "GET /_zone-proxy-health"),
     Feature("gui-ingresses", "GET /zoneingresses/_overview?size=50"),
     Feature("gui-ingress", "GET /zoneingresses/{ingress}/_overview"),
-    large_write("zone-leave", "zone leave --address {east} --yes"),
+    leading_write("zone-leave", "zone leave --address {east} --yes"),
     large_write(
         "zone-join", "zone join --address {east} --global {global} --dry-run", before=ZONE_LEFT
     ),
