@@ -141,7 +141,7 @@ fn strict_ports(proxy: &ProxyView<'_>, rules: &TypedMatch) -> BTreeSet<u32> {
 pub(crate) fn limits(rules: &TypedMatch) -> Limits {
     let conf = match rules.inbound.values().next() {
         Some(rules) => conf(rules),
-        None => conf(&inbound_rules(&rules.policies)),
+        None => conf(&inbound_rules(rules.policies.iter())),
     };
     let mut ciphers: Vec<String> = Vec::new();
     for cipher in conf.tls_ciphers.iter().flatten() {
