@@ -139,7 +139,7 @@ impl<'a> EnvoyHealth<'a> {
             return self.readiness.set_watched_health(health);
         }
         // The watch must neither take over its owner's drain nor end it.
-        if !self.may_be_failed() && self.readiness.health().await == InstanceHealth::Drained {
+        if self.readiness.health().await == InstanceHealth::Drained {
             return;
         }
 
@@ -186,6 +186,53 @@ impl<'a> EnvoyHealth<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::services::readiness::{self, ReadinessConfig};
+    use http_body_util::Full;
+    use ikada_dp_common::{net::serve_http, tasks::TaskSet};
+    use parking_lot::Mutex;
+    use std::sync::Arc;
+    use tokio::net::TcpListener;
+
+    /// Starts an admin API that records the paths of its orders.
+    async fn start_admin(orders: Arc<Mutex<Vec<String>>>) -> AdminAddress {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let answer = move |request: http::Request<hyper::body::Incoming>| {
+            if request.method() == Method::POST {
+                orders.lock().push(request.uri().path().to_owned());
+            }
+            std::future::ready(http::Response::new(Full::default()))
+        };
+
+        tokio::spawn(async move { serve_http(|| listener.accept(), answer).await });
+        AdminAddress::Tcp(address.ip(), address.port())
+    }
+
+    #[tokio::test]
+    async fn an_application_that_recovers_does_not_end_the_drain_of_its_proxy() {
+        let orders = Arc::new(Mutex::new(Vec::new()));
+        let admin = start_admin(orders.clone()).await;
+        let config = ReadinessConfig {
+            listen: ([127, 0, 0, 1], 0).into(),
+            admin: Some(admin.clone()),
+            records: None,
+            authorizer: None,
+            interceptor: None,
+        };
+        let mut tasks = TaskSet::default();
+        let readiness = readiness::start(config, &Arc::default(), &mut tasks).unwrap();
+        let dir = WorkDir::open(None).unwrap();
+        let mut envoy = EnvoyHealth::resume(&admin, &readiness, &dir);
+        envoy.apply(InstanceHealth::Stopped).await;
+        envoy.apply(InstanceHealth::Ready).await;
+        envoy.apply(InstanceHealth::Stopped).await;
+
+        readiness.terminate();
+        envoy.apply(InstanceHealth::Ready).await;
+
+        let expected = ["/healthcheck/fail", "/healthcheck/ok", "/healthcheck/fail"];
+        assert_eq!(*orders.lock(), expected);
+    }
 
     #[test]
     fn a_cluster_is_closed_if_all_its_tcp_ports_are() {
