@@ -25,8 +25,6 @@ from tests.system.harness.hub import LOAD_ALL, LOAD_ON_FIRST_USE
 
 FIRST_SEED = int(os.environ.get("IKADA_SEED") or 0)
 BUSY_LISTENERS = "/stats?type=Gauges&usedonly&filter=^listener_manager.total_.*(warm|drain)ing$"
-# This is the manual's remedy for a lost end of a TCP connection, which one seed in 75 would meet.
-SEND_BUFFERS = "4096 1048576 4194304"
 
 
 def concurrently[T](action: Callable[[T], object], items: Iterable[T]) -> None:
@@ -92,8 +90,6 @@ class Mesh:
     def _machine(self, name: str, role: str, mode: str) -> Machine:
         machine = GuardedMachine(self.node, name, "--concurrency=2", "--hot-restart")
         machine.load_services(mode)
-        with machine.network():
-            Path("/proc/sys/net/ipv4/tcp_wmem").write_text(SEND_BUFFERS)
         machine.dataplane["labels"] = {"role": role}
         inbounds = [inbound(name, 80)] if role == "client" else []
         machine.dataplane["networking"]["inbound"] = inbounds

@@ -170,6 +170,40 @@ def test_a_half_closed_connection_outlasts_the_kernels_memory_of_its_redirection
         assert stream.recv(99) == b"report"
 
 
+@contextlib.contextmanager
+def unplugged(machine: Machine) -> Iterator[None]:
+    cable = "m" + machine.address.rsplit(".", 1)[1]
+    ip(f"link set {cable} nomaster")
+    try:
+        yield
+    finally:
+        ip(f"link set {cable} master hub")
+
+
+@pytest.mark.short
+def test_the_end_of_a_stream_follows_data_that_has_filled_the_send_buffer(mesh: Mesh) -> None:
+    upload = bytes(8000)
+    setting = Path("/proc/sys/net/ipv4/tcp_wmem")
+    with mesh.client.network():
+        usual = setting.read_text()
+        setting.write_text("4096 4096 4096")
+
+    try:
+        with mesh.connect("cache") as stream:
+            assert stream.recv(99) == apps.GREETING
+            # Unacknowledged data stays in the buffer while the sidecar sends the end.
+            with unplugged(mesh.client):
+                stream.sendall(upload)
+                stream.shutdown(socket.SHUT_WR)
+                time.sleep(0.5)
+
+            # The server closes when it has got the end.
+            assert stream.makefile("rb").read() == upload
+    finally:
+        with mesh.client.network():
+            setting.write_text(usual)
+
+
 def test_both_applications_learn_that_the_other_machine_is_dead(mesh: Mesh) -> None:
     outside = apps.serve("outside", apps.greet_and_echo)
     with mesh.connect("db") as service, mesh.client.connect(HUB, outside) as passthrough:
@@ -178,15 +212,11 @@ def test_both_applications_learn_that_the_other_machine_is_dead(mesh: Mesh) -> N
             stream.settimeout(TIMEOUT)
         # The kernel probes a connection only when all of its data is acknowledged.
         time.sleep(1)
-        cable = "m" + mesh.client.address.rsplit(".", 1)[1]
-        ip(f"link set {cable} nomaster")
-        try:
+        with unplugged(mesh.client):
             for stream in (service, passthrough):
                 with contextlib.suppress(ConnectionResetError):
                     assert stream.recv(99) == b""
             assert ended_sessions.get(timeout=TIMEOUT) == "db"
-        finally:
-            ip(f"link set {cable} master hub")
     wait_until(lambda: mesh.call("web").startswith("200"), "the machine is back")
 
 

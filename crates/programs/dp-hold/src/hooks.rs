@@ -1,5 +1,5 @@
-//! The two functions that Envoy calls in place of the C library's. They have those names only in
-//! the shared library.
+//! The functions that Envoy calls in place of the C library's. They have those names only in the
+//! shared library.
 
 use crate::{
     closing, listeners,
@@ -12,6 +12,33 @@ use core::{
     net::SocketAddr,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
+
+/// An encrypted TLS alert has at most this size with the AEAD ciphers.
+const MAX_ALERT_BYTES: usize = 31;
+
+/// Sends a message of the size of a TLS alert even if the send buffer is full.
+///
+/// Envoy tries only once to send `close_notify`. If the last data has just filled the buffer, the
+/// receiver would wait for the end of the stream until its idle timeout.
+///
+/// # Safety
+/// `data` has `length` bytes.
+#[cfg_attr(preload, unsafe(no_mangle))]
+pub unsafe extern "C" fn send(
+    fd: c_int,
+    data: *const c_void,
+    length: usize,
+    flags: c_int,
+) -> isize {
+    // SAFETY: the caller vouches for the buffer.
+    let attempt = || unsafe { sys::send(fd, data, length, flags) };
+
+    let mut sent = attempt();
+    if sent == Err(Errno::EAGAIN) && length <= MAX_ALERT_BYTES {
+        sent = sys::with_larger_send_buffer(fd, attempt).unwrap_or(sent);
+    }
+    sent.unwrap_or_else(|error| error.report() as isize)
+}
 
 /// Watches the queue of released connections for as long as Envoy watches a passthrough listener.
 /// An Envoy that drains, or that has not started its workers, therefore gets none of them.

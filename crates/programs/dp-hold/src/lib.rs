@@ -14,6 +14,8 @@
 //! It also lets `ikada-dp` end single connections, which `closing` describes. And it keeps incoming
 //! connections from the listeners of calls by address, because Envoy's handoff knows no direction.
 //!
+//! It wraps `send`, so that the end of a TLS stream is not lost in a full send buffer.
+//!
 //! The library has no thread, lock or heap, and never waits for `ikada-dp`.
 //!
 //! A listener filter in a dynamic module cannot do this. Envoy drops a client that half-closes

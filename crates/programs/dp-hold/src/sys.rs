@@ -28,13 +28,17 @@ const SOL_IP: c_int = 0;
 const SOL_SOCKET: c_int = 1;
 const SOL_IPV6: c_int = 41;
 const SO_ERROR: c_int = 4;
+const SO_SNDBUF: c_int = 7;
 const SO_LINGER: c_int = 13;
 const SO_ACCEPTCONN: c_int = 30;
+const SO_BUF_LOCK: c_int = 72;
 const SO_ORIGINAL_DST: c_int = 80;
 const SCM_RIGHTS: c_int = 1;
 const MSG_DONTWAIT: c_int = 0x40;
 const MSG_NOSIGNAL: c_int = 0x4000;
 const STDERR: c_int = 2;
+/// A send buffer can be overfull by one segment of 64 KiB, and by the kernel's overhead for that.
+const SPARE_SEND_BYTES: c_int = 128 << 10;
 pub const EPOLL_CTL_ADD: c_int = 1;
 pub const EPOLL_CTL_DEL: c_int = 2;
 pub const EPOLLET: u32 = 1 << 31;
@@ -61,6 +65,14 @@ unsafe extern "C" {
     pub fn getpeername(fd: c_int, address: *mut c_void, length: *mut u32) -> c_int;
     fn getsockopt(fd: c_int, level: c_int, name: c_int, to: *mut c_void, size: *mut u32) -> c_int;
     fn setsockopt(fd: c_int, level: c_int, name: c_int, from: *const c_void, size: u32) -> c_int;
+    fn sendto(
+        fd: c_int,
+        data: *const c_void,
+        length: usize,
+        flags: c_int,
+        address: *const c_void,
+        address_length: u32,
+    ) -> isize;
     fn sendmsg(fd: c_int, message: *const Message, flags: c_int) -> isize;
     fn recvmsg(fd: c_int, message: *mut Message, flags: c_int) -> isize;
 }
@@ -338,6 +350,51 @@ fn integer_option(fd: c_int, name: c_int) -> c_int {
     value
 }
 
+fn set_integer_option(fd: c_int, name: c_int, value: c_int) -> Result<(), Errno> {
+    let size = size_of::<c_int>() as u32;
+    // SAFETY: the buffer has this size.
+    checked(unsafe { setsockopt(fd, SOL_SOCKET, name, (&raw const value).cast(), size) }).map(drop)
+}
+
+pub fn send_buffer_size(fd: c_int) -> c_int {
+    integer_option(fd, SO_SNDBUF)
+}
+
+/// The kernel doubles the value that it is given, after it has limited that to `wmem_max`.
+pub fn set_send_buffer_size(fd: c_int, bytes: c_int) {
+    // After a failure the size stays, and a full buffer stays full.
+    let _ = set_integer_option(fd, SO_SNDBUF, bytes / 2);
+}
+
+/// The largest size that can be set. The kernel itself may have made a buffer larger.
+fn max_send_buffer_size() -> Option<c_int> {
+    let scratch = Fd(checked(socket(AF_UNIX.into(), SOCK_STREAM | O_CLOEXEC, 0)).ok()?);
+    set_send_buffer_size(scratch.0, c_int::MAX);
+    Some(send_buffer_size(scratch.0))
+}
+
+/// The buffer has its size again afterwards, so repeated calls let it hold no more than one does.
+///
+/// Returns `None` if it cannot grow. That includes Linux before 5.14, which would never again adapt
+/// the size to the connection.
+pub fn with_larger_send_buffer<T>(fd: c_int, action: impl FnOnce() -> T) -> Option<T> {
+    let locks = integer_option(fd, SO_BUF_LOCK);
+    let restore_locks = || set_integer_option(fd, SO_BUF_LOCK, locks).ok();
+    restore_locks()?;
+
+    let size = send_buffer_size(fd);
+    if size >= max_send_buffer_size()? {
+        return None;
+    }
+
+    set_send_buffer_size(fd, size.saturating_add(SPARE_SEND_BYTES));
+    let result = action();
+
+    set_send_buffer_size(fd, size);
+    restore_locks();
+    Some(result)
+}
+
 pub fn variable(name: &CStr) -> Option<&'static CStr> {
     // SAFETY: both strings end with a zero, and Envoy does not change these variables.
     unsafe {
@@ -377,4 +434,18 @@ pub unsafe fn accept4(
     // SAFETY: the caller vouches for the buffer.
     let fd = checked(unsafe { syscall(SYS_ACCEPT4, listener, peer, length, flags) })?;
     Ok(Fd(fd as c_int))
+}
+
+/// Uses `sendto`, because this library replaces `send`.
+///
+/// # Safety
+/// `data` has `length` bytes.
+pub unsafe fn send(
+    fd: c_int,
+    data: *const c_void,
+    length: usize,
+    flags: c_int,
+) -> Result<isize, Errno> {
+    // SAFETY: the caller vouches for the buffer, and a connected socket needs no address.
+    checked(unsafe { sendto(fd, data, length, flags, core::ptr::null(), 0) })
 }

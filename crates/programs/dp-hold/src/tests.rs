@@ -1,9 +1,9 @@
 use crate::{
     closing,
-    hooks::accept4,
+    hooks::{accept4, send},
     listeners,
     protocol::{List, encode},
-    sys::Fd,
+    sys::{self, Fd},
 };
 use std::{
     env, fs,
@@ -64,4 +64,26 @@ fn only_the_listed_connection_is_reset() {
     allowed.write_all(b"open").unwrap();
     assert!(allowed.take_error().unwrap().is_none());
     fs::remove_file(path).unwrap();
+}
+
+#[test]
+fn a_full_send_buffer_takes_alerts_but_does_not_grow() {
+    const BUFFER_BYTES: i32 = 32 << 10;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let _unread = listener.accept().unwrap();
+    let fd = sender.as_raw_fd();
+    sys::set_send_buffer_size(fd, BUFFER_BYTES);
+    sender.set_nonblocking(true).unwrap();
+    while sender.write(&[0; 4096]).is_ok() {}
+
+    let alert = [0_u8; 24];
+    // SAFETY: the buffer has this length.
+    let send_alert = || unsafe { send(fd, alert.as_ptr().cast(), alert.len(), 0) };
+    let most = (1 << 20) / alert.len();
+    let count = (0..most).take_while(|_| send_alert() > 0).count();
+
+    assert_eq!(io::Error::last_os_error().kind(), io::ErrorKind::WouldBlock);
+    assert!((1..most).contains(&count), "{count}");
+    assert_eq!(sys::send_buffer_size(fd), BUFFER_BYTES);
 }
