@@ -1,6 +1,8 @@
 """Which sidecar takes a connection on a machine with several workloads."""
 
 import contextlib
+import errno
+import select
 import socket
 import struct
 from collections.abc import Iterator
@@ -14,7 +16,7 @@ from tests.system.harness import PROGRAMS, TIMEOUT
 from tests.system.harness.hub import PROXY_USER
 
 from .host import PORT, V4, V6, Addresses
-from .network import DROPPED, REFUSED, Address, Call, SocketMaker, accept_all
+from .network import DROP_SECONDS, DROPPED, REFUSED, Address, Call, SocketMaker, accept_all
 from .shared_host import SharedHost, Workload
 from .test_host_firewall import LIKE_FIREWALLD, fill
 
@@ -365,6 +367,83 @@ def test_the_port_of_a_reset_connection_does_not_pass_on_its_path(shared: Shared
     for caller, path in [(shell, "web in"), (web.sidecar, "web")]:
         assert connects(caller, (V4.loopback, WEB), V4.loopback)
         assert reached.pop() == path
+
+
+@contextlib.contextmanager
+def losing_syns(shared: SharedHost) -> Iterator[None]:
+    shared.neighbour.nft(
+        "table ip loss { chain input { type filter hook input priority 0; tcp dport 7000 drop; }; }"
+    )
+    yield
+    shared.neighbour.nft("delete table ip loss")
+
+
+def leave_unanswered(shared: SharedHost, caller: SocketMaker, source: str = V4.host) -> None:
+    """Makes a direct call to the neighbour from the port of `connects`, whose SYN is lost."""
+    # The SYN must not wait for the neighbour's hardware address, and arrive later.
+    assert caller.outcome((V4.peer, PORT)) == V4.host
+    with losing_syns(shared), caller.new_socket(V4.peer) as stream, pytest.raises(TimeoutError):
+        stream.settimeout(DROP_SECONDS)
+        stream.bind((source, 40000))
+        stream.connect((V4.peer, 7000))
+
+
+def reaches_neighbour(shared: SharedHost, caller: SocketMaker, source: str = V4.host) -> bool:
+    """Whether a call from the port of `connects` arrives there. No sidecar may listen."""
+    with shared.neighbour.listen((V4.peer, 7000)), caller.new_socket(V4.peer) as stream:
+        stream.settimeout(TIMEOUT)
+        stream.bind((source, 40000))
+        error = stream.connect_ex((V4.peer, 7000))
+        assert error in (0, errno.ECONNREFUSED)
+        return not error
+
+
+@pytest.mark.parametrize("takes_outside", [False, True])
+def test_the_port_of_an_unanswered_call_leads_past_no_sidecar(shared: SharedHost, takes_outside):
+    remote = (V4.peer, 7000)
+    web, in_web = add_unit(shared, "web", has_sidecar=False)
+    web.intercept(*([] if takes_outside else [remote]), takes_outside=takes_outside)
+
+    leave_unanswered(shared, shared.process())
+
+    assert not reaches_neighbour(shared, in_web)
+
+
+@pytest.mark.parametrize(("excluded", "error"), [(25, errno.ECONNREFUSED), (7000, 0)])
+def test_a_repeated_syn_passes_a_listed_address_only_if_that_is_excluded(
+    shared: SharedHost, excluded: int, error: int
+):
+    """The rules cannot tell it from another caller's SYN with the same source port."""
+    remote = (V4.peer, 7000)
+    web, in_web = add_unit(shared, "web", has_sidecar=False)
+    web.intercept()
+    shared.guard.stop()
+    shared.start_guard(outbound={"excludePorts": excluded})
+    assert in_web.outcome((V4.peer, PORT)) == V4.host
+
+    with shared.neighbour.listen(remote), in_web.new_socket(V4.peer) as stream:
+        with losing_syns(shared):
+            stream.setblocking(False)
+            assert stream.connect_ex(remote) == errno.EINPROGRESS
+            web.intercept(remote)
+
+        assert select.select([], [stream], [], TIMEOUT)[1]
+        assert stream.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == error
+
+
+def test_a_containers_call_does_not_follow_one_without_an_identity(shared: SharedHost):
+    remote = (V4.peer, 7000)
+    address = V4.containers[1]
+    _, container = shared.add_containers(V4)
+    # With this setting the kernel loses the refusal.
+    shared.run("sysctl -q net.bridge.bridge-nf-call-iptables=0")
+    shop = shared.add_workload("shop", has_sidecar=False, containers=["shop"])
+    shop.intercept(remote)
+
+    leave_unanswered(shared, container, address)
+    shared.announce_container("shop", container)
+
+    assert not reaches_neighbour(shared, container, address)
 
 
 def ask_from_one_port(caller: SocketMaker) -> bytes:

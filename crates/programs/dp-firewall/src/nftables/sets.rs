@@ -26,6 +26,7 @@ pub(super) fn name(set: Set) -> String {
         Set::Containers => "containers",
         Set::LinkTags => "link_tags",
         Set::LinkOwners => "link_owners",
+        Set::MissedLinkTags => "missed_link_tags",
         Set::TaggedPorts => "tagged_ports",
     };
     fixed.to_owned()
@@ -45,7 +46,7 @@ pub(super) fn key(family: Family, set: Set) -> String {
         Set::Containers => format!("{ip} saddr . oifname"),
         Set::Cgroups(_) | Set::CgroupKeys(_) => "socket cgroupv2".to_owned(),
         Set::Users(_) | Set::UserKeys(_) => "meta skuid".to_owned(),
-        Set::LinkTags | Set::LinkOwners => "meta priority".to_owned(),
+        Set::LinkTags | Set::LinkOwners | Set::MissedLinkTags => "meta priority".to_owned(),
         Set::TaggedPorts => "meta priority . tcp dport".to_owned(),
     }
 }
@@ -67,7 +68,7 @@ fn data_type(family: Family, set: Set) -> String {
         Set::Users(_) => "uid : verdict".to_owned(),
         Set::CgroupKeys(_) => "cgroupsv2".to_owned(),
         Set::UserKeys(_) => "uid".to_owned(),
-        Set::LinkTags | Set::LinkOwners => "classid : verdict".to_owned(),
+        Set::LinkTags | Set::LinkOwners | Set::MissedLinkTags => "classid : verdict".to_owned(),
         Set::TaggedPorts => "classid . inet_service".to_owned(),
     }
 }

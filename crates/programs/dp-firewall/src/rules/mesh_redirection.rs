@@ -15,7 +15,9 @@ use super::{
     redirection::{
         INBOUND, dns_rules, excluded_users, port_rules, probe_rule, redirect_new_connections_only,
     },
-    reject_virtual_ips, user,
+    reject_virtual_ips,
+    sidecar_ports::FOREIGN_PATH,
+    user,
     workloads::{ActiveWorkload, CALLERS, NO_WORKLOAD, SIDECARS, UNKNOWN_SIDECAR, has_containers},
 };
 use crate::{
@@ -34,7 +36,7 @@ const ENROLLED: Test = Test::PortIn(PortField::Destination(Tcp), PortSet::Enroll
 
 /// A kind of caller that belongs to a workload.
 #[derive(Clone, Copy)]
-enum MemberKind {
+pub(super) enum MemberKind {
     Process,
     /// It is known by the tag of its link.
     Container,
@@ -84,24 +86,59 @@ pub(super) fn add(
     let mut chains = nat.shared_chains();
     chains.extend(nat.forwarding_chain());
     let mut tags = Vec::new();
+    let mut missed_tags = Vec::new();
 
     for workload in workloads {
         chains.push(nat.sidecar_chain(workload));
         chains.extend(nat.member_chains(workload, MemberKind::Process));
+        chains.push(nat.missed_chain(workload, MemberKind::Process));
         if !workload.config.containers.is_empty() {
             let kind = MemberKind::Container;
+            let tag = Element::LinkTag(workload.key());
             chains.extend(nat.member_chains(workload, kind));
-            tags.push(Element::LinkTag(workload.key()).leading_to(workload.chain(kind.chain())));
+            chains.push(nat.missed_chain(workload, kind));
+            tags.push(tag.clone().leading_to(workload.chain(kind.chain())));
+            missed_tags.push(tag.leading_to(missed_chain_name(workload, kind)));
         }
         if workload.config.whole_machine && !config.redirect.vnet.networks.0.is_empty() {
             chains.extend(nat.member_chains(workload, MemberKind::Guest));
         }
     }
 
+    if !missed_tags.is_empty() {
+        chains.push(reopening_containers_chain());
+    }
+
     let rules = chains.iter_mut().flat_map(|chain| &mut chain.rules);
     rules.for_each(redirect_new_connections_only);
     ruleset.chains.extend(chains);
-    ruleset.sets.push(FilledSet::new(Set::LinkTags, tags));
+    ruleset.sets.extend([
+        FilledSet::new(Set::LinkTags, tags),
+        FilledSet::new(Set::MissedLinkTags, missed_tags),
+    ]);
+}
+
+/// The name of the chain that takes a member's SYN if that has met the entry of a direct connection
+/// with the same addresses and ports. The kernel evaluates no NAT chain for such a SYN.
+pub(super) fn missed_chain_name(workload: &ActiveWorkload<'_>, kind: MemberKind) -> String {
+    format!("{}_missed", workload.chain(kind.chain()))
+}
+
+fn reopening_containers_chain() -> Chain {
+    let reopening = vec![
+        Test::Syn,
+        Test::Original,
+        Test::WasTracked,
+        Test::NotRedirected,
+    ];
+    let rules = vec![Rule(reopening, Action::Dispatch(Set::MissedLinkTags))];
+
+    Chain::base(
+        "reopening_containers",
+        Stage::BeforeFilters,
+        "prerouting",
+        rules,
+    )
 }
 
 fn single(protocol: Protocol, port: u16) -> Test {
@@ -280,6 +317,20 @@ impl NatRules<'_> {
             Chain::called(outbound, Stage::Nat, self.outbound_rules(workload, kind)),
             Chain::called(name, Stage::Nat, rules),
         ]
+    }
+
+    /// Stops exactly the connections that the outbound rules would have redirected, because they
+    /// would go out in plain text.
+    fn missed_chain(&self, workload: &ActiveWorkload<'_>, kind: MemberKind) -> Chain {
+        let mut rules = self.outbound_rules(workload, kind);
+        for Rule(_, action) in &mut rules {
+            if let Action::Redirect(_) | Action::ToLocalhost(_) = action {
+                *action = Action::goto(FOREIGN_PATH);
+            }
+        }
+
+        let name = missed_chain_name(workload, kind);
+        Chain::called(name, Stage::BeforeFilters, rules)
     }
 
     fn outbound_rules(&self, workload: &ActiveWorkload<'_>, kind: MemberKind) -> Vec<Rule> {

@@ -58,6 +58,8 @@ pub enum Set {
     LinkTags,
     /// The same outside the NAT chains.
     LinkOwners,
+    /// The same for a SYN that has missed the NAT chains.
+    MissedLinkTags,
     /// Each such tag with the outbound and the DNS port of its sidecar.
     TaggedPorts,
 }

@@ -4,7 +4,9 @@
 
 use super::{
     Action, Chain, DNS, Element, Field, FieldValue, FilledSet, Machine, PROXY_ZONES, PortField,
-    PortSet, Rule, Ruleset, Set, Stage, Test, user,
+    PortSet, Rule, Ruleset, Set, Stage, Test,
+    mesh_redirection::{MemberKind, missed_chain_name},
+    user,
     workloads::{ActiveWorkload, NO_OWNER, OWNERS, has_containers},
 };
 use crate::{config::Config, values::Protocol};
@@ -23,7 +25,7 @@ pub(super) const REOPENING: &str = "reopening";
 /// The same for a redirected SYN that arrives.
 const REARRIVING: &str = "rearriving";
 /// Takes a reopened connection whose path is not its own.
-const FOREIGN_PATH: &str = "foreign_path";
+pub(super) const FOREIGN_PATH: &str = "foreign_path";
 const TO_LOCALHOST: &str = "to_localhost";
 
 const TCP: Test = Test::Carries(Tcp);
@@ -203,12 +205,7 @@ fn owner_chain(workload: &ActiveWorkload<'_>) -> Chain {
     let ports = workload.config.ports;
     let own_paths = [ports.outbound, ports.dns].map(Test::FinalPort);
     let own_port = Test::PortIn(PortField::Original, PortSet::EnrolledBy(workload.key()));
-    let past_its_sidecar = vec![
-        TCP,
-        Test::NotRedirected,
-        Test::GoesElsewhere,
-        Test::Listed(Set::Destinations(workload.key())),
-    ];
+    let missed = missed_chain_name(workload, MemberKind::Process);
 
     let zones = [ports.outbound, ports.inbound, ports.dns];
     let zone = zones.into_iter().find(|it| !PROXY_ZONES.contains(it));
@@ -218,7 +215,7 @@ fn owner_chain(workload: &ActiveWorkload<'_>) -> Chain {
     rules.extend(own_paths.map(|test| Rule(vec![TCP, test], Action::Leave)));
     rules.extend([
         wait_for_expiry(redirected_to(SidecarInbound)),
-        wait_for_expiry(past_its_sidecar),
+        Rule(vec![TCP, Test::NotRedirected], Action::Jump(missed)),
         // Another workload may have called a port of the same number.
         Rule(redirected_to(Sidecar), Action::goto(NO_OWNER)),
         Rule(vec![TCP, own_port], Action::Leave),
