@@ -27,7 +27,7 @@ const EXAMPLES: &str = "Examples:
   ikada-loadgen run my.yaml --skip-verify --pid $(pidof ikada-cp)
   ikada-loadgen check my.yaml
 
-A scenario (docs/contribute/testing.md has all fields and steps):
+A scenario (crates/testing/loadgen/src/scenario.rs has all fields and steps):
   name: example
   services: 100
   instances: 3
