@@ -9,7 +9,7 @@ from tests.benchmarks.company import Company
 from tests.benchmarks.features import coverage
 from tests.benchmarks.features.feature import Feature
 from tests.benchmarks.features.files import yaml_documents
-from tests.benchmarks.features.measurement import Costs
+from tests.benchmarks.features.measurement import Costs, without_progress
 from tests.benchmarks.features.report import FeatureResult, worst_first
 from tests.benchmarks.features.schedule import by_start
 from tests.benchmarks.features.table import FEATURES
@@ -51,6 +51,15 @@ def test_the_seed_decides_the_company_and_its_files_hold_it():
     assert policies == list(Company(30, seed=1).policies())
     assert policies != list(Company(30, seed=2).policies())
     assert yaml_documents(yaml.safe_load_all(yaml_documents(policies))) == yaml_documents(policies)
+
+
+def test_the_progress_line_is_no_part_of_what_a_client_has_said():
+    erase = "\r\x1b[2K"
+    progress = f"{erase}[1 s] Working {erase}[2 s] Working {erase}"
+
+    said = without_progress(f"Warning: a\r\n{progress}Error: b\r\n")
+
+    assert said == "Warning: a\r\nError: b\r\n"
 
 
 @pytest.mark.parametrize(

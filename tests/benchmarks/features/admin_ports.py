@@ -26,7 +26,9 @@ QUANTILES = " ".join(f"P{p}(2,2)" for p in (0, 25, 50, 75, 90, 95, 99, 99.5, 99.
 def statistics(proxy: Json) -> str:
     inbound = proxy["networking"]["inbound"][0]
     calls = int(time.monotonic() * CALLS_PER_SECOND)
-    lines = ["server.live: 1", f"server.uptime: {UPTIME_SECONDS + int(time.monotonic())}"]
+    uptime = UPTIME_SECONDS + int(time.monotonic())
+    # Without a concurrency, an Envoy counts as one whose statistics are switched off.
+    lines = ["server.concurrency: 2", "server.live: 1", f"server.uptime: {uptime}"]
     called = (f"default_svc-{number}__default_msvc_{inbound['port']}" for number in range(2))
     for cluster in (f"localhost_{inbound.get('servicePort', inbound['port'])}", *called):
         lines += [f"cluster.{cluster}.upstream_{counter}: {calls}" for counter in COUNTERS]

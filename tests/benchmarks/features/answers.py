@@ -13,6 +13,8 @@ from .adoption import CALLERS, adopted_services
 
 # How `apply` says that a part of its preview is missing.
 UNKNOWN_WARNING = re.compile(r"^.*(unknown|not all \w+ were).*$", re.MULTILINE)
+# Why `tune` cannot read the instance of each service that the load generator only stores.
+NOT_CONNECTED = "it is not connected"
 
 
 class IncompleteAnswer(Failure):
@@ -97,6 +99,33 @@ def has_all_callers(answer: Answer) -> None:
     called = sum(len(it["plainText"]) >= CALLERS for it in services)
     if called != len(adopted_services(answer.company)):
         raise IncompleteAnswer(f"the status has the callers of {called:,} services")
+
+
+def ensure_all_were_read(reasons: list[str]) -> None:
+    ensure_complete([reason for reason in reasons if reason != NOT_CONNECTED])
+
+
+def observed_workloads(report: Any) -> list[Any]:
+    workloads = report.get("workloads", [])
+    ensure_all_were_read([proxy["reason"] for it in workloads for proxy in it["notAsked"]])
+
+    observed = [it for it in workloads if it["observedSeconds"]]
+    if not observed:
+        raise Failure(report.get("error", "no workload was observed"))
+    return observed
+
+
+def has_observed_all_workloads(answer: Answer) -> None:
+    observed_workloads(answer.json()["reachableServices"])
+
+
+def has_all_reachable_lists(answer: Answer) -> None:
+    workloads = observed_workloads(answer.json())
+    ensure_complete([it["withheld"] for it in workloads if "withheld" in it])
+
+
+def has_observed_all_proxies(answer: Answer) -> None:
+    ensure_all_were_read([it["error"] for it in answer.json()["proxies"] if it.get("error")])
 
 
 def has_rates(answer: Answer) -> None:

@@ -48,6 +48,8 @@ class Feature:
     kuma_call: str = ""
     # The nodes have just started, and have cached nothing.
     is_first: bool = False
+    # The store has exactly what the company's files have.
+    matches_files: bool = False
     # The client is killed while the node works.
     is_abandoned: bool = False
     # It writes, so the nodes' work afterwards is still wanted.

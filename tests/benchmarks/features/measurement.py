@@ -6,6 +6,7 @@ whose own costs do not count.
 
 import contextlib
 import os
+import re
 import select
 import shlex
 import signal
@@ -34,6 +35,8 @@ ABANDON_AFTER_CPU_SECONDS = 0.15
 AFTERMATH_SHARE = 0.5
 # Variables that would send a client elsewhere.
 FOREIGN_PREFIXES = ("IKADA_API", "IKADACTL", "KUMA")
+# A progress line is followed by the code that erases it.
+ERASED_LINE = re.compile(r"[^\r\n]*\r\x1b\[2K")
 
 
 @dataclass
@@ -72,6 +75,10 @@ def client_command(feature: Feature, setup: Setup) -> list[str]:
     return [*command, *options, setup.api + path]
 
 
+def without_progress(shown: str) -> str:
+    return ERASED_LINE.sub("", shown)
+
+
 def one_line(text: str) -> str:
     return " ".join(text.split())[-240:]
 
@@ -98,6 +105,8 @@ class RowRun:
     def prepare(self) -> None:
         if self.setup.is_used:
             self.setup.forget_caches()
+        if self.feature.matches_files:
+            self.setup.match_files()
         self.setup.is_used = True
 
         if self.feature.before:
@@ -109,7 +118,7 @@ class RowRun:
         self.setup.load.wait_for_rest(self.new_limit())
 
     def watch(self, client: subprocess.Popen[bytes], terminal: int, limit: WorkLimit) -> str:
-        """Waits until the client has ended, and returns what it wrote to the terminal."""
+        """Waits until the client has ended, and returns what stays on the terminal."""
         work_before = self.setup.load.work_seconds()
         shown = bytearray()
         size = 0
@@ -140,7 +149,7 @@ class RowRun:
 
         client.returncode = os.waitstatus_to_exitcode(status)
         self.costs.client_cpu += usage.ru_utime + usage.ru_stime
-        return shown.decode(errors="replace")
+        return without_progress(shown.decode(errors="replace"))
 
     def ask(self, command: list[str], limit: WorkLimit) -> tuple[int, str]:
         """Returns the exit code, and what the client wrote to the terminal."""

@@ -111,6 +111,9 @@ class Setup:
     def forget_caches(self) -> None:
         """Does what ordinary changes do between two questions."""
 
+    def match_files(self) -> None:
+        """Undoes what `forget_caches` has changed."""
+
     def close(self) -> None:
         """Only the logs stay."""
         kill_all(self.folder)
@@ -176,6 +179,10 @@ class StoredSetup(BlankSetup):
         self.is_narrowed = not self.is_narrowed
         service = self.company.services[-2]
         self.node.apply_batch(self.company.permission(service, self.is_narrowed))
+
+    def match_files(self) -> None:
+        if self.is_narrowed:
+            self.forget_caches()
 
 
 class WorkloadsSetup(StoredSetup):

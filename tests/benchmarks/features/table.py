@@ -37,7 +37,7 @@ small_write = partial(Feature, budget=ONE_ANSWER, writes=True)
 large_write = partial(Feature, writes=True, spoils=True)
 # The next row needs what it writes.
 leading_write = partial(Feature, writes=True)
-unchanged = partial(Feature, budget=ALL_FILES_UNCHANGED)
+unchanged = partial(Feature, budget=ALL_FILES_UNCHANGED, matches_files=True)
 
 
 def first(feature: Feature) -> Feature:
@@ -439,11 +439,29 @@ CONNECTED = in_setup(
     about_one("gui-proxy-loaded", f"GET {PROXY}/_loaded"),
     replace(CHECK, name="check-connected"),
     Feature("support-bundle-connected", "support-bundle bundle.tar.gz"),
-    Feature("tune", "tune"),
-    Feature("tune-reachable", "tune reachable"),
-    about_one("tune-reachable-one", "tune reachable {service}"),
-    Feature("tune-permissions", "tune permissions", exit_codes=RISKS),
-    Feature("gui-least-privilege", f"GET {MESH}/_permissions"),
+    # Each service has an instance that is not connected, so only `--partial` computes lists.
+    Feature("tune", "tune -o json", verify=answers.has_observed_all_workloads),
+    Feature(
+        "tune-reachable",
+        "tune reachable --partial -o json",
+        verify=answers.has_all_reachable_lists,
+    ),
+    about_one(
+        "tune-reachable-one",
+        "tune reachable {service} --partial -o json",
+        verify=answers.has_all_reachable_lists,
+    ),
+    Feature(
+        "tune-permissions",
+        "tune permissions -o json",
+        exit_codes=RISKS,
+        verify=answers.has_observed_all_proxies,
+    ),
+    Feature(
+        "gui-least-privilege",
+        f"GET {MESH}/_permissions?timeLimit=600",
+        verify=answers.has_observed_all_proxies,
+    ),
     Feature("apply-wait", f"apply -f {TIMEOUT_OF_ALL} --wait", writes=True),
     Feature("inspect-propagation", "inspect propagation"),
     Feature("gui-propagation", "GET /_propagation?last=64"),
