@@ -6,6 +6,7 @@ use ikada_envoy::{
     Generated, ProxyContext, ProxyMetadata, ProxySecrets, config_view, generate, json_patch_diff,
 };
 use ikada_model::{Kind, Resource};
+use ikada_policy::deadline::Waiter;
 use ikada_shares::Holder;
 use ikada_world::World;
 use serde_json::Value;
@@ -153,16 +154,21 @@ impl Proxies {
         })
         .await
     }
+    /// Runs `inspect` on the blocking pool. Dropping the future interrupts it.
     async fn run_inspection<T: Send + 'static>(
         self: &Arc<Self>,
         inspect: impl FnOnce(&Proxies) -> Result<T, InspectError> + Send + 'static,
     ) -> Result<T, InspectError> {
         let permit = self.configure.inspections.acquire(Holder::current()).await;
+        let waiter = Waiter::default();
+        let awaited = waiter.awaited_work();
         let proxies = self.clone();
         let view = move || {
             let _permit = permit;
-            inspect(&proxies)
+            let result = awaited.run(|| inspect(&proxies));
+            result.unwrap_or_else(|| Err(failed("generation was interrupted")))
         };
+
         tokio::task::spawn_blocking(view)
             .await
             .unwrap_or_else(|e| Err(InspectError::Failed(format!("generation failed: {e}"))))

@@ -2,6 +2,7 @@
 
 use crate::base::{
     auth::Action,
+    awaited::while_awaited,
     backends::InspectError,
     body,
     call::Call,
@@ -48,14 +49,16 @@ pub async fn answer(call: Call) -> Result<Prepared<Json<ProxyConfig>>, ApiError>
             include.is_some(),
         )
         .await;
-    config
-        .map(|config| body::json(StatusCode::OK, &config).into())
-        .map_err(|e| match e {
-            InspectError::NotFound => ApiError::not_found(title::GET),
-            InspectError::Failed(e) => ApiError::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                title::GET,
-                format!("the configuration cannot be generated: {e}"),
-            ),
-        })
+    let config = config.map_err(|e| match e {
+        InspectError::NotFound => ApiError::not_found(title::GET),
+        InspectError::Failed(e) => ApiError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            title::GET,
+            format!("the configuration cannot be generated: {e}"),
+        ),
+    })?;
+
+    // In a large mesh, writing the text and freeing the tree would hold up Raft's runtime.
+    let response = while_awaited(move || body::json(StatusCode::OK, &config)).await?;
+    Ok(response.into())
 }
