@@ -163,10 +163,9 @@ fn queries(workloads: &[String]) -> BTreeSet<String> {
         let without_namespace = workload.match_indices('.').map(|(at, _)| &workload[..at]);
         for name in without_namespace.chain([workload.as_str()]) {
             let service = name.split(',').next().unwrap_or(name);
-            let tag = format!("{}:{service}", labels::TAG_SERVICE);
             all.extend([
                 format!("?{}", label_filter(labels::WORKLOAD, name)),
-                format!("?tag={}", encode(&tag)),
+                format!("?service={}", encode(service)),
                 format!("?name={}", encode(name)),
             ]);
         }
