@@ -8,9 +8,9 @@ mod read;
 mod sources;
 mod watch;
 
-pub use files::{Files, gather};
+pub use files::Files;
 pub use folder::FolderBatch;
-pub use read::{PreparedResource, print_resources};
+pub use read::{PreparedResource, ValidResource, print_resources};
 
 use crate::base::{
     args::Root,

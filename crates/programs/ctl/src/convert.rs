@@ -7,7 +7,7 @@ mod rights;
 mod stepping;
 
 use crate::{
-    apply,
+    apply::Files,
     base::{
         args::Root,
         batch::{self, WriteFlags},
@@ -30,7 +30,8 @@ use ikada_api_types::{
 };
 use ikada_convert::Plan;
 use ikada_k8s_resources::{Zone, from_rest};
-use ikada_model::{Key, Kind, Mesh, Resource, decode, rest};
+use ikada_model::{Kind, Mesh, Resource, rest};
+use ikada_world::versions::mesh_of;
 use rights::Roles;
 use serde_json::Value;
 use std::{cell::RefCell, collections::BTreeSet, path::PathBuf};
@@ -243,20 +244,19 @@ impl Conversion {
 /// Converts the policies of the mesh that are in the files. Their Mesh is taken to be empty unless
 /// it is there too.
 async fn of_files(args: &Convert) -> Result<Conversion> {
+    let files = Files::open(None, &args.file, &[], &args.mesh).await?;
+    let mut written = Vec::new();
+    files
+        .read(|valid| written.push((valid.to_stored(), valid.resource.is_object)))
+        .await?;
+
     let mut all = Vec::new();
     let mut has_objects = false;
     let mut others = BTreeSet::new();
-    for ready in apply::gather(None, &args.file, &[], &args.mesh).await? {
-        let decoded = decode::decode(ready.kind, &ready.body)?;
-        let resource = Resource::new(Key::new(ready.kind, &ready.mesh, &ready.name), decoded.spec)
-            .with_labels(decoded.labels);
-        let mesh = if ready.kind == Kind::Mesh {
-            ready.name
-        } else {
-            ready.mesh
-        };
+    for (resource, is_object) in written {
+        let mesh = mesh_of(&resource.key).to_owned();
         if mesh == args.mesh {
-            has_objects |= ready.is_object;
+            has_objects |= is_object;
             all.push(resource);
         } else if !mesh.is_empty() && others.insert(mesh.clone()) {
             output::warn(&format!(

@@ -166,7 +166,7 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     let Some(kind) = &args.kind else {
         let files = Files::open(Some(root), &args.file, &args.vars, &args.mesh).await?;
         let mut keys = Vec::new();
-        files.read(|resource| keys.push(resource.key())).await?;
+        files.read(|valid| keys.push(valid.resource.key())).await?;
         return args.of_files(&Client::new(root)?, &keys).await;
     };
     let (kind, name) = subject(kind, args.name.as_deref())?;

@@ -3,7 +3,7 @@
 mod pod_identity;
 
 use crate::{
-    apply::{PreparedResource, gather, print_resources},
+    apply::{Files, PreparedResource, ValidResource, print_resources},
     base::output,
 };
 use anyhow::{Result, ensure};
@@ -11,7 +11,7 @@ use clap::Args;
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_checks::upgrade::{UpgradeImpact, UpgradeReport};
 use ikada_cli::Pairs;
-use ikada_model::{Key, Kind, Resource, decode};
+use ikada_model::{Key, Kind, Resource};
 use ikada_world::World;
 use std::collections::BTreeSet;
 
@@ -47,49 +47,81 @@ pub struct Validate {
 
 /// What is wrong with one resource.
 struct ResourceProblems {
+    key: Key,
     errors: Vec<String>,
     warnings: Vec<String>,
 }
 
-/// The resources of the files, as if they were stored.
-fn world_of<'a>(resources: impl Iterator<Item = &'a PreparedResource>) -> Result<World> {
-    let mut world = World::empty();
-    for resource in resources {
-        let decoded = decode::decode(resource.kind, &resource.body)?;
-        let key = resource.key();
-        world = world.with_resource(Resource::new(key, decoded.spec).with_labels(decoded.labels));
+impl ResourceProblems {
+    /// Checks a resource as a write would.
+    fn of(valid: &ValidResource, context: Context<'_>) -> ResourceProblems {
+        let key = valid.resource.key();
+        let request = WriteRequest::decoded(Origin::File, &key, &valid.decoded);
+        match admit_blocking(context, request) {
+            Ok(admitted) => ResourceProblems {
+                key,
+                errors: Vec::new(),
+                warnings: admitted.warnings.into_iter().map(|it| it.message).collect(),
+            },
+            Err(error) => ResourceProblems {
+                key,
+                errors: Vec::from_iter(error.into_violations().iter().map(ToString::to_string)),
+                warnings: valid.resource.warnings.clone(),
+            },
+        }
     }
-    Ok(world)
 }
 
-/// Checks a resource as a write would. An OPA policy finds its modules in `secrets`.
-fn admit(key: &Key, resource: &PreparedResource, secrets: &World) -> Result<ResourceProblems> {
-    let decoded = decode::decode(resource.kind, &resource.body)?;
-    let mut context = Context::offline();
-    if matches!(key.kind, Kind::MeshOPA | Kind::OPAPolicy) {
-        context.world = secrets;
-    }
+enum Verdict {
+    Known(ResourceProblems),
+    /// The modules of an OPA policy may be in Secrets that come later in the files.
+    AwaitsSecrets(Box<ValidResource>),
+}
 
-    let request = WriteRequest::decoded(Origin::File, key, &decoded);
-    Ok(match admit_blocking(context, request) {
-        Ok(admitted) => ResourceProblems {
-            errors: Vec::new(),
-            warnings: admitted.warnings.into_iter().map(|it| it.message).collect(),
-        },
-        Err(error) => ResourceProblems {
-            errors: error
-                .into_violations()
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-            warnings: resource.warnings.clone(),
-        },
-    })
+/// What the command keeps of the resources that it has read. Their parsed forms take many times
+/// the memory of the files, so each is checked as it is read.
+#[derive(Default)]
+struct CheckedFiles {
+    /// One for each resource, in the order of the files.
+    verdicts: Vec<Verdict>,
+    /// The resources for `--strict`.
+    stored: Vec<Resource>,
+    /// The resources for `--print`.
+    printed: Vec<PreparedResource>,
+}
+
+impl CheckedFiles {
+    fn add(&mut self, valid: ValidResource, args: &Validate) {
+        if args.strict {
+            self.stored.push(valid.to_stored());
+        }
+        if args.print {
+            self.printed.push(valid.resource.clone());
+        }
+
+        let kind = valid.resource.kind;
+        if matches!(kind, Kind::MeshOPA | Kind::OPAPolicy) {
+            self.verdicts.push(Verdict::AwaitsSecrets(Box::new(valid)));
+            return;
+        }
+
+        let mut problems = ResourceProblems::of(&valid, Context::offline());
+        if args.strict && kind == Kind::MeshIdentity {
+            problems.warnings.extend(pod_identity::warning(&valid));
+        }
+        self.verdicts.push(Verdict::Known(problems));
+    }
+}
+
+fn world_of(resources: impl IntoIterator<Item = Resource>) -> World {
+    resources
+        .into_iter()
+        .fold(World::empty(), World::with_resource)
 }
 
 /// Prints what the upgrade notes say about the resources.
-fn print_upgrade_notes(resources: &[PreparedResource]) -> Result<()> {
-    for finding in UpgradeReport::of_files(&world_of(resources.iter())?).findings {
+fn print_upgrade_notes(world: &World) {
+    for finding in UpgradeReport::of_files(world).findings {
         let item = finding.item;
         let mut line = format!("{}: {} ({})", item.subject, item.message, finding.id);
         if item.impact != UpgradeImpact::Unknown {
@@ -97,7 +129,6 @@ fn print_upgrade_notes(resources: &[PreparedResource]) -> Result<()> {
         }
         output::note(format_args!("Note: {}\n", output::shown(&line)));
     }
-    Ok(())
 }
 
 /// `ikadactl validate`.
@@ -105,28 +136,31 @@ fn print_upgrade_notes(resources: &[PreparedResource]) -> Result<()> {
 /// # Errors
 /// A source cannot be read, or a resource is invalid.
 pub async fn run(args: &Validate) -> Result<()> {
-    let resources = gather(None, &args.file, &args.vars, &args.mesh).await?;
-    let secrets = if args.strict {
-        world_of(resources.iter().filter(|it| it.kind == Kind::Secret))?
-    } else {
-        World::empty()
+    let files = Files::open(None, &args.file, &args.vars, &args.mesh).await?;
+    let mut checked = CheckedFiles::default();
+    files.read(|valid| checked.add(valid, args)).await?;
+
+    let secrets = checked.stored.iter().filter(|it| it.kind() == Kind::Secret);
+    let secrets = world_of(secrets.cloned());
+    let with_secrets = Context {
+        world: &secrets,
+        ..Context::offline()
     };
 
+    let total = checked.verdicts.len();
     let mut seen = BTreeSet::new();
     let mut failed = 0;
     let mut warned = BTreeSet::new();
-    for resource in &resources {
-        let key = resource.key();
-        let mut problems = admit(&key, resource, &secrets)?;
+    for verdict in checked.verdicts {
+        let mut problems = match verdict {
+            Verdict::Known(problems) => problems,
+            Verdict::AwaitsSecrets(policy) => ResourceProblems::of(&policy, with_secrets),
+        };
+        let key = problems.key;
         if !seen.insert(key.clone()) {
             problems
                 .errors
                 .push("it is defined more than once".to_owned());
-        }
-        if args.strict && resource.kind == Kind::MeshIdentity {
-            problems
-                .warnings
-                .extend(pod_identity::warning(&key, resource)?);
         }
 
         for error in &problems.errors {
@@ -142,30 +176,21 @@ pub async fn run(args: &Validate) -> Result<()> {
     }
 
     if args.strict {
-        print_upgrade_notes(&resources)?;
+        print_upgrade_notes(&world_of(checked.stored));
     }
 
     let warned = warned.len();
-    ensure!(
-        failed == 0,
-        "{failed} of {} resources are invalid",
-        resources.len()
-    );
+    ensure!(failed == 0, "{failed} of {total} resources are invalid");
     ensure!(
         warned == 0 || !args.strict,
-        "{warned} of {} resources have warnings, which --strict rejects",
-        resources.len()
+        "{warned} of {total} resources have warnings, which --strict rejects"
     );
 
     if args.print {
-        return print_resources(&resources);
+        return print_resources(&checked.printed);
     }
-    output::line(&format!(
-        "{} valid",
-        if resources.len() == 1 {
-            "1 resource is".to_owned()
-        } else {
-            format!("{} resources are", resources.len())
-        }
-    ))
+    match total {
+        1 => output::line("1 resource is valid"),
+        _ => output::line(&format!("{total} resources are valid")),
+    }
 }

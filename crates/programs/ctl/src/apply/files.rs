@@ -6,7 +6,7 @@
 
 use super::{
     objects::{self, Converted, Destination},
-    read::{PreparedResource, UNPARSED, identify, resources, validate},
+    read::{PreparedResource, UNPARSED, ValidResource, identify, resources, validate},
     sources::{self, SourceDocument},
 };
 use crate::base::{
@@ -30,10 +30,12 @@ pub struct Files<'a> {
     default_mesh: &'a str,
 }
 
+/// What a pass makes of each resource. Each mistake is one line.
+type ResourceCheck<T> = fn(PreparedResource) -> Result<T, Vec<String>>;
+
 /// One pass over the documents, and what it has found.
 #[derive(Default)]
 struct ReadPass {
-    validates: bool,
     aliases: AliasBudget,
     destination: Option<Destination>,
     /// The number of the next resource, as kumactl counts them.
@@ -57,11 +59,12 @@ impl ReadPass {
     }
 
     /// It is `None` for an object that is no resource of a mesh.
-    fn prepare(
+    fn prepare<T>(
         &mut self,
         mut body: Value,
         default_mesh: &str,
-    ) -> Result<Option<PreparedResource>, Vec<String>> {
+        check: ResourceCheck<T>,
+    ) -> Result<Option<T>, Vec<String>> {
         let destination = self.destination.as_ref().filter(|_| is_object(&body));
         let mut warning = None;
         match destination.map(|it| it.convert(&body)).transpose()? {
@@ -78,12 +81,11 @@ impl ReadPass {
 
         let mut resource = identify(body, default_mesh)?;
         resource.is_object = destination.is_some();
-        if self.validates {
-            resource.warnings = validate(&resource)?;
-        }
-        let about = |text| format!("{} {:?}: {text}", resource.kind, resource.name);
-        self.warnings.extend(warning.map(about));
-        Ok(Some(resource))
+        let warning = warning.map(|text| format!("{} {:?}: {text}", resource.kind, resource.name));
+
+        let checked = check(resource)?;
+        self.warnings.extend(warning);
+        Ok(Some(checked))
     }
 
     fn print_notes(&self) {
@@ -143,28 +145,27 @@ impl<'a> Files<'a> {
         })
     }
 
-    async fn pass(
+    async fn pass<T>(
         &self,
-        validates: bool,
-        mut accept: impl FnMut(PreparedResource) -> Result<()>,
+        check: ResourceCheck<T>,
+        mut accept: impl FnMut(T) -> Result<()>,
     ) -> Result<ReadPass> {
         let step = Step::counted("Reading the files", self.documents.len());
-        let mut pass = ReadPass {
-            validates,
-            ..ReadPass::default()
-        };
+        let mut pass = ReadPass::default();
         for written in &self.documents {
-            self.read_document(written, &mut pass, &mut accept).await?;
+            self.read_document(written, &mut pass, check, &mut accept)
+                .await?;
             step.advance(1);
         }
         Ok(pass)
     }
 
-    async fn read_document(
+    async fn read_document<T>(
         &self,
         written: &SourceDocument,
         pass: &mut ReadPass,
-        accept: &mut impl FnMut(PreparedResource) -> Result<()>,
+        check: ResourceCheck<T>,
+        accept: &mut impl FnMut(T) -> Result<()>,
     ) -> Result<()> {
         let first_line = || written.document.first_line();
         let (document, bodies) = match resources(&written.document, &self.vars, &mut pass.aliases) {
@@ -183,7 +184,7 @@ impl<'a> Files<'a> {
         let lines = LazyCell::new(|| document.lines());
         let is_list = bodies.len() > 1;
         for (position, body) in bodies.into_iter().enumerate() {
-            match pass.prepare(body, self.default_mesh) {
+            match pass.prepare(body, self.default_mesh, check) {
                 Ok(Some(resource)) => {
                     pass.accepted += 1;
                     accept(resource)?;
@@ -217,12 +218,12 @@ impl<'a> Files<'a> {
     ///
     /// # Errors
     /// Anything is wrong.
-    pub async fn read(&self, mut accept: impl FnMut(PreparedResource)) -> Result<()> {
+    pub async fn read(&self, mut accept: impl FnMut(ValidResource)) -> Result<()> {
         let accept = |resource| {
             accept(resource);
             Ok(())
         };
-        let pass = self.pass(true, accept).await?;
+        let pass = self.pass(validate, accept).await?;
 
         let error = pass.report_mistakes();
         pass.print_notes();
@@ -235,7 +236,7 @@ impl<'a> Files<'a> {
     /// As [`Files::read`].
     pub async fn all(&self) -> Result<Vec<PreparedResource>> {
         let mut all = Vec::new();
-        self.read(|resource| all.push(resource)).await?;
+        self.read(|valid| all.push(valid.resource)).await?;
         Ok(all)
     }
 
@@ -247,7 +248,7 @@ impl<'a> Files<'a> {
         &self,
         accept: impl FnMut(PreparedResource) -> Result<()>,
     ) -> Result<()> {
-        let read = self.pass(false, accept).await.and_then(|pass| {
+        let read = self.pass(Ok, accept).await.and_then(|pass| {
             pass.print_notes();
             match pass.mistakes.first() {
                 Some(mistake) => bail!("{}", mistake.trim_end()),
@@ -267,21 +268,7 @@ impl<'a> Files<'a> {
             return step;
         };
 
-        let pass = self.pass(true, |_| Ok(())).await.ok();
+        let pass = self.pass(validate, |_| Ok(())).await.ok();
         Err(pass.and_then(|it| it.report_mistakes()).unwrap_or(error))
     }
-}
-
-/// Every resource of the sources, validated.
-///
-/// # Errors
-/// A source cannot be read, or anything is wrong.
-pub async fn gather(
-    root: Option<&Root>,
-    sources: &[String],
-    vars: &[Pairs],
-    default_mesh: &str,
-) -> Result<Vec<PreparedResource>> {
-    let files = Files::open(root, sources, vars, default_mesh).await?;
-    files.all().await
 }

@@ -5,13 +5,14 @@ use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_cli::{MustacheError, render_checked, text_field};
 use ikada_k8s_resources::kind_of;
 use ikada_model::{
-    DecodeError, Key, Kind, Violation, blame, decode, go,
+    DecodeError, Decoded, Key, Kind, Resource, Violation, blame, decode, go,
     yaml::{AliasBudget, Document},
 };
 use serde_json::Value;
 use std::borrow::Cow;
 
 /// A resource ready to be sent.
+#[derive(Clone)]
 pub struct PreparedResource {
     pub kind: Kind,
     pub mesh: String,
@@ -26,6 +27,20 @@ pub struct PreparedResource {
 impl PreparedResource {
     pub fn key(&self) -> Key {
         Key::new(self.kind, &self.mesh, &self.name)
+    }
+}
+
+/// A resource that has passed the checks of kumactl.
+pub struct ValidResource {
+    pub resource: PreparedResource,
+    pub decoded: Decoded,
+}
+
+impl ValidResource {
+    /// The resource as if it were stored, without what a control plane adds.
+    pub fn to_stored(&self) -> Resource {
+        Resource::new(self.resource.key(), self.decoded.spec.clone())
+            .with_labels(self.decoded.labels.clone())
     }
 }
 
@@ -204,10 +219,10 @@ pub(super) fn identify(
     })
 }
 
-/// Checks a resource as kumactl does before it sends one, and returns its warnings. Each mistake is
+/// Checks a resource as kumactl does before it sends one, and adds its warnings. Each mistake is
 /// one line.
-pub(super) fn validate(resource: &PreparedResource) -> Result<Vec<String>, Vec<String>> {
-    let PreparedResource { kind, body, .. } = resource;
+pub(super) fn validate(mut resource: PreparedResource) -> Result<ValidResource, Vec<String>> {
+    let PreparedResource { kind, body, .. } = &resource;
     let decoded = decode::decode(*kind, body).map_err(|error| match error {
         DecodeError::Malformed(reason) => {
             let reason = blame::with_field(*kind, body, &reason);
@@ -220,7 +235,9 @@ pub(super) fn validate(resource: &PreparedResource) -> Result<Vec<String>, Vec<S
     let request = WriteRequest::decoded(Origin::Preflight, &key, &decoded);
     let admitted = admit_blocking(Context::offline(), request)
         .map_err(|error| described(*kind, body, &error.into_violations()))?;
-    Ok(admitted.warnings.into_iter().map(|it| it.message).collect())
+
+    resource.warnings = admitted.warnings.into_iter().map(|it| it.message).collect();
+    Ok(ValidResource { resource, decoded })
 }
 
 #[cfg(test)]
@@ -244,9 +261,7 @@ mod tests {
     fn ready(text: &str, mesh: &str) -> Result<PreparedResource, Vec<String>> {
         let mut all = read(text, &Value::Null).map_err(|e| vec![e.text])?;
         assert_eq!(all.len(), 1);
-        let mut resource = identify(all.remove(0), mesh)?;
-        resource.warnings = validate(&resource)?;
-        Ok(resource)
+        Ok(validate(identify(all.remove(0), mesh)?)?.resource)
     }
 
     fn errors(text: &str) -> Vec<String> {

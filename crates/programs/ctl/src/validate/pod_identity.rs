@@ -1,29 +1,28 @@
 //! Finds a MeshIdentity whose Pods would get no configuration, because a Pod could take the
 //! identity of another namespace. A control plane sees that only when such a Pod connects.
 
-use crate::apply::PreparedResource;
+use crate::apply::ValidResource;
 use ikada_model::{
-    Key, Labels, Resource, decode,
+    Labels,
     kinds::mesh_identity::{MeshIdentity, issuing_specs},
     labels::{self, interpreted::is_chosen_by_pod},
 };
 
 const KUBERNETES: &str = "kubernetes";
 
-pub(super) fn warning(key: &Key, identity: &PreparedResource) -> anyhow::Result<Option<String>> {
-    let decoded = decode::decode(identity.kind, &identity.body)?;
-    let stored = Resource::new(key.clone(), decoded.spec).with_labels(decoded.labels);
-    if !identity.is_object && stored.label(labels::ENV) != Some(KUBERNETES) {
-        return Ok(None);
+pub(super) fn warning(identity: &ValidResource) -> Option<String> {
+    let stored = identity.to_stored();
+    if !identity.resource.is_object && stored.label(labels::ENV) != Some(KUBERNETES) {
+        return None;
     }
 
-    let label = issuing_specs(&stored).iter().find_map(label_chosen_by_pod);
-    Ok(label.map(|label| {
-        format!(
-            "its Pods get no configuration, because any namespace can set the label {label}: make \
-             .Namespace a segment of the path"
-        )
-    }))
+    let label = issuing_specs(&stored)
+        .iter()
+        .find_map(label_chosen_by_pod)?;
+    Some(format!(
+        "its Pods get no configuration, because any namespace can set the label {label}: make \
+         .Namespace a segment of the path"
+    ))
 }
 
 fn label_chosen_by_pod(spec: &MeshIdentity) -> Option<String> {
