@@ -425,7 +425,7 @@ impl Client {
             lasting_warnings,
             etag,
             revision,
-            body: String::from_utf8_lossy(&bytes).into_owned(),
+            body: String::from_utf8(bytes).unwrap_or_else(|error| error.into_utf8_lossy()),
         };
         match (status == StatusCode::UNAUTHORIZED)
             .then(|| self.past_expiry())
