@@ -111,6 +111,11 @@ fn is_patch(kind: Kind) -> bool {
     matches!(kind, Kind::MeshProxyPatch | Kind::ProxyTemplate)
 }
 
+fn has_proxies(world: &World) -> bool {
+    let mut kinds = Kind::all().filter(|kind| kind.descriptor().is_proxy());
+    kinds.any(|kind| world.list(kind).next().is_some())
+}
+
 impl Explainer {
     /// Compares the proxies of two worlds.
     pub fn impact(&self, before: &World, after: &World, scope: &Scope<'_>) -> Impact {
@@ -150,7 +155,8 @@ impl Explainer {
             let kind = change.key().map(|key| key.kind);
             change.before.is_none() && matches!(kind, Some(Kind::Dataplane | Kind::Secret))
         };
-        if keys.is_empty() || (detail == Detail::Drains && changes.iter().all(only_adds)) {
+        let closes_nothing = !has_proxies(before) || changes.iter().all(only_adds);
+        if keys.is_empty() || (detail == Detail::Drains && closes_nothing) {
             let unchanged = Impact {
                 unreachable: (detail == Detail::Everything).then(UnreachableCalls::default),
                 ..Impact::default()

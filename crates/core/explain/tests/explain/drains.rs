@@ -3,6 +3,7 @@
 use crate::{permission, policy, shop, with};
 use ikada_explain::{Explainer, Scope};
 use ikada_listeners::DrainReason;
+use ikada_world::World;
 use serde_json::{Value, json};
 
 const ALL: Scope<'_> = Scope {
@@ -153,4 +154,19 @@ fn a_proxy_without_the_feature_drains_at_every_change() {
     let insight = json!({"type": "DataplaneInsight", "name": "backend-1"});
     let retry = to("MeshRetry", json!({"http": {"numRetries": 2}}));
     check(&[insight], &retry, [Some(DrainReason::Program); 2]);
+}
+
+#[test]
+fn the_first_proxies_drain_nothing_and_are_not_generated() {
+    let before = World::empty();
+    let after = with(&shop(true), [allow(&[client("web")])]);
+
+    let full = Explainer::default().impact(&before, &after, &ALL);
+    let quick = Explainer::default().drains(&before, &after, &ALL);
+
+    assert_eq!(full.proxies.len(), 4);
+    assert!(full.proxies.iter().all(|proxy| proxy.drains.is_empty()));
+    assert!(quick.proxies.is_empty());
+    assert!(quick.changed_proxies().is_complete());
+    assert_eq!(quick.evaluated, 0);
 }
