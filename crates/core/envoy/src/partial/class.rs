@@ -1,6 +1,6 @@
 //! All that the outbounds of a sidecar depend on in the proxy itself.
 
-use super::{RuleSummary, fingerprint, rules::fingerprint_of_items, with_sidecar};
+use super::{ClientOverrides, RuleSummary, fingerprint, with_sidecar};
 use crate::{
     Memo, POLICIES, ProxyContext,
     catalogue::Edition,
@@ -23,15 +23,14 @@ const TUNING_KINDS: [Kind; 3] = [Kind::MeshTimeout, Kind::MeshRetry, Kind::MeshC
 /// The `to` items of one kind that apply to a proxy.
 pub struct KindRules {
     pub summary: Arc<RuleSummary>,
-    /// The fingerprint of the policies that `summary` lacks. They are stronger than those, and say
-    /// the same about every service.
-    pub overrides: u64,
+    /// The policies that `summary` lacks.
+    pub overrides: ClientOverrides,
 }
 
 impl KindRules {
     /// Equal for equal rules.
     pub fn content(&self) -> [u64; 2] {
-        [self.summary.content, self.overrides]
+        [self.summary.content, self.overrides.content]
     }
 }
 
@@ -66,12 +65,12 @@ fn matched_rules(proxy: &ProxyView<'_>) -> MatchedRules {
         if TUNING_KINDS.contains(&policy.kind) {
             let (shared, own) = matching::apart_from_overrides(proxy, policy.kind);
             matched.insert(policy.kind, shared);
-            overrides.extend(own.iter().filter_map(|it| fingerprint_of_items(it)));
+            overrides = own;
         }
 
         rules.push(KindRules {
             summary: RuleSummary::of(proxy, policy, matched.of(policy.kind)),
-            overrides: fingerprint(overrides),
+            overrides: ClientOverrides::of(proxy, &overrides),
         });
     }
     MatchedRules { matched, rules }

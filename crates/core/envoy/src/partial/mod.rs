@@ -9,10 +9,12 @@
 //! that no resource is marked.
 
 mod class;
+mod overrides;
 mod rules;
 mod services;
 
 pub use class::{ClientClass, KindRules};
+pub use overrides::ClientOverrides;
 pub use rules::{RuleSummary, ServiceRules};
 pub use services::{
     ServiceNames, ServiceTraits, service_names, service_traits, services_by_address,

@@ -55,7 +55,7 @@ pub(crate) use reporter::Reporter;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::borrow::Cow;
-pub(crate) use timeout::omit_default_http_timeouts;
+pub(crate) use timeout::{is_omissible_timeout, omit_default_http_timeouts};
 
 /// A kind of policies, and what it does to a proxy.
 pub struct Policy {

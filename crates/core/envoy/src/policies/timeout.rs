@@ -1,4 +1,7 @@
-//! MeshTimeout.
+//! Applies MeshTimeout to listeners, routes and clusters.
+//!
+//! Apart from [`omit_default_http_timeouts`], no field of an outbound depends on two fields of a
+//! conf. Previews rely on that: see [`crate::partial::ClientOverrides`].
 
 use super::{
     OnOutbounds, Outgoing,
@@ -169,6 +172,17 @@ pub(crate) fn omit_default_http_timeouts(item: &mut ClusterItem) {
             ] == defaults
         });
     }
+}
+
+/// Whether [`omit_default_http_timeouts`] may remove this length. `path` is a JSON Pointer.
+pub(crate) fn is_omissible_timeout(path: &str, length: &Value) -> bool {
+    let default = match path {
+        "/idleTimeout" => IDLE,
+        "/http/maxStreamDuration" | "/http/maxConnectionDuration" => 0,
+        _ => return false,
+    };
+    let parsed = length.as_str().and_then(|it| GoDuration::parse(it).ok());
+    or(parsed, default) == seconds(default)
 }
 
 /// The conf of all traffic to an inbound: the zero conf when there are no rules, `None` when every

@@ -187,14 +187,17 @@ impl EditionServices {
 
     fn classes(
         &mut self,
-        zones: &[Zone; 2],
+        inputs: &PlanInputs<'_>,
         class: &ClassChange,
         proxy: &Resource,
     ) -> Option<&ServiceClasses> {
-        let list = self.list(zones, class, proxy)?;
+        let list = self.list(inputs.zones, class, proxy)?;
+        let keeps_traits = inputs.changes_only(is_target_ref_policy)
+            && class.before.edition == class.after.edition;
+
         let entry = self.classes.entry(editions(class));
         entry
-            .or_insert_with(|| ServiceClasses::of(zones, proxy, &list))
+            .or_insert_with(|| ServiceClasses::of(inputs.zones, proxy, &list, keeps_traits))
             .as_ref()
     }
 }
@@ -274,6 +277,17 @@ impl<'a> PlanInputs<'a> {
 
     fn has_any(&self, kind: Kind) -> bool {
         self.zones.iter().any(|zone| zone.world.has_any(kind, ""))
+    }
+
+    /// Equal for classes whose outbounds change alike.
+    fn fingerprint_of_change(&self, class: &ClassChange) -> [u64; 2] {
+        // Another kind can add a route or a cluster, which then shows all timeouts of its client.
+        // A patch can copy any of them.
+        if self.changes_only(|kind| kind == Kind::MeshTimeout) && !self.likeness.has_patches {
+            class.fingerprint_of_timeout_change()
+        } else {
+            class.fingerprint(|_| true)
+        }
     }
 
     /// Divides the groups by what may change in their own resources.
@@ -408,7 +422,7 @@ impl<'a> ClassPlanner<'_, 'a> {
         }
 
         let key = (
-            class.fingerprint(|_| true),
+            inputs.fingerprint_of_change(&class),
             own,
             (inputs.shows_content)(&first.key),
         );
@@ -446,7 +460,7 @@ impl<'a> ClassPlanner<'_, 'a> {
             let for_everyone = if inputs.changes_only(is_target_ref_policy) {
                 Some(BTreeSet::new())
             } else if inputs.changes_only(is_policy_or_service) {
-                let classes = self.services.classes(inputs.zones, class, proxy);
+                let classes = self.services.classes(inputs, class, proxy);
                 classes.map(|it| it.changed.clone())
             } else {
                 None
@@ -491,22 +505,20 @@ impl<'a> ClassPlanner<'_, 'a> {
     }
 
     fn choose_samples(&mut self) {
-        let PlanInputs {
-            zones, deadline, ..
-        } = *self.inputs;
+        let inputs = self.inputs;
         let mut known = HashMap::new();
 
         for step in self
             .plan
             .iter_mut()
-            .take_while(|_| Instant::now() < deadline)
+            .take_while(|_| Instant::now() < inputs.deadline)
         {
             if let PlannedComparison::Class(step) = step
                 && step.changed_names().len() > 1
                 && !step.changes_affinity()
-                && let Some(classes) = self
-                    .services
-                    .classes(zones, &step.class, step.members[0][0])
+                && let Some(classes) =
+                    self.services
+                        .classes(inputs, &step.class, step.members[0][0])
             {
                 let samples = known
                     .entry(step.class.fingerprint_of_services())

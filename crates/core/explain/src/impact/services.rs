@@ -3,7 +3,8 @@
 
 use crate::zone::Zone;
 use ikada_envoy::partial::{
-    ClientClass, KindRules, ServiceNames, ServiceRules, fingerprint, service_names, service_traits,
+    ClientClass, ClientOverrides, KindRules, ServiceNames, ServiceRules, fingerprint,
+    service_names, service_traits,
 };
 use ikada_model::{Dataplane, Kind, Resource, dataplane::addresses::AddressRecord};
 use ikada_policy::deadline;
@@ -92,9 +93,19 @@ pub(super) struct ServiceClasses {
 }
 
 impl ServiceClasses {
-    pub(super) fn of(zones: &[Zone; 2], proxy: &Resource, list: &ServiceList) -> Option<Self> {
+    /// With `keeps_traits`, the services of the second world are known to be those of the first.
+    pub(super) fn of(
+        zones: &[Zone; 2],
+        proxy: &Resource,
+        list: &ServiceList,
+        keeps_traits: bool,
+    ) -> Option<Self> {
         let before = zones[0].in_parts(proxy, service_traits)?;
-        let after = zones[1].in_parts(proxy, service_traits)?;
+        let after = if keeps_traits {
+            &before
+        } else {
+            &zones[1].in_parts(proxy, service_traits)?
+        };
 
         let patched = list.named_by_patches(&zones[1], proxy.mesh());
 
@@ -163,12 +174,27 @@ impl ClassChange {
         [&self.before, &self.after].map(|class| class.fingerprint(has_kind))
     }
 
+    /// Equal for classes whose outbounds change alike, if a change has only MeshTimeouts.
+    pub(super) fn fingerprint_of_timeout_change(&self) -> [u64; 2] {
+        let timeouts = self
+            .kinds()
+            .find(|[rules, _]| rules.summary.kind == Kind::MeshTimeout)
+            .map(|[old, new]| {
+                let overrides =
+                    ClientOverrides::fingerprint_of_timeout_change(&old.overrides, &new.overrides);
+                [old.summary.content, new.summary.content, overrides]
+            });
+
+        let other_kinds = self.fingerprint(|kind| kind != Kind::MeshTimeout);
+        other_kinds.map(|side| fingerprint((side, timeouts)))
+    }
+
     /// Equal for classes that have the same [changed services](Self::changed_services) and the same
     /// [samples](Self::samples). These do not depend on what the overrides say.
     pub(super) fn fingerprint_of_services(&self) -> u64 {
         let kinds = self.kinds().map(|[old, new]| {
             let contents = [old, new].map(|rules| rules.summary.content);
-            (contents, old.overrides == new.overrides)
+            (contents, old.overrides.content == new.overrides.content)
         });
         fingerprint((
             [&self.before.edition, &self.after.edition],
@@ -205,7 +231,7 @@ impl ClassChange {
             .changed_kinds()
             .filter(|[it, _]| has_kind(it.summary.kind))
         {
-            let has_same_overrides = old.overrides == new.overrides;
+            let has_same_overrides = old.overrides.content == new.overrides.content;
             let [old, new] = [&old.summary, &new.summary];
             if !has_same_overrides || old.for_mesh.content != new.for_mesh.content {
                 return ChangedServices::All;

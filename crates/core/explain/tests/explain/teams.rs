@@ -288,7 +288,7 @@ fn request_timeout(number: usize, length: &str) -> Value {
 }
 
 #[test]
-fn a_large_answer_generates_one_client_for_each_team_with_other_timeouts() {
+fn a_large_answer_generates_one_client_for_teams_whose_own_timeouts_stay() {
     let before = company(20, timeouts_of(20));
     let after = with(&before, (0..10).map(|it| request_timeout(it, "9s")));
 
@@ -296,7 +296,85 @@ fn a_large_answer_generates_one_client_for_each_team_with_other_timeouts() {
 
     assert!(impact.is_complete());
     assert_eq!(impact.proxies.len(), 20 * INSTANCES);
-    assert_eq!(impact.evaluated, 20 / TEAM_SIZE);
+    assert_eq!(impact.evaluated, 1);
+}
+
+fn team_policy(kind: &str, team: usize, conf: Value) -> Value {
+    let name = format!("t{team}");
+    let ends = [selector("team", name.clone()), json!({"kind": "Mesh"})];
+    outbound_policy(kind, &name, ends, conf)
+}
+
+/// Each changed field of each proxy, with its values.
+fn changed_fields(impact: &Impact) -> BTreeSet<String> {
+    assert!(impact.is_complete(), "{impact:?}");
+
+    let mut lines = BTreeSet::new();
+    for proxy in &impact.proxies {
+        for change in proxy.changes.iter().map(|at| &impact.changes[*at]) {
+            lines.insert(format!("{}: {change:?}", proxy.id.name));
+        }
+        lines.insert(format!("{}: {:?}", proxy.id.name, proxy.drains));
+    }
+    lines
+}
+
+#[test]
+fn each_team_is_shown_the_timeouts_that_its_whole_proxies_have() {
+    let request = |length: &str| json!({"http": {"requestTimeout": length}});
+    let timeout = |team: usize, conf: Value| team_policy("MeshTimeout", team, conf);
+    let breaker = |team: usize| {
+        let conf = json!({"connectionLimits": {"maxConnections": 512}});
+        team_policy("MeshCircuitBreaker", team, conf)
+    };
+    let mut shadow = timeout(4, request("7s"));
+    shadow["labels"] = json!({"kuma.io/effect": "shadow"});
+    let before = company(
+        12,
+        [
+            timeout(0, json!({"idleTimeout": "10m"})),
+            timeout(1, json!({"idleTimeout": "20m"})),
+            timeout(2, request("8s")),
+            timeout(3, request("9s")),
+            shadow,
+            breaker(0),
+            breaker(1),
+        ],
+    );
+
+    let mesh = json!({"kind": "Mesh"});
+    let http = json!({"requestTimeout": "9s", "maxStreamDuration": "1m"});
+    let conf = json!({"connectionTimeout": "3s", "idleTimeout": "10m", "http": http});
+    let for_all = outbound_policy("MeshTimeout", "all", [mesh.clone(), mesh], conf);
+    let matches = json!([{"path": {"type": "PathPrefix", "value": "/api"}}]);
+    let to = json!([{"targetRef": service(0), "rules": [{"matches": matches, "default": {}}]}]);
+    let route = policy("MeshHTTPRoute", "api", json!({"to": to}));
+
+    let further = |team: usize| {
+        let mut second = timeout(team, request("8s"));
+        second["name"] = format!("further-{team}").into();
+        second
+    };
+
+    let whole = Explainer {
+        generates_whole: true,
+        ..explainer(usize::MAX)
+    };
+    // With these limits an answer shares clients, and still lists every service.
+    for (max_listed_pairs, written) in [
+        (100, vec![request_timeout(0, "9s")]),
+        (100, vec![for_all]),
+        (100, vec![route, request_timeout(0, "9s")]),
+        (30, vec![further(0), further(1)]),
+        (30, [2, 3].map(|it| timeout(it, request("30s"))).to_vec()),
+    ] {
+        let after = with(&before, written);
+
+        let actual = changed_fields(&explainer(max_listed_pairs).impact(&before, &after, &ALL));
+
+        assert!(!actual.is_empty());
+        assert_eq!(actual, changed_fields(&whole.impact(&before, &after, &ALL)));
+    }
 }
 
 #[test]
