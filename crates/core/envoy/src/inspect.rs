@@ -14,6 +14,7 @@ pub fn config_view(resources: &[Generated]) -> Result<Value, JsonError> {
     let is_shown =
         |r: &&Generated| r.type_url != type_urls::SECRET || !r.name.starts_with("kri_mid_");
     for r in resources.iter().filter(is_shown) {
+        ikada_policy::deadline::check();
         let of_type = types
             .entry(r.type_url)
             .or_insert_with(|| Value::Object(Map::new()));
@@ -21,7 +22,9 @@ pub fn config_view(resources: &[Generated]) -> Result<Value, JsonError> {
             of_type.insert(r.name.to_string(), to_value(r.type_url, &r.bytes)?);
         }
     }
-    Ok(json!({ "xds": types }))
+
+    // `json!` would copy the whole tree.
+    Ok(Value::from_iter([("xds", Value::Object(types))]))
 }
 
 /// JSON Patch (RFC 6902) from `before` to `after`. Every removal is preceded by a `test` and says
@@ -95,7 +98,52 @@ fn alike(a: &Value, b: &Value) -> bool {
 /// Above this many pairs a list is compared element by element.
 const MAX_PAIRS: usize = 1 << 20;
 
-/// Indices of a longest common subsequence.
+/// The result of Myers' algorithm, run from the ends of two lists. It compares about as many pairs
+/// as the lists' length times their differences.
+struct EditTable {
+    /// For a number of removals and one of additions, the most elements that they can keep.
+    kept: Vec<u32>,
+    width: usize,
+    /// How many elements a longest common subsequence has.
+    longest: usize,
+}
+
+impl EditTable {
+    fn new(a: &[Value], b: &[Value]) -> EditTable {
+        let width = b.len() + 1;
+        let mut table = EditTable {
+            kept: vec![0; (a.len() + 1) * width],
+            width,
+            longest: 0,
+        };
+
+        for edits in 0..=a.len() + b.len() {
+            for removals in edits.saturating_sub(b.len())..=edits.min(a.len()) {
+                let additions = edits - removals;
+                let by_removal = removals.checked_sub(1).map(|it| table.kept(it, additions));
+                let by_addition = additions.checked_sub(1).map(|it| table.kept(removals, it));
+                let mut kept = by_removal.max(by_addition).unwrap_or(0);
+
+                let rest_a = a[..a.len().saturating_sub(kept + removals)].iter().rev();
+                let rest_b = b[..b.len().saturating_sub(kept + additions)].iter().rev();
+                kept += rest_a.zip(rest_b).take_while(|(v, w)| v == w).count();
+                table.kept[removals * width + additions] = kept as u32;
+
+                if kept + removals >= a.len() && kept + additions >= b.len() {
+                    table.longest = kept;
+                    return table;
+                }
+            }
+        }
+        table
+    }
+
+    fn kept(&self, removals: usize, additions: usize) -> usize {
+        self.kept[removals * self.width + additions] as usize
+    }
+}
+
+/// Indices of a longest common subsequence. Where there are several, it removes before it adds.
 fn common(a: &[Value], b: &[Value]) -> Vec<(usize, usize)> {
     if a.len().saturating_mul(b.len()) > MAX_PAIRS {
         return (0..a.len().min(b.len()))
@@ -103,27 +151,21 @@ fn common(a: &[Value], b: &[Value]) -> Vec<(usize, usize)> {
             .map(|i| (i, i))
             .collect();
     }
-    // longest[i][j]: length of a common subsequence of a[i..] and b[j..].
-    let width = b.len() + 1;
-    let mut longest = vec![0u32; (a.len() + 1) * width];
-    for (i, v) in a.iter().enumerate().rev() {
-        for (j, w) in b.iter().enumerate().rev() {
-            longest[i * width + j] = if v == w {
-                longest[(i + 1) * width + j + 1] + 1
-            } else {
-                longest[(i + 1) * width + j].max(longest[i * width + j + 1])
-            };
-        }
-    }
+
+    let table = EditTable::new(a, b);
     let mut i = 0;
     let mut j = 0;
     let mut out = Vec::new();
-    while i < a.len() && j < b.len() {
+    while out.len() < table.longest {
+        let to_keep = table.longest - out.len();
+        let removals = a.len() - i - to_keep;
+        let additions = b.len() - j - to_keep;
+
         if a[i] == b[j] {
             out.push((i, j));
             i += 1;
             j += 1;
-        } else if longest[(i + 1) * width + j] >= longest[i * width + j + 1] {
+        } else if removals > 0 && table.kept(removals - 1, additions) >= to_keep {
             i += 1;
         } else {
             j += 1;
@@ -148,6 +190,7 @@ fn escape(key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::{collection::vec, prelude::*};
 
     fn ops(before: Value, after: Value) -> Vec<(String, String)> {
         let text = |op: &Value, k: &str| {
@@ -207,5 +250,46 @@ mod tests {
             ops(json!([1, 2, 3]), json!([2, 4])),
             [op("remove", "/0"), op("remove", "/1"), op("add", "/1")]
         );
+    }
+
+    fn common_by_all_pairs(a: &[Value], b: &[Value]) -> Vec<(usize, usize)> {
+        // The length of a longest common subsequence of a[i..] and b[j..].
+        let mut longest = vec![vec![0; b.len() + 1]; a.len() + 1];
+        for (i, v) in a.iter().enumerate().rev() {
+            for (j, w) in b.iter().enumerate().rev() {
+                longest[i][j] = if v == w {
+                    longest[i + 1][j + 1] + 1
+                } else {
+                    longest[i + 1][j].max(longest[i][j + 1])
+                };
+            }
+        }
+
+        let mut i = 0;
+        let mut j = 0;
+        let mut out = Vec::new();
+        while i < a.len() && j < b.len() {
+            if a[i] == b[j] {
+                out.push((i, j));
+                i += 1;
+                j += 1;
+            } else if longest[i + 1][j] >= longest[i][j + 1] {
+                i += 1;
+            } else {
+                j += 1;
+            }
+        }
+        out
+    }
+
+    fn list() -> impl Strategy<Value = Vec<Value>> {
+        vec((0u8..4).prop_map(Value::from), 0..16)
+    }
+
+    proptest! {
+        #[test]
+        fn lists_keep_the_same_elements_as_by_comparing_all_pairs(a in list(), b in list()) {
+            prop_assert_eq!(common(&a, &b), common_by_all_pairs(&a, &b));
+        }
     }
 }
