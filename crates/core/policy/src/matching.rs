@@ -5,10 +5,12 @@ use crate::{
     http_route::RULE_MATCHES_HASH_TAG,
     http_route::{item_conf, matches_hash},
     inbound::inbound_rules,
-    order, permission,
+    order::{self, PolicyRank},
+    permission,
     resource::resource_rules,
     rules::{
-        ClientRules, InboundKey, InboundRule, ListenerKey, Matched, SubsetRule, ToRules, TypedMatch,
+        ClientRules, InboundKey, InboundRule, ListenerKey, Matched, SubsetRule, SubsetRules,
+        ToRules, TypedMatch,
     },
     scope::PolicyScope,
     select::{Proxy, Selection, route_by_display_name, tags_match},
@@ -54,13 +56,15 @@ pub trait RuleSource {
     fn to(&self, policies: &[&Arc<Resource>], what: Outgoing) -> Built<ToRules>;
 }
 
-/// Whose outgoing traffic; the one difference is in the words of a warning.
+/// Whose outgoing traffic. For [`Build`], the one difference is in the words of a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outgoing {
     /// A sidecar's.
     To,
-    /// A builtin gateway's.
-    Gateway,
+    /// That of a builtin gateway's port.
+    GatewayPort,
+    /// That of one host name on such a port.
+    GatewayHost,
 }
 
 /// Rules and what could not be made of them.
@@ -254,7 +258,7 @@ pub fn match_with<'a>(
                         .iter()
                         .map(|flaw| format!("{}: {flaw}", policy.key)),
                 );
-                selected.push((policy, spec, s));
+                selected.push((policy, PolicyRank::new(policy, &spec.target_ref), s));
             }
             Err(e) => t.warnings.push(unresolved(&e.to_string())),
         }
@@ -267,9 +271,7 @@ pub fn match_with<'a>(
             push_once(by_hostname.entry(l.clone()).or_default(), policy);
         }
     }
-    let selected = order::stable_sort(selected, |a, b| {
-        order::policies((a.0, &a.1.target_ref), (b.0, &b.1.target_ref))
-    });
+    let selected = order::stable_sort(selected, |(_, a, _), (_, b, _)| a.compare(b));
     let Some(info) = selected
         .first()
         .and_then(|(p, ..)| p.kind().descriptor().policy)
@@ -319,14 +321,12 @@ pub fn match_with<'a>(
         let all: Vec<&Arc<Resource>> = t.policies.iter().collect();
         t.to = source.to(&all, Outgoing::To).noted(&mut warnings);
         for (k, p) in by_listener {
-            t.gateway
-                .by_listener
-                .insert(k, source.to(&p, Outgoing::Gateway).noted(&mut warnings));
+            let rules = source.to(&p, Outgoing::GatewayPort).noted(&mut warnings);
+            t.gateway.by_listener.insert(k, rules);
         }
         for (k, p) in by_hostname {
-            t.gateway
-                .by_listener_and_hostname
-                .insert(k, source.to(&p, Outgoing::Gateway).noted(&mut warnings));
+            let rules = source.to(&p, Outgoing::GatewayHost).noted(&mut warnings);
+            t.gateway.by_listener_and_hostname.insert(k, rules);
         }
     }
     if !info.from && !info.to && !info.rules {
@@ -440,6 +440,16 @@ fn or_warn<T: Default>(
 }
 
 impl Build<'_> {
+    /// [`RuleSource::to`] without the rules for real resources.
+    pub fn to_tags(&self, policies: &[&Arc<Resource>], what: Outgoing) -> Built<ToRules> {
+        let mut warnings = Vec::new();
+        let rules = ToRules {
+            subset: self.rules_by_tags(policies, what, &mut warnings),
+            resource: BTreeMap::new(),
+        };
+        Built::of(rules, warnings)
+    }
+
     fn client_rules(&self, policies: &[&Arc<Resource>], warnings: &mut Vec<String>) -> ClientRules {
         let mut items = Vec::new();
         for policy in policies {
@@ -475,6 +485,18 @@ impl Build<'_> {
         what: Outgoing,
         warnings: &mut Vec<String>,
     ) -> ToRules {
+        ToRules {
+            subset: self.rules_by_tags(policies, what, warnings),
+            resource: resource_rules(self.world, policies.iter().copied()),
+        }
+    }
+
+    fn rules_by_tags(
+        &self,
+        policies: &[&Arc<Resource>],
+        what: Outgoing,
+        warnings: &mut Vec<String>,
+    ) -> SubsetRules {
         let mut items = Vec::new();
         for policy in policies {
             let Some(spec) = policy.view::<PolicySpec>() else {
@@ -518,17 +540,13 @@ impl Build<'_> {
         }
         let what = match what {
             Outgoing::To => "To",
-            Outgoing::Gateway => "Gateway",
+            Outgoing::GatewayPort | Outgoing::GatewayHost => "Gateway",
         };
-        let subset = or_warn(
+        or_warn(
             what,
             subset::when_needed(items, self.options.disable_cliques),
             warnings,
-        );
-        ToRules {
-            subset,
-            resource: resource_rules(self.world, policies.iter().copied()),
-        }
+        )
     }
 
     /// Items of a policy on a MeshHTTPRoute: one for each of its rules and each own item. `None`:

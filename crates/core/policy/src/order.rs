@@ -1,22 +1,85 @@
 //! Precedence of policies and of their items, weakest first.
 
-use crate::spec::role;
+use crate::spec::{Role, role};
 use ikada_model::{Resource, TargetRef, TargetRefKind, labels};
 use std::cmp::Ordering;
 
+/// What the precedence of a policy depends on. A long list is sorted by these, so that the labels
+/// of each policy are read once.
+#[derive(Clone, Copy)]
+pub(crate) struct PolicyRank<'a> {
+    is_lowest: bool,
+    target: &'a TargetRef,
+    origin: u8,
+    role: Role,
+    name: &'a str,
+}
+
+impl<'a> PolicyRank<'a> {
+    pub(crate) fn new(policy: &'a Resource, target: &'a TargetRef) -> Self {
+        PolicyRank {
+            is_lowest: is_lowest(policy),
+            target,
+            origin: origin(policy),
+            role: role(policy),
+            name: policy.display_name(),
+        }
+    }
+
+    /// See [`policies`].
+    pub(crate) fn compare(&self, other: &Self) -> Ordering {
+        self.compare_top_level(other)
+            .then_with(|| gateway_tags(self.target, other.target))
+            .then_with(|| self.role.cmp(&other.role))
+            .then_with(|| self.compare_names(other))
+    }
+
+    /// Compares a `to` item of this policy with one of another, for real resources.
+    pub(crate) fn compare_to_items(
+        &self,
+        item: &TargetRef,
+        other: &Self,
+        other_item: &TargetRef,
+    ) -> Ordering {
+        self.compare_top_level(other)
+            .then_with(|| self.role.cmp(&other.role))
+            .then_with(|| item.kind.cmp(&other_item.kind))
+            .then_with(|| match (item.kind, other_item.kind) {
+                (TargetRefKind::MeshService, TargetRefKind::MeshService) => {
+                    has_section(item).cmp(&has_section(other_item))
+                }
+                _ => Ordering::Equal,
+            })
+            .then_with(|| self.compare_names(other))
+    }
+
+    fn compare_top_level(&self, other: &Self) -> Ordering {
+        other
+            .is_lowest
+            .cmp(&self.is_lowest)
+            .then_with(|| self.target.kind.cmp(&other.target.kind))
+            .then_with(|| dataplane_selectors(self.target, other.target))
+            .then_with(|| self.origin.cmp(&other.origin))
+    }
+
+    /// The first name in byte order is the strongest.
+    fn compare_names(&self, other: &Self) -> Ordering {
+        other.name.cmp(self.name)
+    }
+}
+
 /// Policies: keys 1 to 5 and 7.
 pub fn policies(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering {
-    top_level(a, b)
-        .then_with(|| gateway_tags(a.1, b.1))
-        .then_with(|| role(a.0).cmp(&role(b.0)))
-        .then_with(|| names(a.0, b.0))
+    PolicyRank::new(a.0, a.1).compare(&PolicyRank::new(b.0, b.1))
 }
 
 /// Items of inbound lists: as policies, without the gateway key.
 pub fn inbound_items(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering {
-    top_level(a, b)
-        .then_with(|| role(a.0).cmp(&role(b.0)))
-        .then_with(|| names(a.0, b.0))
+    let a = PolicyRank::new(a.0, a.1);
+    let b = PolicyRank::new(b.0, b.1);
+    a.compare_top_level(&b)
+        .then_with(|| a.role.cmp(&b.role))
+        .then_with(|| a.compare_names(&b))
 }
 
 /// Items of `to` for real resources: (policy, top level, item).
@@ -24,39 +87,26 @@ pub fn to_items(
     a: (&Resource, &TargetRef, &TargetRef),
     b: (&Resource, &TargetRef, &TargetRef),
 ) -> Ordering {
-    top_level((a.0, a.1), (b.0, b.1))
-        .then_with(|| role(a.0).cmp(&role(b.0)))
-        .then_with(|| a.2.kind.cmp(&b.2.kind))
-        .then_with(|| match (a.2.kind, b.2.kind) {
-            (TargetRefKind::MeshService, TargetRefKind::MeshService) => {
-                has_section(a.2).cmp(&has_section(b.2))
-            }
-            _ => Ordering::Equal,
-        })
-        .then_with(|| names(a.0, b.0))
+    PolicyRank::new(a.0, a.1).compare_to_items(a.2, &PolicyRank::new(b.0, b.1), b.2)
 }
 
 /// Whether each item of the first policy loses to each of the second, wherever they meet.
 pub(crate) fn is_always_weaker(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> bool {
-    top_level(a, b).is_lt()
+    PolicyRank::new(a.0, a.1)
+        .compare_top_level(&PolicyRank::new(b.0, b.1))
+        .is_lt()
 }
 
-fn top_level(a: (&Resource, &TargetRef), b: (&Resource, &TargetRef)) -> Ordering {
-    let by_dataplane = || match (a.1.kind, b.1.kind) {
-        (TargetRefKind::Dataplane, TargetRefKind::Dataplane) => {
-            let how = match (selects_by(a.1), selects_by(b.1)) {
-                (Some(x), Some(y)) => x.cmp(&y),
-                _ => Ordering::Equal,
-            };
-            how.then_with(|| has_section(a.1).cmp(&has_section(b.1)))
-        }
+fn dataplane_selectors(a: &TargetRef, b: &TargetRef) -> Ordering {
+    if a.kind != TargetRefKind::Dataplane || b.kind != TargetRefKind::Dataplane {
+        return Ordering::Equal;
+    }
+
+    let how = match (selects_by(a), selects_by(b)) {
+        (Some(x), Some(y)) => x.cmp(&y),
         _ => Ordering::Equal,
     };
-    is_lowest(b.0)
-        .cmp(&is_lowest(a.0))
-        .then_with(|| a.1.kind.cmp(&b.1.kind))
-        .then_with(by_dataplane)
-        .then_with(|| origin(a.0).cmp(&origin(b.0)))
+    how.then_with(|| has_section(a).cmp(&has_section(b)))
 }
 
 /// Whether a policy yields to all others, whatever it selects.
@@ -92,11 +142,6 @@ fn gateway_tags(a: &TargetRef, b: &TargetRef) -> Ordering {
         (TargetRefKind::MeshGateway, TargetRefKind::MeshGateway) => a.tags.len().cmp(&b.tags.len()),
         _ => Ordering::Equal,
     }
-}
-
-/// Reverse: the first name in byte order is the strongest.
-fn names(a: &Resource, b: &Resource) -> Ordering {
-    b.display_name().cmp(a.display_name())
 }
 
 /// Stable sort that takes any comparison. The precedence is not transitive where `kind: Dataplane`

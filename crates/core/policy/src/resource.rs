@@ -5,7 +5,7 @@ use crate::{
     http_route::conf_list,
     http_route::{hashes, item_conf},
     inheritance::{self, MemberItem},
-    order,
+    order::{self, PolicyRank},
     rules::{ResourceRule, RuleOrigin},
     select::{kri_of_ref, labels_match},
     spec::{PolicySpec, producer_zone},
@@ -259,22 +259,24 @@ pub fn sorted_to_entries<'a>(
         else {
             continue;
         };
+
+        let rank = PolicyRank::new(policy, &spec.target_ref);
         for (index, item) in spec.to.iter().enumerate() {
-            entries.push(ToEntry {
+            let entry = ToEntry {
                 policy,
                 spec,
                 index,
                 target: &item.target_ref,
                 conf: item_conf(policy.kind(), item),
-            });
+            };
+            entries.push((rank, entry));
         }
     }
-    order::stable_sort(entries, |a, b| {
-        order::to_items(
-            (a.policy, &a.spec.target_ref, a.target),
-            (b.policy, &b.spec.target_ref, b.target),
-        )
-    })
+
+    let sorted = order::stable_sort(entries, |(rank, entry), (other_rank, other)| {
+        rank.compare_to_items(entry.target, other_rank, other.target)
+    });
+    sorted.into_iter().map(|(_, entry)| entry).collect()
 }
 
 /// The confs of a MeshMultiZoneService's inherited routes, by the indices of their entries.

@@ -419,7 +419,11 @@ impl Remembered for InboundRulesKey {
 
 /// What they say about destinations.
 #[derive(PartialEq, Eq, Hash)]
-struct ToRulesKey(Policies, Outgoing);
+struct ToRulesKey {
+    policies: Policies,
+    /// It has no rules for real resources.
+    has_only_tags: bool,
+}
 
 impl Remembered for ToRulesKey {
     type Value = Built<ToRules>;
@@ -428,7 +432,7 @@ impl Remembered for ToRulesKey {
     fn weight(&self, built: &Built<ToRules>) -> usize {
         // The rules for legacy destinations are merged at their first use, so they are estimated.
         let text: usize = self
-            .0
+            .policies
             .iter()
             .map(|ByPtr(policy)| policy.spec.text().len())
             .sum();
@@ -436,7 +440,9 @@ impl Remembered for ToRulesKey {
         weight::PER_BYTE_OF_JSON * text + rules.sum::<usize>() + weight::of_hashed(&built.warnings)
     }
     fn is_superseded(&self, world: &World) -> bool {
-        self.0.iter().any(|policy| policy.is_replaced_in(world))
+        self.policies
+            .iter()
+            .any(|policy| policy.is_replaced_in(world))
     }
 }
 
@@ -530,15 +536,25 @@ impl RuleSource for Source<'_, '_> {
             .memo
             .intern(InboundRulesKey(key), || self.build().inbound(&policies))
     }
+    /// Generation reads no warnings, so a gateway and its ports share the rules of the same
+    /// policies. It looks up only tags in the rules of a host name.
     fn to(&self, policies: &[&Arc<Resource>], what: Outgoing) -> Built<ToRules> {
         let (policies, key) = speaking(policies, |s| self.has_to && !s.to.is_empty());
-        let made = self
-            .mesh_view
-            .remembered(ToRulesKey(key, what), |mesh_view| {
-                policies.iter().for_each(|p| note_references(mesh_view, p));
-                note_inheritance(mesh_view, &policies);
-                Ok(self.build().to(&policies, what))
-            });
+        let has_only_tags = what == Outgoing::GatewayHost;
+        let key = ToRulesKey {
+            policies: key,
+            has_only_tags,
+        };
+
+        let made = self.mesh_view.remembered(key, |mesh_view| {
+            policies.iter().for_each(|p| note_references(mesh_view, p));
+            note_inheritance(mesh_view, &policies);
+            Ok(if has_only_tags {
+                self.build().to_tags(&policies, what)
+            } else {
+                self.build().to(&policies, Outgoing::To)
+            })
+        });
         made.unwrap_or_default()
     }
 }
