@@ -13,8 +13,9 @@ impl Explainer {
         let is_input = |kind: &Kind| !kind.is_target_ref_policy() && !kind.descriptor().insight;
         let inputs = Vec::from_iter(Kind::all().filter(is_input));
 
-        // The caches of a global's zones follow their views. No zone has the empty name.
-        let cache = self.cache.lend(own_zone.unwrap_or_default(), world);
+        // A zone's caches follow its view and its previews, and are dropped with a large memo. No
+        // zone has the empty name.
+        let cache = self.cache.lend("", world);
         cache.follow(world, &self.settings);
         cache.index(mesh, &inputs, || Directory::of(world, mesh, own_zone))
     }
