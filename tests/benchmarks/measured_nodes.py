@@ -71,6 +71,9 @@ class MeasuredNode(Node):
     def proxies(self) -> int:
         return int(json.loads(read(f"{self.diagnostics}/propagation?last=1"))["proxies"])
 
+    def reset_peak_memory(self) -> None:
+        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
+
     def disk_bytes(self) -> int:
         total = 0
         for path in self.data.rglob("*"):
@@ -174,6 +177,9 @@ class Nodes(list[MeasuredNode]):
 
     def anonymous_bytes(self) -> int:
         return sum(resident_bytes(node, "RssAnon") for node in self)
+
+    def largest_mib(self) -> float:
+        return max(map(resident_bytes, self)) / MIB
 
     def settle(self, seconds: float, background: float = 0) -> None:
         """Waits until the nodes are quiet but for `background` cores, for at most this long."""

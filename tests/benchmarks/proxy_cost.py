@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from .load_generator import LoadGenerator
 from .measured_nodes import MIB, Nodes
+from .sizing import Rest
 
 # A change is not repeated once its row has taken this many seconds.
 ROW_SECONDS = 12
@@ -49,6 +50,7 @@ class Costs:
         self.added = 0
         self.before_growth = Reading()
         self.memory_without_proxies = 0
+        self.rest_without_proxies = Rest(0, 0)
         # The nodes use this much each second when no step runs.
         self.background_cpu = 0.0
         self.background_bytes = 0.0
@@ -75,10 +77,16 @@ class Costs:
     def without_proxies(self, is_empty: bool) -> str:
         self.generator.status()
         self.nodes.settle(30)
-        if not is_empty:
-            time.sleep(REST)
+        before = self.read()
+        time.sleep(1 if is_empty else REST)
+        used = self.read() - before
+
+        rest = self.rest_without_proxies = Rest(used.cpu / used.seconds, self.nodes.largest_mib())
         self.memory_without_proxies = self.nodes.anonymous_bytes()
-        return f"{self.memory_without_proxies / MIB:,.0f} MiB of anonymous memory"
+        return (
+            f"{self.memory_without_proxies / MIB:,.0f} MiB of anonymous memory; "
+            f"{rest.cores:.3f} cores for all"
+        )
 
     def begin_growth(self, proxies: int) -> None:
         self.added = proxies - self.proxies

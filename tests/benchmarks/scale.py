@@ -3,16 +3,17 @@ size.
 
 The rows "each proxy" divide the cost for all nodes by the number of proxies. `--only costs`
 measures just those, and `--nodes 1 --sizes 1000` does so for one node. `--only mesh-wide`
-waits for no batch, and so cannot subtract the background. `--only capacity` measures what the size
-of a node follows from: the steady CPU and memory, and the loss of the leader. Storms of
-reconnects need root, and are in `tests.benchmarks.storms`.
+waits for no batch, and so cannot subtract the background. `--only capacity` measures the steady CPU
+and memory and the loss of the leader, and prints the sizing formulas that follow from them. Storms
+of reconnects need root, and are in `tests.benchmarks.storms`.
 
 If the limit of open files is too low, several proxies share a connection. Each still has its own
 stream, certificate and pings, but the nodes save the handshakes and buffers of the others.
 
 A step that fails is reported, and the run goes on. The first size must fit into the memory. A later
 one that would not fit into the memory or the time is reduced, and the run ends at once if it
-reaches either limit. The exit code is 1 if a step has failed or was cut short.
+reaches either limit or gets a signal. Its rows so far are kept, and that of the step that was cut
+short has its last progress. The exit code is 1 if a step has failed or was cut short.
 """
 
 import argparse
@@ -35,7 +36,8 @@ from tests.system.harness import PROGRAMS, Failure, Json, Process, memory_bytes,
 
 from .load_generator import LoadGenerator, proxies_per_connection
 from .measured_nodes import MIB, CpuMeter, Nodes, read, resident_bytes
-from .proxy_cost import Costs
+from .proxy_cost import REST, Costs
+from .sizing import Move, Rest, formulas
 
 MESH = "/meshes/default"
 GIB = 1 << 30
@@ -45,6 +47,7 @@ STEP_LIMIT = 1200
 STALL_LIMIT = 600
 # A step prints its progress at this interval, in seconds.
 PROGRESS = 20
+SIGNALS = (signal.SIGINT, signal.SIGTERM)
 # A service of the installed mesh has at least this many instances, including the proxies.
 INSTANCES = 3
 # The least KiB that a node needs for each service and for each proxy of the mesh, and that all
@@ -114,6 +117,9 @@ def scenario(options: argparse.Namespace) -> Json:
     }
     if options.generator:
         installed["generator"] = options.generator
+    elif options.only == ["capacity"]:
+        # One proxy connects first, so that the memory without proxies includes a catalogue.
+        installed["adoptGenerator"] = True
     return common | {"installed": installed}
 
 
@@ -133,7 +139,12 @@ class Run:
         has_churn = self.is_installed and options.churn > 0
         self.costs = Costs(self.nodes, self.generator, has_churn, options.times, self.timeout)
         self.step = "start"
+        self.step_began = time.monotonic()
         self.progress_at = time.monotonic() + PROGRESS
+        self.progress = ""
+        # The meters of the rows belong to the main thread, and these to the watchdog.
+        self.progress_meters = CpuMeter(*self.nodes), CpuMeter(self.generator)
+        self.move: Move | None = None
         # The streams that ended because their node was killed.
         self.killed_streams = 0
         self.rows: list[Row] = []
@@ -166,15 +177,28 @@ class Run:
             time.sleep(0.2)
 
     def print_progress(self) -> None:
-        self.progress_at = time.monotonic() + PROGRESS
+        now = time.monotonic()
+        self.progress_at = now + PROGRESS
         log = self.generator.log
         is_recent = log.exists() and time.time() - log.stat().st_mtime < PROGRESS / 2
-        print(
-            f"{self.step}: {self.memory() / GIB:.1f} GiB in use, "
-            f"{self.spare_memory() / GIB:.1f} GiB, {self.deadline - time.monotonic():.0f} s left",
-            self.generator.last_lines(1).rstrip() if is_recent else "",
-            file=sys.stderr,
+        nodes, own = (meter.read() for meter in self.progress_meters)
+
+        self.progress = (
+            f"{self.step}, after {now - self.step_began:.0f} s: "
+            f"the nodes have used {nodes:.0f} CPU s and the generator {own:.0f}; "
+            f"{self.memory() / GIB:.1f} GiB in use; "
+            f"{self.spare_memory() / GIB:.1f} GiB and {self.deadline - now:.0f} s left"
         )
+        if is_recent:
+            self.progress += f"; {self.generator.last_lines(1).strip()}"
+        print(self.progress, file=sys.stderr)
+
+    def interrupt(self, *_: object) -> None:
+        """Ends the step. No second signal may interrupt the killing of the processes."""
+        for number in SIGNALS:
+            signal.signal(number, signal.SIG_IGN)
+        self.stopped = "it was interrupted"
+        raise Failure(self.stopped)
 
     def kill(self) -> None:
         """The watchdog calls this too, so it changes no field of a `Process`."""
@@ -200,7 +224,9 @@ class Run:
 
     def measure(self, step: str, work: Callable[[], str]) -> bool:
         self.step = step
-        self.progress_at = time.monotonic() + PROGRESS
+        self.step_began = time.monotonic()
+        self.progress_at = self.step_began + PROGRESS
+        self.progress = ""
         if not self.options.profiles:
             return self.add_row(step, work)
         name = "-".join([str(self.proxies), *step.replace(":", "").split()])
@@ -220,6 +246,7 @@ class Run:
             has_failed = False
         except (Failure, OSError, HTTPException, ValueError, StopIteration) as error:
             result = " ".join(f"FAILED: {self.stopped or error}".split())
+            result += self.progress and f"; last seen: {self.progress}"
             has_failed = True
         seconds = time.monotonic() - start
         result = "; ".join(
@@ -255,10 +282,15 @@ class Run:
         instances = math.ceil(self.proxies / self.options.services)
         has_batches = self.costs.has_churn and bool(CONNECT_COSTS & set(self.options.only))
         fields = {"batches": True} if has_batches else {}
+        pauses_churn = self.costs.has_churn and self.options.calm_growth
+        if pauses_churn:
+            self.generator.ask({"backgroundChurn": False})
         with self.nodes[-1].timed_writes() as writes:
             report = self.generator.step(
                 "grow", instances=instances, timeout=self.timeout, **fields
             )
+        if pauses_churn:
+            self.generator.ask({"backgroundChurn": True})
 
         result = (
             f"{self.costs.added:,} new proxies, {report['responses']:,} responses, "
@@ -267,6 +299,8 @@ class Run:
             f"at most {1000 * max(writes):,.0f} ms; "
             f"all configured after {report['connect']['max'] / 1000:.1f} s"
         )
+        if pauses_churn:
+            result += ", without churn"
         if has_batches:
             latency = report["propagation"]["request"]
             result += (
@@ -375,6 +409,9 @@ class Run:
         moved = leader.proxies()
         address = f"127.0.0.1:{leader.dp_port}"
         lost_before = self.generator.status()["lost"].get(address, 0)
+        self.move = None
+        for node in others:
+            node.reset_peak_memory()
         # The leader's CPU time cannot be read after its exit.
         before = self.costs.read()
         leader.kill()
@@ -392,12 +429,23 @@ class Run:
 
         used = self.costs.read() - before
         shares = max(1, moved)
-        peaks = " and ".join(str(resident_bytes(node, "VmHWM") // MIB) for node in others)
+        # The proxies that have stayed have caused their share of the background meanwhile.
+        background = self.costs.background_cpu * used.seconds * (1 - moved / self.proxies)
+        peaks = [resident_bytes(node, "VmHWM") // MIB for node in others]
+        self.move = Move((used.cpu - background) / shares, max(peaks))
         return (
             f"{moved:,} proxies moved, each for {1000 * used.cpu / shares:.2f} ms and "
-            f"{used.sent / shares / 1000:,.1f} KB, including the background; "
-            f"the other nodes have had up to {peaks} MiB"
+            f"{used.sent / shares / 1000:,.1f} KB including the background, and "
+            f"{1000 * self.move.cpu:.2f} ms without that of the others; "
+            f"the other nodes have had up to {' and '.join(map(str, peaks))} MiB"
         )
+
+    def sizing(self) -> str:
+        if not self.move:
+            raise Failure("the leader's proxies have not moved")
+        time.sleep(REST)
+        rest = Rest(self.costs.background_cpu, self.nodes.largest_mib())
+        return formulas(self.proxies, self.costs.rest_without_proxies, rest, self.move)
 
     def lost_streams(self) -> str:
         others = sum(self.generator.status()["lost"].values()) - self.killed_streams
@@ -463,6 +511,7 @@ class Run:
         if len(self.nodes) == 1:
             return
         yield "kill capacity", "kill the leader", self.kill_leader
+        yield "capacity", "sizing", self.sizing
         yield "kill capacity", "restart it", self.restart
         yield "kill", "endpoint afterwards", lambda: change("endpoints", times=2, pause="0s")
 
@@ -580,6 +629,11 @@ def arguments() -> argparse.Namespace:
         help="the installed mesh's changes of instances a second; default: %(default)s",
     )
     parser.add_argument(
+        "--calm-growth",
+        action="store_true",
+        help="pause those changes while proxies start, which shortens a large start",
+    )
+    parser.add_argument(
         "--stored-dataplanes",
         action="store_true",
         help="store the installed mesh's Dataplanes first, so that the proxies register none",
@@ -678,15 +732,8 @@ def real_path(text: str) -> Path:
     return Path(text).resolve()
 
 
-def terminate(*_: object) -> None:
-    """Leaving through the exception kills the processes, which no second signal may interrupt."""
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    sys.exit(1)
-
-
 def main() -> int:
     options = arguments()
-    signal.signal(signal.SIGTERM, terminate)
     options.json.parent.mkdir(parents=True, exist_ok=True)
     print(
         f"{options.services:,} services, {options.per_connection} proxies on each connection, "
@@ -698,6 +745,8 @@ def main() -> int:
         folder.mkdir(parents=True, exist_ok=True)
         run = Run(options, folder)
         try:
+            for number in SIGNALS:
+                signal.signal(number, run.interrupt)
             run.start()
             run.through_sizes()
         except (Failure, OSError, AssertionError) as error:
