@@ -10,7 +10,7 @@ from tests.benchmarks.features import coverage
 from tests.benchmarks.features.feature import Feature
 from tests.benchmarks.features.files import yaml_documents
 from tests.benchmarks.features.measurement import Costs, without_progress
-from tests.benchmarks.features.report import FeatureResult, worst_first
+from tests.benchmarks.features.report import FeatureResult, kuma_cell, worst_first
 from tests.benchmarks.features.schedule import by_start
 from tests.benchmarks.features.table import FEATURES
 
@@ -79,3 +79,18 @@ def test_a_gap_is_the_cost_divided_by_its_target(result, gap):
 
     assert result.worst_gap() == pytest.approx(gap)
     assert worst_first([fast, result]) == [result, fast]
+
+
+@pytest.mark.parametrize(
+    ("kuma", "cell"),
+    [
+        (Costs(server_cpu=0.1), "0.02"),
+        (Costs(server_cpu=0.001), ">0.1"),
+        (Costs(server_cpu=1, failure="timed out", has_timed_out=True), "<0.002"),
+        (Costs(server_cpu=1, failure="404"), "-"),
+    ],
+)
+def test_a_share_of_kumas_time_says_if_it_is_only_a_bound(kuma, cell):
+    result = FeatureResult(EXPORT, {300: Costs(server_cpu=0.002)}, {300: kuma})
+
+    assert kuma_cell(result) == cell

@@ -11,7 +11,8 @@ The table begins with the worst gap, which is a cost divided by its target. The 
 
 A cell has the cost of the nodes + that of ikadactl. The nodes' includes what they do afterwards,
 and leaves out what they use at rest. Memory is the peak at the largest size. `>` marks a row that
-has timed out, which is not tried at larger sizes, and `!` one that has failed.
+has timed out, which is not tried at larger sizes, and `!` one that has failed. A share of Kuma's
+time has `<` if Kuma has timed out, and `>` if its time is too short to measure.
 
 A row named `.first` asks nodes that have just started, and one named `.abandoned` kills its client.
 Before any other, a permission of another service changes. The exit code is 1 if a row has failed.

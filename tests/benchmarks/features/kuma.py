@@ -1,15 +1,12 @@
 """A stock kuma-cp with its memory store, and the same company."""
 
-import contextlib
-import json
 from collections.abc import Iterable
-from http.client import HTTPConnection
 from pathlib import Path
 
-from tests.system.harness import Failure, Json, Process, fetch_json, installed_mesh, wait_until
-from tests.system.harness.sandbox import require_sandbox
+from tests.system.harness import Json, installed_mesh
+from tests.system.stock_kuma.kuma_node import KumaNode
 
-from ..company import FILL_SECONDS, MESH
+from ..company import MESH
 from .feature import SetupName
 from .load import ServerLoad, WorkLimit
 from .setups import CompanyFolder, Setup
@@ -18,16 +15,10 @@ from .setups import CompanyFolder, Setup
 API_PORT = 5681
 
 
-def put_all(resources: Iterable[Json]) -> None:
-    with contextlib.closing(HTTPConnection("127.0.0.1", API_PORT, FILL_SECONDS)) as connection:
-        for one in resources:
-            plural = one["type"].lower().replace("retry", "retrie") + "s"
-            path = f"{MESH}/{plural}/{one['name']}" if "mesh" in one else MESH
-            connection.request("PUT", path, json.dumps(one), {"Content-Type": "application/json"})
-            response = connection.getresponse()
-            body = response.read()
-            if response.status >= 300:
-                raise Failure(f"Kuma rejects {path}: {body.decode()}")
+def put_all(node: KumaNode, resources: Iterable[Json]) -> None:
+    for one in resources:
+        plural = one["type"].lower().replace("retry", "retrie") + "s"
+        node.fetch(f"{MESH}/{plural}/{one['name']}", "PUT", one)
 
 
 class KumaLoad(ServerLoad):
@@ -41,6 +32,8 @@ class KumaLoad(ServerLoad):
 
 
 class KumaSetup(Setup):
+    """Some of Kuma's ports are open on all addresses, but a sandbox has only those of loopback."""
+
     is_kuma = True
     load_type = KumaLoad
 
@@ -52,24 +45,20 @@ class KumaSetup(Setup):
         self.api = f"http://127.0.0.1:{API_PORT}"
 
     def launch(self) -> None:
-        # It listens on its default ports of all addresses.
-        require_sandbox()
-        server = Process(self.folder, "kuma-cp", self.kuma_cp, "run")
-        server.env |= {"HOME": str(server.home), "KUMA_REPORTS_ENABLED": "false"}
-        server.env |= {"KUMA_DEFAULTS_SKIP_MESH_CREATION": "true"}
-        self.servers = [server]
-        server.launch()
-        server.wait_while_running(lambda: fetch_json(f"{self.api}/meshes"), "Kuma serves")
+        node = KumaNode(
+            self.folder,
+            API_SERVER_HTTP_PORT=API_PORT,
+            API_SERVER_HTTPS_INTERFACE="127.0.0.1",
+            DEFAULTS_SKIP_MESH_CREATION="true",
+        )
+        node.command = [self.kuma_cp, "run"]
+        node.api = self.api
+        self.servers = [node]
+        node.start()
 
-        put_all([installed_mesh()])
+        node.fetch(MESH, "PUT", installed_mesh())
         if self.name == SetupName.STORED:
-            put_all(self.company.policies())
+            put_all(node, self.company.policies())
         if self.name != SetupName.BLANK:
-            put_all(self.company.dataplanes())
-            services = f"{self.api}{MESH}/meshservices?size=1"
-            wait_until(
-                lambda: fetch_json(services)["total"] >= self.company.size,
-                "Kuma has all services",
-                timeout=FILL_SECONDS,
-                interval=2,
-            )
+            put_all(node, self.company.dataplanes())
+            self.company.wait_for_services(node)

@@ -53,7 +53,7 @@ class FeatureResult:
                 yield TargetGap(growth / (GROWTH_ALLOWANCE * large / small), reason)
 
     def kuma_share(self, size: int) -> float | None:
-        """If Kuma has timed out, the true share is lower."""
+        """The true share is lower if Kuma has timed out, and higher if its cost is mostly noise."""
         kuma = self.kuma.get(size)
         ikada = self.ikada.get(size)
         if not kuma or not ikada or ikada.failure or (kuma.failure and not kuma.has_timed_out):
@@ -118,7 +118,8 @@ def kuma_cell(result: FeatureResult) -> str:
     shares = []
     for size, kuma in sorted(result.kuma.items()):
         share = result.kuma_share(size)
-        shares.append("-" if share is None else f"{'<' * kuma.has_timed_out}{share:.2g}")
+        mark = "<" if kuma.has_timed_out else ">" if kuma.cpu < LEAST_CPU_SECONDS else ""
+        shares.append("-" if share is None else f"{mark}{share:.2g}")
     return " / ".join(shares)
 
 

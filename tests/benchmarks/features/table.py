@@ -142,7 +142,8 @@ READS = [
     Feature("inspect-services", "inspect services"),
     about_one("inspect-meshgateway", "inspect meshgateway {gateway}", in_kuma=True),
     about_one("inspect-permission", "inspect meshtrafficpermission {service}", in_kuma=True),
-    about_one("inspect-timeout", "inspect meshtimeout {team} --new-api", in_kuma=True),
+    # With this flag, kumactl 2.14 asks for a path that kuma-cp does not have.
+    about_one("inspect-timeout", "inspect meshtimeout {team} --new-api"),
     Feature("inspect-mesh-retry", "inspect meshretry all --new-api"),
     Feature("inspect-mesh-access-log", "inspect meshaccesslog all"),
     Feature("events", "events"),
