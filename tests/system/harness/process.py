@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from .sandbox import LIBC
 from .waiting import TIMEOUT, wait_until
 
 # Every process that was launched. A failed test shows their logs, and `kill_all` ends them.
@@ -129,7 +130,7 @@ def cpu_seconds(pid: int) -> float:
     """Returns the user and system time of a process, without that of its children."""
     # The times in /proc have steps of 10 ms, which is too coarse for an idle process.
     clock = ctypes.c_int()
-    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+    if error := LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
         raise OSError(error, f"the CPU time of process {pid} cannot be read")
     return time.clock_gettime(clock.value)
 
