@@ -65,7 +65,7 @@ pub fn probe(
             .insert(check_in::STAGES_HEADER, value);
     }
 
-    let cas = changed_cas(identity).map(|cas| cas.id());
+    let cas = identity.current().and_then(|it| it.changed_cas_id.clone());
     let signing_keys = proxies.signing_keys_version();
     if (cas.is_some() || signing_keys > 0)
         && let Ok(value) = format!("{}/{signing_keys}", cas.unwrap_or_default()).parse()
@@ -78,11 +78,8 @@ pub fn probe(
 /// The CAs of this node's certificate, once a rotation has changed them.
 fn changed_cas(identity: &Identity) -> Option<ServerCas> {
     let certificate = identity.current()?;
-    certificate
-        .cas
-        .as_ref()
-        .filter(|cas| cas.have_changed())
-        .cloned()
+    certificate.changed_cas_id.as_ref()?;
+    certificate.cas.clone()
 }
 
 async fn note_keys(

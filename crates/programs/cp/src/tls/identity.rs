@@ -32,6 +32,8 @@ pub struct Certificate {
     pub pinned_pem: String,
     /// The CAs of the cluster's servers, if one of them has issued it.
     pub cas: Option<ServerCas>,
+    /// Their id, once a rotation has changed them. Each poll of a sidecar is answered with it.
+    pub changed_cas_id: Option<String>,
     /// What the server's own certificate says; `None` when only rustls can read it.
     pub info: Option<CertInfo>,
 }
@@ -79,8 +81,15 @@ impl Certificate {
             pinned_pem: anchor_pem.clone(),
             anchor_pem,
             cas: None,
+            changed_cas_id: None,
             info,
         })
+    }
+
+    /// Notes that one of the cluster's CAs has issued it.
+    pub(super) fn set_cas(&mut self, cas: ServerCas) {
+        self.changed_cas_id = cas.have_changed().then(|| cas.id());
+        self.cas = Some(cas);
     }
 
     /// From files of the operator. Errors name them.
@@ -233,9 +242,29 @@ impl ResolvesServerCert for Identity {
 
 #[cfg(test)]
 mod tests {
-    use super::{Certificate, DialledNames, LOCAL_ADDRESS};
+    use super::{Certificate, DialledNames, LOCAL_ADDRESS, ServerCas};
     use ikada_pki::{Ca, certificates_der, parse_chain, self_signed_server, server_ca};
     use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn the_cas_have_an_id_for_polls_only_once_a_rotation_has_begun() {
+        let now = SystemTime::now();
+        let [old, new] = ["old", "new"].map(|name| server_ca(name, now).unwrap().cert_pem);
+        let pair = self_signed_server(&["cp".to_owned()], &[], now).unwrap();
+        let mut certificate = Certificate::new(&pair.cert_pem, &pair.key_pem, None).unwrap();
+
+        for (trusted, withdrawn, has_changed) in [
+            (old.clone(), String::new(), false),
+            (format!("{old}{new}"), String::new(), true),
+            (new, old, true),
+        ] {
+            let cas = ServerCas { trusted, withdrawn };
+            certificate.set_cas(cas.clone());
+
+            assert_eq!(certificate.changed_cas_id, has_changed.then(|| cas.id()));
+            assert_eq!(certificate.cas, Some(cas));
+        }
+    }
 
     #[test]
     fn a_client_without_a_name_stands_for_the_sockets_address_or_else_for_all() {

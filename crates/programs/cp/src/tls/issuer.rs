@@ -101,7 +101,7 @@ fn issue(
     let chain = leaf.cert_pem + vouched.as_deref().unwrap_or("");
     let mut certificate = Certificate::new(&chain, &leaf.key_pem, Some(&cas.trusted))?;
     certificate.pinned_pem = stored.pinned.as_ref().unwrap_or(&stored.cert).clone();
-    certificate.cas = Some(cas);
+    certificate.set_cas(cas);
     Ok(certificate)
 }
 
