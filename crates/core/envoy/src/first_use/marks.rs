@@ -1,14 +1,14 @@
 //! Decides which resources of outbounds can wait, and what each of them needs. Proxies with the
 //! same outbounds share the result.
 
-use super::detour::Detour;
+use super::{
+    detour::Detour,
+    references::{NameIndex, References},
+};
 use crate::{
     context::{Generated, type_urls},
     memo::{ByWeak, Memo, Remembered, weight},
-    wire::{
-        encode::each_string,
-        resources::{SharedResources, find, of_bytes},
-    },
+    wire::{encode::version, resources::SharedResources},
 };
 use envoy_types::pb::envoy::config::core::v3::HealthCheck;
 use ikada_first_use::Needs;
@@ -95,7 +95,20 @@ struct MarkedListeners {
 
 /// Keeps the bytes of a marked resource the same when others change.
 #[derive(PartialEq, Eq, Hash)]
-struct ResourceKey(Content, Needs);
+struct ResourceKey {
+    unmarked: Content,
+    /// Encoded, they take less than half the memory.
+    needs: Box<[u8]>,
+}
+
+impl ResourceKey {
+    fn new(unmarked: Generated, needs: &Needs) -> Self {
+        ResourceKey {
+            unmarked: Content(unmarked),
+            needs: needs.encode_to_vec().into(),
+        }
+    }
+}
 
 impl Remembered for SharedKey {
     type Value = Marked;
@@ -137,19 +150,6 @@ impl Remembered for ResourceKey {
 struct Checks {
     #[prost(message, repeated, tag = "8")]
     health_checks: Vec<HealthCheck>,
-}
-
-/// The clusters whose name is a string of a resource, in order. A string that only equals such a
-/// name loads one cluster too many.
-pub(super) fn named_in<'c>(resource: &Generated, clusters: &'c [Generated]) -> Vec<&'c Generated> {
-    let mut named = Vec::new();
-    if resource.type_url != type_urls::ENDPOINT {
-        budget::steps(1 + resource.bytes.len() / 256);
-        each_string(&resource.bytes, |text| named.extend(find(clusters, text)));
-    }
-    named.sort_by(|a, b| a.name.cmp(&b.name));
-    named.dedup_by(|a, b| a.name == b.name);
-    named
 }
 
 /// Marks resources that many proxies have as a whole.
@@ -197,12 +197,20 @@ pub(super) fn mark(memo: &Memo, shared: &SharedResources, around: &Surroundings)
     }
 }
 
-fn secrets_in(resource: &Generated, around: &Surroundings) -> Vec<String> {
-    let mut secrets = BTreeSet::new();
-    each_string(&resource.bytes, |text| {
-        secrets.extend(around.secrets.iter().filter(|name| name.as_bytes() == text))
-    });
-    secrets.into_iter().map(ToString::to_string).collect()
+fn needs_of_cluster(named: References<'_>) -> Needs {
+    Needs {
+        secrets: named.secrets,
+        ..Needs::default()
+    }
+}
+
+fn needs_of_listener(named: References<'_>, address: SocketAddr) -> Needs {
+    let clusters = named.clusters.iter();
+    Needs {
+        addresses: vec![address.to_string()],
+        clusters: clusters.map(|cluster| cluster.name.to_string()).collect(),
+        secrets: named.secrets,
+    }
 }
 
 /// Marks a resource of the outbound at this address, which has these clusters. The sidecar that has
@@ -216,15 +224,13 @@ pub(crate) fn mark_one(
     if resource.type_url == type_urls::ENDPOINT {
         return resource;
     }
-    let mut needs = Needs {
-        secrets: secrets_in(&resource, around),
-        ..Needs::default()
+
+    let named = NameIndex::new(clusters, &around.secrets).references_of(&resource);
+    let needs = if resource.type_url == type_urls::LISTENER {
+        needs_of_listener(named, address)
+    } else {
+        needs_of_cluster(named)
     };
-    if resource.type_url == type_urls::LISTENER {
-        let named = named_in(&resource, clusters).into_iter();
-        needs.clusters = named.map(|cluster| cluster.name.to_string()).collect();
-        needs.addresses = vec![address.to_string()];
-    }
     add_mark(&resource, &needs)
 }
 
@@ -247,13 +253,18 @@ pub(crate) fn share_with_marked(
     };
 
     let marked = add_mark(&listener, &needs);
-    let key = ResourceKey(Content(beginning_of(&marked)), needs);
+    let key = ResourceKey::new(beginning_of(&marked), &needs);
     beginning_of(&memo.intern(key, || charged(marked)))
 }
 
 fn add_mark(resource: &Generated, needs: &Needs) -> Generated {
     let marked = ikada_first_use::mark(&resource.bytes, needs);
-    of_bytes(resource.type_url, &resource.name, marked)
+    Generated {
+        name: resource.name.clone(),
+        type_url: resource.type_url,
+        version: version(&marked),
+        bytes: marked.into(),
+    }
 }
 
 fn charged(marked: Generated) -> Generated {
@@ -261,11 +272,9 @@ fn charged(marked: Generated) -> Generated {
     marked
 }
 
-/// Adds the secrets to what a resource `needs`, and marks it with that.
-fn marked(memo: &Memo, resource: &Generated, mut needs: Needs, around: &Surroundings) -> Generated {
-    needs.secrets = secrets_in(resource, around);
-    let key = ResourceKey(Content(resource.clone()), needs.clone());
-    memo.intern(key, || charged(add_mark(resource, &needs)))
+fn marked(memo: &Memo, resource: &Generated, needs: &Needs) -> Generated {
+    let key = ResourceKey::new(resource.clone(), needs);
+    memo.intern(key, || charged(add_mark(resource, needs)))
 }
 
 fn mark_clusters(memo: &Memo, clusters: &[Generated], around: &Surroundings) -> MarkedClusters {
@@ -275,23 +284,25 @@ fn mark_clusters(memo: &Memo, clusters: &[Generated], around: &Surroundings) -> 
     let slow = clusters.iter().filter(is_slow);
     let slow: BTreeSet<Arc<str>> = slow.map(|cluster| cluster.name.clone()).collect();
 
+    let index = NameIndex::new(clusters, &around.secrets);
+    let references: Vec<_> = clusters.iter().map(|it| index.references_of(it)).collect();
+
     // A cluster cannot say that it needs another one.
     let mut at_once = slow.clone();
-    for cluster in clusters {
-        let named = named_in(cluster, clusters).into_iter();
-        let others = named.filter(|other| other.name != cluster.name);
+    for (cluster, named) in clusters.iter().zip(&references) {
+        let others = named.clusters.iter().filter(|it| it.name != cluster.name);
         at_once.extend(others.map(|other| other.name.clone()));
     }
 
-    let mark = |cluster: &Generated| {
+    let mark = |(cluster, named): (&Generated, References<'_>)| {
         if at_once.contains(&cluster.name) {
             cluster.clone()
         } else {
-            marked(memo, cluster, Needs::default(), around)
+            marked(memo, cluster, &needs_of_cluster(named))
         }
     };
     MarkedClusters {
-        clusters: clusters.iter().map(mark).collect(),
+        clusters: clusters.iter().zip(references).map(mark).collect(),
         slow,
     }
 }
@@ -306,21 +317,16 @@ fn mark_listeners(
     let mut count = 0;
     let mut needed_at_once = BTreeSet::new();
 
+    let index = NameIndex::new(&shared.clusters, &around.secrets);
     for listener in &shared.listeners {
-        let clusters = named_in(listener, &shared.clusters);
-        let names = clusters.iter().map(|cluster| &cluster.name);
+        let named = index.references_of(listener);
         if let Some(address) = around.detour.held_address(listener)
-            && !names.clone().any(|name| slow.contains(name))
+            && !named.clusters.iter().any(|it| slow.contains(&it.name))
         {
-            let needs = Needs {
-                addresses: vec![address.to_string()],
-                clusters: names.map(ToString::to_string).collect(),
-                ..Needs::default()
-            };
-            listeners.push(marked(memo, listener, needs, around));
+            listeners.push(marked(memo, listener, &needs_of_listener(named, address)));
             count += 1;
         } else {
-            needed_at_once.extend(names.cloned());
+            needed_at_once.extend(named.clusters.iter().map(|it| it.name.clone()));
             listeners.push(listener.clone());
         }
     }

@@ -9,6 +9,7 @@
 mod detour;
 pub(crate) mod marks;
 pub(crate) mod patches;
+mod references;
 
 pub(crate) use marks::Surroundings;
 
@@ -21,7 +22,7 @@ use crate::{
 };
 use detour::Detour;
 use ikada_policy::TypedMatch;
-use marks::named_in;
+use references::NameIndex;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 /// What of a proxy's configuration waits for a first use.
@@ -93,9 +94,10 @@ pub(crate) fn finish(
     };
     if is_mixed {
         // The proxy's own resource wins over the marked one with its name.
+        let names = NameIndex::new(&shared.clusters, &[]);
         let mut used: Vec<Generated> = own
             .iter()
-            .flat_map(|resource| named_in(resource, &shared.clusters))
+            .flat_map(|resource| names.references_of(resource).clusters)
             .cloned()
             .collect();
         used.sort_by(|a, b| a.name.cmp(&b.name));
