@@ -176,9 +176,11 @@ impl Effective {
                 .then(|| without(conf, policy.chain_fields))
         };
 
+        let shared = |routes: &Arc<RouteRules>| memo.intern(routes.clone(), || routes.clone());
+
         let chain = Effective {
             confs: array::from_fn(of_chain),
-            routes: self.routes.clone(),
+            routes: self.routes.as_ref().map(shared),
             chosen_limits: None,
             has_initial_retries: self.has_initial_retries,
         };
@@ -524,12 +526,10 @@ impl Remembered for PartsKey {
 impl Remembered for Effective {
     type Value = Arc<Effective>;
     const NAME: &'static str = "effective_confs";
-    /// The key and the value share their confs.
+    /// The key and the value share their confs. The rules of routes have an entry of their own.
     fn weight(&self, _: &Arc<Effective>) -> usize {
         let confs = self.confs.iter().flatten().map(|conf| budget::weight(conf));
-        size_of::<Effective>()
-            + confs.sum::<usize>()
-            + self.routes.as_ref().map_or(0, |routes| routes.weight())
+        size_of::<Effective>() + confs.sum::<usize>()
     }
 }
 

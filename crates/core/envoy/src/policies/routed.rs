@@ -6,7 +6,7 @@
 
 use crate::{
     destination::Destination,
-    memo::{ByPtr, weight},
+    memo::{ByPtr, Remembered, weight},
     policies::{POLICIES, http_route::service_of},
 };
 use ikada_model::{Kind, Kri, Resource, labels::TAG_SERVICE};
@@ -105,16 +105,6 @@ impl RouteRules {
             .collect();
         RouteRules { rules, content }
     }
-    /// The bytes that it keeps alive. Its confs outlive the rules that they were taken from.
-    pub(crate) fn weight(&self) -> usize {
-        let each = self.content.iter().map(|(_, content)| match content {
-            Content::Resource(_, confs, _) => confs.iter().map(|conf| budget::weight(conf)).sum(),
-            Content::Subset(_, conf, _) => budget::weight(conf),
-        });
-        // Most rules are alone in the node of a tree.
-        let nodes = 4 * weight::TREE_NODE * self.content.len();
-        size_of::<RouteRules>() + nodes + each.sum::<usize>()
-    }
     /// Of the kind with this index.
     pub(crate) fn at(&self, kind: usize) -> &ToRules {
         &self.rules[kind]
@@ -126,6 +116,22 @@ impl RouteRules {
             .zip(&self.rules)
             .find(|(policy, _)| policy.kind == kind)
             .map(|(_, rules)| rules)
+    }
+}
+
+/// Equal ones are one object. Clients with timeouts of their own mostly have the same routes.
+impl Remembered for Arc<RouteRules> {
+    type Value = Arc<RouteRules>;
+    const NAME: &'static str = "route_rules";
+    /// Its confs outlive the rules that they were taken from.
+    fn weight(&self, _: &Arc<RouteRules>) -> usize {
+        let each = self.content.iter().map(|(_, content)| match content {
+            Content::Resource(_, confs, _) => confs.iter().map(|conf| budget::weight(conf)).sum(),
+            Content::Subset(_, conf, _) => budget::weight(conf),
+        });
+        // Most rules are alone in the node of a tree.
+        let nodes = 4 * weight::TREE_NODE * self.content.len();
+        size_of::<RouteRules>() + nodes + each.sum::<usize>()
     }
 }
 

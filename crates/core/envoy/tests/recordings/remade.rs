@@ -152,6 +152,48 @@ fn a_mesh_wide_connection_timeout_leaves_a_listener_with_routes_as_it_is() {
 }
 
 #[test]
+fn clients_with_timeouts_of_their_own_share_the_rules_of_a_route() {
+    let mut w = mesh();
+    let target = json!({"kind": "MeshService", "name": "a"});
+    let rules = json!([{"matches": [{"method": "PUT"}], "default": {}}]);
+    let spec = json!({"to": [{"targetRef": target, "rules": rules}]});
+    w.put(&json!({"type": "MeshHTTPRoute", "mesh": "default", "name": "a", "spec": spec}));
+    let clients = [("one", "1s"), ("two", "2s")];
+    for (name, timeout) in clients {
+        let backend = json!({"kind": "MeshService", "name": "a", "port": 80});
+        let networking = json!({
+            "address": "10.0.0.2",
+            "inbound": [{"port": 9}],
+            "outbound": [{"port": 1, "backendRef": backend}],
+        });
+        let conf = json!({"http": {"requestTimeout": timeout}});
+        let spec = json!({
+            "targetRef": {"kind": "Dataplane", "name": name},
+            "to": [{"targetRef": {"kind": "Mesh"}, "default": conf}],
+        });
+        w.put(&json!({
+            "type": "Dataplane",
+            "mesh": "default",
+            "name": name,
+            "networking": networking,
+        }));
+        w.put(&json!({"type": "MeshTimeout", "mesh": "default", "name": name, "spec": spec}));
+    }
+
+    let memo = Memo::default();
+    for (name, timeout) in clients {
+        let view = config_view(&generate_for(name, &w, &memo, &[])).unwrap();
+        let listener = &view["xds"][type_urls::LISTENER]["outbound:127.0.0.1:1"];
+        let manager = &listener["filterChains"][0]["filters"][0]["typedConfig"];
+        let route = &manager["routeConfig"]["virtualHosts"][0]["routes"][0];
+        assert_eq!(route["route"]["timeout"], timeout);
+    }
+
+    let cache = memo.sizes().into_iter().find(|it| it.name == "route_rules");
+    assert_eq!(cache.unwrap().entries, 1);
+}
+
+#[test]
 fn bound_outbounds_are_those_of_the_virtual_addresses() {
     let view = config_view(&generate(
         &mesh(),
