@@ -286,11 +286,10 @@ pub(crate) fn view<'a>(
     let resource = context.dataplane;
     let mesh_name = resource.mesh();
     let tick = memo.see(context.world, context.settings);
-    let world = Tracked::new(context.world, context.settings);
+    let world = Tracked::new(context.world, context.settings).with_mesh(mesh_name);
     let dataplane = resource
         .view::<Dataplane>()
         .ok_or_else(|| GenerateError::unreadable(resource))?;
-    world.mesh(mesh_name);
     let MeshOfProxy {
         mesh,
         naming,

@@ -125,8 +125,7 @@ impl<'a> ProxyView<'a> {
 impl<'a> MeshView<'a> {
     /// The same, of which nothing has been read yet but the mesh.
     pub(crate) fn again(&self) -> MeshView<'a> {
-        let world = self.world.again();
-        world.mesh(self.mesh_name);
+        let world = self.world.again().with_mesh(self.mesh_name);
         MeshView { world, ..*self }
     }
     /// What is known under a key, or else is made from this place and remembered with what was read

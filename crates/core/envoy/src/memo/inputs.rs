@@ -177,6 +177,8 @@ fn same_content(change: &Change) -> bool {
 pub(crate) struct Tracked<'a> {
     world: &'a World,
     settings: &'a Settings,
+    /// It is among the inputs already. Most parts of an outbound ask for it.
+    noted_mesh: Option<&'a Arc<Resource>>,
     /// What is looked at by way of references.
     pub(crate) reader: Reader,
     inputs: RefCell<Vec<Input>>,
@@ -323,9 +325,17 @@ impl<'a> Tracked<'a> {
         Tracked {
             world,
             settings,
+            noted_mesh: None,
             reader: Reader::default(),
             inputs: RefCell::default(),
             others: RefCell::default(),
+        }
+    }
+    /// The same after a read of this Mesh.
+    pub(crate) fn with_mesh(self, name: &str) -> Self {
+        Tracked {
+            noted_mesh: self.mesh(name),
+            ..self
         }
     }
     /// What has been read at this tick; to be asked at the end.
@@ -386,12 +396,14 @@ impl<'a> Tracked<'a> {
     pub(crate) fn find(&self, kind: Kind, mesh: &str, name: &str) -> Option<&'a Arc<Resource>> {
         let key = Key::new(kind, mesh, name);
         let found = self.world.get(&key);
-        self.note(Input::Resource(key));
+        // A trace outlives this call, so it shares the names of the stored key.
+        self.note(Input::Resource(found.map_or(key, |it| it.key.clone())));
         found
     }
     /// A mesh.
     pub(crate) fn mesh(&self, name: &str) -> Option<&'a Arc<Resource>> {
-        self.find(Kind::Mesh, "", name)
+        let noted = self.noted_mesh.filter(|mesh| mesh.name() == name);
+        noted.or_else(|| self.find(Kind::Mesh, "", name))
     }
     /// All of a kind in a mesh, ordered by name.
     pub(crate) fn list_in(

@@ -26,6 +26,7 @@ use ikada_model::{
 };
 use ikada_policy::budget;
 use serde_json::Value;
+use std::borrow::Cow;
 
 const NETWORK: &str = "[%START_TIME%] %RESPONSE_FLAGS% %KUMA_MESH% \
                        %KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%KUMA_SOURCE_SERVICE%)->%UPSTREAM_HOST%\
@@ -63,11 +64,17 @@ impl Traffic<'_> {
             ("%KUMA_WORKLOAD%", &r.workload),
             ("%KUMA_TRAFFIC_DIRECTION%", self.direction),
         ];
-        // A value is no place for further placeholders.
-        let filled = values.iter().fold(text.to_owned(), |text, (name, value)| {
-            budget::bytes(text.matches(name).count().saturating_mul(value.len()));
-            text.replace(name, &value.replace('%', "%%"))
-        });
+
+        let mut filled = Cow::Borrowed(text);
+        for (name, value) in values {
+            let between: Vec<&str> = filled.split(name).collect();
+            if between.len() > 1 {
+                budget::bytes((between.len() - 1).saturating_mul(value.len()));
+                // A value is no place for further placeholders.
+                filled = between.join(value.replace('%', "%%").as_str()).into();
+            }
+        }
+
         budget::bytes(2 * filled.len());
         format::escape(&filled).into_owned()
     }
