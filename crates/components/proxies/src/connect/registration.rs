@@ -15,6 +15,11 @@ use tokio::sync::oneshot;
 /// The most Dataplanes in one log entry, and the most bytes of their specs.
 const BATCH: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
+/// The pause after a batch is this many times as long as its write took, up to [`LONGEST_PAUSE`].
+/// An entry costs every node more than a Dataplane in it does.
+const PAUSE_FACTOR: u32 = 3;
+/// It is well below the life of an arriving proxy's permit.
+const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 
 type Outcome = Result<(), ProposeError>;
 
@@ -23,8 +28,8 @@ struct Waiting {
     done: oneshot::Sender<Outcome>,
 }
 
-/// While one entry is in flight, further registrations gather for the next one. A single
-/// registration is written at once.
+/// While one entry is in flight, and for a pause after it, further registrations gather for the
+/// next one. A single registration is written at once.
 #[derive(Default)]
 pub struct Registrations(Mutex<Queue>);
 
@@ -153,6 +158,7 @@ impl Registrations {
 
     async fn run(&self, store: &Arc<dyn Replicator>) {
         while let Some(batch) = self.take() {
+            let began = tokio::time::Instant::now();
             let mut todo = vec![batch];
             while let Some(mut batch) = todo.pop() {
                 let puts: Vec<_> = batch.iter().map(|w| w.put.clone()).collect();
@@ -179,6 +185,8 @@ impl Registrations {
                         .for_each(|w| drop(w.done.send(Err(error.clone())))),
                 }
             }
+
+            tokio::time::sleep((began.elapsed() * PAUSE_FACTOR).min(LONGEST_PAUSE)).await;
         }
     }
 }

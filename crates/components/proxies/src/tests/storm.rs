@@ -77,6 +77,36 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
     drop(again);
 }
 
+#[tokio::test]
+async fn those_who_register_soon_after_a_slow_write_share_an_entry() {
+    let b = Arc::new(Bench::new(Duration::from_secs(3600)).await);
+    b.mesh(json!({})).await;
+    let before = b.store.world().index();
+    let connect = |n: usize| {
+        let b = b.clone();
+        tokio::spawn(async move { b.connect(&format!("web-{n}")).await })
+    };
+    tokio::time::pause();
+
+    let held = b.store.stall().await;
+    let first = connect(0);
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    drop(held);
+    let mut sessions = vec![first.await.unwrap()];
+
+    let mut connecting = Vec::new();
+    for n in 1..=10 {
+        connecting.push(connect(n));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    for task in connecting {
+        sessions.push(task.await.unwrap());
+    }
+
+    assert_eq!(b.store.world().index() - before, 2);
+    assert!((0..sessions.len()).all(|n| b.dataplane(&format!("web-{n}")).is_some()));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_reaches_a_connected_proxy_while_others_wait_and_all_get_their_turn() {
     let b = Arc::new(Bench::new(Duration::from_secs(3600)).await);
