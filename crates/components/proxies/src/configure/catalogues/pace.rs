@@ -11,11 +11,14 @@ use std::time::{Duration, Instant};
 
 /// The circle of further instances while proxies are admitted in time.
 const SHORTEST_CIRCLE: Duration = Duration::from_secs(4);
-/// The circle of further instances on an overloaded node. It is also that of deferrable pushes,
-/// unless the mesh is so large that its batches are slower even without a crowd.
+/// The circle of further instances on an overloaded node.
 const LONGEST_CIRCLE: Duration = Duration::from_secs(60);
 /// Between those, a circle takes this many times as long as an arriving proxy waits.
-const WAIT_FACTOR: u32 = 6;
+const WAIT_FACTOR: u32 = 2;
+/// The circle of deferrable pushes, unless the mesh is so large that its batches are slower even
+/// without a crowd. Arrivals change nearly all pages, so each circle sends much of the catalogue to
+/// every proxy again. Few crowds last this long.
+const DEFERRABLE_CIRCLE: Duration = Duration::from_secs(300);
 
 /// Many proxies arrive.
 #[derive(Clone, Copy)]
@@ -33,7 +36,7 @@ impl Crowd {
             PushUrgency::Instances => {
                 (self.longest_wait * WAIT_FACTOR).clamp(SHORTEST_CIRCLE, LONGEST_CIRCLE)
             }
-            PushUrgency::Deferrable => LONGEST_CIRCLE.max(batch_period(self.members)),
+            PushUrgency::Deferrable => DEFERRABLE_CIRCLE.max(batch_period(self.members)),
         }
     }
 }
@@ -112,14 +115,14 @@ mod tests {
         let seconds = |wait| circle_seconds(PushUrgency::Instances, wait);
 
         assert_eq!(seconds(None), 3);
-        assert_eq!(seconds(Some(500)), 4);
-        assert_eq!(seconds(Some(2000)), 12);
+        assert_eq!(seconds(Some(2000)), 4);
+        assert_eq!(seconds(Some(6000)), 12);
         assert_eq!(seconds(Some(30_000)), 59);
     }
 
     #[test]
     fn a_crowd_slows_a_batch_but_no_prompt_push() {
-        assert_eq!(circle_seconds(PushUrgency::Deferrable, Some(0)), 59);
+        assert_eq!(circle_seconds(PushUrgency::Deferrable, Some(0)), 296);
         assert_eq!(circle_seconds(PushUrgency::Prompt, Some(30_000)), 3);
     }
 
@@ -127,10 +130,10 @@ mod tests {
     fn a_crowd_never_speeds_up_the_batches_of_a_large_mesh() {
         let crowd = Crowd {
             longest_wait: Duration::ZERO,
-            members: 30_000,
+            members: 50_000,
         };
 
-        assert_eq!(crowd.circle(PushUrgency::Deferrable), batch_period(30_000));
+        assert_eq!(crowd.circle(PushUrgency::Deferrable), batch_period(50_000));
         assert_eq!(crowd.circle(PushUrgency::Instances), SHORTEST_CIRCLE);
     }
 }
