@@ -3,10 +3,6 @@
 use super::page::{Change, Update};
 use bytes::Bytes;
 use prost::Message;
-use std::{collections::VecDeque, sync::Arc};
-
-/// The most bytes that encoding adds to the rows of an entry.
-const FRAMING: usize = 21;
 
 #[derive(Debug)]
 pub(super) struct LogEntry {
@@ -16,62 +12,90 @@ pub(super) struct LogEntry {
     pub(super) rows: Vec<u8>,
 }
 
-/// Consecutive entries, of which the last one leads to the page's current version.
+/// Where the first entry is that a sidecar with this version lacks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    version: u64,
+    start: u32,
+    end: u32,
+}
+
+/// Consecutive entries, of which the last one leads to the page's current version. They are kept
+/// as they are sent, because each batch reads them for every sidecar.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ChangeLog(VecDeque<Arc<LogEntry>>);
+pub(super) struct ChangeLog {
+    /// An encoded [`Update`] for each entry.
+    encoded: Vec<u8>,
+    positions: Vec<Position>,
+}
+
+pub(super) fn update_of(entries: &[&LogEntry]) -> Update {
+    let changes = entries.iter().map(|entry| Change {
+        from: entry.versions[0],
+        rows: entry.rows.clone(),
+    });
+    Update {
+        whole: None,
+        changes: changes.collect(),
+    }
+}
 
 impl ChangeLog {
     /// Adds an entry, and drops the oldest ones until at most `limit` bytes would be sent.
-    pub(super) fn push(&mut self, entry: Arc<LogEntry>, limit: usize) {
-        self.0.push_back(entry);
+    pub(super) fn push(&mut self, entry: &LogEntry, limit: usize) {
+        let start = self.encoded.len() as u32;
+        self.encoded.extend(update_of(&[entry]).encode_to_vec());
+        let end = self.encoded.len() as u32;
+        let added = entry.versions.iter().map(|&version| Position {
+            version,
+            start,
+            end,
+        });
+        self.positions.extend(added);
 
-        while self.length_from(0) > limit {
-            self.0.pop_front();
+        self.positions
+            .retain(|position| (end - position.start) as usize <= limit);
+        let dropped = self.positions.first().map_or(end, |oldest| oldest.start);
+        self.encoded.drain(..dropped as usize);
+        for position in &mut self.positions {
+            position.start -= dropped;
+            position.end -= dropped;
         }
+
+        self.encoded.shrink_to_fit();
+        self.positions.shrink_to_fit();
     }
 
     pub(super) fn drop_newest(&mut self) {
-        self.0.pop_back();
+        let start = self.positions.last().map_or(0, |newest| newest.start);
+        self.encoded.truncate(start as usize);
+        self.positions.retain(|position| position.start < start);
     }
 
     /// The bytes that it holds.
     pub(super) fn size(&self) -> usize {
-        let entries = self.0.iter();
-        entries
-            .map(|it| it.rows.len() + size_of_val(&*it.versions))
-            .sum()
+        self.encoded.len() + size_of_val(&*self.positions)
     }
 
-    /// The position of the first entry that a sidecar with this version lacks.
-    pub(super) fn position(&self, version: u64) -> Option<usize> {
-        self.0
-            .iter()
-            .rposition(|entry| entry.versions.contains(&version))
+    pub(super) fn position(&self, version: u64) -> Option<Position> {
+        let mut positions = self.positions.iter().copied();
+        positions.rfind(|position| position.version == version)
     }
 
-    /// An upper bound for the length of [`ChangeLog::encode_from`].
-    pub(super) fn length_from(&self, position: usize) -> usize {
-        self.0
-            .range(position..)
-            .map(|entry| entry.rows.len() + FRAMING)
-            .sum()
+    /// The length of [`ChangeLog::encode_from`].
+    pub(super) fn length_from(&self, position: Position) -> usize {
+        self.encoded.len() - position.start as usize
     }
 
-    /// The encoded [`Update`] for a sidecar that has this version.
-    pub(super) fn encode_from(&self, position: usize, version: u64) -> Bytes {
-        let changes = self
-            .0
-            .range(position..)
-            .enumerate()
-            .map(|(n, entry)| Change {
-                from: if n == 0 { version } else { entry.versions[0] },
-                rows: entry.rows.clone(),
-            });
-        let update = Update {
-            whole: None,
-            changes: changes.collect(),
-        };
+    /// The encoded [`Update`] for a sidecar that has the version of this position.
+    pub(super) fn encode_from(&self, position: Position) -> Option<Bytes> {
+        let (earlier, later) = self.encoded.split_at(position.end as usize);
+        let mut first = Update::decode(&earlier[position.start as usize..]).ok()?;
+        first.changes.first_mut()?.from = position.version;
 
-        update.encode_to_vec().into()
+        let mut encoded = Vec::with_capacity(self.length_from(position));
+        first.encode(&mut encoded).ok()?;
+        encoded.extend_from_slice(later);
+        Some(encoded.into())
     }
 }

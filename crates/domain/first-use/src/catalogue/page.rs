@@ -1,6 +1,6 @@
 //! A page of rows, and the updates that bring it to a sidecar.
 
-use super::log::{ChangeLog, LogEntry};
+use super::log::{ChangeLog, LogEntry, Position, update_of};
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -192,10 +192,10 @@ impl Page {
     /// repeat rows that the sidecar has.
     pub fn since(&self, version: u64) -> Option<Bytes> {
         let (log, position) = self.shortest_log(version)?;
-        Some(log.encode_from(position, version))
+        log.encode_from(position)
     }
 
-    fn shortest_log(&self, version: u64) -> Option<(&ChangeLog, usize)> {
+    fn shortest_log(&self, version: u64) -> Option<(&ChangeLog, Position)> {
         [&self.single_changes, &self.merged_changes]
             .into_iter()
             .filter_map(|log| Some((log, log.position(version)?)))
@@ -226,8 +226,8 @@ impl Page {
         self.append(&merged)?;
 
         if !is_new {
-            self.single_changes.push(single, self.whole.len());
-            self.merged_changes.push(merged, self.whole.len());
+            self.single_changes.push(&single, self.whole.len());
+            self.merged_changes.push(&merged, self.whole.len());
         }
         let logs = self.single_changes.size() + self.merged_changes.size();
         self.size = self.whole.len() + logs + 64 * self.hashes.len();
@@ -265,17 +265,6 @@ impl Page {
         self.whole = Update::of(content)?.encode_to_vec().into();
         self.compact_length = self.whole.len();
         Ok(())
-    }
-}
-
-fn update_of(entries: &[&LogEntry]) -> Update {
-    let changes = entries.iter().map(|entry| Change {
-        from: entry.versions[0],
-        rows: entry.rows.clone(),
-    });
-    Update {
-        whole: None,
-        changes: changes.collect(),
     }
 }
 

@@ -70,6 +70,30 @@ fn a_sidecar_far_behind_gets_the_changes_compressed_together() {
 }
 
 #[test]
+fn a_log_forgets_its_oldest_versions_and_serves_the_others() {
+    let mut page = page_of_services();
+    let mut earlier = Vec::new();
+    for step in 0..400_u16 {
+        earlier.push(page.clone());
+        let row = service_row((step % 200) as u8, 1 + (step / 200) as u8);
+        page.change(vec![row]).unwrap();
+    }
+    let current = Update::decode(page.whole().clone()).unwrap();
+
+    let kept = earlier.partition_point(|old| page.since(old.version()).is_none());
+    assert!((200..350).contains(&kept), "{kept}");
+    for old in earlier[kept..].iter().step_by(10) {
+        let body = page.since(old.version()).unwrap();
+        assert!(body.len() <= page.whole().len());
+
+        let mut replica = Replica::default();
+        replica.apply("page", old.version(), old.whole()).unwrap();
+        replica.apply("page", page.version(), &body).unwrap();
+        assert_eq!(replica.content("page").unwrap(), current.content().unwrap());
+    }
+}
+
+#[test]
 fn the_version_does_not_depend_on_the_history() {
     let mut page = full_page();
     page.change(vec![row(250, Some(vec![1]))]).unwrap();
