@@ -152,7 +152,7 @@ impl Bench {
     async fn overload(&self) -> Crowd {
         let crowd = self.crowd();
         tokio::time::pause();
-        tokio::time::advance(Duration::from_secs(10)).await;
+        tokio::time::advance(Duration::from_secs(30)).await;
         tokio::time::resume();
         crowd
     }
@@ -590,6 +590,34 @@ async fn a_catalogue_stays_current_for_some_minutes_after_its_last_stream() {
     back.closed(&client_left());
     tokio::time::sleep(Duration::from_secs(900)).await;
     assert_eq!(b.proxies.observed().catalogue_bytes, 0);
+}
+
+#[tokio::test]
+async fn the_size_of_a_catalogue_follows_its_pages() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let user = b.sidecar("user", &["by-tag"]).await;
+    let bytes_of_other_audiences = || {
+        let snapshot = snapshot(&user);
+        let catalogue = snapshot.catalogue().unwrap();
+        let pages = catalogue.iter().filter_map(|it| catalogue.page(it.name()));
+        b.proxies.observed().catalogue_bytes - pages.map(|page| page.size()).sum::<usize>()
+    };
+    let before = bytes_of_other_audiences();
+
+    let conf = json!({"connectionTimeout": "47s"});
+    b.outbound_policy(Kind::MeshTimeout, Some("by-tag"), conf)
+        .await;
+    b.move_instance("by-tag", "10.2.0.2").await;
+    eventually("the push", LIMIT, || knows(&user, "10.2.0.2")).await;
+    assert_eq!(bytes_of_other_audiences(), before);
+
+    b.apply(vec![Op::Delete {
+        key: Key::new(Kind::MeshTimeout, "default", "by-tag"),
+        expect: Expect::Any,
+    }])
+    .await;
+    eventually("the deletion", LIMIT, || !knows(&user, "47s")).await;
+    assert_eq!(bytes_of_other_audiences(), before);
 }
 
 /// The planner shares the test's only thread, so a builder on it would stall the test.

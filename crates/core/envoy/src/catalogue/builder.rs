@@ -353,11 +353,11 @@ impl Catalogue {
         rows: Vec<Row>,
     ) -> Result<Vec<String>, PageError> {
         let Table::Policies(audience) = table else {
-            return write_page(&mut self.pages, name, rows);
+            return write_page(&mut self.pages, &mut self.size, name, rows);
         };
         let all = Arc::make_mut(&mut self.policy_pages);
         let mut pages = all.remove(&audience).unwrap_or_default();
-        let services = write_page(&mut pages, name, rows);
+        let services = write_page(&mut pages, &mut self.size, name, rows);
         if !pages.is_empty() {
             all.insert(audience, pages);
         }
@@ -365,8 +365,10 @@ impl Catalogue {
     }
 }
 
+/// `size` is that of the whole catalogue.
 fn write_page(
     pages: &mut Vec<Arc<Page>>,
+    size: &mut usize,
     name: &str,
     rows: Vec<Row>,
 ) -> Result<Vec<String>, PageError> {
@@ -374,9 +376,12 @@ fn write_page(
         Ok(at) => (at, pages.remove(at)),
         Err(at) => (at, Arc::new(Page::empty(name))),
     };
+    *size -= before.size();
+
     let mut page = Page::clone(&before);
     let services = page.change(rows)?;
     if !page.is_empty() {
+        *size += page.size();
         pages.insert(
             at,
             if services.is_empty() {

@@ -179,6 +179,8 @@ pub struct Catalogue {
     policy_pages: Arc<BTreeMap<u64, Vec<Arc<Page>>>>,
     audiences: Arc<Audiences>,
     outbounds: usize,
+    /// The bytes of all its pages.
+    size: usize,
 }
 
 impl Catalogue {
@@ -206,11 +208,7 @@ impl Catalogue {
 
     /// The bytes of all its pages.
     pub fn size(&self) -> usize {
-        let all = self
-            .pages
-            .iter()
-            .chain(self.policy_pages.values().flatten());
-        all.map(|page| page.size()).sum()
+        self.size
     }
 }
 
