@@ -6,6 +6,7 @@
 //! replicated state, snapshots, the state cache, backups and encryption cover it.
 
 mod evict;
+mod kept;
 mod record;
 
 pub use evict::Eviction;
@@ -19,6 +20,7 @@ use crate::{
 };
 use ikada_model::{Json, Key, Kind, Resource, Timestamp, hidden, labels};
 use imbl::{OrdMap, Vector};
+use kept::KeptEdit;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// What an edit takes in memory besides its texts, in bytes.
@@ -157,7 +159,7 @@ pub enum Uncovered {
 /// The kept edits, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Versions {
-    edits: Vector<Arc<Edit>>,
+    edits: Vector<KeptEdit>,
     /// No edit up to this revision is kept. `None` before the first entry of format 3.
     floor: Option<u64>,
     /// For each mesh that has lost edits after `floor`, the newest revision that it has lost.
@@ -282,13 +284,12 @@ impl Versions {
 
     /// The kept edits, oldest first.
     pub fn edits(&self) -> impl DoubleEndedIterator<Item = &Arc<Edit>> + ExactSizeIterator {
-        self.edits.iter()
+        self.edits.iter().map(|kept| &kept.edit)
     }
 
     /// The edits after a revision, newest first.
     pub fn edits_after(&self, revision: u64) -> impl Iterator<Item = &Arc<Edit>> {
-        self.edits
-            .iter()
+        self.edits()
             .rev()
             .take_while(move |edit| edit.revision > revision)
     }
@@ -351,21 +352,20 @@ impl Versions {
     }
 
     fn push(&mut self, edit: Edit) {
-        self.bytes += edit.bytes();
-        self.edits.push_back(Arc::new(edit));
+        let kept = KeptEdit::following(self.edits.back(), edit);
+        self.bytes += kept.bytes;
+        self.edits.push_back(kept);
     }
 
     /// Drops the oldest revision, with all its edits, as long as `is_due` says so of its first edit
     /// and the total size.
     fn drop_while(&mut self, is_due: impl Fn(&Edit, u64) -> bool) {
         let floor = self.floor;
-        while let Some(oldest) = self
-            .edits
-            .front()
-            .filter(|oldest| Some(oldest.revision) <= self.floor || is_due(oldest, self.bytes))
-        {
+        while let Some(oldest) = self.edits.front().filter(|oldest| {
+            Some(oldest.revision) <= self.floor || is_due(&oldest.edit, self.bytes)
+        }) {
             self.floor = self.floor.max(Some(oldest.revision));
-            self.bytes -= oldest.bytes();
+            self.bytes -= oldest.bytes;
             self.edits.pop_front();
         }
         if self.floor != floor {

@@ -5,13 +5,13 @@
 //! the mesh in which it holds the most. A writer who holds less than an equal share of the history
 //! therefore loses nothing to others.
 
-use super::{After, Edit, Versions, mesh_of};
-use crate::author::Via;
-use imbl::Vector;
-use std::{
-    collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
-    sync::Arc,
+use super::{
+    After, Versions,
+    kept::{KeptEdit, Writer, writer},
+    mesh_of,
 };
+use imbl::Vector;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 /// A revision that takes more than one part in this many of the history is kept only while there is
 /// room for it.
@@ -32,17 +32,9 @@ pub enum Eviction {
     ByWriter,
 }
 
-type Writer<'a> = Option<(bool, &'a str)>;
-
-fn writer(edit: &Edit) -> Writer<'_> {
-    edit.author
-        .as_ref()
-        .map(|author| (author.via == Via::Sync, author.name.as_str()))
-}
-
 /// The kept edits of one log entry. A revision that spans meshes is charged to the first of them.
 struct Revision<'a> {
-    first: &'a Edit,
+    first: &'a KeptEdit,
     bytes: u64,
 }
 
@@ -51,38 +43,47 @@ struct Revision<'a> {
 type Share = (u64, VecDeque<(u64, u64)>);
 
 /// Returns revisions that together hold at least `excess` bytes.
-fn choose(edits: &Vector<Arc<Edit>>, max_bytes: u64, mut excess: u64) -> BTreeSet<u64> {
-    let mut revisions: Vec<Revision<'_>> = Vec::new();
+fn choose(edits: &Vector<KeptEdit>, max_bytes: u64, mut excess: u64) -> BTreeSet<u64> {
+    let mut revisions: Vec<Revision<'_>> = Vec::with_capacity(edits.len());
     for edit in edits {
         match revisions
             .last_mut()
             .filter(|last| last.first.revision == edit.revision)
         {
-            Some(last) => last.bytes += edit.bytes(),
+            Some(last) => last.bytes += edit.bytes,
             None => revisions.push(Revision {
                 first: edit,
-                bytes: edit.bytes(),
+                bytes: edit.bytes,
             }),
         }
     }
+
     let mut chosen = BTreeSet::new();
-    let mut shares: BTreeMap<Writer<'_>, BTreeMap<&str, Share>> = BTreeMap::new();
     // One that can never fit must not take the others with it.
     revisions.sort_by_key(|revision| revision.bytes <= max_bytes);
-    for Revision { first, bytes } in revisions {
-        if excess > 0 && bytes > max_bytes / OVERSIZED {
-            chosen.insert(first.revision);
-            excess = excess.saturating_sub(bytes);
-        } else {
-            let (total, revisions) = shares
-                .entry(writer(first))
-                .or_default()
-                .entry(mesh_of(&first.key))
-                .or_default();
-            *total += bytes;
-            revisions.push_back((first.revision, bytes));
+    revisions.retain(|revision| {
+        let is_chosen = excess > 0 && revision.bytes > max_bytes / OVERSIZED;
+        if is_chosen {
+            chosen.insert(revision.first.revision);
+            excess = excess.saturating_sub(revision.bytes);
+        }
+        !is_chosen
+    });
+
+    let mut shares: BTreeMap<Writer<'_>, BTreeMap<&str, Share>> = BTreeMap::new();
+    for series in revisions.chunk_by(|a, b| a.first.series == b.first.series) {
+        let edit = &series[0].first.edit;
+        let (total, of_share) = shares
+            .entry(writer(edit))
+            .or_default()
+            .entry(mesh_of(&edit.key))
+            .or_default();
+        for revision in series {
+            *total += revision.bytes;
+            of_share.push_back((revision.first.revision, revision.bytes));
         }
     }
+
     // Revision numbers are unique, so no two entries of a heap are equal, and every node takes the
     // same one.
     let mut shares: Vec<BinaryHeap<Share>> = shares
@@ -130,15 +131,16 @@ impl Versions {
             .iter()
             .take_while(|edit| Some(&edit.revision) <= revisions.last())
             .count();
-        let edits: Vec<Arc<Edit>> = std::iter::from_fn(|| self.edits.pop_front())
+        let edits: Vec<KeptEdit> = std::iter::from_fn(|| self.edits.pop_front())
             .take(affected)
             .collect();
-        let mut kept: Vec<Arc<Edit>> = Vec::with_capacity(edits.len());
+        let mut kept: Vec<KeptEdit> = Vec::with_capacity(edits.len());
         let mut newest_kept = BTreeMap::new();
-        for edit in &edits {
+        for candidate in &edits {
+            let edit = &candidate.edit;
             if !revisions.contains(&edit.revision) {
                 newest_kept.insert(&edit.key, kept.len());
-                kept.push(edit.clone());
+                kept.push(candidate.clone());
                 continue;
             }
             if kept.is_empty() {
@@ -149,21 +151,18 @@ impl Versions {
             if let Some(earlier) = newest_kept
                 .remove(&edit.key)
                 .map(|at| &mut kept[at])
-                .filter(|earlier| earlier.after == After::Next)
+                .filter(|earlier| earlier.edit.after == After::Next)
             {
-                let is_kept = edit.before.is_none() || writer(earlier) != writer(edit);
+                let is_kept = edit.before.is_none() || writer(&earlier.edit) != writer(edit);
                 let after = if is_kept {
                     After::Kept(edit.before.clone())
                 } else {
                     After::Dropped
                 };
-                *earlier = Arc::new(Edit {
-                    after,
-                    ..Edit::clone(earlier)
-                });
+                earlier.set_after(after);
             }
         }
-        let bytes = |edits: &[Arc<Edit>]| edits.iter().map(|edit| edit.bytes()).sum::<u64>();
+        let bytes = |edits: &[KeptEdit]| edits.iter().map(|edit| edit.bytes).sum::<u64>();
         self.bytes = self.bytes + bytes(&kept) - bytes(&edits);
         kept.into_iter()
             .rev()

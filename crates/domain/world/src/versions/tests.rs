@@ -267,6 +267,28 @@ fn neither_a_writer_nor_one_revision_evicts_the_records_of_others() {
 }
 
 #[test]
+fn what_is_evicted_does_not_depend_on_how_the_series_are_numbered() {
+    let mut world = World::empty();
+    for n in 1u64..=600 {
+        let x = (n / 3).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40;
+        let stamp = by(["ann", "bob", "bob"][(x % 3) as usize], 20_000);
+        let mesh = ["a", "b"][(x / 3 % 2) as usize];
+        let key = Key::new(Kind::MeshTimeout, mesh, &format!("n{}", n % 7));
+        let ops = vec![put(key, json!({"n": n}))];
+
+        let mut apart = world.clone();
+        for (kept, series) in apart.versions.edits.iter_mut().zip(0..) {
+            kept.series = series;
+        }
+        write(&mut apart, Some(&stamp), ops.clone());
+        write(&mut world, Some(&stamp), ops);
+
+        assert_eq!(world.versions(), apart.versions());
+    }
+    assert!(world.versions().edits().len() < 100);
+}
+
+#[test]
 fn the_rule_of_stored_entries_drops_the_oldest_revisions() {
     let mut world = World::empty();
     for n in 0..100 {
