@@ -21,6 +21,8 @@ use std::{
 
 /// The length of [`ResourceSubset::FirstDataplanes`].
 const FIRST_DATAPLANES: usize = 16;
+/// Most resources are in no more subsets.
+const USUAL_SUBSETS: usize = 16;
 
 static NEXT_STAMP: AtomicU64 = AtomicU64::new(1);
 
@@ -123,13 +125,18 @@ impl SubsetIndex {
     }
 
     fn update(&mut self, id: u64, growth: isize, stamp: Option<u64>) {
-        let old = self.state(id);
-        let len = old.len.saturating_add_signed(growth);
-        if len == 0 {
+        let Some(state) = self.states.get_mut(&id) else {
+            if let Ok(len @ 1..) = usize::try_from(growth) {
+                let stamp = stamp.unwrap_or_default();
+                self.states.insert(id, SubsetState { len, stamp });
+            }
+            return;
+        };
+
+        state.len = state.len.saturating_add_signed(growth);
+        state.stamp = stamp.unwrap_or(state.stamp);
+        if state.len == 0 {
             self.states.remove(&id);
-        } else {
-            let stamp = stamp.unwrap_or(old.stamp);
-            self.states.insert(id, SubsetState { len, stamp });
         }
     }
 }
@@ -141,7 +148,8 @@ fn is_indexed_by_labels(kind: Kind) -> bool {
 /// The ids of the subsets that a resource is in, in order, and whether each can be listed.
 fn subsets_of(resource: &Resource) -> Vec<(u64, bool)> {
     let kind = resource.kind();
-    let mut all = vec![(ResourceSubset::All.id(kind, ""), false)];
+    let mut all = Vec::with_capacity(USUAL_SUBSETS);
+    all.push((ResourceSubset::All.id(kind, ""), false));
     if kind.descriptor().insight {
         return all;
     }
