@@ -22,8 +22,9 @@ use tokio::{
 };
 
 /// The longest time for which a batch holds up the next. With slow disks or a long round trip,
-/// several batches are under way.
-const HOLD: Duration = Duration::from_millis(5);
+/// several batches are under way. It must exceed what a batch takes on a node that is short of CPU,
+/// because smaller batches would add to that shortage.
+const HOLD: Duration = Duration::from_millis(15);
 
 struct Waiting {
     proposal: Proposal,

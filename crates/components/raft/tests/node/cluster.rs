@@ -340,6 +340,24 @@ async fn no_write_or_read_on_a_follower_waits_for_a_paced_commit_notice() {
     assert_eq!(value(&follower.world(), "b"), Some(10));
 }
 
+#[tokio::test(start_paused = true)]
+async fn writes_behind_a_batch_that_is_not_committed_share_few_syncs() {
+    let cluster = Cluster::simulated(3).await;
+    let leader = cluster.leader().await;
+    write(&leader, "a", 0).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    cluster.mesh.isolate(leader.node_id());
+    let before = leader.timings().fsync.count;
+
+    for number in 1..=50 {
+        let leader = leader.clone();
+        tokio::spawn(async move { write(&leader, "a", number).await.is_ok() });
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+
+    assert_eq!(leader.timings().fsync.count - before, 4);
+}
+
 /// Heartbeats alone keep every node in contact, so nothing needs to be written for local reads to
 /// be answered; without them contact ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
