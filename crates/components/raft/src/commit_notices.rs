@@ -3,7 +3,8 @@
 //! openraft sends such a notice after each commit, which doubles the messages of a series of
 //! writes. The next entries carry the same news. So after a notice, openraft is not asked for
 //! another request until there are entries, a follower waits for a commit, or a short pause is
-//! over. No request is changed or dropped, and a write after a quiet time is announced at once.
+//! over. Entries begin that pause anew, so a quick series has one notice at each end. No request is
+//! changed or dropped, and a write after a quiet time is announced at once.
 
 use crate::types::TypeConfig;
 use futures::{Stream, StreamExt, stream};
@@ -11,11 +12,11 @@ use openraft::raft::AppendEntriesRequest;
 use std::{pin::Pin, time::Duration};
 use tokio::{
     sync::watch,
-    time::{Sleep, sleep},
+    time::{Instant, Sleep, sleep},
 };
 
-/// The time between two notices for which no follower has asked.
-const PAUSE: Duration = Duration::from_millis(2);
+/// How long a notice for which no follower has asked waits for further entries.
+const PAUSE: Duration = Duration::from_millis(3);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
@@ -67,7 +68,7 @@ struct PacedRequests<S> {
     requests: S,
     due: watch::Receiver<LogProgress>,
     sent: LogProgress,
-    /// It begins with a notice, and goes on while entries are sent.
+    /// It begins with a notice, and again with each request that is sent during it.
     pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -90,7 +91,9 @@ impl<S: Stream<Item = AppendRequest> + Unpin> PacedRequests<S> {
             last_entry: request.last_log_id().map_or(0, |id| id.index),
             committed: request.leader_commit.map_or(0, |id| id.index),
         };
-        if request.entries.is_empty() {
+        if let Some(pause) = &mut self.pause {
+            pause.as_mut().reset(Instant::now() + PAUSE);
+        } else if request.entries.is_empty() {
             self.pause = Some(Box::pin(sleep(PAUSE)));
         }
         Some(request)
@@ -148,6 +151,26 @@ mod tests {
         assert!(!has_next(&mut requests));
 
         sleep(PAUSE * 2).await;
+        assert!(has_next(&mut requests));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_notice_is_asked_for_within_a_quick_series() {
+        let pacer = NoticePacer::default();
+        let series = (2..10).map(entry);
+        let requests = [notice(1)].into_iter().chain(series).chain([notice(9)]);
+        let mut requests = Box::pin(pacer.pace(stream::iter(requests)));
+        assert!(has_next(&mut requests));
+
+        for index in 2..10 {
+            pacer.note_append(index);
+            assert!(has_next(&mut requests));
+
+            sleep(PAUSE / 3).await;
+            assert!(!has_next(&mut requests), "after entry {index}");
+        }
+
+        sleep(PAUSE).await;
         assert!(has_next(&mut requests));
     }
 
