@@ -7,6 +7,7 @@
 
 use crate::peer::transfer::{PROGRESS_PATH, ReceiveProgress};
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use hyper::server::conn::http2;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -84,12 +85,17 @@ const STOP_GRACE: Duration = Duration::from_millis(500);
 
 /// Serves one accepted connection until it ends or `stop` is cancelled. It is authenticated
 /// already: `peer` is the node that proved its identity, if it did.
-pub async fn serve_connection(
+pub fn serve_connection(
     io: Io,
     peer: Option<PeerIdentity>,
     routes: Routes,
     stop: CancellationToken,
-) {
+) -> BoxFuture<'static, ()> {
+    // Unboxed, the HTTP/2 server would be compiled in a crate that is optimized for size.
+    Box::pin(serve(io, peer, routes, stop))
+}
+
+async fn serve(io: Io, peer: Option<PeerIdentity>, routes: Routes, stop: CancellationToken) {
     // The budget is the connection's own, so that clients of the other services can never stall
     // replication.
     let max_message = if peer.is_some() {
