@@ -102,14 +102,15 @@ impl RaftStore {
 
     /// Reads the wall clock, and evaluates that very reading.
     fn check_clock(&self) -> (Timestamp, Option<ClockDoubt>) {
-        let voters = self.voters();
-        let mut peers = self.peers.reports.clocks();
-        peers.retain(|node, _| voters.contains(node));
-        let peers: Vec<ClockReading> = peers.into_values().collect();
+        let metrics = self.raft.server_metrics();
+        let membership = metrics.borrow_watched().membership_config.clone();
+        let configs = membership.get_joint_config();
+        let is_voter = |node: u64| configs.iter().any(|voters| voters.contains(&node));
+        let peers = self.peers.reports.clocks_of(is_voter);
 
         let mut check = self.health.clock.lock();
         let now = ClockReading::of(&*self.clock);
-        let doubt = check.evaluate(now, &peers, voters.contains(&self.identity.node));
+        let doubt = check.evaluate(now, &peers, is_voter(self.identity.node));
         (now.wall, doubt)
     }
 

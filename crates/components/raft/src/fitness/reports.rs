@@ -89,11 +89,12 @@ impl PeerReports {
         }
     }
 
-    pub(super) fn clocks(&self) -> BTreeMap<u64, ClockReading> {
+    pub(super) fn clocks_of(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<ClockReading> {
         let members = self.members.lock();
         members
             .iter()
-            .filter_map(|(node, peer)| Some((*node, peer.clock()?)))
+            .filter(|(node, _)| is_wanted(**node))
+            .filter_map(|(_, peer)| peer.clock())
             .collect()
     }
 
