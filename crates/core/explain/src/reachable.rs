@@ -3,12 +3,15 @@
 //! A cluster does not tell which service the application dialled, because a route may have sent the
 //! call there. So the lists name every outbound whose listener leads to a called cluster.
 
+mod excerpt;
+
 use crate::{
     Explainer,
     reader::ListenerView,
     why::outbound::OutboundTarget,
     zone::{Zone, listeners},
 };
+use excerpt::{ConfigExcerpt, ExcerptGenerator};
 use ikada_api_types::reachable::{
     ConfigSize, ObservedWorkload, ProposedBackend, ProposedBackends, ReachableLists,
     ReachableProposal,
@@ -53,6 +56,19 @@ enum ProposalError {
     },
 }
 
+/// A zone, and what the proposals for its workloads share.
+struct ProposalZone {
+    zone: Zone,
+    excerpts: ExcerptGenerator,
+}
+
+/// A proxy of a workload, as it is configured now.
+struct CurrentProxy {
+    zone: String,
+    resource: Arc<Resource>,
+    config: ConfigExcerpt,
+}
+
 impl Explainer {
     /// The proposals for the first workloads. No further one is begun after half of the time limit.
     pub fn reachable(
@@ -88,7 +104,7 @@ impl Explainer {
         world: &World,
         mesh: &str,
         workload: &ObservedWorkload,
-        zones: &mut HashMap<String, Zone>,
+        zones: &mut HashMap<String, ProposalZone>,
         deadline: Instant,
     ) -> Result<ReachableProposal, ProposalError> {
         let mut called = Called {
@@ -99,7 +115,7 @@ impl Explainer {
                 .collect(),
             ..Called::default()
         };
-        let mut largest: Option<(String, Arc<Resource>, Vec<Generated>, ConfigSize)> = None;
+        let mut largest: Option<CurrentProxy> = None;
         for name in &workload.dataplanes {
             if Instant::now() > deadline {
                 return Err(ProposalError::Timeout {
@@ -113,37 +129,62 @@ impl Explainer {
                 .find(Kind::Dataplane, mesh, name)
                 .ok_or_else(missing)?;
             let zone_name = self.zone_of(stored);
-            let zone = &*zones
-                .entry(zone_name.to_owned())
-                .or_insert_with(|| self.zone(world, zone_name));
+            let ProposalZone { zone, excerpts } =
+                zones
+                    .entry(zone_name.to_owned())
+                    .or_insert_with(|| ProposalZone {
+                        zone: self.zone(world, zone_name),
+                        excerpts: ExcerptGenerator::default(),
+                    });
             let proxy = zone
                 .world
                 .get(&self.key_in_zone(stored))
                 .ok_or_else(missing)?;
-            let resources = generate(zone, proxy)?;
+
+            let excerpt = if self.generates_whole {
+                None
+            } else {
+                zone.with_context(proxy, |context, memo| {
+                    excerpts.generate(context, memo, &called.clusters)
+                })
+            };
+            let config = match excerpt {
+                Some(excerpt) => excerpt,
+                None => ConfigExcerpt::of_whole(generate(zone, proxy)?),
+            };
             called
-                .add(&resources, zone)
+                .add(&config.resources, zone)
                 .ok_or_else(|| ProposalError::ListenerTooLarge {
                     name: name.to_owned(),
                 })?;
-            let before = size(&resources);
+
             if largest
                 .as_ref()
-                .is_none_or(|(.., most)| before.bytes > most.bytes)
+                .is_none_or(|most| config.whole_size.bytes > most.config.whole_size.bytes)
             {
-                largest = Some((zone_name.to_owned(), proxy.clone(), resources, before));
+                largest = Some(CurrentProxy {
+                    zone: zone_name.to_owned(),
+                    resource: proxy.clone(),
+                    config,
+                });
             }
         }
-        let (zone, proxy, resources, before) = largest.ok_or(ProposalError::NoDataplane)?;
+
+        let CurrentProxy {
+            zone,
+            resource,
+            config,
+        } = largest.ok_or(ProposalError::NoDataplane)?;
         let mode = world
             .mesh(mesh)
             .and_then(|mesh| mesh.view::<Mesh>())
             .ok_or(ProposalError::UnreadableMesh)?
             .mesh_services
             .mode;
-        let needed = called.among(&resources);
-        let lists = called.lists(&proxy, mode);
-        let after = generate(&zones[&zone], &with_lists(&proxy, &lists))?;
+        let needed = called.among(&config.resources);
+        let lists = called.lists(&resource, mode);
+
+        let after = generate(&zones[&zone].zone, &with_lists(&resource, &lists))?;
         let left: HashSet<&str> = clusters(&after).collect();
         if let Some(lost) = needed.iter().find(|name| !left.contains(**name)) {
             return Err(ProposalError::UnknownOutbound {
@@ -153,7 +194,8 @@ impl Explainer {
         Ok(ReachableProposal {
             after: size(&after),
             lists,
-            before,
+            before: config.whole_size,
+            before_is_estimate: config.is_size_estimated,
             error: None,
         })
     }

@@ -33,12 +33,14 @@ pub struct ReachableProposals {
 
 /// The lists of one workload, and their effect on the proxy with the largest configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct ReachableProposal {
     /// The fields for `networking.transparentProxying`.
     pub lists: ReachableLists,
     /// The configuration now.
     pub before: ConfigSize,
+    /// Whether `before` was estimated from a sample of the services.
+    pub before_is_estimate: bool,
     /// The configuration with the lists.
     pub after: ConfigSize,
     /// Why there is no proposal. The other fields are then empty.

@@ -3,11 +3,11 @@
 use crate::{mesh, permission, policy, sidecar, with};
 use ikada_api_types::{
     explain::{EnvoyOutcome, Verdict},
-    reachable::ObservedWorkload,
+    reachable::{ObservedWorkload, ReachableProposal},
 };
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_envoy::{
-    Memo, ProxyContext, ProxyMetadata, ProxySecrets, generate_shared, json, type_urls,
+    Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, generate_shared, json, type_urls,
 };
 use ikada_explain::{Explainer, Question, Request, Scope, Settings};
 use ikada_model::{Kind, Kri, decode};
@@ -57,13 +57,7 @@ fn shop(mode: &str, more: impl IntoIterator<Item = Value>) -> World {
     settled(proxies.chain([mesh_in(mode)]).chain(more))
 }
 
-/// The services for which a proxy has a listener, each with the kind of its resource.
-fn outbounds(
-    world: &World,
-    proxy: &str,
-    is_automatic: bool,
-    memo: &Memo,
-) -> BTreeSet<(Option<Kind>, String)> {
+fn generated(world: &World, proxy: &str, is_automatic: bool, memo: &Memo) -> Vec<Generated> {
     let dataplane = world.find(Kind::Dataplane, "default", proxy).unwrap();
     let settings = explainer(is_automatic).settings;
     let metadata = ProxyMetadata::default();
@@ -79,7 +73,17 @@ fn outbounds(
         secrets: &secrets,
         include_shadow: false,
     };
-    let all = generate_shared(&context, memo).unwrap();
+    generate_shared(&context, memo).unwrap()
+}
+
+/// The services for which a proxy has a listener, each with the kind of its resource.
+fn outbounds(
+    world: &World,
+    proxy: &str,
+    is_automatic: bool,
+    memo: &Memo,
+) -> BTreeSet<(Option<Kind>, String)> {
+    let all = generated(world, proxy, is_automatic, memo);
     let listeners = all
         .iter()
         .filter(|r| r.type_url == type_urls::LISTENER && r.name.starts_with("outbound:2"));
@@ -790,4 +794,103 @@ fn why_and_proposals_find_the_services_of_a_zone_with_an_underscore() {
         .unwrap()
         .calls;
     assert!(calls[0].listener.is_some(), "{}", calls[0].reason);
+}
+
+fn proposal_for(world: &World, clusters: &[String], generates_whole: bool) -> ReachableProposal {
+    let workload = ObservedWorkload {
+        dataplanes: vec!["web-1".into()],
+        clusters: clusters.to_vec(),
+    };
+    let explainer = Explainer {
+        generates_whole,
+        ..explainer(false)
+    };
+    explainer.reachable(world, "default", &[workload]).remove(0)
+}
+
+/// Calls each cluster of `web-1` in turn, and returns how many proposals came from excerpts.
+fn compare_proposals_with_whole_generation(world: &World) -> usize {
+    let resources = generated(world, "web-1", false, &Memo::default());
+    let clusters = resources
+        .iter()
+        .filter(|it| it.type_url == type_urls::CLUSTER);
+
+    let mut excerpts = 0;
+    for cluster in clusters {
+        let called = [cluster.name.to_string()];
+        let [actual, whole] = [false, true].map(|it| proposal_for(world, &called, it));
+
+        assert_eq!(actual.lists, whole.lists, "{called:?}");
+        assert_eq!(actual.after, whole.after, "{called:?}");
+        assert_eq!(actual.error, whole.error, "{called:?}");
+        excerpts += usize::from(actual.before_is_estimate);
+    }
+    excerpts
+}
+
+#[test]
+fn excerpts_give_the_lists_of_whole_generation_in_random_meshes() {
+    let first = ikada_testkit::seed();
+
+    for seed in first..first + FEW_SEEDS {
+        println!("IKADA_SEED={seed}");
+        compare_proposals_with_whole_generation(&Random(StdRng::seed_from_u64(seed)).world());
+    }
+}
+
+#[test]
+fn an_excerpt_has_the_routes_to_subsets_mirrors_and_labels() {
+    let subset = json!({"kind": "MeshServiceSubset", "name": "db", "tags": {"instance": "db-1"}});
+    let by_labels =
+        json!({"kind": "MeshService", "labels": {"kuma.io/zone": "default"}, "port": 8080});
+    let copy = json!({"backendRef": {"kind": "MeshService", "name": "db"}});
+    let routes = [
+        route("cron", json!({"backendRefs": [subset]})),
+        route(
+            "backend",
+            json!({"filters": [{"type": "RequestMirror", "requestMirror": copy}]}),
+        ),
+        route("web", json!({"backendRefs": [by_labels]})),
+    ];
+
+    for mode in ["Disabled", "Everywhere", "Exclusive"] {
+        let excerpts = compare_proposals_with_whole_generation(&shop(mode, routes.clone()));
+
+        assert!(excerpts > 0, "{mode}");
+    }
+}
+
+#[test]
+fn a_proposal_keeps_the_outbound_that_a_patch_leads_to_a_called_cluster() {
+    let cluster = json!({"operation": "Add", "value": "{name: added, type: STATIC}"});
+    let filter = json!({
+        "operation": "Patch",
+        "match": {"name": "envoy.filters.network.tcp_proxy", "origin": "outbound"},
+        "jsonPatches": [{"op": "replace", "path": "/cluster", "value": "added"}],
+    });
+    let changes = json!([{"cluster": cluster}, {"networkFilter": filter}]);
+    let spec = json!({"default": {"appendModifications": changes}});
+    let mut queue = transparent("queue-1", "queue", 9);
+    queue["networking"]["inbound"][0]["tags"]["kuma.io/protocol"] = "tcp".into();
+    let world = shop("Disabled", [queue, policy("MeshProxyPatch", "tcp", spec)]);
+
+    let proposal = proposal_for(&world, &["added".to_owned()], false);
+
+    assert_eq!(proposal.lists.reachable_services, ["queue"]);
+}
+
+#[test]
+fn the_size_before_a_proposal_is_estimated_from_a_sample() {
+    let more =
+        (10..90).map(|host| transparent(&format!("more-{host}"), &format!("more-{host}"), host));
+    let world = shop("Exclusive", more);
+    let called = ["default_db__default_msvc_8080".to_owned()];
+
+    let [estimated, exact] = [false, true].map(|it| proposal_for(&world, &called, it));
+
+    assert!(estimated.before_is_estimate);
+    assert!(!exact.before_is_estimate);
+    assert_eq!(estimated.before.listeners, exact.before.listeners);
+    assert_eq!(estimated.before.clusters, exact.before.clusters);
+    assert!(estimated.before.bytes.abs_diff(exact.before.bytes) < exact.before.bytes / 50);
 }

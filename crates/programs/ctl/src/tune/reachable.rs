@@ -67,8 +67,17 @@ struct SkippedProxy {
 struct Proposal {
     transparent_proxying: ReachableLists,
     before: ConfigSize,
+    before_is_estimate: bool,
     after: ConfigSize,
     estimated_memory_saving_bytes: u64,
+}
+
+impl Proposal {
+    /// One figure without and with the lists.
+    fn compared(&self, figure: impl Fn(ConfigSize) -> String) -> String {
+        let about = if self.before_is_estimate { "~" } else { "" };
+        format!("{about}{} -> {}", figure(self.before), figure(self.after))
+    }
 }
 
 impl Entry {
@@ -169,18 +178,13 @@ impl Entry {
             self.dataplanes.len()
         );
         let figures = match self.change() {
-            Some(Proposal {
-                before,
-                after,
-                estimated_memory_saving_bytes,
-                ..
-            }) => [
-                format!("{} -> {}", before.clusters, after.clusters),
-                format!("{} -> {}", size(before.bytes), size(after.bytes)),
+            Some(proposal) => [
+                proposal.compared(|config| config.clusters.to_string()),
+                proposal.compared(|config| size(config.bytes)),
                 if self.loading_all() == 0 {
                     "nothing (on first use)".to_owned()
                 } else {
-                    size(*estimated_memory_saving_bytes)
+                    size(proposal.estimated_memory_saving_bytes)
                 },
             ],
             None => [
@@ -280,6 +284,7 @@ impl Report {
                 let proposal = Proposal {
                     transparent_proxying: item.lists,
                     before: item.before,
+                    before_is_estimate: item.before_is_estimate,
                     after: item.after,
                     estimated_memory_saving_bytes,
                 };
@@ -351,7 +356,7 @@ impl Report {
             let memory = total(Entry::memory_saving);
             writeln!(
                 out,
-                "In all, the lists save up to {bytes} of configuration and about {memory} of \
+                "In all, the lists save about {bytes} of configuration and about {memory} of \
                  Envoy's memory."
             )
             .ok();

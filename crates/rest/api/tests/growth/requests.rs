@@ -145,6 +145,10 @@ impl RequestPlan<'_> {
         let call = format!("client=service-1&service={SUBJECT}");
         let batch = json!({"resources": [self.layout.permission(0, CLIENTS - 1)]});
         let outbound = format!("port={}", self.layout.cluster(1));
+        let workload = json!({
+            "dataplanes": [self.subject(Kind::Dataplane).unwrap().name()],
+            "clusters": [self.layout.cluster(1)],
+        });
         vec![
             ask("getEffect"),
             ask("explainCall").query(&call).until(is_allowed_call),
@@ -154,6 +158,7 @@ impl RequestPlan<'_> {
                 .expecting(|status| status == StatusCode::BAD_GATEWAY),
             ask("proposeCallPermission").query(&format!("client=service-9&service={SUBJECT}")),
             ask("proposeAdoptionStep").query(&format!("step=start&service={SUBJECT}")),
+            ask("proposeReachableServices").body(json!({"workloads": [workload]})),
             ask("getTop").query(&call),
             ask("getProxyPorts").query("direction=inbound"),
             ask("getProxyPorts").query("direction=outbound&size=10"),
@@ -195,10 +200,6 @@ impl RequestPlan<'_> {
             ask("previewChange").body(body).until(is_complete_preview)
         };
         let timeout = json!({"to": to_mesh(json!({"connectionTimeout": "3s"}))});
-        let workload = json!({
-            "dataplanes": [self.subject(Kind::Dataplane).unwrap().name()],
-            "clusters": [self.layout.cluster(1)],
-        });
         let mut dump = ask("getProxyConfig");
         if self.layout.has_global() {
             dump = dump.expecting(|status| status == StatusCode::METHOD_NOT_ALLOWED);
@@ -210,7 +211,6 @@ impl RequestPlan<'_> {
             preview(resource(Kind::MeshTimeout, "all", timeout)),
             dump,
             ask("getProxyPorts"),
-            ask("proposeReachableServices").body(json!({"workloads": [workload]})),
             ask("getCheck"),
             ask("listIneffectivePolicies").until(has_all_effects),
             ask("proposePermissions").query("timeLimit=600"),
