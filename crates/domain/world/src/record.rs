@@ -481,14 +481,18 @@ impl World {
         if let Some(shared) = self.labels_nearby(&r.key, &r.labels) {
             r.labels = shared;
         }
-        let r = Arc::new(r);
-        if record.is_status && !r.kind().descriptor().insight {
+        self.insert_entry(record.is_status, r);
+        Ok(())
+    }
+    /// Adds an entry like those of [`World::iter`], whose key it does not have yet.
+    pub fn insert_entry(&mut self, is_status: bool, resource: Resource) {
+        let r = Arc::new(resource);
+        if is_status && !r.kind().descriptor().insight {
             self.digest.take_in(true, &r);
             self.status.insert(r.key.clone(), r);
         } else {
             self.store(None, r);
         }
-        Ok(())
     }
     /// Puts a remembered outcome back.
     pub fn restore_outcome(&mut self, record: &OutcomeRecordV1<'_>) -> Result<(), RecordError> {

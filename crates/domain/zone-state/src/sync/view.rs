@@ -11,8 +11,8 @@ use super::{
     reader::Reader,
     rules::Direction,
 };
-use ikada_model::{Json, Key, Kind, Labels, Resource, labels};
-use ikada_world::{Command, EntryMeta, Expect, Op, Put, World, record::ResourceRecordV1};
+use ikada_model::{Json, Key, Kind, Resource, SharedLabels, labels};
+use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The resources of one zone, without what its controllers derive and do not sync.
@@ -37,17 +37,13 @@ pub fn original_key(resource: &Resource) -> Key {
 }
 
 /// A resource with other parts, and with the times and the version of the stored one.
-fn copy(stored: &Resource, key: Key, labels: Labels, spec: Json) -> Resource {
-    let mut copy = Resource::new(key, spec).with_labels(labels);
+fn copy(stored: &Resource, key: Key, labels: SharedLabels, spec: Json) -> Resource {
+    let mut copy = Resource::new(key, spec);
+    copy.labels = labels;
     copy.creation_time = stored.creation_time;
     copy.modification_time = stored.modification_time;
     copy.version = stored.version;
     copy
-}
-
-fn insert(world: &mut World, is_status: bool, resource: &Resource) {
-    // The parts were read from a world, so the record is valid.
-    let _ = world.restore_resource(&ResourceRecordV1::new(is_status, resource));
 }
 
 /// A resource as the zone has it, if it is that zone's.
@@ -71,7 +67,7 @@ fn own(global: &World, zone: &str, stored: &Resource) -> Option<Resource> {
         fields.as_object_mut()?.remove("zone");
         spec = Json::from_value(&fields);
     }
-    let mut own = copy(stored, key, Labels::clone(&stored.labels), spec);
+    let mut own = copy(stored, key, stored.labels.share(), spec);
     own.status = stored.status.clone();
     Some(own)
 }
@@ -96,7 +92,7 @@ impl ZoneView {
                 if kind.descriptor().policy.is_some() || kind == Kind::MeshIdentity {
                     stored_keys.insert(own.key.clone(), stored.key.clone());
                 }
-                insert(&mut world, is_status, &own);
+                world.insert_entry(is_status, own);
             } else if !is_status
                 && let Some(Exported { item, audience, .. }) = exporter.export(global, stored)
             {
@@ -128,8 +124,8 @@ impl ZoneView {
                 // A zone keeps its own resource if the global sends one of that name.
                 if world.get(&item.key).is_none() {
                     stored_keys.insert(item.key.clone(), stored.key.clone());
-                    let copy = copy(stored, item.key, item.labels, item.spec);
-                    insert(&mut world, false, &copy);
+                    let copy = copy(stored, item.key, item.labels.into(), item.spec);
+                    world.insert_entry(false, copy);
                 }
             }
         }
