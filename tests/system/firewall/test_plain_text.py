@@ -256,7 +256,7 @@ def test_a_strict_port_closes_a_client_that_waits_for_a_greeting_but_no_idle_pro
         wait_for_caller(server, LEGACY, TCP, accepted=0, rejected=1)
 
 
-def test_a_call_to_an_address_without_an_inbound_is_reported(node: Node) -> None:
+def test_a_call_to_an_address_without_an_inbound_is_reported_and_can_be_denied(node: Node) -> None:
     second = "10.77.0.200"
     server = new_server(node, "two-addresses")
     for one in server.dataplane["networking"]["inbound"]:
@@ -265,10 +265,10 @@ def test_a_call_to_an_address_without_an_inbound_is_reported(node: Node) -> None
         ip(f"address add {second}/24 dev eth0")
     node.apply_batch(mode(server, "Permissive"))
 
-    def is_greeted() -> bool:
+    def is_greeted(source: str = LEGACY) -> bool:
         with (
             contextlib.suppress(OSError),
-            socket.create_connection((second, TCP), 10, (LEGACY, 0)) as stream,
+            socket.create_connection((second, TCP), 10, (source, 0)) as stream,
         ):
             return stream.recv(100) == GREETING
         return False
@@ -276,6 +276,10 @@ def test_a_call_to_an_address_without_an_inbound_is_reported(node: Node) -> None
     with observing(server):
         assert is_greeted()
         wait_for_caller(server, LEGACY, TCP, accepted=1, bypasses=None)
+
+        node.apply_and_wait(permission(server, deny=[OTHER]))
+        assert not is_greeted(OTHER)
+        assert is_greeted(CHECKER)
 
         node.apply_and_wait(mode(server, "Strict"))
         assert not is_greeted()

@@ -13,13 +13,20 @@
 
 use crate::{
     interception::socket_of,
+    parts::transparent::NO_DESTINATION,
     view::ProxyView,
     wire::{
         proto::{string_struct, u32v},
         resources::{Chain, ListenerItem},
     },
 };
-use envoy_types::pb::envoy::config::core::v3::{CidrRange, Metadata};
+use envoy_types::pb::envoy::{
+    config::{
+        core::v3::{CidrRange, Metadata},
+        listener::v3::FilterChainMatch,
+    },
+    extensions::filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy::ClusterSpecifier},
+};
 use ikada_message::message;
 use ikada_model::{
     dataplane::{
@@ -131,6 +138,48 @@ pub(crate) fn limit_sources(
             ..secured.clone()
         });
     }
+}
+
+/// Makes an inbound passthrough listener close the connections to a port from the `denied` ranges.
+///
+/// Their chain has no filters, so it has no connections that a change of the ranges could drain.
+pub(crate) fn deny_passing(passthrough: &mut ListenerItem, port: u32, denied: &[IpNet]) {
+    let is_ipv6 = is_ipv6(passthrough);
+    let mut denied = denied.to_vec();
+    denied.retain(|range| range.addr().is_ipv6() == is_ipv6);
+    let denied = IpNet::aggregate(&denied);
+
+    let of_port = Some(message!(FilterChainMatch {
+        destination_port: u32v(port),
+    }));
+    let chains = &mut passthrough.chains;
+    let having = |conditions: Option<FilterChainMatch>| {
+        chains.iter().find(|it| it.filter_chain_match == conditions)
+    };
+    let Some(mut passing) = having(of_port.clone()).or_else(|| having(None)).cloned() else {
+        return;
+    };
+    let is_closed = passing.tcp_proxies_mut().any(|it| leads_nowhere(it));
+    if denied.is_empty() || is_closed {
+        return;
+    }
+
+    chains.retain(|it| it.filter_chain_match != of_port);
+    let mut closing = Chain {
+        filter_chain_match: of_port.clone(),
+        ..Chain::default()
+    };
+    if denied.iter().all(|range| range.prefix_len() > 0) {
+        match_sources(&mut closing, &denied);
+        // Once a chain names the port, Envoy no longer looks at those that name none.
+        passing.filter_chain_match = of_port;
+        chains.push(passing);
+    }
+    chains.push(closing);
+}
+
+fn leads_nowhere(proxy: &TcpProxy) -> bool {
+    matches!(&proxy.cluster_specifier, Some(ClusterSpecifier::Cluster(name)) if name == NO_DESTINATION)
 }
 
 /// See [`DENIED_SOURCES`]. Only a proxy that can have a [`JOINING_CHAIN`] needs them.

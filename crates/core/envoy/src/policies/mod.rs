@@ -315,7 +315,7 @@ impl Policy {
         )
     }
     /// The clusters of destinations depend on it.
-    fn shapes_clusters(&self) -> bool {
+    pub(crate) fn shapes_clusters(&self) -> bool {
         matches!(
             self.outbound,
             OnOutbounds::Edits {
@@ -392,6 +392,7 @@ pub(crate) fn edit_own(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &M
         // The later kinds have to edit the chains for admitted addresses too.
         if policy.kind == Kind::MeshTLS {
             tls::admit_addresses(proxy, set, matched);
+            tls::deny_at_other_addresses(proxy, set, matched);
         }
     }
 }

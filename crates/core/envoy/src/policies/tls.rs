@@ -5,7 +5,7 @@ use crate::{
     parts::{
         inbound::{accept_plain, refuse_plain},
         plain_text,
-        transparent::{add_idle_passthrough, inbound_chains},
+        transparent::{Transparent, add_idle_passthrough, inbound_chains},
     },
     view::ProxyView,
     wire::{
@@ -24,7 +24,8 @@ use ikada_policy::{
     inbound::inbound_rules,
     plain_text::{AddressRules, mode_of_rules},
 };
-use std::collections::BTreeSet;
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Edits inbounds, what redirected traffic to undeclared ports meets, and clusters that lead into
 /// the mesh.
@@ -79,6 +80,39 @@ pub(super) fn admit_addresses(proxy: &ProxyView<'_>, set: &mut ResourceSet, matc
                 && plain_text::admits_callers(proxy, item, &address_rules(matched, key))
             {
                 accept_plain(item);
+            }
+        }
+    });
+}
+
+/// Closes the ports of inbounds to denied sources also at the addresses that have no inbound. The
+/// same application usually listens there.
+pub(super) fn deny_at_other_addresses(
+    proxy: &ProxyView<'_>,
+    set: &mut ResourceSet,
+    matched: &Matched,
+) {
+    let names = ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("inbound", family));
+    if proxy.inbound_tls().is_none()
+        || !set.listeners.contains_key(&names[0])
+        || !matches!(Transparent::of(proxy), Ok(Some(_)))
+    {
+        return;
+    }
+
+    budget::for_kind(Kind::MeshTrafficPermission, || {
+        let mut by_port = BTreeMap::<u32, Vec<IpNet>>::new();
+        for (key, rules) in matched.of(Kind::MeshTrafficPermission).inbound.iter() {
+            for (range, _) in AddressRules::of(rules).denied {
+                by_port.entry(key.port).or_default().push(range);
+            }
+        }
+
+        for name in &names {
+            if let Some(passthrough) = set.listeners.get_mut(name) {
+                for (port, denied) in &by_port {
+                    plain_text::deny_passing(passthrough, *port, denied);
+                }
             }
         }
     });

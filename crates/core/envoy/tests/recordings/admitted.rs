@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 const HTTP: &str = "inbound:10.0.0.2:80";
 const TCP: &str = "inbound:10.0.0.2:5432";
+const PASSTHROUGH: [&str; 2] = ["inbound:passthrough:ipv4", "inbound:passthrough:ipv6"];
 const MESH_SCOPE: &[&str] = &[MESH_SCOPE_FEATURE];
 const STOCK: &[&str] = &["feature-strict-inbound-ports"];
 
@@ -220,6 +221,11 @@ fn addresses_that_decide_nothing_leave_the_configuration_as_it_is() {
 
             let mut after = server.with_addresses(allow, deny).xds();
 
+            // These proxies leave a strict port open at other addresses, so a denial decides there.
+            if !deny.is_empty() {
+                let name = PASSTHROUGH[0];
+                after[type_urls::LISTENER][name] = before[type_urls::LISTENER][name].clone();
+            }
             if features == MESH_SCOPE {
                 let listeners = after[type_urls::LISTENER].as_object_mut().unwrap();
                 for listener in listeners.values_mut() {
@@ -254,6 +260,72 @@ fn a_denial_holds_on_a_permissive_inbound_and_while_a_machine_joins() {
         let server = server.with_addresses(&[], &["0.0.0.0/0"]);
         assert!(plain_chains(&server.listener(TCP)).is_empty());
     }
+}
+
+/// Each chain of a passthrough listener: its port, its sources, and whether it has filters.
+fn passing_chains(listener: &Value) -> Vec<String> {
+    let describe = |chain: &Value| {
+        let conditions = &chain["filterChainMatch"];
+        let mut words = vec![conditions["destinationPort"].to_string()];
+        for range in conditions["sourcePrefixRanges"].items() {
+            words.push(format!(
+                "{}/{}",
+                range["addressPrefix"].text(),
+                range["prefixLen"]
+            ));
+        }
+        let is_closed = chain["filters"].items().is_empty();
+        words.push(if is_closed { "closed" } else { "passes" }.to_owned());
+        words.join(" ")
+    };
+    listener["filterChains"]
+        .items()
+        .iter()
+        .map(describe)
+        .collect()
+}
+
+#[test]
+fn a_denial_holds_at_the_addresses_that_have_no_inbound() {
+    let denial = |ranges: &[&str]| {
+        let items = Vec::from_iter(ranges.iter().map(|it| json!({"plainTextFrom": it})));
+        json!({
+            "targetRef": {"kind": "Dataplane", "sectionName": "tcp"},
+            "rules": [{"default": {"deny": items}}],
+        })
+    };
+
+    for (features, mode, stage) in [
+        (STOCK, "PERMISSIVE", "joined"),
+        (MESH_SCOPE, "PERMISSIVE", "joined"),
+        (MESH_SCOPE, "STRICT", "listed"),
+    ] {
+        let server = Server::new(features, mode, stage);
+        let ranges = denial(&["10.0.8.0/24", "10.0.8.7", "::/0"]);
+
+        let server = server.with_spec(Kind::MeshTrafficPermission, "denial", ranges);
+
+        let [ipv4, ipv6] = PASSTHROUGH.map(|name| passing_chains(&server.listener(name)));
+        assert_eq!(
+            ipv4,
+            ["null passes", "5432 passes", "5432 10.0.8.0/24 closed"]
+        );
+        assert_eq!(ipv6, ["null passes", "5432 closed"]);
+    }
+}
+
+#[test]
+fn a_denial_opens_no_port_that_is_closed_at_other_addresses() {
+    const CLOSING: &[&str] = &[
+        "feature-strict-inbound-ports",
+        "feature-strict-inbound-addresses",
+    ];
+    let server = Server::new(CLOSING, "STRICT", "joined");
+    let before = server.listener(PASSTHROUGH[0]);
+
+    let server = server.with_addresses(&[], &["10.0.9.1"]);
+
+    assert_eq!(server.listener(PASSTHROUGH[0]), before);
 }
 
 #[test]
