@@ -12,7 +12,7 @@ pub use lines::Lines;
 pub use stream::{Document, documents};
 
 use aliases::Size;
-use serde_json::{Map, Number, Value};
+use serde_json::{Map, Number, Value, map::Entry};
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 use std::collections::HashMap;
 
@@ -331,14 +331,12 @@ impl<'a> Reader<'a> {
                 return Err(error(span, message));
             }
             let written = match &event {
-                Event::Scalar { value: text, .. } if self.rules.literal_keys => {
-                    Some(text.to_string())
-                }
+                Event::Scalar { value: text, .. } if self.rules.literal_keys => Some(text.clone()),
                 _ => None,
             };
             let key = match (written, self.node(event, span, depth + 1)?) {
-                (Some(written), _) => written,
-                (None, Value::String(s)) => s,
+                (_, Value::String(s)) => s,
+                (Some(written), _) => written.into_owned(),
                 (None, Value::Bool(b)) => b.to_string(),
                 (None, Value::Number(n)) => n.to_string(),
                 (None, Value::Null) => "null".to_owned(),
@@ -350,10 +348,16 @@ impl<'a> Reader<'a> {
             let (event, span) = self.next()?;
             let value = self.node(event, span, depth + 1)?;
             if !is_merge {
-                if self.rules.literal_keys && map.contains_key(&key) {
-                    return Err(error(at, format!("{REPEATED}{}", crate::quote(&key))));
+                match map.entry(key) {
+                    Entry::Vacant(free) => {
+                        free.insert(value);
+                    }
+                    Entry::Occupied(earlier) if self.rules.literal_keys => {
+                        let key = crate::quote(earlier.key());
+                        return Err(error(at, format!("{REPEATED}{key}")));
+                    }
+                    Entry::Occupied(earlier) => *earlier.into_mut() = value,
                 }
-                map.insert(key, value);
                 continue;
             }
             let sources = match value {

@@ -3,7 +3,7 @@
 use super::{AliasBudget, Lines, YamlError, parse_file, parse_file_within};
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 /// A document of a stream, as it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,7 +141,11 @@ fn after<'l>(line: &'l str, marker: &str) -> Option<&'l str> {
 /// Splits a YAML stream where a document begins (`---`) or ends (`...`); documents without content
 /// are left out. Line breaks may be those of any system.
 pub fn documents(stream: &str) -> Vec<Document> {
-    let stream = stream.replace("\r\n", "\n").replace('\r', "\n");
+    let mut stream = Cow::Borrowed(stream);
+    if stream.contains('\r') {
+        stream = stream.replace("\r\n", "\n").replace('\r', "\n").into();
+    }
+
     let mut all = vec![Document {
         line: 1,
         text: String::new(),
