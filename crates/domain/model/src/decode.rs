@@ -8,7 +8,7 @@
 use crate::{
     go_json,
     kind::Kind,
-    kinds::{self, ReadError, malformed},
+    kinds::{self, ReadError, Shape, malformed},
     labels::Labels,
     meta::{Meta, ValidateContext},
     resource::Json,
@@ -119,11 +119,16 @@ fn consume(kind: Kind, body: Value) -> Result<Decoded, DecodeError> {
 
 fn read(kind: Kind, body: Value, unknown: Unknown) -> Result<Decoded, DecodeError> {
     let known = kinds::spec_of(kind);
-    let meta = Meta::read(&body);
+    let meta = Meta::read(&body).map_err(|e| known.malformed(&e));
+    let (meta, spec) = match (meta, known.read(body), known.shape) {
+        (Ok(meta), Ok(spec), _) => (meta, spec),
+        // What a schema says about meta data comes first.
+        (_, Err(error), Shape::Spec(_)) | (Err(error), ..) | (_, Err(error), _) => {
+            return Err(error.into());
+        }
+    };
+
     let mut unheeded = unknown.into_texts();
-    let spec = known.read(body)?;
-    // What the schema says about meta data comes first.
-    let meta = meta.map_err(|e| known.malformed(&e))?;
     let mesh = mesh_or_default(kind, meta.mesh);
     unheeded.extend(known.only_stored(&spec));
     Ok(Decoded {

@@ -4,7 +4,7 @@ use super::KindSpec;
 use crate::{
     UnmarshalError, go,
     kind::Kind,
-    meta::{META_KEYS, Meta, ValidateContext},
+    meta::{META_KEYS, ValidateContext},
     protobuf::{self, Message},
     schema::{self, Schema},
     unknown::Unknown,
@@ -51,8 +51,6 @@ impl KindSpec {
     }
 
     fn read_flat(&self, message: &Message, body: Value) -> Result<Value, ReadError> {
-        // Meta data come first: so do their errors.
-        Meta::read(&body).map_err(|e| self.malformed(&e))?;
         let mut spec =
             protobuf::as_given(message, &without_meta(body)).map_err(|e| self.malformed(&e))?;
         let mut out = Violations::new();
