@@ -5,7 +5,7 @@ use crate::{
     limits::Limits, mesh, pipeline::Draft, revocations, semantics,
 };
 use ikada_model::{
-    Kind, Labels, Mesh, Mode, Violation, Violations,
+    Kind, Labels, Mesh, Mode, Resource, Violation, Violations,
     dataplane::prepare_dataplane,
     decode, envoy_rules, ident, kinds, labels,
     labels::Rules,
@@ -187,10 +187,11 @@ pub(crate) fn workload_label(draft: &Draft<'_>) -> Outcome {
 }
 
 pub(crate) fn immutable_labels(draft: &Draft<'_>, out: &mut Violations) {
-    if let Some(stored) = draft
-        .current
-        .filter(|stored| stored.labels != *draft.labels)
-    {
+    let differs = |stored: &&Resource| {
+        let mut names = labels::IMMUTABLE.into_iter();
+        names.any(|name| stored.labels.get(name) != draft.labels.get(name))
+    };
+    if let Some(stored) = draft.current.filter(differs) {
         // No immutable label is computed from the spec.
         labels::check_immutable(
             &draft

@@ -309,3 +309,27 @@ fn a_secret_that_works_is_not_replaced_by_one_that_breaks_its_user() {
     .unwrap();
     assert!(deletion.warnings[0].message.contains("edge"));
 }
+
+#[test]
+fn an_update_may_change_any_label_but_an_immutable_one() {
+    let key = Key::new(Kind::ZoneIngress, "", "ingress");
+    let spec = Json::from(json!({"networking": {"address": "192.0.2.1", "port": 10001}}));
+    let labels = |all: serde_json::Value| serde_json::from_value::<Labels>(all).unwrap();
+    let stored = labels(json!({"kuma.io/display-name": "edge", "team": "a"}));
+    let ops = vec![Op::Put(Put::new(key.clone(), stored, spec.clone()))];
+    let cx = Context {
+        world: &crate::warnings::applied(&World::empty(), ops, ikada_model::now()),
+        ..Context::offline()
+    };
+    let error = |written| {
+        let written = labels(written);
+        admit_blocking(cx, WriteRequest::new(Origin::Rest, &key, &written, &spec)).err()
+    };
+
+    let other_team = json!({"kuma.io/display-name": "edge", "team": "b"});
+    assert_eq!(error(other_team), None);
+
+    for written in [json!({"kuma.io/display-name": "door"}), json!({})] {
+        assert!(matches!(error(written), Some(AdmissionError::Immutable(_))));
+    }
+}

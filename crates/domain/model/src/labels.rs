@@ -256,10 +256,12 @@ fn check_origin(
     }
 }
 
-/// Labels that an update may add but neither change nor remove, on computed label sets. Fields are
-/// `labels["…"]`.
+/// The labels that an update may add, but neither change nor remove.
+pub const IMMUTABLE: [&str; 3] = [ORIGIN, ZONE, DISPLAY_NAME];
+
+/// Checks the [`IMMUTABLE`] labels of computed label sets. Fields are `labels["…"]`.
 pub fn check_immutable(before: &Labels, after: &Labels, out: &mut Violations) {
-    for key in [ORIGIN, ZONE, DISPLAY_NAME] {
+    for key in IMMUTABLE {
         let Some(old) = before.get(key) else { continue };
         let at = Place::Key(&Place::Root("labels"), key);
         match after.get(key) {
