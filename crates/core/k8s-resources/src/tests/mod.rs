@@ -1,6 +1,7 @@
 //! Objects on their way through the webhooks and admission.
 
 mod crds;
+mod harm;
 mod recording;
 mod semantics;
 mod tenants;
