@@ -239,7 +239,8 @@ class TestResources:
         registered = api.get(path)["webhooks"]
         # The nodes on VMs are not evicted.
         of_chart = [one for one in charts_webhooks[path] if one["name"] != "quorum.ikada.io"]
-        assert list(map(rules, registered)) == list(map(rules, of_chart))
+        originals = [one for one in registered if not one["name"].startswith("keyed.")]
+        assert list(map(rules, originals)) == list(map(rules, of_chart))
         bundles = {base64.b64decode(one["clientConfig"]["caBundle"]) for one in registered}
         assert bundles == {node.ca.read_bytes()}
 
@@ -333,6 +334,25 @@ class TestResources:
         assert variables["KUMA_CONTROL_PLANE_URL"] == node.dp_server
         assert variables["KUMA_CONTROL_PLANE_CA_CERT"] == node.ca.read_text()
 
+    def test_only_a_reader_of_the_webhooks_configuration_sees_an_injection(self, api, node):
+        tls = ssl.create_default_context(cafile=node.ca)
+
+        def answer(url, patch):
+            asked = pod("asked", "web", {"kuma.io/container-patches": patch})
+            review = {"uid": "1", "operation": "CREATE", "namespace": "shop", "object": asked}
+            return request(url, "POST", {"request": review}, tls=tls).json()["response"]
+
+        urls = {one["name"]: one["clientConfig"]["url"] for one in api.get(WEBHOOKS[0])["webhooks"]}
+        keyed = answer(urls["keyed.inject-by-namespace.ikada.io"], "dir")
+        assert b"/patched" in base64.b64decode(keyed["patch"])
+
+        plain = urls["inject-by-namespace.ikada.io"]
+        for url in (plain, f"{plain}/{'0' * 32}"):
+            refusal = answer(url, "dir")
+            assert not refusal["allowed"]
+            assert "patch" not in refusal
+            assert refusal == answer(url, "missing")
+
     def test_the_inbound_follows_the_pods_readiness(self, api, node):
         def state():
             return networking_of(node, "web-1.shop")["inbound"][0].get("state", "Ready")
@@ -386,6 +406,16 @@ class TestResources:
         assert response.read()
         assert "gateways.enabled" in response.headers["Warning"]
         wait_until(lambda: events(api, "shop", "GatewaysDisabled"))
+
+    def test_the_leader_keeps_a_protection_that_no_webhook_has_kept(self, kubernetes, api, node):
+        mesh = f"{KUMA}/meshes/kuma"
+        unvalidated_client(kubernetes).patch(mesh, {"spec": {"mtls": None}})
+
+        wait_until(lambda: "would turn off mTLS" in events(api, "default", "Refused"))
+        assert node.get("/meshes/kuma")["mtls"]["enabledBackend"] == "ca"
+
+        api.patch(mesh, {"spec": mtls_spec()})
+        wait_until(lambda: "would turn off mTLS" not in node.fetch("/_check"))
 
     def test_kubectl_makes_the_switch_of_a_ca_rotation(self, api, node):
         mesh = f"{KUMA}/meshes/kuma"

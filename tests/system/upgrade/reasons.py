@@ -79,6 +79,9 @@ REASONS = {
         rf'{INSIGHT}/plainText: absent -> \{{"ports": .+',
         rf"{INSIGHT}/sync/capabilities/MeshTrafficPermission\.\w+PlainTextFrom: absent -> true",
     ),
+    "A node announces that it knows the key of the injection webhook": (
+        rf"{INSIGHT}/sync/capabilities/kubernetes:InjectionKey: absent -> true",
+    ),
     "`diff` fails for calls that would become unreachable, as behind the broken route": (
         rf"{DIFF}/exit: 2 -> 1",
     ),

@@ -3,7 +3,7 @@
 use crate::{
     Api, GapFinder,
     leader::{self, Leader},
-    webhooks::eviction::Census,
+    webhooks::{eviction::Census, injection_key::InjectionKey},
 };
 use futures::future::BoxFuture;
 use ikada_api_types::{batch::Rollout, kubernetes::KubernetesFacts};
@@ -68,6 +68,8 @@ pub struct Runtime {
     pub(crate) leader: Mutex<Weak<Leader>>,
     /// Why the last call of a webhook did not reach the API server, and when.
     pub(crate) unreachable: Mutex<Option<(String, std::time::Instant)>>,
+    /// The key that the webhooks' configuration had when this node last read it.
+    pub(crate) injection_key: Mutex<Option<InjectionKey>>,
     admission: ikada_admission::Settings,
     pub(crate) injection: ikada_k8s_inject::Settings,
 }
@@ -109,6 +111,7 @@ impl Runtime {
             default_resources: config.default_resources.clone(),
             leader: Mutex::default(),
             unreachable: Mutex::default(),
+            injection_key: Mutex::default(),
             census: tokio::sync::Mutex::default(),
             api,
             store,

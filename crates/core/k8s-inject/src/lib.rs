@@ -142,6 +142,11 @@ fn find_sidecar(pod: &Pod) -> Option<&Container> {
         .find(|container| container.name == SIDECAR)
 }
 
+/// Whether a Pod was injected already.
+pub fn has_sidecar(pod: &Pod) -> bool {
+    find_sidecar(pod).is_some()
+}
+
 impl Injector {
     /// The ContainerPatches of a Pod, in their order. A Pod that names too many is rejected without
     /// them.
@@ -233,7 +238,7 @@ impl Injector {
     ) -> Result<Option<Value>, InjectError> {
         let labels = pod.metadata.labels.clone().unwrap_or_default();
         let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
-        if find_sidecar(pod).is_some() || !self.is_wanted(&labels, &context.namespace)? {
+        if has_sidecar(pod) || !self.is_wanted(&labels, &context.namespace)? {
             return Ok(None);
         }
         let mesh = mesh_of(pod, &context.namespace);

@@ -106,6 +106,8 @@ pub enum Capability {
     Field(&'static OwnField),
     /// A node exits when its log has an operation that it lacks.
     Operation(Operation),
+    /// A node without it answers the injection webhook only at the path that has no key.
+    InjectionKey,
     /// All else that this build expects of another Ikada. A node without it cannot join, and its
     /// cluster cannot sync. While it is a member, meshes and policies cannot be written.
     Baseline,
@@ -120,7 +122,7 @@ impl Capability {
             .map(Capability::Kind)
             .chain(fields)
             .chain(operations)
-            .chain([Capability::Baseline])
+            .chain([Capability::InjectionKey, Capability::Baseline])
     }
 
     /// Its name in announcements.
@@ -129,6 +131,7 @@ impl Capability {
             Capability::Kind(kind) => kind.name().to_owned(),
             Capability::Field(field) => format!("{}.{}", field.kind, field.id),
             Capability::Operation(operation) => format!("op:{operation:?}"),
+            Capability::InjectionKey => "kubernetes:InjectionKey".to_owned(),
             // This is the newest name that 0.6.0 announces.
             Capability::Baseline => "xds:LastResorts".to_owned(),
         }
@@ -140,7 +143,7 @@ impl Capability {
             Capability::Kind(kind) => Some(kind),
             Capability::Field(field) => Some(field.kind),
             Capability::Baseline => Some(Kind::Mesh),
-            Capability::Operation(_) => None,
+            Capability::Operation(_) | Capability::InjectionKey => None,
         }
     }
 
@@ -152,7 +155,7 @@ impl Capability {
                     || matches!(op, Op::Put(Put { owner: Some(owner), .. }) if owner.kind == kind)
             }
             Capability::Operation(operation) => Operation::of(op).contains(&operation),
-            Capability::Field(_) | Capability::Baseline => false,
+            Capability::Field(_) | Capability::InjectionKey | Capability::Baseline => false,
         }
     }
 
@@ -161,7 +164,7 @@ impl Capability {
         match self {
             Capability::Kind(needed) => needed == kind,
             Capability::Field(field) => field.kind == kind && field.is_set(&spec.parsed()),
-            Capability::Operation(_) | Capability::Baseline => false,
+            Capability::Operation(_) | Capability::InjectionKey | Capability::Baseline => false,
         }
     }
 
@@ -195,6 +198,7 @@ impl fmt::Display for Capability {
             Capability::Kind(kind) => write!(f, "the kind {kind}"),
             Capability::Field(field) => write!(f, "{} of a {}", field.name, field.kind),
             Capability::Operation(operation) => write!(f, "the log operation {operation:?}"),
+            Capability::InjectionKey => f.write_str("the key of the injection webhook"),
             Capability::Baseline => f.write_str("the protocols of Ikada 0.5.0 and later"),
         }
     }

@@ -8,8 +8,8 @@ use crate::{
 };
 use ikada_k8s_annotations::ZONE_PROXY_TYPE;
 use ikada_k8s_inject::{
-    Context, InjectError, demands_cpu_limits, has_cpu_limits, may_precede_mesh, mesh_of,
-    redirect_config, supplies_cpu_limits,
+    Context, InjectError, demands_cpu_limits, has_cpu_limits, has_sidecar, may_precede_mesh,
+    mesh_of, redirect_config, supplies_cpu_limits,
 };
 use ikada_k8s_resources::webhooks::{Request, Response};
 use ikada_k8s_workloads::{DecodeError, decode, decode_metadata};
@@ -18,6 +18,8 @@ use serde_json::Value;
 
 const RESOURCE_QUOTAS: Collection = Collection::new("v1", "ResourceQuota", "resourcequotas");
 const LIMIT_RANGES: Collection = Collection::new("v1", "LimitRange", "limitranges");
+const NO_KEY: &str = "the Pod has no sidecar, because the API server has failed calling webhook \
+                      keyed.inject-*: try again. The API server's log has the cause";
 
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
@@ -44,19 +46,34 @@ impl Rejection {
 }
 
 impl Runtime {
-    pub(super) async fn inject(&self, request: &Request<'_>) -> Response {
-        match self.injection_patch(request).await {
+    /// A rejection can quote a ContainerPatch or a setting, so it needs the key as a patch does.
+    pub(super) async fn inject(
+        &self,
+        request: &Request<'_>,
+        key: Option<&str>,
+    ) -> Result<Response, ApiError> {
+        let response = match self.injection_patch(request).await {
+            Ok(None) => return Ok(Response::allow()),
             Ok(Some(patch)) => Response::allow().with_patch(&patch),
-            Ok(None) => Response::allow(),
             Err(rejection) => Response::deny(rejection.status_code(), rejection.to_string()),
-        }
+        };
+
+        Ok(if self.may_see_injection(key).await? {
+            response
+        } else {
+            Response::deny(503, NO_KEY)
+        })
     }
 
     async fn injection_patch(&self, request: &Request<'_>) -> Result<Option<Value>, Rejection> {
-        let injector = self.injector().ok_or(Rejection::NoCertificate)?;
-        let namespace = decode_metadata(&self.namespace(request).await?)?;
         let original = request.new_json;
         let pod: Box<Pod> = decode(original)?;
+        if has_sidecar(&pod) {
+            return Ok(None);
+        }
+
+        let injector = self.injector().ok_or(Rejection::NoCertificate)?;
+        let namespace = decode_metadata(&self.namespace(request).await?)?;
         let mut context = Context {
             mesh_exists: self.may_join_mesh(&pod, &namespace).await?,
             needs_cpu_limits: self.needs_cpu_limits(&pod, &request.namespace).await?,

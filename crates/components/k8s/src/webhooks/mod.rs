@@ -5,6 +5,7 @@
 
 pub(crate) mod eviction;
 mod inject;
+pub(crate) mod injection_key;
 pub mod registration;
 
 use crate::{
@@ -53,6 +54,10 @@ impl Webhook {
     }
 
     pub fn at(path: &str) -> Option<Webhook> {
+        if injection_key::key_in(path).is_some() {
+            return Some(Webhook::Inject);
+        }
+
         [
             Webhook::Inject,
             Webhook::Default,
@@ -109,15 +114,16 @@ fn write_of(zone: &Zone, world: &World, request: &Request<'_>) -> Option<Op> {
 }
 
 impl Runtime {
-    /// Returns the AdmissionReview that answers this one, or `None` if it has no request.
-    pub async fn review(&self, webhook: Webhook, review: &Value) -> Option<Value> {
+    /// Returns the AdmissionReview that answers this one, or `None` if it has no request. `path` is
+    /// the one that was called.
+    pub async fn review(&self, webhook: Webhook, path: &str, review: &Value) -> Option<Value> {
         let request = &Request::of(&review["request"]);
         let uid = request.uid.clone()?;
         let mut zone = self.zone();
         zone.follow_meshes(&self.store.world());
         let answered = match (webhook, about_mirror(request)) {
             (Webhook::Pass, _) => Ok(Response::allow()),
-            (Webhook::Inject, _) => Ok(self.inject(request).await),
+            (Webhook::Inject, _) => self.inject(request, injection_key::key_in(path)).await,
             (Webhook::ValidatePod, _) => self.validate_pod(&zone, request).await,
             (Webhook::ValidateEviction, _) => Ok(self.validate_eviction(request).await),
             (_, Some(response)) => Ok(response),

@@ -1,8 +1,8 @@
-//! Tells the cluster which CA to trust. In a Pod, the chart has registered the webhooks and only
-//! their `caBundle` is set. On VMs, they are registered here, with the rules of
+//! Tells the cluster which CA to trust, and the [`InjectionKey`]. In a Pod, the chart has registered
+//! the webhooks. On VMs, they are registered here, with the rules of
 //! `deploy/helm/ikada/templates/webhooks.yaml`.
 
-use super::Webhook;
+use super::{Webhook, injection_key::InjectionKey};
 use crate::{
     Api, ApiError, Collection,
     guard::Guard,
@@ -19,7 +19,7 @@ use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const MUTATING: Collection = Collection::new(
+pub(super) const MUTATING: Collection = Collection::new(
     "admissionregistration.k8s.io/v1",
     "MutatingWebhookConfiguration",
     "mutatingwebhookconfigurations",
@@ -235,6 +235,7 @@ async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiErro
         })
     });
     let metadata = Metadata::of(&wanted);
+    let key = InjectionKey::of(&wanted).unwrap_or_else(InjectionKey::random);
     if let Some(url) = &settings.admission_url {
         let user = own_username(api).await?;
         let webhooks = Value::from(webhooks(
@@ -258,6 +259,9 @@ async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiErro
             collection.kind
         );
         return Ok(());
+    }
+    if let Some(webhooks) = wanted.get_mut("webhooks").and_then(Value::as_array_mut) {
+        key.set_twins(webhooks);
     }
     // cert-manager would set its own bundle again.
     if metadata

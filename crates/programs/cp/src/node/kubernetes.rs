@@ -185,11 +185,12 @@ impl WebhookServer {
             return busy();
         };
         let runtime = self.runtime.clone();
+        let path = parts.uri.path().to_owned();
         let body = received.bytes.clone();
         let reviewed = async move {
             Some(
                 runtime
-                    .review(webhook, &serde_json::from_slice(&body).ok()?)
+                    .review(webhook, &path, &serde_json::from_slice(&body).ok()?)
                     .await?
                     .to_string(),
             )
