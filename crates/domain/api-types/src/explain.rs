@@ -217,7 +217,9 @@ pub struct EnvoyChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Vec<TrafficChange>>,
     /// The number of further services that this one stands for, in an answer that is too large to
-    /// list them. They have the same protocols, and the same confs of the changed policies.
+    /// list them. They have the same protocols, and the same confs of the changed policies. If that
+    /// is still too large, only some proxies list each conf, and for the others the services merely
+    /// change in the same types of resources.
     #[serde(rename = "similarServices", default, skip_serializing_if = "is_zero")]
     pub similar_services: usize,
 }

@@ -1,8 +1,8 @@
 //! All that the outbounds of a sidecar depend on in the proxy itself.
 
-use super::{ClientOverrides, RuleSummary, fingerprint, with_sidecar};
+use super::{ClientOverrides, RuleSummary, fingerprint, overrides::ReplacedParts, with_sidecar};
 use crate::{
-    Memo, POLICIES, ProxyContext,
+    Memo, POLICIES, Policy, ProxyContext,
     catalogue::Edition,
     memo::Receipt,
     policies::{matching, outbound_rules::OutboundPolicies},
@@ -18,7 +18,7 @@ const MAX_MEMO_BYTES: usize = 48 << 20;
 
 /// Nothing but the listeners and clusters of outbounds depends on the `to` items of these kinds,
 /// and they change no call's path. Teams often have their own.
-const TUNING_KINDS: [Kind; 3] = [Kind::MeshTimeout, Kind::MeshRetry, Kind::MeshCircuitBreaker];
+pub const TUNING_KINDS: [Kind; 3] = [Kind::MeshTimeout, Kind::MeshRetry, Kind::MeshCircuitBreaker];
 
 /// The `to` items of one kind that apply to a proxy.
 pub struct KindRules {
@@ -68,9 +68,13 @@ fn matched_rules(proxy: &ProxyView<'_>) -> MatchedRules {
             overrides = own;
         }
 
+        let of_kind = matched.of(policy.kind);
         rules.push(KindRules {
-            summary: RuleSummary::of(proxy, policy, matched.of(policy.kind)),
-            overrides: ClientOverrides::of(proxy, &overrides),
+            summary: RuleSummary::of(proxy, policy, of_kind),
+            overrides: match &of_kind.single {
+                Some(rule) => ClientOverrides::of_conf(&rule.conf),
+                None => ClientOverrides::of(proxy, &overrides),
+            },
         });
     }
     MatchedRules { matched, rules }
@@ -89,13 +93,12 @@ impl ClientClass {
                 .with_legacy(proxy, &matched)
                 .client;
 
-            let confs = [Kind::MeshTrace, Kind::MeshProxyPatch]
-                .map(|kind| matched.of(kind).single.as_ref().map(|rule| &rule.conf));
+            let patch = matched.of(Kind::MeshProxyPatch).single.as_ref();
             let metadata = context.metadata;
             let settings = fingerprint((
                 &edition,
                 client.without_names(),
-                confs,
+                patch.map(|rule| &rule.conf),
                 proxy.membership.identity(),
                 Virtual::of_edition(proxy).taken_by(proxy),
                 &metadata.features,
@@ -122,5 +125,43 @@ impl ClientClass {
             .filter(|rules| has_kind(rules.summary.kind));
         let contents = Vec::from_iter(rules.map(KindRules::content));
         fingerprint((self.settings, contents))
+    }
+
+    /// Equal for clients whose outbounds change in the same fields, from and to the same values.
+    /// Only the targetRef policies of the `changed` kinds may change outbounds, and there must be
+    /// no patch, which could copy any value.
+    pub fn fingerprint_of_change([before, after]: [&Self; 2], changed: &[Kind]) -> u64 {
+        // A timeout changes its own fields, and nothing else.
+        let others = changed.iter().filter(|kind| **kind != Kind::MeshTimeout);
+        let others = Vec::from_iter(others.filter_map(|kind| Policy::of(*kind)));
+
+        let has_tcp_routes = before.has_tcp_routes() || after.has_tcp_routes();
+        let replaced = if others.is_empty() {
+            ReplacedParts::Fields
+        } else if has_tcp_routes && others.iter().any(|policy| policy.routes()) {
+            ReplacedParts::Filters
+        } else {
+            ReplacedParts::Routes
+        };
+        let edits_clusters = others.iter().any(|policy| policy.shapes_clusters());
+
+        let kinds = before.rules.iter().zip(&after.rules).map(|(old, new)| {
+            let sides = [&old.overrides, &new.overrides];
+            let overrides = match old.summary.kind {
+                Kind::MeshTimeout => ClientOverrides::fingerprint_of_timeouts(sides, replaced),
+                // A cluster that comes or goes is shown without its fields.
+                Kind::MeshCircuitBreaker if !edits_clusters => 0,
+                _ => fingerprint(sides.map(|side| side.content)),
+            };
+            [old.summary.content, new.summary.content, overrides]
+        });
+        fingerprint((before.settings, after.settings, Vec::from_iter(kinds)))
+    }
+
+    fn has_tcp_routes(&self) -> bool {
+        let mut summaries = self.rules.iter().map(|rules| &rules.summary);
+        summaries.any(|it| {
+            it.kind == Kind::MeshTCPRoute && (it.for_mesh.content != 0 || !it.by_service.is_empty())
+        })
     }
 }

@@ -13,7 +13,7 @@ mod overrides;
 mod rules;
 mod services;
 
-pub use class::{ClientClass, KindRules};
+pub use class::{ClientClass, KindRules, TUNING_KINDS};
 pub use overrides::ClientOverrides;
 pub use rules::{RuleSummary, ServiceRules};
 pub use services::{

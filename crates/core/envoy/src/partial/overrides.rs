@@ -17,6 +17,29 @@ use std::{collections::BTreeMap, sync::Arc};
 /// The values of a conf by their JSON Pointers.
 type ConfFields = BTreeMap<String, Value>;
 
+/// The timeouts of which each route has a copy.
+const ROUTE_TIMEOUTS: [&str; 2] = ["/http/requestTimeout", "/http/streamIdleTimeout"];
+
+/// The largest parts of an outbound's listener that a change may add or remove. A difference shows
+/// such a part with all its timeouts.
+#[derive(Clone, Copy)]
+pub(super) enum ReplacedParts {
+    Fields,
+    Routes,
+    /// A TCP proxy may take the place of a connection manager.
+    Filters,
+}
+
+impl ReplacedParts {
+    fn have_timeout(self, path: &str) -> bool {
+        match self {
+            ReplacedParts::Fields => false,
+            ReplacedParts::Routes => ROUTE_TIMEOUTS.contains(&path),
+            ReplacedParts::Filters => true,
+        }
+    }
+}
+
 /// The overrides of one kind that select a proxy.
 pub struct ClientOverrides {
     /// Equal for overrides that give the same outbounds.
@@ -38,12 +61,31 @@ impl ClientOverrides {
         ClientOverrides { content, fields }
     }
 
-    /// Equal for clients whose outbounds change in the same fields, from and to the same values, if
-    /// a change has only MeshTimeouts and the clients are otherwise alike.
+    /// For a kind that has one conf for the whole proxy.
+    pub(super) fn of_conf(conf: &Value) -> Self {
+        ClientOverrides {
+            content: fingerprint(conf),
+            fields: None,
+        }
+    }
+
+    /// Equal for overrides that hide the same fields of the other policies.
+    pub fn fingerprint_of_fields(&self) -> u64 {
+        match &self.fields {
+            Some(fields) => fingerprint(Vec::from_iter(fields.keys())),
+            None => self.content,
+        }
+    }
+
+    /// Equal for the MeshTimeouts of clients whose outbounds change in the same fields, from and to
+    /// the same values, if the clients are otherwise alike.
     ///
-    /// A timeout adds nothing to an outbound but a field of its own. If the overrides give it the
-    /// same length before and after the change, that length is in no difference.
-    pub fn fingerprint_of_timeout_change(before: &Self, after: &Self) -> u64 {
+    /// A timeout adds nothing to an outbound but a field of its own. If it has the same length
+    /// before and after the change, that length shows only within a part that is replaced.
+    pub(super) fn fingerprint_of_timeouts(
+        [before, after]: [&Self; 2],
+        replaced: ReplacedParts,
+    ) -> u64 {
         let (Some(old), Some(new)) = (&before.fields, &after.fields) else {
             return fingerprint([before.content, after.content]);
         };
@@ -51,7 +93,8 @@ impl ClientOverrides {
         let sides = [old, new].map(|fields| {
             let lengths = fields.iter().map(|(path, length)| {
                 let is_kept = old.get(path) == new.get(path);
-                let matters = !is_kept || is_omissible_timeout(path, length);
+                let matters =
+                    !is_kept || replaced.have_timeout(path) || is_omissible_timeout(path, length);
                 (path, matters.then_some(length))
             });
             Vec::from_iter(lengths)
@@ -102,7 +145,7 @@ mod tests {
             content: fingerprint(&fields),
             fields: Some(fields),
         };
-        ClientOverrides::fingerprint_of_timeout_change(&overrides, &overrides)
+        ClientOverrides::fingerprint_of_timeouts([&overrides; 2], ReplacedParts::Fields)
     }
 
     #[test]

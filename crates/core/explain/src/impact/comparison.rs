@@ -3,11 +3,12 @@
 use super::{
     Detail, Scope,
     changes::{ChangeList, ResourcePair, differing, short_type},
-    drains::Drains,
+    drains::{Drains, support_of},
     groups::{ChangedPart, Group},
     likeness::ProxyLikeness,
     permissions::Permissions,
     plan::{ClassComparison, PlannedComparison},
+    samples::{OutcomeSamples, ResourceOutcome, ServiceOutcomes},
     unreachable::ChangedCallPaths,
 };
 use crate::zone::Zone;
@@ -67,13 +68,14 @@ impl ComparedZone<'_> {
         &self,
         proxy: &Resource,
         class: &ClassComparison<'_>,
+        generated: &BTreeSet<String>,
         changed: &mut Vec<ResourcePair<'_>>,
     ) -> Option<()> {
         let clusters = changed
             .iter()
             .filter(|pair| pair.type_url == type_urls::CLUSTER)
             .filter(|pair| pair.sides.iter().any(Option::is_none));
-        let users = class.other_users(clusters.map(|pair| pair.name));
+        let users = &class.users(clusters.map(|pair| pair.name)) - generated;
         if users.is_empty() {
             return Some(());
         }
@@ -138,7 +140,11 @@ impl ProxyComparison<'_> {
                 zone.generate_side(proxy, ProxySide::Inbounds)
             }),
             PlannedComparison::Class(class) => {
-                if self.compare_class(zone, class).is_none() {
+                let few = class.by_outcome.as_ref().and_then(|it| it.get());
+                let compared = few
+                    .and_then(|few| self.compare_class(zone, class, Some(few)))
+                    .or_else(|| self.compare_class(zone, class, None));
+                if compared.is_none() {
                     for member in &class.members {
                         self.compare_each_whole(zone, member);
                     }
@@ -220,11 +226,13 @@ impl ProxyComparison<'_> {
         }
     }
 
-    /// It is `None` if it has compared no proxy.
+    /// Generates the `few` services, or else those of the class. It is `None` if it has compared no
+    /// proxy.
     fn compare_class<'z>(
         &mut self,
         zone: &ComparedZone<'z>,
         class: &ClassComparison<'z>,
+        few: Option<&OutcomeSamples>,
     ) -> Option<()> {
         let (member, mut others) = class.members.split_first()?;
         if !self.has_room() {
@@ -232,16 +240,28 @@ impl ProxyComparison<'_> {
         }
 
         let first = &**member[0];
-        let services = class.services();
+        let samples = few.map(|it| &it.samples).or(class.samples.as_deref());
+        let services = class.services(samples);
         let [old, new] = if class.has_only_outbounds {
             zone.generate_side(first, ProxySide::Outbounds(&services))?
         } else {
             zone.generate(first, &services, class.dns())?
         };
         let mut changed = differing(&old, &new, self.is_global);
-        zone.drop_kept_clusters(first, class, &mut changed)?;
-        for pair in &mut changed {
-            pair.similar_services = class.similar_services(pair.name);
+        zone.drop_kept_clusters(first, class, &services, &mut changed)?;
+        if let Some(samples) = samples {
+            for pair in &mut changed {
+                pair.similar_services = samples.similar_services(class.list.owners(pair.name));
+            }
+        }
+
+        if let Some((samples, by_outcome)) = samples.zip(class.by_outcome.as_ref()) {
+            let outcomes = self.outcomes(zone, class, first, &changed);
+            match few {
+                Some(few) if !few.agree_with(&outcomes) => return None,
+                Some(_) => {}
+                None => _ = by_outcome.get_or_init(|| OutcomeSamples::new(samples, outcomes)),
+            }
         }
 
         let mut shared = SharedChanges {
@@ -272,6 +292,28 @@ impl ProxyComparison<'_> {
             }
         }
         Some(())
+    }
+
+    fn outcomes(
+        &mut self,
+        zone: &ComparedZone<'_>,
+        class: &ClassComparison<'_>,
+        proxy: &Resource,
+        changed: &[ResourcePair<'_>],
+    ) -> ServiceOutcomes {
+        let support = support_of(&zone.sides[0], proxy);
+        let mut outcomes = ServiceOutcomes::new();
+        for pair in changed {
+            for service in class.list.owners(pair.name) {
+                let outcome = ResourceOutcome {
+                    type_url: pair.type_url.to_owned(),
+                    exists: pair.sides.map(|side| side.is_some()),
+                    drain: self.drains.reason(support.as_ref(), pair),
+                };
+                outcomes.entry(service.clone()).or_default().insert(outcome);
+            }
+        }
+        outcomes
     }
 
     /// It is `None` if it has not compared the member.

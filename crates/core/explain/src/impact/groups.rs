@@ -62,11 +62,12 @@ pub(super) fn reports_redirection(world: &World, proxy: &Resource) -> bool {
 
 /// What a change of policies can alter in each group. The planner decides, as it does for
 /// connected proxies. In place of what a generation has read, it is told everything that a
-/// generation could read.
+/// generation could read. The changes of the `ignored` kinds do not count.
 pub(super) fn changes_of_proxies(
     zones: &[Zone; 2],
     groups: &[Group<'_>],
     changes: &[Change],
+    ignored: &[Kind],
 ) -> Vec<ChangedPart> {
     let worlds = zones.each_ref().map(|zone| &zone.world);
     let destinations = ChangedDestinations {
@@ -76,7 +77,7 @@ pub(super) fn changes_of_proxies(
         routes: OnceCell::new(),
         targeted: OnceCell::new(),
     };
-    ask_planner(zones, groups, &|proxy| destinations.reads(proxy))
+    ask_planner(zones, groups, ignored, &|proxy| destinations.reads(proxy))
 }
 
 /// The same for their own resources: what a node would regenerate them for, if they took all their
@@ -84,13 +85,15 @@ pub(super) fn changes_of_proxies(
 pub(super) fn changes_of_own_resources(
     zones: &[Zone; 2],
     groups: &[Group<'_>],
+    ignored: &[Kind],
 ) -> Vec<ChangedPart> {
-    ask_planner(zones, groups, &|_| Some([Read::Catalogue].into()))
+    ask_planner(zones, groups, ignored, &|_| Some([Read::Catalogue].into()))
 }
 
 fn ask_planner(
     [before, after]: &[Zone; 2],
     groups: &[Group<'_>],
+    ignored: &[Kind],
     reads: &dyn Fn(&Resource) -> Option<BTreeSet<Read>>,
 ) -> Vec<ChangedPart> {
     let mut planner = Planner::new(Arc::new(before.world.clone()));
@@ -110,6 +113,7 @@ fn ask_planner(
     for (kind, ids) in planner.advance_by_kind(Arc::new(after.world.clone())) {
         let changed = match kind {
             Kind::MeshTrafficPermission => ChangedPart::Permissions,
+            _ if ignored.contains(&kind) => ChangedPart::Nothing,
             _ => ChangedPart::Anything,
         };
         for id in ids {

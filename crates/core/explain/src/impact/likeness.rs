@@ -23,6 +23,7 @@ use std::{
     cell::OnceCell,
     collections::{HashMap, HashSet},
     hash::{BuildHasher, Hash, Hasher, RandomState},
+    mem::discriminant,
     net::IpAddr,
     sync::{Arc, LazyLock},
 };
@@ -109,11 +110,10 @@ impl<'r> MentionedTerms<'r> {
     }
 
     /// The terms of some policies, and all others on which outbounds depend.
-    fn of_zones(zones: &'r [Zone; 2], is_wanted: impl Fn(&Resource) -> bool) -> Self {
+    fn of_zones(zones: &'r [Zone; 2], is_wanted: impl Fn(Kind) -> bool) -> Self {
         let mut terms = MentionedTerms::default();
-        for kind in Kind::all().filter(|kind| is_policy(*kind)) {
-            let policies = in_either_world(zones, kind).filter(|it| is_wanted(it));
-            policies.for_each(|policy| terms.add_policy(policy));
+        for kind in Kind::all().filter(|kind| is_policy(*kind) && is_wanted(*kind)) {
+            in_either_world(zones, kind).for_each(|policy| terms.add_policy(policy));
         }
 
         for identity in in_either_world(zones, Kind::MeshIdentity) {
@@ -291,10 +291,16 @@ impl<'a> ProxyLikeness<'a> {
         Some(HashSet::from_iter(found))
     }
 
-    /// The groups of proxies that have the same client class, if they have one. That does not hold
-    /// for a proxy at the address of an outbound, or in a mesh with an ExternalService.
-    pub(super) fn clients(&self, proxies: Group<'a>) -> Vec<Group<'a>> {
-        let terms = MentionedTerms::of_zones(self.zones, |it| !INBOUND_KINDS.contains(&it.kind()));
+    /// The groups of proxies that have the same client class for some kinds, if they have one. That
+    /// does not hold for a proxy at the address of an outbound, or in a mesh with an
+    /// ExternalService.
+    pub(super) fn clients(
+        &self,
+        proxies: Group<'a>,
+        has_kind: impl Fn(Kind) -> bool,
+    ) -> Vec<Group<'a>> {
+        let is_wanted = |kind| has_kind(kind) && !INBOUND_KINDS.contains(&kind);
+        let terms = MentionedTerms::of_zones(self.zones, is_wanted);
         split(proxies, |proxy| {
             self.as_connected_client(&terms, proxy).ok_or(&proxy.key)
         })
@@ -329,6 +335,7 @@ impl<'a> ProxyLikeness<'a> {
         (networking.inbound.len(), networking.gateway.is_some()).hash(hasher);
         for inbound in &networking.inbound {
             (inbound.port, inbound.service_port, &inbound.name).hash(hasher);
+            (&inbound.protocol, discriminant(&inbound.state)).hash(hasher);
             for address in [&inbound.address, &inbound.service_address] {
                 (*address != networking.address)
                     .then_some(address)

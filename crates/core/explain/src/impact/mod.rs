@@ -20,6 +20,7 @@ mod plain_text;
 mod plan;
 mod probes;
 mod requests;
+mod samples;
 mod servers;
 mod services;
 mod traffic;
@@ -32,7 +33,7 @@ pub(crate) use unreachable::is_virtual;
 use crate::{Explainer, zone::Zone};
 use changes::{ChangeList, ResourcePair};
 use comparison::{ComparedProxies, ComparedZone, ProxyComparison};
-use drains::Drains;
+use drains::{Drains, TuningDrains, only_tunes_outbounds};
 use groups::Group;
 use ikada_api_types::{
     explain::{Impact, PermissionsOutcome},
@@ -99,6 +100,11 @@ struct ZoneChanges {
 
 fn is_legacy(kind: Kind) -> bool {
     legacy_kinds().any(|legacy| legacy == kind)
+}
+
+/// Whether `ikadactl convert` replaces the resources of a kind.
+fn is_converted(kind: Kind) -> bool {
+    is_legacy(kind) || kind == Kind::MeshGatewayRoute
 }
 
 /// Whether a kind configures only the proxies that it selects, and no controller derives anything
@@ -299,7 +305,7 @@ impl ChangePreview<'_> {
         let deletions = self.changes.iter().filter(|change| change.after.is_none());
         let compares_traffic = deletions
             .filter_map(Change::key)
-            .any(|key| is_legacy(key.kind) || key.kind == Kind::MeshGatewayRoute);
+            .any(|key| is_converted(key.kind));
         let keeps_names = self.policy_meshes.is_some();
 
         ProxyComparison {
@@ -327,7 +333,6 @@ impl ChangePreview<'_> {
             Detail::Drains => None,
         };
 
-        let kinds = BTreeSet::from_iter(self.keys.iter().map(|key| key.kind));
         let shows_content = self.scope.shows_content;
         let changes_proxies = self.policy_meshes.is_none();
         let likenesses = zones
@@ -335,21 +340,13 @@ impl ChangePreview<'_> {
             .map(|sides| ProxyLikeness::new(sides, shows_content, changes_proxies));
         let likenesses = Vec::from_iter(likenesses);
 
+        let tuning = TuningDrains::of(self.changes);
         let mut included = 0;
         let mut unaffected = Vec::new();
         for (at, (sides, likeness)) in zones.iter().zip(&likenesses).enumerate() {
             let proxies = self.included_proxies(&sides[1]);
             included += proxies.len();
 
-            let inputs = PlanInputs {
-                zones: sides,
-                kinds: &kinds,
-                guards_external_service: self.guards_external_service(),
-                likeness,
-                shows_content,
-                max_listed_pairs: self.explainer.max_listed_pairs,
-                deadline: self.deadline,
-            };
             let zone = ComparedZone {
                 at,
                 sides,
@@ -359,11 +356,22 @@ impl ChangePreview<'_> {
                     .map(|world| self.zone(world, sides[1].name())),
             };
 
-            let plan = inputs.plan(proxies);
-            for planned in &plan.comparisons {
-                comparison.run(&zone, planned);
+            let may_ignore_tuning = self.detail == Detail::Drains && !likeness.has_patches;
+            let (spared, others): (Group<'_>, Group<'_>) = proxies
+                .into_iter()
+                .partition(|proxy| may_ignore_tuning && tuning.spares(&sides[0], proxy));
+
+            let mut of_zone = Vec::new();
+            for (proxies, ignores_tuning) in [(spared, true), (others, false)] {
+                let plan = self
+                    .plan_inputs(sides, likeness, ignores_tuning)
+                    .plan(proxies);
+                for planned in &plan.comparisons {
+                    comparison.run(&zone, planned);
+                }
+                of_zone.extend(plan.unaffected);
             }
-            unaffected.push(plan.unaffected);
+            unaffected.push(of_zone);
         }
 
         // A client that stays as it is can lose its calls to a server that does not.
@@ -375,6 +383,31 @@ impl ChangePreview<'_> {
             }
         }
         included
+    }
+
+    fn plan_inputs<'z>(
+        &'z self,
+        zones: &'z [Zone; 2],
+        likeness: &'z ProxyLikeness<'z>,
+        ignores_tuning: bool,
+    ) -> PlanInputs<'z> {
+        let changes = self.changes.iter();
+        let counted = changes.filter(|change| !ignores_tuning || !only_tunes_outbounds(change));
+
+        PlanInputs {
+            zones,
+            kinds: counted
+                .filter_map(Change::key)
+                .map(|key| key.kind)
+                .collect(),
+            ignores_tuning,
+            guards_external_service: self.guards_external_service(),
+            guards_addresses: self.changes.iter().any(plain_text::names_addresses),
+            likeness,
+            shows_content: self.scope.shows_content,
+            max_listed_pairs: self.explainer.max_listed_pairs,
+            deadline: self.deadline,
+        }
     }
 
     fn included_proxies<'z>(&'z self, zone: &'z Zone) -> Group<'z> {

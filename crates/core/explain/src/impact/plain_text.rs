@@ -47,12 +47,18 @@ struct MeshViews<'a> {
     after: PlainTextView<'a>,
 }
 
+/// Whether a MeshTrafficPermission allows or denies addresses, before or after a change.
+pub(super) fn names_addresses(change: &Change) -> bool {
+    change.before.iter().chain(&change.after).any(|it| {
+        it.kind() == Kind::MeshTrafficPermission && it.spec.text().contains(PLAIN_TEXT_FROM)
+    })
+}
+
 /// By the name of their mesh.
 fn candidates(changes: &[Change]) -> BTreeMap<&str, Candidates<'_>> {
     let mut all = BTreeMap::new();
     for change in changes {
         let Some(key) = change.key() else { continue };
-        let mut versions = change.before.iter().chain(&change.after);
 
         match (key.kind, &change.after) {
             (Kind::Mesh, _) => {
@@ -61,9 +67,7 @@ fn candidates(changes: &[Change]) -> BTreeMap<&str, Candidates<'_>> {
             (Kind::MeshTLS | Kind::MeshIdentity, _) => {
                 all.insert(&*key.mesh, Candidates::All);
             }
-            (Kind::MeshTrafficPermission, _)
-                if versions.any(|it| it.spec.text().contains(PLAIN_TEXT_FROM)) =>
-            {
+            (Kind::MeshTrafficPermission, _) if names_addresses(change) => {
                 all.insert(&*key.mesh, Candidates::All);
             }
             (Kind::Dataplane, Some(proxy)) => {

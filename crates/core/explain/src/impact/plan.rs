@@ -1,20 +1,26 @@
 //! Decides which parts of which proxies are generated in one zone.
 //!
 //! A small answer lists each group of equal proxies with each service that may change. In a large
-//! one, a proxy stands for its class of clients, and then a service for its class too.
+//! one, a proxy stands for its class of clients, and then a service for its class too. In the
+//! largest, most clients get only a service for each [outcome](super::samples).
 
 use super::{
     INBOUND_KINDS,
     groups::{self, ChangedPart, Group},
-    is_legacy, is_patch, is_policy,
+    is_converted, is_legacy, is_patch, is_policy,
     likeness::ProxyLikeness,
+    samples::{OutcomeSamples, ServiceSamples},
     services::{ChangedServices, ClassChange, ServiceClasses, ServiceList},
     unreachable::{ReroutedServices, may_reroute},
 };
 use crate::zone::Zone;
-use ikada_envoy::{catalogue::Edition, partial::DnsTable};
+use ikada_envoy::{
+    catalogue::Edition,
+    partial::{ClientClass, DnsTable, TUNING_KINDS, fingerprint},
+};
 use ikada_model::{Key, Kind, Resource};
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet, HashMap},
     rc::Rc,
     slice,
@@ -25,11 +31,14 @@ use std::{
 const PAIRS_PER_GROUP: usize = 10;
 /// This many proxies may refer to each listed pair, on average.
 const REFERENCES_PER_PAIR: usize = 100;
+/// The same once a service stands for its class.
+const REFERENCES_PER_SAMPLE: usize = 500;
 
-/// These change other proxies only through their outbounds, their DNS tables, and the service of
+/// These change other sidecars only through their outbounds, their DNS tables, and the service of
 /// a global rate limit.
-const SERVICE_KINDS: [Kind; 7] = [
+const SERVICE_KINDS: [Kind; 8] = [
     Kind::Dataplane,
+    Kind::MeshGateway,
     Kind::MeshService,
     Kind::MeshExternalService,
     Kind::MeshMultiZoneService,
@@ -73,19 +82,22 @@ pub(super) struct ZonePlan<'a> {
 }
 
 /// Proxies whose outbounds change alike. Those of the first are generated.
+#[derive(Clone)]
 pub(super) struct ClassComparison<'a> {
-    /// They are groups of equal proxies, unless their own resources stay as they are.
+    /// The own resources of each group change alike.
     pub(super) members: Vec<Group<'a>>,
     /// What may change in their own resources, apart from the DNS table.
     pub(super) own: ChangedPart,
     changed: Rc<ChangedServices>,
     pub(super) rerouted: Rc<ReroutedServices>,
-    /// If classes stand for the changed services: one of each, with the number of the others.
-    samples: Option<Rc<BTreeMap<String, usize>>>,
+    /// One of each class of the changed services, if they are too many.
+    pub(super) samples: Option<Rc<ServiceSamples>>,
+    /// It is set if those are still too many. The first comparison that shares it fills it.
+    pub(super) by_outcome: Option<Rc<OnceCell<OutcomeSamples>>>,
     /// The outbounds are generated alone. No name in a certificate changes.
     pub(super) has_only_outbounds: bool,
-    pub(super) class: ClassChange,
-    list: Rc<ServiceList>,
+    pub(super) class: Rc<ClassChange>,
+    pub(super) list: Rc<ServiceList>,
 }
 
 impl ClassComparison<'_> {
@@ -96,11 +108,26 @@ impl ClassComparison<'_> {
         }
     }
 
-    /// The services that are generated.
-    pub(super) fn services(&self) -> BTreeSet<String> {
-        match &self.samples {
-            Some(samples) => samples.keys().cloned().collect(),
+    fn service_count(&self) -> usize {
+        let samples = self.samples.as_ref();
+        samples.map_or(self.changed_names().len(), |samples| samples.0.len())
+    }
+
+    /// The services that are generated with these samples.
+    pub(super) fn services(&self, samples: Option<&ServiceSamples>) -> BTreeSet<String> {
+        match samples {
+            Some(samples) => samples.0.keys().cloned().collect(),
             None => self.changed_names().clone(),
+        }
+    }
+
+    /// Moves its first proxy to a comparison of its own, which may leave it without members.
+    fn split_off_first(&mut self) -> Self {
+        let first = self.members[0].remove(0);
+        self.members.retain(|group| !group.is_empty());
+        ClassComparison {
+            members: vec![vec![first]],
+            ..self.clone()
         }
     }
 
@@ -112,11 +139,8 @@ impl ClassComparison<'_> {
         }
     }
 
-    /// The services that are not generated, and whose outbounds may lead to some of these clusters.
-    pub(super) fn other_users<'c>(
-        &self,
-        clusters: impl Iterator<Item = &'c str>,
-    ) -> BTreeSet<String> {
+    /// The services whose outbounds may lead to some of these clusters.
+    pub(super) fn users<'c>(&self, clusters: impl Iterator<Item = &'c str>) -> BTreeSet<String> {
         let owners = clusters.flat_map(|cluster| self.list.owners(cluster));
         let mut users = BTreeSet::from_iter(owners.cloned());
         if users.is_empty() {
@@ -125,19 +149,7 @@ impl ClassComparison<'_> {
 
         let routed = self.class.routed_to(&users, |_| false);
         users.extend(routed.into_iter().flatten());
-        &users - &self.services()
-    }
-
-    /// The number of services that a listener or a cluster stands for, apart from its own.
-    pub(super) fn similar_services(&self, resource: &str) -> usize {
-        let Some(samples) = &self.samples else {
-            return 0;
-        };
-        let counts = self
-            .list
-            .owners(resource)
-            .filter_map(|service| samples.get(service));
-        counts.copied().max().unwrap_or(0)
+        users
     }
 
     /// What an affinity does depends on the tags of each instance, which no class describes.
@@ -152,9 +164,14 @@ impl ClassComparison<'_> {
 pub(super) struct PlanInputs<'a> {
     pub(super) zones: &'a [Zone; 2],
     /// The kinds of the resources that the change writes or deletes.
-    pub(super) kinds: &'a BTreeSet<Kind>,
+    pub(super) kinds: BTreeSet<Kind>,
+    /// The timeouts, retries and circuit breakers of outbounds do not matter to the answer. `kinds`
+    /// does not count the resources that have nothing else.
+    pub(super) ignores_tuning: bool,
     /// One of them is a MeshTrafficPermission that changes outbounds.
     pub(super) guards_external_service: bool,
+    /// One of them is a MeshTrafficPermission for addresses, which changes the passthrough too.
+    pub(super) guards_addresses: bool,
     pub(super) likeness: &'a ProxyLikeness<'a>,
     pub(super) shows_content: &'a dyn Fn(&Key) -> bool,
     pub(super) max_listed_pairs: usize,
@@ -204,6 +221,12 @@ impl EditionServices {
 
 impl<'a> PlanInputs<'a> {
     pub(super) fn plan(&self, proxies: Group<'a>) -> ZonePlan<'a> {
+        if proxies.is_empty() || self.kinds.is_empty() {
+            return ZonePlan {
+                comparisons: Vec::new(),
+                unaffected: proxies,
+            };
+        }
         if !self.changes_only(is_policy) {
             return ZonePlan {
                 comparisons: self.comparisons(self.likeness.equal(proxies)),
@@ -214,7 +237,8 @@ impl<'a> PlanInputs<'a> {
         let [before, after] = self.zones;
         let changes = after.world.changes_since(&before.world).policy;
         let groups = self.likeness.for_planner(proxies, &changes);
-        let parts = groups::changes_of_proxies(self.zones, &groups, &changes);
+        let parts =
+            groups::changes_of_proxies(self.zones, &groups, &changes, &self.ignored_kinds());
 
         let mut affected = Vec::new();
         let mut unaffected = Vec::new();
@@ -239,7 +263,8 @@ impl<'a> PlanInputs<'a> {
 
         let most_listed = self.max_listed_pairs / PAIRS_PER_GROUP;
         let shares_clients = self.likeness.has_more_groups(&groups, most_listed);
-        if shares_clients && self.changes_only(|kind| kind == Kind::MeshTrafficPermission) {
+        let has_only_permissions = self.changes_only(|kind| kind == Kind::MeshTrafficPermission);
+        if shares_clients && has_only_permissions && !self.guards_addresses {
             return self
                 .equal(groups)
                 .map(PlannedComparison::Inbounds)
@@ -279,15 +304,36 @@ impl<'a> PlanInputs<'a> {
         self.zones.iter().any(|zone| zone.world.has_any(kind, ""))
     }
 
+    /// Whether the rules of a kind for outbounds matter to the answer.
+    fn reads_rules_of(&self, kind: Kind) -> bool {
+        !self.ignores_tuning || !TUNING_KINDS.contains(&kind)
+    }
+
+    /// The kinds of which no change matters to the answer.
+    fn ignored_kinds(&self) -> Vec<Kind> {
+        let mut kinds = TUNING_KINDS.to_vec();
+        kinds.retain(|kind| self.ignores_tuning && !self.kinds.contains(kind));
+        kinds
+    }
+
+    /// Whether the own resources of proxies that are alike as clients change alike, apart from their
+    /// names. Their permissions differ, but no log and no trace depends on those.
+    fn changes_clients_alike(&self, own: ChangedPart) -> bool {
+        let only_reports =
+            self.changes_only(|kind| matches!(kind, Kind::MeshAccessLog | Kind::MeshTrace));
+        own == ChangedPart::Nothing || (only_reports && !self.likeness.has_patches)
+    }
+
     /// Equal for classes whose outbounds change alike.
-    fn fingerprint_of_change(&self, class: &ClassChange) -> [u64; 2] {
-        // Another kind can add a route or a cluster, which then shows all timeouts of its client.
-        // A patch can copy any of them.
-        if self.changes_only(|kind| kind == Kind::MeshTimeout) && !self.likeness.has_patches {
-            class.fingerprint_of_timeout_change()
-        } else {
-            class.fingerprint(|_| true)
+    fn fingerprint_of_change(&self, class: &ClassChange) -> u64 {
+        // A service can change its protocol, which shows all timeouts of its clients.
+        if !self.changes_only(is_target_ref_policy) || self.likeness.has_patches {
+            return fingerprint(class.fingerprint(|_| true));
         }
+
+        let mut changed = Vec::from_iter(self.kinds.iter().copied());
+        changed.retain(|kind| !INBOUND_KINDS.contains(kind));
+        ClientClass::fingerprint_of_change([&class.before, &class.after], &changed)
     }
 
     /// Divides the groups by what may change in their own resources.
@@ -303,7 +349,7 @@ impl<'a> PlanInputs<'a> {
             return [(ChangedPart::Anything, groups)].into();
         }
 
-        let parts = groups::changes_of_own_resources(self.zones, &groups);
+        let parts = groups::changes_of_own_resources(self.zones, &groups, &self.ignored_kinds());
         let mut divided = BTreeMap::<_, Vec<_>>::new();
         for (group, part) in groups.into_iter().zip(parts) {
             divided.entry(part).or_default().push(group);
@@ -320,7 +366,7 @@ struct ChangedOutbounds {
 }
 
 /// A class of clients, what may change in their own resources, and whether that is shown.
-type ClassKey = ([u64; 2], ChangedPart, bool);
+type ClassKey = (u64, ChangedPart, bool);
 
 /// Puts proxies into classes of clients.
 struct ClassPlanner<'i, 'a> {
@@ -349,7 +395,8 @@ impl<'a> ClassPlanner<'_, 'a> {
                 .for_each(|group| self.add_equal(group, own));
         }
 
-        for group in inputs.likeness.clients(groups.concat()) {
+        let has_kind = |kind| inputs.reads_rules_of(kind);
+        for group in inputs.likeness.clients(groups.concat(), has_kind) {
             self.add_clients(group, own);
         }
     }
@@ -359,7 +406,8 @@ impl<'a> ClassPlanner<'_, 'a> {
             return None;
         }
 
-        let class = ClassChange::of(self.inputs.zones.each_ref(), proxy)?;
+        let mut class = ClassChange::of(self.inputs.zones.each_ref(), proxy)?;
+        class.retain_kinds(|kind| self.inputs.reads_rules_of(kind));
         let list = self.services.list(self.inputs.zones, &class, proxy)?;
         Some((class, list))
     }
@@ -384,7 +432,7 @@ impl<'a> ClassPlanner<'_, 'a> {
             for group in likeness.equal(at_outbounds) {
                 self.add_equal(group, own);
             }
-        } else if own == ChangedPart::Nothing && !class.checks_all_services() {
+        } else if self.inputs.changes_clients_alike(own) && !class.checks_all_services() {
             self.add_members(vec![clients], own, class, list);
         } else {
             self.add_members(likeness.equal(clients), own, class, list);
@@ -417,7 +465,9 @@ impl<'a> ClassPlanner<'_, 'a> {
 
         let has_sides = !list.changes_dns && inputs.changes_only(is_policy);
         // A patch is applied to both sides together.
-        if own == ChangedPart::Permissions && (!has_sides || inputs.likeness.has_patches) {
+        let has_inbounds_alone =
+            has_sides && !inputs.likeness.has_patches && !inputs.guards_addresses;
+        if own == ChangedPart::Permissions && !has_inbounds_alone {
             own = ChangedPart::Anything;
         }
 
@@ -442,8 +492,9 @@ impl<'a> ClassPlanner<'_, 'a> {
                 changed: all,
                 rerouted,
                 samples: None,
+                by_outcome: None,
                 has_only_outbounds: has_sides && own != ChangedPart::Anything,
-                class,
+                class: Rc::new(class),
                 list,
             })));
     }
@@ -479,8 +530,13 @@ impl<'a> ClassPlanner<'_, 'a> {
     }
 
     fn finish(mut self) -> Vec<PlannedComparison<'a>> {
-        if self.is_too_large() {
+        if self.is_too_large(REFERENCES_PER_PAIR) {
             self.choose_samples();
+        }
+        // A conversion of legacy policies is judged by the values of each class of services.
+        let may_convert = self.inputs.kinds.iter().any(|kind| is_converted(*kind));
+        if !may_convert && self.is_too_large(REFERENCES_PER_SAMPLE) {
+            self.share_outcomes();
         }
 
         // If the time runs out, a few proxies with all services must not have taken it.
@@ -491,17 +547,17 @@ impl<'a> ClassPlanner<'_, 'a> {
         self.plan
     }
 
-    fn is_too_large(&self) -> bool {
+    fn is_too_large(&self, references_per_pair: usize) -> bool {
         let mut pairs = 0;
         let mut references = 0;
         for step in &self.plan {
             if let PlannedComparison::Class(class) = step {
                 let proxies: usize = class.members.iter().map(Vec::len).sum();
-                pairs += class.changed_names().len();
-                references += class.changed_names().len() * proxies;
+                pairs += class.service_count();
+                references += class.service_count() * proxies;
             }
         }
-        pairs.max(references / REFERENCES_PER_PAIR) > self.inputs.max_listed_pairs
+        pairs.max(references / references_per_pair) > self.inputs.max_listed_pairs
     }
 
     fn choose_samples(&mut self) {
@@ -526,5 +582,29 @@ impl<'a> ClassPlanner<'_, 'a> {
                 step.samples = Some(Rc::clone(samples));
             }
         }
+    }
+
+    /// Of the classes that differ only in the values of their overrides, one proxy gets all samples.
+    fn share_outcomes(&mut self) {
+        let mut known = HashMap::<u64, Rc<OnceCell<OutcomeSamples>>>::new();
+        let mut plan = Vec::new();
+
+        for mut step in self.plan.drain(..) {
+            if let PlannedComparison::Class(class) = &mut step
+                && class.samples.as_ref().is_some_and(|it| it.0.len() > 1)
+            {
+                let key = class.class.fingerprint_of_fields();
+                let is_first = !known.contains_key(&key);
+                class.by_outcome = Some(Rc::clone(known.entry(key).or_default()));
+                if is_first {
+                    plan.push(PlannedComparison::Class(Box::new(class.split_off_first())));
+                }
+            }
+
+            if !step.groups().is_empty() {
+                plan.push(step);
+            }
+        }
+        self.plan = plan;
     }
 }

@@ -1,10 +1,10 @@
 //! Finds the services whose outbounds may change for a class of clients, and divides them into
 //! classes of their own.
 
+use super::samples::{Sample, ServiceSamples};
 use crate::zone::Zone;
 use ikada_envoy::partial::{
-    ClientClass, ClientOverrides, KindRules, ServiceNames, ServiceRules, fingerprint,
-    service_names, service_traits,
+    ClientClass, KindRules, ServiceNames, ServiceRules, fingerprint, service_names, service_traits,
 };
 use ikada_model::{Dataplane, Kind, Resource, dataplane::addresses::AddressRecord};
 use ikada_policy::deadline;
@@ -174,19 +174,22 @@ impl ClassChange {
         [&self.before, &self.after].map(|class| class.fingerprint(has_kind))
     }
 
-    /// Equal for classes whose outbounds change alike, if a change has only MeshTimeouts.
-    pub(super) fn fingerprint_of_timeout_change(&self) -> [u64; 2] {
-        let timeouts = self
-            .kinds()
-            .find(|[rules, _]| rules.summary.kind == Kind::MeshTimeout)
-            .map(|[old, new]| {
-                let overrides =
-                    ClientOverrides::fingerprint_of_timeout_change(&old.overrides, &new.overrides);
-                [old.summary.content, new.summary.content, overrides]
-            });
+    /// Forgets the rules of the other kinds, as if no client had any.
+    pub(super) fn retain_kinds(&mut self, has_kind: impl Fn(Kind) -> bool) {
+        for class in [&mut self.before, &mut self.after] {
+            class.rules.retain(|rules| has_kind(rules.summary.kind));
+        }
+    }
 
-        let other_kinds = self.fingerprint(|kind| kind != Kind::MeshTimeout);
-        other_kinds.map(|side| fingerprint((side, timeouts)))
+    /// Equal for classes that differ only in the values of their overrides.
+    pub(super) fn fingerprint_of_fields(&self) -> u64 {
+        let kinds = self.kinds().flatten();
+        let fields = kinds.map(|rules| rules.overrides.fingerprint_of_fields());
+        fingerprint((
+            self.fingerprint_of_services(),
+            [self.before.settings, self.after.settings],
+            Vec::from_iter(fields),
+        ))
     }
 
     /// Equal for classes that have the same [changed services](Self::changed_services) and the same
@@ -299,7 +302,7 @@ impl ClassChange {
         summaries.any(|rules| rules.kind == Kind::MeshHealthCheck && rules.for_mesh.content != 0)
     }
 
-    /// One of the `changed` services for each class, with the number of the others.
+    /// One of the `changed` services for each class.
     ///
     /// The services of a class have the same confs of the changed kinds. Of the other kinds, they
     /// have the same fields.
@@ -307,7 +310,7 @@ impl ClassChange {
         &self,
         changed: &ChangedServices,
         classes: &ServiceClasses,
-    ) -> BTreeMap<String, usize> {
+    ) -> ServiceSamples {
         let mut policies = self.policies_by_service();
         let mut samples = BTreeMap::new();
 
@@ -338,7 +341,13 @@ impl ClassChange {
                         .iter()
                         .find(|it| !policies.contains_key(it.as_str()))
                     {
-                        samples.insert(first.clone(), count - 1);
+                        samples.insert(
+                            first.clone(),
+                            Sample {
+                                class: *class,
+                                count,
+                            },
+                        );
                     }
                 }
             }
@@ -352,12 +361,10 @@ impl ClassChange {
                 *count += 1;
             }
         }
-        samples.extend(
-            groups
-                .into_values()
-                .map(|(first, count)| (first.to_owned(), count - 1)),
-        );
-        samples
+        for ((&class, _), (first, count)) in groups {
+            samples.insert(first.to_owned(), Sample { class, count });
+        }
+        ServiceSamples(samples)
     }
 
     /// The fingerprint of the policies that single out each service.

@@ -63,10 +63,20 @@ const KEEP_THE_PATH: [Kind; 17] = [
     Kind::TrafficTrace,
 ];
 
+/// These kinds change the path of a call only in its client or in a gateway.
+const KEEP_THE_INBOUNDS: [Kind; 4] = [
+    Kind::MeshGateway,
+    Kind::MeshHTTPRoute,
+    Kind::MeshLoadBalancingStrategy,
+    Kind::MeshTCPRoute,
+];
+
 /// What the comparison of proxies has found that may cut off a call.
 #[derive(Default)]
 pub(super) struct ChangedCallPaths {
     is_possible: bool,
+    /// Whether an inbound that changes may cut off a call.
+    may_close_inbounds: bool,
     /// A fault can be injected for single clients, so no client stands for another.
     differs_by_client: bool,
     /// The groups of Dataplanes, by the position of their zone and by their first.
@@ -119,6 +129,9 @@ impl ChangedCallPaths {
             |key: &&Key| matches!(key.kind, Kind::FaultInjection | Kind::MeshFaultInjection);
         ChangedCallPaths {
             is_possible: guards_external_service || changed.iter().any(|key| may_reroute(key.kind)),
+            may_close_inbounds: changed
+                .iter()
+                .any(|key| may_reroute(key.kind) && !KEEP_THE_INBOUNDS.contains(&key.kind)),
             differs_by_client: changed.iter().any(is_fault),
             ..ChangedCallPaths::default()
         }
@@ -173,7 +186,7 @@ impl ChangedCallPaths {
 
         let affects_all =
             (is_zone_proxy && is_changed) || before.identities(stored) != after.identities(proxy);
-        if affects_all || existing.any(|pair| is_inbound(pair.name)) {
+        if affects_all || (self.may_close_inbounds && existing.any(|pair| is_inbound(pair.name))) {
             self.changed_servers.insert((zone, proxy.key.clone()));
             let servers = self.servers.entry(proxy.mesh().to_owned()).or_default();
             if affects_all {

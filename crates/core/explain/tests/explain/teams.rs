@@ -79,6 +79,23 @@ fn outbound_policy(kind: &str, name: &str, [target, to]: [Value; 2], conf: Value
     policy(kind, name, spec)
 }
 
+/// A route for a part of the requests to a service.
+fn api_route(number: usize) -> Value {
+    let matches = json!([{"path": {"type": "PathPrefix", "value": format!("/api/{number}")}}]);
+    let rules = json!([{"matches": matches, "default": {}}]);
+    let to = json!([{"targetRef": service(number), "rules": rules}]);
+    policy("MeshHTTPRoute", &format!("api-{number}"), json!({"to": to}))
+}
+
+/// It replaces the connection manager of an outbound, which drains that.
+fn tcp_route(name: &str, target: Value, number: usize) -> Value {
+    let mut backend = service(number);
+    backend["port"] = 8080.into();
+    let rules = json!([{"default": {"backendRefs": [backend]}}]);
+    let to = json!([{"targetRef": service(number), "rules": rules}]);
+    policy("MeshTCPRoute", name, json!({"targetRef": target, "to": to}))
+}
+
 struct RandomPolicies(StdRng);
 
 impl RandomPolicies {
@@ -141,8 +158,9 @@ impl RandomPolicies {
     fn policy(&mut self) -> Value {
         let name = format!("p{}", self.below(10));
         let number = 1 + self.below(2);
-        match self.below(10) {
+        match self.below(11) {
             0 => self.route(&name),
+            10 => tcp_route(&name, self.target(), self.below(SERVICES)),
             1 => {
                 let conf = json!({"http": {"numRetries": number}});
                 outbound_policy("MeshRetry", &name, self.ends(), conf)
@@ -161,11 +179,25 @@ impl RandomPolicies {
     }
 }
 
+fn drains(impact: &Impact) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
+    for proxy in &impact.proxies {
+        let name = &proxy.id.name;
+        lines.extend(
+            proxy
+                .drains
+                .iter()
+                .map(|it| format!("{name} drains: {}", it.reason)),
+        );
+    }
+    lines
+}
+
 /// All that does not depend on which proxy or service is the example.
 fn conclusions(impact: &Impact) -> BTreeSet<String> {
     assert!(impact.is_complete(), "{impact:?}");
 
-    let mut lines = BTreeSet::new();
+    let mut lines = drains(impact);
     for proxy in &impact.proxies {
         let name = &proxy.id.name;
         for change in proxy.changes.iter().map(|at| &impact.changes[*at]) {
@@ -179,12 +211,6 @@ fn conclusions(impact: &Impact) -> BTreeSet<String> {
                 change.outcome, change.kind
             ));
         }
-        lines.extend(
-            proxy
-                .drains
-                .iter()
-                .map(|it| format!("{name}: {}", it.reason)),
-        );
     }
     for call in &impact.permissions {
         lines.insert(format!(
@@ -233,7 +259,8 @@ fn run(seed: u64) {
 
         let expected = conclusions_one_by_one(&before, &world);
         for explainer in &explainers {
-            let actual = conclusions(&explainer.impact(&before, &world, &ALL));
+            let impact = explainer.impact(&before, &world, &ALL);
+            let actual = conclusions(&impact);
             assert!(
                 actual == expected,
                 "seed {seed}, {} pairs, {}\nmissing: {:#?}\nextra: {:#?}",
@@ -242,6 +269,9 @@ fn run(seed: u64) {
                 &expected - &actual,
                 &actual - &expected,
             );
+
+            let forecast = explainer.drains(&before, &world, &ALL);
+            assert_eq!(drains(&forecast), drains(&impact), "seed {seed}");
         }
     }
 }
@@ -287,16 +317,141 @@ fn request_timeout(number: usize, length: &str) -> Value {
     outbound_policy("MeshTimeout", &format!("s{number}"), ends, conf)
 }
 
+/// The permission of `s0`. A narrowed one lacks the client `s1`.
+fn narrowed_permission(is_narrowed: bool) -> Value {
+    let conf = json!({"allow": ids(usize::from(is_narrowed) + 1..4)});
+    permission("open", selector("app", "s0".to_owned()), conf)
+}
+
 #[test]
 fn a_large_answer_generates_one_client_for_teams_whose_own_timeouts_stay() {
-    let before = company(20, timeouts_of(20));
-    let after = with(&before, (0..10).map(|it| request_timeout(it, "9s")));
+    let breakers = (0..10).map(|team| {
+        let conf = json!({"connectionLimits": {"maxConnections": 100 + team}});
+        team_policy("MeshCircuitBreaker", team, conf)
+    });
+    let before = with(
+        &company(20, timeouts_of(20)),
+        breakers.chain([narrowed_permission(false)]),
+    );
+    let timeouts = Vec::from_iter((0..10).map(|it| request_timeout(it, "9s")));
+    let with_permission = [timeouts.clone(), vec![narrowed_permission(true)]].concat();
+
+    for (written, evaluated) in [(timeouts, 1), (vec![api_route(3)], 1), (with_permission, 2)] {
+        let impact = explainer(50).impact(&before, &with(&before, written), &ALL);
+
+        assert!(impact.is_complete());
+        assert_eq!(impact.proxies.len(), 20 * INSTANCES);
+        assert_eq!(impact.evaluated, evaluated);
+    }
+}
+
+#[test]
+fn a_trace_for_all_is_generated_for_one_of_the_servers_that_differ_only_in_their_permissions() {
+    let permissions = (0..SERVICES).map(|it| {
+        let name = format!("s{it}");
+        permission(
+            &name,
+            selector("app", name.clone()),
+            json!({"allow": ids([it])}),
+        )
+    });
+    let before = company(SERVICES, permissions);
+    let zipkin = json!({"type": "Zipkin", "zipkin": {"url": "http://192.0.2.1:9411/spans"}});
+    let trace = policy(
+        "MeshTrace",
+        "all",
+        json!({"default": {"backends": [zipkin]}}),
+    );
+    let after = with(&before, [trace]);
 
     let impact = explainer(50).impact(&before, &after, &ALL);
 
-    assert!(impact.is_complete());
-    assert_eq!(impact.proxies.len(), 20 * INSTANCES);
     assert_eq!(impact.evaluated, 1);
+    assert_eq!(
+        conclusions(&impact),
+        conclusions_one_by_one(&before, &after)
+    );
+}
+
+#[test]
+fn a_denied_address_changes_the_same_listeners_in_a_large_answer() {
+    let before = company(2, []);
+    let conf = json!({"deny": [{"plainTextFrom": "192.0.2.7"}]});
+    let after = with(
+        &before,
+        [permission("closed", selector("app", "s0".to_owned()), conf)],
+    );
+
+    let [large, small] = [0, 2500].map(|pairs| explainer(pairs).impact(&before, &after, &ALL));
+
+    assert!(!large.changes.is_empty());
+    assert_eq!(large.changes, small.changes);
+}
+
+#[test]
+fn a_forecast_generates_no_sidecar_for_the_timeouts_of_outbounds() {
+    let before = with(&company(20, timeouts_of(20)), [narrowed_permission(false)]);
+    let timeout = request_timeout(0, "9s");
+
+    for (written, evaluated) in [
+        (vec![timeout.clone()], 0),
+        (vec![timeout.clone(), narrowed_permission(true)], 1),
+        (vec![timeout, api_route(3)], 1),
+    ] {
+        let forecast = explainer(50).drains(&before, &with(&before, written), &ALL);
+
+        assert!(forecast.changed_proxies().is_complete());
+        assert_eq!(forecast.evaluated, evaluated);
+    }
+}
+
+#[test]
+fn of_many_new_policies_one_proxy_lists_all_and_the_others_each_outcome() {
+    let before = company(20, []);
+    let broken = tcp_route("raw", json!({"kind": "Mesh"}), 19);
+    let routes = (0..19).map(api_route).chain([broken]);
+    let after = with(&before, routes.chain(timeouts_of(20)));
+
+    let impact = explainer(50).impact(&before, &after, &ALL);
+
+    assert_eq!(
+        conclusions(&impact),
+        conclusions_one_by_one(&before, &after)
+    );
+    let mut listed = Vec::new();
+    for proxy in &impact.proxies {
+        let changes = proxy.changes.iter().map(|at| &impact.changes[*at]);
+        let listeners = Vec::from_iter(changes.filter(|it| it.kind == "Listener"));
+        let services: usize = listeners.iter().map(|it| 1 + it.similar_services).sum();
+
+        assert!(services >= 20, "{}", proxy.id.name);
+        listed.push(listeners.len());
+    }
+    listed.dedup();
+    assert_eq!(listed, [20, 2]);
+}
+
+#[test]
+fn a_team_whose_new_timeout_equals_that_of_a_sample_is_compared_for_all_services() {
+    let lengths = ["1s", "2s", "3s", "4s"];
+    let before = company(4, (0..4).map(|it| request_timeout(it, lengths[it])));
+    let of_team = |team: usize, length: &str| {
+        team_policy(
+            "MeshTimeout",
+            team,
+            json!({"http": {"requestTimeout": length}}),
+        )
+    };
+    let after = with(&before, [of_team(0, "9s"), of_team(1, "1s")]);
+
+    let impact = explainer(0).impact(&before, &after, &ALL);
+
+    assert_eq!(
+        conclusions(&impact),
+        conclusions_one_by_one(&before, &after)
+    );
+    let last = impact.proxies.last().unwrap();
+    assert_eq!((last.id.name.as_str(), last.changes.len()), ("s3-1", 3));
 }
 
 fn team_policy(kind: &str, team: usize, conf: Value) -> Value {
@@ -346,9 +501,6 @@ fn each_team_is_shown_the_timeouts_that_its_whole_proxies_have() {
     let http = json!({"requestTimeout": "9s", "maxStreamDuration": "1m"});
     let conf = json!({"connectionTimeout": "3s", "idleTimeout": "10m", "http": http});
     let for_all = outbound_policy("MeshTimeout", "all", [mesh.clone(), mesh], conf);
-    let matches = json!([{"path": {"type": "PathPrefix", "value": "/api"}}]);
-    let to = json!([{"targetRef": service(0), "rules": [{"matches": matches, "default": {}}]}]);
-    let route = policy("MeshHTTPRoute", "api", json!({"to": to}));
 
     let further = |team: usize| {
         let mut second = timeout(team, request("8s"));
@@ -364,7 +516,9 @@ fn each_team_is_shown_the_timeouts_that_its_whole_proxies_have() {
     for (max_listed_pairs, written) in [
         (100, vec![request_timeout(0, "9s")]),
         (100, vec![for_all]),
-        (100, vec![route, request_timeout(0, "9s")]),
+        (100, vec![api_route(0), request_timeout(0, "9s")]),
+        (100, vec![api_route(0)]),
+        (100, vec![tcp_route("raw", json!({"kind": "Mesh"}), 0)]),
         (30, vec![further(0), further(1)]),
         (30, [2, 3].map(|it| timeout(it, request("30s"))).to_vec()),
     ] {
