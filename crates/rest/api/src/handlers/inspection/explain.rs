@@ -40,8 +40,10 @@ use std::{
 
 /// Each answer generates the configuration of many proxies, so few are computed at a time.
 static QUEUE: FairQueue = FairQueue::new(2, 64);
+/// The forecast of a large batch takes long, and must not keep `why` and `diff` waiting.
+static FORECAST_QUEUE: FairQueue = FairQueue::new(2, 64);
 /// A write waits for this answer.
-const DRAINS_TIME_LIMIT: Duration = Duration::from_secs(1);
+pub(crate) const DRAINS_TIME_LIMIT: Duration = Duration::from_secs(1);
 /// How long `diff` examines the protections, before it compares the proxies.
 const PROTECTION_TIME_LIMIT: Duration = Duration::from_secs(5);
 
@@ -131,7 +133,7 @@ pub async fn preview(
             impact: if asked.skip_impact {
                 Impact::default()
             } else {
-                impact(&call, [&*before, &after], &asked)
+                impact(&call, [&*before, &after], &asked, DRAINS_TIME_LIMIT)
             },
         };
         with_stale_zones(&call, preview)
@@ -144,14 +146,15 @@ pub(crate) async fn forecast(
     call: Arc<Call>,
     before: World,
     after: World,
+    time_limit: Duration,
 ) -> Result<Impact, ApiError> {
     let asked = PreviewRequest {
         drains_only: true,
         ..PreviewRequest::default()
     };
     let holder = call.caller.holder();
-    let search = move || impact(&call, [&before, &after], &asked);
-    QUEUE.run(holder, search).await
+    let search = move || impact(&call, [&before, &after], &asked, time_limit);
+    FORECAST_QUEUE.run(holder, search).await
 }
 
 /// The items of a preview, with the warnings about protections that the write would get.
@@ -180,6 +183,7 @@ fn impact(
     call: &Call,
     [before, after]: [&World; 2],
     asked: &PreviewRequest<ResourceText>,
+    drains_time_limit: Duration,
 ) -> Impact {
     let name = &asked.proxy;
     // The proxies come mesh by mesh, and one may have thousands.
@@ -219,7 +223,7 @@ fn impact(
     };
     if asked.drains_only {
         let explainer = Explainer {
-            time_limit: DRAINS_TIME_LIMIT,
+            time_limit: drains_time_limit,
             ..explainer(&call.state)
         };
         return explainer.drains(before, after, &scope);

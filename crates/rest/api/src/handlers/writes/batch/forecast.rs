@@ -15,12 +15,21 @@ use tokio::time::timeout;
 pub const FORECAST: Param = Param::flag(
     "forecast",
     "Adds the proxies that drain a listener, and the affected callers in plain text. The search \
-     stops after a second. If it finds a drain or a lockout, nothing is written: repeat the \
-     request without this parameter.",
+     stops after a second, or after up to 30 for thousands of resources. If it finds a drain or a \
+     lockout, nothing is written: repeat the request without this parameter.",
 );
 
-/// How long a write waits for its turn and its forecast.
-const MAX_WAIT: Duration = Duration::from_secs(3);
+/// How long a write waits for its turn, beyond the time of its forecast.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+/// Each written resource may change the inbounds of another service.
+const TIME_PER_RESOURCE: Duration = Duration::from_millis(2);
+/// With the write itself, this stays below the minute for which `ikadactl` waits.
+const MAX_TIME: Duration = Duration::from_secs(30);
+
+fn time_limit(resources: usize) -> Duration {
+    let resources = u32::try_from(resources).unwrap_or(u32::MAX);
+    (explain::DRAINS_TIME_LIMIT + TIME_PER_RESOURCE * resources).min(MAX_TIME)
+}
 
 fn closes_connections(impact: &Impact) -> bool {
     let mut callers = impact.plain_text.iter();
@@ -35,9 +44,10 @@ pub(super) async fn add_to(checked: &mut Checked, call: &Arc<Call>, before: Worl
         return;
     }
 
-    let search = explain::forecast(call.clone(), before, checked.after.clone());
+    let limit = time_limit(checked.parts.iter().map(Vec::len).sum());
+    let search = explain::forecast(call.clone(), before, checked.after.clone(), limit);
     let search = call.abandoned.run_until_cancelled(search);
-    let Ok(Some(Ok(impact))) = timeout(MAX_WAIT, search).await else {
+    let Ok(Some(Ok(impact))) = timeout(MAX_WAIT + limit, search).await else {
         return;
     };
 
