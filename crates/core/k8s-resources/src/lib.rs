@@ -8,7 +8,6 @@ mod config;
 mod convert;
 pub mod crds;
 mod files;
-mod harm;
 mod kinds;
 mod labels;
 pub mod lenient;
@@ -23,7 +22,6 @@ pub mod webhooks;
 
 pub use convert::{default_policies, from_rest, join, split, write};
 pub use files::{FileObject, is_object, to_rest};
-pub use harm::WriteSequence;
 pub use kinds::{Scope, custom_kinds, is_source, kind_of, plural, scope};
 pub use metadata::Metadata;
 pub use object::Object;

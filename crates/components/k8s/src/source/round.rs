@@ -4,10 +4,10 @@ use super::{Follower, Present, Target, trials::Verdict};
 use crate::{events::shortened, leader::Refused, object::Reference};
 use ikada_admission::{Context, Origin, WarningKind, admit_deletion, default_policies, shares};
 use ikada_issuers::{ConfiguredCa, Site};
-use ikada_k8s_resources::{Refusal, WriteSequence};
+use ikada_k8s_resources::Refusal;
 use ikada_model::{Key, Kind, Resource};
 use ikada_world::{Command, Op, ProposeError, Put, World};
-use std::{fmt::Display, time::Duration};
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const BATCH_KEYS: usize = 256;
@@ -39,12 +39,6 @@ fn is_about_content(error: &ProposeError) -> bool {
         error,
         ProposeError::TooLarge { .. } | ProposeError::Unreadable(_) | ProposeError::OverQuota(_)
     )
-}
-
-fn of_deletion(reason: impl Display) -> Refusal {
-    Refusal::Forbidden(format!(
-        "its object is gone, but it stays in force: {reason}"
-    ))
 }
 
 /// The admitted operations for one key.
@@ -125,7 +119,6 @@ impl Follower {
                     Target::Keep => self.accept(key),
                 }
             }
-            let writes = self.without_harmful(writes, &world).await;
             is_done &= self.commit(writes).await;
         }
         absent.reverse();
@@ -143,7 +136,6 @@ impl Follower {
                 .iter()
                 .filter_map(|key| self.admit_deletion(key, &world))
                 .collect();
-            let writes = self.without_harmful(writes, &world).await;
             is_done &= self.commit(writes).await;
         }
         is_done
@@ -262,41 +254,17 @@ impl Follower {
                 warnings: Vec::new(),
             }),
             Err(error) => {
-                self.refuse(key, None, "", &of_deletion(error));
+                self.refuse(
+                    key,
+                    None,
+                    "",
+                    &Refusal::Forbidden(format!(
+                        "its object is gone, but it stays in force: {error}"
+                    )),
+                );
                 None
             }
         }
-    }
-
-    /// Refuses the writes that would lift a protection. A store that is catching up, as after a
-    /// restore or during a takeover, copies what the cluster has decided.
-    async fn without_harmful(&mut self, writes: Vec<Write>, world: &World) -> Vec<Write> {
-        let leader = self.leader.clone();
-        if !self.source.has_policies() || !leader.runtime.is_store_complete(world) {
-            return writes;
-        }
-
-        let members = leader.runtime.store.member_capabilities();
-        let mut sequence = WriteSequence::new(Context {
-            settings: &leader.zone.admission,
-            world,
-            members: &members,
-            now: ikada_model::now(),
-        });
-
-        let mut harmless = Vec::new();
-        for write in writes {
-            match (sequence.push(&write.ops).await, &write.object) {
-                (Ok(()), _) => harmless.push(write),
-                (Err(refusal @ Refusal::Invalid(_)), None) => {
-                    self.refuse(&write.key, None, "", &of_deletion(refusal));
-                }
-                (Err(refusal), object) => {
-                    self.refuse(&write.key, object.clone(), write.reason, &refusal);
-                }
-            }
-        }
-        harmless
     }
 
     /// Returns whether none of the writes has to be tried again.

@@ -1,7 +1,6 @@
 //! Objects on their way through the webhooks and admission.
 
 mod crds;
-mod harm;
 mod recording;
 mod semantics;
 mod tenants;

@@ -2,13 +2,14 @@
 
 use super::{Operation, Request, Response, others};
 use crate::{
-    API_VERSION, Object, Refusal, Zone, harm,
+    API_VERSION, Object, Refusal, Zone,
     labels::{self, Place},
     wanted::{decoded, owned, read_object},
 };
 use ikada_admission::{
-    Candidate, Context, Origin, WriteRequest, admit_deletion, deprecations, unproven_tags,
-    with_defaults,
+    Candidate, Context, Origin, WriteRequest, admit_deletion, deprecations,
+    safeguards::{Intent, find_harm},
+    unproven_tags, with_defaults,
 };
 use ikada_model::{
     Json, Kind, Labels, Resource, Violation, Violations, decode, ident, kinds,
@@ -28,7 +29,11 @@ async fn check(cx: Context<'_>, kind: Kind, write: WriteRequest<'_>) -> Result<(
 /// The writers of the kinds that can do harm are the mesh's administrators, so the error may name
 /// its permissions and proxies.
 async fn check_harm(cx: Context<'_>, ops: &[Op]) -> Result<(), Refusal> {
-    harm::check_harm(cx, ops, true).await
+    match find_harm(cx, ops, Intent::Change).await {
+        Ok(None) => Ok(()),
+        Ok(Some(harm)) => Err(Refusal::of_admission(harm.key.kind, harm.into_error(true))),
+        Err(error) => Err(Refusal::Unavailable(error.to_string())),
+    }
 }
 
 async fn check_deletion(
