@@ -68,8 +68,8 @@ pub struct Runtime {
     pub(crate) leader: Mutex<Weak<Leader>>,
     /// Why the last call of a webhook did not reach the API server, and when.
     pub(crate) unreachable: Mutex<Option<(String, std::time::Instant)>>,
-    /// The key that the webhooks' configuration had when this node last read it.
-    pub(crate) injection_key: Mutex<Option<InjectionKey>>,
+    /// The key that the webhooks' configuration had when this node last read it, and when.
+    pub(crate) injection_key: Mutex<Option<(InjectionKey, std::time::Instant)>>,
     admission: ikada_admission::Settings,
     pub(crate) injection: ikada_k8s_inject::Settings,
 }

@@ -1,8 +1,9 @@
 //! Shows an injection only to the API server, which by default has no credential for a webhook.
 //!
-//! The leader puts a twin before each injection webhook. The twin's path ends in a random key, which
-//! only the readers of the configuration know. The twin injects, and the original then allows a Pod
-//! that needs nothing more. The originals stay as they are, because Helm or a GitOps tool owns them.
+//! The leader puts a twin before each injection webhook. The twin's path ends in a random key,
+//! which only the readers of the configuration know. The twin injects, and the original then allows
+//! a Pod that needs nothing more. The originals stay as they are, because Helm or a GitOps tool
+//! owns them.
 //!
 //! A twin ignores failures, so a node of 0.6.0 may answer it with 404, also after a rollback. The
 //! API server then shows no error with the key to the Pod's creator, and the original fails closed.
@@ -13,9 +14,12 @@ use ikada_model::JsonExt;
 use ikada_pki::MacKey;
 use ikada_world::Capability;
 use serde_json::Value;
+use std::time::{Duration, Instant};
 
 /// How the name of a twin begins.
 const TWIN: &str = "keyed.";
+/// How long a node accepts a key without reading it again, and so after it was replaced.
+const KEY_MEMORY: Duration = Duration::from_secs(10);
 
 /// The end of a twin's path.
 #[derive(Clone)]
@@ -110,7 +114,8 @@ impl Runtime {
         }
 
         let is_shown = |key: &InjectionKey| shown.is_some_and(|shown| key.is(shown));
-        if self.injection_key.lock().as_ref().is_some_and(is_shown) {
+        let remembered = self.injection_key.lock().clone();
+        if remembered.is_some_and(|(key, read)| read.elapsed() < KEY_MEMORY && is_shown(&key)) {
             return Ok(true);
         }
 
@@ -121,7 +126,7 @@ impl Runtime {
             Err(error) if error.is(403) => None,
             Err(error) => return Err(error),
         };
-        self.injection_key.lock().clone_from(&key);
+        *self.injection_key.lock() = key.clone().map(|key| (key, Instant::now()));
         Ok(key.as_ref().is_none_or(is_shown))
     }
 }

@@ -1,5 +1,5 @@
-//! Tells the cluster which CA to trust, and the [`InjectionKey`]. In a Pod, the chart has registered
-//! the webhooks. On VMs, they are registered here, with the rules of
+//! Tells the cluster which CA to trust, and the [`InjectionKey`]. In a Pod, the chart has
+//! registered the webhooks. On VMs, they are registered here, with the rules of
 //! `deploy/helm/ikada/templates/webhooks.yaml`.
 
 use super::{Webhook, injection_key::InjectionKey};
