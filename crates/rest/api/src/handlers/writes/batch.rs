@@ -44,6 +44,7 @@ use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Instant,
 };
 
 /// The title of errors.
@@ -299,11 +300,12 @@ pub async fn post(
     let request = &read_json::<BatchRequest<ResourceText>>(&body.0, title::PROCESS)?;
     let call = &Arc::new(call);
     let wants_forecast = call.flag(FORECAST.name, false)?;
+    let began = Instant::now();
 
     let checked = |world: World| async move {
         let mut checked = check(call, &world, request, Purpose::of(request.dry_run)).await?;
         if wants_forecast {
-            forecast::add_to(&mut checked, call, world, request.dry_run).await;
+            forecast::add_to(&mut checked, call, world, request.dry_run, began).await;
         }
         Ok(checked)
     };

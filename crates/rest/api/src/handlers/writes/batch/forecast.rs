@@ -8,7 +8,10 @@ use crate::{
 };
 use ikada_api_types::explain::{Impact, PlainTextEffect};
 use ikada_world::World;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::time::timeout;
 
 /// The parameter of `/_batch` that asks for it.
@@ -23,12 +26,14 @@ pub const FORECAST: Param = Param::flag(
 const MAX_WAIT: Duration = Duration::from_secs(2);
 /// Each written resource may change the inbounds of another service.
 const TIME_PER_RESOURCE: Duration = Duration::from_millis(2);
-/// With the write itself, this stays below the minute for which `ikadactl` waits.
+/// The attempts of a write share it, to stay below the minute for which `ikadactl` waits.
 const MAX_TIME: Duration = Duration::from_secs(30);
 
-fn time_limit(resources: usize) -> Duration {
+fn time_limit(resources: usize, spent: Duration) -> Duration {
     let resources = u32::try_from(resources).unwrap_or(u32::MAX);
-    (explain::DRAINS_TIME_LIMIT + TIME_PER_RESOURCE * resources).min(MAX_TIME)
+    let wanted = explain::DRAINS_TIME_LIMIT + TIME_PER_RESOURCE * resources;
+    let left = MAX_TIME.saturating_sub(spent);
+    wanted.min(left).max(explain::DRAINS_TIME_LIMIT)
 }
 
 fn closes_connections(impact: &Impact) -> bool {
@@ -38,13 +43,19 @@ fn closes_connections(impact: &Impact) -> bool {
 }
 
 /// Adds the forecast to a batch that was checked against `before`. A write that closes connections
-/// loses its operations.
-pub(super) async fn add_to(checked: &mut Checked, call: &Arc<Call>, before: World, dry_run: bool) {
+/// loses its operations. `began` is the start of its first attempt.
+pub(super) async fn add_to(
+    checked: &mut Checked,
+    call: &Arc<Call>,
+    before: World,
+    dry_run: bool,
+    began: Instant,
+) {
     if checked.parts.is_empty() {
         return;
     }
 
-    let limit = time_limit(checked.parts.iter().map(Vec::len).sum());
+    let limit = time_limit(checked.parts.iter().map(Vec::len).sum(), began.elapsed());
     let search = explain::forecast(call.clone(), before, checked.after.clone(), limit);
     let search = call.abandoned.run_until_cancelled(search);
     let Ok(Some(Ok(impact))) = timeout(MAX_WAIT + limit, search).await else {
@@ -55,4 +66,21 @@ pub(super) async fn add_to(checked: &mut Checked, call: &Arc<Call>, before: Worl
         checked.parts.clear();
     }
     checked.result.forecast = Some(Box::new(impact));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_attempts_of_a_large_batch_share_the_longest_time() {
+        let seconds =
+            |resources, spent| time_limit(resources, Duration::from_secs(spent)).as_secs();
+
+        assert_eq!(seconds(1, 0), 1);
+        assert_eq!(seconds(5_000, 0), 11);
+        assert_eq!(seconds(50_000, 0), 30);
+        assert_eq!(seconds(50_000, 25), 5);
+        assert_eq!(seconds(50_000, 40), 1);
+    }
 }
