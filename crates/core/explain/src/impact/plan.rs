@@ -316,8 +316,8 @@ impl<'a> PlanInputs<'a> {
         kinds
     }
 
-    /// Whether the own resources of proxies that are alike as clients change alike, apart from their
-    /// names. Their permissions differ, but no log and no trace depends on those.
+    /// Whether the own resources of proxies that are alike as clients change alike, apart from
+    /// their names. Their permissions differ, but no log and no trace depends on those.
     fn changes_clients_alike(&self, own: ChangedPart) -> bool {
         let only_reports =
             self.changes_only(|kind| matches!(kind, Kind::MeshAccessLog | Kind::MeshTrace));
@@ -584,7 +584,8 @@ impl<'a> ClassPlanner<'_, 'a> {
         }
     }
 
-    /// Of the classes that differ only in the values of their overrides, one proxy gets all samples.
+    /// Of the classes that differ only in the values of their overrides, one proxy gets all
+    /// samples.
     fn share_outcomes(&mut self) {
         let mut known = HashMap::<u64, Rc<OnceCell<OutcomeSamples>>>::new();
         let mut plan = Vec::new();
