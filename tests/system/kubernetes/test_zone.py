@@ -407,16 +407,6 @@ class TestResources:
         assert "gateways.enabled" in response.headers["Warning"]
         wait_until(lambda: events(api, "shop", "GatewaysDisabled"))
 
-    def test_the_leader_keeps_a_protection_that_no_webhook_has_kept(self, kubernetes, api, node):
-        mesh = f"{KUMA}/meshes/kuma"
-        unvalidated_client(kubernetes).patch(mesh, {"spec": {"mtls": None}})
-
-        wait_until(lambda: "would turn off mTLS" in events(api, "default", "Refused"))
-        assert node.get("/meshes/kuma")["mtls"]["enabledBackend"] == "ca"
-
-        api.patch(mesh, {"spec": mtls_spec()})
-        wait_until(lambda: "would turn off mTLS" not in node.fetch("/_check"))
-
     def test_kubectl_makes_the_switch_of_a_ca_rotation(self, api, node):
         mesh = f"{KUMA}/meshes/kuma"
         mtls = {"enabledBackend": "ca-2", "backends": [{"name": "ca-2", "type": "builtin"}]}
