@@ -3,7 +3,7 @@
 //! openraft sends such a notice after each commit, which doubles the messages of a series of
 //! writes. The next entries carry the same news. So after a notice, openraft is not asked for
 //! another request until there are entries, a follower waits for a commit, or a short pause is
-//! over. Entries begin that pause anew, so a quick series has one notice at each end. No request is
+//! over. Entries restart that pause, so a quick series has one notice at each end. No request is
 //! changed or dropped, and a write after a quiet time is announced at once.
 
 use crate::types::TypeConfig;
